@@ -62,7 +62,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/files/incoming.py",
         "        except OSError:\n            if self._lacks(id):\n",
         "        except OSError:\n            if True:\n",
-        "tests/unit/p2p/filestore/test_store.py::test_two_that_take_the_same_file_do_not_disturb_each_other",
+        "tests/unit/p2p/filestore/test_store.py::test_concurrent_adds_of_the_same_file_do_not_interfere",
     ),
     "a node's data directory is uploaded with the folder around it": Fault(
         "8c4f1cd",
@@ -84,7 +84,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/loops/job_reaper.py",
         "if self._last_turn_ms is not None and now - self._last_turn_ms >= self._longest_gap_ms:",
         "if False:",
-        "tests/unit/p2p/loops/test_reaper.py::test_a_leader_that_was_frozen_gives_up_nobodys_job",
+        "tests/unit/p2p/loops/test_reaper.py::test_leader_that_was_frozen_reaps_no_jobs",
     ),
     "a gang's failure is counted against the wrong node": Fault(
         "d40a689",
@@ -219,7 +219,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/loops/worker_pull.py",
         "self._early[report.key] = report",
         "pass",
-        "tests/unit/p2p/loops/test_worker_pull.py::test_a_job_that_ends_while_it_is_taken_up_is_not_forgotten",
+        "tests/unit/p2p/loops/test_worker_pull.py::test_job_that_finishes_during_adoption_is_reported",
     ),
     "a finished training job fails because of a NaN in its result": Fault(
         "badc694",
@@ -240,7 +240,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/loops/worker_pull.py",
         'await self.end_attempt(job.key, "drained", "its machine is being taken away")',
         "pass",
-        "tests/unit/p2p/loops/test_worker_pull.py::test_jobs_are_asked_to_end_in_time_though_nobody_leads",
+        "tests/unit/p2p/loops/test_worker_pull.py::test_leaving_node_stops_its_jobs_in_time_without_a_leader",
     ),
     # Logs
     "the log stream of a running job closes when its node restarts": Fault(
@@ -248,7 +248,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/status/node_status.py",
         "elif self.settings.worker:",
         "elif False:",
-        "tests/unit/p2p/status/test_node_status.py::test_a_node_that_is_starting_does_not_know_yet_what_it_runs",
+        "tests/unit/p2p/status/test_node_status.py::test_starting_node_reports_that_it_does_not_know_what_it_runs",
     ),
     # The HTTP API
     "a deposed leader denies an acknowledged write": Fault(
@@ -379,7 +379,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/loops/worker_pull.py",
         "group.create_task(self._until_lost(work), name",
         "group.create_task(work, name",
-        "tests/unit/p2p/loops/test_worker_lost_runner.py::test_a_runner_that_dies_while_it_is_asked_is_followed_by_another",
+        "tests/unit/p2p/loops/test_worker_lost_runner.py::test_runner_that_dies_during_a_request_is_replaced",
     ),
     "an idle leader whose disk hangs does not step down": Fault(
         "c7fcdfe",
@@ -436,7 +436,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/runner/daemon.py",
         "with contextlib.suppress(OSError):\n        os.write(2",
         "if True:\n        os.write(2",
-        "tests/unit/p2p/test_full_disk.py::test_a_runner_does_not_need_room_for_its_log",
+        "tests/unit/p2p/test_full_disk.py::test_runner_survives_a_full_log_disk",
     ),
     "a full disk leaves half a line in coordination.log": Fault(
         "6a3f352",
@@ -592,14 +592,14 @@ FAULTS: dict[str, Fault] = {
         "coordination/queue/state_machine.py",
         "if isinstance(error, OSError):\n                self._restore()",
         "if False:\n                self._restore()",
-        "tests/unit/p2p/test_full_disk.py::test_entries_that_found_no_room_change_nothing_and_can_come_again",
+        "tests/unit/p2p/test_full_disk.py::test_entries_that_hit_a_full_disk_change_nothing_and_can_be_reapplied",
     ),
     "a node cannot be started on a full disk": Fault(
         "4f61b82",
         "p2p/main.py",
         "if not is_full(error):\n                raise",
         "raise",
-        "tests/unit/p2p/test_full_disk.py::test_a_start_on_a_full_disk_waits_for_room_and_says_so_once",
+        "tests/unit/p2p/test_full_disk.py::test_start_on_a_full_disk_waits_for_space_and_logs_once",
     ),
     "a worker with a full disk fails every job": Fault(
         "2120fd8",
@@ -679,7 +679,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/leader/leases.py",
         "not lease.own_limit and ",
         "",
-        "tests/unit/p2p/loops/test_reaper.py::test_a_silent_job_has_the_time_that_it_was_given",
+        "tests/unit/p2p/loops/test_reaper.py::test_inactive_job_with_a_time_limit_is_not_reaped",
     ),
     "a gang loses the checkpoint of its first member": Fault(
         "c62d368",

@@ -1,4 +1,4 @@
-"""A full disk, whichever file meets it first: nothing is lost, the node says so, and goes on when there is room."""
+"""A full disk loses no data, whichever file hits it first. The node reports it and continues once there is space."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ NO_ROOM = OSError(errno.ENOSPC, "No space left on device")
 
 
 class SmallDisk(WatchedMachine):
-    """Applies nothing while `full` is set, as the queue does; `refused` counts."""
+    """A state machine that fails with ENOSPC while `full` is set, like the queue. `refused` counts the failures."""
 
     def __init__(self) -> None:
         super().__init__([])
@@ -72,7 +72,7 @@ def rig(machine: SmallDisk) -> Iterator[Rig]:
 # -- the queue --------------------------------------------------------------------------------------------------------
 
 
-def test_entries_that_found_no_room_change_nothing_and_can_come_again(tmp_path: Path) -> None:
+def test_entries_that_hit_a_full_disk_change_nothing_and_can_be_reapplied(tmp_path: Path) -> None:
     small, whole = Queue(str(tmp_path / "small.db")), Queue(str(tmp_path / "whole.db"))
     for queue in (small, whole):
         queue.submit(new_job("first"))
@@ -98,21 +98,19 @@ def test_entries_that_found_no_room_change_nothing_and_can_come_again(tmp_path: 
     whole.state.close()
 
 
-def test_a_leader_whose_queue_finds_no_room_gives_up_its_office_until_there_is_some(
-    rig: Rig, machine: SmallDisk
-) -> None:
+def test_leader_steps_down_while_its_queue_has_no_space(rig: Rig, machine: SmallDisk) -> None:
     machine.full.set()
     asked = rig.propose(b"1")
     assert machine.refused.acquire(timeout=SECONDS)
     wait_until(lambda: (rig.driver.view.role, rig.driver.view.unfit) == ("follower", "its disk is full"))
     assert not asked.done()
     machine.full.clear()
-    assert asked.result(SECONDS)[1] == b"1", "it was committed: it is applied, and answered"
+    assert asked.result(SECONDS)[1] == b"1", "the committed entry is applied and gets its response"
     wait_until(lambda: rig.driver.view.established and not rig.driver.view.unfit)
     assert rig.proposed(b"2")[0][1] == b"2"
 
 
-def test_a_stop_while_the_queue_finds_no_room_leaves_the_rest_to_the_journal(machine: SmallDisk) -> None:
+def test_entries_unapplied_at_a_stop_are_applied_after_the_restart(machine: SmallDisk) -> None:
     rig = Rig(machine=machine).start()
     machine.full.set()
     asked = rig.propose(b"1")
@@ -129,7 +127,7 @@ def test_a_stop_while_the_queue_finds_no_room_leaves_the_rest_to_the_journal(mac
 # -- the journal ------------------------------------------------------------------------------------------------------
 
 
-def test_what_else_is_written_to_the_journal_waits_for_room_too(rig: Rig) -> None:
+def test_other_journal_writes_wait_for_space_too(rig: Rig) -> None:
     tries = iter([DiskFull("no room"), None])
 
     def join(cluster: ClusterId) -> None:
@@ -140,7 +138,7 @@ def test_what_else_is_written_to_the_journal_waits_for_room_too(rig: Rig) -> Non
     rig.driver.join(ClusterId("c")).result(SECONDS)
 
 
-def test_old_entries_that_cannot_be_forgotten_for_want_of_room_end_nobody(rig: Rig) -> None:
+def test_compaction_on_a_full_disk_is_not_fatal(rig: Rig) -> None:
     def compact(upto: Index) -> int:
         raise DiskFull("no room")
 
@@ -152,9 +150,7 @@ def test_old_entries_that_cannot_be_forgotten_for_want_of_room_end_nobody(rig: R
 # -- snapshots --------------------------------------------------------------------------------------------------------
 
 
-def test_a_snapshot_that_finds_no_room_leaves_nothing_of_itself(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_snapshot_on_a_full_disk_leaves_no_files(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     queue = Queue(str(tmp_path / "state.db"))
     queue.submit(new_job("a"))
 
@@ -170,9 +166,7 @@ def test_a_snapshot_that_finds_no_room_leaves_nothing_of_itself(
     queue.state.close()
 
 
-def test_a_snapshot_that_cannot_be_put_in_place_leaves_the_state_as_it_is(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failed_snapshot_install_leaves_the_state_unchanged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "state.db").write_bytes(b"old")
     (tmp_path / "new.db").write_bytes(b"new")
 
@@ -186,7 +180,7 @@ def test_a_snapshot_that_cannot_be_put_in_place_leaves_the_state_as_it_is(
     assert (tmp_path / "state.db").read_bytes() == b"old"
 
 
-def test_a_follower_without_room_for_the_snapshot_it_needs_says_so(machine: SmallDisk) -> None:
+def test_follower_without_space_for_a_snapshot_reports_itself_unfit(machine: SmallDisk) -> None:
     fetched: Future[Path] = Future()
     fetched.set_exception(NO_ROOM)
     rig = Rig(machine=machine, download=lambda *_: fetched).start()
@@ -198,8 +192,8 @@ def test_a_follower_without_room_for_the_snapshot_it_needs_says_so(machine: Smal
     rig.stop()
 
 
-def test_a_cancelled_download_is_one_that_failed(machine: SmallDisk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else the follower would wait for it for ever, and take no other snapshot."""
+def test_cancelled_download_counts_as_failed(machine: SmallDisk, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise the follower would wait for it forever and accept no other snapshot."""
     fetched: Future[Path] = Future()
     fetched.cancel()
     rig = Rig(machine=machine, download=lambda *_: fetched).start()
@@ -211,7 +205,7 @@ def test_a_cancelled_download_is_one_that_failed(machine: SmallDisk, monkeypatch
     assert isinstance(put[0], InstallFailed)
 
 
-def test_a_fetched_snapshot_waits_for_room_and_a_stop_does_not(
+def test_snapshot_install_waits_for_space_but_does_not_block_a_stop(
     tmp_path: Path, machine: SmallDisk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(checkpoints, "LOG_BYTES", 1)
@@ -235,7 +229,7 @@ def test_a_fetched_snapshot_waits_for_room_and_a_stop_does_not(
     assert fatal == []
 
 
-def test_a_stop_does_not_wait_for_a_log_that_cannot_begin_behind_the_snapshot(
+def test_log_reset_on_a_full_disk_does_not_block_a_stop(
     tmp_path: Path, machine: SmallDisk, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fetched: Future[Path] = Future()
@@ -258,7 +252,7 @@ def test_a_stop_does_not_wait_for_a_log_that_cannot_begin_behind_the_snapshot(
     assert rig.fatal == []
 
 
-def test_a_file_system_that_cannot_be_asked_for_room_is_taken_to_have_it(
+def test_file_system_without_fallocate_is_assumed_to_have_space(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def cannot(*_: Any) -> None:
@@ -268,11 +262,11 @@ def test_a_file_system_that_cannot_be_asked_for_room_is_taken_to_have_it(
     room.take_room(tmp_path, 1 << 60)
 
 
-# -- a start, and an end ----------------------------------------------------------------------------------------------
+# -- startup and logging -----------------------------------------------------------------------------------------------
 
 
 class Starting:
-    """In place of a node: each start does what the next of `starts` says."""
+    """A fake node. Each start calls the next of `starts`."""
 
     def __init__(self, *starts: Callable[[], None], told: bool = False) -> None:
         self.starts, self.told, self.count = iter(starts), told, 0
@@ -295,7 +289,7 @@ def raising(error: Exception) -> Callable[[], None]:
     return start
 
 
-def test_a_start_on_a_full_disk_waits_for_room_and_says_so_once(
+def test_start_on_a_full_disk_waits_for_space_and_logs_once(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     node = Starting(raising(NO_ROOM), raising(DiskFull("raft.db")), lambda: None)
@@ -306,7 +300,7 @@ def test_a_start_on_a_full_disk_waits_for_room_and_says_so_once(
     assert ["the disk is full" in record.getMessage() for record in caplog.records] == [True]
 
 
-def test_a_start_that_waits_for_room_can_be_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_start_that_waits_for_space_can_be_stopped(monkeypatch: pytest.MonkeyPatch) -> None:
     node = Starting(raising(NO_ROOM), told=True)
     monkeypatch.setattr(main, "Node", node)
     asyncio.run(main._run(load([])))
@@ -319,7 +313,7 @@ def test_a_start_that_fails_for_another_reason_does_not_wait(monkeypatch: pytest
         asyncio.run(main._run(load([])))
 
 
-async def test_a_first_start_that_has_no_room_for_its_folders_waits_too(
+async def test_first_start_without_space_for_its_folders_waits_too(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_: Any, **__: Any) -> None:
@@ -341,7 +335,7 @@ def test_a_log_on_a_full_disk_can_be_closed(tmp_path: Path) -> None:
 
 
 def test_a_disk_that_becomes_full_leaves_no_half_line_in_a_log(tmp_path: Path) -> None:
-    """The kernel takes of a write what still fits, and the next line was once written behind the half one."""
+    """The kernel writes as much as fits. The next line must not be appended to the partial one."""
 
     class Scarce(FileIO):
         def write(self, data: Any, /) -> int:
@@ -360,8 +354,8 @@ def test_a_disk_that_becomes_full_leaves_no_half_line_in_a_log(tmp_path: Path) -
     assert (tmp_path / "events.log").read_text() == "before\none line\nafter\n"
 
 
-def test_what_a_node_cannot_log_for_want_of_room_is_not_told_in_a_traceback(capsys: pytest.CaptureFixture[str]) -> None:
-    """It was written to the same file, as soon as that had room for the beginning of it."""
+def test_log_write_on_a_full_disk_prints_no_traceback(capsys: pytest.CaptureFixture[str]) -> None:
+    """The traceback would go to the same full file."""
 
     class Full(StringIO):
         def write(self, text: str, /) -> int:
@@ -374,8 +368,8 @@ def test_what_a_node_cannot_log_for_want_of_room_is_not_told_in_a_traceback(caps
     assert "our own mistake" in capsys.readouterr().err
 
 
-def test_a_runner_does_not_need_room_for_its_log() -> None:
-    """It ended with the first line that found none, and with it the jobs of its node."""
+def test_runner_survives_a_full_log_disk() -> None:
+    """If the runner exited, the node's jobs would die with it."""
     stderr, full = os.dup(2), os.open("/dev/full", os.O_WRONLY)
     try:
         os.dup2(full, 2)
@@ -386,7 +380,7 @@ def test_a_runner_does_not_need_room_for_its_log() -> None:
         os.close(full)
 
 
-def test_who_starts_a_dead_node_again_does_not_need_room_to_say_so() -> None:
+def test_respawn_survives_a_full_log_disk() -> None:
     respawn._say(Path("/dev/full"), "the node died")
 
 

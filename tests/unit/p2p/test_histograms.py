@@ -1,4 +1,4 @@
-"""What threads count while they work."""
+"""Thread-safe histograms, recent maxima and request counts."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from p2p.histograms import REQUEST_BOUNDS, WRITE_BOUNDS, Histogram, RecentMaximu
     [(0.0, 0.1), (0.1, 0.1), (0.100001, 1.0), (1.0, 1.0), (1.1, None), (-5.0, 0.1)],
     ids=["zero", "on a bound", "just over", "the last bound", "beyond", "a clock that went back"],
 )
-def test_a_duration_is_counted_where_it_belongs(seconds: float, upto: float | None) -> None:
+def test_duration_is_counted_in_the_right_bucket(seconds: float, upto: float | None) -> None:
     histogram = Histogram((0.1, 1.0))
     histogram.observe(seconds)
     told = histogram.look()
@@ -23,7 +23,7 @@ def test_a_duration_is_counted_where_it_belongs(seconds: float, upto: float | No
     assert told.sum_seconds == max(seconds, 0.0)
 
 
-def test_a_look_never_contradicts_itself_while_another_thread_counts() -> None:
+def test_snapshot_is_consistent_while_another_thread_observes() -> None:
     histogram, stop = Histogram(WRITE_BOUNDS), threading.Event()
 
     def work() -> None:
@@ -48,11 +48,11 @@ def test_a_look_never_contradicts_itself_while_another_thread_counts() -> None:
     assert before.cumulative[-1] > 0
 
 
-def test_bounds_rise() -> None:
+def test_bounds_are_strictly_increasing() -> None:
     assert list(WRITE_BOUNDS) == sorted(set(WRITE_BOUNDS)) and list(REQUEST_BOUNDS) == sorted(set(REQUEST_BOUNDS))
 
 
-def test_the_worst_is_forgotten_after_its_time_and_not_by_who_looks() -> None:
+def test_recent_maximum_expires_with_time_and_not_on_reading() -> None:
     worst = RecentMaximum(seconds=60)
     worst.observe(10.0, 0.5)
     worst.observe(10.9, 0.2)
@@ -65,7 +65,7 @@ def test_the_worst_is_forgotten_after_its_time_and_not_by_who_looks() -> None:
     assert len(worst._largest) <= 60, "it keeps a minute and no more"
 
 
-def test_what_is_held_open_is_counted_and_not_timed() -> None:
+def test_long_lived_requests_are_counted_but_not_timed() -> None:
     traffic = Traffic()
     traffic.served("/events", "GET", "2xx", None)
     traffic.served("/jobs", "POST", "2xx", 0.02)

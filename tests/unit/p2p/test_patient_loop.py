@@ -1,4 +1,4 @@
-"""Timers that may be late ring together; the others are exact."""
+"""Long timers are coalesced, and all others are exact."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ def loop(monkeypatch: pytest.MonkeyPatch) -> Iterator[PatientLoop]:
 @pytest.mark.parametrize(
     ("delay", "rings"), [(0, 1000.03), (0.2, 1000.23), (1.0, 1001.2), (1.17, 1001.2), (30, 1030.2)]
 )
-def test_only_a_long_delay_ends_with_others(loop: PatientLoop, delay: float, rings: float) -> None:
+def test_only_long_delays_are_coalesced(loop: PatientLoop, delay: float, rings: float) -> None:
     assert loop.call_later(delay, print).when() == pytest.approx(rings)
 
 
-def test_a_moment_is_kept(loop: PatientLoop) -> None:
+def test_call_at_is_exact(loop: PatientLoop) -> None:
     assert loop.call_at(1005.01, print).when() == 1005.01
 
 
-def test_a_time_limit_ends_with_others(loop: PatientLoop) -> None:
+def test_long_timeouts_are_coalesced(loop: PatientLoop) -> None:
     limit = asyncio.Timeout(None)
     assert loop.call_at(1001.03, limit.expired).when() == pytest.approx(1001.2)
     assert loop.call_at(1000.23, limit.expired).when() == 1000.23

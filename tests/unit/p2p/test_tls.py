@@ -1,4 +1,4 @@
-"""A node's certificate, looked at before anybody relies on it, and renewed in place."""
+"""A node's certificate is validated at startup and can be renewed in place."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def ours(tmp_path: Path) -> Authority:
     return Authority(tmp_path / "ours")
 
 
-async def test_why_a_peer_could_not_be_asked_is_said_as_the_system_says_it() -> None:
+async def test_connection_error_uses_the_systems_message() -> None:
     async with aiohttp.ClientSession() as session:
         for host, words in (("127.0.0.1", "Connection refused"), ("no-such-host.invalid", "[A-Za-z ]*[Nn]ame[a-z ]*")):
             with pytest.raises(aiohttp.ClientConnectorError) as raised:
@@ -34,7 +34,7 @@ def theirs(tmp_path: Path) -> Authority:
     return Authority(tmp_path / "theirs", "another CA")
 
 
-def test_nodes_of_one_ca_trust_each_other_whatever_they_are_called(ours: Authority) -> None:
+def test_nodes_of_one_ca_trust_each_other_regardless_of_name(ours: Authority) -> None:
     one, other = Tls(*ours.issue("n1"), ours.ca), Tls(*ours.issue("n2"), ours.ca)
     told = _shake_hands(one.server.newest, other.client.newest)
     assert told["subject"] == ((("commonName", "n1"),),)
@@ -52,7 +52,7 @@ def test_nodes_of_one_ca_trust_each_other_whatever_they_are_called(ours: Authori
     ],
     ids=["expired", "not yet valid", "not for clients", "not for servers"],
 )
-def test_a_certificate_that_peers_would_refuse_is_refused_at_the_start(
+def test_certificate_that_peers_would_reject_is_rejected_at_startup(
     ours: Authority, how: dict[str, object], words: str
 ) -> None:
     with pytest.raises(TlsError) as error:
@@ -60,12 +60,12 @@ def test_a_certificate_that_peers_would_refuse_is_refused_at_the_start(
     assert str(error.value) == f"tls_cert {ours.folder}/n1.pem would be refused by this cluster's nodes: {words}"
 
 
-def test_a_certificate_of_another_ca_is_refused(ours: Authority, theirs: Authority) -> None:
+def test_certificate_of_another_ca_is_rejected(ours: Authority, theirs: Authority) -> None:
     with pytest.raises(TlsError, match=r"n1\.pem would be refused .*: it is not of the CA"):
         Tls(*theirs.issue("n1"), ours.ca)
 
 
-def test_files_that_are_none_are_named(ours: Authority, theirs: Authority, tmp_path: Path) -> None:
+def test_missing_or_invalid_files_are_named(ours: Authority, theirs: Authority, tmp_path: Path) -> None:
     cert, key = ours.issue("n1")
     _, other_key = ours.issue("n2")
     nothing, rubbish = tmp_path / "nothing", tmp_path / "rubbish"
@@ -85,7 +85,7 @@ def test_files_that_are_none_are_named(ours: Authority, theirs: Authority, tmp_p
 
 
 @pytest.mark.parametrize("mode", [0o640, 0o604, 0o620])
-def test_a_key_that_others_can_read_is_refused(ours: Authority, mode: int) -> None:
+def test_key_that_others_can_read_is_rejected(ours: Authority, mode: int) -> None:
     cert, key = ours.issue("n1")
     key.chmod(mode)
     with pytest.raises(TlsError, match=r"tls_key .* can be read by others; run: chmod 600"):
@@ -105,7 +105,7 @@ def test_a_renewed_certificate_is_used_by_the_next_connection(ours: Authority) -
     assert ssl.cert_time_to_seconds(told["notAfter"]) == tls.expires_at
 
 
-def test_a_bad_renewal_is_told_once_and_changes_nothing(ours: Authority, theirs: Authority) -> None:
+def test_bad_renewal_is_reported_once_and_changes_nothing(ours: Authority, theirs: Authority) -> None:
     tls = Tls(*ours.issue("n1"), ours.ca)
     before = tls.server.newest
     theirs.issue("n1", into=ours.folder)
@@ -115,7 +115,7 @@ def test_a_bad_renewal_is_told_once_and_changes_nothing(ours: Authority, theirs:
     assert tls.server.newest is before
 
 
-def test_a_ca_that_is_taken_away_is_trusted_no_more(ours: Authority, theirs: Authority) -> None:
+def test_removed_ca_is_not_trusted_after_a_refresh(ours: Authority, theirs: Authority) -> None:
     cert, key = ours.issue("n1")
     ca = ours.folder / "both.pem"
     ca.write_bytes(ours.ca.read_bytes() + theirs.ca.read_bytes())

@@ -1,4 +1,4 @@
-"""Whose traces they are, as the collector is told."""
+"""The resource attributes of exported traces, and the counting of dropped ones."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def tracer(leads: bool = True) -> Tracer:
     )
 
 
-def test_the_environment_names_the_service_as_the_page_says(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_otel_variables_set_the_resource_attributes(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("OTEL_SERVICE_NAME", "training")
     monkeypatch.setenv("OTEL_RESOURCE_ATTRIBUTES", "deployment.environment=lab,service.instance.id=box")
     told = tracer().resource.attributes
@@ -32,7 +32,7 @@ def test_the_environment_names_the_service_as_the_page_says(monkeypatch: pytest.
     assert told["service.version"] == "1.2"
 
 
-def test_otherwise_it_has_a_name_of_its_own(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_default_service_name_and_instance(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("OTEL_SERVICE_NAME", raising=False)
     monkeypatch.delenv("OTEL_RESOURCE_ATTRIBUTES", raising=False)
     told = tracer().resource.attributes
@@ -40,8 +40,8 @@ def test_otherwise_it_has_a_name_of_its_own(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @pytest.mark.parametrize("leads", [True, False])
-def test_what_a_leader_drops_because_too_many_wait_is_counted(monkeypatch: pytest.MonkeyPatch, leads: bool) -> None:
-    """A follower keeps them for a while in case it leads soon: nothing is lost by its forgetting them."""
+def test_only_a_leader_counts_traces_dropped_from_a_full_buffer(monkeypatch: pytest.MonkeyPatch, leads: bool) -> None:
+    """A follower buffers them only in case it becomes leader, so dropping them loses nothing."""
     monkeypatch.setattr("p2p.tracing.MAX_WAITING", 3)
     full = tracer(leads)
     full.on_events([(n, Event(E.WORK_COMPLETED, n, {"job": f"j{n}"})) for n in range(8)])

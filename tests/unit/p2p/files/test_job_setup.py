@@ -1,4 +1,4 @@
-"""What is done once a node before jobs run in copies of a folder."""
+"""A job's setup command runs once per node, before jobs run in copies of the prepared folder."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.unit.p2p.filestore.on_threads import FilesOnThreads
 
 
 class Workplace:
-    """A node's folders, and the folder `mine` that jobs want to run in."""
+    """A node's folders, and the project folder `mine` that the jobs use."""
 
     def __init__(self, folder: Path) -> None:
         self.folder, self.files, self.mine = folder, FilesOnThreads(folder / "files"), folder / "mine"
@@ -43,19 +43,19 @@ async def place(tmp_path: Path) -> AsyncIterator[Workplace]:
     place.files.stop()
 
 
-async def test_jobs_that_begin_together_wait_for_one_run(place: Workplace) -> None:
+async def test_concurrent_jobs_share_one_setup_run(place: Workplace) -> None:
     line = f"echo x >> {place.folder}/runs; cat train.py > made; echo ${{P2P_JOB_ID-nobody}} >> made"
     found = await asyncio.gather(*(place.setup.folder_for(place.job(f"j{n}", line)) for n in range(30)))
     assert (place.folder / "runs").read_text() == "x\n"
     assert len(set(found)) == 1 and found[0] is not None
-    assert (found[0] / "made").read_text() == "print(1)nobody\n", "it is set up for no job in particular"
+    assert (found[0] / "made").read_text() == "print(1)nobody\n", "setup runs without a job's variables"
     later = JobSetup(place.files, place.folder / "setup", lambda job: {})  # type: ignore[arg-type]
     later.tidy()
     assert await later.folder_for(place.job("later", line)) == found[0], "after a restart of the node too"
     assert (place.folder / "runs").read_text() == "x\n"
 
 
-async def test_a_failure_is_one_run_and_one_sentence_and_is_tried_again_later(
+async def test_failed_setup_runs_once_fails_all_jobs_and_is_retried_later(
     place: Workplace, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     line = f"echo x >> {place.folder}/runs; echo first; echo 'no compiler' >&2; exit 3"
@@ -71,10 +71,10 @@ async def test_a_failure_is_one_run_and_one_sentence_and_is_tried_again_later(
     monkeypatch.setattr(job_setup, "REMEMBERED_SECONDS", 0.0)
     await asyncio.gather(place.setup.folder_for(place.job("later", line)), return_exceptions=True)
     assert (place.folder / "runs").read_text() == "x\nx\n"
-    assert (jobs[0].folder / "stderr").read_text() == "first\nno compiler\n", "it has a log of its own"
+    assert (jobs[0].folder / "stderr").read_text() == "first\nno compiler\n", "each job has its own copy of the log"
 
 
-async def test_all_its_processes_end_when_the_last_job_that_waits_is_cancelled(place: Workplace) -> None:
+async def test_setup_is_killed_when_the_last_waiting_job_is_cancelled(place: Workplace) -> None:
     pids = place.folder / "pids"
     line = f"setsid sh -c 'sleep 1000 & wait' & sleep 1000 & echo $! $$ > {pids}.new; mv {pids}.new {pids}; wait"
     first, second = (asyncio.create_task(place.setup.folder_for(place.job(id, line))) for id in ("a", "b"))
@@ -96,7 +96,7 @@ def _folder_of(pid: Path) -> str:
         return ""
 
 
-async def test_it_is_held_to_the_time_limit_of_the_job(place: Workplace) -> None:
+async def test_setup_is_subject_to_the_jobs_time_limit(place: Workplace) -> None:
     with pytest.raises(SetupFailed, match=r"its setup was killed after 0\.5 s, the time limit of the job: sleep 1000"):
         await place.setup.folder_for(place.job("a", "sleep 1000", timeout_seconds=0.5))
 

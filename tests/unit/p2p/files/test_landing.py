@@ -69,7 +69,7 @@ def test_equal_files_are_recognized_by_their_time_or_else_by_their_content(
     assert not list(laptop.cache.rglob("fetched/*")), "a final result needs no list"
 
 
-def test_missing_files_come_again_unless_a_file_of_the_user_is_in_the_way(laptop: Laptop) -> None:
+def test_missing_files_are_fetched_again_unless_a_users_file_is_in_the_way(laptop: Laptop) -> None:
     laptop.fetch(TREE)
     for name in ("a", "link", "below/b"):
         (laptop.out / name).unlink()

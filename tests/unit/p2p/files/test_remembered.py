@@ -1,4 +1,4 @@
-"""A folder that has hardly changed is not read again, and what has changed always is."""
+"""A rescan skips unchanged files and always reads changed ones."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ OLD = time.time() - 100
 
 
 class Watched:
-    """A folder whose files were written long ago, as far as the clock says that is asked."""
+    """A folder whose file reads are recorded. `later_ns` advances the clock to make its files look old."""
 
     def __init__(self, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.folder, self.cache, self.read = path / "folder", path / "cache", list[bytes]()
@@ -33,7 +33,7 @@ class Watched:
         monkeypatch.setattr(scanning, "_read", read)
 
     def scan(self) -> tuple[Tree, list[bytes]]:
-        """The tree, and which files were read for it."""
+        """Return the tree and the files that were read."""
         self.read.clear()
         tree = scan(self.folder, remembered=RememberedFolder(self.folder, self.cache)).tree
         return tree, sorted(self.read)
@@ -48,23 +48,23 @@ def watched(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Watched:
     return folder
 
 
-def test_only_what_has_changed_is_read_again(watched: Watched) -> None:
+def test_only_changed_files_are_read_again(watched: Watched) -> None:
     first, read = watched.scan()
     assert read == [b"a", b"b"]
     assert watched.scan() == (first, [])
     (watched.folder / "b").write_text("c")
-    os.utime(watched.folder / "b", (OLD, OLD))  # as an archive sets it; the inode's own time tells all the same
+    os.utime(watched.folder / "b", (OLD, OLD))  # as when extracting an archive; the ctime still changes
     second, read = watched.scan()
     assert (second.root != first.root, read) == (True, [b"b"])
 
 
-def test_what_was_changed_a_moment_ago_is_read_again(watched: Watched) -> None:
+def test_recently_changed_files_are_read_again(watched: Watched) -> None:
     watched.later_ns = 0
     watched.scan()
     assert watched.scan()[1] == [b"a", b"b"]
 
 
-def test_what_is_remembered_may_be_lost_or_damaged(watched: Watched) -> None:
+def test_corrupt_or_read_only_cache_is_tolerated(watched: Watched) -> None:
     first, _ = watched.scan()
     (remembered,) = watched.cache.iterdir()
     for damage in (b"", b"\x93", b"\x92\x02\x90"):

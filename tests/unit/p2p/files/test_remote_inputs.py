@@ -1,4 +1,4 @@
-"""Inputs that are URLs come once a node, and again when they have changed."""
+"""URL inputs are downloaded once per node, and again when they change."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.unit.p2p.filestore.on_threads import FilesOnThreads
 
 
 class Server(ThreadingHTTPServer):
-    """Serves `content` under every path but /gone, and breaks off after `breaks_after` bytes, once."""
+    """Serves `content` at every path except /gone. If `breaks_after` is set, disconnects once after that many bytes."""
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), _Handler)
@@ -81,7 +81,7 @@ async def files(tmp_path: Path) -> AsyncIterator[FilesOnThreads]:
 
 
 async def bring(files: FilesOnThreads, url: str) -> dict[str, bytes]:
-    """What a job finds: the files by their path; that of a single file is empty."""
+    """Return the input's files by path. A single file has the empty path."""
     found = await RemoteInputs(files).brought({"data": {"url": url}})  # type: ignore[arg-type]
     tree = files.store.tree(str(found["data"]["root"]))
     return {entry.path.decode(): files.store.object_path(entry.object).read_bytes() for entry in tree.entries}
@@ -103,13 +103,13 @@ async def test_a_file_is_fetched_once_and_again_when_it_has_changed(
     assert await bring(files, url) == {"": b"second"}
 
 
-async def test_a_download_that_breaks_off_goes_on_where_it_was(files: FilesOnThreads, server: Server) -> None:
+async def test_interrupted_download_is_resumed(files: FilesOnThreads, server: Server) -> None:
     server.content, server.breaks_after = b"0123456789" * 1000, 4_567
     assert await bring(files, f"{server.url}/x") == {"": server.content}
     assert server.answered == {200: 1, 206: 1}
 
 
-async def test_what_is_not_there_is_named_without_its_password(files: FilesOnThreads, server: Server) -> None:
+async def test_not_found_error_omits_the_query_string(files: FilesOnThreads, server: Server) -> None:
     with pytest.raises(Unavailable) as caught:
         await bring(files, f"{server.url}/gone?signature=secret")
     assert str(caught.value) == f"{server.url}/gone: 404 Not Found"
@@ -175,7 +175,7 @@ def test_error_of_a_driver_does_not_show_the_password(tmp_path: Path, monkeypatc
     assert "cannot open ftp://ann:***@host.example/x" in (tmp_path / remote_fetch.ANSWER).read_text()
 
 
-async def test_a_server_that_is_away_leaves_jobs_the_copy_that_is_here(
+async def test_cached_copy_is_used_if_the_server_is_unavailable(
     files: FilesOnThreads, server: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url = f"{server.url}/x"
@@ -190,7 +190,7 @@ class _Away(_Handler):
         self.send_error(403)
 
 
-async def test_a_folder_comes_through_fsspec(
+async def test_folder_is_fetched_through_fsspec(
     files: FilesOnThreads, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pytest.importorskip("fsspec")
@@ -205,7 +205,7 @@ async def test_a_folder_comes_through_fsspec(
     assert await bring(files, url) == {"a b/x.txt": b"new", "y": b"2"}
 
 
-def test_a_key_that_leads_out_of_the_folder_is_refused_by_name(tmp_path: Path) -> None:
+def test_key_that_leads_out_of_the_folder_is_rejected_by_name(tmp_path: Path) -> None:
     memory = pytest.importorskip("fsspec.implementations.memory")
     memory.MemoryFileSystem.store["/data/../../out"] = memory.MemoryFile(None, "/data/../../out", b"x")
     memory.MemoryFileSystem.store["/data/in"] = memory.MemoryFile(None, "/data/in", b"x")

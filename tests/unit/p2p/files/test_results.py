@@ -1,4 +1,4 @@
-"""What is a job's result, where it goes, and what is said of a job without one."""
+"""Which files count as a job's result, where they are fetched to, and the message if there are none."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def a_job(state: str, *outputs: tuple[int, int, bool], attempt: int = 2, **more:
         (["a.1", "b"], "out", ["out/a", "out/b"]),
     ],
 )
-def test_one_job_has_the_folder_to_itself_and_several_have_one_each(
+def test_single_job_uses_the_folder_and_several_get_subfolders(
     ids: list[str], folder: str | None, found: list[str]
 ) -> None:
     assert [str(place.folder) for place in places(ids, Path(folder) if folder else None)] == found
@@ -51,12 +51,12 @@ def a_snapshot(attempt: int, *ranks: int, final: bool = False) -> dict[str, obje
 
 
 def chosen(record: dict[str, object], **options: Any) -> tuple[object, ...] | None:
-    """(roots, folder, time, whether it is partial)."""
+    """Return (roots, folder, time, whether it is partial)."""
     left = left_by(record, folder_of(record, OUT), Choice(**options))
     return left and (" ".join(part.root for part in left.parts), str(left.into), left.at, left.is_partial)
 
 
-def test_only_what_the_completed_attempt_has_left_is_the_result() -> None:
+def test_only_outputs_of_the_completed_attempt_are_the_result() -> None:
     tried_twice = a_job("completed", (2, 0, True), (1, 0, False), snapshot=a_snapshot(2, 0))
     assert chosen(tried_twice) == chosen(tried_twice, attempt=2) == ("20", "out", 5.0, False)
     assert chosen(tried_twice, attempt=1) == ("10", "out/attempt-1", None, False)
@@ -88,7 +88,7 @@ def test_a_snapshot_stands_in_for_an_attempt_that_published_nothing() -> None:
     assert chosen(a_job("running", snapshot=a_snapshot(2, 0)), attempt=2) == ("outputs0", "out/attempt-2", 4.0, True)
 
 
-def test_a_member_that_ended_well_in_a_failed_attempt_of_its_gang_left_no_result() -> None:
+def test_successful_member_of_a_failed_gang_attempt_has_no_result() -> None:
     gang = a_job("completed", (2, 1, True), (1, 0, True), (1, 1, False), nodes=2)
     assert chosen(gang) == ("21", "out", 5.0, False)
     assert chosen(a_job("running", (2, 0, True), nodes=2), completed=True) is None
@@ -112,7 +112,7 @@ def test_jobs_without_files_are_named_together_with_what_to_do() -> None:
     assert why_nothing([declared], Choice())[0][0] == "j: completed, and left no files in runs"
 
 
-def test_the_result_and_what_else_was_left_have_a_line_each() -> None:
+def test_result_and_other_outputs_are_listed_on_separate_lines() -> None:
     job = a_job("completed", (2, 0, True), (1, 0, False))
     assert list(show_jobs.files_left(job)) == [
         "1 file, 3 B: p2pctl fetch j",

@@ -1,4 +1,4 @@
-"""What a folder becomes as it is read: right, or refused by name."""
+"""Scanning a folder gives an accurate tree, or an error that names the offending file."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from p2p.files.tree import BadTree
 
 
 def contents(scanned: Scanned) -> dict[str, str | int]:
-    """path -> the size of a file, the target of a link, "" for an empty folder"""
+    """Map each path to the file's size, the link's target, or "" for an empty folder."""
     return {
         os.fsdecode(entry.path): entry.size if entry.is_file else os.fsdecode(entry.content)
         for entry in scanned.tree.entries
     }
 
 
-def test_files_folders_links_and_permissions_are_as_they_were(tmp_path: Path) -> None:
+def test_files_folders_links_and_permissions_are_preserved(tmp_path: Path) -> None:
     (tmp_path / "empty folder").mkdir()
     (tmp_path / "run").write_text("x")
     (tmp_path / "run").chmod(0o4755)
@@ -63,9 +63,7 @@ def test_ten_thousand_files_in_one_folder_are_read(tmp_path: Path) -> None:
         ("../../folder/other", "../other"),
     ],
 )
-def test_a_link_inside_the_folder_leads_to_the_same_place_wherever_the_folder_is(
-    tmp_path: Path, target: str, kept: str
-) -> None:
+def test_links_inside_the_folder_become_relative(tmp_path: Path, target: str, kept: str) -> None:
     top, linked = tmp_path / "folder", tmp_path / "linked"
     (top / "sub").mkdir(parents=True)
     linked.symlink_to(top)
@@ -74,7 +72,7 @@ def test_a_link_inside_the_folder_leads_to_the_same_place_wherever_the_folder_is
 
 
 @pytest.mark.parametrize("target", ["/etc/passwd", "../../outside", "{top}/../outside", "{top}2/x", "a/../../../x"])
-def test_a_link_that_leads_out_is_refused_by_name(tmp_path: Path, target: str) -> None:
+def test_link_that_leads_out_is_rejected_by_name(tmp_path: Path, target: str) -> None:
     top = tmp_path / "folder"
     (top / "sub").mkdir(parents=True)
     (top / "sub/link").symlink_to(target.format(top=top))
@@ -83,7 +81,7 @@ def test_a_link_that_leads_out_is_refused_by_name(tmp_path: Path, target: str) -
     assert "sub/link" in scan(top, lenient=True).skipped[0]
 
 
-def test_all_that_cannot_travel_is_named_at_once(tmp_path: Path) -> None:
+def test_all_unsendable_files_are_reported_in_one_error(tmp_path: Path) -> None:
     for number in range(5):
         (tmp_path / f"out{number}").symlink_to("/mnt/data")
     with pytest.raises(BadTree, match=r"'out\d' .*; 'out\d' .*; 'out\d' .*; and 2 more$"):
@@ -92,7 +90,7 @@ def test_all_that_cannot_travel_is_named_at_once(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("size", [10, CHUNK_BYTES + 10], ids=["small", "large"])
 @pytest.mark.parametrize("times", [1, 100], ids=["once", "always"])
-def test_a_file_that_changes_while_it_is_read_is_read_again_or_refused_by_name(
+def test_file_that_changes_during_the_scan_is_reread_or_rejected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, size: int, times: int
 ) -> None:
     file = tmp_path / "log"
@@ -116,7 +114,7 @@ def test_a_file_that_changes_while_it_is_read_is_read_again_or_refused_by_name(
             scan(tmp_path)
 
 
-def test_what_may_not_be_read_is_refused_by_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreadable_files_are_rejected_by_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "folder").mkdir()
     (tmp_path / "file").touch()
     (tmp_path / "fine").touch()
@@ -129,7 +127,7 @@ def test_what_may_not_be_read_is_refused_by_name(tmp_path: Path, monkeypatch: py
 
         return refuse
 
-    monkeypatch.setattr(os, "open", refusing(os.open))  # the tests may run as a user who may read everything
+    monkeypatch.setattr(os, "open", refusing(os.open))  # the tests may run as root
     monkeypatch.setattr(os, "scandir", refusing(os.scandir))
     with pytest.raises(BadTree) as refused:
         scan(tmp_path)
@@ -140,13 +138,13 @@ def test_what_may_not_be_read_is_refused_by_name(tmp_path: Path, monkeypatch: py
     assert (contents(scanned), len(scanned.skipped)) == ({"fine": 0}, 2)
 
 
-def test_what_is_gone_by_now_is_left_out(tmp_path: Path) -> None:
+def test_files_deleted_before_the_scan_are_skipped(tmp_path: Path) -> None:
     (tmp_path / "was a folder").touch()
     (tmp_path / "there").touch()
     assert contents(scan(tmp_path, [b"gone", b"was a folder/x", b"there"])) == {"there": 0}
 
 
-def test_a_single_file_may_be_named_by_a_link_and_is_no_pipe(tmp_path: Path) -> None:
+def test_single_file_may_be_a_link_but_not_a_pipe(tmp_path: Path) -> None:
     (tmp_path / "step-100.pt").write_text("weights")
     (tmp_path / "latest.pt").symlink_to("step-100.pt")
     scanned = scan(tmp_path / "latest.pt")

@@ -1,4 +1,4 @@
-"""Lists of files as anybody may send them: what could write outside of its folder is refused, by name."""
+"""Validation of untrusted file lists: entries that could write outside the folder are rejected by name."""
 
 from __future__ import annotations
 
@@ -54,9 +54,7 @@ def sent(*entries: tuple[object, ...]) -> bytes:
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_a_list_that_leads_out_of_its_folder_or_contradicts_itself_is_refused_by_name(
-    entries: list[Entry], named: str
-) -> None:
+def test_escaping_or_inconsistent_list_is_rejected_by_name(entries: list[Entry], named: str) -> None:
     with pytest.raises(BadTree) as refused:
         decode(sent(*entries))
     assert named in str(refused.value)
@@ -79,13 +77,13 @@ def test_a_list_that_leads_out_of_its_folder_or_contradicts_itself_is_refused_by
         msgpack.packb([VERSION, []]) + b"more",
     ],
 )
-def test_what_is_no_list_of_files_is_refused_and_nothing_worse(raw: bytes) -> None:
+def test_malformed_list_raises_bad_tree(raw: bytes) -> None:
     with pytest.raises(BadTree):
         decode(raw)
 
 
 @given(st.recursive(st.integers() | st.binary() | st.none(), lambda inner: st.lists(inner, max_size=5), max_leaves=20))
-def test_any_other_message_is_refused_too(value: object) -> None:
+def test_arbitrary_message_round_trips_or_raises_bad_tree(value: object) -> None:
     try:
         raw = msgpack.packb([VERSION, value])
     except OverflowError:
@@ -102,7 +100,7 @@ ENTRIES = st.one_of(st.builds(file, PATHS), st.builds(folder, PATHS), st.builds(
 
 
 def _leads_in_circles(link: Path) -> bool:
-    """The kernel follows such a link nowhere; what Python's `realpath` makes of it then may be anything."""
+    """Return whether the link is a loop. The kernel cannot follow it, and `realpath` gives an arbitrary result."""
     try:
         link.stat()
     except OSError as error:
@@ -111,7 +109,7 @@ def _leads_in_circles(link: Path) -> bool:
 
 
 @given(st.lists(ENTRIES, max_size=6))
-def test_whatever_is_accepted_stays_inside_when_the_kernel_follows_it(
+def test_links_of_an_accepted_tree_resolve_inside_the_folder(
     tmp_path_factory: pytest.TempPathFactory, entries: list[Entry]
 ) -> None:
     try:
@@ -136,7 +134,7 @@ def test_whatever_is_accepted_stays_inside_when_the_kernel_follows_it(
             assert Path(os.path.realpath(top / os.fsdecode(entry.path))).is_relative_to(top)
 
 
-def test_equal_folders_have_equal_roots_and_any_difference_another() -> None:
+def test_roots_are_equal_exactly_for_equal_folders() -> None:
     one = tree_of([file(b"b"), file(b"a")])
     assert one.root == tree_of([file(b"a"), file(b"b")]).root
     others = [[file(b"a")], [file(b"a"), file(b"b", b"y")], [file(b"a"), file(b"b", mode=0o755)]]
@@ -151,11 +149,9 @@ def test_a_large_file_cannot_be_given_the_id_of_a_small_one() -> None:
 
 
 @given(st.sets(st.integers(0, 4)), st.integers(1, 10 << 20), st.integers(1, 3))
-def test_parts_are_named_as_ranges_and_asked_for_in_batches_that_leave_none_out(
-    wanted: set[int], size: int, spans: int
-) -> None:
+def test_part_ranges_round_trip_and_batches_cover_all_parts(wanted: set[int], size: int, spans: int) -> None:
     parts = Parts(tree_of([file(b"a", LARGE), file(b"b", LARGE), file(b"c", b"small"), file(b"d"), file(b"e", b"")]))
-    assert len(parts) == 5  # equal files once, empty ones not at all
+    assert len(parts) == 5  # equal files count once, and empty ones have no parts
     numbers = sorted(wanted)
     if numbers:
         assert parts.parse(ranges(numbers)) == numbers
@@ -167,6 +163,6 @@ def test_parts_are_named_as_ranges_and_asked_for_in_batches_that_leave_none_out(
 @pytest.mark.parametrize(
     "text", ["", "5", "0-5", "1-0", "1,0", "0,0", "0-1,1", "-1", "a", "0,", "9" * 400, " 1", "1\n", "²"]
 )
-def test_ranges_that_name_no_parts_are_refused(text: str) -> None:
+def test_invalid_part_ranges_are_rejected(text: str) -> None:
     with pytest.raises(BadParts):
         Parts(tree_of([file(b"a", LARGE), file(b"b", b"y"), file(b"c", b"z")])).parse(text)

@@ -1,4 +1,4 @@
-"""A folder is sent to a node that takes it, breaks off, or refuses."""
+"""Uploading a folder to a node that disconnects or rejects it."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def folder(tmp_path: Path) -> Scanned:
     return scan(folder_of(tmp_path / "mine", 5))
 
 
-def test_what_had_come_before_it_broke_off_is_not_sent_again(
+def test_interrupted_upload_does_not_resend_received_parts(
     node: Source, folder: Scanned, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sending, "PAUSE_SECONDS", 0.0)
@@ -46,7 +46,7 @@ def test_what_had_come_before_it_broke_off_is_not_sent_again(
     assert len(node.sent) == len(set(node.sent))
 
 
-def test_a_node_that_refuses_before_it_has_read_all_is_quoted(node: Source, folder: Scanned) -> None:
+def test_rejection_during_the_upload_includes_the_nodes_message(node: Source, folder: Scanned) -> None:
     node.refuses = "there is no room"
     with Links().to(node.way) as link, pytest.raises(LinkRefused, match="there is no room"):
         upload(link, folder)

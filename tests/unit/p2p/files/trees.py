@@ -11,7 +11,7 @@ from p2p.files.scan import Scanned, scan
 from p2p.files.tree import Entry
 from p2p.filestore.store import Incoming, Store
 
-LARGE = bytes(range(256)) * (CHUNK_BYTES // 128) + b"the third chunk"  # of three chunks
+LARGE = bytes(range(256)) * (CHUNK_BYTES // 128) + b"the third chunk"  # three chunks
 
 
 def file(path: bytes, data: bytes = b"x", mode: int = 0o644) -> Entry:
@@ -30,7 +30,7 @@ def folder(path: bytes, mode: int = 0o755) -> Entry:
 
 
 def written(at: Path, files: dict[str, bytes]) -> Scanned:
-    """These files in a folder, and its tree."""
+    """Write `files` into the folder `at` and scan it."""
     for name, data in files.items():
         path = at / name
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -39,21 +39,21 @@ def written(at: Path, files: dict[str, bytes]) -> Scanned:
 
 
 def kept(store: Store, at: Path, files: dict[str, bytes]) -> str:
-    """Has the store take in a folder with these files; returns its root."""
+    """Add a folder with these files to the store and return its root."""
     scanned = written(at, files)
     store.add(scanned.tree, scanned.files, link=False)
     return scanned.tree.root
 
 
 def bring(arrival: Incoming, source: Scanned, numbers: list[int] | None = None) -> None:
-    """Writes parts as they would come from another node."""
+    """Write parts as if they were received from another node."""
     for number in arrival.missing() if numbers is None else numbers:
         part = arrival.parts[number]
         arrival.write(number, source.files[part.object].read_bytes()[part.offset :][: part.length])
 
 
 def look(at: Path) -> dict[str, object]:
-    """What is in a folder: content, targets of links, and None for folders; permissions of files."""
+    """Map each path in a folder to (content, mode) for a file, the target for a link, or None for a folder."""
     found: dict[str, object] = {}
     for path in sorted(at.rglob("*")):
         name = str(path.relative_to(at))

@@ -1,4 +1,4 @@
-"""A store with threads, as the node has it, and no node."""
+"""A store with a thread pool, for tests that need no node."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from p2p.filestore.store import Store
 
 
 class FilesOnThreads:
-    """What others need of `NodeFiles`."""
+    """The subset of `NodeFiles` that its callers use."""
 
     def __init__(self, folder: Path) -> None:
         self.store = Store(folder)

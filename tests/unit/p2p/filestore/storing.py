@@ -1,7 +1,7 @@
-"""A process that works on a store until it is killed (`test_store_kills`), and says on stdout what is done.
+"""A process for `test_store_kills` that modifies a store until it is killed, and prints each completed step.
 
-``python -m tests.unit.p2p.filestore.storing STORE SOURCES SEED OPERATIONS`` kills itself right before so many
-operations on files are done (0: never): a kill by the clock seldom comes between two of them.
+``python -m tests.unit.p2p.filestore.storing STORE SOURCES SEED OPERATIONS`` kills itself just before file operation
+number OPERATIONS (0: never), because a timed kill rarely lands between two operations.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ def say(*words: object) -> None:
 
 
 def arrive(store: Store, source: Scanned, rng: random.Random) -> None:
-    """As from several other nodes: in any order, and perhaps not to the end."""
+    """Receive a tree as if from several nodes: in random order, and sometimes incompletely."""
     arrival = store.receive(source.tree)
     numbers = arrival.missing()
     rng.shuffle(numbers)

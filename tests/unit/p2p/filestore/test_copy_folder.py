@@ -1,4 +1,4 @@
-"""A copy of a folder with a Python environment in it works without the folder."""
+"""A copy of a folder that contains a Python environment works without the original."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 from p2p.filestore.copy_folder import copy_folder
 
 
-def test_an_environment_works_in_the_copy_and_shares_only_what_its_installer_shared(tmp_path: Path) -> None:
+def test_copied_environment_works_and_keeps_only_the_installers_hard_links(tmp_path: Path) -> None:
     source, copy = tmp_path / "source", tmp_path / "else where" / "copy"
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", source / ".venv"], check=True)
     (packages,) = (source / ".venv/lib").glob("python*/site-packages")

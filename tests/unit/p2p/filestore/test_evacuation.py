@@ -18,7 +18,7 @@ LONG_LIVED = {"a": False, "b": False}
 
 
 class Files:
-    """Stands in for the node's files and for the leader. Every tree is one file of 10 bytes."""
+    """A fake of the node's files and of the leader. Every tree is one file of 10 bytes."""
 
     def __init__(self, **holders: set[str]) -> None:
         self.having, self.full, self.given = holders, set[str](), list[tuple[str, str]]()
@@ -50,7 +50,7 @@ class Files:
         return small
 
     async def copy(self, staying: dict[str, bool]) -> Shortfall:
-        """Returns what was missing before."""
+        """Run one round of copying and return the shortfall before it."""
         self._idle.clear()
         before = await self.evacuation.survey(staying)
         await self._idle.wait()
@@ -90,7 +90,7 @@ async def test_one_copy_goes_to_a_long_lived_node() -> None:
     assert files.given == [("tree", "a")]
 
 
-async def test_a_full_node_is_passed_over_and_reported_once_no_other_is_left() -> None:
+async def test_full_node_is_skipped_and_reported_if_no_other_is_left() -> None:
     files = Files(tree={"a"})
     files.full = {"b"}
     await files.copy(LONG_LIVED)

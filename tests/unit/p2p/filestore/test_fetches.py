@@ -1,4 +1,4 @@
-"""One fetch for each tree, however many wait for it: how long it goes on, and when it ends."""
+"""All waiters for a tree share one fetch. These tests cover when it continues and when it stops."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.unit.p2p.files.sources import Source, sources
 
 
 class Here:
-    """A node, and two others that have a tree. `ways` is where it may be had now."""
+    """A node, and two others that hold a tree. `ways` lists the sources that are currently available."""
 
     def __init__(self, folder: Path, others: list[Source]) -> None:
         self.others, self.root = others, others[0].tree.root
@@ -48,7 +48,7 @@ async def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
         await made.fetches.stop()
 
 
-async def test_a_tree_comes_once_its_nodes_are_back(here: Here) -> None:
+async def test_tree_is_fetched_once_a_source_is_available(here: Here) -> None:
     both = [asyncio.create_task(here.fetches.wait(here.fetches.begin(here.root, ()))) for _ in range(2)]
     await here.asked.wait()
     here.ways = [here.others[0].way]
@@ -58,8 +58,8 @@ async def test_a_tree_comes_once_its_nodes_are_back(here: Here) -> None:
     assert here.fetches.bytes_fetched == here.others[0].tree.size
 
 
-async def test_a_fetch_goes_on_for_as_long_as_something_comes(here: Here, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A node that breaks off after each part, and is given up each time."""
+async def test_fetch_continues_while_it_makes_progress(here: Here, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The source disconnects after each part, which fails the download each time."""
     monkeypatch.setattr(fetches, "PATIENCE_SECONDS", 0.0)
     monkeypatch.setattr(download, "TRIES", 1)
     source = here.others[0]
@@ -76,7 +76,7 @@ async def test_a_fetch_goes_on_for_as_long_as_something_comes(here: Here, monkey
     assert -9 in source.sent
 
 
-async def test_a_fetch_that_nobody_waits_for_any_more_ends(here: Here, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_fetch_is_cancelled_with_its_last_waiter(here: Here, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fetches, "UNWANTED_SECONDS", 0.0)
     source = here.others[0]
     source.send, here.ways = Source.hang, [source.way]
@@ -86,7 +86,7 @@ async def test_a_fetch_that_nobody_waits_for_any_more_ends(here: Here, monkeypat
     waiting[0].cancel()
     await asyncio.wait([waiting[0]])
     await asyncio.sleep(0)
-    assert not fetch.task.done(), "the other still wants it"
+    assert not fetch.task.done(), "one waiter remains"
     waiting[1].cancel()
     await asyncio.wait([waiting[1], fetch.task], timeout=HUNG)
     assert fetch.task.cancelled()

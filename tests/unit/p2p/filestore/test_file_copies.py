@@ -1,4 +1,4 @@
-"""The leader keeps as many copies of files as are asked for: who takes one, when, and from how many."""
+"""The leader maintains the required number of copies: which node gets one, when, and how many concurrently."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ class Cluster(Gossip):
 
 
 class Keeper:
-    """The loop of a leader n1, and what its nodes are asked for: they take it when told."""
+    """The replication loop of leader n1, with fake nodes that record and accept copy requests."""
 
     def __init__(self, office: LeaderWithWorkers) -> None:
         self.office, self.cluster = office, Cluster()
         self.asked: list[tuple[str, str]] = []
-        self.answers: dict[str, str] = {}  # why a node takes nothing
+        self.answers: dict[str, str] = {}  # node -> reason for rejecting copies
         self.small: set[str] = set()
         self.bundles: list[list[str]] = []
         self.settings = SimpleNamespace(copies=2, replace_after_seconds=PATIENCE)
@@ -62,7 +62,7 @@ class Keeper:
         self.office.apply(made)
 
     def join(self, node: str, *roots: str, free_bytes: int | None = None, **meta: object) -> None:
-        """A node that has these, and has said so."""
+        """Add a node that has reported these trees."""
         self.cluster.put(node, **meta)  # type: ignore[arg-type]
         report = FilesReport(node, "life", 1, roots, whole=True, free_bytes=free_bytes)
         assert self.office.dispatcher.files.report(report)
@@ -71,7 +71,7 @@ class Keeper:
         return str(self.office.dispatcher.files.absence(root))
 
     async def turn(self) -> list[tuple[str, str]]:
-        """Who was asked for what, until nobody is asked any more."""
+        """Run the loop until it sends no more requests, and return the (root, node) pairs it requested."""
         before = len(self.asked)
         while True:
             count = len(self.asked)
@@ -92,7 +92,7 @@ async def keeper(tmp_path: Path) -> AsyncIterator[Keeper]:
     office.close()
 
 
-async def test_what_a_dead_node_had_is_copied_once_it_stays_away(keeper: Keeper) -> None:
+async def test_files_of_a_dead_node_are_copied_after_the_delay(keeper: Keeper) -> None:
     keeper.name(A)
     keeper.join("n1", A)
     keeper.join("n2", A)
@@ -100,8 +100,8 @@ async def test_what_a_dead_node_had_is_copied_once_it_stays_away(keeper: Keeper)
     assert await keeper.turn() == []
     keeper.cluster.put("n2", State.DEAD)
     keeper.cluster.gone_for = PATIENCE - 1
-    assert await keeper.turn() == [], "it may only start anew"
-    assert keeper.office.dispatcher.files.holders(A) == {"n1"}, "and cannot be asked for it meanwhile"
+    assert await keeper.turn() == [], "it may only be restarting"
+    assert keeper.office.dispatcher.files.holders(A) == {"n1"}, "but it is not a source meanwhile"
     keeper.cluster.gone_for = PATIENCE
     assert await keeper.turn() == [(A, "n3")]
 
@@ -118,7 +118,7 @@ async def test_small_trees_of_a_long_backlog_are_copied_in_bundles(keeper: Keepe
     assert keeper.office.dispatcher.files.count("n2") == keeper.loop.stats["copies_made"] == 250
 
 
-async def test_what_every_node_is_to_have_comes_to_one_that_joins(keeper: Keeper) -> None:
+async def test_fully_replicated_files_are_copied_to_a_new_node(keeper: Keeper) -> None:
     keeper.name(A, copies=-1)
     keeper.name(B)
     keeper.join("n1", A, B)
@@ -128,7 +128,7 @@ async def test_what_every_node_is_to_have_comes_to_one_that_joins(keeper: Keeper
     assert await keeper.turn() == [(A, "n3")]
 
 
-async def test_a_new_leader_asks_for_nothing_before_it_knows_who_has_what(keeper: Keeper) -> None:
+async def test_new_leader_copies_nothing_before_all_nodes_have_reported(keeper: Keeper) -> None:
     keeper.name(A)
     keeper.join("n1", A)
     for late in ("n2", "n3"):
@@ -140,7 +140,7 @@ async def test_a_new_leader_asks_for_nothing_before_it_knows_who_has_what(keeper
     assert await keeper.turn() == []
 
 
-async def test_a_damaged_copy_is_made_anew_elsewhere_if_its_node_cannot(keeper: Keeper) -> None:
+async def test_corrupt_copy_is_replaced_elsewhere_if_its_node_rejects_it(keeper: Keeper) -> None:
     keeper.name(A)
     keeper.join("n1", A)
     keeper.join("n2", A)
@@ -151,13 +151,13 @@ async def test_a_damaged_copy_is_made_anew_elsewhere_if_its_node_cannot(keeper: 
     assert keeper.loop.stats == {"copies_made": 1, "copies_refused": 1}
 
 
-async def test_copies_are_given_on_by_those_who_have_them_and_few_at_a_time(keeper: Keeper) -> None:
+async def test_concurrent_copies_are_limited_per_holder_and_per_target(keeper: Keeper) -> None:
     keeper.gate.clear()
     keeper.name(A, copies=-1)
     keeper.join("n1", A)
     for number in range(2, 8):
         keeper.join(f"n{number}")
-    assert len(await keeper.turn()) == 2, "twice as many as have it"
+    assert len(await keeper.turn()) == 2, "two per holder"
     keeper.gate.set()
     assert {node for _, node in [*keeper.asked, *await keeper.turn()]} == {f"n{number}" for number in range(2, 8)}
     roots = many(MOST_PER_NODE + 1)

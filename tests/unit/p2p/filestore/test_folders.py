@@ -1,4 +1,4 @@
-"""Trees as folders: a job's own, and those that all jobs of a node share."""
+"""Unpacking trees into a job's private folder, and into folders that all jobs of a node share."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.unit.p2p.files.trees import LARGE, bring, look, written
 
 
 def odd(at: Path) -> Path:
-    """A folder with names and permissions that are seldom met."""
+    """Create a folder with unusual names and permissions."""
     for name in (
         b"with space",
         b"two\nlines",
@@ -53,7 +53,7 @@ def held(store: Store, folder: Path) -> str:
     return scanned.tree.root
 
 
-def test_a_folder_comes_out_as_it_went_in(tmp_path: Path) -> None:
+def test_folder_round_trips_through_the_store(tmp_path: Path) -> None:
     source, store = odd(tmp_path / "source"), Store(tmp_path / "store")
     root = held(store, source)
     with store.using(root) as tree:
@@ -61,25 +61,25 @@ def test_a_folder_comes_out_as_it_went_in(tmp_path: Path) -> None:
     assert look(tmp_path / "copy") == look(source)
     assert scan(tmp_path / "copy").tree.root == root
     assert stat.S_IMODE((tmp_path / "copy/read-only").stat().st_mode) == 0o555
-    # A job that writes changes nothing but its own.
+    # A job's writes affect only its own copy.
     (tmp_path / "copy/large").write_bytes(b"new")
     assert store.verify(root)
 
 
-def test_a_folder_is_there_whole_or_not_at_all(tmp_path: Path) -> None:
+def test_unpacking_is_atomic(tmp_path: Path) -> None:
     source, store = odd(tmp_path / "source"), Store(tmp_path / "store")
     root = held(store, source)
     store.object_path(scan(source / "same").tree.entries[0].object).unlink()
     with pytest.raises(Missing, match="gone"), store.using(root) as tree:
         unpack(tree, tmp_path / "copies/one", store.copy_object)
     assert not list((tmp_path / "copies").iterdir())
-    assert not store.has(root)  # so that it is fetched anew
+    assert not store.has(root)  # so that it is fetched again
 
 
 @pytest.mark.parametrize(
     "make", [Path.mkdir, Path.touch, lambda path: path.symlink_to("nowhere")], ids=["folder", "file", "link"]
 )
-def test_nothing_that_is_there_is_written_over(tmp_path: Path, make: Callable[[Path], None]) -> None:
+def test_existing_path_is_never_overwritten(tmp_path: Path, make: Callable[[Path], None]) -> None:
     make(tmp_path / "there")
     before = (tmp_path / "there").lstat()
     with pytest.raises(FileExistsError):
@@ -88,7 +88,7 @@ def test_nothing_that_is_there_is_written_over(tmp_path: Path, make: Callable[[P
     assert [path.name for path in tmp_path.iterdir()] == ["there"]
 
 
-def test_a_damaged_file_does_not_reach_a_job(tmp_path: Path) -> None:
+def test_corrupt_file_does_not_reach_a_job(tmp_path: Path) -> None:
     store = Store(tmp_path / "store")
     root = held(store, written(tmp_path / "source", {"f": b"right"}) and tmp_path / "source")
     entry = store.tree(root).entries[0]
@@ -99,7 +99,7 @@ def test_a_damaged_file_does_not_reach_a_job(tmp_path: Path) -> None:
     assert not store.has(root)
 
 
-def test_a_shared_folder_is_the_objects_themselves_and_made_once(tmp_path: Path) -> None:
+def test_shared_folder_hard_links_the_objects_and_is_created_once(tmp_path: Path) -> None:
     source, store = odd(tmp_path / "source"), Store(tmp_path / "store")
     tree = store.tree(held(store, source))
     folder = store.shared_folder(tree)
@@ -126,7 +126,7 @@ def test_read_only_shared_folder_of_an_older_release_becomes_writable(tmp_path: 
 
 
 def unlocked(path: Path) -> Path:
-    """What a job may do whose user is root, or the node's own."""
+    """Make a path writable, as a job can if it runs as root or as the node's user."""
     path.parent.chmod(0o755)
     path.chmod(0o755 if path.is_dir() else 0o644)
     return path
@@ -151,7 +151,7 @@ MESSES: dict[str, Callable[[Path], object]] = {
 
 
 @pytest.mark.parametrize("mess", MESSES.values(), ids=MESSES)
-def test_what_a_job_has_done_to_a_shared_folder_is_undone_before_the_next(
+def test_changes_to_a_shared_folder_are_undone_before_the_next_job(
     tmp_path: Path, mess: Callable[[Path], object]
 ) -> None:
     store = Store(tmp_path / "store")
@@ -167,7 +167,7 @@ def test_what_a_job_has_done_to_a_shared_folder_is_undone_before_the_next(
     assert stat.S_IMODE((folder / "sub").stat().st_mode) == 0o755
 
 
-def test_a_job_that_writes_through_a_link_costs_only_that_file(tmp_path: Path) -> None:
+def test_write_through_a_hard_link_invalidates_only_that_file(tmp_path: Path) -> None:
     store = Store(tmp_path / "store")
     source = written(tmp_path / "source", {"f": b"content", "g": b"g"})
     tree = store.tree(held(store, tmp_path / "source"))
@@ -183,7 +183,7 @@ def test_a_job_that_writes_through_a_link_costs_only_that_file(tmp_path: Path) -
     assert (store.shared_folder(tree) / "f").read_bytes() == b"content"
 
 
-def test_a_shared_folder_that_a_dying_node_left_half_made_is_made_anew(tmp_path: Path) -> None:
+def test_shared_folder_left_incomplete_by_a_crash_is_rebuilt(tmp_path: Path) -> None:
     store = Store(tmp_path / "store")
     written(tmp_path / "source", {"a/f": b"f", "b": b"b"})
     tree = store.tree(held(store, tmp_path / "source"))

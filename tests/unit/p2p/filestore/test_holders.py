@@ -1,4 +1,4 @@
-"""Who has which files: the reports of nodes, and what a node and its leader make of them."""
+"""How nodes report their files, and how the leader tracks the holders of each tree."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ A, B, C, D = "a", "b", "c", "d"
 
 
 class Node:
-    """n1, with a leader that hears its reports unless it is `deaf`."""
+    """Node n1, with a leader that receives its reports unless `deaf` is set."""
 
     lacking_bytes: int | None = None
 
@@ -39,12 +39,12 @@ class Node:
         return self.holders.report(report)
 
     async def turn(self) -> list[str]:
-        """What the leader believes that it has."""
+        """Run the loop once and return the trees that the leader lists for the node."""
         await self.loop.run_once()
         return [root for root in (A, B, C, D) if "n1" in self.holders.holders(root)]
 
 
-async def test_a_leader_knows_what_a_node_has_whatever_reports_are_lost() -> None:
+async def test_leader_learns_a_nodes_files_despite_lost_reports() -> None:
     node = Node()
     node.has = [A, B]
     assert await node.turn() == [A, B]
@@ -54,7 +54,7 @@ async def test_a_leader_knows_what_a_node_has_whatever_reports_are_lost() -> Non
     assert await node.turn() == [B, C]
     node.deaf = False
     assert await node.turn() == [C]
-    node.holders = FileHolders()  # another one
+    node.holders = FileHolders()  # a new leader
     node.led.leader.term = 2
     assert await node.turn() == [C]
     sent = node.reports
@@ -62,7 +62,7 @@ async def test_a_leader_knows_what_a_node_has_whatever_reports_are_lost() -> Non
     assert node.reports == sent, "nothing has changed"
 
 
-async def test_a_node_with_very_many_files_counts_once_all_are_told(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_report_in_several_parts_counts_only_when_complete(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(file_loops, "MOST_AT_ONCE", 1)
     node, seen = Node(), []
     report = node.holders.report
@@ -90,20 +90,20 @@ def holders() -> FileHolders:
     ("report", "taken"),
     [
         (("n1", "life", 2, (C,)), True),
-        (("n1", "life", 1, (A, B)), True),  # it came twice
+        (("n1", "life", 1, (A, B)), True),  # a duplicate
         (("n1", "life", 3, (C,)), False),
         (("n1", "other life", 2, (C,)), False),
         (("n3", "life", 1, (C,)), False),
     ],
     ids=["the next", "the same again", "one is missing", "the node has started anew", "a stranger"],
 )
-def test_a_change_counts_only_behind_the_report_before_it(
+def test_incremental_report_is_accepted_only_in_sequence(
     holders: FileHolders, report: Sequence[Any], taken: bool
 ) -> None:
     assert holders.report(FilesReport(*report)) is taken
 
 
-def test_the_dead_have_nothing_until_they_are_back(holders: FileHolders) -> None:
+def test_dead_node_is_not_a_holder_until_it_returns(holders: FileHolders) -> None:
     holders.note_away({"n2"})
     assert holders.holders(A) == {"n1"}
     holders.note_away(())

@@ -1,4 +1,4 @@
-"""What a node deletes, what it never does, and how it finds damage by itself."""
+"""Which files a node deletes, which it keeps, and how it detects corruption."""
 
 from __future__ import annotations
 
@@ -26,8 +26,7 @@ HOUR = 3600.0
 
 
 class Box:
-    """A store, its keeper, a leader that says what is needed, and a clock that the test moves. Files may take `room`
-    bytes."""
+    """A store and its keeper, with a fake leader and a manual clock. Files may use up to `room` bytes."""
 
     def __init__(self, folder: Path, *, room: float = 1e9, hours: float = 24) -> None:
         self.folder, self.store = folder, Store(folder / "store")
@@ -43,7 +42,7 @@ class Box:
         return self.needed.intersection(roots)
 
     def settle(self) -> None:
-        """A leader has answered for a while."""
+        """Simulate a leader that has been responding for a while."""
         self.keeper.tidy()
         self.later += SETTLED_SECONDS
 
@@ -54,7 +53,7 @@ class Box:
         return {held.root for held in self.store.held()}
 
 
-def test_what_nothing_needs_goes_once_it_was_unused_for_long(tmp_path: Path) -> None:
+def test_unneeded_tree_is_deleted_after_the_retention_period(tmp_path: Path) -> None:
     box = Box(tmp_path)
     needed, unneeded = box.add("a"), box.add("b")
     box.needed = {needed}
@@ -69,7 +68,7 @@ def test_what_nothing_needs_goes_once_it_was_unused_for_long(tmp_path: Path) -> 
     assert box.store.used_bytes == 1_000
 
 
-def test_a_young_tree_is_safe_even_if_unneeded_files_go_at_once(tmp_path: Path) -> None:
+def test_recent_tree_is_kept_even_with_zero_retention(tmp_path: Path) -> None:
     box = Box(tmp_path, room=1_500, hours=0)
     young = box.add("a")
     box.settle()
@@ -79,7 +78,7 @@ def test_a_young_tree_is_safe_even_if_unneeded_files_go_at_once(tmp_path: Path) 
     assert box.roots() == {young}
 
 
-def test_nothing_goes_without_a_leader_nor_in_the_first_minute_of_one(tmp_path: Path) -> None:
+def test_nothing_is_deleted_without_a_leader_or_in_its_first_minute(tmp_path: Path) -> None:
     box = Box(tmp_path, room=1_500)
     box.add("a")
     box.later, box.leads = 100 * HOUR, False
@@ -88,7 +87,7 @@ def test_nothing_goes_without_a_leader_nor_in_the_first_minute_of_one(tmp_path: 
     with pytest.raises(OSError, match="no leader") as refused:
         box.keeper.make_room(1_000)
     assert refused.value.errno == errno.ENOSPC
-    box.leads = True  # results may have waited for it
+    box.leads = True  # undelivered results may still need files
     assert box.keeper.tidy() == 0
     with pytest.raises(OSError, match="not yet known"):
         box.keeper.make_room(1_000)
@@ -96,7 +95,7 @@ def test_nothing_goes_without_a_leader_nor_in_the_first_minute_of_one(tmp_path: 
     assert box.keeper.tidy() == 1
 
 
-def test_room_is_made_by_what_was_unused_for_longest(tmp_path: Path) -> None:
+def test_least_recently_used_trees_are_evicted_first(tmp_path: Path) -> None:
     box = Box(tmp_path, room=4_500)
     roots = [box.add(name) for name in "abcd"]
     box.later = YOUNG_SECONDS + 60
@@ -104,7 +103,7 @@ def test_room_is_made_by_what_was_unused_for_longest(tmp_path: Path) -> None:
     box.store.touch(roots[1])
     box.settle()
     box.keeper.make_room(400)
-    assert box.roots() == set(roots)  # there was room
+    assert box.roots() == set(roots)  # there was enough space
     box.keeper.make_room(1_000)
     assert box.roots() == {roots[0], roots[1], roots[3]}
     with pytest.raises(OSError, match="4\\.5 MB") as refused:
@@ -114,7 +113,7 @@ def test_room_is_made_by_what_was_unused_for_longest(tmp_path: Path) -> None:
     assert roots[0] in box.roots()
 
 
-def test_files_that_take_more_than_their_share_make_way_early(tmp_path: Path) -> None:
+def test_files_over_their_disk_share_are_evicted_early(tmp_path: Path) -> None:
     box = Box(tmp_path, room=2_500)
     roots = [box.add(name) for name in "abc"]
     box.later = YOUNG_SECONDS + 60
@@ -123,18 +122,18 @@ def test_files_that_take_more_than_their_share_make_way_early(tmp_path: Path) ->
     assert box.roots() == set(roots[1:])
 
 
-def test_room_is_kept_for_what_is_on_its_way(tmp_path: Path) -> None:
+def test_space_is_reserved_for_transfers_in_progress(tmp_path: Path) -> None:
     box = Box(tmp_path, room=10_000)
     source = written(tmp_path / "source", {"f": b"f" * 6_000, "g": b"g"})
     arrival = box.store.receive(source.tree)
     box.keeper.make_room(arrival.missing_bytes)
     arrival.write(next(number for number in arrival.missing() if arrival.parts[number].length == 1), b"g")
-    box.keeper.make_room(arrival.missing_bytes)  # it goes on, and is not counted twice
+    box.keeper.make_room(arrival.missing_bytes)  # a resumed transfer is not counted twice
     with pytest.raises(OSError, match="on their way"):
         box.keeper.make_room(6_001)
 
 
-def test_all_is_read_within_a_week_over_restarts_and_damage_is_found(
+def test_scrub_reads_everything_within_a_week_across_restarts_and_finds_corruption(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(keeper, "READ_BYTES_PER_SECOND", 1e12)
@@ -154,7 +153,7 @@ def test_all_is_read_within_a_week_over_restarts_and_damage_is_found(
     assert not Store(tmp_path / "store").has(roots[5])
 
 
-async def test_the_loop_asks_the_leader_and_has_what_is_damaged_fetched(tmp_path: Path) -> None:
+async def test_loop_queries_the_leader_and_refetches_corrupt_trees(tmp_path: Path) -> None:
     box = Box(tmp_path)
     root = box.add("a")
     fetched: list[str] = []

@@ -1,5 +1,4 @@
-"""Two nodes that give each other many trees at once do not wait for each other: whatever other nodes are asked, and
-whatever is fetched from them, this node's own disk can be read, and so the others get theirs."""
+"""Two nodes that send each other many trees do not deadlock: local disk reads never wait for outgoing requests."""
 
 from __future__ import annotations
 
@@ -19,7 +18,7 @@ from tests.unit.p2p.filestore.test_node_files import Cluster, Leader
 
 
 @pytest.mark.parametrize("work", ["asks others to take copies", "fetches", "does both"])
-async def test_the_disk_is_read_while_everything_else_waits(
+async def test_disk_reads_proceed_while_all_transfers_are_blocked(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, work: str
 ) -> None:
     go_on, begun = threading.Event(), list[object]()
@@ -41,7 +40,7 @@ async def test_the_disk_is_read_while_everything_else_waits(
             waiting.append(asyncio.create_task(files.give(f"{n:064x}", "n2")))
         if work != "asks others to take copies":
             waiting.append(asyncio.create_task(files.ensure(f"{n:064x}")))
-    for _ in range(10):  # until each of them stands in line for a thread
+    for _ in range(10):  # until every task is queued for a thread
         await asyncio.sleep(0)
     try:
         async with asyncio.timeout(HUNG / 2):

@@ -1,4 +1,4 @@
-"""Which nodes are asked for files and to take them, and on which ways."""
+"""Which nodes are used as sources and targets of copies, and by which routes."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ class Cluster(Gossip):
 
 
 class Leader:
-    """Knows who has what, unless there is none."""
+    """A fake leader that returns `known` as the holders. With None, there is no leader."""
 
     known: Sequence[str] | None = None
 
@@ -49,7 +49,7 @@ class Leader:
 
 @pytest.fixture
 async def here(tmp_path: Path) -> AsyncIterator[SimpleNamespace]:
-    """n1, which has a tree, among others that take what they are given."""
+    """Node n1 with one tree. The other nodes accept copies, except n2, whose disk is full."""
     cluster, leader, given = Cluster(), Leader(), list[str]()
     for node in ("n1", "n2", "n3"):
         cluster.put(node)
@@ -81,14 +81,14 @@ async def test_without_a_leader_no_other_node_counts_as_having_a_copy(here: Simp
     assert "n3" in here.given
 
 
-async def test_any_node_may_have_what_a_new_leader_has_heard_of_from_none_yet(here: SimpleNamespace) -> None:
+async def test_any_node_is_a_candidate_if_a_new_leader_knows_no_holder(here: SimpleNamespace) -> None:
     here.leader.known = []
     assert sorted(await here.files.holders(here.root)) == ["n2", "n3"]
     here.leader.known = ["n3"]
     assert await here.files.holders(here.root) == ["n3"]
 
 
-async def test_copies_that_there_are_already_are_enough(here: SimpleNamespace) -> None:
+async def test_existing_copies_count(here: SimpleNamespace) -> None:
     here.leader.known = ["n1", "n2"]
     assert await here.files.spread(here.root) == ["n1", "n2"]
     assert not here.given
@@ -113,7 +113,7 @@ async def test_missing_copy_comes_with_its_reason(here: SimpleNamespace) -> None
     assert await here.files.replicate(here.root, 3) == (["n1", "n3"], 3, ["its disk is full"])
 
 
-async def test_a_copy_on_a_dead_node_is_none(here: SimpleNamespace) -> None:
+async def test_copy_on_a_dead_node_does_not_count(here: SimpleNamespace) -> None:
     here.leader.known = ["n1", "n2"]
     here.cluster.put("n2", State.DEAD)
     assert await here.files.spread(here.root) == ["n1", "n3"]

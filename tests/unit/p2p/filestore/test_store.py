@@ -1,4 +1,4 @@
-"""The trees on a node's disk: what arrives, from several sides and over restarts, what is damaged, and what goes."""
+"""A node's tree store: concurrent and resumed transfers, corruption and deletion."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.unit.p2p.files.trees import LARGE, bring, kept, written
 
 
 def flip(path: Path) -> None:
-    """Another byte in the middle, as a bad disk has it: of the same size, at the same time."""
+    """Flip a bit in the middle of a file and keep its size and mtime, as a faulty disk would."""
     status = path.stat()
     path.chmod(0o644)
     with path.open("r+b") as file:
@@ -28,13 +28,13 @@ def flip(path: Path) -> None:
     os.utime(path, ns=(status.st_atime_ns, status.st_mtime_ns))
 
 
-def test_an_arrival_goes_on_where_it_was_after_a_restart(tmp_path: Path) -> None:
+def test_incoming_tree_is_resumed_after_a_restart(tmp_path: Path) -> None:
     source = written(tmp_path / "source", {"large": LARGE, "small": b"small", "empty": b""})
     arrival = Store(tmp_path / "store").receive(source.tree)
     assert arrival.missing_bytes == len(LARGE) + 5
     last = len(arrival.parts) - 1
     bring(arrival, source, [0, last])
-    half = arrival.path_of(arrival.parts[1].object)  # some of the part in between had come too
+    half = arrival.path_of(arrival.parts[1].object)  # part 1 was partly written
     with half.open("r+b") as file:
         file.seek(arrival.parts[1].offset)
         file.write(b"half of it")
@@ -51,7 +51,7 @@ def test_an_arrival_goes_on_where_it_was_after_a_restart(tmp_path: Path) -> None
     assert not list((tmp_path / "store/incoming").iterdir())
 
 
-def test_a_damaged_part_is_refused_and_still_wanted(tmp_path: Path) -> None:
+def test_corrupt_part_is_rejected_and_stays_missing(tmp_path: Path) -> None:
     source = written(tmp_path / "source", {"f": b"right"})
     arrival = Store(tmp_path / "store").receive(source.tree)
     for wrong in (b"wrong", b"righ", b"right!"):
@@ -62,7 +62,7 @@ def test_a_damaged_part_is_refused_and_still_wanted(tmp_path: Path) -> None:
         arrival.finish()
 
 
-def test_several_callers_bring_one_tree_at_the_same_time(tmp_path: Path) -> None:
+def test_several_callers_can_receive_one_tree_concurrently(tmp_path: Path) -> None:
     source = written(tmp_path / "source", {f"{number}": b"%d" % number * 50 for number in range(60)})
     store, callers = Store(tmp_path / "store"), 6
     together = threading.Barrier(callers)
@@ -72,7 +72,7 @@ def test_several_callers_bring_one_tree_at_the_same_time(tmp_path: Path) -> None
         arrival = store.receive(source.tree)
         numbers = arrival.missing()
         together.wait()
-        bring(arrival, source, numbers)  # what the others bring too
+        bring(arrival, source, numbers)  # the others write the same parts
         arrival.finish()
         assert store.has(source.tree.root)
 
@@ -85,10 +85,10 @@ def test_several_callers_bring_one_tree_at_the_same_time(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("link", [False, True], ids=["copied", "linked"])
-def test_two_that_take_the_same_file_do_not_disturb_each_other(
+def test_concurrent_adds_of_the_same_file_do_not_interfere(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, link: bool
 ) -> None:
-    """As two jobs of a node that save the same weights: one is done while the other still reads them."""
+    """Two jobs on a node save the same weights, and one finishes while the other is still reading them."""
     first, second = (written(tmp_path / name, {"weights": LARGE, "step": b"1"}) for name in ("a", "b"))
     store, read = Store(tmp_path / "store"), incoming.hash_file
 
@@ -103,7 +103,7 @@ def test_two_that_take_the_same_file_do_not_disturb_each_other(
     assert not list((tmp_path / "store/incoming").iterdir())
 
 
-def test_what_another_tree_has_is_not_wanted_again(tmp_path: Path) -> None:
+def test_files_of_another_tree_are_not_fetched_again(tmp_path: Path) -> None:
     store = Store(tmp_path / "store")
     kept(store, tmp_path / "one", {"large": LARGE, "a": b"a"})
     second = written(tmp_path / "two", {"moved/large": LARGE, "b": b"b"})
@@ -111,7 +111,7 @@ def test_what_another_tree_has_is_not_wanted_again(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("shared", [False, True], ids=["in one tree", "in two trees"])
-def test_a_flipped_byte_is_found_and_only_that_file_is_wanted_again(tmp_path: Path, shared: bool) -> None:
+def test_flipped_byte_is_detected_and_only_that_file_is_refetched(tmp_path: Path, shared: bool) -> None:
     store = Store(tmp_path / "store")
     files = {"large": LARGE, "bad": b"soon damaged", "good": b"good"}
     root = kept(store, tmp_path / "one", files)
@@ -123,9 +123,9 @@ def test_a_flipped_byte_is_found_and_only_that_file_is_wanted_again(tmp_path: Pa
 
     assert store.verify(root) is False
     assert not store.has(root)
-    assert store.has(other) is not shared  # no tree that counts as here names what is gone
+    assert store.has(other) is not shared  # no stored tree refers to a lost object
     assert store.lost == ({root, other} if shared else {root})
-    store.sweep()  # keeps what is left of it
+    store.sweep()  # keeps its intact objects
     arrival = store.receive(source.tree)
     assert arrival.missing_objects() == [bad]
     bring(arrival, source)
@@ -135,7 +135,7 @@ def test_a_flipped_byte_is_found_and_only_that_file_is_wanted_again(tmp_path: Pa
     assert (folder / "bad").read_bytes() == b"soon damaged"
 
 
-def test_an_object_that_is_lost_while_a_tree_with_it_arrives_is_wanted_by_that_one_too(tmp_path: Path) -> None:
+def test_object_lost_during_a_transfer_becomes_missing_for_that_transfer(tmp_path: Path) -> None:
     store = Store(tmp_path / "store")
     kept(store, tmp_path / "one", {"f": b"shared"})
     second = written(tmp_path / "two", {"f": b"shared", "g": b"new"})
@@ -150,7 +150,7 @@ def test_an_object_that_is_lost_while_a_tree_with_it_arrives_is_wanted_by_that_o
     assert store.verify(second.tree.root)
 
 
-def test_a_damaged_list_is_noticed_though_it_still_is_one(tmp_path: Path) -> None:
+def test_corrupt_file_list_is_detected_even_if_it_parses(tmp_path: Path) -> None:
     store = Store(tmp_path / "store")
     root = kept(store, tmp_path / "one", {"name": b"x"})
     (listing,) = (tmp_path / "store/trees").iterdir()
@@ -161,7 +161,7 @@ def test_a_damaged_list_is_noticed_though_it_still_is_one(tmp_path: Path) -> Non
     assert store.lost == {root}
 
 
-def test_files_of_this_machine_are_linked_and_not_copied(tmp_path: Path) -> None:
+def test_local_files_are_linked_and_not_copied(tmp_path: Path) -> None:
     source = written(tmp_path / "source", {"weights": LARGE, "same": LARGE, "run.sh": b"#!"})
     (tmp_path / "source/run.sh").chmod(0o755)
     source = scan(tmp_path / "source")
@@ -174,18 +174,18 @@ def test_files_of_this_machine_are_linked_and_not_copied(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("link", [False, True], ids=["copied", "linked"])
-def test_a_file_that_changed_after_it_was_hashed_is_not_taken(tmp_path: Path, link: bool) -> None:
+def test_file_that_changed_after_hashing_is_rejected(tmp_path: Path, link: bool) -> None:
     source = written(tmp_path / "source", {"f": b"as hashed"})
     store = Store(tmp_path / "store")
-    (tmp_path / "source/f").write_bytes(b"as edited")  # of the same length
+    (tmp_path / "source/f").write_bytes(b"as edited")  # same length
     with pytest.raises(BadPart, match="changed"):
         store.add(source.tree, source.files, link=link)
     assert not store.has(source.tree.root)
     assert store.receive(source.tree).missing() == [0]
 
 
-def test_what_arrives_is_never_written_into_a_file_that_somebody_else_has_too(tmp_path: Path) -> None:
-    """A node died while it linked an output; the job's folder has changed since, and the tree comes from elsewhere."""
+def test_received_data_is_never_written_into_a_hard_linked_file(tmp_path: Path) -> None:
+    """A node crashed while linking an output. The job's file has since changed, and another node now sends the tree."""
     source = written(tmp_path / "source", {"f": b"as it was"})
     store = Store(tmp_path / "store")
     arrival = store.receive(source.tree)
@@ -196,7 +196,7 @@ def test_what_arrives_is_never_written_into_a_file_that_somebody_else_has_too(tm
     assert (tmp_path / "source/f").read_bytes() == b"as it is now"
 
 
-def test_a_sweep_deletes_what_no_tree_names_and_keeps_what_others_share(tmp_path: Path) -> None:
+def test_sweep_deletes_unreferenced_objects_and_keeps_shared_ones(tmp_path: Path) -> None:
     store = Store(tmp_path / "store")
     first = kept(store, tmp_path / "one", {"shared": b"shared", "own": b"own"})
     second = kept(store, tmp_path / "two", {"shared": b"shared"})
@@ -214,20 +214,20 @@ def test_a_sweep_deletes_what_no_tree_names_and_keeps_what_others_share(tmp_path
     assert len(Store(tmp_path / "store").receive(waiting.tree).missing()) == 1
 
 
-def test_an_arrival_that_nobody_goes_on_with_is_deleted_at_last(tmp_path: Path) -> None:
+def test_abandoned_transfer_is_eventually_deleted(tmp_path: Path) -> None:
     waiting = written(tmp_path / "source", {"a": b"a", "b": b"b"})
     store = Store(tmp_path / "store")
     bring(store.receive(waiting.tree), waiting, [0])
     store.sweep()
     assert list((tmp_path / "store/incoming").iterdir())
-    restarted = Store(tmp_path / "store")  # does not know of it yet
+    restarted = Store(tmp_path / "store")  # has not resumed the transfer
     restarted.sweep()
     assert list((tmp_path / "store/incoming").iterdir())
     restarted.sweep(abandoned_seconds=-60)
     assert not list((tmp_path / "store/incoming").iterdir())
 
 
-def test_trees_come_while_others_are_swept(tmp_path: Path) -> None:
+def test_trees_can_be_added_during_a_sweep(tmp_path: Path) -> None:
     """Each new tree shares a file with one that is being deleted."""
     store = Store(tmp_path / "store")
     sources = [written(tmp_path / f"{n}", {"shared": b"shared", "own": b"%d" % n}) for n in range(40)]

@@ -1,7 +1,6 @@
-"""kill -9 of whoever works on a store, at any moment: nothing half is under a final name, and what had come is kept.
+"""A store survives kill -9 at any moment: no partial file has a final name, and received data is kept.
 
-``P2P_CRASH_ROUNDS=1000 python -m pytest -s tests/unit/p2p/filestore/test_store_kills.py`` for a long run with its
-figures.
+For a long run with figures: ``P2P_CRASH_ROUNDS=1000 python -m pytest -s tests/unit/p2p/filestore/test_store_kills.py``
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ SEED = int(os.environ.get("P2P_CRASH_SEED", "1"))
 
 
 class Memory:
-    """What the processes have said was done."""
+    """The steps that the killed processes reported as complete."""
 
     def __init__(self) -> None:
         self.has: set[str] = set()
@@ -47,7 +46,7 @@ class Memory:
 
 
 def check(folder: Path, memory: Memory) -> None:
-    """Looks at the files themselves first, and then as the next process would."""
+    """Check the files on disk, then use the store as the next process would."""
     store = Store(folder)
     for id, _ in store.objects():
         assert store.is_sound(id), f"{id} is half written"
@@ -61,16 +60,18 @@ def check(folder: Path, memory: Memory) -> None:
     for root, parts in memory.parts.items():
         listing = folder / "incoming" / root / "tree"
         if not store.has(root) and listing.exists():
-            assert parts.isdisjoint(store.receive(decode(listing.read_bytes())).missing()), "it does not go on"
+            assert parts.isdisjoint(store.receive(decode(listing.read_bytes())).missing()), (
+                "the transfer does not resume"
+            )
         else:
-            assert store.has(root), "what had come is gone"
+            assert store.has(root), "received data is lost"
     for held in store.held():
         tree = store.tree(held.root)
         assert look(store.shared_folder(tree)).keys() >= {os.fsdecode(entry.path) for entry in tree.entries}
 
 
 @pytest.mark.parametrize("rounds", [4, pytest.param(ROUNDS, marks=pytest.mark.campaign("crashes"))])
-def test_kill_9_at_any_moment_leaves_whole_trees_and_work_that_goes_on(tmp_path: Path, rounds: int) -> None:
+def test_kill_9_at_any_moment_leaves_complete_trees_and_resumable_transfers(tmp_path: Path, rounds: int) -> None:
     rng, memory = random.Random(SEED), Memory()
     for number in range(6):
         files = {f"{name}": b"%d" % name * 99 for name in range(number, number + 30)}  # most are in several trees
@@ -88,11 +89,11 @@ def test_kill_9_at_any_moment_leaves_whole_trees_and_work_that_goes_on(tmp_path:
             if not operations:
                 for _ in range(rng.randrange(1, 100)):
                     memory.hear(process.stdout.readline())
-                time.sleep(rng.random() * 0.03)  # the moment of the kill is the test
+                time.sleep(rng.random() * 0.03)  # randomises the moment of the kill
                 process.kill()
             for line in process.stdout:
                 memory.hear(line)
-        assert process.returncode == -9, "it failed by itself"
+        assert process.returncode == -9, "the process exited before the kill"
         try:
             check(tmp_path / "store", memory)
         except BaseException as error:

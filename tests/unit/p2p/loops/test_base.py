@@ -1,4 +1,4 @@
-"""Every loop can be stopped at any moment, the worst one included: the moment its wait ends."""
+"""Every loop can be cancelled at any moment, including just as its wait completes."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ async def test_a_loop_cancelled_together_with_its_poke_stops() -> None:
         await asyncio.sleep(0)
     await asyncio.sleep(0)
     loop.poke()
-    await asyncio.sleep(0)  # the wait has its answer now, and the loop has not been told yet
+    await asyncio.sleep(0)  # the wait has completed, but the loop has not resumed yet
     task.cancel()
     done, _ = await asyncio.wait([task], timeout=HUNG)
     assert done, "the cancellation was lost"
@@ -51,9 +51,9 @@ async def test_a_loop_cancelled_anywhere_around_its_poke_stops(steps: int) -> No
     assert (await asyncio.wait([task], timeout=HUNG))[0]
 
 
-def test_nothing_waits_with_asyncios_wait_for() -> None:
-    """In Python 3.11 ``asyncio.wait_for`` answers with the result and drops a cancellation that came at the same time:
-    a node that was told to stop went on for ever. ``asyncio.timeout`` does not."""
+def test_source_does_not_use_asyncio_wait_for() -> None:
+    """In Python 3.11, ``asyncio.wait_for`` drops a cancellation that coincides with the result, so a stopping node
+    could run forever. ``asyncio.timeout`` does not."""
     found = [
         f"{path.relative_to(ROOT)}:{node.lineno}"
         for folder in ("p2p", "coordination", "config")

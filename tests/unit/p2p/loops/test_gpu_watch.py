@@ -1,4 +1,4 @@
-"""The loop that watches the GPUs: what it tells, whom it ends, and whom it leaves alone."""
+"""The GPU watch loop: its alerts and capacity reports, and which processes it kills."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ class Runner:
 
 
 class Box:
-    """A worker that has taken up what it has, and the loop beside it."""
+    """A worker that is in sync with its runner, and its GPU watch loop."""
 
     def __init__(self, folder: Path, policy: Any = "warn") -> None:
         self.bus, self.dispatcher, self.runner = EventBus(), Rooms(), Runner()
@@ -91,7 +91,7 @@ def box(tmp_path: Path) -> Box:
     return Box(tmp_path)
 
 
-async def test_an_unhealthy_gpu_is_one_alert_and_its_recovery_another(box: Box) -> None:
+async def test_unhealthy_gpu_raises_one_alert_that_clears_on_recovery(box: Box) -> None:
     box.reading = Reading(gpus=(replace(GPU, why="Xid 79: it has fallen off the bus"),))
     for _ in range(3):
         await box.loop.run_once()
@@ -101,25 +101,25 @@ async def test_an_unhealthy_gpu_is_one_alert_and_its_recovery_another(box: Box) 
     assert [event.type for _, event in box.bus.tail()] == ["ALERT_RAISED", "ALERT_CLEARED"]
 
 
-async def test_a_node_whose_nvml_hangs_tells_so_once_and_not_of_each_gpu(box: Box) -> None:
+async def test_hung_nvml_raises_one_alert_for_all_gpus(box: Box) -> None:
     box.reading = Reading(gpus=(GPU,)).all_unhealthy("NVML has not responded for over 10 s")
     await box.loop.run_once()
     assert list(box.standing) == ["gpu_error"]
 
 
-async def test_a_loop_before_the_first_look_says_nothing(box: Box) -> None:
+async def test_loop_reports_nothing_before_the_first_sample(box: Box) -> None:
     box.reading = Reading(sampled=False)
     await box.loop.run_once()
     assert (box.standing, box.dispatcher.told) == ({}, [])
 
 
-async def test_the_leader_is_told_when_what_is_free_has_changed(box: Box) -> None:
+async def test_leader_is_notified_when_free_capacity_changes(box: Box) -> None:
     for _ in range(3):
         await box.loop.run_once()
     assert [room.free.gpus[0].memory_free_mb for room in box.dispatcher.told] == [46_000]
     box.reading = Reading(gpus=(replace(GPU, used_mb=100, utilization=99.0),))
     await box.loop.run_once()
-    assert len(box.dispatcher.told) == 1, "a little more or less does not matter"
+    assert len(box.dispatcher.told) == 1, "small changes are not reported"
     box.reading = Reading(gpus=(replace(GPU, used_mb=20_000),))
     await box.loop.run_once()
     assert [room.free.gpus[0].memory_free_mb for room in box.dispatcher.told] == [46_000, 26_000]
@@ -128,7 +128,7 @@ async def test_the_leader_is_told_when_what_is_free_has_changed(box: Box) -> Non
     assert not box.dispatcher.told[-1].free.gpus[0].healthy
 
 
-async def test_memory_beyond_the_grant_is_an_alert_until_it_is_not(box: Box) -> None:
+async def test_gpu_memory_alert_is_active_while_a_job_exceeds_its_grant(box: Box) -> None:
     job = box.job("greedy", gpu_share=0.5)
     box.hold(of(job, 7, 12_000))
     await box.loop.run_once()
@@ -139,7 +139,7 @@ async def test_memory_beyond_the_grant_is_an_alert_until_it_is_not(box: Box) -> 
     assert box.standing == {}
 
 
-async def test_by_policy_it_is_the_end_of_the_attempt_told_once_with_the_reason(tmp_path: Path) -> None:
+async def test_kill_policy_stops_the_attempt_once_with_the_reason(tmp_path: Path) -> None:
     box = Box(tmp_path, policy="kill")
     job = box.job("greedy", gpu_share=0.5)
     box.job("modest", gpu_share=0.5)
@@ -157,7 +157,7 @@ async def test_by_policy_it_is_the_end_of_the_attempt_told_once_with_the_reason(
     assert result_of(box.place, by_itself, job).error is None
 
 
-# -- what ended jobs left behind --------------------------------------------------------------------------------------
+# -- leftover processes of finished jobs -------------------------------------------------------------------------------
 
 STUBBORN = (
     "import signal, time; signal.signal(signal.SIGTERM, signal.SIG_IGN); print('up', flush=True); time.sleep(600)"
@@ -207,7 +207,9 @@ async def turns(box: Box, until: Any) -> None:
             await asyncio.sleep(0.02)
 
 
-async def test_leftovers_are_ended_and_strangers_are_not(box: Box, processes: Processes, tmp_path: Path) -> None:
+async def test_leftovers_are_killed_and_foreign_processes_are_not(
+    box: Box, processes: Processes, tmp_path: Path
+) -> None:
     mild = processes.start(MILD, **marks(box, "gone"))
     stubborn = processes.start(STUBBORN, **marks(box, "gone", 2))
     elsewhere = processes.start(MILD, **marks(box, "gone", folder=tmp_path / "another-node/jobs"))
@@ -233,8 +235,8 @@ async def test_leftovers_are_ended_and_strangers_are_not(box: Box, processes: Pr
     assert box.standing == {}
 
 
-async def test_nothing_is_left_over_before_it_is_known_what_runs(box: Box, processes: Processes) -> None:
-    """After a start the workplace is empty until the runner has told, and every running job looks like an ended one."""
+async def test_nothing_is_killed_before_the_worker_is_in_sync_with_the_runner(box: Box, processes: Processes) -> None:
+    """After a restart there are no allocations until the runner reports, so every running job looks finished."""
     process = processes.start(MILD, **marks(box, "runs-from-before"))
     box.hold(holding(process))
     box.worker._synced = False
@@ -246,7 +248,7 @@ async def test_nothing_is_left_over_before_it_is_known_what_runs(box: Box, proce
     await turns(box, lambda: process.poll() is not None)
 
 
-async def test_a_pid_that_has_passed_to_another_is_not_signalled(box: Box, processes: Processes) -> None:
+async def test_reused_pid_is_not_signalled(box: Box, processes: Processes) -> None:
     process = processes.start(MILD, **marks(box, "gone"))
     held = holding(process)
     assert held.process is not None
@@ -258,10 +260,10 @@ async def test_a_pid_that_has_passed_to_another_is_not_signalled(box: Box, proce
     assert box.loop.stats["leftovers_ended"] == 0
 
 
-# -- as every loop ----------------------------------------------------------------------------------------------------
+# -- cancellation ------------------------------------------------------------------------------------------------------
 
 
-async def test_it_stops_at_once_and_survives_being_started_and_stopped(box: Box) -> None:
+async def test_loop_survives_repeated_starts_and_cancellations(box: Box) -> None:
     for _ in range(30):
         task = asyncio.create_task(box.loop.run())
         await asyncio.sleep(0)
@@ -272,7 +274,7 @@ async def test_it_stops_at_once_and_survives_being_started_and_stopped(box: Box)
     assert not box.loop.is_running
 
 
-# -- signs of life ----------------------------------------------------------------------------------------------------
+# -- job activity ------------------------------------------------------------------------------------------------------
 
 
 def sample(cpu_seconds: float, output: int = 0) -> ActivitySample:
@@ -285,7 +287,7 @@ def sample(cpu_seconds: float, output: int = 0) -> ActivitySample:
     ("use", "busy"), [(None, True), (0.0, False), (4.9, False), (5.0, True), (97.0, True)],
     ids=["cannot be told", "idle", "as good as idle", "works", "works hard"],
 )  # fmt: skip
-async def test_a_job_with_gpus_is_busy_if_they_are(box: Box, use: float | None, busy: bool) -> None:
+async def test_gpu_job_is_busy_if_its_gpus_are(box: Box, use: float | None, busy: bool) -> None:
     job = box.job("j")
     box.reading = Reading(gpus=(replace(GPU, utilization=use),))
     told = gpu_use_of(box.place)
@@ -293,7 +295,7 @@ async def test_a_job_with_gpus_is_busy_if_they_are(box: Box, use: float | None, 
     assert activity_of(job, None, None, told.get(job.key)).busy is busy
 
 
-async def test_a_job_with_gpus_that_only_spins_gives_no_sign_of_life(box: Box, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_gpu_job_that_spins_on_one_core_counts_as_inactive(box: Box, monkeypatch: pytest.MonkeyPatch) -> None:
     job = box.job("j")
     at = [100.0]
     monkeypatch.setattr(activity.time, "monotonic", lambda: at[0])
@@ -302,10 +304,10 @@ async def test_a_job_with_gpus_that_only_spins_gives_no_sign_of_life(box: Box, m
         told.append(activity_of(job, sample(5.0 * n), None, 0.0).cpu_seconds)
         at[0] += 5
     assert told == [0, 0, 0, 0]
-    assert activity_of(job, sample(55.0), None, 0.0).cpu_seconds > 30, "many cores at work are a sign"
+    assert activity_of(job, sample(55.0), None, 0.0).cpu_seconds > 30, "many busy cores count as activity"
 
 
-async def test_a_job_without_gpus_is_judged_by_its_cpu_time_as_ever(box: Box) -> None:
+async def test_job_without_gpus_is_judged_by_its_cpu_time(box: Box) -> None:
     job = box.place.add({"id": "j", "attempt": 1, "requires": {}})
     signs = activity_of(job, sample(3.5, output=7), None, None)
     assert (signs.busy, signs.cpu_seconds, signs.output_bytes) == (False, 3.5, 7)

@@ -1,4 +1,4 @@
-"""An hour of a node: what the ring keeps and tells, and that looking at the machine holds up nobody."""
+"""A node's one-hour usage history: its ring buffer, and sampling that does not block the event loop."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def filled(count: int) -> UsageHistory:
     return history
 
 
-def test_a_node_that_has_just_started_has_a_page_too() -> None:
+def test_empty_history_has_all_fields() -> None:
     told = UsageHistory().page("n1", 60)
     assert told == {
         "node": "n1", "interval_seconds": 10.0, "at": [], "cpu_percent": [], "memory_used_mb": [], "memory_mb": None,
@@ -46,7 +46,7 @@ def test_a_node_that_has_just_started_has_a_page_too() -> None:
     }  # fmt: skip
 
 
-def test_the_ring_forgets_the_oldest() -> None:
+def test_oldest_samples_are_dropped() -> None:
     history = filled(SAMPLES + 5)
     assert len(history._samples) == SAMPLES
     told = history.page("n1", 60)
@@ -84,13 +84,13 @@ def loop_of(folder: Path, reading: Reading | None = None) -> tuple[NodeHistoryLo
     return NodeHistoryLoop(history, folder, running_jobs=lambda: 3, gpus=lambda: reading or Reading()), history
 
 
-async def test_a_turn_remembers_this_machine(tmp_path: Path) -> None:
+async def test_iteration_samples_this_machine(tmp_path: Path) -> None:
     gpu = Gpu(uuid="GPU-1", model="A100", memory_mb=40_000, used_mb=1_234, utilization=55.0)
     loop, history = loop_of(tmp_path, Reading(gpus=(gpu,)))
     await loop.turn()
     busy_until = time.process_time() + 0.2
     while time.process_time() < busy_until:
-        pass  # this process is something to see
+        pass  # produce measurable CPU load
     await loop.turn()
     first, second = history.page("n1", 60), history.newest
     assert second is not None
@@ -101,7 +101,7 @@ async def test_a_turn_remembers_this_machine(tmp_path: Path) -> None:
     assert first["gpus"][0]["memory_used_mb"] == [1_234, 1_234]
 
 
-async def test_looking_is_done_off_the_event_loop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_sampling_runs_off_the_event_loop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     on: list[str] = []
     memory = psutil.virtual_memory
     monkeypatch.setattr(psutil, "virtual_memory", lambda: on.append(threading.current_thread().name) or memory())
@@ -110,7 +110,9 @@ async def test_looking_is_done_off_the_event_loop(tmp_path: Path, monkeypatch: p
     assert on and threading.main_thread().name not in on
 
 
-async def test_a_group_with_a_limit_is_what_counts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_cgroup_memory_limit_overrides_the_machines_memory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(history_loops.cgroups, "memory", lambda: cgroups.Memory(512 << 20, 100 << 20))
     loop, history = loop_of(tmp_path)
     await loop.turn()
@@ -118,7 +120,7 @@ async def test_a_group_with_a_limit_is_what_counts(tmp_path: Path, monkeypatch: 
     assert (history.newest.memory_mb, history.newest.memory_used_mb) == (512, 100)
 
 
-async def test_a_folder_that_has_gone_leaves_a_gap(tmp_path: Path) -> None:
+async def test_missing_folder_leaves_a_gap(tmp_path: Path) -> None:
     loop, history = loop_of(tmp_path / "gone")
     await loop.turn()
     assert history.newest is not None and history.newest.disk_free_mb is None

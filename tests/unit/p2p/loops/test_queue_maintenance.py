@@ -1,4 +1,4 @@
-"""Maintenance looks often while jobs wait for their time, and seldom otherwise."""
+"""Queue maintenance runs frequently while jobs wait for their start time, and rarely otherwise."""
 
 from __future__ import annotations
 
@@ -35,27 +35,27 @@ class FakeDesk:
         return 1_000_000
 
 
-async def test_it_looks_often_only_while_somebody_waits() -> None:
+async def test_loop_runs_frequently_only_while_jobs_wait() -> None:
     desk = FakeDesk()
     loop = QueueMaintenanceLoop(desk, QueueSettings())  # type: ignore[arg-type]
     await loop.run_once()
     assert loop.interval_seconds == IDLE_SECONDS
     desk.on_waiting()
-    assert loop._poke.is_set()  # whoever failed a moment ago may be due before the next look
+    assert loop._poke.is_set()  # a job that just failed may be due before the next iteration
     loop._poke.clear()
     desk.anything_waits = True
     await loop.run_once()
     desk.on_waiting()
-    assert not loop._poke.is_set()  # it looks soon anyway; a thousand failures are not a thousand looks
+    assert not loop._poke.is_set()  # the next iteration is soon, so further failures do not wake the loop
     assert loop.interval_seconds == WAITING_SECONDS
-    assert desk.ticks == 1, "about once a second, however often it looks"
+    assert desk.ticks == 1, "about one tick per second, whatever the interval"
     assert loop.stats == {"jobs_woken": 6, "workers_forgotten": 1, "jobs_pruned": 2}
     desk.anything_waits = False
     await loop.run_once()
     assert loop.interval_seconds == IDLE_SECONDS
 
 
-async def test_who_does_not_lead_looks_at_nothing() -> None:
+async def test_follower_does_no_maintenance() -> None:
     desk = FakeDesk()
     desk.leads = False
     await QueueMaintenanceLoop(desk, QueueSettings()).run_once()  # type: ignore[arg-type]

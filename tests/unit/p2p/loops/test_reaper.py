@@ -1,4 +1,4 @@
-"""When the leader gives up attempts, and when it has to doubt itself first."""
+"""When the leader reaps attempts, and when it must first allow for its own pause."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.unit.coordination.leader.test_new_leader import LEASE
 
 @pytest.fixture
 async def office(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
-    """One job is on a worker that was heard a moment ago."""
+    """A leader with one job on a worker that has just sent a heartbeat."""
     office = LeaderWithWorkers(str(tmp_path / "state.db"))
     await office.dispatcher.begin_term()
     office.give("a", "w")
@@ -24,8 +24,8 @@ async def office(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
     office.close()
 
 
-async def test_a_leader_that_was_frozen_gives_up_nobodys_job(office: LeaderWithWorkers) -> None:
-    """Its workers spoke all the while, and nobody listened."""
+async def test_leader_that_was_frozen_reaps_no_jobs(office: LeaderWithWorkers) -> None:
+    """Its workers sent heartbeats that it could not receive."""
     reaper = JobReaperLoop(office.dispatcher)
     await reaper.turn()
     office.clock.advance(2 * LEASE)
@@ -45,10 +45,10 @@ async def test_a_worker_that_is_silent_for_a_lease_loses_its_job(office: LeaderW
 
 @pytest.mark.parametrize("then", ["the same leader", "another leader"])
 @pytest.mark.parametrize(("limit", "reaped"), [({"timeout_seconds": 6 * 3_600}, 0), ({}, 1)], ids=["own limit", "none"])
-async def test_a_silent_job_has_the_time_that_it_was_given(
+async def test_inactive_job_with_a_time_limit_is_not_reaped(
     office: LeaderWithWorkers, limit: dict[str, float], reaped: int, then: str
 ) -> None:
-    """It may wait for a licence, or for another machine. Only of a job without a limit nobody knows how long."""
+    """It may be waiting for a licence or another machine. Only jobs without a limit are reaped for inactivity."""
     body = {"command": ["sleep", "20000"], **limit}
     (job,) = (await office.dispatcher.submit([body], batch=False, key="", digest=""))["ids"]
     office.hire("v")

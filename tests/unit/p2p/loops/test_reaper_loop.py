@@ -1,4 +1,4 @@
-"""The reaper acts on reasons, and not on its own absence."""
+"""The reaper expires attempts of silent workers, but not because the reaper itself was paused."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def reaper(desk: FakeDesk, **config: Any) -> JobReaperLoop:
     return JobReaperLoop(desk, JobReaperConfig(**config))  # type: ignore[arg-type]
 
 
-async def test_a_silent_workers_attempts_are_given_up_after_a_lease() -> None:
+async def test_attempts_of_a_silent_worker_are_reaped_after_a_lease() -> None:
     desk = FakeDesk()
     loop = reaper(desk)
     desk.hold("j")
@@ -59,8 +59,8 @@ async def test_a_silent_workers_attempts_are_given_up_after_a_lease() -> None:
     assert loop.stats["jobs_reaped"] == 1
 
 
-async def test_a_silent_attempt_is_looked_at_before_it_is_given_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    """And not given up if it shows life meanwhile; a node that does not answer delays nobody for long."""
+async def test_inactive_attempt_is_inspected_before_it_is_reaped(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It is spared if it becomes active meanwhile. An unresponsive node causes only a short delay."""
     monkeypatch.setattr(reaper_module, "LOOK_SECONDS", 0.01)
     desk = FakeDesk()
     loop, looked = reaper(desk, stuck_job_threshold_seconds=20), []
@@ -90,14 +90,14 @@ async def test_a_node_that_was_frozen_does_not_reap_its_healthy_jobs_when_it_wak
     await loop.run_once()
     desk.mono += 3_600_000
     await loop.run_once()
-    assert desk.expired == [], "the leader was away, not the worker"
+    assert desk.expired == [], "the leader was paused, not the worker"
     for _ in range(6):
         desk.mono += 5_000
         await loop.run_once()
     assert desk.expired == ["j"], "a lease later silence counts again"
 
 
-async def test_one_cycle_reaps_no_more_than_its_limit_and_the_next_follows_at_once() -> None:
+async def test_full_batch_triggers_the_next_cycle_immediately() -> None:
     desk = FakeDesk()
     loop = reaper(desk, max_jobs_to_reap_per_cycle=2)
     for n in range(3):

@@ -69,7 +69,7 @@ async def test_any_other_response_is_no_notice_and_raises_an_alert(metadata, mon
     assert metadata.url in watch.breaches["spot_notices"]
 
 
-async def test_the_alert_clears_when_the_service_answers(metadata, monkeypatch):
+async def test_alert_clears_when_the_service_responds(metadata, monkeypatch):
     monkeypatch.setattr(spot_notices, "ALERT_AFTER_SECONDS", 0)
     monkeypatch.setenv("http_proxy", f"{metadata.url}/as-a-proxy")
     watch, metadata.override = Watch("gcp", metadata.url), (503, "")

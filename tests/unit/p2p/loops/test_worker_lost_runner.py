@@ -1,4 +1,4 @@
-"""A runner that dies while it is asked something: the worker has another one, and goes on taking jobs."""
+"""If the runner dies during a request, the worker connects to a new one and continues to take jobs."""
 
 from __future__ import annotations
 
@@ -15,11 +15,10 @@ from tests.unit.p2p.loops.test_worker_pull import Worker
 
 
 @pytest.mark.parametrize("steps", range(4))
-async def test_a_runner_that_dies_while_it_is_asked_is_followed_by_another(
+async def test_runner_that_dies_during_a_request_is_replaced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, steps: int
 ) -> None:
-    """What waits for an answer is told of the loss `steps` turns of the event loop before the worker is, as a
-    connection does it, or later."""
+    """The pending request fails `steps` event loop iterations before the worker learns of the lost connection."""
     monkeypatch.setattr(worker_pull, "RETRY_SECONDS", 0.001)
     worker = Worker(tmp_path)
     worker.loop.interval_seconds = 0.001
@@ -38,14 +37,14 @@ async def test_a_runner_that_dies_while_it_is_asked_is_followed_by_another(
     worker.dispatcher.give("after")
     async with asyncio.timeout(HUNG):
         while ("after", 1) not in worker.runner.started:
-            assert not task.done(), "it has ended without a word"
+            assert not task.done(), "the loop exited silently"
             await asyncio.sleep(0.001)
     task.cancel()
     assert (await asyncio.wait([task], timeout=HUNG))[0]
 
 
-async def test_a_runner_that_dies_before_its_work_begins_is_followed_by_another(tmp_path: Path) -> None:
-    """What was to be done with it was left lying, and the node's log was full of Python's warnings of that."""
+async def test_runner_that_dies_right_after_connecting_is_replaced(tmp_path: Path) -> None:
+    """The coroutines for the lost runner must not be left unawaited, which would log warnings."""
     worker = Worker(tmp_path)
     worker.loop.interval_seconds = 0.001
     connect = worker.runner.connect

@@ -1,4 +1,4 @@
-"""What a worker does when its runner or its leader goes away: nothing is forgotten, nothing is started for nothing."""
+"""A worker that loses its runner or its leader forgets no job and starts none twice."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from tests.support.patience import HUNG
 
 
 class FakeRunner:
-    """Remembers what it was asked. `lose` drops the connection; what `deaf` names fails as a lost connection does."""
+    """Records requests. `lose` drops the connection, and each call named in `deaf` fails once as if disconnected."""
 
     runner_version = VERSION
     start_fields = frozenset(StartSpec._fields)
@@ -87,7 +87,7 @@ class FakeRunner:
 
 
 class FakeDesk:
-    """A leader that says what it is told to say."""
+    """A fake dispatcher with scripted responses."""
 
     def __init__(self) -> None:
         self.claims: asyncio.Queue[tuple[list[dict[str, Any]], list[Notice]]] = asyncio.Queue()
@@ -159,7 +159,7 @@ class Worker:
                 await asyncio.sleep(0.001)
 
     async def holds(self, job: str) -> None:
-        """Claims a job and has it started."""
+        """Claim a job and wait until it has started."""
         self.dispatcher.give(job)
         await self.until(lambda: (job, 1) in self.runner.started)
 
@@ -183,7 +183,7 @@ def ended(job: str, code: int = 0) -> AttemptReport:
     return AttemptReport(job=job, attempt=1, state="exited", started_ms=5, ended_ms=6, exit_code=code, reason="exit")
 
 
-async def test_the_first_beat_of_a_connection_lists_all_that_is_there(worker: Worker) -> None:
+async def test_first_heartbeat_of_a_connection_lists_all_attempts(worker: Worker) -> None:
     await worker.until(lambda: worker.dispatcher.first_beats == [[]])
     await worker.holds("a")
     worker.runner.known = [running("a")]
@@ -209,7 +209,7 @@ async def test_an_outdated_runner_is_replaced_once_idle_and_its_undelivered_resu
     assert worker.runner.started == [("a", 1), ("b", 1), ("c", 1)]
 
 
-async def test_the_port_where_a_gang_meets_is_kept_free_until_its_first_member_starts(worker: Worker) -> None:
+async def test_gang_port_is_reserved_until_the_first_member_starts(worker: Worker) -> None:
     await worker.until(lambda: worker.dispatcher.room is not None and worker.dispatcher.room.ports)
     assert worker.dispatcher.room is not None
     port = worker.dispatcher.room.ports[0]
@@ -224,7 +224,7 @@ async def test_the_port_where_a_gang_meets_is_kept_free_until_its_first_member_s
     await worker.until(lambda: worker.dispatcher.room is not None and port not in worker.dispatcher.room.ports)
 
 
-async def test_what_runs_from_before_this_start_is_taken_up_not_started(worker: Worker) -> None:
+async def test_attempt_from_before_a_restart_is_adopted_not_started(worker: Worker) -> None:
     worker.runner.known = [running("old")]
     worker.runner.lose()
     await worker.until(lambda: [AttemptId("old", 1)] in worker.dispatcher.first_beats)
@@ -232,7 +232,7 @@ async def test_what_runs_from_before_this_start_is_taken_up_not_started(worker: 
     assert worker.loop.running_jobs() == 1
 
 
-async def test_a_job_that_ends_while_it_is_taken_up_is_not_forgotten(worker: Worker) -> None:
+async def test_job_that_finishes_during_adoption_is_reported(worker: Worker) -> None:
     await worker.until(lambda: worker.dispatcher.first_beats == [[]])
     worker.dispatcher.describing.clear()
     worker.runner.known = [running("old")]
@@ -259,7 +259,7 @@ async def test_a_job_the_runner_has_is_not_started_again(worker: Worker) -> None
     assert worker.runner.started == [("a", 1)]
 
 
-async def test_an_end_is_acknowledged_to_the_runner_only_after_the_leader_took_it(worker: Worker) -> None:
+async def test_result_is_acknowledged_to_the_runner_only_after_the_leader_accepts_it(worker: Worker) -> None:
     worker.dispatcher.finish_errors = [OutcomeUnknown("?"), Refused(503, "no"), OutcomeUnknown("?")]
     await worker.holds("a")
     worker.runner.report(ended("a", 3))
@@ -269,7 +269,7 @@ async def test_an_end_is_acknowledged_to_the_runner_only_after_the_leader_took_i
     assert worker.runner.acked == [("a", 1)]
 
 
-async def test_an_end_whose_acknowledgement_was_lost_is_told_again(worker: Worker) -> None:
+async def test_result_is_reported_again_if_its_acknowledgement_is_lost(worker: Worker) -> None:
     await worker.holds("a")
     worker.runner.deaf = {"ack"}
     worker.runner.known = [ended("a")]
@@ -279,9 +279,7 @@ async def test_an_end_whose_acknowledgement_was_lost_is_told_again(worker: Worke
     await worker.until(lambda: not worker.loop.allocations.jobs)
 
 
-async def test_folders_are_tidied_up_sooner_where_many_jobs_end(
-    worker: Worker, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_folders_are_pruned_sooner_when_many_jobs_finish(worker: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
     tidied: list[int] = []
 
     def tidy(*most: float) -> int:
@@ -299,14 +297,14 @@ async def test_folders_are_tidied_up_sooner_where_many_jobs_end(
     await worker.until(lambda: tidied == [0, 3])
 
 
-async def test_an_end_from_before_this_start_is_told(worker: Worker) -> None:
+async def test_result_from_before_a_restart_is_reported(worker: Worker) -> None:
     worker.runner.known = [ended("old", 4)]
     worker.runner.lose()
     await worker.until(lambda: worker.runner.acked == [("old", 1)])
     assert [(done.id, done.exit_code) for done in worker.dispatcher.finished] == [("old", 4)]
 
 
-async def test_a_kill_that_was_lost_with_its_connection_is_asked_for_again(worker: Worker) -> None:
+async def test_kill_lost_with_its_connection_is_repeated(worker: Worker) -> None:
     await worker.holds("a")
     worker.runner.known = [running("a")]
     worker.runner.deaf = {"stop"}
@@ -315,7 +313,7 @@ async def test_a_kill_that_was_lost_with_its_connection_is_asked_for_again(worke
     await worker.until(lambda: worker.runner.stopped == [("a", 1)])
 
 
-async def test_a_kill_is_asked_for_once_over_one_connection(worker: Worker) -> None:
+async def test_kill_is_requested_once_per_connection(worker: Worker) -> None:
     await worker.holds("a")
     for _ in range(3):
         worker.dispatcher.claims.put_nowait(([], [Notice("a", 1)]))
@@ -340,7 +338,7 @@ async def test_both_attempts_of_one_job_are_killed_when_both_are_named(worker: W
 
 
 @pytest.mark.parametrize("steps", range(12))
-async def test_a_worker_told_to_stop_at_any_moment_of_a_claim_stops(tmp_path: Path, steps: int) -> None:
+async def test_worker_can_be_cancelled_at_any_moment_of_a_claim(tmp_path: Path, steps: int) -> None:
     worker = Worker(tmp_path)
     task = asyncio.create_task(worker.loop.run())
     await worker.until(lambda: worker.dispatcher.first_beats)
@@ -353,7 +351,7 @@ async def test_a_worker_told_to_stop_at_any_moment_of_a_claim_stops(tmp_path: Pa
     assert not worker.loop.allocations.jobs or worker.runner.started == [("a", 1)], "claimed, and never handed over"
 
 
-async def test_results_travel_in_reports_of_bounded_size(worker: Worker) -> None:
+async def test_results_are_sent_in_reports_of_bounded_size(worker: Worker) -> None:
     heavy = json.dumps("x" * 1_000_000)
     jobs = [f"j{n}" for n in range(10)]
     for job in jobs:
@@ -380,7 +378,7 @@ async def test_exit_0_completes_whatever_its_result_file_holds(worker: Worker) -
 
 
 async def end_of(worker: Worker, report: AttemptReport, **files: str) -> AttemptDone:
-    """What the leader is told of an attempt that left these files."""
+    """Return the result that the leader receives for an attempt that left these files."""
     folder = worker.loop.allocations.attempt_folder(report.job, report.attempt)
     folder.mkdir()
     for name, text in files.items():
@@ -397,7 +395,7 @@ def stopped(job: str, reason: str) -> AttemptReport:
 
 
 @pytest.mark.parametrize("reason", ["preempted", "drained", "timeout", "cancelled"])
-async def test_checkpoint_of_an_attempt_that_was_stopped_travels_with_its_end(worker: Worker, reason: str) -> None:
+async def test_checkpoint_of_a_stopped_attempt_is_sent_with_its_result(worker: Worker, reason: str) -> None:
     item = await end_of(worker, stopped("j", reason), checkpoint_json='{"step": 7}')
     assert (item.ok, item.cause, item.checkpoint) == (False, reason, b'{"step":7}')
 
@@ -411,13 +409,13 @@ async def test_completed_attempt_leaves_no_checkpoint(worker: Worker) -> None:
     ("text", "words"),
     [("{half", "checkpoint.json is not JSON"), ('"' + "x" * (64 << 10) + '"', "checkpoint.json is larger than 65536")],
 )
-async def test_checkpoint_that_cannot_be_taken_is_told_in_the_error(worker: Worker, text: str, words: str) -> None:
+async def test_invalid_checkpoint_is_reported_in_the_error(worker: Worker, text: str, words: str) -> None:
     item = await end_of(worker, ended("j", 1), checkpoint_json=text)
     assert item.checkpoint is None
     assert item.error is not None and words in item.error
 
 
-async def test_checkpoint_of_the_attempt_before_is_there_when_the_process_starts(worker: Worker) -> None:
+async def test_previous_checkpoint_is_restored_before_the_process_starts(worker: Worker) -> None:
     folder = worker.loop.allocations.attempt_folder("j", 2)
     description = {"id": "j", "attempt": 2, "command": ["true"], "requires": {}, "checkpoint": {"step": 7}}
     worker.dispatcher.claims.put_nowait(([description], []))
@@ -426,8 +424,8 @@ async def test_checkpoint_of_the_attempt_before_is_there_when_the_process_starts
     assert folder.stat().st_mode & 0o777 == 0o700
 
 
-async def test_checkpoint_that_the_attempt_itself_wrote_is_not_put_back(worker: Worker) -> None:
-    """Its start is asked for again when the connection to the runner was lost, and it may long be running."""
+async def test_checkpoint_written_by_the_attempt_is_not_overwritten(worker: Worker) -> None:
+    """The start is repeated after a lost runner connection, when the attempt may already be running."""
     folder = worker.loop.allocations.attempt_folder("j", 2)
     folder.mkdir()
     (folder / "checkpoint.json").write_text('{"step": 8}')
@@ -451,7 +449,7 @@ GPUS = (GpuOffer(uuid="GPU-a", memory_mb=80_000), GpuOffer(uuid="GPU-b", memory_
         pytest.param("exit code 1: x", OOM, [], "exit", 0, id="no GPU was given"),
     ],
 )
-async def test_end_for_want_of_gpu_memory_is_recognised(
+async def test_gpu_out_of_memory_failure_is_recognised(
     tmp_path: Path, error: str, stderr: str, gpus: list[str], cause: str, memory: int
 ) -> None:
     place = Allocations("n1", Offer(node="n1", gpus=GPUS), tmp_path, "http://127.0.0.1:1", 64)
@@ -463,15 +461,15 @@ async def test_end_for_want_of_gpu_memory_is_recognised(
     assert (item.cause, item.gpu_memory_mb, item.ok) == (cause, memory, False)
 
 
-def test_attempt_that_was_ended_for_another_reason_did_not_run_out_of_memory(tmp_path: Path) -> None:
+def test_preempted_attempt_is_not_classified_as_out_of_memory(tmp_path: Path) -> None:
     place = Allocations("n1", Offer(node="n1", gpus=GPUS), tmp_path, "http://127.0.0.1:1", 64)
     job = place.add({"id": "j", "attempt": 1, "gpus": ["GPU-b"]})
     report = AttemptReport(job="j", attempt=1, state="exited", started_ms=5, signal=15, reason="preempted", error=OOM)
     assert result_of(place, report, job).cause == "preempted"
 
 
-def test_progress_that_stays_unreadable_is_told_of(tmp_path: Path) -> None:
-    """Half-written at the first look, perhaps; not when it has not changed since."""
+def test_progress_file_that_stays_unreadable_is_reported(tmp_path: Path) -> None:
+    """It may be half-written at the first read, so it is reported only if it is unchanged at the second."""
     place = Allocations("n1", Offer(node="n1"), tmp_path, "http://127.0.0.1:1", 64)
     job = place.add({"id": "j", "attempt": 1})
     job.folder.mkdir()
@@ -486,7 +484,7 @@ def test_progress_that_stays_unreadable_is_told_of(tmp_path: Path) -> None:
     path.write_text('"' + "x" * (64 << 10) + '"')
     assert look(5) is None
     assert look(5) == b'{"error": "progress.json is larger than 65536 bytes"}'
-    assert look(5) is None, "it is told once"
+    assert look(5) is None, "it is reported once"
     path.write_text("{half")
     assert look(6) is None
     path.write_text('{"step": 1}')
@@ -498,8 +496,8 @@ def test_progress_that_stays_unreadable_is_told_of(tmp_path: Path) -> None:
     assert look(7) == b'{"step":1}'
 
 
-async def test_jobs_are_asked_to_end_in_time_though_nobody_leads(worker: Worker) -> None:
-    """The machine goes all the same; a job that has its grace can save what it has done."""
+async def test_leaving_node_stops_its_jobs_in_time_without_a_leader(worker: Worker) -> None:
+    """The machine is reclaimed regardless, and the grace period lets a job save its work."""
     await worker.holds("a")
     worker.dispatcher.nobody_leads = True
     leaving = asyncio.create_task(worker.loop.leave(10))  # less than the grace of 30 s
@@ -510,9 +508,7 @@ async def test_jobs_are_asked_to_end_in_time_though_nobody_leads(worker: Worker)
     await asyncio.gather(leaving, return_exceptions=True)
 
 
-async def test_a_leader_that_is_found_late_is_told_how_little_time_is_left(
-    worker: Worker, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_late_leader_is_sent_the_remaining_time(worker: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
     worker.dispatcher.nobody_leads = True
     leaving = asyncio.create_task(worker.loop.leave(100))
     await worker.until(lambda: worker.dispatcher.leaves)
@@ -524,7 +520,7 @@ async def test_a_leader_that_is_found_late_is_told_how_little_time_is_left(
     assert 30 < worker.dispatcher.leaves[-1] < 40
 
 
-async def test_a_node_that_leaves_goes_on_leaving_when_its_runner_comes_back(worker: Worker) -> None:
+async def test_node_keeps_leaving_after_its_runner_reconnects(worker: Worker) -> None:
     await worker.holds("a")
     leaving = asyncio.create_task(worker.loop.leave(1_000))
     await worker.until(lambda: len(worker.dispatcher.leaves) == 1)

@@ -1,4 +1,4 @@
-"""The page of metrics: names, labels that stay few, formats, and parts that fail alone."""
+"""The metrics endpoint: names, bounded label sets, formats, and isolation of failing collectors."""
 
 from __future__ import annotations
 
@@ -42,14 +42,14 @@ def a_page_of_everything() -> Renderer:
     return page
 
 
-def test_promtool_finds_nothing_to_say_about_any_metric() -> None:
+def test_promtool_accepts_every_metric() -> None:
     promtool = needs("promtool")
     body, _ = text_of(a_page_of_everything().families(), openly=False)
     done = subprocess.run([promtool, "check", "metrics"], input=body, capture_output=True, timeout=HUNG)
     assert (done.returncode, done.stdout, done.stderr) == (0, b"", b"")
 
 
-def test_names_are_unique_and_say_what_they_count() -> None:
+def test_names_are_unique_and_follow_the_conventions() -> None:
     assert len(CATALOGUE) == len(FAMILIES)
     for family in FAMILIES:
         assert re.fullmatch(r"p2p_[a-z0-9_]+", family.name), family.name
@@ -59,14 +59,14 @@ def test_names_are_unique_and_say_what_they_count() -> None:
         assert not {"job", "id", "attempt", "address", "error", "path"} & set(family.labels), family.name
 
 
-def test_what_the_catalogue_does_not_name_cannot_be_told() -> None:
+def test_metric_outside_the_catalogue_is_rejected() -> None:
     with pytest.raises(KeyError):
         Renderer().add("p2p_made_up", 1)
     with pytest.raises(AssertionError):
         Renderer().add("p2p_jobs", 1, "pending")  # a label is missing
 
 
-def test_both_formats_tell_the_same() -> None:
+def test_both_formats_have_the_same_samples() -> None:
     page = a_page_of_everything().families()
     plain, kind = text_of(page, openly=False)
     openly, open_kind = text_of(page, openly=True)
@@ -93,14 +93,14 @@ def test_both_formats_tell_the_same() -> None:
         ("application/openmetrics-text," * 10_000, True),
     ],
 )
-def test_openmetrics_is_for_whoever_prefers_it(accept: str, openly: bool) -> None:
+def test_openmetrics_is_served_if_the_client_prefers_it(accept: str, openly: bool) -> None:
     assert prefers_openmetrics(accept) is openly
 
 
 # -- labels ------------------------------------------------------------------------------------------------------------
 
 
-def test_kinds_beyond_the_limit_share_a_name_and_none_changes_it() -> None:
+def test_kinds_beyond_the_limit_share_one_label_and_labels_are_stable() -> None:
     words = KnownLabels(MAX_KINDS)
     first = [words(f"kind-{n}") for n in range(MAX_KINDS)]
     assert first == [f"kind-{n}" for n in range(MAX_KINDS)]
@@ -108,7 +108,7 @@ def test_kinds_beyond_the_limit_share_a_name_and_none_changes_it() -> None:
     assert [words(f"kind-{n}") for n in range(MAX_KINDS)] == first
 
 
-def test_words_that_come_from_many_threads_at_once_are_no_more_than_the_limit() -> None:
+def test_label_limit_holds_across_threads() -> None:
     words, told = KnownLabels(8), set[str]()
     threads = [
         threading.Thread(target=lambda t=t: told.update(words(f"{t}-{n}") for n in range(500)))  # type: ignore[misc]
@@ -121,7 +121,7 @@ def test_words_that_come_from_many_threads_at_once_are_no_more_than_the_limit() 
     assert len(told) == 9 and OTHER in told
 
 
-def test_what_shares_a_label_is_added_up() -> None:
+def test_samples_with_the_same_labels_are_summed() -> None:
     page = Renderer()
     for n in (1, 2):
         page.add("p2p_loop_turns_total", n, "a")
@@ -149,7 +149,7 @@ def test_reasons_are_a_fixed_set(cause: str, told: str) -> None:
     assert told in REASONS
 
 
-def test_events_are_counted_by_what_they_say() -> None:
+def test_events_are_counted_by_type_kind_and_cause() -> None:
     counts = EventCounts(KnownLabels(2))
 
     def event(type: E, kind: str, **fields: Any) -> tuple[int, Event]:
@@ -162,7 +162,7 @@ def test_events_are_counted_by_what_they_say() -> None:
             event(E.WORK_STARTED, "a"),
             event(E.WORK_RETRIED, "a", cause="exit"),
             event(E.WORK_FAILED, "a", cause="exit"),
-            event(E.WORK_TIMEOUT, "a", cause="timeout"),  # told beside a failure: that one is counted
+            event(E.WORK_TIMEOUT, "a", cause="timeout"),  # accompanies a failure event, which is the one counted
             event(E.WORK_RELEASED, "b"),
             event(E.WORK_CLAIMED, "c"),
             event(E.WORK_CLAIMED, "d"),
@@ -173,11 +173,11 @@ def test_events_are_counted_by_what_they_say() -> None:
     assert counts.failed == {("a", "exit"): 2}
 
 
-# -- the page ----------------------------------------------------------------------------------------------------------
+# -- the endpoint ------------------------------------------------------------------------------------------------------
 
 
 class Bare:
-    """As much of a node as the page itself looks at; its parts are given by the test."""
+    """The minimum of a node that `Exposition` needs. Each test supplies the collectors."""
 
     def __init__(self, *, votes: bool = True) -> None:
         self._votes, self.asked = votes, list[Future[Any]]()
@@ -192,7 +192,7 @@ class Bare:
 
 @pytest.fixture
 def only(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
-    """The parts on the loop; nothing is read from files."""
+    """Replace all collectors with an empty mapping for the test to fill."""
     parts: dict[str, Any] = {}
     monkeypatch.setattr(exposition, "ON_THE_LOOP", parts)
     monkeypatch.setattr(exposition, "IN_A_THREAD", {})
@@ -206,7 +206,7 @@ async def values(page: Exposition) -> dict[str, float]:
     return {s.name + "".join(s.labels.values()): s.value for f in parse(body.decode()) for s in f.samples}
 
 
-async def test_a_part_that_fails_is_left_out_whole_and_counted(only: dict[str, Any]) -> None:
+async def test_failing_collector_is_omitted_entirely_and_counted(only: dict[str, Any]) -> None:
     def half(parts: Any, page: Renderer) -> None:
         page.add("p2p_leases", 3)
         raise RuntimeError("half way")
@@ -220,32 +220,32 @@ async def test_a_part_that_fails_is_left_out_whole_and_counted(only: dict[str, A
         assert (told["p2p_scrape_errors_totaldesk"], told["p2p_scrape_errors_totalhttp"]) == (n, 0)
 
 
-async def test_a_busy_reader_darkens_the_queue_and_nothing_else(only: dict[str, Any]) -> None:
+async def test_busy_reader_omits_only_the_queue_metrics(only: dict[str, Any]) -> None:
     only["http"] = lambda parts, page: page.add("p2p_event_listeners", 2)
     bare = Bare()
     told = await values(Exposition(bare))  # type: ignore[arg-type]
     assert told["p2p_event_listeners"] == 2 and told["p2p_scrape_errors_totalqueue"] == 1
     assert "process_open_fds" in told and not any(name.startswith("p2p_jobs") for name in told)
-    assert bare.asked[0].cancelled(), "a question that nobody waits for must not be asked later"
+    assert bare.asked[0].cancelled(), "an abandoned query must not run later"
 
 
-async def test_a_node_that_does_not_vote_says_nothing_of_the_queue(only: dict[str, Any]) -> None:
+async def test_non_voter_has_no_queue_metrics(only: dict[str, Any]) -> None:
     bare = Bare(votes=False)
     told = await values(Exposition(bare))  # type: ignore[arg-type]
     assert not bare.asked and told["p2p_scrape_errors_totalqueue"] == 0
 
 
-async def test_those_who_ask_at_once_get_one_page(only: dict[str, Any]) -> None:
+async def test_concurrent_scrapes_share_one_response(only: dict[str, Any]) -> None:
     made = []
     only["http"] = lambda parts, page: made.append(page)
     page = Exposition(Bare(votes=False))  # type: ignore[arg-type]
     plain = await asyncio.gather(*(page.page() for _ in range(50)))
     assert len(made) == 1 and len(set(plain)) == 1
     await page.page()
-    assert len(made) == 2, "a later one is made anew"
+    assert len(made) == 2, "a later scrape collects again"
 
 
-async def test_who_hangs_up_takes_the_page_from_nobody(only: dict[str, Any]) -> None:
+async def test_cancelled_scrape_does_not_affect_the_others(only: dict[str, Any]) -> None:
     bare = Bare()
     page = Exposition(bare)  # type: ignore[arg-type]
     first, second = asyncio.create_task(page.page()), asyncio.create_task(page.page())
@@ -254,7 +254,7 @@ async def test_who_hangs_up_takes_the_page_from_nobody(only: dict[str, Any]) -> 
     assert (await second)[0].startswith(b"# HELP")
 
 
-async def test_a_stop_ends_what_is_being_made(only: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stop_cancels_a_scrape_in_progress(only: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(exposition, "QUEUE_SECONDS", 60.0)
     page = Exposition(Bare())  # type: ignore[arg-type]
     asking = asyncio.create_task(page.page())
@@ -266,13 +266,13 @@ async def test_a_stop_ends_what_is_being_made(only: dict[str, Any], monkeypatch:
 
 
 @pytest.mark.wall_clock
-async def test_a_loop_that_stands_still_is_seen() -> None:
+async def test_blocked_event_loop_is_detected() -> None:
     lag = LoopLag()
     lag.start()
     try:
         async with asyncio.timeout(HUNG):
             threading.Event().wait(0.7)  # on the event loop, on purpose
-            while lag.lags.look().cumulative[-1] < 2:  # it goes on measuring
+            while lag.lags.look().cumulative[-1] < 2:  # measurement continues
                 await asyncio.sleep(0.01)
         seen = lag.lags.look()
         assert lag.worst_seconds() > 0.25
@@ -282,8 +282,8 @@ async def test_a_loop_that_stands_still_is_seen() -> None:
 
 
 @pytest.mark.wall_clock
-async def test_what_came_while_the_loop_stood_still_is_known_to_be_old(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Told by the first request that is read once it goes on, over a real socket."""
+async def test_request_received_while_the_loop_was_blocked_is_known_to_be_old(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Checked on a real socket, for the first request that is read after the loop resumes."""
     told: asyncio.Future[float] = asyncio.get_running_loop().create_future()
 
     async def read(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -310,6 +310,6 @@ async def test_what_came_while_the_loop_stood_still_is_known_to_be_old(monkeypat
         server.close()
 
 
-def test_what_is_held_open_is_a_route_that_there_is() -> None:
+def test_long_lived_routes_exist() -> None:
     there = {re.sub(r":[^{}]+}", "}", route.path) for route in routes()}
     assert there >= api_traffic.HELD

@@ -1,6 +1,7 @@
-"""config/monitoring/ and docs/monitoring.md: rules that fire when they should and only then, a dashboard whose every
-query is PromQL, and nothing that asks for a metric there is not. That a live node really tells each of them is
-tests/cluster/test_metrics.py's to see."""
+"""The alert rules, Prometheus example and Grafana dashboard in config/monitoring/, and docs/monitoring.md.
+
+tests/cluster/test_metrics.py checks that a live node exports the metrics they use.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +23,7 @@ from tests.support.programs import needs
 
 RULES: dict[str, Any] = yaml.safe_load((MONITORING / "p2p.rules.yml").read_text(encoding="utf-8"))
 TESTS: dict[str, Any] = yaml.safe_load((MONITORING / "p2p.rules.test.yml").read_text(encoding="utf-8"))
-LIBRARY = {"up", "process_cpu_seconds_total", "process_resident_memory_bytes"}  # Prometheus' own, and its client's
+LIBRARY = {"up", "process_cpu_seconds_total", "process_resident_memory_bytes"}  # from Prometheus and its client library
 ALERTS = {rule["alert"]: rule for group in RULES["groups"] for rule in group["rules"] if "alert" in rule}
 
 
@@ -35,7 +36,7 @@ def promtool(*arguments: str, cwd: Path = MONITORING) -> subprocess.CompletedPro
 # -- rules -------------------------------------------------------------------------------------------------------------
 
 
-def test_the_rules_are_rules() -> None:
+def test_rules_are_valid() -> None:
     done = promtool("check", "rules", "p2p.rules.yml")
     assert done.returncode == 0, done.stdout + done.stderr
 
@@ -47,11 +48,11 @@ def test_every_alert_fires_when_it_should_and_only_then() -> None:
 
 @pytest.mark.parametrize("alert", ALERTS)
 def test_each_alert_has_a_case_that_fires_and_one_that_must_not(alert: str) -> None:
-    """Each test asks for everything that fires; so one with a good cluster beside the bad one has both."""
+    """Each rule test lists all firing alerts, so a test with a good and a bad cluster covers both cases."""
     for test in TESTS["tests"]:
         fires = [
             sample["labels"] for asked in test["promql_expr_test"] for sample in asked["exp_samples"]
-        ]  # of all times asked
+        ]  # over all evaluation times
         if not any(f'alertname="{alert}"' in labels for labels in fires):
             continue
         series = [given["series"] for given in test["input_series"]]
@@ -64,7 +65,7 @@ def test_each_alert_has_a_case_that_fires_and_one_that_must_not(alert: str) -> N
 
 
 @pytest.mark.parametrize("alert", ALERTS)
-def test_each_alert_says_how_bad_what_and_where_to_read_on(alert: str) -> None:
+def test_each_alert_has_a_severity_a_description_and_a_runbook(alert: str) -> None:
     rule = ALERTS[alert]
     assert rule["labels"]["severity"] in ("info", "warning", "critical")
     told = rule["annotations"]
@@ -75,7 +76,7 @@ def test_each_alert_says_how_bad_what_and_where_to_read_on(alert: str) -> None:
     assert anchor in {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-def test_the_queues_thresholds_are_those_a_node_alerts_on() -> None:
+def test_queue_thresholds_match_the_nodes_defaults() -> None:
     limits = HealthSettings()
 
     def number(alert: str, pattern: str) -> float:
@@ -95,7 +96,7 @@ def test_the_queues_thresholds_are_those_a_node_alerts_on() -> None:
 # -- the configuration -------------------------------------------------------------------------------------------------
 
 
-def test_the_example_is_a_configuration(tmp_path: Path) -> None:
+def test_example_configuration_is_valid(tmp_path: Path) -> None:
     shutil.copytree(MONITORING, tmp_path / "p2p")
     (tmp_path / "p2p/cluster.token").write_text("a secret")
     done = promtool("check", "config", "prometheus.yml", cwd=tmp_path / "p2p")
@@ -113,11 +114,11 @@ def test_the_example_keeps_the_token_out_of_the_configuration() -> None:
 # -- the dashboard -----------------------------------------------------------------------------------------------------
 
 
-def test_the_dashboard_is_what_the_code_makes() -> None:
+def test_dashboard_is_up_to_date() -> None:
     assert DASHBOARD.read_text(encoding="utf-8") == dashboard_text(), "run python -m p2p.metrics.document"
 
 
-def test_the_dashboard_is_one_that_grafana_takes() -> None:
+def test_dashboard_is_valid_for_grafana() -> None:
     board = json.loads(DASHBOARD.read_text(encoding="utf-8"))
     assert board["schemaVersion"] >= 36 and board["uid"] and board["title"]
     assert [variable["name"] for variable in board["templating"]["list"]] == ["datasource", "cluster", "instance"]
@@ -131,7 +132,7 @@ def test_the_dashboard_is_one_that_grafana_takes() -> None:
             for x in range(place["x"], place["x"] + place["w"])
             for y in range(place["y"], place["y"] + place["h"])
         }
-        assert place["x"] + place["w"] <= 24 and not cells & taken, f"{panel['title']} lies on another"
+        assert place["x"] + place["w"] <= 24 and not cells & taken, f"{panel['title']} overlaps another panel"
         taken |= cells
         if panel["type"] != "row":
             assert panel["targets"] and panel["datasource"]["uid"] == "${datasource}"
@@ -146,7 +147,7 @@ def test_every_query_of_the_dashboard_is_promql(tmp_path: Path) -> None:
     assert done.returncode == 0 and f"{len(queries)} rules found" in done.stdout, done.stdout + done.stderr
 
 
-def test_nothing_asks_for_a_metric_or_a_label_that_there_is_not() -> None:
+def test_queries_use_only_existing_metrics_and_labels() -> None:
     known = set(CATALOGUE) | recorded()
     for query in (*rule_queries(), *dashboard_queries()):
         assert metrics_in(query) - {"up"} <= known | {"process_cpu_seconds_total", "process_resident_memory_bytes"}, (
@@ -158,15 +159,15 @@ def test_nothing_asks_for_a_metric_or_a_label_that_there_is_not() -> None:
             assert asked <= {*family.labels, "cluster", "instance", "job", "le"}, (name, asked)
 
 
-# -- the page ----------------------------------------------------------------------------------------------------------
+# -- the docs ----------------------------------------------------------------------------------------------------------
 
 
-def test_the_table_in_the_docs_is_what_the_code_tells() -> None:
+def test_metrics_table_in_the_docs_is_up_to_date() -> None:
     page = PAGE.read_text(encoding="utf-8")
     assert with_table(page) == page, "run python -m p2p.metrics.document"
     assert all(f"`{name}`" in table() for name in CATALOGUE)
 
 
-def test_a_page_without_a_place_for_the_table_is_not_overwritten() -> None:
+def test_page_without_table_markers_is_not_overwritten() -> None:
     with pytest.raises(ValueError, match="lacks the markers"):
         with_table("# Monitoring\n")

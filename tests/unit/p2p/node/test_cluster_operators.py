@@ -1,4 +1,4 @@
-"""The operators' Python API inside a node that does not lead: it reaches the leader, or says that nobody leads."""
+"""The operators' Python API inside a follower reaches the leader, or reports that there is none."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ async def led(tmp_path: Path) -> AsyncIterator[Boxes]:
 
 
 def inside(box: Box, *, alone: bool = False) -> live.LiveBackend:
-    """The live backend of the node that `box` is: the node's own rule for where a call goes."""
+    """Return the live backend of `box`, with a real node's routing of calls."""
     node: Any = SimpleNamespace(
         dispatcher=box.dispatcher,
         leadership=box.leadership,
@@ -47,7 +47,7 @@ def inside(box: Box, *, alone: bool = False) -> live.LiveBackend:
 
 @pytest.fixture
 def around(led: Boxes) -> Any:
-    """Makes this process the node that a box is."""
+    """A function that makes this process act as the given node."""
 
     def be(box: Box, **how: Any) -> None:
         live.set_live(inside(box, **how))
@@ -60,7 +60,7 @@ async def off_the_loop(call: Callable[[], Any]) -> Any:
     return await asyncio.to_thread(call)
 
 
-async def test_orders_inside_a_follower_reach_the_leader(led: Boxes, around: Any) -> None:
+async def test_calls_inside_a_follower_reach_the_leader(led: Boxes, around: Any) -> None:
     around(led.b)
     queue = get_work_queue()
     job = await off_the_loop(lambda: queue.add_job(command=["true"]))
@@ -70,11 +70,11 @@ async def test_orders_inside_a_follower_reach_the_leader(led: Boxes, around: Any
     assert await off_the_loop(queue.get_stuck_jobs) == []
     assert await off_the_loop(lambda: get_queue_populator().populate_all_queues(force=True)) == 0
     assert {path.partition("?")[0] for _, path in led.a.asked} >= {"/jobs", "/work_queue/stuck", "/populator/populate"}
-    assert led.b.asked == []  # its own event loop is not waited for
+    assert led.b.asked == []  # the follower sends no requests to itself
 
 
-async def test_what_only_the_leader_knows_is_not_told_wrongly_by_a_follower(led: Boxes, around: Any) -> None:
-    """A follower has no leases: nothing was ever stuck there, and no worker active."""
+async def test_follower_gets_leader_only_state_from_the_leader(led: Boxes, around: Any) -> None:
+    """A follower has no leases, so its own state would show no stuck jobs and no active workers."""
     around(led.b)
     await led.a.dispatcher.heartbeat("w", [], first=False)
     assert led.b.dispatcher.leases.seen_at == {}
@@ -83,7 +83,7 @@ async def test_what_only_the_leader_knows_is_not_told_wrongly_by_a_follower(led:
 
 
 @pytest.mark.parametrize("operation", sorted(set(live.ROUTES) - live.NODE_OPERATIONS))
-async def test_nobody_leads_and_nothing_is_done_or_made_up(led: Boxes, operation: str) -> None:
+async def test_operation_fails_with_503_without_a_leader(led: Boxes, operation: str) -> None:
     backend = inside(led.b)
     for leader in (
         Leader(Term(9), None, None),
@@ -97,25 +97,25 @@ async def test_nobody_leads_and_nothing_is_done_or_made_up(led: Boxes, operation
 
 
 @pytest.mark.parametrize("operation", sorted(live.NODE_OPERATIONS))
-async def test_what_is_about_this_node_stays_here(led: Boxes, operation: str) -> None:
+async def test_node_operations_are_not_forwarded(led: Boxes, operation: str) -> None:
     assert backend_for(SimpleNamespace(), None, operation) is None  # type: ignore[arg-type]
 
 
-async def test_the_leader_itself_carries_it_out(led: Boxes, around: Any) -> None:
+async def test_leader_runs_operations_locally(led: Boxes, around: Any) -> None:
     around(led.a)
     job = await off_the_loop(lambda: get_work_queue().add_job(command=["true"]))
     assert led.jobs() == [job]
     assert led.a.asked == []
 
 
-async def test_a_write_from_the_leaders_own_loop_is_refused_not_waited_for(led: Boxes) -> None:
-    """It would hold up the very loop on which the other voters are spoken to: nothing would commit, and the leader be
-    deposed for its silence."""
+async def test_write_from_the_leaders_event_loop_is_rejected(led: Boxes) -> None:
+    """It would block the loop that talks to the other voters, so nothing would commit and the leader would be
+    deposed."""
     backend = inside(led.a)
     with pytest.raises(Refused, match="from a thread") as error:
         backend.call("submit", body={"command": ["true"]})
     assert (error.value.status, led.jobs()) == (503, [])
-    assert isinstance(backend.call("stuck"), Answer)  # reading needs nobody
+    assert isinstance(backend.call("stuck"), Answer)  # reads need no other node
 
 
 async def test_a_cluster_of_one_may_write_from_its_own_loop(led: Boxes) -> None:

@@ -1,4 +1,4 @@
-"""What a node does when it gains or loses the leadership, beside what its dispatcher does."""
+"""What a node does when it gains or loses leadership, apart from its dispatcher's work."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from p2p.raft.driver import NotLeader
 
 
 class Parts:
-    """In place of the node's parts; `steps` are the calls of the dispatcher and the sender of alerts."""
+    """Fakes of the node's parts. `steps` records the calls to the dispatcher and the alert notifier."""
 
     def __init__(self, *, established: bool = True, cordoned: frozenset[str] = frozenset()) -> None:
         self.steps: list[str] = []
@@ -35,7 +35,7 @@ class Parts:
         self.steps.append("begin_term")
 
 
-async def test_a_new_leader_clears_the_last_ones_alerts_on_nodes_that_are_in_service_again() -> None:
+async def test_new_leader_clears_inherited_alerts_for_uncordoned_nodes() -> None:
     parts = Parts(cordoned=frozenset({"bad"}))
     for node in ("bad", "mended"):
         parts.change.on_cordoned(node, "it failed 5 jobs")
@@ -49,7 +49,7 @@ async def test_a_new_leader_clears_the_last_ones_alerts_on_nodes_that_are_in_ser
     assert parts.alerts.standing() == []
 
 
-async def test_a_leader_that_could_not_confirm_its_lead_is_to_be_asked_again() -> None:
+async def test_unconfirmed_leadership_raises_so_that_it_is_retried() -> None:
     parts = Parts(established=True)
     parts.read.set_exception(NotLeader("no majority answers"))
     with pytest.raises(NotLeader):
@@ -57,7 +57,7 @@ async def test_a_leader_that_could_not_confirm_its_lead_is_to_be_asked_again() -
     assert parts.steps == []
 
 
-async def test_a_leader_that_was_deposed_meanwhile_opens_nothing() -> None:
+async def test_leader_deposed_meanwhile_does_not_begin_its_term() -> None:
     parts = Parts(established=False)
     parts.read.set_exception(NotLeader("another node leads"))
     await parts.change.on_gained()

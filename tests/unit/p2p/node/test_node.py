@@ -17,13 +17,13 @@ from tests.support.patience import HUNG
 
 @pytest.fixture
 def make_node(tmp_path: Path) -> Callable[[], Node]:
-    """Nodes of one data directory, which run no jobs."""
+    """A factory for nodes that share one data directory and run no jobs."""
     folders = ["--data-dir", str(tmp_path / "n1"), "--log-dir", str(tmp_path / "logs")]
     return lambda: Node(load(["--host", "127.0.0.1", "--port", "0", "--no-worker", "--no-populate", *folders]))
 
 
 async def run(node: Node, ready: Callable[[Node], None]) -> None:
-    """To its end, with this process's signal handlers and garbage as they were."""
+    """Run the node until it stops, then restore the signal handlers and the garbage collector."""
     handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
     try:
         async with asyncio.timeout(HUNG):
@@ -35,7 +35,7 @@ async def run(node: Node, ready: Callable[[Node], None]) -> None:
             signal.signal(number, handler)
 
 
-async def test_a_node_alone_leads_by_the_time_it_is_ready(make_node: Callable[[], Node]) -> None:
+async def test_single_node_is_leader_by_the_time_it_is_ready(make_node: Callable[[], Node]) -> None:
     led = []
 
     def ready(node: Node) -> None:
@@ -46,7 +46,7 @@ async def test_a_node_alone_leads_by_the_time_it_is_ready(make_node: Callable[[]
     assert led == [True]
 
 
-async def test_a_node_can_be_stopped_while_it_waits_for_another_to_end(make_node: Callable[[], Node]) -> None:
+async def test_node_can_be_stopped_while_it_waits_for_the_data_directory_lock(make_node: Callable[[], Node]) -> None:
     before, node = make_node(), make_node()
     await host.lock_data_dir(before)
     node.shutdown.request()

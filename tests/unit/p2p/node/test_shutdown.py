@@ -1,4 +1,4 @@
-"""Requests to stop a node: which of them give its jobs time to end or move on first."""
+"""Which requests to stop a node first wait for its jobs to finish or move."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ SPOT = WorkerSettings(drain_on_sigterm=True, notice_seconds=HUNG)
 
 
 class Worker:
-    """In place of the departure loop: has jobs until `drained` is set."""
+    """A fake departure loop that has jobs until `drained` is set."""
 
     remaining = Remaining(("3 jobs have not finished or moved",))
 
@@ -56,7 +56,7 @@ async def test_a_second_signal_ends_the_wait(worker: Any, again: str) -> None:
     await draining
 
 
-async def test_a_drain_ends_with_the_notice(worker: Any, caplog: pytest.LogCaptureFixture) -> None:
+async def test_drain_stops_when_the_notice_period_expires(worker: Any, caplog: pytest.LogCaptureFixture) -> None:
     shutdown = Shutdown(WorkerSettings(drain_on_sigterm=True, notice_seconds=0.01))
     shutdown.on_sigterm()
     await shutdown.drain(worker)

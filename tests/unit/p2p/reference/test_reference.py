@@ -1,4 +1,4 @@
-"""The pages made from the code are those in docs/reference, and leave nothing out."""
+"""The generated pages in docs/reference are current and complete."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ from tests.support.nodes import ROOT
 
 
 @pytest.mark.parametrize("name", PAGES)
-def test_a_page_is_what_the_code_says(name: str) -> None:
+def test_page_is_up_to_date(name: str) -> None:
     written = (ROOT / "docs/reference" / name).read_text(encoding="utf-8")
     assert written == PAGES[name](), "out of date; run: python -m p2p.reference"
 
 
-def test_a_page_that_is_out_of_date_is_told_and_written(
+def test_outdated_page_is_reported_and_regenerated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("p2p.reference.__main__.FOLDER", tmp_path)
@@ -46,7 +46,7 @@ def test_every_operation_is_on_the_page_with_a_command_to_try() -> None:
 
 
 @pytest.mark.parametrize("name", PAGES)
-def test_every_link_within_a_page_leads_somewhere(name: str) -> None:
+def test_every_link_within_a_page_has_a_target(name: str) -> None:
     page = PAGES[name]()
     headings = {_slug(line.lstrip("# ")) for line in page.splitlines() if line.startswith("#")}
     links = re.findall(r"\]\(#([\w-]+)\)", page)
@@ -58,9 +58,9 @@ def _slug(heading: str) -> str:
     return re.sub(r"\s+", "-", re.sub(r"[^\w\s-]", "", heading).strip().lower())
 
 
-def test_every_setting_says_what_it_is() -> None:
+def test_every_setting_has_a_description() -> None:
     silent = [path for model in (Settings, Catalogue, Kind, Populate, Schedule) for path in _silent(model)]
-    assert silent == ["auth_token"]  # told in words of its own: it stands in no file
+    assert silent == ["auth_token"]  # documented separately, because it is never in a settings file
 
 
 def _silent(model: type[BaseModel]) -> Iterator[str]:
@@ -71,7 +71,7 @@ def _silent(model: type[BaseModel]) -> Iterator[str]:
             yield name
 
 
-def test_every_event_has_its_place_in_the_table() -> None:
+def test_every_event_is_documented() -> None:
     assert list(EVENTS) == list(EventType)
     assert all(told.when and told.fields for told in EVENTS.values())
 
@@ -90,7 +90,7 @@ def test_every_event_has_its_place_in_the_table() -> None:
         ({}, "any JSON value"),
     ],
 )
-def test_a_type_in_words(schema: dict[str, object], words: str) -> None:
+def test_schema_type_is_described_in_words(schema: dict[str, object], words: str) -> None:
     assert type_of(schema) == words
 
 
@@ -98,5 +98,5 @@ def test_units_come_from_names() -> None:
     assert type_of({"type": "integer"}, "memory_mb") == "whole number, MiB"
 
 
-def test_nothing_is_taken_for_markup_but_code_is_left_alone() -> None:
+def test_markup_is_escaped_outside_code_spans() -> None:
     assert plain("data/<id> and `<id>`") == "data/&lt;id> and `<id>`"

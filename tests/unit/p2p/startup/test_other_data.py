@@ -1,4 +1,4 @@
-"""A node that is started without the flags it had."""
+"""The warning for a node that is started without its previous flags."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def data(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_a_new_cluster_beside_a_member_is_told(data: Path) -> None:
+def test_new_cluster_beside_a_members_data_gives_a_warning(data: Path) -> None:
     warning = new_cluster_warning(data / "box", [])
     assert warning is not None
     assert "a member of a cluster with n2, n3; this start makes a new node and a new cluster" in warning
@@ -29,11 +29,11 @@ def test_a_new_cluster_beside_a_member_is_told(data: Path) -> None:
 
 
 @pytest.mark.parametrize(("name", "peers"), [("n1", []), ("box", ["127.0.0.1:2"])], ids=["it is back", "it joins"])
-def test_nothing_is_told_of_a_node_that_belongs_somewhere(data: Path, name: str, peers: list[str]) -> None:
+def test_returning_or_joining_node_gives_no_warning(data: Path, name: str, peers: list[str]) -> None:
     assert new_cluster_warning(data / name, peers) is None
 
 
-def test_a_node_that_was_always_alone_is_no_reason_to_worry(data: Path) -> None:
+def test_data_of_a_single_node_cluster_gives_no_warning(data: Path) -> None:
     (data / "n1/members.json").write_text("{")
     assert new_cluster_warning(data / "box", []) is None
     assert new_cluster_warning(data / "none/box", []) is None

@@ -1,4 +1,4 @@
-"""What a node says of itself before it knows."""
+"""What a starting node reports about attempts that it has no record of yet."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from p2p.status.node_status import NodeStatus
 
 
 def runs(*, worker: Any, takes_jobs: bool = True) -> bool | None:
-    """Whether the node says that an attempt runs there of which it has heard nothing."""
+    """Return whether the node reports an unknown attempt as running."""
     node: Any = SimpleNamespace(
         node_info=SimpleNamespace(worker=lambda: worker),
         settings=SimpleNamespace(worker=takes_jobs),
@@ -21,11 +21,11 @@ def runs(*, worker: Any, takes_jobs: bool = True) -> bool | None:
 
 
 @pytest.mark.parametrize("restored", [None, False], ids=["no workplace yet", "the runner was not asked yet"])
-def test_a_node_that_is_starting_does_not_know_yet_what_it_runs(restored: bool | None) -> None:
-    """Who follows a log would take a no for the job's end."""
+def test_starting_node_reports_that_it_does_not_know_what_it_runs(restored: bool | None) -> None:
+    """A client that follows a log would take False to mean that the job has finished."""
     workplace = SimpleNamespace(jobs={})
     assert runs(worker=None if restored is None else SimpleNamespace(allocations=workplace, restored=restored)) is None
 
 
-def test_a_node_that_runs_no_jobs_knows_that_it_does_not() -> None:
+def test_node_without_a_worker_reports_that_nothing_runs() -> None:
     assert runs(worker=None, takes_jobs=False) is False

@@ -1,4 +1,4 @@
-"""Which checkpoints of running jobs are told to the leader, and when."""
+"""Which checkpoints of running jobs are sent to the leader, and when."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from p2p.worker.allocations import MAX_CHECKPOINT_BYTES, Allocations, LocalJob
 
 
 class Node:
-    """Its jobs, its clock, and a leader that remembers what it was told."""
+    """A node's jobs, with a manual clock and a leader that records what it receives."""
 
     def __init__(self, folder: Path) -> None:
         self.place = Allocations("n1", Offer(node="n1", cpus=64), folder, "http://127.0.0.1:1", 64)
@@ -38,7 +38,7 @@ class Node:
         return job
 
     def look(self, seconds: float = 0) -> list[dict[str, Any]]:
-        """What is told after so many seconds."""
+        """Advance the clock by `seconds` and return the entries that are sent."""
         self.now += seconds
         self.entries.clear()
         news = self._checkpoints.due(self.place.jobs.values())
@@ -53,13 +53,13 @@ def node(tmp_path: Path) -> Node:
 
 
 def save(job: LocalJob, text: str) -> None:
-    """As one whole, so that it is another file each time."""
+    """Replace the checkpoint atomically, so that it is a new file each time."""
     written = job.folder / "new"
     written.write_text(text)
     written.rename(job.folder / "checkpoint.json")
 
 
-def test_the_first_checkpoint_goes_at_once_and_the_next_a_minute_later(node: Node) -> None:
+def test_first_checkpoint_is_sent_immediately_and_the_next_a_minute_later(node: Node) -> None:
     job = node.run("a")
     assert node.look() == []
     save(job, '{"step": 1}')
@@ -71,7 +71,7 @@ def test_the_first_checkpoint_goes_at_once_and_the_next_a_minute_later(node: Nod
     assert node.look(INTERVAL_SECONDS) == []
 
 
-def test_a_half_written_checkpoint_is_not_taken(node: Node) -> None:
+def test_half_written_checkpoint_is_not_sent(node: Node) -> None:
     job = node.run("a")
     save(job, '{"step": 1')
     assert node.look() == []
@@ -79,7 +79,7 @@ def test_a_half_written_checkpoint_is_not_taken(node: Node) -> None:
     assert node.look() == [{"a": {"step": 1}}]
 
 
-def test_a_checkpoint_that_is_too_large_is_told_of_once_it_lies_there_unchanged(node: Node) -> None:
+def test_oversized_checkpoint_is_reported_once_it_stops_changing(node: Node) -> None:
     job = node.run("a")
     save(job, json.dumps("x" * MAX_CHECKPOINT_BYTES))
     assert (node.look(), job.checkpoint_problem) == ([], "")
@@ -88,7 +88,7 @@ def test_a_checkpoint_that_is_too_large_is_told_of_once_it_lies_there_unchanged(
     assert (node.look(5), job.checkpoint_problem) == ([{"a": 1}], "")
 
 
-def test_what_the_attempt_before_has_left_is_not_told_again(node: Node) -> None:
+def test_checkpoint_of_the_previous_attempt_is_not_sent_again(node: Node) -> None:
     job = node.run("a", checkpoint={"step": 1})
     save(job, '{"step": 1}')
     assert node.look() == []
@@ -107,7 +107,7 @@ def test_jobs_of_one_node_share_an_entry(node: Node) -> None:
     assert node.look(INTERVAL_SECONDS * 2 / 3) == [{"early": 2, "late": 2}]
 
 
-def test_an_entry_has_its_limit_and_the_rest_goes_with_the_next(node: Node) -> None:
+def test_checkpoints_beyond_the_batch_limit_go_in_the_next_entry(node: Node) -> None:
     long = json.dumps("x" * (MAX_CHECKPOINT_BYTES - 100))
     for n in range(BATCH_BYTES // MAX_CHECKPOINT_BYTES + 2):
         save(node.run(f"j{n}"), long)
@@ -115,7 +115,7 @@ def test_an_entry_has_its_limit_and_the_rest_goes_with_the_next(node: Node) -> N
     assert told == [BATCH_BYTES // MAX_CHECKPOINT_BYTES, 2]
 
 
-def test_of_a_gang_only_the_first_member_is_listened_to(node: Node) -> None:
+def test_only_rank_0_of_a_gang_sends_checkpoints(node: Node) -> None:
     for rank in range(2):
         save(node.run(f"g{rank}", gang={"rank": rank}), str(rank))
     described = {"id": "old", "attempt": 1, "requires": {}, "members": [{"worker": "n1", "rank": 1, "gpus": []}]}
@@ -126,7 +126,7 @@ def test_of_a_gang_only_the_first_member_is_listened_to(node: Node) -> None:
     assert node.look() == [{"g0": 0}]
 
 
-def test_what_no_leader_took_is_told_again(node: Node) -> None:
+def test_rejected_checkpoint_is_sent_again(node: Node) -> None:
     save(node.run("a"), "1")
     node.refuses = True
     with pytest.raises(Refused):

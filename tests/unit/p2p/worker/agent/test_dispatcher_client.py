@@ -1,5 +1,4 @@
-"""The leader's desk as a worker elsewhere sees it: the same calls, whoever leads, and what a change of leaders does to
-one that is under way."""
+"""A worker's client for the leader's dispatcher: local and remote calls, and leader changes during a call."""
 
 from __future__ import annotations
 
@@ -51,7 +50,7 @@ async def led(tmp_path: Path) -> AsyncIterator[Boxes]:
 
 @pytest.fixture
 def desk(led: Boxes) -> DispatcherClient:
-    """Of a worker on b."""
+    """The client of a worker on node b."""
     return DispatcherClient("b", led.b.dispatcher, led.b.leadership, led.b.peers)
 
 
@@ -66,7 +65,7 @@ def end(job: str, attempt: int = 1) -> AttemptDone:
     return AttemptDone(job, attempt, WORKER, True, b'{"x":1}', None, 0, True, 5, "exit")
 
 
-async def test_a_leader_of_an_earlier_build_names_jobs_and_means_their_oldest_attempts(
+async def test_job_ids_from_an_older_leader_refer_to_the_oldest_attempts(
     desk: DispatcherClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def answer(*_: object) -> dict[str, list[str]]:
@@ -78,7 +77,7 @@ async def test_a_leader_of_an_earlier_build_names_jobs_and_means_their_oldest_at
 
 
 @pytest.mark.parametrize("leader", ["a", "b"], ids=["another node leads", "this node leads"])
-async def test_a_job_from_claim_to_end(led: Boxes, desk: DispatcherClient, leader: str) -> None:
+async def test_job_from_claim_to_finish(led: Boxes, desk: DispatcherClient, leader: str) -> None:
     await led.elect(getattr(led, leader))
     (job,) = await submitted(led)
     desk.update_capacity(ROOM._replace(ports=(20_001,)))
@@ -94,14 +93,14 @@ async def test_a_job_from_claim_to_end(led: Boxes, desk: DispatcherClient, leade
     assert list(described) == [(job, 1)]
     assert described[(job, 1)]["command"] == ["true"]
     assert await desk.finish((end(job),)) == [None]
-    assert await desk.finish((end(job),)) == [None]  # told again, for the answer may have been lost
+    assert await desk.finish((end(job),)) == [None]  # repeated, as after a lost response
     (refused,) = await desk.finish((end(job, 2),))
     assert isinstance(refused, Refused)
     assert (refused.status, refused.field) == (409, "attempt")
     assert (await led.a.ask("GET", f"/jobs/{job}?consistency=stale")).body["state"] == "completed"
 
 
-async def test_what_a_worker_must_kill_reaches_it(led: Boxes, desk: DispatcherClient) -> None:
+async def test_cancellation_reaches_a_parked_claim(led: Boxes, desk: DispatcherClient) -> None:
     (job,) = await submitted(led)
     desk.update_capacity(ROOM)
     await desk.claim(WORKER, wait_seconds=0)
@@ -113,7 +112,7 @@ async def test_what_a_worker_must_kill_reaches_it(led: Boxes, desk: DispatcherCl
     assert await asking == ([], [Notice(job, 1, "cancelled")])
 
 
-async def test_room_that_is_made_while_a_claim_is_parked_reaches_the_leader(led: Boxes, desk: DispatcherClient) -> None:
+async def test_capacity_freed_while_a_claim_is_parked_reaches_the_leader(led: Boxes, desk: DispatcherClient) -> None:
     (job,) = await submitted(led)
     desk.update_capacity(NONE)
     asking = asyncio.create_task(desk.claim(WORKER, wait_seconds=30))
@@ -129,7 +128,7 @@ async def test_room_that_is_made_while_a_claim_is_parked_reaches_the_leader(led:
     led.a.before = slowly
     desk.update_capacity(WorkerCapacity(FREE, FREE, 0))
     await on_its_way.wait()
-    for places in (0, 1):  # the last word counts, however many there were
+    for places in (0, 1):  # only the latest update counts
         desk.update_capacity(WorkerCapacity(FREE, FREE, places))
     let_go.set()
     async with asyncio.timeout(HUNG):
@@ -140,7 +139,7 @@ async def test_room_that_is_made_while_a_claim_is_parked_reaches_the_leader(led:
     assert not [task for task in asyncio.all_tasks() if "_send_capacity" in repr(task)]
 
 
-async def test_nobody_leads(led: Boxes, desk: DispatcherClient) -> None:
+async def test_claim_fails_with_503_without_a_leader(led: Boxes, desk: DispatcherClient) -> None:
     desk.update_capacity(ROOM)
     for leader in (
         Leader(Term(9), None, None),
@@ -154,7 +153,7 @@ async def test_nobody_leads(led: Boxes, desk: DispatcherClient) -> None:
 
 
 @pytest.mark.parametrize("successor", ["b", "c"], ids=["this node", "another"])
-async def test_a_claim_that_is_parked_at_a_deposed_leader_is_made_again_at_once(
+async def test_claim_parked_at_a_deposed_leader_is_interrupted_and_can_be_repeated(
     led: Boxes, desk: DispatcherClient, successor: str
 ) -> None:
     desk.update_capacity(ROOM)
@@ -170,14 +169,14 @@ async def test_a_claim_that_is_parked_at_a_deposed_leader_is_made_again_at_once(
     assert [told["id"] for told in jobs] == [job]
 
 
-async def test_a_leader_that_knows_better_refuses(led: Boxes, desk: DispatcherClient) -> None:
+async def test_deposed_leader_rejects_a_heartbeat(led: Boxes, desk: DispatcherClient) -> None:
     led.depose()
     with pytest.raises(Refused) as error:
         await desk.heartbeat(WORKER, [], first=False)
     assert error.value.status == 503
 
 
-async def test_an_unknown_outcome_stays_unknown_on_the_way(led: Boxes, desk: DispatcherClient) -> None:
+async def test_unknown_outcome_is_passed_on_to_the_worker(led: Boxes, desk: DispatcherClient) -> None:
     (job,) = await submitted(led)
     led.inject(led.a, led.lost_and_deposed)
     with pytest.raises(OutcomeUnknown):
@@ -185,7 +184,7 @@ async def test_an_unknown_outcome_stays_unknown_on_the_way(led: Boxes, desk: Dis
 
 
 class Mute(PeerClient):
-    """Answers what it is given."""
+    """A peer client that returns or raises a fixed value."""
 
     def __init__(self, told: Any) -> None:
         self._told = told
@@ -197,14 +196,14 @@ class Mute(PeerClient):
 
 
 @pytest.mark.parametrize("told", [None, [], {}, {"jobs": {}}, {"jobs": []}, "x"], ids=repr)
-async def test_an_answer_of_another_version_is_no_answer(led: Boxes, told: Any) -> None:
+async def test_unreadable_response_is_an_unknown_outcome(led: Boxes, told: Any) -> None:
     desk = DispatcherClient("b", led.b.dispatcher, led.b.leadership, Mute(told))
     desk.update_capacity(ROOM)
     with pytest.raises(OutcomeUnknown, match="cannot read"):
         await desk.claim(WORKER, wait_seconds=0)
 
 
-async def test_a_claim_that_is_given_up_leaves_the_leader_alone(led: Boxes, desk: DispatcherClient) -> None:
+async def test_cancelled_claim_gets_no_jobs(led: Boxes, desk: DispatcherClient) -> None:
     desk.update_capacity(ROOM)
     asking = asyncio.create_task(desk.claim(WORKER, wait_seconds=30))
     while not led.a.dispatcher.rounds._parked:
@@ -212,7 +211,7 @@ async def test_a_claim_that_is_given_up_leaves_the_leader_alone(led: Boxes, desk
     desk.update_capacity(NONE)
     asking.cancel()
     assert isinstance((await asyncio.gather(asking, return_exceptions=True))[0], asyncio.CancelledError)
-    desk.update_capacity(ROOM)  # told to nobody: no claim is parked
+    desk.update_capacity(ROOM)  # not sent, because no claim is parked
     assert desk._capacity_task is None
     while led.a.dispatcher.rounds._parked:
         await submitted(led)
@@ -220,7 +219,7 @@ async def test_a_claim_that_is_given_up_leaves_the_leader_alone(led: Boxes, desk
     assert led.a.dispatcher.leases.by_job == {}
 
 
-# -- what a body may be ----------------------------------------------------------------------------------------------
+# -- request bodies ----------------------------------------------------------------------------------------------------
 
 GPUS = st.builds(
     GpuOffer,
@@ -243,7 +242,7 @@ OFFERS = st.builds(
 
 
 @given(st.builds(WorkerCapacity, OFFERS, OFFERS, st.integers(0, 1 << 31), st.just(())))
-def test_a_room_travels_whole(room: WorkerCapacity) -> None:
+def test_capacity_round_trips(room: WorkerCapacity) -> None:
     assert unpack_capacity(pack_capacity(room)) == room
     beside = {"features"}  # released leaders reject unknown fields inside the room
     assert {field.name for field in dataclasses.fields(Offer)} == set(pack_capacity(room)[0]) | beside
@@ -251,8 +250,8 @@ def test_a_room_travels_whole(room: WorkerCapacity) -> None:
 
 
 @given(st.builds(WorkerCapacity, OFFERS, OFFERS, st.integers(0, 1 << 31)))
-def test_a_leader_of_an_earlier_build_reads_a_room_with_gpus_that_serve_alone(room: WorkerCapacity) -> None:
-    """It knows neither that word nor more than three parts of a room, and passes over what stands beside it."""
+def test_older_leader_can_read_a_capacity_with_exclusive_gpus(room: WorkerCapacity) -> None:
+    """It knows neither `alone` nor a fourth element of `room`, and ignores other keys of the message."""
     divided = room._replace(
         free=replace(room.free, gpus=tuple(replace(gpu, alone=True) for gpu in room.free.gpus)), total=None
     )
@@ -279,26 +278,28 @@ def test_a_leader_of_an_earlier_build_reads_a_room_with_gpus_that_serve_alone(ro
         ("finish", {}),
     ],
 )
-async def test_a_body_that_is_none_of_ours_is_400(led: Boxes, call: str, body: dict[str, Any]) -> None:
+async def test_malformed_body_is_400(led: Boxes, call: str, body: dict[str, Any]) -> None:
     answer = await led.a.ask("POST", f"/peer/desk/{call}", body)
     assert answer.status == 400, answer
     assert led.queue.commands == []
 
 
-async def test_a_call_that_there_is_not_is_404(led: Boxes) -> None:
+async def test_unknown_call_is_404(led: Boxes) -> None:
     assert (await led.a.ask("POST", "/peer/desk/dance", {})).status == 404
-    assert (await led.b.ask("POST", "/peer/desk/claim", {})).status == 503  # it is asked of the leader or not at all
+    assert (await led.b.ask("POST", "/peer/desk/claim", {})).status == 503  # only the leader serves these calls
 
 
-async def test_no_wait_is_without_end(led: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_claim_wait_is_capped(led: Boxes, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("p2p.worker.agent.dispatcher_client.MAX_WAIT_SECONDS", 0.01)
     body = {"room": pack_capacity(NONE), "worker": "w", "wait_seconds": float("inf")}
     async with asyncio.timeout(HUNG):
         assert await serve(led.a.dispatcher, "claim", body, lambda: False) == {"jobs": [], "doomed": [], "mark": ""}
 
 
-async def test_a_worker_whose_claim_went_astray_gets_the_job_back_unspent(led: Boxes, desk: DispatcherClient) -> None:
-    """The leader fell after it had journaled the claim: the worker was never told of it, the next leader was."""
+async def test_job_whose_claim_response_was_lost_is_released_and_claimed_again(
+    led: Boxes, desk: DispatcherClient
+) -> None:
+    """The leader failed after journaling the claim, so the next leader knows of it and the worker does not."""
     (job,) = await submitted(led)
     desk.update_capacity(ROOM)
     led.inject(led.a, led.committed_and_deposed)
@@ -307,10 +308,10 @@ async def test_a_worker_whose_claim_went_astray_gets_the_job_back_unspent(led: B
     await led.elect(led.c)
     held = led.c.dispatcher.leases.by_job[job]
     assert await desk.heartbeat(WORKER, [], first=False, whole=True) == ([], [])
-    assert job in led.c.dispatcher.leases.by_job  # it may still be on its way
+    assert job in led.c.dispatcher.leases.by_job  # the response may still arrive
     held.renewed_at -= led.c.dispatcher.leases.lease_ms // 6
     await desk.heartbeat(WORKER, [], first=False, whole=False)
-    assert job in led.c.dispatcher.leases.by_job  # that was not all it has
+    assert job in led.c.dispatcher.leases.by_job  # that heartbeat was partial
     await desk.heartbeat(WORKER, [], first=False, whole=True)
     (release,) = (command for command in led.queue.commands if isinstance(command, c.Release))
     assert release.reason == "its worker never received it"
@@ -320,8 +321,8 @@ async def test_a_worker_whose_claim_went_astray_gets_the_job_back_unspent(led: B
     assert (record["state"], record["attempt"]) == ("claimed", 2)
 
 
-async def test_a_node_that_led_remembers_what_was_said_of_it_last() -> None:
-    """Not what was said before it led: that may have been taken back since."""
+async def test_former_leader_keeps_its_latest_cordon_or_drain_mark() -> None:
+    """A mark from before it became leader may have been removed since."""
 
     async def nothing(worker: str, *, wait_seconds: float) -> tuple[list[Any], list[Any]]:
         return [], []

@@ -1,4 +1,4 @@
-"""Where the members of a gang meet is free when its first member starts."""
+"""A gang's rendezvous port is free when its first member starts."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def is_free(port: int) -> bool:
         return True
 
 
-def test_a_port_that_somebody_has_is_not_offered_and_what_is_offered_is_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_used_port_is_not_offered_and_offered_port_is_reserved(monkeypatch: pytest.MonkeyPatch) -> None:
     taken, promised, free = free_port(), free_port(), free_port()
     monkeypatch.setattr(gang_ports, "PORTS", [taken, promised, free])
     ports = GangPorts()

@@ -1,4 +1,4 @@
-"""The way of snapshots through a worker: what is copied, offered, deleted and restored, also beside older releases."""
+"""How a worker replicates, offers, deletes and restores snapshots, including in a mixed-version cluster."""
 
 from __future__ import annotations
 
@@ -27,8 +27,11 @@ from tests.unit.p2p.worker.snapshots.attempt import read
 
 
 class Node:
-    """A node's files with a real store, its jobs, and a leader. `away` are trees that no node has, `takes` the nodes
-    that take copies, and `refusal` is what the leader answers to offers."""
+    """A node with a real store, its jobs and a fake leader.
+
+    `away` lists the trees that no node has, `takes` the nodes that accept copies, and `refusal` is the leader's error
+    for offers.
+    """
 
     def __init__(self, folder):
         self.store, self.settings = Store(folder / "files"), SimpleNamespace(copies=2)
@@ -91,7 +94,7 @@ class Node:
         return job
 
     async def save(self, *jobs, name):
-        """Has the jobs save, and returns once their snapshots are copied. No watch task runs."""
+        """Make the jobs save, and return once their snapshots are replicated. No watch task runs."""
         for job in jobs:
             job.started_ms = 5
             (job.checkpoints_folder / name).write_text(name)
@@ -116,7 +119,7 @@ class Node:
         return report
 
     async def inherited(self, *names):
-        """What a leader sends of the snapshots after these saves."""
+        """Return the snapshots that a leader would send to the next attempt after these saves."""
         job = self.add("before")
         for name in names:
             await self.save(job, name=name)
@@ -232,7 +235,7 @@ async def test_a_result_with_files_waits_until_every_voter_can_record_them(node,
         pytest.param({"reason": "files_missing", "started_ms": None}, [], False, id="never started"),
     ],
 )
-async def test_what_is_kept_of_an_attempt_depends_on_its_end(node, how, endings, has_outputs):
+async def test_files_kept_of_an_attempt_depend_on_its_outcome(node, how, endings, has_outputs):
     """The last snapshot is recorded even though no other node accepts a copy."""
     job, node.takes = node.add("a"), []
     (job.checkpoints_folder / "step").write_text("1")
