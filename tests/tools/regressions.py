@@ -233,7 +233,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/runner/daemon.py",
         "if alone and not self._supervisor.attempts and not self._ending:",
         "if False:",
-        "tests/unit/p2p/runner/test_alone.py::test_a_runner_to_which_nobody_comes_ends",
+        "tests/unit/p2p/runner/test_alone.py::test_idle_runner_without_a_client_exits",
     ),
     "jobs lose their work when a machine is reclaimed while there is no leader": Fault(
         "96c23b4",
@@ -548,7 +548,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/runner/groups.py",
         "if _is_delegated(path) or path.suffix in _UNITS)",
         "if _is_delegated(path))",
-        "tests/unit/p2p/runner/test_groups.py::test_what_was_delegated_to_a_manager_of_units_is_not_ours",
+        "tests/unit/p2p/runner/test_groups.py::test_cgroup_delegated_to_a_unit_manager_is_not_used",
     ),
     # Failing nodes
     "one user's typo cordons the only GPU node": Fault(
@@ -663,7 +663,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/runner/supervisor.py",
         "if owner is None and self._starts.under_way:",
         "if False:",
-        "tests/unit/p2p/runner/test_starts.py::test_what_a_job_left_behind_before_its_start_was_known_ends_with_it",
+        "tests/unit/p2p/runner/test_starts.py::test_leftovers_are_killed_if_the_job_exits_before_its_start_is_recorded",
     ),
     "a runner misses SIGTERM while hundreds of jobs exit": Fault(
         "8c23816",
@@ -672,7 +672,7 @@ FAULTS: dict[str, Fault] = {
         "    for pair in handlers.items():\n"
         "        asyncio.get_running_loop().add_signal_handler(*pair)\n"
         "    signal.pthread_sigmask(signal.SIG_SETMASK, [])",
-        "tests/unit/p2p/runner/test_signals.py::test_sigterm_is_heard_among_the_ends_of_thousands_of_processes",
+        "tests/unit/p2p/runner/test_signals.py::test_sigterm_is_handled_among_thousands_of_sigchlds",
     ),
     "a silent job is killed within its own time limit": Fault(
         "02d9936",
@@ -715,7 +715,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/runner/stream.py",
         "return max(at, size)",
         "return max(at, _size(fd))",
-        "tests/unit/p2p/runner/test_logs.py::test_what_is_written_while_one_looks_is_not_taken_for_dropped",
+        "tests/unit/p2p/runner/test_logs.py::test_data_written_during_a_lookup_is_not_reported_as_dropped",
     ),
     "an older build becomes a voter and halts at an entry that it cannot read": Fault(
         "d53d803",

@@ -1,4 +1,4 @@
-"""Copies of the queue: consistent while it is written, checked before use, two kept, and the log let go behind them."""
+"""Snapshots of the queue: consistency under writes, verification, retention, transfer and log compaction."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ Entries = list[tuple[int, int, bytes]]
 
 
 def filled(path: Path, upto: int, seed: int = 0) -> tuple[QueueState, Entries, Workload]:
-    """A queue file with so many random entries applied."""
+    """Returns a queue with `upto` random entries applied, the entries, and their workload."""
     state, work, entries = QueueState(str(path)), Workload(random.Random(seed)), []
     while state.applied_index < upto:
         entries.append((state.applied_index + 1, 1, c.encode(work.next(state))))
@@ -118,7 +118,7 @@ def lose_hash(path: Path) -> None:
 
 
 @pytest.mark.parametrize("damage", [truncate, flip, spoil_hash, lose_hash, Path.unlink])
-def test_a_damaged_newest_snapshot_falls_back_to_the_older(tmp_path: Path, damage: Any) -> None:
+def test_corrupt_newest_snapshot_falls_back_to_the_older(tmp_path: Path, damage: Any) -> None:
     older, newer = two_snapshots(tmp_path)
     damage(newer.path)
     assert snapshot.restore(tmp_path / "snapshots", tmp_path / "state.db") == older
@@ -127,7 +127,7 @@ def test_a_damaged_newest_snapshot_falls_back_to_the_older(tmp_path: Path, damag
     restored.close()
 
 
-def test_two_damaged_snapshots_restore_nothing_and_touch_nothing(tmp_path: Path) -> None:
+def test_restore_changes_nothing_if_both_snapshots_are_corrupt(tmp_path: Path) -> None:
     for made in two_snapshots(tmp_path):
         flip(made.path)
     before = (tmp_path / "state.db").read_bytes()
@@ -135,7 +135,7 @@ def test_two_damaged_snapshots_restore_nothing_and_touch_nothing(tmp_path: Path)
     assert (tmp_path / "state.db").read_bytes() == before
 
 
-def test_a_damaged_database_with_a_good_hash_is_not_restored(tmp_path: Path) -> None:
+def test_corrupt_database_with_a_valid_hash_is_not_restored(tmp_path: Path) -> None:
     older, newer = two_snapshots(tmp_path)
     body = bytearray(newer.path.read_bytes())
     body[4096:8192] = b"\xaa" * 4096
@@ -161,7 +161,7 @@ def test_no_snapshots_restore_nothing(tmp_path: Path) -> None:
     assert snapshot.restore(tmp_path / "none", tmp_path / "state.db") is None
 
 
-def test_leftovers_of_a_snapshot_cut_short_do_no_harm(tmp_path: Path) -> None:
+def test_leftovers_of_an_interrupted_snapshot_are_ignored(tmp_path: Path) -> None:
     state, entries, _ = filled(tmp_path / "state.db", 12)
     folder = tmp_path / "snapshots"
     folder.mkdir()
@@ -174,7 +174,7 @@ def test_leftovers_of_a_snapshot_cut_short_do_no_harm(tmp_path: Path) -> None:
     assert dump_file(made.path) == replayed(entries)
 
 
-def test_a_snapshot_gives_up_when_told_to(tmp_path: Path) -> None:
+def test_snapshot_can_be_abandoned(tmp_path: Path) -> None:
     state, _, _ = filled(tmp_path / "state.db", 10)
     with pytest.raises(snapshot.SnapshotAbandoned):
         snapshot.take(tmp_path / "state.db", tmp_path / "snapshots", give_up=lambda: True)
@@ -193,7 +193,7 @@ def described(index: int) -> tuple[bytes, Config]:
 
 
 def offered(folder: Path, upto: int = 40, seed: int = 0) -> SnapshotMeta:
-    """A leader's folder with a snapshot in it, and the offer of that."""
+    """Creates a leader's directory with one snapshot, and returns its offer."""
     folder.mkdir(parents=True, exist_ok=True)
     state, _, _ = filled(folder / "state.db", upto, seed)
     snapshot.take(folder / "state.db", folder / "snapshots", describe=described)
@@ -203,13 +203,13 @@ def offered(folder: Path, upto: int = 40, seed: int = 0) -> SnapshotMeta:
     return offer
 
 
-def test_a_described_snapshot_is_offered_with_what_a_follower_must_know(tmp_path: Path) -> None:
+def test_offer_contains_the_snapshot_metadata(tmp_path: Path) -> None:
     offer = offered(tmp_path)
     file = tmp_path / "snapshots" / "state-40-1.db"
     assert offer == (40, 1, CONFIG, CHAIN, file.name, file.stat().st_size, snapshot._sha256(file))
 
 
-def test_a_snapshot_whose_log_is_not_known_is_restored_here_and_not_offered(tmp_path: Path) -> None:
+def test_snapshot_without_metadata_is_restorable_but_not_offered(tmp_path: Path) -> None:
     offer = offered(tmp_path)
     asked = []
 
@@ -221,11 +221,11 @@ def test_a_snapshot_whose_log_is_not_known_is_restored_here_and_not_offered(tmp_
     state.close()
     newest = snapshot.take(tmp_path / "state.db", tmp_path / "snapshots", describe=unknown)
     assert asked == [41]
-    assert snapshot.offerable(tmp_path / "snapshots") == offer, "the older one then"
+    assert snapshot.offerable(tmp_path / "snapshots") == offer, "the older snapshot is offered instead"
     assert snapshot.restore(tmp_path / "snapshots", tmp_path / "other.db") == newest
 
 
-def test_a_snapshot_taken_again_without_a_description_is_not_offered_with_the_old_one(tmp_path: Path) -> None:
+def test_retaken_snapshot_does_not_reuse_old_metadata(tmp_path: Path) -> None:
     offered(tmp_path)
     snapshot.take(tmp_path / "state.db", tmp_path / "snapshots")
     assert snapshot.offerable(tmp_path / "snapshots") is None
@@ -236,21 +236,21 @@ def test_a_snapshot_taken_again_without_a_description_is_not_offered_with_the_ol
     [b"", b"\xff", b"[]", b"{}", b"null", {"format": 2}, {"name": "state-41-1.db"}]
     + [{key: "../state.db"} for key in ("index", "size", "config", "chain", "name")],
 )
-def test_a_damaged_description_is_not_offered(tmp_path: Path, body: Any) -> None:
+def test_snapshot_with_corrupt_metadata_is_not_offered(tmp_path: Path, body: Any) -> None:
     offered(tmp_path)
     path = tmp_path / "snapshots" / "state-40-1.meta"
     path.write_bytes(body if isinstance(body, bytes) else json.dumps(json.loads(path.read_bytes()) | body).encode())
     assert snapshot.offerable(tmp_path / "snapshots") is None
 
 
-def test_a_snapshot_that_was_cut_off_is_not_offered(tmp_path: Path) -> None:
+def test_truncated_snapshot_is_not_offered(tmp_path: Path) -> None:
     offered(tmp_path)
     truncate(tmp_path / "snapshots" / "state-40-1.db")
     assert snapshot.offerable(tmp_path / "snapshots") is None
     assert snapshot.offerable(tmp_path / "none") is None
 
 
-def test_what_is_offered_goes_with_its_description_when_it_is_old(tmp_path: Path) -> None:
+def test_old_snapshot_is_deleted_with_its_metadata(tmp_path: Path) -> None:
     state, _, work = filled(tmp_path / "state.db", 10)
     for upto in (10, 20, 30):
         for index in range(state.applied_index + 1, upto + 1):
@@ -261,7 +261,7 @@ def test_what_is_offered_goes_with_its_description_when_it_is_old(tmp_path: Path
     assert names == [f"state-{n}-1.{ending}" for n in (20, 30) for ending in ("db", "meta", "sha256")]
 
 
-def test_chunks_make_the_whole_and_end_with_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_chunks_reassemble_the_file_and_end_with_an_empty_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     offer = offered(tmp_path)
     monkeypatch.setattr(snapshot, "CHUNK_BYTES", 10_000)
     whole = (tmp_path / "snapshots" / offer.name).read_bytes()
@@ -291,9 +291,7 @@ def test_chunks_make_the_whole_and_end_with_nothing(tmp_path: Path, monkeypatch:
         ("state-40-1.db", 0, -1),
     ],
 )
-def test_nothing_but_a_finished_snapshot_is_read_for_a_peer(
-    tmp_path: Path, name: str, offset: int, length: int
-) -> None:
+def test_peers_can_read_only_finished_snapshots(tmp_path: Path, name: str, offset: int, length: int) -> None:
     offered(tmp_path)
     (tmp_path / "snapshots" / "state-41-1.db").write_bytes(b"no hash beside it")
     (tmp_path / "snapshots" / "state-42-1.sha256").write_bytes(b"a hash alone")
@@ -301,9 +299,7 @@ def test_nothing_but_a_finished_snapshot_is_read_for_a_peer(
         snapshot.read_chunk(tmp_path / "snapshots", name, offset, length)
 
 
-def test_all_of_a_snapshot_is_durable_before_its_name_says_that_it_is_one(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_snapshot_files_are_synced_before_the_final_rename(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     story: list[str] = []
     real_sync, real_replace = snapshot._sync, Path.replace
 
@@ -340,7 +336,7 @@ def left_in(folder: Path) -> list[str]:
     return sorted(path.name for path in folder.iterdir())
 
 
-def test_a_fetched_snapshot_is_one_like_any_other(tmp_path: Path) -> None:
+def test_fetched_snapshot_can_be_offered_and_restored(tmp_path: Path) -> None:
     offer = offered(tmp_path / "leader")
     mine = tmp_path / "mine"
     incoming = snapshot.Incoming(mine, offer)
@@ -354,7 +350,7 @@ def test_a_fetched_snapshot_is_one_like_any_other(tmp_path: Path) -> None:
     assert restored is not None and restored.path == path
 
 
-def test_fetching_goes_on_where_it_was_after_a_restart_and_forgets_other_fetches(tmp_path: Path) -> None:
+def test_fetch_resumes_after_a_restart_and_deletes_other_partial_files(tmp_path: Path) -> None:
     older, offer = offered(tmp_path / "older", 30, 1), offered(tmp_path / "leader")
     mine = tmp_path / "mine"
     fetch(tmp_path / "older", snapshot.Incoming(mine, older), upto=50_000)
@@ -375,7 +371,7 @@ def test_fetching_does_not_touch_finished_snapshots(tmp_path: Path) -> None:
     assert snapshot.offerable(tmp_path / "mine/snapshots") == offer != mine
 
 
-def test_a_fetched_snapshot_is_kept_even_behind_two_newer_ones(tmp_path: Path) -> None:
+def test_fetched_snapshot_is_kept_even_if_two_newer_ones_exist(tmp_path: Path) -> None:
     for upto in (50, 60):
         offered(tmp_path / "mine", upto, seed=upto)
         (tmp_path / "mine/state.db").unlink()
@@ -408,7 +404,7 @@ BAD_FETCHES: dict[str, Any] = {
     "too short": lambda offer, body: (offer, body[:-1]),
     "a flipped bit": lambda offer, body: (offer, body[:-1] + bytes([body[-1] ^ 1])),
     "no database": not_a_database,
-    "damaged inside": damaged_inside,
+    "corrupt pages": damaged_inside,
     "no state": another_database,
     "another index": lambda offer, body: (offer._replace(index=41, name="state-41-1.db"), body),
     "another term": lambda offer, body: (offer._replace(term=2, name="state-40-2.db"), body),
@@ -416,7 +412,7 @@ BAD_FETCHES: dict[str, Any] = {
 
 
 @pytest.mark.parametrize("spoil", BAD_FETCHES.values(), ids=BAD_FETCHES)
-def test_what_is_not_what_was_offered_is_refused_and_removed(tmp_path: Path, spoil: Any) -> None:
+def test_download_that_differs_from_the_offer_is_rejected_and_deleted(tmp_path: Path, spoil: Any) -> None:
     offer = offered(tmp_path / "leader")
     offer, body = spoil(offer, (tmp_path / "leader/snapshots" / offer.name).read_bytes())
     incoming = snapshot.Incoming(tmp_path / "mine", offer)
@@ -427,7 +423,7 @@ def test_what_is_not_what_was_offered_is_refused_and_removed(tmp_path: Path, spo
     assert snapshot.Incoming(tmp_path / "mine", offer).offset == 0
 
 
-def test_more_than_was_offered_is_refused(tmp_path: Path) -> None:
+def test_data_beyond_the_offered_size_is_rejected(tmp_path: Path) -> None:
     offer = offered(tmp_path / "leader")
     incoming = snapshot.Incoming(tmp_path / "mine", offer)
     fetch(tmp_path / "leader", incoming)
@@ -448,18 +444,18 @@ def test_more_than_was_offered_is_refused(tmp_path: Path) -> None:
         {"size": 0},
     ],
 )
-def test_an_offer_that_cannot_be_one_is_refused(tmp_path: Path, wrong: dict[str, Any]) -> None:
+def test_invalid_offer_is_rejected(tmp_path: Path, wrong: dict[str, Any]) -> None:
     offer = offered(tmp_path / "leader")
     with pytest.raises(snapshot.BadSnapshot):
         snapshot.Incoming(tmp_path / "mine", offer._replace(**wrong))
     assert not (tmp_path / "mine").exists()
 
 
-# -- putting it in place ----------------------------------------------------------------------------------------------
+# -- installing --------------------------------------------------------------------------------------------------------
 
 
 class Cut(Exception):
-    """The power goes."""
+    """A simulated power failure."""
 
 
 def power_cut(*_: Any) -> None:
@@ -467,8 +463,8 @@ def power_cut(*_: Any) -> None:
 
 
 class Follower:
-    """A folder with a state, its write-ahead log full of what is not in the main file, a journal behind a leader's,
-    and a finished snapshot that was fetched."""
+    """A follower's directory: a state with an uncheckpointed write-ahead log, a lagging journal, and a fetched
+    snapshot."""
 
     def __init__(self, folder: Path) -> None:
         self.offer = offered(folder / "leader")
@@ -485,13 +481,13 @@ class Follower:
         self.log.append(entries, HardState(Term(1), None), Index(10))
 
     def install(self) -> None:
-        """What a running node does."""
+        """Installs the snapshot as a running node does."""
         marker = snapshot.marker_in(self.snapshots)
         snapshot.install(self.incoming, self.state, marker, self.offer)
         self._finish(self.offer)
 
     def start(self) -> SnapshotMeta | None:
-        """What a start does first."""
+        """Resumes a pending install, as a node does at startup."""
         pending = snapshot.resume_install(self.snapshots, self.state)
         if pending is not None:
             self._finish(pending)
@@ -502,7 +498,7 @@ class Follower:
         snapshot.finish_install(snapshot.marker_in(self.snapshots))
 
     def where(self) -> tuple[int, int]:
-        """(applied by the state, last of the log), as a start finds them."""
+        """Returns the (applied index, last log index) that a starting node would find."""
         state = QueueState(str(self.state))
         applied = state.applied_index
         state.close()
@@ -523,7 +519,7 @@ def test_an_installed_snapshot_is_the_state_and_the_base_of_the_log(tmp_path: Pa
 
 
 def cut_at(n: int, monkeypatch: pytest.MonkeyPatch) -> list[str]:
-    """The power goes before the n-th thing that an install does to the disk. The answer grows with what was done."""
+    """Cuts the power after `n` disk operations. Returns a list that records the operations as they complete."""
     done: list[str] = []
 
     def watched(name: str, real: Any) -> Any:
@@ -547,7 +543,7 @@ def cut_at(n: int, monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return done
 
 
-def test_an_install_that_is_cut_short_anywhere_is_done_again_by_the_next_start(tmp_path: Path) -> None:
+def test_install_interrupted_at_any_step_is_resumed_at_startup(tmp_path: Path) -> None:
     seen = set()
     for n in itertools.count():
         follower = Follower(tmp_path / str(n))
@@ -568,11 +564,11 @@ def test_an_install_that_is_cut_short_anywhere_is_done_again_by_the_next_start(t
             assert dump_file(follower.state) == dump_file(tmp_path / str(n) / "leader/state.db")
         assert follower.start() is None
         seen.add(pending is not None)
-    assert n > 12, "every step is one to be cut at"
+    assert n > 12, "the install must be interrupted at every step"
     assert seen == {True, False}
 
 
-def test_a_start_that_is_cut_short_while_it_resumes_is_resumed(tmp_path: Path) -> None:
+def test_interrupted_resume_is_resumed_again(tmp_path: Path) -> None:
     for n in itertools.count():
         follower = Follower(tmp_path / str(n))
         with pytest.MonkeyPatch.context() as patch:
@@ -592,7 +588,7 @@ def test_a_start_that_is_cut_short_while_it_resumes_is_resumed(tmp_path: Path) -
     assert n > 8
 
 
-def test_the_marker_is_durable_before_the_state_is_touched_and_gone_durably_at_the_end(
+def test_install_marker_is_synced_first_and_removed_durably_last(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     follower = Follower(tmp_path)
@@ -632,7 +628,7 @@ def test_the_marker_is_durable_before_the_state_is_touched_and_gone_durably_at_t
 
 
 @pytest.mark.parametrize("damage", [truncate, flip, Path.unlink])
-def test_an_install_whose_snapshot_is_lost_is_not_resumed_with_something_else(tmp_path: Path, damage: Any) -> None:
+def test_install_is_not_resumed_if_its_snapshot_is_lost_or_corrupt(tmp_path: Path, damage: Any) -> None:
     follower = Follower(tmp_path)
     snapshot.install(follower.incoming, follower.state, snapshot.marker_in(follower.snapshots), follower.offer)
     damage(follower.incoming)
@@ -643,14 +639,14 @@ def test_an_install_whose_snapshot_is_lost_is_not_resumed_with_something_else(tm
     assert follower.state.read_bytes() == before
 
 
-def test_a_marker_that_cannot_be_read_stops_the_start(tmp_path: Path) -> None:
+def test_unreadable_install_marker_fails_startup(tmp_path: Path) -> None:
     follower = Follower(tmp_path)
     snapshot.marker_in(follower.snapshots).write_bytes(b"{}")
     with pytest.raises(snapshot.BadSnapshot):
         follower.start()
 
 
-def test_a_pending_install_tells_what_it_is(tmp_path: Path) -> None:
+def test_pending_install_returns_the_marker_path_and_metadata(tmp_path: Path) -> None:
     follower = Follower(tmp_path)
     marker = snapshot.marker_in(follower.snapshots)
     snapshot.install(follower.incoming, follower.state, marker, follower.offer)
@@ -660,7 +656,7 @@ def test_a_pending_install_tells_what_it_is(tmp_path: Path) -> None:
     assert snapshot.pending_install(follower.snapshots) is None
 
 
-# -- the driver's part ------------------------------------------------------------------------------------------------
+# -- snapshots in the driver -------------------------------------------------------------------------------------------
 
 
 class Journal:
@@ -701,8 +697,10 @@ class Journal:
             self.driver.propose(body).result(SECONDS)
 
     def submit_until(self, first: int, holds: Callable[[], bool]) -> int:
-        """The number of the last one that it took. Whether the log has grown enough is looked at with each entry, and
-        not while a snapshot is being made: one that comes at the wrong moment leaves it to the next."""
+        """Submits jobs until `holds` is true, and returns the last job number.
+
+        The log size is checked on each entry, except during a snapshot, so a further entry may be needed.
+        """
         numbers = itertools.count(first)
         last = 0
 
@@ -729,10 +727,10 @@ def journal(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Journal
     assert not made.fatal
 
 
-def test_a_grown_log_is_snapshotted_and_compacted_but_never_beyond_the_older_snapshot(journal: Journal) -> None:
+def test_log_is_compacted_but_never_beyond_the_older_snapshot(journal: Journal) -> None:
     journal.submit(1, 25)
     wait_until(lambda: len(journal.listed()) == 1)
-    assert journal.log.base == 0, "one snapshot alone may turn out to be damaged"
+    assert journal.log.base == 0, "a single snapshot could be corrupt"
     last = journal.submit_until(26, lambda: len(journal.listed()) == 2 and journal.log.base > 0)
     journal.submit_until(last + 1, lambda: journal.log.base > 40)
     for _ in range(20):
@@ -755,11 +753,11 @@ def test_the_state_can_be_rebuilt_from_either_snapshot_and_the_log(
         again = Journal(folder, journal.log)
         again.driver.stop()
         rebuilt = dump_file(folder / "state.db")
-        del rebuilt["meta"]  # one term more
+        del rebuilt["meta"]  # the restart added a term
         assert rebuilt == whole
 
 
-def test_the_journal_describes_its_snapshots_so_that_they_can_be_offered(journal: Journal) -> None:
+def test_snapshots_taken_by_the_driver_can_be_offered(journal: Journal) -> None:
     journal.submit(1, 25)
     wait_until(lambda: len(journal.listed()) == 1)
     offer = snapshot.offerable(journal.snapshots)
@@ -768,7 +766,7 @@ def test_the_journal_describes_its_snapshots_so_that_they_can_be_offered(journal
     assert (offer.chain, offer.config) == (journal.log.chain_at(offer.index), journal.log.base_config)
 
 
-def test_a_failed_snapshot_is_tried_again_and_the_log_is_kept_meanwhile(
+def test_failed_snapshot_is_retried_and_the_log_is_kept(
     journal: Journal, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     tries = []
@@ -807,8 +805,8 @@ def test_a_stop_does_not_wait_for_a_long_snapshot(journal: Journal, monkeypatch:
     assert journal.listed() == []
 
 
-def test_a_reader_that_holds_on_delays_a_checkpoint_and_nothing_else(journal: Journal) -> None:
-    """A checkpoint cannot pass an open read: a snapshot of a large queue once ended the process here."""
+def test_open_reader_only_delays_the_checkpoint(journal: Journal) -> None:
+    """A checkpoint cannot pass an open read, such as the snapshot of a large queue. This must not be fatal."""
     journal.submit(1, 3)
     reader = apsw.Connection(str(journal.path), flags=apsw.SQLITE_OPEN_READONLY)
     reader.execute("BEGIN")

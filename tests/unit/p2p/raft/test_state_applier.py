@@ -1,4 +1,4 @@
-"""The apply thread: order, answers, queries between batches, and a state that is replaced."""
+"""The apply thread: ordering, results, queries between batches, and snapshot installs."""
 
 from __future__ import annotations
 
@@ -63,22 +63,22 @@ def rig() -> Iterator[Rig]:
     rig.applier.stop()
 
 
-def test_each_proposal_is_answered_once_applied_and_after_its_events(rig: Rig) -> None:
+def test_proposal_resolves_after_it_is_applied_and_its_events_are_emitted(rig: Rig) -> None:
     told: list[list[Any]] = []
     entries = [Entry(Index(n), Term(1), body, COMMAND) for n, body in ((1, b"a"), (2, b"b"))]
-    futures: list[Future[Any]] = [Future()]  # nobody waits for the second
+    futures: list[Future[Any]] = [Future()]  # the second entry has no waiter
     rig.machine.mark = (1024, 5)
     futures[0].add_done_callback(lambda done: told.append(list(rig.events)))
     rig.applier.apply(Batch(entries, [(futures[0], time.perf_counter()), None]))
     assert futures[0].result(SECONDS) == (1, b"a")
     rig.settled()
     assert told == [[b"a", b"b"]]
-    assert rig.applier.commits.look().cumulative[-1] == 1, "one was waited for, so one was measured"
+    assert rig.applier.commits.look().cumulative[-1] == 1, "only entries with a waiter are measured"
     assert rig.applied == [2]
     assert rig.marks == [(1024, 5)]
 
 
-def test_a_change_of_voters_is_only_counted_by_the_machine(rig: Rig) -> None:
+def test_configuration_entry_only_advances_the_applied_index(rig: Rig) -> None:
     rig.apply(Config((), ()).encode(), kind=CONFIG)
     rig.settled()
     assert (rig.machine.applied_index, rig.machine.bodies) == (1, [])
@@ -97,7 +97,7 @@ def test_queries_and_jobs_run_between_batches_in_their_order(rig: Rig) -> None:
     assert rig.applier.batches == 0
 
 
-def test_a_query_that_fails_or_is_cancelled_hurts_nobody_else(rig: Rig) -> None:
+def test_failed_or_cancelled_query_does_not_affect_others(rig: Rig) -> None:
     rig.machine.gate.shut()
     rig.apply(b"a")
     rig.machine.gate.arrived()
@@ -111,7 +111,7 @@ def test_a_query_that_fails_or_is_cancelled_hurts_nobody_else(rig: Rig) -> None:
     assert asked == []
 
 
-def test_a_stop_applies_what_was_handed_over_and_refuses_the_rest(rig: Rig) -> None:
+def test_stop_applies_queued_batches_and_rejects_new_work(rig: Rig) -> None:
     futures = rig.apply(b"a", b"b")
     rig.applier.stop()
     assert [future.result(0) for future in futures] == [(1, b"a"), (2, b"b")]
@@ -119,10 +119,10 @@ def test_a_stop_applies_what_was_handed_over_and_refuses_the_rest(rig: Rig) -> N
     for ask in (lambda: rig.applier.query(lambda: None), lambda: rig.applier.do(lambda: None)):
         with pytest.raises(Stopped):
             ask()
-    rig.applier.want_snapshot()  # nothing to be done any more, and nothing to complain about
+    rig.applier.want_snapshot()  # a no-op after stop
 
 
-def test_a_batch_that_fails_is_fatal_and_answers_nobody(caplog: pytest.LogCaptureFixture) -> None:
+def test_failed_batch_is_fatal_and_resolves_nothing(caplog: pytest.LogCaptureFixture) -> None:
     rig = Rig()
     rig.machine.poison = b"b"
     rig.applier.start()

@@ -1,4 +1,4 @@
-"""A real runner in which a test has changed something first, to bring about what otherwise takes luck or minutes."""
+"""Runs a real runner with patched code, to force conditions that are otherwise rare or slow."""
 
 from __future__ import annotations
 
@@ -19,7 +19,8 @@ sys.exit(serve.run(Path(sys.argv[1]), lambda: print("ready", flush=True)))
 
 @contextmanager
 def altered(folder: Path, change: str) -> Iterator[subprocess.Popen[bytes]]:
-    """The runner of this folder, once it is ready. `change`: Python, which may use what `PROGRAM` imports."""
+    """Starts a runner in `folder` and yields it once ready. `change` is Python code that may use `PROGRAM`'s
+    imports."""
     folder.mkdir(mode=0o700)
     command = [sys.executable, "-c", PROGRAM.format(change=change), str(folder)]
     with subprocess.Popen(command, stdout=subprocess.PIPE) as runner:
@@ -27,4 +28,4 @@ def altered(folder: Path, change: str) -> Iterator[subprocess.Popen[bytes]]:
             assert runner.stdout is not None and runner.stdout.readline() == b"ready\n"
             yield runner
         finally:
-            runner.kill()  # one that does not end is waited for without end
+            runner.kill()  # otherwise Popen would wait indefinitely for a hung runner

@@ -1,4 +1,4 @@
-"""A node with a real runner and real processes.  Nothing here is faked, and nothing survives a test."""
+"""Fixtures for a real runner with real processes, all of which are stopped after each test."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from tests.support.builds import unpack
 from tests.support.patience import patient
 from tests.unit.p2p.runner import starting
 
-DEADLINE_SECONDS = 20.0  # of an idle machine, for what should take milliseconds: it fails only what hangs
+DEADLINE_SECONDS = 20.0  # scaled by load; the operations take milliseconds, so only a hang reaches it
 
 
 class Node:
-    """What the orchestrator sees of its runner, and hands to look behind it."""
+    """The orchestrator's view of its runner, with helpers to inspect and kill it."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -39,13 +39,13 @@ class Node:
         return client
 
     async def connect(self) -> list[AttemptReport]:
-        """What is known counts as reported."""
+        """Connects, and adds the attempts that the runner already knows to the history."""
         known = await self.client.connect()
         self._on_report(known)
         return known
 
     async def connect_to_build(self, commit: str) -> None:
-        """To a runner as it was at that commit."""
+        """Starts a runner built from `commit` and connects to it."""
         build = unpack(commit, self.root / "build")
         self.directory.mkdir(mode=0o700)
         runner = await asyncio.create_subprocess_exec(
@@ -55,7 +55,7 @@ class Node:
         await self.client.connect(spawn=False)
 
     def spec(self, job: str, *argv: str, attempt: int = 1, **more: object) -> StartSpec:
-        """``argv`` of one word with spaces is a shell script."""
+        """Returns a start spec. A single argument that contains spaces is run as a shell script."""
         command = ["/bin/sh", "-c", argv[0]] if len(argv) == 1 and " " in argv[0] else list(argv)
         directory = self.root / "jobs" / job / str(attempt)
         env = {"PATH": "/usr/bin:/bin", "P2P_JOB_ID": job, "P2P_ATTEMPT": str(attempt), "P2P_JOB_DIR": str(directory)}
@@ -85,7 +85,7 @@ class Node:
         return report
 
     async def until(self, holds: Callable[[], bool]) -> None:
-        """Looks again at every report and every loss."""
+        """Waits until `holds` is true, checking after every report and every lost connection."""
         async with asyncio.timeout(patient(DEADLINE_SECONDS)):
             while not holds():
                 self._changed.clear()
@@ -99,7 +99,7 @@ class Node:
         await self.until(lambda: self.losses > losses)
 
     async def gone(self, pid: int) -> None:
-        """Returns when the process has ended."""
+        """Waits until the process has exited."""
         await asyncio.to_thread(_wait_gone, pid)
 
     def stream(self, spec: StartSpec, name: str = "stdout") -> bytes:
@@ -148,7 +148,7 @@ class Signal:
 
 @pytest.fixture
 def quick_start(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Runners are forks. A file that has a fixture of this name that does nothing starts them as a node does."""
+    """Starts runners by forking. Override this fixture with an empty one to start them as a node does."""
     monkeypatch.setattr("p2p.runner.client.launch", starting.launch)
 
 
@@ -194,7 +194,7 @@ def _wait_gone(pid: int) -> None:
 
 
 def _end_everything(root: Path) -> list[str]:
-    """Asks the runners to end, which ends their jobs; kills what is left and says what that was."""
+    """Stops the runners and their jobs, then kills any remaining processes and returns their command lines."""
     runners = _pids(lambda process: _is_runner(process, root))
     for pid in runners:
         _signal(pid, signal.SIGTERM)
@@ -202,7 +202,7 @@ def _end_everything(root: Path) -> list[str]:
         try:
             _wait_gone(pid)
         except AssertionError:
-            pass  # it is among what is left
+            pass  # it is killed and reported below
     left = _pids(lambda process: bytes(root) in (process / "environ").read_bytes() or _is_runner(process, root))
     names = [_command(pid) for pid in left]
     for pid in left:

@@ -1,8 +1,7 @@
-"""Runners without the start of an interpreter, which takes longer than most of what they are asked.
+"""Starts runners without interpreter startup, which takes longer than most of the tests.
 
-One process (``python -m tests.unit.p2p.runner.starting FD``) imports what every runner imports; each runner is a fork
-of it, with a session and a log of its own, and nobody's child. The tests of its start (`test_daemon_process`) start it
-as a node does.
+One process (``python -m tests.unit.p2p.runner.starting FD``) imports the runner's modules. Each runner is a daemonized
+fork of it, with its own session and log. `test_daemon_process` starts runners as a node does instead.
 """
 
 from __future__ import annotations
@@ -46,7 +45,7 @@ async def launch(directory: Path, *, timeout_seconds: float) -> None:
 
 @cache
 def _parent() -> socket.socket:
-    """It ends with this process, for then nobody holds the other end."""
+    """Returns a socket to the fork server, which exits when this process closes the socket."""
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with theirs:
         process = subprocess.Popen(
@@ -65,11 +64,11 @@ def _parent() -> socket.socket:
     return ours
 
 
-# -- the other side ----------------------------------------------------------------------------------------------------
+# -- the fork server ---------------------------------------------------------------------------------------------------
 
 
 def _begin_late() -> None:
-    """The thread that has begun a process pauses before it tells: for long at first, and less with each process."""
+    """Delays the report of each spawned process. The delay is long at first and shrinks with each process."""
     from p2p.runner.posix_spawn import Process
 
     begin, numbers = Process.begin, itertools.count(1)

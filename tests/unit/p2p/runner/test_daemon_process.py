@@ -1,4 +1,4 @@
-"""The daemon as a process: what ps shows, what it holds, where it lives."""
+"""The runner as a process: its command line, file descriptors, session and directory."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.patience import HUNG
 
 @pytest.fixture
 def quick_start() -> None:
-    """No: how it starts is what is asked here."""
+    """Disables the forking shortcut, because these tests cover the real startup."""
 
 
 def command_of(pid: int) -> str:
@@ -36,8 +36,8 @@ async def test_pkill_of_the_orchestrator_spares_the_runner(node):
     assert str(node.client.runner_pid) not in found
 
 
-async def test_pkill_spares_a_runner_of_an_interpreter_in_such_a_directory(node, monkeypatch):
-    """A whole Python under that name: the runner's command line must not tell."""
+async def test_pkill_spares_a_runner_whose_interpreter_path_matches(node, monkeypatch):
+    """The interpreter's path contains the orchestrator's name, which must not appear in the command line."""
     home = node.root / "p2p_orchestrator" / "python"
     (home / "bin").mkdir(parents=True)
     base = Path(os.path.realpath(sys._base_executable))
@@ -74,7 +74,7 @@ async def test_runner_holds_no_descriptor_of_the_orchestrator(node, tmp_path):
     assert all(t.startswith(str(node.directory)) for t in inside), inside
 
 
-async def test_runner_is_a_daemon_of_its_own(running):
+async def test_runner_is_daemonized(running):
     pid = running.client.runner_pid
     assert os.getsid(pid) != os.getsid(0)
     assert int(Path(f"/proc/{pid}/stat").read_text().rsplit(")", 1)[1].split()[1]) != os.getpid()
@@ -109,7 +109,7 @@ async def test_path_longer_than_a_socket_address_works(node):
     await node.client.connect(spawn=False)
 
 
-async def test_second_runner_for_a_directory_ends_quietly(running):
+async def test_second_runner_for_a_directory_exits_cleanly(running):
     program, arguments = command_line()
     env = environment(running.directory)
     done = subprocess.run(arguments, executable=program, env=env, stderr=subprocess.PIPE, text=True, timeout=HUNG)
@@ -119,7 +119,7 @@ async def test_second_runner_for_a_directory_ends_quietly(running):
     await running.client.connect(spawn=False)
 
 
-async def test_runner_that_cannot_start_says_why(node):
+async def test_runner_startup_failure_includes_the_cause(node):
     (node.root / "runner").mkdir()
     (node.directory / "runner.db").mkdir()
     with pytest.raises(RunnerUnavailable, match=r"(?s)did not start: .*unable to open database file"):

@@ -1,4 +1,4 @@
-"""What becomes of an attempt: exit codes, signals, failures to start, and what the process finds around it."""
+"""Attempt results (exit codes, signals and spawn failures), and the environment in which a process runs."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ async def test_signal_is_reported(running, number):
     assert (report.exit_code, report.signal, report.reason) == (None, number, "exit")
     assert report.error is not None and report.error.startswith("killed by ")
     assert ("invalid memory access" in report.error) == (number == signal.SIGSEGV)
-    assert "OOM" not in report.error, "nobody knows who sent it, so nothing is said"
+    assert "OOM" not in report.error, "the sender is unknown, so OOM must not be suggested"
 
 
-async def test_start_is_reported_before_the_end(running, new_signal):
+async def test_start_is_reported_before_the_exit(running, new_signal):
     go = new_signal("go")
     await running.start("job", f"read line < {go.path}")
     begun = await running.reported("job", "running")
@@ -41,24 +41,24 @@ async def test_start_is_reported_before_the_end(running, new_signal):
     assert report.started_ms <= report.ended_ms
 
 
-async def test_the_end_of_a_short_job_also_says_how_it_began(running):
-    """Its start may not have been reported."""
+async def test_exit_report_of_a_short_job_includes_pid_and_start_time(running):
+    """A short job may have no separate start report."""
     report = await running.run("job", "true")
     assert report.pid and report.started_ms <= report.ended_ms
 
 
-async def test_error_has_the_last_lines_of_stderr_whatever_bytes_they_are(running):
+async def test_error_has_the_last_lines_of_stderr_even_if_not_utf8(running):
     report = await running.run("job", r"seq 1000 >&2; printf 'caf\351\n' >&2; exit 3")
     assert report.error.startswith("exit code 3: 982\n983\n")
     assert report.error.endswith("1000\ncaf\ufffd")
 
 
-async def test_error_of_one_endless_line_is_bounded(running):
+async def test_error_from_one_very_long_line_is_bounded(running):
     report = await running.run("job", "head -c 100000 /dev/zero | tr '\\0' x >&2; exit 1")
     assert 4_000 < len(report.error) < 4_200
 
 
-async def test_usage_is_the_processes(running):
+async def test_usage_reports_cpu_time_and_memory(running):
     burn = "x=bytearray(60_000_000)\nimport time\nwhile time.process_time() < 0.3: pass"
     report = await running.run("job", sys.executable, "-c", burn)
     assert report.exit_code == 0
@@ -84,15 +84,15 @@ async def test_usage_is_the_processes(running):
     ],
     ids=lambda value: next(iter(value)) if isinstance(value, dict) else None,
 )
-async def test_failure_to_start_is_an_end_with_a_sentence(running, change, code, words):
+async def test_spawn_failure_is_reported_with_an_exit_code_and_a_message(running, change, code, words):
     more = {key: value for key, value in change.items() if key != "argv"}
     report = await running.run("job", *change.get("argv", ["/bin/true"]), **more)
     assert (report.exit_code, report.reason, report.pid) == (code, "spawn_failed", None)
     assert words in report.error
-    assert (await running.run("next", "true")).exit_code == 0, "the runner goes on"
+    assert (await running.run("next", "true")).exit_code == 0, "the runner must keep working"
 
 
-async def test_script_without_interpreter_line_is_refused_with_advice(running):
+async def test_script_without_a_shebang_fails_with_a_hint(running):
     script = running.root / "script"
     script.write_text("echo hello\n")
     script.chmod(0o755)
@@ -121,7 +121,7 @@ async def test_script_without_interpreter_line_is_refused_with_advice(running):
         ("nothing\r\n", 0o644, ["bash", "job.sh"], "Windows line endings"),
     ],
 )
-async def test_who_has_written_a_script_reads_why_it_does_not_run(running, text, mode, argv, words):
+async def test_script_that_cannot_run_fails_with_a_specific_hint(running, text, mode, argv, words):
     script = running.root / Path(argv[-1]).name
     script.write_text(text)
     script.chmod(mode)
@@ -137,7 +137,7 @@ async def test_process_sees_exactly_the_environment_it_was_given(running):
     assert seen == {b"A": b"", b"B": b"x=y\nz", b"C": b"caf\xe9"}
 
 
-async def test_process_has_its_own_session_default_signals_and_no_descriptor_of_ours(running):
+async def test_process_has_its_own_session_default_signals_and_no_inherited_fds(running):
     probe = (
         "import os, signal\n"
         "print(os.getpid() == os.getsid(0) == os.getpgid(0), sorted(os.listdir('/proc/self/fd'), key=int)[:-1])\n"
@@ -151,11 +151,11 @@ async def test_process_has_its_own_session_default_signals_and_no_descriptor_of_
     assert running.stream(spec).decode().splitlines() == ["True ['0', '1', '2']", f"{0:016x} /dev/null"]
     threads_own = (
         1 << 31 | 1 << 32
-    )  # signals 32 and 33: glibc's posix_spawn ignores them, its threads install their own
+    )  # signals 32 and 33: glibc's posix_spawn ignores them, and its threads install their own handlers
     assert int(running.stream(shell).split()[1], 16) & ~threads_own == 0
 
 
-async def test_process_stands_in_its_directory_unless_told_otherwise(running):
+async def test_working_directory_defaults_to_the_job_directory(running):
     inside = await running.start("inside", "/bin/pwd")
     elsewhere = await running.start("elsewhere", "/bin/pwd", cwd="/usr")
     await running.exited("inside")
@@ -165,15 +165,15 @@ async def test_process_stands_in_its_directory_unless_told_otherwise(running):
     assert Path(f"/proc/{running.client.runner_pid}/cwd").readlink() == running.directory
 
 
-async def test_second_attempt_appends_to_logs_that_are_there(running):
+async def test_second_attempt_appends_to_existing_logs(running):
     directory = str(running.root / "shared")
     for attempt in (1, 2):
         await running.run("job", "echo line", attempt=attempt, directory=directory)
     assert (Path(directory) / "stdout").read_bytes() == b"line\nline\n"
 
 
-async def test_two_hundred_jobs_run_at_once_and_each_keeps_its_own_code(running, new_signal):
-    """They wait for each other: all have started before one ends."""
+async def test_two_hundred_concurrent_jobs_keep_their_own_exit_codes(running, new_signal):
+    """A gate ensures that all jobs have started before any exits."""
     here, gate = new_signal("here"), new_signal("gate")
     script = f"echo x > {here.path}; read line < {gate.path}; exit $CODE"
     specs = []
@@ -184,7 +184,7 @@ async def test_two_hundred_jobs_run_at_once_and_each_keeps_its_own_code(running,
     await running.client.start(specs)
     for spec in specs:
         await here.line()
-        await running.reported(spec.job, "running")  # a process may be at work before its runner has the pid
+        await running.reported(spec.job, "running")  # a process may run before the runner has its pid
     assert len(await running.client.sample()) == 200
     gate.path.write_text("\n" * 200)
     for index in range(200):
@@ -198,7 +198,7 @@ async def test_five_hundred_jobs_leave_no_descriptor_thread_or_zombie_behind(run
         return len(list(Path(f"/proc/{pid}/fd").iterdir())), len(list(Path(f"/proc/{pid}/task").iterdir()))
 
     await running.start("warm", "/bin/sleep", "1000")
-    await running.reported("warm", "running")  # by then there are all threads that watch over jobs
+    await running.reported("warm", "running")  # all supervision threads exist by now
     await running.client.sample()
     await running.client.stop("warm", 1, reason="cancelled", grace_seconds=5.0)
     await running.exited("warm")
@@ -213,9 +213,9 @@ async def test_five_hundred_jobs_leave_no_descriptor_thread_or_zombie_behind(run
     assert not any((task / "children").read_text() for task in Path(f"/proc/{pid}/task").iterdir())
 
 
-async def test_sample_tells_signs_of_life(running, new_signal):
+async def test_sample_reports_output_cpu_memory_and_progress(running, new_signal):
     ready = new_signal()
-    burn = "i=0; while [ $i -lt 300000 ]; do i=$((i+1)); done"  # in a child that lives on: the leader itself is idle
+    burn = "i=0; while [ $i -lt 300000 ]; do i=$((i+1)); done"  # runs in a child, while the leader is idle
     child = f"({burn}; echo x > {ready.path}; exec sleep 1000)"
     script = f"printf 12345; printf 123 >&2; echo 1 > progress.json; {child} & wait"
     await running.start("job", script)
@@ -232,8 +232,8 @@ async def test_sample_tells_signs_of_life(running, new_signal):
 
 
 @pytest.mark.parametrize("escape", ["setsid ", "setsid setsid --fork "], ids=["own session", "orphan of its own"])
-async def test_cpu_use_of_what_left_the_jobs_session_is_a_sign_of_life(running, new_signal, escape):
-    """Also what it had used before it ended: the sum grows while anybody works."""
+async def test_cpu_use_outside_the_jobs_session_counts_as_activity(running, new_signal, escape):
+    """The CPU time of an adopted process still counts after it has exited."""
     ready, gate = new_signal(), new_signal("gate")
     burn = "import time\nwhile time.process_time() < 0.3: pass\n"
     (running.root / "burn.py").write_text(
@@ -252,7 +252,7 @@ async def test_cpu_use_of_what_left_the_jobs_session_is_a_sign_of_life(running, 
     (later,) = await running.client.sample()
     assert later.cpu_seconds >= (
         0.25 if "fork" in escape else 0
-    )  # a child's is its parent's, who has not waited for it
+    )  # an unreaped child's time is not yet added to its parent's
     assert later.rss_mb < sample.rss_mb
     await running.client.stop("job", 1, reason="cancelled", grace_seconds=1)
     await running.exited("job")
@@ -270,8 +270,8 @@ def burners(root: Path) -> list[int]:
     return found
 
 
-async def test_jobs_go_on_while_the_runner_is_frozen(running):
-    """The log files are the job's own: it never waits for the runner."""
+async def test_job_started_while_the_runner_is_frozen_completes(running):
+    """A job writes directly to its log files, so it never waits for the runner."""
     os.kill(running.client.runner_pid, signal.SIGSTOP)
     try:
         await running.start("job", "echo done")
@@ -291,8 +291,8 @@ async def test_jobs_go_on_while_the_runner_is_frozen(running):
         ("(trap 'exit 0' TERM; : > ready; while :; do sleep 0.05; done) & until [ -e ready ]; do :; done", None),
         ("true", None),
     ],
-    ids=["what was put into the background", "what tidies up and ends by itself", "nothing"],
+    ids=["background process", "process that exits on SIGTERM", "nothing"],
 )
-async def test_a_completed_job_says_what_it_left_running(running, script, words):
+async def test_completed_job_reports_processes_that_it_left_running(running, script, words):
     report = await running.run("job", script)
     assert (report.exit_code, (report.error or "")[: len(words or "")]) == (0, words or "")

@@ -1,4 +1,4 @@
-"""What the jobs of a node have in common is sent once, and each process still gets exactly its own environment."""
+"""The environment that a node's jobs share is sent once, and each process still gets exactly its own variables."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ async def assert_each_has_its_own(node, started: list[StartSpec]) -> None:
 
 
 @pytest.mark.parametrize("at_once", [1, 5])
-async def test_each_process_gets_both_layers_and_no_name_twice(running, at_once):
+async def test_each_process_gets_both_layers_without_duplicates(running, at_once):
     started = specs(running)
     assert dict(started[1].env) == {**SHARED, "MINE": "my own", "EMPTY": ""}
     for at in range(0, len(started), at_once):
@@ -37,7 +37,7 @@ async def test_each_process_gets_both_layers_and_no_name_twice(running, at_once)
     await assert_each_has_its_own(running, started)
 
 
-async def test_a_new_connection_begins_with_nothing_shared(running):
+async def test_shared_environment_is_reset_on_a_new_connection(running):
     first, second, plain, *_ = specs(running)
     for spec in (first, second, plain):
         await running.connect()
@@ -46,7 +46,7 @@ async def test_a_new_connection_begins_with_nothing_shared(running):
 
 
 async def test_the_runner_of_the_first_release_is_sent_whole_environments(node):
-    """It outlives the upgrade of its node for as long as it has jobs."""
+    """An old runner outlives its node's upgrade for as long as it has jobs."""
     await node.connect_to_build("0afae84")
     assert node.client.runner_version < "0.6"
     await node.client.start(started := specs(node))
@@ -54,13 +54,13 @@ async def test_the_runner_of_the_first_release_is_sent_whole_environments(node):
 
 
 @pytest.mark.parametrize("own", [{"A=B": "c"}, {"": "c"}, {"A": "1\0B=2"}], ids=repr)
-async def test_what_no_process_can_be_given_ends_the_attempt_whose_own_it_is(running, own):
+async def test_invalid_own_variable_fails_its_attempt(running, own):
     report = await running.run("job", "/bin/true", env=Environment(SHARED, own))
     assert (report.reason, report.exit_code) == ("spawn_failed", 126)
 
 
 @pytest.mark.parametrize("shared", [{"A=B": "c"}, {"": "c"}, {"A": "nul\0"}], ids=repr)
-async def test_what_no_process_can_be_given_ends_each_attempt_that_shares_it(running, shared):
+async def test_invalid_shared_variable_fails_each_attempt_that_shares_it(running, shared):
     for job in ("first", "second"):
         report = await running.run(job, "/bin/true", env=Environment(shared, {}))
         assert (report.reason, report.exit_code) == ("spawn_failed", 126)

@@ -1,4 +1,4 @@
-"""Memory cgroups: where they may be made, and, where they may, that the kernel holds the limit."""
+"""Memory cgroups: where the runner may create them, and enforcement of limits by the kernel."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ HOG = "x = bytearray(int(__import__('sys').argv[1]) << 20); print('full', flush=
 
 
 def usable() -> str:
-    """Why limits are not held by cgroups here; empty if they are."""
+    """Returns the reason why cgroups cannot enforce limits here, or "" if they can."""
     try:
         Groups.find(Path("/p2p-test"), print).close()
     except Unusable as reason:
@@ -36,7 +36,7 @@ WHY_NOT = usable()
 needs_groups = pytest.mark.skipif(bool(WHY_NOT), reason=f"no memory cgroups here: {WHY_NOT}")
 
 
-# -- where they may be made --------------------------------------------------------------------------------------------
+# -- choosing the parent cgroup ----------------------------------------------------------------------------------------
 
 
 @pytest.fixture(autouse=True)
@@ -45,7 +45,7 @@ def without_systemd(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 
 
 def tree(root: Path, unit: str = "b", **files: str) -> Path:
-    """A tree of plain folders that reads as cgroups do: the unit ``a/b`` and what is above it."""
+    """Creates plain directories that mimic the cgroup ``a/b`` and its ancestors."""
     own = root / "a" / unit
     own.mkdir(parents=True)
     for path in (root, root / "a", own):
@@ -66,10 +66,10 @@ def test_the_nearest_delegated_cgroup_is_used(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("unit", ["node.service", "app.slice", "run-r1.scope"])
-def test_what_was_delegated_to_a_manager_of_units_is_not_ours(
+def test_cgroup_delegated_to_a_unit_manager_is_not_used(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, unit: str
 ) -> None:
-    """As ``user@1000.service`` is to ``systemd --user``: a unit there may have a limit, which jobs would escape."""
+    """For example, ``user@1000.service`` belongs to ``systemd --user``. Jobs would escape the limits of its units."""
     own = tree(tmp_path, unit)
     monkeypatch.setattr(groups, "_is_delegated", lambda path: path == tmp_path / "a")
     monkeypatch.setattr(groups.os, "geteuid", lambda: 1000)
@@ -88,7 +88,7 @@ def test_a_job_that_runs_a_node_does_not_escape_its_own_limit(tmp_path: Path, mo
         groups._parent(tmp_path, own)
 
 
-def test_the_root_of_all_is_systemds_where_there_is_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_root_cgroup_is_not_used_under_systemd(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     own = tree(tmp_path)
     monkeypatch.setattr(groups.os, "geteuid", lambda: 0)
     assert groups._parent(tmp_path, own) == tmp_path
@@ -97,7 +97,7 @@ def test_the_root_of_all_is_systemds_where_there_is_one(tmp_path: Path, monkeypa
         groups._parent(tmp_path, own)
 
 
-def test_a_delegated_cgroup_is_told_by_its_mark(tmp_path):
+def test_delegation_is_detected_by_its_xattr(tmp_path):
     try:
         os.setxattr(tmp_path, "user.delegate", b"1")
     except OSError:
@@ -119,7 +119,7 @@ def test_a_delegated_cgroup_is_told_by_its_mark(tmp_path):
     ],
     ids=["root", "user", "memory-limit-above", "cpu-limit-here", "root-of-a-container", "memory-in-v1"],
 )
-def test_nothing_is_made_where_jobs_would_escape_or_others_manage(tmp_path, monkeypatch, user, files, says):
+def test_cgroup_is_not_used_if_jobs_would_escape_or_it_is_not_delegated(tmp_path, monkeypatch, user, files, says):
     own = tree(tmp_path, **files)
     monkeypatch.setattr(groups.os, "geteuid", lambda: user)
     if not says:
@@ -129,7 +129,7 @@ def test_nothing_is_made_where_jobs_would_escape_or_others_manage(tmp_path, monk
         groups._parent(tmp_path, own)
 
 
-def test_events_tell_ones_own_limit_from_everything_else(tmp_path):
+def test_memory_events_distinguish_the_own_limit_from_other_kills(tmp_path):
     for text, kills in (
         ("low 0\nhigh 0\nmax 9\noom 0\noom_kill 0\n", (0, False)),
         ("max 40\noom 1\noom_kill 3\noom_group_kill 1\n", (3, True)),
@@ -140,7 +140,7 @@ def test_events_tell_ones_own_limit_from_everything_else(tmp_path):
     assert Group(tmp_path / "gone").kills() == (0, False)
 
 
-async def test_why_limits_are_only_watched_is_told_once(running):
+async def test_enforcement_mode_is_logged_once(running):
     for index in range(3):
         await running.run(f"job{index}", "true", memory_limit_mb=100)
     lines = [line for line in (running.directory / "runner.log").read_text().splitlines() if "memory limits" in line]
@@ -148,12 +148,12 @@ async def test_why_limits_are_only_watched_is_told_once(running):
     assert (f"enforced by polling, not by cgroups: {WHY_NOT}" if WHY_NOT else "enforced by cgroups below") in lines[0]
 
 
-# -- any cgroup that can be written ------------------------------------------------------------------------------------
+# -- any writable cgroup -----------------------------------------------------------------------------------------------
 
 
 @pytest.fixture
 def bare() -> Iterator[Path]:
-    """A cgroup of version 2 without any limit."""
+    """A cgroup v2 without limits."""
     try:
         mount, _ = groups._where()
         path = mount / f"p2p-test-{secrets.token_hex(4)}"
@@ -170,17 +170,17 @@ def bare() -> Iterator[Path]:
         time.sleep(0.02)
 
 
-def test_a_process_is_moved_with_all_that_it_has_started(bare):
+def test_process_is_moved_with_all_its_descendants(bare):
     script = "sh -c 'sleep 1000 & sleep 1000' & setsid sleep 1000 & echo ready; wait"
     with subprocess.Popen(["sh", "-c", script], stdout=subprocess.PIPE) as process:
         assert process.stdout.readline() == b"ready\n"
-        time.sleep(0.2)  # the shells fork
+        time.sleep(0.2)  # let the shells fork
         group = Group(bare)
         assert not group.holds
         group.enter(process.pid)
         assert group.holds
         assert len((bare / "cgroup.procs").read_text().split()) == 5
-        assert not group.remove(), "somebody is in it"
+        assert not group.remove(), "the group still has processes"
         group.kill()
         assert process.wait(HUNG) == -9
     for _ in range(200):
@@ -190,13 +190,13 @@ def test_a_process_is_moved_with_all_that_it_has_started(bare):
     assert not bare.exists()
 
 
-def test_moving_a_process_that_has_gone_is_nothing(bare):
+def test_moving_an_exited_process_is_a_no_op(bare):
     with subprocess.Popen(["true"]) as process:
         pass
     Group(bare).enter(process.pid)
 
 
-# -- where the kernel holds the limit ----------------------------------------------------------------------------------
+# -- enforcement by the kernel -----------------------------------------------------------------------------------------
 
 
 def base_of(running) -> Path:
@@ -205,7 +205,7 @@ def base_of(running) -> Path:
 
 
 @needs_groups
-async def test_the_kernel_ends_a_job_over_its_limit_and_it_is_told_as_that(running):
+async def test_kernel_kill_over_the_limit_is_reported_as_memory_limit(running):
     report = await running.run("job", sys.executable, "-c", HOG, "300", memory_limit_mb=100)
     assert (report.reason, report.signal) == ("memory_limit", 9)
     assert report.error == "killed: used more than its memory limit of 100 MB"
@@ -213,8 +213,8 @@ async def test_the_kernel_ends_a_job_over_its_limit_and_it_is_told_as_that(runni
 
 
 @needs_groups
-async def test_the_kernel_ends_all_of_a_job_at_once(running, new_signal):
-    """Also what has left its session; and the leader, which is small, does not live on without it."""
+async def test_kernel_kills_all_processes_of_a_job_together(running, new_signal):
+    """This includes processes that left the session, and the leader, although it uses little memory."""
     ready = new_signal()
     inner = running.root / "inner.py"
     inner.write_text(HOG)
@@ -227,8 +227,8 @@ async def test_the_kernel_ends_all_of_a_job_at_once(running, new_signal):
 
 
 @needs_groups
-async def test_a_job_within_its_limit_may_read_more_than_that(running):
-    """Cached files are taken back before anybody is killed."""
+async def test_page_cache_does_not_push_a_job_over_its_limit(running):
+    """The kernel reclaims cached pages before it kills a process."""
     kind = subprocess.run(["stat", "-f", "-c", "%T", running.root], capture_output=True, text=True, check=True).stdout
     if kind.strip() in ("tmpfs", "ramfs"):
         pytest.skip("files here are memory, not cached")
@@ -250,7 +250,7 @@ async def test_files_in_shared_memory_count(running):
 
 @needs_groups
 def test_a_delegated_unit_is_emptied_into_a_leaf_and_used():
-    """As under systemd with Delegate=yes: a cgroup that hands out memory must not hold processes itself."""
+    """This is the layout under systemd with Delegate=yes. A cgroup that enables controllers must have no processes."""
     mount, _ = groups._where()
     unit = mount / f"p2p-test-{secrets.token_hex(4)}"
     unit.mkdir()
@@ -269,7 +269,7 @@ def test_a_delegated_unit_is_emptied_into_a_leaf_and_used():
         assert (Path(base).parent, own) == (unit, f"/{unit.name}/node")
         assert (kills, removed) == ("Kills(killed=0, own=False)", "True")
         assert not Path(base).exists()
-        assert len((unit / "node/cgroup.procs").read_text().split()) == 1, "what else the unit had is there too"
+        assert len((unit / "node/cgroup.procs").read_text().split()) == 1, "the unit's other process is moved too"
     finally:
         (unit / "cgroup.kill").write_text("1")
         for path in (unit / "node", unit):
@@ -300,7 +300,7 @@ async def test_hundred_jobs_leave_no_group_behind(running):
 
 
 @needs_groups
-async def test_groups_of_a_killed_runner_go_with_the_next_one(running, new_signal):
+async def test_next_runner_removes_the_groups_of_a_killed_runner(running, new_signal):
     ready = new_signal()
     await running.start("job", f"echo x > {ready.path}; sleep 1000", memory_limit_mb=100)
     await ready.line()
@@ -319,7 +319,7 @@ async def test_groups_of_a_killed_runner_go_with_the_next_one(running, new_signa
 
 
 @needs_groups
-async def test_a_cancelled_job_is_told_as_cancelled(running, new_signal):
+async def test_cancelled_job_is_reported_as_cancelled(running, new_signal):
     ready = new_signal()
     await running.start("job", f"trap '' TERM; echo x > {ready.path}; while :; do sleep 1; done", memory_limit_mb=100)
     await ready.line()
@@ -327,12 +327,12 @@ async def test_a_cancelled_job_is_told_as_cancelled(running, new_signal):
     assert (await running.exited("job")).reason == "cancelled"
 
 
-# -- killed by others --------------------------------------------------------------------------------------------------
+# -- kills by other limits ---------------------------------------------------------------------------------------------
 
 
 @pytest.fixture
 def small_cgroup() -> Iterator[Path]:
-    """A cgroup of 60 MB that is not the runner's, of whichever version."""
+    """A 60 MB cgroup (v1 or v2) that the runner does not manage."""
     name = f"p2p-test-{secrets.token_hex(4)}"
     for path, limit in (
         (Path("/sys/fs/cgroup/memory") / name, "memory.limit_in_bytes"),
@@ -355,7 +355,7 @@ def small_cgroup() -> Iterator[Path]:
     pytest.skip("no cgroup with a memory limit can be made here")
 
 
-async def test_the_kernels_word_on_its_oom_killer_is_passed_on(running, small_cgroup):
+async def test_oom_kill_in_the_kernel_log_is_reported(running, small_cgroup):
     if KernelLog.open() is None:
         pytest.skip("the kernel's log cannot be read here, or names other pids")
     script = f'echo $$ > {small_cgroup}/cgroup.procs; exec {sys.executable} -c "{HOG}" 300'
@@ -364,5 +364,5 @@ async def test_the_kernels_word_on_its_oom_killer_is_passed_on(running, small_cg
     assert report.error == (
         "killed by SIGKILL (the kernel's OOM killer killed it: its memory cgroup was full)"
     )  # fmt: skip
-    # By hand is by hand, also for one that gets the same pid's place in the log.
+    # A manual SIGKILL must not be attributed to the earlier OOM kill.
     assert (await running.run("other", "kill -9 $$")).error == "killed by SIGKILL"

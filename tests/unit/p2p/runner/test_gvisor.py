@@ -1,4 +1,4 @@
-"""The runner starts on kernels that lack what older releases of gVisor lack."""
+"""The runner starts without the kernel features that older gVisor releases lack."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The bound on stdout and stderr, and what a reader finds of them whatever was cut meanwhile."""
+"""The size cap on stdout and stderr, and reading logs while they are being trimmed."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ CAP = 10 * PAGE
 
 
 class Written:
-    """A stream, and all that was ever written to it."""
+    """A capped stream, and a copy of everything written to it."""
 
     def __init__(self, path: Path, *, holes: bool) -> None:
         path.touch()
@@ -83,21 +83,21 @@ def test_stream_never_keeps_more_than_its_cap_and_loses_nothing_in_the_middle(wr
     assert len(written.data) > 5 * CAP
 
 
-def test_a_reader_that_comes_back_goes_on_where_it_was(written):
-    """The offset it counts is for good, whatever was cut in between, and what it gets is what was written there."""
+def test_reader_resumes_from_its_offset(written):
+    """Offsets stay valid across trims, and always refer to the bytes that were written there."""
     at, told = 0, b""
     for number in range(5_000):
         written.write(b"%d\n" % number * (number % 50))
         written.cap.enforce()
         if number % 3 == 0:
             for offset, piece in Stream(str(written.path)).chunks(at, len(written.data)):
-                assert offset == at, "nothing was dropped that it had not read yet"
+                assert offset == at, "unread data was dropped"
                 told += piece
                 at += len(piece)
     assert told == written.data[:at] and at > 5 * CAP
 
 
-def test_a_reader_that_was_away_for_long_learns_where_the_rest_begins(written):
+def test_reader_behind_the_trim_gets_the_new_start_offset(written):
     written.write(b"a" * 2 * CAP)
     written.cap.enforce()
     start = written.stream.look().start
@@ -107,7 +107,7 @@ def test_a_reader_that_was_away_for_long_learns_where_the_rest_begins(written):
     assert written.stream.read(3 * CAP, 100)[1] == b""
 
 
-def test_last_lines_are_found_over_every_border(written):
+def test_last_lines_are_found_across_chunk_and_trim_boundaries(written):
     for first in range(0, 30_000, 1_000):
         written.write(b"".join(b"%d\n" % number for number in range(first, first + 1_000)))
         written.cap.enforce()
@@ -119,8 +119,8 @@ def test_last_lines_are_found_over_every_border(written):
     assert written.stream.last_lines(100_000, kept) == kept.start
 
 
-def test_two_threads_that_cut_at_once_keep_what_the_first_one_kept(written):
-    """Found by the fast writer below: the second one replaced the kept half by nothing."""
+def test_concurrent_trims_keep_the_newest_half(written):
+    """The second trim must not replace the half that the first one kept with nothing."""
     with ThreadPoolExecutor(2) as threads:
         for _ in range(50):
             written.write(b"x" * 2 * CAP)
@@ -130,17 +130,19 @@ def test_two_threads_that_cut_at_once_keep_what_the_first_one_kept(written):
 
 
 def numbered(path: Path, stop: threading.Event) -> None:
-    """Every byte tells its place: eight digits and a line's end at each multiple of nine."""
+    """Writes nine-byte numbered lines, so that the content identifies its offset."""
     at = 0
     with path.open("ab", buffering=0) as file:
         while not stop.is_set():
             at += file.write(b"".join(b"%08d\n" % (at // 9 + n) for n in range(500)))
 
 
-def test_a_fast_writer_a_cutter_and_a_reader_never_mix_anything_up(written, request):
-    """Zeros of a hole, bytes of another place, or a byte twice would show at once. Without holes, what is written in
-    the microseconds between a file's size being looked at and its being emptied is not counted, so that there the
-    places may be off; what is told must hang together all the same."""
+def test_concurrent_writing_trimming_and_reading_return_consistent_data(written, request):
+    """Detects zeros from a hole, misplaced bytes and duplicates.
+
+    Without holes, bytes written between reading the file's size and truncating it are not counted. Offsets may then
+    drift, but each chunk must still be contiguous.
+    """
     stop, off = threading.Event(), 0
     exact = "hole" in request.node.callspec.id
 
@@ -170,8 +172,8 @@ def test_a_fast_writer_a_cutter_and_a_reader_never_mix_anything_up(written, requ
             worker.join()
 
 
-def test_a_cut_that_comes_between_looking_and_reading_is_noticed(tmp_path, monkeypatch):
-    """By then the place that was looked up is another's."""
+def test_trim_between_lookup_and_read_is_detected(tmp_path, monkeypatch):
+    """After the trim, the file position that was looked up holds other data."""
     written, real, cuts = Written(tmp_path / "stdout", holes=False), Stream._read, []
     written.write(bytes(range(256)) * 1_000)
 
@@ -188,8 +190,8 @@ def test_a_cut_that_comes_between_looking_and_reading_is_noticed(tmp_path, monke
 
 
 @pytest.mark.parametrize("there", [b"", b"before\n"], ids=["the first line", "another line"])
-def test_what_is_written_while_one_looks_is_not_taken_for_dropped(tmp_path, monkeypatch, there):
-    """Readers then began behind it, and were told that the log is capped."""
+def test_data_written_during_a_lookup_is_not_reported_as_dropped(tmp_path, monkeypatch, there):
+    """Otherwise readers would skip that data and report the log as capped."""
     file, seek = tmp_path / "stdout", os.lseek
     file.write_bytes(there)
 
@@ -206,7 +208,7 @@ def test_what_is_written_while_one_looks_is_not_taken_for_dropped(tmp_path, monk
     assert stream.read(len(there), 100)[0] == len(there)
 
 
-def test_a_file_system_without_holes_is_told_from_one_with_them(tmp_path, monkeypatch):
+def test_trim_falls_back_to_copying_without_hole_support(tmp_path, monkeypatch):
     def refuse(*_: object) -> int:
         logs.ctypes.set_errno(errno.EOPNOTSUPP)
         return -1
@@ -219,7 +221,7 @@ def test_a_file_system_without_holes_is_told_from_one_with_them(tmp_path, monkey
     assert written.on_disk() <= CAP + 2 * PAGE
 
 
-def test_a_file_that_grew_beyond_all_bounds_begins_anew(tmp_path, monkeypatch):
+def test_file_over_the_maximum_size_is_restarted(tmp_path, monkeypatch):
     monkeypatch.setattr(logs, "MAX_FILE_BYTES", 5 * CAP)
     written = Written(tmp_path / "stdout", holes=True)
     for number in range(5_000):
@@ -232,14 +234,14 @@ def test_a_file_that_grew_beyond_all_bounds_begins_anew(tmp_path, monkeypatch):
     assert written.stream.read_cut().number > 0 and len(written.data) > 10 * CAP / 2
 
 
-def test_a_cut_that_was_broken_off_does_not_hold_a_reader_for_ever(tmp_path):
+def test_interrupted_trim_does_not_block_readers(tmp_path):
     written = Written(tmp_path / "stdout", holes=False)
     written.write(b"here")
     written.stream.write_cut(Cut(1, 0, 0))
     assert written.stream.read(0, 100) == (0, b"here")
 
 
-def test_what_an_earlier_version_cut_is_read(tmp_path):
+def test_log_trimmed_by_an_older_release_is_readable(tmp_path):
     (tmp_path / "stdout.old").write_bytes(b"[runner: 5000 bytes were dropped here, the log is capped]\nolder\n")
     (tmp_path / "stdout").write_bytes(b"newer\n")
     stream = Stream(str(tmp_path / "stdout"))
@@ -251,7 +253,7 @@ def test_what_an_earlier_version_cut_is_read(tmp_path):
 @pytest.mark.parametrize(
     ("has_ended", "starting", "wakes"), [(False, 0, 5), (True, 0, 1), (False, 100, 1)], ids=["quiet", "ended", "crowd"]
 )
-def test_how_often_the_thread_of_the_caps_wakes_up_in_a_turn(tmp_path, monkeypatch, has_ended, starting, wakes):
+def test_log_cap_thread_wakeups_per_iteration(tmp_path, monkeypatch, has_ended, starting, wakes):
     slept: list[float] = []
     clock = SimpleNamespace(sleep=slept.append, monotonic=lambda: sum(slept) * 1.001)  # no sleep is exact
     monkeypatch.setattr(background_tasks, "time", clock)
@@ -262,7 +264,7 @@ def test_how_often_the_thread_of_the_caps_wakes_up_in_a_turn(tmp_path, monkeypat
 
 
 def test_stream_that_is_not_a_plain_file_is_left_alone(tmp_path):
-    """Opening a pipe would block the watcher for ever."""
+    """Opening a pipe would block the watcher indefinitely."""
     os.mkfifo(tmp_path / "stdout")
     (tmp_path / "victim").write_bytes(b"x" * 2 * CAP)
     (tmp_path / "stderr").symlink_to(tmp_path / "victim")
@@ -273,7 +275,7 @@ def test_stream_that_is_not_a_plain_file_is_left_alone(tmp_path):
     assert (tmp_path / "victim").stat().st_size == 2 * CAP
 
 
-def test_tail_reaches_back_over_a_cut(tmp_path):
+def test_tail_includes_data_from_before_a_trim(tmp_path):
     written = Written(tmp_path / "stderr", holes=False)
     written.write(b"x" * 2 * CAP + b"\nearlier\n")
     written.cap.enforce()
@@ -284,7 +286,7 @@ def test_tail_reaches_back_over_a_cut(tmp_path):
 
 @pytest.fixture
 def disk_use() -> Iterator[Callable[[Path], list[int]]]:
-    """Looks at a folder's use of the disk every millisecond or so."""
+    """Samples a directory's disk usage about every millisecond."""
     stop, threads = threading.Event(), []
 
     def watch(folder: Path) -> list[int]:
@@ -306,7 +308,7 @@ def disk_use() -> Iterator[Callable[[Path], list[int]]]:
 
 
 async def test_fast_writer_is_held_to_its_cap(running, disk_use):
-    """``yes`` writes a gigabyte a second and more; it is counted, cut, and never stopped."""
+    """``yes`` writes over a gigabyte a second. Its output is counted and trimmed, but never blocked."""
     cap = 16 << 20
     spec = await running.start("job", "/usr/bin/yes", log_cap_bytes=cap)
     await running.reported("job", "running")
@@ -323,11 +325,11 @@ async def test_fast_writer_is_held_to_its_cap(running, disk_use):
     kept = stream.look()
     assert kept.size >= seen and kept.size - kept.start <= cap
     assert set(b"".join(piece for _, piece in stream.chunks(kept.start, kept.size))) == {ord("y"), ord("\n")}
-    # How high it goes between two looks is decided by who else wants the cores; that it is cut again and again is not.
+    # The peak between trims depends on CPU contention, so check only that trimming keeps happening.
     assert min(on_disk[len(on_disk) // 2 :]) < 2.5 * cap
 
 
-async def test_burst_that_ends_between_two_looks_is_cut_before_the_end_is_told(running):
+async def test_burst_between_checks_is_trimmed_before_the_exit_is_reported(running):
     spec = await running.start("job", "head -c 5000000 /dev/zero >&2; exit 1", log_cap_bytes=100_000)
     await running.exited("job")
     assert sum(path.stat().st_blocks * 512 for path in Path(spec.directory).glob("stderr*")) <= 100_000 + PAGE

@@ -1,4 +1,4 @@
-"""Whose process is it? Told by its environment, which the kernel shows empty in the moment of an exec."""
+"""Identifying a process's job from its environment, which reads as empty during an exec."""
 
 from __future__ import annotations
 
@@ -20,9 +20,7 @@ def child(tmp_path: Path) -> Iterator[int]:
     process.communicate()
 
 
-def test_a_child_that_is_just_becoming_another_program_is_still_known(
-    child: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_process_is_identified_during_an_exec(child: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     real, looks = Path.read_bytes, []
 
     def read_bytes(path: Path) -> bytes:
@@ -37,8 +35,8 @@ def test_a_child_that_is_just_becoming_another_program_is_still_known(
     assert len(looks) == 4
 
 
-def test_nobody_waits_for_a_process_that_has_no_environment_to_show(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A kernel's thread, looked at once among all processes; and one that is gone."""
+def test_empty_environment_is_not_retried_by_default(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Kernel threads and exited processes have no environment, and must not slow down a scan."""
     monkeypatch.setattr(processes.time, "sleep", lambda seconds: pytest.fail("waited"))
     monkeypatch.setattr(Path, "read_bytes", lambda path: b"")
     assert processes.mark_of(os.getpid()) is None

@@ -1,4 +1,4 @@
-"""Limits of memory that are watched: what counts, what does not, and what is said of it."""
+"""Memory limits enforced by polling: which memory counts, and how a violation is reported."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from p2p.runner.protocol import StartSpec
 
 MB = 1 << 20
 HOG = "import sys, time; x = bytearray(int(sys.argv[1]) << 20); print('full', flush=True); time.sleep(1000)"
-# Grows by a megabyte at a time, as fast as it can, to the end that argv names.
+# Allocates the number of megabytes in argv, one at a time, as fast as possible.
 GROW = (
     "import sys\nx = [bytes(1 << 20) and bytearray(b'x' * (1 << 20)) for _ in range(int(sys.argv[1]))]\nprint('done')"
 )
@@ -28,7 +28,7 @@ def hog(mb: int) -> tuple[str, ...]:
     return (sys.executable, "-c", HOG, str(mb))
 
 
-async def test_a_job_over_its_limit_is_killed_and_told_why(running):
+async def test_job_over_its_limit_is_killed_with_a_reason(running):
     report = await running.run("job", *hog(200), memory_limit_mb=100, **WATCHED)
     assert (report.reason, report.signal, report.exit_code) == ("memory_limit", 9, None)
     assert re.fullmatch(r"killed: used more than its memory limit of 100 MB \(it had \d{3} MB\)", report.error)
@@ -45,12 +45,12 @@ async def test_without_a_limit_nothing_is_watched(running):
     assert (await running.run("job", sys.executable, "-c", GROW, "300", **WATCHED)).exit_code == 0
 
 
-async def test_a_warning_ends_nothing_and_is_in_the_report(running):
+async def test_warn_only_limit_is_reported_without_killing(running):
     go = running.root / "go"
     script = f"import os, time; x = bytearray(200 << 20)\nwhile not os.path.exists({str(go)!r}): time.sleep(0.05)"
     await running.start("job", sys.executable, "-c", script, memory_limit_mb=100, memory_kill=False)
     while not any(sample.over_memory_mb >= 200 for sample in await running.client.sample()):
-        await asyncio.sleep(0.05)  # asks again
+        await asyncio.sleep(0.05)  # poll interval
     go.touch()
     report = await running.exited("job")
     assert (report.reason, report.exit_code, report.error) == ("exit", 0, None)
@@ -59,8 +59,8 @@ async def test_a_warning_ends_nothing_and_is_in_the_report(running):
 
 
 @pytest.mark.parametrize("escape", ["", "setsid ", "env -i ", "setsid setsid --fork "])
-async def test_all_processes_of_a_job_count_together_wherever_they_have_gone(running, new_signal, escape):
-    """Three of 60 MB are above a limit of 150, none of them alone."""
+async def test_memory_is_summed_over_all_processes_of_a_job(running, new_signal, escape):
+    """Three processes of 60 MB exceed a limit of 150 MB only together."""
     here = new_signal()
     child = f'{sys.executable} -c \'import time; x = bytearray(60 << 20); open("{here.path}", "w").write("x\\n"); '
     script = f"for n in 1 2 3; do {escape}{child}time.sleep(1000)' & done; wait; sleep 1000"
@@ -71,7 +71,7 @@ async def test_all_processes_of_a_job_count_together_wherever_they_have_gone(run
 
 
 async def test_an_adopted_orphan_counts(running, new_signal):
-    """Its parent is gone, and its session is its own."""
+    """The orphan's parent has exited, and it has its own session."""
     inner = running.root / "inner.py"
     inner.write_text(HOG)
     script = f"(setsid {sys.executable} {inner} 200 &) ; sleep 1000"
@@ -79,8 +79,8 @@ async def test_an_adopted_orphan_counts(running, new_signal):
     assert report.reason == "memory_limit"
 
 
-async def test_what_forked_workers_share_counts_once(running):
-    """The workers of a data loader have all of their parent's memory, and none of their own."""
+async def test_memory_shared_by_forked_workers_counts_once(running):
+    """Data loader workers share their parent's pages and allocate little themselves."""
     script = (
         "import os, time\nx = bytearray(100 << 20)\nchildren = [os.fork() for _ in range(4) if os.getpid() == LEADER]\n"
     ).replace("LEADER", "L")
@@ -90,7 +90,7 @@ async def test_what_forked_workers_share_counts_once(running):
 
 
 async def test_a_mapped_file_does_not_count(running):
-    """The kernel takes its pages back when it needs them."""
+    """The kernel can reclaim file-backed pages."""
     script = (
         "import mmap, time\n"
         "with open('data', 'wb') as f:\n for _ in range(300): f.write(b'x' * (1 << 20))\n"
@@ -110,7 +110,7 @@ async def test_shared_memory_counts(running):
     assert report.reason == "memory_limit"
 
 
-async def test_a_job_that_ignores_sigterm_has_no_time_to(running):
+async def test_job_over_its_limit_is_killed_without_a_grace_period(running):
     script = (
         "import signal, time; signal.signal(15, lambda *_: print('bye')); x = bytearray(200 << 20); time.sleep(1000)"
     )
@@ -118,7 +118,7 @@ async def test_a_job_that_ignores_sigterm_has_no_time_to(running):
     assert (report.reason, report.signal) == ("memory_limit", 9)
 
 
-async def test_one_that_is_being_stopped_is_killed_all_the_same_and_keeps_the_first_reason(running, new_signal):
+async def test_stopping_job_over_its_limit_is_killed_and_keeps_the_first_reason(running, new_signal):
     ready = new_signal()
     script = (
         "import signal, time\n"
@@ -142,14 +142,14 @@ async def test_many_jobs_are_held_to_their_own_limits(running):
     assert [r.job for r in running.history if r.state == "exited" and int(r.job[3:]) % 2 == 0] == []
 
 
-async def test_a_fast_grower_is_met_before_it_is_far_beyond(running):
-    """It is looked at sooner the faster it grows."""
+async def test_fast_growing_job_is_killed_before_it_far_exceeds_its_limit(running):
+    """The faster a job grows, the sooner it is checked again."""
     report = await running.run("job", sys.executable, "-c", GROW, "8000", memory_limit_mb=300, **WATCHED)
     assert report.reason == "memory_limit"
     assert report.usage["over_memory_mb"] < 3_000
 
 
-def test_what_cannot_be_read_counts_as_what_is_resident(monkeypatch):
+def test_unreadable_memory_details_fall_back_to_rss(monkeypatch):
     stat = processes.read_stat(os.getpid())
     assert used_mb([stat], 1.0) < stat.rss_mb + 1
     monkeypatch.setattr(memory, "_sum_mb", lambda path, names: None)
@@ -198,12 +198,12 @@ def test_memory_is_measured_on_kernels_without_summary_lines(tmp_path, monkeypat
     assert 60 <= used_mb(stats, 1.0) < 95
 
 
-def test_a_process_that_has_gone_counts_nothing():
+def test_exited_process_counts_as_zero():
     stat = processes.read_stat(os.getpid())._replace(pid=2**22 - 1, rss_mb=1e6)
     assert used_mb([stat], 1.0) == 0.0
 
 
-def test_an_older_client_is_understood():
+def test_spec_without_memory_fields_gets_defaults():
     wire = StartSpec(job="j", attempt=1, argv=["true"], env={}, directory="/tmp/x").to_wire()
     for name in ("memory_limit_mb", "memory_kill", "memory_group"):
         del wire[name]

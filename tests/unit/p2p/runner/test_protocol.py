@@ -1,4 +1,4 @@
-"""Frames, and what becomes of a client that sends illegal ones."""
+"""The runner's wire protocol, and its handling of invalid frames."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def frame(payload: bytes) -> bytes:
     return len(payload).to_bytes(4, "big") + payload
 
 
-def test_messages_survive_being_cut_anywhere():
+def test_messages_can_be_split_at_any_byte():
     stream = pack("a", value=1) + pack("b", value="caf\udce9") + pack("c")
     for size in range(1, len(stream) + 1):
         reader = FrameReader()
@@ -35,14 +35,14 @@ def test_messages_survive_being_cut_anywhere():
         assert messages == [{"kind": "a", "value": 1}, {"kind": "b", "value": "caf\udce9"}, {"kind": "c"}]
 
 
-def test_frame_over_the_limit_is_refused_by_its_length_alone():
+def test_oversized_frame_is_rejected_from_its_length_prefix():
     with pytest.raises(ProtocolError, match="over the limit"):
         list(FrameReader().feed((MAX_FRAME_BYTES + 1).to_bytes(4, "big")))
     with pytest.raises(ProtocolError, match="over the limit"):
         pack("big", value="x" * MAX_FRAME_BYTES)
 
 
-def test_spec_survives_the_wire():
+def test_spec_round_trips():
     spec = StartSpec(**SPEC, timeout_seconds=1.5, cwd="/")
     assert StartSpec.from_wire(msgpack.unpackb(msgpack.packb(spec.to_wire()))) == spec
 
@@ -84,13 +84,13 @@ def test_spec_survives_the_wire():
     ],
     ids=str,
 )
-def test_illegal_spec_is_refused(change):
+def test_invalid_spec_is_rejected(change):
     with pytest.raises(ProtocolError):
         StartSpec.from_wire({**WHOLE, **change})
 
 
-def test_a_pair_of_different_versions_understand_each_other():
-    """What one side does not know yet it leaves away or passes over."""
+def test_missing_and_unknown_fields_are_tolerated():
+    """A peer of another version may omit fields or add new ones."""
     sample = ActivitySample(
         job="j", attempt=1, cpu_seconds=1.0, rss_mb=1.0, stdout_bytes=0, stderr_bytes=0, progress_mtime_ms=0
     )
@@ -123,7 +123,7 @@ HELLO = pack("hello", protocol=PROTOCOL)
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
-async def test_illegal_message_closes_the_connection_and_nothing_else(running, sent, words):
+async def test_invalid_message_closes_only_its_connection(running, sent, words):
     reader, writer = await asyncio.open_unix_connection(sock=SocketAddress(running.directory).connect())
     writer.write(sent)
     async with asyncio.timeout(HUNG):
@@ -135,13 +135,13 @@ async def test_illegal_message_closes_the_connection_and_nothing_else(running, s
     assert (await running.run("job", "true")).exit_code == 0
 
 
-async def test_unknown_protocol_is_told_to_our_client(running, monkeypatch):
+async def test_protocol_mismatch_is_reported_to_the_client(running, monkeypatch):
     monkeypatch.setattr("p2p.runner.client.PROTOCOL", 99)
     with pytest.raises(ProtocolError, match="speaks protocol 1"):
         await running.new_client().connect()
 
 
-async def test_half_a_frame_and_silence_hold_nobody_up(running):
+async def test_stalled_partial_frame_does_not_block_other_clients(running):
     _, writer = await asyncio.open_unix_connection(sock=SocketAddress(running.directory).connect())
     writer.write(b"\0\0")
     await writer.drain()

@@ -1,4 +1,4 @@
-"""The agent is not the job: what an orchestrator that dies, comes back or is replaced finds."""
+"""Jobs outlive the orchestrator: reattaching after it crashes, restarts or is replaced."""
 
 from __future__ import annotations
 
@@ -42,12 +42,12 @@ async def test_exit_code_survives_kill_9_of_the_orchestrator(node, new_signal):
     assert (await node.exited("job")).exit_code == 42
 
 
-async def test_end_while_nobody_listens_is_told_at_each_connect_until_acknowledged(running, new_signal):
+async def test_exit_without_a_client_is_reported_on_each_connect_until_acknowledged(running, new_signal):
     go = new_signal("go")
     await running.start("job", f"read line < {go.path}; exit 5")
     leader = (await running.reported("job", "running")).pid
     await running.client.close()
-    assert not running.client.connected and running.losses == 0, "closing is not losing"
+    assert not running.client.connected and running.losses == 0, "close() must not count as a lost connection"
     go.path.write_text("go\n")
     await running.gone(leader)
     for _ in range(2):
@@ -62,14 +62,14 @@ async def test_end_while_nobody_listens_is_told_at_each_connect_until_acknowledg
     assert await running.client.connect(spawn=False) == []
 
 
-async def test_end_survives_the_runner_until_acknowledged(running):
+async def test_result_survives_a_runner_crash_until_acknowledged(running):
     await running.run("job", "exit 6")
     await running.kill_runner()
     (report,) = await running.client.connect()
     assert (report.state, report.exit_code, report.reason) == ("exited", 6, "exit")
     await running.client.ack([("job", 1)])
     await running.client.sample()  # the acknowledgement was read...
-    await running.run("barrier", "true")  # ...and a later end is on disk, so it is too
+    await running.run("barrier", "true")  # ...and a later result is on disk, so the acknowledgement is too
     await running.kill_runner()
     assert [r.job for r in await running.client.connect()] == ["barrier"]
 
@@ -107,7 +107,7 @@ async def test_next_attempt_of_an_acknowledged_job_runs(running):
     assert (await running.run("job", "exit 2", attempt=2)).exit_code == 2
 
 
-async def test_acknowledgement_of_what_still_runs_changes_nothing(running, new_signal):
+async def test_acknowledging_a_running_attempt_changes_nothing(running, new_signal):
     go = new_signal("go")
     await running.start("job", f"read line < {go.path}; exit 3")
     await running.reported("job", "running")
@@ -131,7 +131,7 @@ async def test_newer_client_displaces_the_older_one(running):
     assert (await running.exited("job")).exit_code == 0
 
 
-async def test_loss_is_told_once_and_connect_starts_a_new_runner(running):
+async def test_loss_is_reported_once_and_connect_starts_a_new_runner(running):
     first = running.client.runner_pid
     await running.kill_runner()
     assert not running.client.connected
@@ -140,13 +140,13 @@ async def test_loss_is_told_once_and_connect_starts_a_new_runner(running):
     assert running.losses == 1
 
 
-async def test_connect_without_spawn_says_that_nobody_is_there(node):
+async def test_connect_without_spawn_fails_if_there_is_no_runner(node):
     with pytest.raises(RunnerUnavailable, match="no runner responds"):
         await node.client.connect(spawn=False)
 
 
 async def test_frozen_runner_is_unavailable_not_replaced(running):
-    """A second runner over the same jobs would be worse than none."""
+    """A second runner supervising the same jobs would be worse than none."""
     pid = running.client.runner_pid
     await running.client.close()
     os.kill(pid, signal.SIGSTOP)
@@ -159,7 +159,7 @@ async def test_frozen_runner_is_unavailable_not_replaced(running):
     assert running.client.runner_pid == pid
 
 
-async def test_shutdown_is_refused_while_jobs_run_and_ends_an_idle_runner(running, new_signal):
+async def test_shutdown_is_rejected_while_jobs_run_and_stops_an_idle_runner(running, new_signal):
     from p2p.runner.client import RunnerBusy
 
     go = new_signal("go")
@@ -173,10 +173,10 @@ async def test_shutdown_is_refused_while_jobs_run_and_ends_an_idle_runner(runnin
     await running.gone(pid)
     assert running.losses == 0 and not running.client.connected
     (known,) = await running.client.connect()
-    assert (known.job, known.state) == ("job", "exited"), "the end was kept on disk"
+    assert (known.job, known.state) == ("job", "exited"), "the result must be kept on disk"
 
 
-async def test_shutdown_then_connect_at_once_starts_a_new_runner(running):
+async def test_connect_right_after_shutdown_starts_a_new_runner(running):
     for _ in range(3):
         pid = running.client.runner_pid
         await running.client.shutdown()
@@ -185,7 +185,7 @@ async def test_shutdown_then_connect_at_once_starts_a_new_runner(running):
 
 
 async def test_batch_larger_than_a_frame_is_split(running):
-    """Forty jobs of 1 MB of environment each; the kernel takes 128 KB a string."""
+    """Forty jobs with 1 MB of environment each, split up because the kernel allows 128 KB per string."""
     specs = []
     for index in range(40):
         spec = running.spec(f"job{index}", "true")
@@ -196,17 +196,17 @@ async def test_batch_larger_than_a_frame_is_split(running):
         assert (await running.exited(spec.job)).exit_code == 0
 
 
-async def test_two_clients_that_start_a_runner_at_once_share_one(node):
+async def test_two_clients_that_start_a_runner_concurrently_share_one(node):
     other = RunnerClient(node.directory, on_report=lambda reports: None, on_lost=lambda: None)
     node.clients.append(other)
     await asyncio.gather(node.client.connect(), other.connect())
     assert node.client.runner_pid == other.runner_pid
 
 
-async def test_jobs_are_started_even_if_nobody_waits_until_they_are(running):
-    """A node that is told to stop while it hands over jobs must not keep some of them to itself."""
+async def test_all_jobs_start_even_if_the_start_call_is_cancelled(running):
+    """A node that is stopped while it sends jobs to the runner must still send all of them."""
     ballast = {f"V{n}": "x" * 100_000 for n in range(10)}
-    specs = [running.spec(f"j{n}", "/bin/true", env=ballast) for n in range(20)]  # more than one message takes
+    specs = [running.spec(f"j{n}", "/bin/true", env=ballast) for n in range(20)]  # more than one frame
     starting = asyncio.ensure_future(running.client.start(specs))
     await asyncio.sleep(0)
     starting.cancel()

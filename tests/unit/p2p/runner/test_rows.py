@@ -1,4 +1,4 @@
-"""Starts and reports travel as rows between sides that know them, and mean what they would as maps."""
+"""Starts and reports are sent as compact rows if both sides support them, with the same meaning as maps."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from p2p.runner.environment import Environment
 from p2p.runner.protocol import PROTOCOL, AttemptReport, FrameReader, ProtocolError, StartSpec, pack, specs_from_wire
 from tests.support.patience import HUNG
 
-WITHOUT_ROWS = "9b09d8d5"  # the last build that shares environments and knows no rows
+WITHOUT_ROWS = "9b09d8d5"  # the last build with shared environments but without rows
 SHARED = {"PATH": "/bin", "HOME": "/root"}
 WHOLE = StartSpec("j", 1, ["true"], {}, "/tmp/x").to_wire()
 OTHERS = {
@@ -28,13 +28,13 @@ OWN = [
 
 
 def sent(specs: list[StartSpec]) -> list[tuple[dict[str, str], list[object]]]:
-    """The shared environment and the specs of each frame, as the runner reads them."""
+    """Returns the shared environment and the specs of each frame, as the runner decodes them."""
     frames = (pack("start", env=env, specs=some) for env, some in client._by_frame(specs, shares_env=True, rows=True))
     return [(message["env"], message["specs"]) for message in FrameReader().feed(b"".join(frames))]
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_the_runner_reads_what_the_node_has_meant(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_specs_round_trip_through_rows(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client, "MAX_START_BYTES_PER_FRAME", 5_000)
     draw, specs = random.Random(seed), []
     for n in range(200):
@@ -46,7 +46,7 @@ def test_the_runner_reads_what_the_node_has_meant(seed: int, monkeypatch: pytest
     assert sum(type(item) is list for _, items in frames for item in items) > 50
 
 
-def test_jobs_that_are_alike_take_only_what_is_their_own() -> None:
+def test_row_contains_only_the_fields_specific_to_its_job() -> None:
     specs = [StartSpec(job, 1, ["true"], Environment(SHARED, {"A": job, "B": ""}), f"/{job}") for job in "xy"]
     ((_, (_, second)),) = sent(specs)
     assert second == ["y", 1, ["true"], "A=y\0B=", "/y"]
@@ -67,18 +67,18 @@ def test_jobs_that_are_alike_take_only_what_is_their_own() -> None:
     ],
     ids=lambda items: str(items[-1]),
 )
-def test_an_illegal_row_is_refused(items: list[object]) -> None:
+def test_invalid_row_is_rejected(items: list[object]) -> None:
     with pytest.raises(ProtocolError):
         specs_from_wire(items, {})
 
 
-def test_a_report_survives_as_a_row_also_with_fields_of_the_future() -> None:
+def test_report_row_round_trips_and_ignores_extra_fields() -> None:
     report = AttemptReport("j", 2, "exited", 3, 4, 5, 6, 7, "exit", "why", {"max_rss_mb": 8.0})
     (message,) = FrameReader().feed(pack("reports", items=[report.to_row(), (*report.to_row(), "new")]))
     assert list(map(AttemptReport.from_wire, message["items"])) == [report, report]
 
 
-async def test_a_program_is_looked_for_in_the_path_of_a_row(running, tmp_path: Path) -> None:
+async def test_program_is_looked_up_in_the_path_of_its_row(running, tmp_path: Path) -> None:
     (tmp_path / "mine").symlink_to("/usr/bin/env")
     envs = {"first": {"PATH": "/nowhere", "A": "1"}, "second": {"A": "a=b", "PATH": str(tmp_path)}}
     specs = [running.spec(job, "mine", env=Environment({"B": "2"}, env)) for job, env in envs.items()]
@@ -88,7 +88,7 @@ async def test_a_program_is_looked_for_in_the_path_of_a_row(running, tmp_path: P
 
 
 @pytest.mark.parametrize(("hello", "shape"), [({}, dict), ({"rows": True}, list)])
-async def test_only_a_client_that_asks_for_rows_gets_them(running, hello: dict[str, bool], shape: type) -> None:
+async def test_only_a_client_that_requests_rows_gets_them(running, hello: dict[str, bool], shape: type) -> None:
     await running.run("job", "true")
     reader, writer = await asyncio.open_unix_connection(sock=SocketAddress(running.directory).connect())
     writer.write(pack("hello", protocol=PROTOCOL, **hello))
@@ -100,8 +100,8 @@ async def test_only_a_client_that_asks_for_rows_gets_them(running, hello: dict[s
     assert list(map(type, known["items"])) == [shape]
 
 
-async def test_a_runner_that_knows_no_rows_gets_none(node) -> None:
-    """It outlives the upgrade of its node for as long as it has jobs."""
+async def test_runner_without_row_support_gets_no_rows(node) -> None:
+    """An old runner outlives its node's upgrade for as long as it has jobs."""
     await node.connect_to_build(WITHOUT_ROWS)
     assert node.client.runner_version == "0.7.0"
     specs = [node.spec(job, "/usr/bin/env", env=Environment(SHARED, {"A": job})) for job in "xy"]

@@ -1,4 +1,4 @@
-"""The runner is killed, the machine restarts, the record is broken: what the next runner makes of it."""
+"""Recovery by the next runner after a runner crash, a reboot or database corruption."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from tests.support.patience import HUNG
 from tests.unit.p2p.runner.test_stopping import WITH_A_WORKER
 
 
-async def test_orphans_of_a_killed_runner_are_ended_and_reported(running, new_signal):
+async def test_orphans_of_a_killed_runner_are_stopped_and_reported(running, new_signal):
     leader, child = new_signal("leader"), new_signal("child")
     inner = f"trap '' TERM; echo $$ > {child.path}; while :; do sleep 1000; done"
     (running.root / "inner").write_text(inner)
     await running.start("job", f"sh {running.root}/inner & echo $$ > {leader.path}; wait", grace_seconds=0.3)
     pids = [int(await leader.line()), int(await child.line())]
     await running.reported("job", "running")
-    await running.run("barrier", "true")  # the pid is on record
+    await running.run("barrier", "true")  # ensures that the pid is recorded
     await running.kill_runner()
-    assert all(processes.read_stat(pid) for pid in pids), "jobs go on without a runner"
+    assert all(processes.read_stat(pid) for pid in pids), "jobs must keep running without a runner"
     known = {r.job: r.state for r in await running.connect()}
     assert known == {"job": "running", "barrier": "exited"}
     report = await running.exited("job")
@@ -39,7 +39,7 @@ async def test_an_orphan_can_save_with_the_help_of_its_workers(running, new_sign
     spec = await running.start("job", WITH_A_WORKER.format(path=ready.path), grace_seconds=1000)
     await ready.line()
     await running.reported("job", "running")
-    await running.run("barrier", "true")  # the pid is on record
+    await running.run("barrier", "true")  # ensures that the pid is recorded
     await running.kill_runner()
     await running.connect()
     await running.exited("job")
@@ -59,7 +59,7 @@ async def test_orphan_in_its_own_session_is_found_by_its_environment(running, ne
     await running.gone(escaped)
 
 
-async def test_job_that_ended_without_a_runner_has_an_unknown_status(running, new_signal):
+async def test_job_that_exited_without_a_runner_has_an_unknown_status(running, new_signal):
     go = new_signal("go")
     await running.start("job", f"read line < {go.path}; exit 9")
     leader = (await running.reported("job", "running")).pid
@@ -74,7 +74,7 @@ async def test_job_that_ended_without_a_runner_has_an_unknown_status(running, ne
 
 
 async def test_process_of_an_intent_without_pid_is_found_by_its_environment(running, new_signal):
-    """Killed between the spawn and its record."""
+    """The runner was killed between spawning the process and recording its pid."""
     ready = new_signal()
     await running.start("job", f"echo $$ > {ready.path}; exec sleep 1000")
     leader = int(await ready.line())
@@ -90,7 +90,7 @@ async def test_process_of_an_intent_without_pid_is_found_by_its_environment(runn
 @pytest.mark.parametrize(
     ("earlier", "boot", "ended"),
     [(1, None, False), (0, "before", False), (0, None, True)],
-    ids=["recycled pid", "earlier boot", "same process"],  # the last is the control: the rule is not about strangers
+    ids=["recycled pid", "earlier boot", "same process"],  # the last case is the control
 )
 async def test_recycled_pid_is_never_signalled(running, earlier, boot, ended):
     await running.start("job", "sleep 1000")
@@ -128,7 +128,7 @@ async def test_attempt_of_an_earlier_boot_is_machine_restarted(running):
 @pytest.mark.parametrize(
     "break_it", [lambda b: b"not a database" * 1000, lambda b: b[:100] + os.urandom(len(b) - 100)], ids=["all", "pages"]
 )
-async def test_broken_record_is_moved_aside_and_its_jobs_are_found_and_ended(running, new_signal, break_it):
+async def test_corrupt_database_is_moved_aside_and_its_jobs_are_found_and_stopped(running, new_signal, break_it):
     ready = new_signal()
     await running.start("job", f"echo $$ > {ready.path}; exec sleep 1000", grace_seconds=1)
     leader = int(await ready.line())
@@ -146,8 +146,8 @@ async def test_broken_record_is_moved_aside_and_its_jobs_are_found_and_ended(run
     assert (await running.run("next", "exit 3")).exit_code == 3
 
 
-async def test_broken_record_does_not_touch_another_nodes_jobs(running):
-    """Another data directory on the same machine, or a job whose own runner lives."""
+async def test_corruption_recovery_does_not_touch_another_nodes_jobs(running):
+    """Jobs of another data directory on the same machine, and jobs of a live runner, are left alone."""
     neighbour = running.new_client()
     neighbour._directory = running.root / "neighbour" / "runner"
     await neighbour.connect()
@@ -157,7 +157,7 @@ async def test_broken_record_does_not_touch_another_nodes_jobs(running):
     with sleeper(env) as stranger:
         await running.run("barrier", "true")
         await running.kill_runner()
-        edit(running, "PRAGMA wal_checkpoint(TRUNCATE)")  # else the log of the last changes heals the file
+        edit(running, "PRAGMA wal_checkpoint(TRUNCATE)")  # otherwise the write-ahead log would repair the file
         (running.directory / "runner.db").write_bytes(b"not a database" * 1000)
         assert await running.connect() == []
         assert stranger.poll() is None
@@ -165,7 +165,7 @@ async def test_broken_record_does_not_touch_another_nodes_jobs(running):
 
 @contextlib.contextmanager
 def sleeper(env: dict[str, str] | None = None) -> Iterator[subprocess.Popen[bytes]]:
-    """A process that is no job of the runner under test."""
+    """Runs a process that is not a job of the runner under test."""
     with subprocess.Popen(["/bin/sleep", "1000"], env=env, start_new_session=True) as process:
         try:
             yield process
@@ -180,7 +180,7 @@ def edit(node, statement: str) -> None:
 
 
 def end_marked(node, job: str) -> None:
-    """The real process of a record that a test has rewritten."""
+    """Kills the real process of an attempt whose record the test has rewritten."""
     for stat in processes.scan():
         mark = processes.mark_of(stat.pid)
         if mark is not None and mark.job == job and mark.directory.startswith(str(node.root)):

@@ -1,4 +1,4 @@
-"""The runner hears each kind of signal, however many come and however it was started."""
+"""The runner handles every signal type, even during a flood or with an inherited disposition."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ daemon.Daemon.on_ack = on_ack
 """
 
 
-async def test_sigterm_is_heard_among_the_ends_of_thousands_of_processes(node):
-    """All of them come in one turn of the event loop."""
+async def test_sigterm_is_handled_among_thousands_of_sigchlds(node):
+    """All of the signals arrive within one iteration of the event loop."""
     with altered(node.directory, FLOODED) as runner:
         await node.connect()
         await node.client.ack([("any", 1)])

@@ -1,4 +1,4 @@
-"""Processes that begin on other threads: who is whose child, what a hanging one holds up, and what stops one midway."""
+"""Spawning on worker threads: matching children to attempts, hung spawns, and stops during a spawn."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from p2p.runner.stream import Stream
 from tests.support.patience import HUNG
 from tests.unit.p2p.runner.altered import altered
 
-# The thread that has begun the first process gets no core until there is a line in a named pipe.
+# Blocks the thread that spawned the first process until a line is written to a named pipe.
 FIRST_IS_LATE = """
 begin, gates = posix_spawn.Process.begin, [{gate!r}]
 def begin_late(process, program):
@@ -43,10 +43,10 @@ daemon.ProcessSupervisor.identify = lambda self, attempt: answers.pop() if answe
 
 @contextmanager
 def hanging(program: Path) -> Iterator[asyncio.Event]:
-    """Whoever begins this program waits, as on a network disk that does not answer (fcntl(2), "Leases"). The event is
-    set once somebody does."""
+    """Makes exec of `program` block, as on a hung network disk (fcntl(2), "Leases"). The event is set when one
+    blocks."""
     waits, loop = asyncio.Event(), asyncio.get_running_loop()
-    handle = os.open(program, os.O_RDONLY)  # what is open for writing cannot be run, until a moment after its lease
+    handle = os.open(program, os.O_RDONLY)  # read-only, because a file that is open for writing cannot be executed
     loop.add_signal_handler(signal.SIGIO, waits.set)
     try:
         fcntl.fcntl(handle, fcntl.F_SETLEASE, fcntl.F_WRLCK)
@@ -56,7 +56,7 @@ def hanging(program: Path) -> Iterator[asyncio.Event]:
         loop.remove_signal_handler(signal.SIGIO)
 
 
-async def test_a_start_that_hangs_holds_up_nobody(running):
+async def test_hung_start_does_not_block_other_jobs(running):
     slow = running.root / "slow"
     shutil.copy("/bin/true", slow)
     with hanging(slow) as waits:
@@ -68,7 +68,7 @@ async def test_a_start_that_hangs_holds_up_nobody(running):
     assert (await running.exited("slow")).exit_code == 0
 
 
-async def test_a_job_that_is_stopped_while_it_starts_ends_within_its_grace(running):
+async def test_job_stopped_while_starting_is_terminated_within_its_grace(running):
     slow = running.root / "slow"
     shutil.copy("/bin/sleep", slow)
     with hanging(slow) as waits:
@@ -81,21 +81,21 @@ async def test_a_job_that_is_stopped_while_it_starts_ends_within_its_grace(runni
 
 
 @pytest.mark.parametrize("way", ["env -i", "setsid"], ids=["known by its session", "known by its environment"])
-async def test_what_a_job_left_behind_before_its_start_was_known_ends_with_it(node, new_signal, way):
+async def test_leftovers_are_killed_if_the_job_exits_before_its_start_is_recorded(node, new_signal, way):
     pids, gate, never = new_signal("pids"), new_signal("gate"), new_signal("never")
     with altered(node.directory, FIRST_IS_LATE.format(gate=str(gate.path))):
         await node.connect()
         await node.start("job", f"{way} /bin/sh -c 'echo $0 $$ > {pids.path}; read line < {never.path}' $$ &")
         main, stray = map(int, (await pids.line()).split())
         await node.gone(main)
-        await node.run("other", "/bin/true")  # after each end the runner looks for strays
+        await node.run("other", "/bin/true")  # the runner looks for stray processes after each exit
         gate.path.write_text("go on\n")
         report = await node.exited("job")
     assert not Path(f"/proc/{stray}").exists()
     assert report.exit_code == 0 and "still ran in the background" in report.error
 
 
-async def test_the_log_of_a_job_that_ended_before_its_start_was_known_is_capped(node, new_signal):
+async def test_log_is_capped_if_the_job_exits_before_its_start_is_recorded(node, new_signal):
     pids, gate = new_signal("pids"), new_signal("gate")
     with altered(node.directory, FIRST_IS_LATE.format(gate=str(gate.path))):
         await node.connect()
@@ -107,7 +107,7 @@ async def test_the_log_of_a_job_that_ended_before_its_start_was_known_is_capped(
     assert kept.size == 4_000_000 and kept.size - kept.start <= 100_000
 
 
-async def test_what_outlives_a_job_that_ended_before_its_start_was_known_is_watched(node, new_signal):
+async def test_leftovers_are_sampled_if_the_job_exits_before_its_start_is_recorded(node, new_signal):
     pids, gate, goes = new_signal("pids"), new_signal("gate"), new_signal("goes")
     with altered(node.directory, FIRST_IS_LATE.format(gate=str(gate.path)) + LEFTOVERS_MAY_STAY):
         await node.connect()
@@ -120,8 +120,8 @@ async def test_what_outlives_a_job_that_ended_before_its_start_was_known_is_watc
         assert (await node.exited("job")).exit_code == 0
 
 
-async def test_bare_processes_begin_each_in_its_own_place_and_make_nothing(running):
-    places = [running.root / f"place{number}" for number in range(20)]  # more than are remembered
+async def test_bare_processes_start_in_their_own_cwd_and_create_no_directories(running):
+    places = [running.root / f"place{number}" for number in range(20)]  # more than the cache holds
     for place in places:
         place.mkdir()
     specs = [
@@ -134,7 +134,7 @@ async def test_bare_processes_begin_each_in_its_own_place_and_make_nothing(runni
     assert not (running.root / "jobs").exists()
 
 
-async def test_hundreds_that_are_stopped_at_once_leave_nothing(running):
+async def test_hundreds_of_jobs_stopped_together_are_all_cancelled(running):
     specs = [running.spec(f"job{number}", "/bin/sleep", "1000") for number in range(300)]
     await running.client.start(specs)
     for spec in specs:
@@ -145,7 +145,7 @@ async def test_hundreds_that_are_stopped_at_once_leave_nothing(running):
 @pytest.mark.parametrize("threads", [0, 2])
 @pytest.mark.parametrize("changes_directory", [True, False])
 async def test_each_start_has_an_outcome(node, monkeypatch, threads, changes_directory):
-    """Also where the kernel or the C library are older."""
+    """Also covers older kernels and C libraries."""
     if not changes_directory:
         monkeypatch.setattr(posix_spawn, "_add_chdir", None)
     told = asyncio.Event()
@@ -171,8 +171,8 @@ async def test_each_start_has_an_outcome(node, monkeypatch, threads, changes_dir
     assert {node.stream(spec) for spec in specs[10:]} == {b"/usr\n"}
 
 
-async def test_an_end_is_that_of_the_newest_process_with_the_pid(node, monkeypatch):
-    """The kernel gives a pid again once all others have had their turn: within seconds on a busy node."""
+async def test_exit_is_attributed_to_the_newest_process_with_the_pid(node, monkeypatch):
+    """On a busy node, the kernel can reuse a pid within seconds."""
     pids = iter([501, 502, 503])
     monkeypatch.setattr(posix_spawn.Process, "begin", lambda process, program: next(pids))
     starts = Starts(prepare=lambda attempt: None, told=lambda urgent: None, threads=0)
@@ -182,7 +182,7 @@ async def test_an_end_is_that_of_the_newest_process_with_the_pid(node, monkeypat
         starts.add([Attempt.from_spec(node.spec(name, "/bin/true"), "")])
 
     start("runs")
-    starts.note_death(502, 0, usage)  # of somebody else's child: the next one begins now
+    starts.note_death(502, 0, usage)  # an unrelated child, whose pid the next start reuses
     start("has a pid that was another's")
     start("has ended")
     starts.note_death(503, 7, usage)
@@ -191,7 +191,7 @@ async def test_an_end_is_that_of_the_newest_process_with_the_pid(node, monkeypat
 
 @pytest.mark.parametrize("log", ["stdout", "stderr"])
 async def test_a_log_that_the_process_cannot_open_is_named_as_the_cause(running, log):
-    """The child opens its logs, and tells nothing but a number. A link in their place is not followed."""
+    """The child opens its logs and can report only an error number. It does not follow symlinks."""
     spec, elsewhere = running.spec("job", "echo out; echo err >&2"), running.root / "elsewhere"
     Path(spec.directory).mkdir(parents=True)
     Path(spec.directory, log).symlink_to(elsewhere)
@@ -203,14 +203,14 @@ async def test_a_log_that_the_process_cannot_open_is_named_as_the_cause(running,
 
 
 @pytest.mark.parametrize("argv", [["no-such-program"], ["/no/such/program"], ["/bin/true", "nul\0"]], ids=repr)
-async def test_an_attempt_without_a_process_has_its_empty_logs(running, argv):
+async def test_attempt_that_fails_to_spawn_has_empty_logs(running, argv):
     spec = await running.start("job", *argv)
     assert (await running.exited("job")).reason == "spawn_failed"
     assert (running.stream(spec), running.stream(spec, "stderr")) == (b"", b"")
 
 
-async def test_ends_and_sigterm_are_heard_while_a_start_hangs(running):
-    """While starts are under way the runner listens to signals only now and then."""
+async def test_exits_and_sigterm_are_handled_while_a_start_hangs(running):
+    """While starts are in progress, the runner checks for signals only periodically."""
     slow = running.root / "slow"
     shutil.copy("/bin/true", slow)
     with hanging(slow) as waits:
@@ -223,9 +223,9 @@ async def test_ends_and_sigterm_are_heard_while_a_start_hangs(running):
         assert (await running.exited("long")).reason == "runner_stopped"
 
 
-async def test_a_job_that_is_passed_over_as_ended_is_looked_at_again(node, new_signal):
-    """A job whose first process waits to be reaped with others is not reported as running, for most are over then. One
-    that has left processes behind is not."""
+async def test_job_skipped_as_already_exited_is_checked_again(node, new_signal):
+    """A job whose main process is waiting to be reaped is not reported as running, because it has usually finished. It
+    may have left other processes running, so it must be checked again."""
     gate = new_signal("gate")
     with altered(node.directory, PASSED_OVER_ONCE):
         await node.connect()

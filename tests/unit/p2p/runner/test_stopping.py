@@ -1,4 +1,4 @@
-"""Bringing a job down: all of it, in time, and nobody else."""
+"""Stopping a job: all of its processes, within the grace period, and no other processes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.patience import patient
 IGNORE_TERM = "trap '' TERM; echo $$ > {path}; while :; do sleep 1000; done"
 
 
-async def test_stop_ends_a_grandchild_that_ignores_sigterm(running, new_signal):
+async def test_stop_kills_a_grandchild_that_ignores_sigterm(running, new_signal):
     stubborn = new_signal()
     script = f'(exec sh -c "{IGNORE_TERM.format(path=stubborn.path).replace("$", chr(92) + "$")}") & wait'
     await running.start("job", script)
@@ -22,7 +22,7 @@ async def test_stop_ends_a_grandchild_that_ignores_sigterm(running, new_signal):
     await running.client.stop("job", 1, reason="cancelled", grace_seconds=0.3)
     report = await running.exited("job")
     assert (report.signal, report.reason, report.error) == (15, "cancelled", "cancelled: killed by SIGTERM")
-    assert not _exists(grandchild), "told before all of it was gone"
+    assert not _exists(grandchild), "the exit was reported before all processes were gone"
 
 
 async def test_leader_that_ignores_sigterm_is_killed_after_its_grace(running, new_signal):
@@ -36,7 +36,7 @@ async def test_leader_that_ignores_sigterm_is_killed_after_its_grace(running, ne
     assert time.monotonic() - began >= 0.5
 
 
-async def test_job_that_ends_well_in_its_grace_keeps_its_exit_code(running, new_signal):
+async def test_job_that_exits_within_its_grace_keeps_its_exit_code(running, new_signal):
     ready = new_signal()
     script = f"trap 'echo bye; exit 7' TERM; echo x > {ready.path}; while :; do sleep 0.01; done"
     spec = await running.start("job", script)
@@ -47,7 +47,7 @@ async def test_job_that_ends_well_in_its_grace_keeps_its_exit_code(running, new_
     assert running.stream(spec) == b"bye\n"
 
 
-# Hands its worker something when it is told to end, and says what comes back. The worker's end makes that nothing.
+# On SIGTERM, sends a line through its worker and prints the reply, which is empty if the worker is dead.
 WITH_A_WORKER = """
 mkfifo to from; cat < to > from & exec 3> to 4< from
 trap 'echo saved >&3; read line <&4; echo "$line"; exit 7' TERM
@@ -66,7 +66,7 @@ async def test_a_main_process_can_save_with_the_help_of_its_workers(running, new
 
 
 async def test_a_main_process_that_is_busy_saving_keeps_its_workers_for_longer(running, new_signal):
-    """A script that waits, and is told to end right behind it, says when a quarter of the grace has passed."""
+    """The "clock" script is stopped right after the job, and exits when a quarter of the grace period has passed."""
     ready, go, grace = new_signal(), running.root / "go", patient(8)
     slow = WITH_A_WORKER.replace("'echo saved", f"'while [ ! -e {go} ]; do :; done; echo saved")
     spec = await running.start("job", slow.format(path=ready.path))
@@ -81,7 +81,7 @@ async def test_a_main_process_that_is_busy_saving_keeps_its_workers_for_longer(r
     assert running.stream(spec) == b"saved\n"
 
 
-async def test_all_processes_are_told_at_once_if_the_job_wants_that(running, new_signal):
+async def test_signal_group_sends_sigterm_to_all_processes_together(running, new_signal):
     ready = new_signal()
     spec = await running.start("job", WITH_A_WORKER.format(path=ready.path), signal_group=True)
     await ready.line()
@@ -101,7 +101,7 @@ async def test_a_program_behind_a_shell_can_save(running, new_signal):
 
 
 async def test_a_program_behind_a_script_that_waits_for_it_can_save(running, new_signal):
-    """A shell runs its trap only once the program has ended."""
+    """A shell runs its trap only after the foreground program has exited."""
     ready = new_signal()
     (running.root / "inner").write_text(SAVES.format(path=ready.path))
     spec = await running.start("job", f"trap 'echo tidied; exit 5' TERM; sh {running.root / 'inner'}; exit 6")
@@ -111,7 +111,7 @@ async def test_a_program_behind_a_script_that_waits_for_it_can_save(running, new
     assert running.stream(spec) == b"saved\ntidied\n"
 
 
-async def test_stopped_process_is_woken_to_take_its_sigterm(running, new_signal):
+async def test_stopped_process_is_resumed_to_receive_sigterm(running, new_signal):
     ready = new_signal()
     await running.start("job", f"echo x > {ready.path}; kill -STOP $$; sleep 1000")
     await ready.line()
@@ -129,14 +129,14 @@ async def test_stop_twice_keeps_the_first_reason_and_the_shorter_grace(running, 
     assert (report.signal, report.reason) == (9, "cancelled")
 
 
-async def test_stop_right_behind_start_ends_it_whether_or_not_it_ran(running):
+async def test_stop_right_after_start_cancels_the_job(running):
     await running.start("job", "sleep 1000")
     await running.client.stop("job", 1, reason="cancelled", grace_seconds=5)
     report = await running.exited("job")
     assert report.reason == "cancelled"
 
 
-async def test_stop_of_an_unknown_attempt_is_nothing(running):
+async def test_stop_of_an_unknown_attempt_is_a_no_op(running):
     await running.client.stop("nobody", 1, reason="cancelled", grace_seconds=5)
     assert (await running.run("job", "true")).exit_code == 0
 
@@ -159,7 +159,7 @@ async def test_job_within_its_timeout_is_left_alone(running):
     ["", "setsid ", "env -i PATH=/usr/bin:/bin ", "set -m; "],
     ids=["same group", "own session", "no environment", "own group"],
 )
-async def test_what_a_finished_job_left_behind_is_ended(running, new_signal, escape):
+async def test_processes_left_by_a_finished_job_are_killed(running, new_signal, escape):
     ready = new_signal()
     script = f"{escape}sh -c 'echo $$ > {ready.path}; exec sleep 1000' & read line < {running.root / 'go'}; exit 4"
     os.mkfifo(running.root / "go")
@@ -187,8 +187,8 @@ async def test_leftover_that_ignores_sigterm_is_killed(running, new_signal):
     assert not _exists(leftover)
 
 
-async def test_one_jobs_end_does_not_touch_anothers_daemon(running, new_signal):
-    """Both leave an adopted orphan; only the one whose leader ended is ended."""
+async def test_job_exit_does_not_affect_another_jobs_daemon(running, new_signal):
+    """Both jobs leave an adopted orphan. Only the orphan of the finished job is killed."""
     ready = new_signal()
     await running.start("stays", f"(setsid sh -c 'echo $$ > {ready.path}; exec sleep 1000' &); exec sleep 1000")
     daemon = int(await ready.line())
@@ -199,7 +199,7 @@ async def test_one_jobs_end_does_not_touch_anothers_daemon(running, new_signal):
     assert not _exists(daemon)
 
 
-async def test_sigterm_to_the_runner_ends_all_jobs_records_them_and_exits(running, new_signal):
+async def test_sigterm_to_the_runner_stops_and_records_all_jobs_and_exits(running, new_signal):
     ready = new_signal()
     await running.start("job", f"echo $$ > {ready.path}; exec sleep 1000")
     leader, runner = int(await ready.line()), running.client.runner_pid

@@ -1,4 +1,4 @@
-"""The durable record, and what happens while the disk refuses."""
+"""The runner's database of attempts, and its behaviour when writes fail."""
 
 from __future__ import annotations
 
@@ -35,24 +35,24 @@ def commit(store, *, intents=(), changes=(), acks=()):
     return store.commit(intents=[a.row() for a in intents], changes=[a.row() for a in changes], acks=acks)
 
 
-def test_record_survives_and_is_the_same(store, tmp_path):
+def test_record_round_trips(store, tmp_path):
     made = attempt("job")
     made.command = "caf\udce9"
     made.error = "caf\udce9"
     commit(store, intents=[made])
     (row,) = store.load()
     assert Attempt.from_row(row).row() == made.row()
-    assert row[6] == "caf?", "for people; bytes that are not UTF-8 do not fit"
+    assert row[6] == "caf?", "the column is for display, so non-UTF-8 bytes are replaced"
 
 
-def test_acknowledged_attempt_is_gone_and_refused(store):
+def test_acknowledged_attempt_is_deleted_and_cannot_start_again(store):
     commit(store, intents=[attempt("a"), attempt("b")])
     commit(store, changes=[attempt("a", EXITED)])
     assert commit(store, intents=[attempt("a"), attempt("c")], acks=[("a", 1)]) == {("a", 1)}
     assert [row[0] for row in store.load()] == ["b", "c"]
 
 
-def test_memory_of_the_acknowledged_is_bounded_and_keeps_the_newest(store, monkeypatch):
+def test_list_of_acknowledged_attempts_is_bounded_and_keeps_the_newest(store, monkeypatch):
     monkeypatch.setattr(store_module, "MAX_FORGOTTEN", 10)
     for index in range(100):
         commit(store, acks=[(f"job{index}", 1)])
@@ -69,7 +69,7 @@ def test_file_stays_small_however_many_attempts_pass(store, tmp_path, monkeypatc
     assert sum(path.stat().st_size for path in tmp_path.iterdir()) < 10_000_000
 
 
-def test_only_ends_wait_for_the_disk(store, monkeypatch):
+def test_only_exits_are_synced_to_disk(store, monkeypatch):
     def synchronous() -> int:
         return store._db.execute("PRAGMA synchronous").fetchone()[0]
 
@@ -79,8 +79,8 @@ def test_only_ends_wait_for_the_disk(store, monkeypatch):
     assert synchronous() == 2
 
 
-def test_starts_alone_never_fold_the_log_in(store, monkeypatch):
-    """That syncs the disk, and the runner's event loop records starts itself."""
+def test_recording_starts_never_triggers_a_checkpoint(store, monkeypatch):
+    """A checkpoint syncs the disk, which would block the event loop that records starts."""
     monkeypatch.setattr(store_module, "MAX_LOG_PAGES", 10)
     for n in range(30):
         commit(store, intents=[attempt(f"job{n}")])
@@ -120,7 +120,7 @@ class Listener:
 
 
 class FailingStore:
-    """A disk that refuses a number of times, over a real store."""
+    """Wraps a real store and raises the errors in `failures` first."""
 
     def __init__(self, store: Store, failures: list[Exception]) -> None:
         self._store, self._failures = store, failures
@@ -147,7 +147,7 @@ async def failing(store, monkeypatch):
         await asyncio.gather(task, return_exceptions=True)
 
 
-async def test_full_disk_refuses_starts_and_delays_ends(failing, store):
+async def test_full_disk_rejects_starts_and_delays_exit_reports(failing, store):
     recorder, listener, failures = failing
     failures += [apsw.FullError("database or disk is full"), OverflowError("a defect"), apsw.BusyError("locked")]
     recorder.intend([attempt("new")])
@@ -158,7 +158,7 @@ async def test_full_disk_refuses_starts_and_delays_ends(failing, store):
     assert [row[0] for row in store.load()] == ["old"]
 
 
-async def test_record_that_breaks_in_use_is_begun_afresh_with_all_that_is_known(failing, store, tmp_path):
+async def test_database_corrupted_in_use_is_rebuilt_from_memory(failing, store, tmp_path):
     recorder, listener, failures = failing
     recorder.intend([attempt("before")])
     await listener.until(lambda: listener.admitted == ["before"])
@@ -170,7 +170,7 @@ async def test_record_that_breaks_in_use_is_begun_afresh_with_all_that_is_known(
     assert (tmp_path / "runner.db.broken").exists()
 
 
-async def test_end_is_told_only_when_it_is_on_disk(failing):
+async def test_exit_is_reported_only_after_it_is_on_disk(failing):
     recorder, listener, failures = failing
     failures.append(apsw.IOError("disk I/O error"))
     made = attempt("job", EXITED)
