@@ -189,7 +189,7 @@ def test_outdated_sqlite_is_not_reported_as_corruption(tmp_path: Path, monkeypat
 MADE = FileLocation("m1", "8:1", "77", "boot1")
 PLACES = {
     "the same": (MADE, False, False),
-    "another machine id: a container was made anew": (MADE._replace(machine="m2"), False, True),
+    "another machine id: a recreated container": (MADE._replace(machine="m2"), False, True),
     "no machine id": (MADE._replace(machine=""), False, False),
     "another inode: a restored backup": (MADE._replace(inode="78"), True, False),
     "another device: a cloned image": (MADE._replace(device="8:2"), True, False),

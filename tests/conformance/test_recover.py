@@ -138,7 +138,7 @@ def test_empty_store_is_not_recovered(bench: Bench, clustered: bool) -> None:
 @pytest.mark.parametrize(
     ("cluster", "names"),
     [(OLD, ("n1@d1",)), (ClusterId(""), ("n1@d1",)), (NEW, ("n1@d1", "n2@d2")), (NEW, ("n2@d2",)), (NEW, ())],
-    ids=["the same cluster", "no cluster", "two voters", "another node", "nobody"],
+    ids=["the same cluster", "no cluster", "two voters", "another node", "no voters"],
 )
 def test_recovery_requires_a_new_cluster_with_only_this_node(
     bench: Bench, cluster: ClusterId, names: tuple[str, ...]

@@ -18,5 +18,5 @@
     campaign.py    runs many seeds on all cores. shrink.py minimizes a failing one
 
 A schedule is a seed and a profile, and always produces the same events regardless of PYTHONHASHSEED. Run it with
-scripts/simulate. Failing seeds are replayed from tests/seeds, and test_found.py has minimal reproductions.
+scripts/simulate. Failing seeds are replayed from tests/seeds, and test_found_bugs.py has minimal reproductions.
 """

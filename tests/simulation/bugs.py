@@ -19,13 +19,13 @@ from p2p.raft.election.core import ElectionCore
 from p2p.raft.journal.core import JournalCore
 from p2p.raft.journal.log import Log
 from p2p.raft.replica import Replica
-from tests.simulation.dispatcher import Desk
+from tests.simulation.dispatcher import Dispatcher
 from tests.simulation.model import Model
 from tests.simulation.nemesis import Nemesis
 from tests.simulation.node import Node
 
 
-class Slip(NamedTuple):
+class Mutation(NamedTuple):
     owner: type[Any]
     method: str
     right: str
@@ -37,14 +37,14 @@ class Bug(NamedTuple):
     bug takes thousands of seeds to detect, so only its stored seed in tests/seeds is run."""
 
     why: str
-    slips: tuple[Slip, ...]
+    mutations: tuple[Mutation, ...]
     faults: tuple[str, ...] = ()
     profile: dict[str, Any] | None = None
     rare: bool = False
 
 
-def _replica(method: str, right: str, wrong: str) -> Slip:
-    return Slip(Replica, method, right, wrong)
+def _replica(method: str, right: str, wrong: str) -> Mutation:
+    return Mutation(Replica, method, right, wrong)
 
 
 BUGS: dict[str, Bug] = {
@@ -91,7 +91,7 @@ BUGS: dict[str, Bug] = {
     ),
     "old term committed by count": Bug(
         "Raft's figure 8: it can be overwritten all the same",
-        (Slip(JournalCore, "commit_by", " or index < self.term_start", ""),),
+        (Mutation(JournalCore, "commit_by", " or index < self.term_start", ""),),
     ),
     "config before the term's no-op": Bug(
         "Ongaro's bug of 2015: two leaders' majorities need not meet",
@@ -120,8 +120,8 @@ BUGS: dict[str, Bug] = {
         ("members", "kill"),
     ),
     "config not rolled back": Bug(
-        "it counts by voters that nobody agreed on",
-        (Slip(Log, "truncate", "while self.configs and self.configs[-1][0] >= first:", "while False:"),),
+        "it uses a voter set that was never committed",
+        (Mutation(Log, "truncate", "while self.configs and self.configs[-1][0] >= first:", "while False:"),),
         ("members", "isolate", "split"),
     ),
     "read without a round": Bug(
@@ -143,12 +143,12 @@ BUGS: dict[str, Bug] = {
     ),
     "disk id ignored": Bug(
         "an emptied disk votes as the one it was",
-        (Slip(Nemesis, "_new_disk", 'return DiskId(f"{self._disks}d")', "return node.disk.id"),),
+        (Mutation(Nemesis, "_new_disk", 'return DiskId(f"{self._disks}d")', "return node.disk.id"),),
         ("wipe", "kill"),
     ),
     "every append truncates": Bug(
         "a delayed append truncates entries that were acknowledged since",
-        (Slip(JournalCore, "accept", "while known < len(new) and", "while False and"),),
+        (Mutation(JournalCore, "accept", "while known < len(new) and", "while False and"),),
         ("reorder", "duplicate"),
     ),
     "truncation not persisted": Bug(
@@ -158,7 +158,11 @@ BUGS: dict[str, Bug] = {
     ),
     "commit beyond what is verified": Bug(
         "a follower commits entries that it has not matched with the leader's",
-        (Slip(JournalCore, "commit_upto", "min(leader_commit, self.verified)", "min(leader_commit, self.log.last)"),),
+        (
+            Mutation(
+                JournalCore, "commit_upto", "min(leader_commit, self.verified)", "min(leader_commit, self.log.last)"
+            ),
+        ),
         ("isolate", "split"),
     ),
     "verified survives the term": Bug(
@@ -170,14 +174,18 @@ BUGS: dict[str, Bug] = {
     ),
     "votes asked for in step": Bug(
         "two candidates split the vote repeatedly",
-        (Slip(ElectionCore, "asked", " * (1 + 0.25 * self._draw())", ""),),
+        (Mutation(ElectionCore, "asked", " * (1 + 0.25 * self._draw())", ""),),
         ("members", "isolate", "split"),
         {"voters": 3, "spares": 0, "ranks": False, "exam": "", "jitter": 0.0005},
         rare=True,
     ),
     "leader counts itself too early": Bug(
         "its own disk does not have it yet",
-        (Slip(JournalCore, "commit_by", "self.stable_index if voter == self.me", "self.log.last if voter == self.me"),),
+        (
+            Mutation(
+                JournalCore, "commit_by", "self.stable_index if voter == self.me", "self.log.last if voter == self.me"
+            ),
+        ),
         ("disk_slow",),
     ),
     "append of an old term accepted": Bug(
@@ -194,7 +202,7 @@ BUGS: dict[str, Bug] = {
                 "(request.last_term, request.last_index) < self.journal.last",
                 "request.last_index < self.journal.last_index",
             ),
-            Slip(ElectionCore, "judge", "theirs < last:", "theirs[1] < last[1]:"),
+            Mutation(ElectionCore, "judge", "theirs < last:", "theirs[1] < last[1]:"),
         ),
         (),
         {"exam": "suffix"},
@@ -209,7 +217,7 @@ BUGS: dict[str, Bug] = {
         "a node that was partitioned deposes a healthy leader",
         (
             _replica("_on_vote", "not request.transfer and request.term > self.term", "False"),
-            Slip(ElectionCore, "judge", "if self.in_lease(now):", "if False:"),
+            Mutation(ElectionCore, "judge", "if self.in_lease(now):", "if False:"),
         ),
         (),
         {"voters": 3, "spares": 0, "exam": "partial"},
@@ -259,15 +267,15 @@ BUGS: dict[str, Bug] = {
     ),
     "keys left out of the snapshot": Bug(
         "a node that installs the snapshot executes retried requests again",
-        (Slip(Model, "copy", "self.jobs.copy(), self.keys.copy()", "self.jobs.copy(), {}"),),
+        (Mutation(Model, "copy", "self.jobs.copy(), self.keys.copy()", "self.jobs.copy(), {}"),),
         ("kill", "isolate"),
         {"snapshot_every": 15, "trailing": 0},
     ),
     "compaction past what is durable": Bug(
         "after a power cut neither the log nor the state has it",
         (
-            Slip(Node, "take_snapshot", "self.kept = self.machine.copy()", "pass"),
-            Slip(Node, "_snapshot_made", "min(at - self.world.profile.trailing, self.kept.applied_index)", "at"),
+            Mutation(Node, "take_snapshot", "self.kept = self.machine.copy()", "pass"),
+            Mutation(Node, "_snapshot_made", "min(at - self.world.profile.trailing, self.kept.applied_index)", "at"),
         ),
         ("power",),
         {"snapshot_every": 15},
@@ -281,8 +289,8 @@ BUGS: dict[str, Bug] = {
     "token from the wall clock": Bug(
         "it goes back with the clock",
         (
-            Slip(Model, "_claim", "index, command.worker, job.key)", "command.at_ms, command.worker, job.key)"),
-            Slip(
+            Mutation(Model, "_claim", "index, command.worker, job.key)", "command.at_ms, command.worker, job.key)"),
+            Mutation(
                 Model,
                 "_claim",
                 "return (command.job, job.attempt + 1, index)",
@@ -294,14 +302,14 @@ BUGS: dict[str, Bug] = {
     ),
     "apply is not deterministic": Bug(
         "the voters' states drift apart",
-        (Slip(Model, "_claim", "command.worker, job.key)", "command.worker, job.key + (id(self) >> 6) % 2)"),),
+        (Mutation(Model, "_claim", "command.worker, job.key)", "command.worker, job.key + (id(self) >> 6) % 2)"),),
         (),
         {"workers": 2},
     ),
     "stale attempt accepted": Bug(
         "a worker whose lease expired finishes another worker's attempt",
         (
-            Slip(
+            Mutation(
                 Model,
                 "_finish",
                 "job.attempt != command.attempt or job.worker != command.worker or job.state",
@@ -314,8 +322,8 @@ BUGS: dict[str, Bug] = {
     "expiry without the log": Bug(
         "the leader expires an attempt only in its own state",
         (
-            Slip(
-                Desk,
+            Mutation(
+                Dispatcher,
                 "_round",
                 "node.propose(Order(model.Expire(node.wall(), job, attempt)))",
                 "node.machine.jobs[job] = node.machine.jobs[job]._replace(state=0)",
@@ -326,7 +334,7 @@ BUGS: dict[str, Bug] = {
     ),
     "refusal forgotten": Bug(
         "a rejected request that was delayed in TCP on its way to a partitioned leader is executed on arrival",
-        (Slip(QueueState, "_answer", 'ask, asked_ms = getattr(command, "ask", "")', 'ask, asked_ms = ""'),),
+        (Mutation(QueueState, "_answer", 'ask, asked_ms = getattr(command, "ask", "")', 'ask, asked_ms = ""'),),
         ("isolate",),
         {
             "real_queue": True,
@@ -341,7 +349,7 @@ BUGS: dict[str, Bug] = {
     ),
     "refusal forgotten by its key": Bug(
         "the same, for a request without an id that the caller has since retried with the same key",
-        (Slip(QueueState, "_answer", "asked_ms < asked_again_ms[0]", "False"),),
+        (Mutation(QueueState, "_answer", "asked_ms < asked_again_ms[0]", "False"),),
         ("isolate", "freeze", "kill"),
         {
             "real_queue": True,
@@ -358,8 +366,8 @@ BUGS: dict[str, Bug] = {
     "no grace from a new leader": Bug(
         "every attempt expires when the leader changes",
         (
-            Slip(
-                Desk,
+            Mutation(
+                Dispatcher,
                 "_open",
                 "self.leases.grant(job, attempt, worker, now)",
                 "self.leases.grant(job, attempt, worker, now - 60)",
@@ -371,16 +379,16 @@ BUGS: dict[str, Bug] = {
 }
 
 
-def _mutated(owner: type[Any], method: str, slips: list[Slip]) -> Any:
+def _mutated(owner: type[Any], method: str, mutations: list[Mutation]) -> Any:
     known = owner.__dict__[method]
     plain = known.__func__ if isinstance(known, staticmethod) else known
     source = textwrap.dedent(inspect.getsource(plain))
-    for slip in slips:
-        if slip.right not in source:
+    for mutation in mutations:
+        if mutation.right not in source:
             raise LookupError(
-                f"{owner.__name__}.{method} does not contain {slip.right!r}: update tests/simulation/bugs.py"
+                f"{owner.__name__}.{method} does not contain {mutation.right!r}: update tests/simulation/bugs.py"
             )
-        source = source.replace(slip.right, slip.wrong)
+        source = source.replace(mutation.right, mutation.wrong)
     made: dict[str, Any] = {}
     exec(compile(source, f"<{owner.__name__}.{method} with a bug>", "exec"), vars(sys.modules[owner.__module__]), made)
     return made[method]
@@ -389,10 +397,10 @@ def _mutated(owner: type[Any], method: str, slips: list[Slip]) -> Any:
 @contextmanager
 def planted(name: str) -> Iterator[None]:
     """Inject the bug for the duration of the block. An empty name injects nothing."""
-    by_method: dict[tuple[type[Any], str], list[Slip]] = {}
-    for slip in BUGS[name].slips if name else ():
-        by_method.setdefault((slip.owner, slip.method), []).append(slip)
+    by_method: dict[tuple[type[Any], str], list[Mutation]] = {}
+    for mutation in BUGS[name].mutations if name else ():
+        by_method.setdefault((mutation.owner, mutation.method), []).append(mutation)
     with ExitStack() as stack:
-        for (owner, method), slips in by_method.items():
-            stack.enter_context(patch.object(owner, method, _mutated(owner, method, slips)))
+        for (owner, method), mutations in by_method.items():
+            stack.enter_context(patch.object(owner, method, _mutated(owner, method, mutations)))
         yield

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 ROUND_SECONDS = 0.25
 
 
-class Desk:
+class Dispatcher:
     """Opens when the first entry of the term has been applied, and then gives every attempt a full lease."""
 
     def __init__(self, node: Node) -> None:

@@ -46,7 +46,7 @@ from p2p.raft.replica import (
     can_wait,
 )
 from tests.simulation.disk import Disk, Reset
-from tests.simulation.dispatcher import Desk
+from tests.simulation.dispatcher import Dispatcher
 from tests.simulation.forward import Forward
 from tests.simulation.world import Violation, World
 
@@ -90,7 +90,7 @@ class Node:
         self._inbox: list[tuple[Callable[..., None], tuple[Any, ...]]] = []
         self._wanted_to_write = False
         self.replica: Replica
-        self.dispatcher: Desk | None = None
+        self.dispatcher: Dispatcher | None = None
 
     @property
     def disk(self) -> Disk:
@@ -337,7 +337,7 @@ class Node:
             self.dispatcher = None
         self.watch.role(self, change)
         if change.established and self.dispatcher is None:
-            self.dispatcher = Desk(self)
+            self.dispatcher = Dispatcher(self)
 
     # -- the disk ------------------------------------------------------------------------------------------------
 

@@ -64,6 +64,6 @@ def test_failing_seed_is_shrunk_and_has_a_transcript() -> None:
 
 def test_bug_whose_source_text_is_missing_raises(monkeypatch: pytest.MonkeyPatch) -> None:
     bug = BUGS["no pre-vote"]
-    monkeypatch.setitem(BUGS, "gone", bug._replace(slips=(bug.slips[0]._replace(right="no such code"),)))
+    monkeypatch.setitem(BUGS, "gone", bug._replace(mutations=(bug.mutations[0]._replace(right="no such code"),)))
     with pytest.raises(LookupError, match="does not contain"), planted("gone"):
         pass

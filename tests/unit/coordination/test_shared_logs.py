@@ -115,11 +115,11 @@ class Killed(BaseException):
     """Simulates a kill: the writer does nothing more, and its lock is released."""
 
 
-@pytest.mark.parametrize("written_bytes", [0, 1, 60, None], ids=["before", "at once", "in a line", "behind"])
+@pytest.mark.parametrize("written_bytes", [0, 1, 60, None], ids=["before", "after one byte", "in a line", "after"])
 def test_node_killed_while_writing_causes_no_gaps_or_duplicates(tmp_path: Path, written_bytes: int | None) -> None:
     path = tmp_path / "coordination.log"
-    heir = SharedLog(path, line)
-    heir.write("c", [queued(1)])
+    survivor = SharedLog(path, line)
+    survivor.write("c", [queued(1)])
 
     def append(data: bytes) -> None:
         with path.open("ab") as file:
@@ -131,8 +131,8 @@ def test_node_killed_while_writing_causes_no_gaps_or_duplicates(tmp_path: Path, 
     with pytest.raises(Killed):
         log.write("c", [queued(2), Event(E.WORK_STALLED, AT, {"job": "s", "leader": "n1"}), queued(3)])
     log.close()
-    heir.write("c", [queued(2), queued(3), Event(E.WORK_STALLED, AT, {"job": "s", "leader": "n1"}), queued(4)])
-    heir.close()
+    survivor.write("c", [queued(2), queued(3), Event(E.WORK_STALLED, AT, {"job": "s", "leader": "n1"}), queued(4)])
+    survivor.close()
     assert sorted(jobs(tmp_path)) == ["j1", "j2", "j3", "j4", "s"]
 
 

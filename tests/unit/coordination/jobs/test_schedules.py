@@ -29,30 +29,30 @@ def ms(text: str) -> int:
 
 
 @pytest.fixture
-async def desk(tmp_path: Path) -> AsyncIterator[LocalLeader]:
-    desk = LocalLeader(str(tmp_path / "state.db"))
-    desk.dispatcher.kinds = Kinds({"play": Kind(command=["play"])}, {})
-    await desk.dispatcher.begin_term()
-    yield desk
-    desk.reader.close()
-    desk.state.close()
+async def leader(tmp_path: Path) -> AsyncIterator[LocalLeader]:
+    leader = LocalLeader(str(tmp_path / "state.db"))
+    leader.dispatcher.kinds = Kinds({"play": Kind(command=["play"])}, {})
+    await leader.dispatcher.begin_term()
+    yield leader
+    leader.reader.close()
+    leader.state.close()
 
 
 @pytest.fixture
-def scheduler(desk: LocalLeader) -> Scheduler:
-    return Scheduler(desk.dispatcher)
+def scheduler(leader: LocalLeader) -> Scheduler:
+    return Scheduler(leader.dispatcher)
 
 
-def jobs(desk: LocalLeader) -> list[tuple[str, str]]:
-    rows = desk.state._db.execute("SELECT state, coalesce(unique_key, '') FROM jobs ORDER BY seq")
+def jobs(leader: LocalLeader) -> list[tuple[str, str]]:
+    rows = leader.state._db.execute("SELECT state, coalesce(unique_key, '') FROM jobs ORDER BY seq")
     return [(str(state), str(key)) for state, key in rows]
 
 
-def finish_all(desk: LocalLeader) -> None:
-    for (seq,) in desk.state._db.execute("SELECT seq FROM jobs WHERE state = 'pending' ORDER BY seq").fetchall():
-        (claimed,) = desk.apply(c.Claim(desk.clock.now, "w", (c.Pick(int(str(seq)), None),)))
+def finish_all(leader: LocalLeader) -> None:
+    for (seq,) in leader.state._db.execute("SELECT seq FROM jobs WHERE state = 'pending' ORDER BY seq").fetchall():
+        (claimed,) = leader.apply(c.Claim(leader.clock.now, "w", (c.Pick(int(str(seq)), None),)))
         done = c.AttemptDone(claimed.id, claimed.attempt, "w", True, None, None, 0, True, 0, "exit")
-        desk.apply(c.Finish(desk.clock.now, (done,)))
+        leader.apply(c.Finish(leader.clock.now, (done,)))
 
 
 # -- times -----------------------------------------------------------------------------------------------------------
@@ -117,103 +117,103 @@ async def test_invalid_schedule_is_rejected_with_the_field(
 # -- runs ------------------------------------------------------------------------------------------------------------
 
 
-async def test_job_is_made_when_it_is_due_and_not_before(desk: LocalLeader, scheduler: Scheduler) -> None:
+async def test_job_is_made_when_it_is_due_and_not_before(leader: LocalLeader, scheduler: Scheduler) -> None:
     row = await scheduler.put("s", HOURLY)
     assert (row["next_due_at"], row["runs"], row["origin"]) == (FIRST / 1000, 0, "api")
-    desk.clock.now = FIRST - 1
+    leader.clock.now = FIRST - 1
     assert await scheduler.run_due() == 0
-    desk.clock.now = FIRST + 300
+    leader.clock.now = FIRST + 300
     assert await scheduler.run_due() == 1
     assert await scheduler.run_due() == 0
-    assert jobs(desk) == [("pending", "schedule:s")]
+    assert jobs(leader) == [("pending", "schedule:s")]
     row = await scheduler.row("s")
     assert (row["next_due_at"], row["runs"], row["last_due_at"]) == ((FIRST + HOUR) / 1000, 1, FIRST / 1000)
-    assert desk.reader.job(row["last_job"])
+    assert leader.reader.job(row["last_job"])
 
 
-async def test_runs_overlap_only_if_allowed(desk: LocalLeader, scheduler: Scheduler) -> None:
+async def test_runs_overlap_only_if_allowed(leader: LocalLeader, scheduler: Scheduler) -> None:
     await scheduler.put("alone", HOURLY)
     await scheduler.put("many", {**HOURLY, "overlap": True})
     for n in range(3):
-        desk.clock.now = FIRST + n * HOUR
+        leader.clock.now = FIRST + n * HOUR
         await scheduler.run_due()
-    assert sorted(jobs(desk)) == [("pending", "")] * 3 + [("pending", "schedule:alone")]
+    assert sorted(jobs(leader)) == [("pending", "")] * 3 + [("pending", "schedule:alone")]
     row = await scheduler.row("alone")
     assert (row["runs"], row["skipped"]) == (1, 2)
     assert row["note"] == f"{row['last_job']} is unfinished, and runs may not overlap"
-    finish_all(desk)
-    desk.clock.now += HOUR
+    finish_all(leader)
+    leader.clock.now += HOUR
     await scheduler.run_due()
     row = await scheduler.row("alone")
     assert (row["runs"], row["note"]) == (2, None)
 
 
-async def test_jobs_own_unique_key_is_kept(desk: LocalLeader, scheduler: Scheduler) -> None:
+async def test_jobs_own_unique_key_is_kept(leader: LocalLeader, scheduler: Scheduler) -> None:
     await scheduler.put("s", {**HOURLY, "job": {"command": ["x"], "unique_key": "mine"}})
-    desk.clock.now = FIRST
+    leader.clock.now = FIRST
     await scheduler.run_due()
-    assert jobs(desk) == [("pending", "mine")]
+    assert jobs(leader) == [("pending", "mine")]
 
 
-async def test_array_may_recur_and_does_not_overlap_either(desk: LocalLeader, scheduler: Scheduler) -> None:
+async def test_array_may_recur_and_does_not_overlap_either(leader: LocalLeader, scheduler: Scheduler) -> None:
     await scheduler.put("s", {**HOURLY, "job": {"command": ["x", "{array_index}"], "array": 3}})
     for n in range(2):
-        desk.clock.now = FIRST + n * HOUR
+        leader.clock.now = FIRST + n * HOUR
         await scheduler.run_due()
     row = await scheduler.row("s")
-    assert (row["runs"], row["skipped"], len(jobs(desk))) == (1, 1, 3)
-    summary = desk.reader.array(row["last_job"])
+    assert (row["runs"], row["skipped"], len(jobs(leader))) == (1, 1, 3)
+    summary = leader.reader.array(row["last_job"])
     assert summary is not None and summary["unique_key"] == "schedule:s"
 
 
-async def test_runs_missed_in_an_outage_are_coalesced_into_one(desk: LocalLeader, scheduler: Scheduler) -> None:
+async def test_runs_missed_in_an_outage_are_coalesced_into_one(leader: LocalLeader, scheduler: Scheduler) -> None:
     await scheduler.put("catches", HOURLY)
     await scheduler.put("skips", {**HOURLY, "catch_up": False})
-    desk.dispatcher.end_term()
-    desk.clock.now = FIRST + 5 * HOUR + 120_000
-    await desk.dispatcher.begin_term()
+    leader.dispatcher.end_term()
+    leader.clock.now = FIRST + 5 * HOUR + 120_000
+    await leader.dispatcher.begin_term()
     assert await scheduler.run_due() == 1
-    assert jobs(desk) == [("pending", "schedule:catches")]
+    assert jobs(leader) == [("pending", "schedule:catches")]
     row = await scheduler.row("skips")
     assert (row["runs"], row["skipped"], row["next_due_at"]) == (0, 1, (FIRST + 6 * HOUR) / 1000)
     assert row["note"].startswith("missed by 5 h and not made up for")
-    desk.clock.now = FIRST + 6 * HOUR + 59_000
-    finish_all(desk)
+    leader.clock.now = FIRST + 6 * HOUR + 59_000
+    finish_all(leader)
     assert await scheduler.run_due() == 2, "late by less than a minute is not missed"
 
 
-async def test_due_time_makes_one_job_though_two_leaders_run_it(desk: LocalLeader, scheduler: Scheduler) -> None:
+async def test_due_time_makes_one_job_though_two_leaders_run_it(leader: LocalLeader, scheduler: Scheduler) -> None:
     """The old leader proposed the run, and the new leader read the due time before that entry was applied."""
     await scheduler.put("s", {**HOURLY, "overlap": True})
-    desk.clock.now = FIRST
-    due = desk.reader.due_schedules(FIRST)
+    leader.clock.now = FIRST
+    due = leader.reader.due_schedules(FIRST)
     await scheduler.run_due()
     (name, due_ms, body) = due[0]
-    assert await Scheduler(desk.dispatcher)._run(name, due_ms, body, FIRST) == 0
-    assert len(jobs(desk)) == 1
+    assert await Scheduler(leader.dispatcher)._run(name, due_ms, body, FIRST) == 0
+    assert len(jobs(leader)) == 1
 
 
 async def test_schedule_with_a_missing_kind_gets_a_note_and_stays_enabled(
-    desk: LocalLeader, scheduler: Scheduler
+    leader: LocalLeader, scheduler: Scheduler
 ) -> None:
     await scheduler.put("s", {"cron": "0 * * * *", "job": {"kind": "play"}})
-    desk.dispatcher.kinds = Kinds({}, {})
-    desk.clock.now = FIRST
+    leader.dispatcher.kinds = Kinds({}, {})
+    leader.clock.now = FIRST
     assert await scheduler.run_due() == 0
     row = await scheduler.row("s")
     assert "cannot be submitted: kind: there is no kind 'play'" in row["note"]
-    desk.dispatcher.kinds = Kinds({"play": Kind(command=["play"])}, {})
-    desk.clock.now = FIRST + HOUR
+    leader.dispatcher.kinds = Kinds({"play": Kind(command=["play"])}, {})
+    leader.clock.now = FIRST + HOUR
     assert await scheduler.run_due() == 1
 
 
 # -- changing schedules ------------------------------------------------------------------------------------------------
 
 
-async def test_replacing_only_the_job_keeps_the_next_due_time(desk: LocalLeader, scheduler: Scheduler) -> None:
+async def test_replacing_only_the_job_keeps_the_next_due_time(leader: LocalLeader, scheduler: Scheduler) -> None:
     """Otherwise an hourly schedule that is updated every 50 minutes would never run."""
     await scheduler.put("s", HOURLY)
-    desk.clock.now = FIRST + 5_000
+    leader.clock.now = FIRST + 5_000
     row = await scheduler.put("s", {**HOURLY, "job": {"command": ["other"]}})
     assert row["next_due_at"] == FIRST / 1000
     assert await scheduler.run_due() == 1
@@ -221,26 +221,26 @@ async def test_replacing_only_the_job_keeps_the_next_due_time(desk: LocalLeader,
     assert row["next_due_at"] == (FIRST + HOUR / 2) / 1000
 
 
-async def test_schedule_can_be_disabled_enabled_and_dropped(desk: LocalLeader, scheduler: Scheduler) -> None:
+async def test_schedule_can_be_disabled_enabled_and_dropped(leader: LocalLeader, scheduler: Scheduler) -> None:
     await scheduler.put("s", {**HOURLY, "enabled": False})
-    desk.clock.now = FIRST + 2 * HOUR
+    leader.clock.now = FIRST + 2 * HOUR
     assert await scheduler.run_due() == 0
     row = await scheduler.put("s", HOURLY)
     assert row["next_due_at"] == (FIRST + 3 * HOUR) / 1000
     await scheduler.drop("s")
-    desk.clock.now += 9 * HOUR
+    leader.clock.now += 9 * HOUR
     assert await scheduler.run_due() == 0
     with pytest.raises(Refused) as refused:
         await scheduler.drop("s")
     assert (refused.value.status, refused.value.field) == (404, "name")
 
 
-async def test_paused_schedule_keeps_its_definition_and_secrets(desk: LocalLeader, scheduler: Scheduler) -> None:
+async def test_paused_schedule_keeps_its_definition_and_secrets(leader: LocalLeader, scheduler: Scheduler) -> None:
     body = {**HOURLY, "timezone": "Europe/Berlin", "job": {"command": ["true"], "env": {"A_TOKEN": "secret"}}}
     await scheduler.put("s", body)
     row = await scheduler.switch("s", enabled=False)
     assert (row["next_due_at"], row["schedule"]) == (None, {**body, "enabled": False})
-    desk.clock.now = FIRST + 2 * HOUR
+    leader.clock.now = FIRST + 2 * HOUR
     assert await scheduler.run_due() == 0
     row = await scheduler.switch("s", enabled=True)
     assert (row["next_due_at"], row["schedule"]) == ((FIRST + 3 * HOUR) / 1000, {**body, "enabled": True})
@@ -251,15 +251,15 @@ async def test_paused_schedule_keeps_its_definition_and_secrets(desk: LocalLeade
         assert (refused.value.status, refused.value.field) == (status, "name")
 
 
-async def test_schedule_reports_the_state_of_its_last_job(desk: LocalLeader, scheduler: Scheduler) -> None:
+async def test_schedule_reports_the_state_of_its_last_job(leader: LocalLeader, scheduler: Scheduler) -> None:
     assert (await scheduler.put("one", HOURLY))["last_state"] is None
     await scheduler.put("many", {**HOURLY, "job": {"command": ["x", "{array_index}"], "array": "1-2"}})
-    desk.clock.now = FIRST
+    leader.clock.now = FIRST
     await scheduler.run_due()
     assert [row["last_state"] for row in await scheduler.rows()] == ["running", "pending"]
-    finish_all(desk)
+    finish_all(leader)
     assert [row["last_state"] for row in await scheduler.rows()] == ["completed", "completed"]
-    desk.apply(c.Prune(desk.clock.now, ("completed",), desk.clock.now + 1, -1, 100))
+    leader.apply(c.Prune(leader.clock.now, ("completed",), leader.clock.now + 1, -1, 100))
     assert (await scheduler.row("one"))["last_state"] is None, "the job was pruned"
 
 
@@ -279,14 +279,14 @@ def from_file(**bodies: Any) -> dict[str, Schedule]:
     return {name: Schedule.model_validate(body) for name, body in bodies.items()}
 
 
-async def test_sync_applies_the_schedules_of_jobs_yaml(desk: LocalLeader, scheduler: Scheduler) -> None:
+async def test_sync_applies_the_schedules_of_jobs_yaml(leader: LocalLeader, scheduler: Scheduler) -> None:
     await scheduler.put("by-hand", HOURLY)
     await scheduler.sync(from_file(a=HOURLY, b=HOURLY))
     assert {row["name"]: row["origin"] for row in await scheduler.rows()} == {"a": FILE, "b": FILE, "by-hand": "api"}
-    index = desk.state.applied_index
+    index = leader.state.applied_index
     await scheduler.sync(from_file(a=HOURLY, b=HOURLY))
-    assert desk.state.applied_index == index, "an unchanged schedule writes no entry"
-    desk.clock.now = FIRST + 5_000
+    assert leader.state.applied_index == index, "an unchanged schedule writes no entry"
+    leader.clock.now = FIRST + 5_000
     await scheduler.sync(from_file(a={**HOURLY, "overlap": True}))
     assert [row["name"] for row in await scheduler.rows()] == ["a", "by-hand"]
     assert await scheduler.run_due() == 2, "it was due while the leader changed, and still is"
@@ -308,12 +308,12 @@ async def test_jobs_yaml_overrides_an_api_schedule_of_the_same_name(scheduler: S
 
 
 async def test_invalid_schedule_in_jobs_yaml_does_not_block_the_others(
-    desk: LocalLeader, scheduler: Scheduler, caplog: pytest.LogCaptureFixture
+    leader: LocalLeader, scheduler: Scheduler, caplog: pytest.LogCaptureFixture
 ) -> None:
     bad = {"cron": "0 * * * *", "job": {"kind": "nowhere"}}
     loop = SchedulerLoop(scheduler, from_file(a=bad, b=HOURLY))
     await loop.run_once()
-    desk.clock.now = FIRST
+    leader.clock.now = FIRST
     await loop.run_once()
     assert (loop.errors, loop.stats) == (0, {"jobs_submitted": 1})
     assert "schedule a of jobs.yaml is skipped" in caplog.text
@@ -354,19 +354,19 @@ def test_unsupported_cron_alias_error_lists_the_supported_ones() -> None:
 
 
 async def test_loop_syncs_the_file_once_per_term_and_runs_due_schedules(
-    desk: LocalLeader, scheduler: Scheduler
+    leader: LocalLeader, scheduler: Scheduler
 ) -> None:
     loop = SchedulerLoop(scheduler, from_file(a=HOURLY))
     await loop.run_once()
     assert [row["name"] for row in await scheduler.rows()] == ["a"]
-    desk.clock.now = FIRST
+    leader.clock.now = FIRST
     await loop.run_once()
     assert loop.stats == {"jobs_submitted": 1}
-    desk.dispatcher.end_term()
+    leader.dispatcher.end_term()
     await loop.run_once()
     assert loop.errors == 0, "a follower does nothing"
-    await desk.dispatcher.begin_term()
-    desk.apply(c.DropSchedule(desk.clock.now, "a", FILE))
+    await leader.dispatcher.begin_term()
+    leader.apply(c.DropSchedule(leader.clock.now, "a", FILE))
     await loop.run_once()
     assert [row["name"] for row in await scheduler.rows()] == ["a"], "a new term reads the file again"
 
@@ -377,15 +377,15 @@ def test_schedule_body_is_stored_without_defaults() -> None:
 
 
 async def test_idle_queue_is_not_reread_but_a_new_schedule_is_seen(
-    desk: LocalLeader, scheduler: Scheduler, monkeypatch: pytest.MonkeyPatch
+    leader: LocalLeader, scheduler: Scheduler, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    asked, read = [], desk.dispatcher._read
-    monkeypatch.setattr(desk.dispatcher, "_read", lambda question: asked.append(question) or read(question))
+    asked, read = [], leader.dispatcher._read
+    monkeypatch.setattr(leader.dispatcher, "_read", lambda question: asked.append(question) or read(question))
     for _ in range(5):
         assert await scheduler.run_due() == 0
-        await desk.dispatcher.maintenance.look()
+        await leader.dispatcher.maintenance.look()
     assert len(asked) == 2
-    desk.apply(c.PutSchedule(desk.clock.now, "hourly", json.dumps(HOURLY), "api", FIRST))
+    leader.apply(c.PutSchedule(leader.clock.now, "hourly", json.dumps(HOURLY), "api", FIRST))
     assert await scheduler.run_due() == 0
-    desk.clock.now = FIRST  # time passes without an entry
+    leader.clock.now = FIRST  # time passes without an entry
     assert await scheduler.run_due() == 1

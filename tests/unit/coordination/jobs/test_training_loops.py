@@ -35,9 +35,9 @@ def last(state: str = "running", *, iteration: int = 3, root: str = A, result: A
 @pytest.mark.parametrize(
     ("tags", "newest", "step"),
     [
-        pytest.param(None, None, Step.START, id="the first one"),
-        pytest.param(None, last(iteration=1, root=""), Step.UNDER_WAY, id="the first one is there"),
-        pytest.param("iteration-2", last("completed", iteration=2, root=B), Step.START, id="what it left is kept"),
+        pytest.param(None, None, Step.START, id="first iteration"),
+        pytest.param(None, last(iteration=1, root=""), Step.UNDER_WAY, id="first iteration is running"),
+        pytest.param("iteration-2", last("completed", iteration=2, root=B), Step.START, id="output is stored"),
         *[
             pytest.param("iteration-2", last(of), step, id=of)
             for of, step in {

@@ -41,7 +41,7 @@ class LeaderWithWorkers(LocalLeader):
         self.reader.close()
         self.state.close()
 
-    def hire(self, *workers: str, cpus: float = 4) -> None:
+    def add_workers(self, *workers: str, cpus: float = 4) -> None:
         """Register these workers with free capacity."""
         for worker in workers:
             offer = Offer(node=worker, cpus=cpus)

@@ -29,13 +29,13 @@ async def leader(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
     leader = LeaderWithWorkers(str(tmp_path / "state.db"))
     await leader.dispatcher.begin_term()
     leader.clock.advance(LEASE)
-    await hire(leader, "n1", "n2", "n3")
+    await add_workers(leader, "n1", "n2", "n3")
     yield leader
     leader.close()
 
 
-async def hire(leader: LeaderWithWorkers, *workers: str) -> None:
-    leader.hire(*workers)
+async def add_workers(leader: LeaderWithWorkers, *workers: str) -> None:
+    leader.add_workers(*workers)
     leader.dispatcher.rounds.wake(everything=True)
     await asyncio.sleep(0)
 
@@ -105,11 +105,11 @@ async def test_job_is_retried_until_a_new_leader_knows_all_workers(tmp_path: Pat
         await leader.dispatcher.begin_term()
         await leader.run(worker, f"before-{worker}", ok=True)
     await leader.dispatcher.begin_term()
-    await hire(leader, "n1")
+    await add_workers(leader, "n1")
     assert (await fail(leader, "a", "n1", error=MODULE))["state"] == "pending"
     leader.clock.advance(GATHER_MS)
     assert (await fail(leader, "b", "n1", error=MODULE))["state"] == "pending", "n2 has worked, and is not there yet"
-    await hire(leader, "n2")
+    await add_workers(leader, "n2")
     assert (await fail(leader, "b", "n2", error=MODULE))["state"] == "failed"
     leader.close()
 
@@ -131,7 +131,7 @@ async def test_memory_limit_kill_is_retried_if_the_checkpoint_advanced(leader: L
 async def test_memory_kill_is_retried_after_a_long_run(leader: LeaderWithWorkers, cause: str) -> None:
     started = leader.clock.now
     leader.clock.advance(LONG_MS)
-    await hire(leader, "n1")
+    await add_workers(leader, "n1")
     for _ in range(3):
         record = await fail(leader, "a", "n1", error=LIMIT, exit_code=-9, cause=cause, started_ms=started)
         assert (record["state"], record["reason"]) == ("pending", f"retry: {cause}")
@@ -172,7 +172,7 @@ async def test_no_retry_exit_codes_take_precedence(leader: LeaderWithWorkers) ->
         ({"exit_code": 0, "cause": "timeout"}, 143),
         ({"exit_code": -9, "cause": "out_of_memory"}, 137),
     ],
-    ids=["crash", "time limit", "time limit, and it ended well", "memory"],
+    ids=["crash", "time limit", "time limit with exit code 0", "memory"],
 )
 async def test_no_retry_exit_codes_match_signals_by_their_shell_codes(
     leader: LeaderWithWorkers, how: dict[str, Any], code: int

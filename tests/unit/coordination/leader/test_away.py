@@ -57,7 +57,7 @@ async def lose(leader: LeaderWithWorkers, silent: int = LEASE) -> int:
     return given_up
 
 
-@pytest.mark.parametrize("attempts", [3, 1], ids=["it waits for another attempt", "it has failed for good"])
+@pytest.mark.parametrize("attempts", [3, 1], ids=["attempts left", "no attempts left"])
 @pytest.mark.parametrize("which", ["the same leader", "the next leader"])
 async def test_job_resumes_if_its_node_returns_in_time(leader: LeaderWithWorkers, attempts: int, which: str) -> None:
     await begin(leader, "a", max_attempts=attempts, backoff_ms=10_000)

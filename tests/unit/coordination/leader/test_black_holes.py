@@ -23,7 +23,7 @@ async def leader(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
     """Six workers, one of which has completed two jobs."""
     leader = LeaderWithWorkers(str(tmp_path / "state.db"))
     await leader.dispatcher.begin_term()
-    leader.hire("bad", "good", "n3", "n4", "n5", "n6")
+    leader.add_workers("bad", "good", "n3", "n4", "n5", "n6")
     await leader.run("good", "g1", "g2", ok=True)
     yield leader
     leader.close()
@@ -81,7 +81,7 @@ async def test_failing_node_is_cordoned_only_after_another_node_succeeds(tmp_pat
     """Until a job succeeds on another node, the jobs themselves may be at fault."""
     leader = LeaderWithWorkers(str(tmp_path / "state.db"))
     await leader.dispatcher.begin_term()
-    leader.hire("bad", "good", "n3", "n4")
+    leader.add_workers("bad", "good", "n3", "n4")
     await leader.run("bad", *"abcde", ok=False)
     assert leader.dispatcher.maintenance.marks == {}
     await leader.run("good", "g1", ok=True)
@@ -92,7 +92,7 @@ async def test_failing_node_is_cordoned_only_after_another_node_succeeds(tmp_pat
 async def test_of_two_nodes_neither_is_cordoned(tmp_path: Path) -> None:
     leader = LeaderWithWorkers(str(tmp_path / "state.db"))
     await leader.dispatcher.begin_term()
-    leader.hire("bad", "good")
+    leader.add_workers("bad", "good")
     await leader.run("good", "g1", "g2", ok=True)
     await leader.run("bad", *"abcdefgh", ok=False)
     assert leader.dispatcher.maintenance.marks == {}
@@ -180,7 +180,7 @@ async def test_failures_from_an_earlier_term_do_not_count(leader: LeaderWithWork
     await asyncio.sleep(0)  # the fifth failure is received but not acted on yet
     leader.dispatcher.end_term()
     await leader.dispatcher.begin_term()
-    leader.hire("bad", "good", "n3")
+    leader.add_workers("bad", "good", "n3")
     await leader.run("good", "g3", ok=True)
     await leader.run("bad", "f", ok=False)
     assert leader.dispatcher.maintenance.marks == {}

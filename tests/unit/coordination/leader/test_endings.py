@@ -22,16 +22,16 @@ GRACE = 30_000
 SAME_OR_NEXT = pytest.mark.parametrize("which", ["the same leader", "the next leader"])
 
 
-class Crew(Workers):
+class Leader(Workers):
     """A leader with workers that claim, run and finish one job."""
 
-    def hire(self, *workers: str) -> dict[str, asyncio.Task[Any]]:
+    def start_claims(self, *workers: str) -> dict[str, asyncio.Task[Any]]:
         return {worker: self.claim(box(worker, cpus=1)) for worker in workers}
 
     async def run(self, *workers: str, attempt: int = 1) -> dict[str, Any]:
         """Each worker gets the job and reports that it runs; returns what the first member was sent."""
         by_rank = {}
-        for worker, claim in self.hire(*workers).items():
+        for worker, claim in self.start_claims(*workers).items():
             async with asyncio.timeout(5):
                 ((job,), _) = await claim
             by_rank[job["gang"]["rank"] if "gang" in job else 0] = job
@@ -55,7 +55,7 @@ class Crew(Workers):
 
     async def waits(self, *workers: str) -> dict[str, asyncio.Task[Any]]:
         """Assert that the job is pending and that these workers' claims get nothing."""
-        claims = self.hire(*workers)
+        claims = self.start_claims(*workers)
         await self.parked(len(workers))
         record = self.reader.job("job")
         assert record is not None
@@ -66,8 +66,8 @@ class Crew(Workers):
 
 
 @pytest.fixture
-async def crew(tmp_path: Path) -> AsyncIterator[Crew]:
-    async with leading(Crew(str(tmp_path / "state.db"))) as made:
+async def leader(tmp_path: Path) -> AsyncIterator[Leader]:
+    async with leading(Leader(str(tmp_path / "state.db"))) as made:
         yield made
 
 
@@ -77,107 +77,107 @@ async def first_rank(claims: dict[str, asyncio.Task[Any]]) -> dict[str, Any]:
     return dict(min(jobs, key=lambda job: job["gang"]["rank"] if "gang" in job else 0))
 
 
-async def test_gang_restarts_after_its_first_member_has_checkpointed(crew: Crew) -> None:
-    crew.submit("job", requires='{"cpus":1,"nodes":2}')
-    gang = (await crew.run("w0", "w1"))["gang"]["members"]
-    await crew.end(gang[1], b"1")
-    claims = await crew.waits("w2", "w3")
-    await crew.end(gang[0], b"0")
+async def test_gang_restarts_after_its_first_member_has_checkpointed(leader: Leader) -> None:
+    leader.submit("job", requires='{"cpus":1,"nodes":2}')
+    gang = (await leader.run("w0", "w1"))["gang"]["members"]
+    await leader.end(gang[1], b"1")
+    claims = await leader.waits("w2", "w3")
+    await leader.end(gang[0], b"0")
     again = await first_rank(claims)
     assert (again["attempt"], again["checkpoint"]) == (2, 0)
 
 
-async def test_new_leader_also_waits_for_the_old_attempt(crew: Crew) -> None:
+async def test_new_leader_also_waits_for_the_old_attempt(leader: Leader) -> None:
     """This happens when a drained member's node was the leader and stops as soon as its own member has exited."""
-    crew.submit("job", requires='{"cpus":1,"nodes":2}')
-    gang = (await crew.run("w0", "w1"))["gang"]["members"]
-    await crew.end(gang[1])
-    await crew.dispatcher.begin_term()
-    claims = await crew.waits("w2", "w3")
-    await crew.beat(gang[1])
-    await crew.beat(gang[0], 1)
-    await crew.dispatcher.tick()
-    await crew.parked(2)
-    await crew.end(gang[0], b"0")
+    leader.submit("job", requires='{"cpus":1,"nodes":2}')
+    gang = (await leader.run("w0", "w1"))["gang"]["members"]
+    await leader.end(gang[1])
+    await leader.dispatcher.begin_term()
+    claims = await leader.waits("w2", "w3")
+    await leader.beat(gang[1])
+    await leader.beat(gang[0], 1)
+    await leader.dispatcher.tick()
+    await leader.parked(2)
+    await leader.end(gang[0], b"0")
     again = await first_rank(claims)
     assert (again["attempt"], again["checkpoint"]) == (2, 0)
 
 
-async def test_checkpoint_of_the_first_member_counts_after_another_member_is_lost(crew: Crew) -> None:
-    crew.submit("job", requires='{"cpus":1,"nodes":2}')
-    alive, dead = (await crew.run("w0", "w1"))["gang"]["members"]
-    crew.clock.advance(LEASE - 1)
-    await crew.beat(alive, 1)
-    crew.clock.advance(1)
-    verdicts = crew.dispatcher.leases.lapsed(crew.clock.mono)
+async def test_checkpoint_of_the_first_member_counts_after_another_member_is_lost(leader: Leader) -> None:
+    leader.submit("job", requires='{"cpus":1,"nodes":2}')
+    alive, dead = (await leader.run("w0", "w1"))["gang"]["members"]
+    leader.clock.advance(LEASE - 1)
+    await leader.beat(alive, 1)
+    leader.clock.advance(1)
+    verdicts = leader.dispatcher.leases.lapsed(leader.clock.mono)
     assert [verdict.lease.worker for verdict in verdicts] == [dead]
-    await crew.dispatcher.expire(verdicts)
-    claims = await crew.waits("w2", "w3")
-    await crew.end(alive, b"0")
+    await leader.dispatcher.expire(verdicts)
+    claims = await leader.waits("w2", "w3")
+    await leader.end(alive, b"0")
     again = await first_rank(claims)
     assert (again["attempt"], again["checkpoint"]) == (2, 0)
 
 
 @SAME_OR_NEXT
-async def test_released_job_restarts_from_its_final_checkpoint(crew: Crew, which: str) -> None:
-    crew.submit("job")
-    await crew.run("w0")
-    await crew.release(which)
-    claims = await crew.waits("w1")
-    await crew.end("w0", b"0")
+async def test_released_job_restarts_from_its_final_checkpoint(leader: Leader, which: str) -> None:
+    leader.submit("job")
+    await leader.run("w0")
+    await leader.release(which)
+    claims = await leader.waits("w1")
+    await leader.end("w0", b"0")
     again = await first_rank(claims)
     assert (again["attempt"], again["checkpoint"]) == (2, 0)
 
 
-async def test_new_leader_does_not_wait_for_an_attempt_reported_as_finished(crew: Crew) -> None:
-    crew.submit("job")
-    await crew.run("w0")
-    await crew.dispatcher.finish((c.AttemptDone("job", 1, "w0", False, None, "SIGTERM", 143, True, T0, "drained"),))
-    await crew.dispatcher.begin_term()
-    assert (await first_rank(crew.hire("w1")))["attempt"] == 2
+async def test_new_leader_does_not_wait_for_an_attempt_reported_as_finished(leader: Leader) -> None:
+    leader.submit("job")
+    await leader.run("w0")
+    await leader.dispatcher.finish((c.AttemptDone("job", 1, "w0", False, None, "SIGTERM", 143, True, T0, "drained"),))
+    await leader.dispatcher.begin_term()
+    assert (await first_rank(leader.start_claims("w1")))["attempt"] == 2
 
 
-async def test_job_behind_many_stopping_jobs_is_placed(crew: Crew) -> None:
+async def test_job_behind_many_stopping_jobs_is_placed(leader: Leader) -> None:
     many = [f"j{n}" for n in range(2 * LEAST_HEADS)]
-    crew.submit(*many, "behind")
-    claim = crew.claim(box("w0", cpus=len(many)), places=len(many))
-    assert await crew.given(claim) == many
-    crew.apply(c.Begin(crew.clock.now, "w0", tuple(c.Began(job, 1, T0) for job in many)))
-    crew.apply(c.Release(crew.clock.now, tuple(many), "by hand"))
-    await crew.dispatcher.begin_term()
-    assert await crew.given(crew.claim(box("w1", cpus=1))) == ["behind"]
+    leader.submit(*many, "behind")
+    claim = leader.claim(box("w0", cpus=len(many)), places=len(many))
+    assert await leader.given(claim) == many
+    leader.apply(c.Begin(leader.clock.now, "w0", tuple(c.Began(job, 1, T0) for job in many)))
+    leader.apply(c.Release(leader.clock.now, tuple(many), "by hand"))
+    await leader.dispatcher.begin_term()
+    assert await leader.given(leader.claim(box("w1", cpus=1))) == ["behind"]
 
 
 @SAME_OR_NEXT
-async def test_wait_for_the_old_attempt_is_limited_to_the_grace_period(crew: Crew, which: str) -> None:
-    crew.submit("job")
-    await crew.run("w0")
-    await crew.release(which)
-    claims = await crew.waits("w1")
-    crew.clock.advance(GRACE - 1)
-    await crew.beat("w0", 1)
-    await crew.dispatcher.tick()
+async def test_wait_for_the_old_attempt_is_limited_to_the_grace_period(leader: Leader, which: str) -> None:
+    leader.submit("job")
+    await leader.run("w0")
+    await leader.release(which)
+    claims = await leader.waits("w1")
+    leader.clock.advance(GRACE - 1)
+    await leader.beat("w0", 1)
+    await leader.dispatcher.tick()
     assert not any(claim.done() for claim in claims.values())
-    crew.clock.advance(ENDS_SLACK_MS + 1)
-    await crew.dispatcher.tick()
+    leader.clock.advance(ENDS_SLACK_MS + 1)
+    await leader.dispatcher.tick()
     assert (await first_rank(claims))["attempt"] == 2
 
 
-@pytest.mark.parametrize("how", ["it is silent", "it has the job no more", "it restarted without the job"])
-async def test_no_wait_for_a_worker_that_is_not_running_the_attempt(crew: Crew, how: str) -> None:
-    crew.submit("job")
-    await crew.run("w0")
+@pytest.mark.parametrize("how", ["it is silent", "it does not list the job", "it restarted without the job"])
+async def test_no_wait_for_a_worker_that_is_not_running_the_attempt(leader: Leader, how: str) -> None:
+    leader.submit("job")
+    await leader.run("w0")
     if how == "it restarted without the job":
-        claims = crew.hire("w1")
-        await crew.dispatcher.heartbeat("w0", [], first=True)
+        claims = leader.start_claims("w1")
+        await leader.dispatcher.heartbeat("w0", [], first=True)
     else:
-        await crew.dispatcher.release(["job"], "by hand", key="")
-        claims = await crew.waits("w1")
+        await leader.dispatcher.release(["job"], "by hand", key="")
+        claims = await leader.waits("w1")
     if how == "it is silent":
-        crew.clock.advance(LEASE + 1)
-        await crew.dispatcher.tick()
-    elif how == "it has the job no more":
-        await crew.beat("w0")
+        leader.clock.advance(LEASE + 1)
+        await leader.dispatcher.tick()
+    elif how == "it does not list the job":
+        await leader.beat("w0")
     assert (await first_rank(claims))["attempt"] == 2
 
 
@@ -193,7 +193,7 @@ def lapses(cause: str) -> Callable[[Queue], object]:
         pytest.param(lapses("no_sign_of_life"), True, id="stuck"),
         pytest.param(lapses("lease_lapsed"), False, id="its worker is silent"),
         pytest.param(lambda queue: queue.finish("job", ok=False), False, id="failed"),
-        pytest.param(lambda queue: queue.finish("job", ok=False, cause="preempted"), False, id="made way"),
+        pytest.param(lambda queue: queue.finish("job", ok=False, cause="preempted"), False, id="preempted"),
     ],
 )
 def test_queue_lists_abandoned_attempts_that_may_still_be_stopping(

@@ -18,7 +18,7 @@ GANG = c.ClaimGang(T0, 1, (c.Place("w0", None), c.Place("w1", None)))
 
 
 @pytest.fixture
-async def desk(tmp_path: Path) -> AsyncIterator[LocalLeader]:
+async def leader(tmp_path: Path) -> AsyncIterator[LocalLeader]:
     made = LocalLeader(str(tmp_path / "state.db"))
     gang = new_job("g", spec=b'{"command":["true"],"nodes":2}', requires='{"cpus":1.0,"nodes":2}')
     made.apply(c.Submit(T0, (gang,), "", ""))
@@ -27,8 +27,8 @@ async def desk(tmp_path: Path) -> AsyncIterator[LocalLeader]:
     made.state.close()
 
 
-def column(desk: LocalLeader, name: str) -> Any:
-    record = desk.reader.job("g")
+def column(leader: LocalLeader, name: str) -> Any:
+    record = leader.reader.job("g")
     assert record is not None
     return record[name]
 
@@ -38,50 +38,50 @@ def beat(*, attempt: int = 1) -> list[Beat]:
 
 
 @pytest.mark.parametrize("then", ["the same leader", "another leader"])
-async def test_undelivered_gang_member_is_detected_after_another_has_started(desk: LocalLeader, then: str) -> None:
-    await desk.dispatcher.begin_term()
-    await desk.dispatcher.propose(GANG)
-    await desk.dispatcher.heartbeat("w1", beat(), first=False, whole=True)
-    assert column(desk, "state") == "running"
+async def test_undelivered_gang_member_is_detected_after_another_has_started(leader: LocalLeader, then: str) -> None:
+    await leader.dispatcher.begin_term()
+    await leader.dispatcher.propose(GANG)
+    await leader.dispatcher.heartbeat("w1", beat(), first=False, whole=True)
+    assert column(leader, "state") == "running"
     if then == "another leader":
-        await desk.dispatcher.begin_term()
-    desk.clock.advance(LEASE // 2)
-    await desk.dispatcher.heartbeat("w1", beat(), first=False, whole=True)
-    await desk.dispatcher.heartbeat("w0", [], first=False, whole=True)
-    assert (column(desk, "state"), column(desk, "failed_attempts")) == ("pending", 0)
+        await leader.dispatcher.begin_term()
+    leader.clock.advance(LEASE // 2)
+    await leader.dispatcher.heartbeat("w1", beat(), first=False, whole=True)
+    await leader.dispatcher.heartbeat("w0", [], first=False, whole=True)
+    assert (column(leader, "state"), column(leader, "failed_attempts")) == ("pending", 0)
 
 
-async def test_start_of_every_member_is_recorded_in_the_queue(desk: LocalLeader) -> None:
-    await desk.dispatcher.begin_term()
-    await desk.dispatcher.propose(GANG)
-    await desk.dispatcher.heartbeat("w1", beat(), first=False)
-    await desk.dispatcher.heartbeat("w0", beat(), first=False)
-    assert [member["state"] for member in column(desk, "members")] == ["running", "running"]
+async def test_start_of_every_member_is_recorded_in_the_queue(leader: LocalLeader) -> None:
+    await leader.dispatcher.begin_term()
+    await leader.dispatcher.propose(GANG)
+    await leader.dispatcher.heartbeat("w1", beat(), first=False)
+    await leader.dispatcher.heartbeat("w0", beat(), first=False)
+    assert [member["state"] for member in column(leader, "members")] == ["running", "running"]
 
 
-async def test_stale_gang_leases_are_expired_once_and_dropped(desk: LocalLeader) -> None:
+async def test_stale_gang_leases_are_expired_once_and_dropped(leader: LocalLeader) -> None:
     """This holds regardless of which member lapses first."""
-    await desk.dispatcher.begin_term()
-    await desk.dispatcher.propose(GANG)
+    await leader.dispatcher.begin_term()
+    await leader.dispatcher.propose(GANG)
     unheard = c.encode(c.Cancel(T0, ("g",), "why"))
-    desk.state.apply_batch([(desk.state.applied_index + 1, 1, unheard)])
-    desk.clock.advance(LEASE)
-    desk.dispatcher.leases.of("w0", "g").renewed_at = desk.clock.mono  # type: ignore[union-attr]
-    (verdict,) = desk.dispatcher.leases.lapsed(desk.clock.mono)
+    leader.state.apply_batch([(leader.state.applied_index + 1, 1, unheard)])
+    leader.clock.advance(LEASE)
+    leader.dispatcher.leases.of("w0", "g").renewed_at = leader.clock.mono  # type: ignore[union-attr]
+    (verdict,) = leader.dispatcher.leases.lapsed(leader.clock.mono)
     assert verdict.lease.worker == "w1"
-    assert await desk.dispatcher.expire([verdict]) == 0
-    assert not desk.dispatcher.leases.by_job
-    assert not desk.dispatcher.leases.by_worker
+    assert await leader.dispatcher.expire([verdict]) == 0
+    assert not leader.dispatcher.leases.by_job
+    assert not leader.dispatcher.leases.by_worker
 
 
-async def test_gang_seen_in_both_rows_and_events_has_one_lease_per_member(desk: LocalLeader) -> None:
-    desk.before_reading = lambda: desk.apply(GANG)
-    await desk.dispatcher.begin_term()
-    desk.before_reading = lambda: None
-    await desk.dispatcher.begin_term()
-    await desk.dispatcher.ask(lambda reader: None)
-    desk.dispatcher._note([item for item in desk.bus.tail(0) if item[1].type == "WORK_CLAIMED"])
-    assert [held.worker for held in desk.dispatcher.leases.gangs["g"]] == ["w0", "w1"]
+async def test_gang_seen_in_both_rows_and_events_has_one_lease_per_member(leader: LocalLeader) -> None:
+    leader.before_reading = lambda: leader.apply(GANG)
+    await leader.dispatcher.begin_term()
+    leader.before_reading = lambda: None
+    await leader.dispatcher.begin_term()
+    await leader.dispatcher.ask(lambda reader: None)
+    leader.dispatcher._note([item for item in leader.bus.tail(0) if item[1].type == "WORK_CLAIMED"])
+    assert [held.worker for held in leader.dispatcher.leases.gangs["g"]] == ["w0", "w1"]
 
 
 def test_member_failure_counts_only_against_its_node(tmp_path: Path) -> None:
@@ -118,12 +118,12 @@ def test_worker_whose_member_succeeded_can_be_forgotten(tmp_path: Path) -> None:
     assert queue.column("g", "state") == "completed"
 
 
-async def test_each_workers_assigned_count_includes_its_member(desk: LocalLeader) -> None:
-    desk.apply(GANG)
-    assert {book.worker: book.assigned for book in desk.reader.workers()} == {"w0": 1, "w1": 1}
+async def test_each_workers_assigned_count_includes_its_member(leader: LocalLeader) -> None:
+    leader.apply(GANG)
+    assert {book.worker: book.assigned for book in leader.reader.workers()} == {"w0": 1, "w1": 1}
     done = c.AttemptDone("g", 1, "w0", True, None, None, 0, True, T0, "exit")
-    desk.apply(c.Finish(T0, (done,)))
-    assert {book.worker: book.assigned for book in desk.reader.workers()} == {"w0": 0, "w1": 1}
+    leader.apply(c.Finish(T0, (done,)))
+    assert {book.worker: book.assigned for book in leader.reader.workers()} == {"w0": 0, "w1": 1}
 
 
 def test_only_the_result_of_rank_zero_is_kept(tmp_path: Path) -> None:

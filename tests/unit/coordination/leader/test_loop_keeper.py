@@ -323,9 +323,9 @@ async def test_loop_that_is_behind_gets_more_weight(site: Site) -> None:
 # -- manual changes to the state ---------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("moment", ["under way", "done", "done at once"])
+@pytest.mark.parametrize("moment", ["under way", "done", "done after one iteration"])
 async def test_dropping_the_state_restarts_the_loop(site: Site, moment: str) -> None:
-    for _ in range({"under way": 2, "done": 3, "done at once": 0}[moment]):
+    for _ in range({"under way": 2, "done": 3, "done after one iteration": 0}[moment]):
         await site.keeper.turn()
         site.run_all()
     await site.keeper.turn()

@@ -23,7 +23,7 @@ async def leader(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
     """Two workers."""
     leader = LeaderWithWorkers(str(tmp_path / "state.db"))
     await leader.dispatcher.begin_term()
-    leader.hire("w", "v")
+    leader.add_workers("w", "v")
     yield leader
     leader.close()
 

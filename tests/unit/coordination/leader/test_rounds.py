@@ -148,9 +148,9 @@ async def test_claim_without_a_wait_returns_immediately(leader: Workers) -> None
 
 async def test_failed_query_fails_all_parked_claims_but_not_later_ones(leader: Workers) -> None:
     asked = leader.query
-    leader.query = lambda question: desk_failed()  # type: ignore[method-assign]
+    leader.query = lambda question: failed_query()  # type: ignore[method-assign]
 
-    def desk_failed() -> Future[Any]:
+    def failed_query() -> Future[Any]:
         future: Future[Any] = Future()
         future.set_exception(RuntimeError("disk"))
         return future

@@ -223,8 +223,8 @@ def held(job: str, worker: str = "w", *, at: int = 0, started: int | None = None
 @pytest.mark.parametrize(
     ("attempt", "listed", "now", "lost"),
     [
-        pytest.param(held("a"), [], PATIENCE, ["a"], id="given a while ago, and not there"),
-        pytest.param(held("a"), [], PATIENCE - 1, [], id="may still be on its way"),
+        pytest.param(held("a"), [], PATIENCE, ["a"], id="granted long ago and not listed"),
+        pytest.param(held("a"), [], PATIENCE - 1, [], id="may still be in transit"),
         pytest.param(held("a"), ["a"], PATIENCE, [], id="there"),
         pytest.param(held("a", started=1), [], PATIENCE, [], id="has started: it did arrive"),
         pytest.param(held("a", "v"), [], PATIENCE, [], id="another worker's"),

@@ -50,18 +50,18 @@ def test_checkpoint_of_a_superseded_attempt_is_ignored(queue: Queue) -> None:
 
 
 async def test_nothing_is_journaled_that_a_voter_of_an_earlier_build_could_not_read(tmp_path: Path) -> None:
-    office = LeaderWithWorkers(str(tmp_path / "state.db"))
-    await office.dispatcher.begin_term()
-    office.give("a", "w")
-    before = office.state.applied_index
-    office.dispatcher.level = lambda: 1
+    leader = LeaderWithWorkers(str(tmp_path / "state.db"))
+    await leader.dispatcher.begin_term()
+    leader.give("a", "w")
+    before = leader.state.applied_index
+    leader.dispatcher.level = lambda: 1
     with pytest.raises(Refused):
-        await office.dispatcher.keep("w", (c.Began("a", 1, 5, b"1"),))
-    assert office.state.applied_index == before
-    office.dispatcher.level = lambda: 2
-    await office.dispatcher.keep("w", (c.Began("a", 1, 5, b"1"),))
-    assert office.reader.job("a")["checkpoint"] == 1  # type: ignore[index]
-    office.close()
+        await leader.dispatcher.keep("w", (c.Began("a", 1, 5, b"1"),))
+    assert leader.state.applied_index == before
+    leader.dispatcher.level = lambda: 2
+    await leader.dispatcher.keep("w", (c.Began("a", 1, 5, b"1"),))
+    assert leader.reader.job("a")["checkpoint"] == 1  # type: ignore[index]
+    leader.close()
 
 
 # -- gangs and abandoned attempts --------------------------------------------------------------------------------------
@@ -120,18 +120,18 @@ def test_entries_of_earlier_builds_keep_their_meaning(gang: Queue) -> None:
 
 
 async def test_a_worker_that_saves_with_every_heartbeat_writes_an_entry_a_minute(tmp_path: Path) -> None:
-    office = LeaderWithWorkers(str(tmp_path / "state.db"))
-    await office.dispatcher.begin_term()
-    office.give("a", "w")
-    await office.turn()
+    leader = LeaderWithWorkers(str(tmp_path / "state.db"))
+    await leader.dispatcher.begin_term()
+    leader.give("a", "w")
+    await leader.turn()
     kept = []
     for minute in range(3):
         for step in range(6):
-            await office.dispatcher.keep_some("w", [c.Began("a", 1, 5, b"%d" % (minute * 10 + step))])
-            kept.append(office.reader.job("a")["checkpoint"])  # type: ignore[index]
-            await office.turn(10_000)
+            await leader.dispatcher.keep_some("w", [c.Began("a", 1, 5, b"%d" % (minute * 10 + step))])
+            kept.append(leader.reader.job("a")["checkpoint"])  # type: ignore[index]
+            await leader.turn(10_000)
     assert kept == [0] * 6 + [10] * 6 + [20] * 6
-    office.close()
+    leader.close()
 
 
 def test_checkpoint_of_another_member_never_replaces_that_of_rank_zero(gang: Queue) -> None:

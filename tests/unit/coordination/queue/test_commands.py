@@ -85,8 +85,8 @@ def test_equal_commands_are_equal_bytes() -> None:
         pytest.param(msgpack.packb(5), id="no array"),
         pytest.param(msgpack.packb(()), id="empty array"),
         pytest.param(b"\xc1", id="not msgpack"),
-        pytest.param(c.encode(EVERY_COMMAND[0])[:-1], id="cut short"),
-        pytest.param(c.encode(EVERY_COMMAND[0]) + b"\x00", id="something behind it"),
+        pytest.param(c.encode(EVERY_COMMAND[0])[:-1], id="truncated"),
+        pytest.param(c.encode(EVERY_COMMAND[0]) + b"\x00", id="trailing bytes"),
     ],
 )
 def test_entry_this_build_does_not_know_is_an_unknown_command(entry: bytes) -> None:

@@ -255,16 +255,16 @@ def test_entries_for_an_earlier_build_have_no_files() -> None:
 
 async def test_checkpoint_files_are_rejected_until_every_voter_supports_them(tmp_path: Path) -> None:
     """Otherwise the worker would consider them saved although the journal omits them."""
-    office = LeaderWithWorkers(str(tmp_path / "state.db"))
-    await office.dispatcher.begin_term()
-    office.give("a", "w")
-    office.dispatcher.level = lambda: c.FILES - 1
+    leader = LeaderWithWorkers(str(tmp_path / "state.db"))
+    await leader.dispatcher.begin_term()
+    leader.give("a", "w")
+    leader.dispatcher.level = lambda: c.FILES - 1
     with pytest.raises(Refused, match="earlier version"):
-        await office.dispatcher.keep("w", (c.Began("a", 1, 5, saved=saved(A)),))
-    office.dispatcher.level = lambda: c.FILES
-    await office.dispatcher.keep("w", (c.Began("a", 1, 5, saved=saved(A)),))
-    assert office.reader.job("a")["checkpoints"][0]["root"] == A  # type: ignore[index]
-    office.close()
+        await leader.dispatcher.keep("w", (c.Began("a", 1, 5, saved=saved(A)),))
+    leader.dispatcher.level = lambda: c.FILES
+    await leader.dispatcher.keep("w", (c.Began("a", 1, 5, saved=saved(A)),))
+    assert leader.reader.job("a")["checkpoints"][0]["root"] == A  # type: ignore[index]
+    leader.close()
 
 
 @pytest.mark.parametrize(
@@ -275,14 +275,14 @@ async def test_checkpoint_files_are_rejected_until_every_voter_supports_them(tmp
 async def test_a_description_that_voters_could_not_apply_never_reaches_the_journal(
     tmp_path: Path, packed: bytes
 ) -> None:
-    office = LeaderWithWorkers(str(tmp_path / "state.db"))
-    await office.dispatcher.begin_term()
-    office.give("a", "w")
-    before = office.state.applied_index
+    leader = LeaderWithWorkers(str(tmp_path / "state.db"))
+    await leader.dispatcher.begin_term()
+    leader.give("a", "w")
+    before = leader.state.applied_index
     with pytest.raises(Refused) as refused:
-        await office.dispatcher.keep("w", (c.Began("a", 1, 5, saved=packed),))
-    assert (refused.value.status, office.state.applied_index) == (422, before)
-    office.close()
+        await leader.dispatcher.keep("w", (c.Began("a", 1, 5, saved=packed),))
+    assert (refused.value.status, leader.state.applied_index) == (422, before)
+    leader.close()
 
 
 def test_unknown_fields_in_a_description_are_ignored(running: FileQueue) -> None:

@@ -179,10 +179,10 @@ class Counting(LeaderWithWorkers):
 
 @pytest.fixture
 async def leader(tmp_path: Path) -> AsyncIterator[Counting]:
-    desk = Counting(str(tmp_path / "state.db"))
-    await desk.dispatcher.begin_term()
-    yield desk
-    desk.close()
+    leader = Counting(str(tmp_path / "state.db"))
+    await leader.dispatcher.begin_term()
+    yield leader
+    leader.close()
 
 
 async def test_submit_returns_after_all_jobs_are_created(leader: Counting) -> None:

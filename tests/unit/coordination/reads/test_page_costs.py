@@ -30,37 +30,37 @@ from tests.unit.coordination.leader.test_new_leader import LocalLeader, leading
 
 
 @pytest.fixture
-async def desk(tmp_path: Path) -> AsyncIterator[LocalLeader]:
-    async with leading(LocalLeader(str(tmp_path / "state.db"))) as desk:
-        yield desk
+async def leader(tmp_path: Path) -> AsyncIterator[LocalLeader]:
+    async with leading(LocalLeader(str(tmp_path / "state.db"))) as leader:
+        yield leader
 
 
 @pytest.fixture
-def operations(desk: LocalLeader) -> Operations:
+def operations(leader: LocalLeader) -> Operations:
     async def status() -> dict[str, Any]:
         return {}
 
     return Operations(
-        desk.dispatcher,
-        Populator(desk.dispatcher, enabled=False, totals={}),
-        Supervisor(SystemClock(), desk.bus),
-        AlertBook(desk.bus),
+        leader.dispatcher,
+        Populator(leader.dispatcher, enabled=False, totals={}),
+        Supervisor(SystemClock(), leader.bus),
+        AlertBook(leader.bus),
         HealthSettings(),
         status,
-        Scheduler(desk.dispatcher),
+        Scheduler(leader.dispatcher),
         queue_stats=QueueStats(lambda: 0, lambda: T0),
     )
 
 
 async def test_page_of_equal_jobs_checks_the_nodes_once(
-    desk: LocalLeader, operations: Operations, monkeypatch: pytest.MonkeyPatch
+    leader: LocalLeader, operations: Operations, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Checking a thousand jobs against a thousand nodes would block the leader for seconds."""
     jobs = [new_job(f"j{n}", requires='{"cpus":8.0}') for n in range(50)] + [new_job("other", requires='{"cpus":9.0}')]
-    desk.apply(c.Submit(T0, tuple(jobs), "", ""))
+    leader.apply(c.Submit(T0, tuple(jobs), "", ""))
     small = Offer(node="w", cpus=1)
-    desk.dispatcher.update_capacity(WorkerCapacity(small, small, 1))
-    await desk.dispatcher.claim("w", wait_seconds=0)
+    leader.dispatcher.update_capacity(WorkerCapacity(small, small, 1))
+    await leader.dispatcher.claim("w", wait_seconds=0)
     looks = []
     tally = pending_reasons.tally
 
@@ -75,20 +75,20 @@ async def test_page_of_equal_jobs_checks_the_nodes_once(
     assert len(looks) == 4  # idle and current capacity, for each of two shapes
 
 
-async def test_why_pending_does_not_grow_the_node_caches(desk: LocalLeader, operations: Operations) -> None:
-    desk.apply(c.Submit(T0, (new_job("j", requires='{"cpus":8.0}'),), "", ""))
+async def test_why_pending_does_not_grow_the_node_caches(leader: LocalLeader, operations: Operations) -> None:
+    leader.apply(c.Submit(T0, (new_job("j", requires='{"cpus":8.0}'),), "", ""))
     small = Offer(node="w", cpus=1)
-    desk.dispatcher.update_capacity(WorkerCapacity(small, small, 1))
-    await desk.dispatcher.claim("w", wait_seconds=0)
+    leader.dispatcher.update_capacity(WorkerCapacity(small, small, 1))
+    await leader.dispatcher.claim("w", wait_seconds=0)
     await operations.job("j")
-    node = desk.dispatcher.rounds.planner.candidates.nodes["w"]
+    node = leader.dispatcher.rounds.planner.candidates.nodes["w"]
     known = len(node._admitted)
     for _ in range(20):
         await operations.job("j")
     assert len(node._admitted) == known
 
 
-async def test_the_credentials_of_a_recurring_job_are_not_shown(desk: LocalLeader, operations: Operations) -> None:
+async def test_the_credentials_of_a_recurring_job_are_not_shown(leader: LocalLeader, operations: Operations) -> None:
     job = {"command": ["true"], "env": {"API_KEY": "hunter2", "MODE": "fast"}}
     told = [
         await operations.put_schedule(name="s", cron="* * * * *", job=job),
@@ -98,11 +98,13 @@ async def test_the_credentials_of_a_recurring_job_are_not_shown(desk: LocalLeade
     assert [row["schedule"]["job"]["env"] for row in told] == [{"API_KEY": "***", "MODE": "fast"}] * 3
 
 
-async def test_password_of_an_input_url_is_shown_only_to_the_worker(desk: LocalLeader, operations: Operations) -> None:
+async def test_password_of_an_input_url_is_shown_only_to_the_worker(
+    leader: LocalLeader, operations: Operations
+) -> None:
     job = {"command": ["true"], "inputs": {"data": "https://ann:hunter2@host.example/x"}}
     await operations.put_schedule(name="s", cron="* * * * *", job=job)
     spec = b'{"command":["true"],"inputs":{"data":{"url":"https://ann:hunter2@host.example/x"}}}'
-    desk.apply(c.Submit(T0, (new_job("j", spec=spec), new_job("a", spec=spec, array="1-2")), "", ""))
+    leader.apply(c.Submit(T0, (new_job("j", spec=spec), new_job("a", spec=spec, array="1-2")), "", ""))
     for shown in (
         await operations.job("j"),
         await operations.job("a"),
@@ -111,7 +113,7 @@ async def test_password_of_an_input_url_is_shown_only_to_the_worker(desk: LocalL
     ):
         assert "https://ann:***@host.example/x" in repr(shown)
         assert "hunter2" not in repr(shown)
-    assert "hunter2" in repr(await desk.dispatcher.describe([("j", 0)]))
+    assert "hunter2" in repr(await leader.dispatcher.describe([("j", 0)]))
 
 
 @pytest.mark.parametrize("url", ["https://ann:hun/ter2@host.example/x", "http://ann:hun#ter2@h/x", "https:///x"])
@@ -141,11 +143,13 @@ def test_every_name_in_a_path_is_filled_in(monkeypatch: pytest.MonkeyPatch) -> N
     assert not [path for _, path in asked if "{" in path or "?" in path]
 
 
-async def test_follower_reports_the_same_jobs_per_node_as_the_leader(desk: LocalLeader, operations: Operations) -> None:
-    desk.apply(c.Submit(T0, (new_job("j"),), "", ""))
-    desk.apply(c.Claim(T0, "w", (c.Pick(1, None),)))
+async def test_follower_reports_the_same_jobs_per_node_as_the_leader(
+    leader: LocalLeader, operations: Operations
+) -> None:
+    leader.apply(c.Submit(T0, (new_job("j"),), "", ""))
+    leader.apply(c.Claim(T0, "w", (c.Pick(1, None),)))
     await asyncio.sleep(0)
     led = await operations.node_marks(["w", "v"])
-    desk.dispatcher.end_term()
+    leader.dispatcher.end_term()
     assert {name: mark["jobs_left"] for name, mark in led.items()} == {"w": 1, "v": 0}
     assert await operations.node_marks(["w", "v"]) == led

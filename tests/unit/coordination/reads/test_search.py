@@ -36,7 +36,7 @@ def carrying(command: list[str], **more: Any) -> bytes:
     return json.dumps({"command": command, **more}, separators=(",", ":")).encode()
 
 
-class Shop:
+class Store:
     """A queue in a file and its reader."""
 
     def __init__(self, folder: Path) -> None:
@@ -58,29 +58,29 @@ class Shop:
 
 
 @pytest.fixture
-def shop(tmp_path: Path) -> Iterator[Shop]:
-    shop = Shop(tmp_path)
-    yield shop
-    shop.reader.close()
-    shop.queue.state.close()
+def store(tmp_path: Path) -> Iterator[Store]:
+    store = Store(tmp_path)
+    yield store
+    store.reader.close()
+    store.queue.state.close()
 
 
 @pytest.fixture
-def many(shop: Shop) -> Shop:
+def many(store: Store) -> Store:
     draw = random.Random(7)
     for n in range(200):
         command = draw.choices(WORDS, k=draw.randrange(1, 5))
         more = {"name": " ".join(draw.choices(WORDS, k=2))} if n % 3 else {}
         id, kind = f"id{n:03d}_X", draw.choice(["training", "Evaluation"])
-        shop.queue.submit(new_job(id, kind=kind, group=draw.choice(["a%", "b"]), spec=carrying(command, **more)))
+        store.queue.submit(new_job(id, kind=kind, group=draw.choice(["a%", "b"]), spec=carrying(command, **more)))
         if n % 4 == 0:
-            shop.queue.claim(id, worker=draw.choice(["box-1", "BOX_2"]))
+            store.queue.claim(id, worker=draw.choice(["box-1", "BOX_2"]))
         if n % 8 == 0:
-            shop.queue.begin(id, worker=str(shop.queue.column(id, "worker")))
-            shop.queue.finish(
-                id, ok=False, retryable=False, worker=str(shop.queue.column(id, "worker")), error=draw.choice(WORDS)
+            store.queue.begin(id, worker=str(store.queue.column(id, "worker")))
+            store.queue.finish(
+                id, ok=False, retryable=False, worker=str(store.queue.column(id, "worker")), error=draw.choice(WORDS)
             )
-    return shop
+    return store
 
 
 def says(record: dict[str, Any], text: str) -> bool:
@@ -88,7 +88,7 @@ def says(record: dict[str, Any], text: str) -> bool:
     return any(text.lower() in field.lower() for field in [*fields, " ".join(record["command"])])
 
 
-def test_search_matches_a_full_scan(many: Shop) -> None:
+def test_search_matches_a_full_scan(many: Store) -> None:
     texts = [
         *WORDS,
         "%",
@@ -115,7 +115,7 @@ def test_search_matches_a_full_scan(many: Shop) -> None:
     assert hits > 400
 
 
-def test_search_combines_with_the_other_filters(many: Shop) -> None:
+def test_search_combines_with_the_other_filters(many: Store) -> None:
     for filters in ({"state": "failed"}, {"kind": "training", "grp": "b"}, {"worker": "BOX_2"}):
         names = {"grp": "group"}
         wanted = [
@@ -126,17 +126,17 @@ def test_search_combines_with_the_other_filters(many: Shop) -> None:
         assert wanted and many.search("PYTHON", **filters) == wanted
 
 
-def test_search_does_not_match_hidden_fields(shop: Shop) -> None:
+def test_search_does_not_match_hidden_fields(store: Store) -> None:
     """Searching the environment would reveal a secret letter by letter."""
-    shop.queue.submit(
+    store.queue.submit(
         new_job("a", spec=carrying(["true"], env={"API_KEY": "hunter2"}, cwd="/hunter2", params={"p": "hunter2"}))
     )
-    assert shop.search("hunter2") == [] == shop.search("API_KEY")
-    assert shop.search("command") == ["a"], "matches the kind, not the JSON key"
-    assert shop.search("[") == []
+    assert store.search("hunter2") == [] == store.search("API_KEY")
+    assert store.search("command") == ["a"], "matches the kind, not the JSON key"
+    assert store.search("[") == []
 
 
-def test_slow_search_returns_a_short_page_with_a_cursor(many: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_search_returns_a_short_page_with_a_cursor(many: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reads, "SEARCH_SECONDS", 0.0)
     page, before = many.reader.jobs(filters={}, limit=100, before=None, text="nowhere")
     assert (page, before) == ([], 200), "one row was scanned, and the cursor points past it"
@@ -144,7 +144,7 @@ def test_slow_search_returns_a_short_page_with_a_cursor(many: Shop, monkeypatch:
     assert len(many.all()) == 200, "a listing without a search has no time limit"
 
 
-def test_rows_scanned_per_page_are_limited(many: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rows_scanned_per_page_are_limited(many: Store, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reads, "SCAN_LIMIT", 50)
     monkeypatch.setattr(reads, "SEARCH_SECONDS", 60.0)
     assert many.reader.jobs(filters={}, limit=100, before=None, text="nowhere") == ([], 151)

@@ -75,7 +75,7 @@ def test_spans_of_a_job_that_completes_on_its_first_attempt() -> None:
             ],
         ),
     ],
-    ids=["cancelled while waiting", "never stood a chance", "released and cancelled", "retried and failed"],
+    ids=["cancelled while waiting", "cancelled on submission", "released and cancelled", "retried and failed"],
 )  # fmt: skip
 def test_spans_of_cancelled_released_and_retried_jobs(rows: list[Row], spans: list[Any]) -> None:
     ended = record(*rows)

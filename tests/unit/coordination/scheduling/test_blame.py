@@ -24,7 +24,7 @@ async def leader(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
     """Six workers, with 30 jobs completed on n2."""
     leader = LeaderWithWorkers(str(tmp_path / "state.db"))
     await leader.dispatcher.begin_term()
-    leader.hire("n1", "n2", "n3", "n4", "n5", "n6")
+    leader.add_workers("n1", "n2", "n3", "n4", "n5", "n6")
     await leader.run("n2", *(f"g{n}" for n in range(30)), ok=True)
     yield leader
     leader.close()
@@ -33,7 +33,7 @@ async def leader(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
 async def later(leader: LeaderWithWorkers, ms: int) -> None:
     """Advance the clock, with all workers still claiming."""
     leader.clock.advance(ms)
-    leader.hire("n1", "n2", "n3", "n4", "n5", "n6")
+    leader.add_workers("n1", "n2", "n3", "n4", "n5", "n6")
     leader.dispatcher.rounds.wake(everything=True)
     await leader.turn()
 

@@ -158,7 +158,7 @@ NEEDS = [
 NAMES = st.sampled_from(["n0", "n1", "n2", "n3"])
 
 
-class FleetAgreesWithALookAtAllNodes(RuleBasedStateMachine):
+class FleetMatchesFullScan(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.candidates = Candidates(Packed())
@@ -210,7 +210,7 @@ class FleetAgreesWithALookAtAllNodes(RuleBasedStateMachine):
             assert (first.name if first is not None else None) == (names[0][0] if names else None)
 
 
-TestFleetAgrees = FleetAgreesWithALookAtAllNodes.TestCase
+TestFleetAgrees = FleetMatchesFullScan.TestCase
 
 
 def test_cached_rankings_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:

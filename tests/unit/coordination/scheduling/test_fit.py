@@ -245,7 +245,7 @@ def linked(*islands: str, numa: str = "") -> Node:
     [
         pytest.param(linked("abcd", "efgh"), "abcdefgh", 4, "abcd", id="one island"),
         pytest.param(linked("abcd", "efgh"), "bcdefgh", 4, "efgh", id="the one that is whole"),
-        pytest.param(linked("abcd", "efgh"), "abefgh", 2, "ab", id="the smaller rest, so that the larger stays"),
+        pytest.param(linked("abcd", "efgh"), "abefgh", 2, "ab", id="the smaller island that fits"),
         pytest.param(linked("abcd", "efgh"), "acdefg", 3, "acd", id="the first of equals"),
         pytest.param(linked("ab", "cd", "ef"), "abdef", 4, "abef", id="two whole pairs, and none broken"),
         pytest.param(linked("ab", "cd", "ef"), "abcdef", 3, "abc", id="a pair and one more"),

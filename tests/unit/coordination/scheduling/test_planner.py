@@ -304,8 +304,8 @@ def test_anti_affinity_tag_survives_a_capacity_report() -> None:
         pytest.param({"avoid": ["n1", "n2", "big"]}, "n1", id="failed everywhere: anywhere"),
         pytest.param({"gpu_memory_above_mb": 40_000}, "big", id="ran out of memory"),
         pytest.param({"gpu_memory_above_mb": 99_000}, "n1", id="nothing is larger: anywhere"),
-        pytest.param({"avoid": ["big"], "gpu_memory_above_mb": 40_000}, "big", id="larger counts for more"),
-        pytest.param({"avoid": ["n1"], "gpu_memory_above_mb": 99_000}, "n2", id="as far as can be"),
+        pytest.param({"avoid": ["big"], "gpu_memory_above_mb": 40_000}, "big", id="memory hint takes precedence"),
+        pytest.param({"avoid": ["n1"], "gpu_memory_above_mb": 99_000}, "n2", id="only the satisfiable hint"),
     ],
 )
 def test_hints_of_failed_attempts_hold_while_any_node_could_satisfy_them(hints: dict[str, Any], node: str) -> None:
@@ -665,10 +665,8 @@ def test_preemption_chooses_the_node_where_least_work_is_lost() -> None:
     [
         pytest.param({"priority": 70}, {"priority": 90}, True, id="the gap"),
         pytest.param({"priority": 71}, {"priority": 90}, False, id="less than the gap"),
-        pytest.param({"priority": 10, "preemptible": False}, {"priority": 90}, False, id="not to be stopped"),
-        pytest.param(
-            {"priority": 10, "group": "b"}, {"priority": 90, "group": "a"}, True, id="of a group that has more"
-        ),
+        pytest.param({"priority": 10, "preemptible": False}, {"priority": 90}, False, id="not preemptible"),
+        pytest.param({"priority": 10, "group": "b"}, {"priority": 90, "group": "a"}, True, id="group with more usage"),
     ],
 )
 def test_preemption_requires_a_priority_gap_and_a_preemptible_job(

@@ -168,7 +168,7 @@ def every(fleet: Candidates, wanted: Need, scoring: RoomScoring) -> list[tuple[i
     return sorted(key(wanted, box, scoring, free) for box, free in fits if free is not None)
 
 
-class Story:
+class History:
     """A fleet that undergoes random changes."""
 
     def __init__(self, data: st.DataObject) -> None:
@@ -223,29 +223,29 @@ class Story:
 
 @given(st.data())
 def test_best_candidate_fits_after_any_history(data: st.DataObject) -> None:
-    story = Story(data)
+    history = History(data)
     for _ in range(data.draw(st.integers(1, 12))):
-        story.turn()
+        history.turn()
         if data.draw(st.integers(0, 3)) == 0:
-            story.scoring.renew(story.candidates.nodes.values())
-        for wanted in story.needs:
-            story.check(wanted)
+            history.scoring.renew(history.candidates.nodes.values())
+        for wanted in history.needs:
+            history.check(wanted)
 
 
 @given(st.data())
 def test_best_candidate_is_optimal_within_one_epoch(data: st.DataObject) -> None:
-    story = Story(data)
-    for wanted in story.needs:
-        story.scoring.arrived(wanted, data.draw(st.integers(1, 50)))
-    story.scoring.renew(story.candidates.nodes.values())
+    history = History(data)
+    for wanted in history.needs:
+        history.scoring.arrived(wanted, data.draw(st.integers(1, 50)))
+    history.scoring.renew(history.candidates.nodes.values())
     for _ in range(data.draw(st.integers(1, 12))):
-        story.turn()
-        for wanted in story.needs:
-            found = story.check(wanted)
-            fits = every(story.candidates, wanted, story.scoring)
+        history.turn()
+        for wanted in history.needs:
+            found = history.check(wanted)
+            fits = every(history.candidates, wanted, history.scoring)
             if found is not None:
                 assert (found.detour, found.cost, found.name, found.gpus) == fits[0]
-            assert [candidate.name for candidate in story.candidates.candidates(wanted)] == [
+            assert [candidate.name for candidate in history.candidates.candidates(wanted)] == [
                 name for _, _, name, _ in fits
             ]
 

@@ -39,7 +39,7 @@ def why(leader: LeaderWithWorkers, job: str = "a") -> str:
     return leader.dispatcher.why_pending(record, ahead=0)
 
 
-async def looked_round(leader: LeaderWithWorkers) -> None:
+async def wait_for_planner(leader: LeaderWithWorkers) -> None:
     """Waits until the capacity of every worker is known to the planner."""
     await leader.turn()
     async with asyncio.timeout(HUNG):
@@ -51,9 +51,9 @@ async def looked_round(leader: LeaderWithWorkers) -> None:
 
 async def test_new_worker_is_not_reported_as_silent(leader: LeaderWithWorkers) -> None:
     assert why(leader) == "no worker has asked for work yet"
-    leader.hire("w")
+    leader.add_workers("w")
     assert why(leader) == "no worker has asked for work yet", "the planner has not seen its capacity yet"
-    await looked_round(leader)
+    await wait_for_planner(leader)
     assert why(leader).startswith("fits now; jobs ahead of it are placed first; first in line")
 
 
@@ -68,25 +68,25 @@ async def test_jobs_with_the_same_reason_are_grouped_under_the_oldest(leader: Le
 
 
 async def test_worker_is_silent_after_one_lease_without_contact(leader: LeaderWithWorkers) -> None:
-    leader.hire("w", "v")
-    await looked_round(leader)
+    leader.add_workers("w", "v")
+    await wait_for_planner(leader)
     await leader.turn(LEASE)
     assert why(leader).startswith("fits now")
     await leader.turn(1)
     assert why(leader) == "all 2 known workers have been silent for longer than a lease: restart them"
-    leader.hire("w")
+    leader.add_workers("w")
     assert "silent" not in why(leader)
 
 
 async def test_reason_mentions_cordoned_and_draining_nodes(leader: LeaderWithWorkers) -> None:
-    leader.hire("v", "w", cpus=0.5)
+    leader.add_workers("v", "w", cpus=0.5)
     await leader.dispatcher.maintenance.mark("w", cordoned=True, reason="x")
-    await looked_round(leader)
+    await wait_for_planner(leader)
     assert why(leader) == (
         "fits on no node, even when idle: needs 1 core; the largest node has 0.5 on v; 1 node is cordoned or draining"
     )
     await leader.dispatcher.maintenance.mark("v", draining=True, reason="x")
-    await looked_round(leader)
+    await wait_for_planner(leader)
     assert why(leader) == "every node that asks for work is cordoned or draining: v, w"
 
 
@@ -97,17 +97,17 @@ async def test_follower_cannot_give_a_reason(leader: LeaderWithWorkers) -> None:
 
 async def test_reason_mentions_a_gang_that_cannot_be_preempted(leader: LeaderWithWorkers) -> None:
     """Other low-priority jobs are preempted, so the user of the urgent job needs an explanation."""
-    leader.hire("w", "v", cpus=1)
+    leader.add_workers("w", "v", cpus=1)
     leader.submit("gang", priority=5, requires='{"cpus":1.0,"nodes":2}')
     leader.give("gang", "w", "v")
     leader.submit("urgent", priority=95)
     leader.submit("calm", priority=20)
     leader.dispatcher.end_term()
     await leader.dispatcher.begin_term()
-    leader.hire("w", "v", cpus=1)
+    leader.add_workers("w", "v", cpus=1)
     for worker in ("w", "v"):  # report the remaining capacity
         leader.dispatcher.update_capacity(WorkerCapacity(Offer(node=worker, cpus=0), Offer(node=worker, cpus=1), 8))
-    await looked_round(leader)
+    await wait_for_planner(leader)
     assert "1 gang of lower priority runs, and gangs are never preempted" in why(leader, "urgent")
     assert "gangs are never preempted" not in why(leader, "calm"), "the priority gap is too small"
 
@@ -123,18 +123,18 @@ async def test_reason_mentions_a_job_that_is_spared_from_preemption(leader: Lead
     await leader.turn()
     await leader.dispatcher.begin_term()
     leader.dispatcher.update_capacity(WorkerCapacity(Offer(node="w", cpus=0), Offer(node="w", cpus=1), 8))
-    await looked_round(leader)
+    await wait_for_planner(leader)
     words = "1 job of lower priority has been preempted 3 times or more, and is exempt for another 10 min"
     assert words in why(leader, "urgent")
     assert "been preempted" not in why(leader, "calm"), "the priority gap is too small"
 
 
 async def frozen_beside_a_small_node(leader: LeaderWithWorkers) -> None:
-    leader.hire("frozen", cpus=16)
-    leader.hire("small")
-    await looked_round(leader)
+    leader.add_workers("frozen", cpus=16)
+    leader.add_workers("small")
+    await wait_for_planner(leader)
     leader.clock.advance(LEASE + 15_000)
-    leader.hire("small")
+    leader.add_workers("small")
     await leader.turn()
 
 
@@ -164,24 +164,24 @@ async def test_node_that_is_absent_for_an_hour_counts_as_gone(leader: LeaderWith
     await frozen_beside_a_small_node(leader)
     leader.submit("job", requires='{"node":"frozen"}')
     leader.clock.advance(ABSENT_MS)
-    leader.hire("small")
+    leader.add_workers("small")
     assert await alerts(leader) == {"fits_nowhere"}
 
 
 @pytest.mark.parametrize("mark", ["cordoned", "draining"])
 async def test_job_pinned_to_a_marked_node_waits_for_it(leader: LeaderWithWorkers, mark: str) -> None:
-    leader.hire("v", "w")
+    leader.add_workers("v", "w")
     marked: Any = {mark: True}
     await leader.dispatcher.maintenance.mark("w", reason="x", **marked)
-    await looked_round(leader)
+    await wait_for_planner(leader)
     leader.submit("job", requires='{"node":"w"}')
     assert why(leader, "job") == f"waits for node w, which is {mark}"
 
 
 async def test_new_leader_distinguishes_an_unseen_member_from_a_typo(leader: LeaderWithWorkers) -> None:
     leader.dispatcher.members = lambda: ["v", "w"]
-    leader.hire("v")
-    await looked_round(leader)
+    leader.add_workers("v")
+    await wait_for_planner(leader)
     leader.submit("member", requires='{"node":"w"}')
     leader.submit("typo", requires='{"node":"ww"}')
     assert why(leader, "member") == "waits for node w, which has not asked the leader for work yet"

@@ -51,7 +51,7 @@ async def test_inactive_job_with_a_time_limit_is_not_reaped(
     """It may be waiting for a licence or another machine. Only jobs without a limit are reaped for inactivity."""
     body = {"command": ["sleep", "20000"], **limit}
     (job,) = (await office.dispatcher.submit([body], batch=False, key="", digest=""))["ids"]
-    office.hire("v")
+    office.add_workers("v")
     await office.dispatcher.claim("v", wait_seconds=0)
     silent = [Beat(ActivityReport(job, 1, cpu_seconds=0.0, output_bytes=0), office.clock.now)]
     await office.dispatcher.heartbeat("v", silent, first=False)
