@@ -485,14 +485,14 @@ FAULTS: dict[str, Fault] = {
         "coordination/leader/dispatcher.py",
         "if not attempts or (level := self.level()) < 2:",
         "if True:",
-        "tests/unit/coordination/leader/test_away.py::test_job_resumes_if_its_node_returns_in_time",
+        "tests/unit/coordination/leader/test_absent_nodes.py::test_job_resumes_if_its_node_returns_in_time",
     ),
     "a day of training restarts after half a minute of silence": Fault(
         "0efac96",
         "coordination/leader/leases.py",
         "return max(self.lease_ms, wanted)",
         "return self.lease_ms",
-        "tests/unit/coordination/leader/test_away.py::test_leader_waits_longer_for_a_job_that_has_run_longer",
+        "tests/unit/coordination/leader/test_absent_nodes.py::test_leader_waits_longer_for_a_job_that_has_run_longer",
     ),
     "the only voter rejects writes that wait for its slow disk": Fault(
         "95646c6",
@@ -577,7 +577,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/leader/dispatcher.py",
         "items = await decide_retries(self, items)",
         "pass",
-        "tests/unit/coordination/leader/test_another_try.py::test_job_killed_for_its_memory_limit_is_not_retried",
+        "tests/unit/coordination/leader/test_retry_decisions.py::test_job_killed_for_its_memory_limit_is_not_retried",
     ),
     # Disks
     "the queue's write-ahead log grows to gigabytes": Fault(

@@ -110,7 +110,9 @@ async def test_every_attempt_gets_a_full_lease_from_a_new_leader(leader: LocalLe
     assert leases.overdue(leader.clock.now, 0) == []
     assert leases.never_started(leader.clock.now, 1_800_000) == []
     leader.clock.advance(1)
-    assert {v.lease.job for v in leases.lapsed(leader.clock.mono)} == {"b"}  # a has run for an hour, see test_absent_nodes
+    assert {v.lease.job for v in leases.lapsed(leader.clock.mono)} == {
+        "b"
+    }  # a has run for an hour, see test_absent_nodes
     assert [v.lease.job for v in leases.overdue(leader.clock.now, 0)] == ["a"]
     assert [v.lease.job for v in leases.never_started(leader.clock.now, 1_800_000)] == ["b"]
 

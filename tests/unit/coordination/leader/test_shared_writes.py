@@ -10,7 +10,7 @@ from coordination.leader.batches import MOST_ENDS, MOST_ITEMS
 from coordination.leader.dispatcher import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
-from tests.unit.coordination.leader.test_claimed_at_once import Leader, leader
+from tests.unit.coordination.leader.test_immediate_claims import Leader, leader
 
 __all__ = ["leader"]
 
