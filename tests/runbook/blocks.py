@@ -1,4 +1,4 @@
-"""Reads a runbook's fenced blocks, each with the section it stands in. Decides nothing about running them."""
+"""Parses a runbook's fenced code blocks and the sections they belong to."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Block:
 
 
 def read(path: Path) -> list[Block]:
-    """Every block, in order. Raises ValueError for a fence without a language, with an unknown one, or left open."""
+    """Return all blocks in order. Raise ValueError for an unclosed fence or a missing or unknown language."""
     found: list[Block] = []
     section, language, opened, body = "", "", 0, list[str]()
     for number, line in enumerate(path.read_text(encoding="utf-8").splitlines(), 1):
@@ -43,7 +43,7 @@ def read(path: Path) -> list[Block]:
 
 
 def sections(blocks: list[Block]) -> dict[str, list[Block]]:
-    """Section -> its blocks. Raises ValueError if two sections with blocks have one name."""
+    """Group the blocks by section. Raise ValueError if two sections with blocks have the same name."""
     grouped: dict[str, list[Block]] = {}
     for name, members in groupby(blocks, key=lambda block: block.section):
         if name in grouped:

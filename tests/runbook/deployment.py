@@ -91,7 +91,7 @@ QUIET = {
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """How a block ended, and what it printed."""
+    """The exit status and output of a block."""
 
     status: int
     output: str
@@ -104,7 +104,7 @@ class Outcome:
 
 
 class Deployment:
-    """See the module's docstring. `home` is a folder of its own; nothing is started yet."""
+    """A simulated host in the new folder `home`. Its node is not started yet."""
 
     def __init__(self, home: Path, *, name: str = NODE_ID, **settings: Any) -> None:
         self.home, self.project, self.name = home, home / "p2p-orchestrator", name
@@ -156,7 +156,7 @@ class Deployment:
     # -- the node -------------------------------------------------------------------------------------------------
 
     def start(self, *, ago: float = 0.0) -> None:
-        """Starts the node as a person does; `ago` seconds before now, by its own clocks."""
+        """Start the node from a shell, with its clocks set back by `ago` seconds."""
         self.clock.write_text(str(ago))
         command = "nohup python scripts/p2p_orchestrator.py > logs/p2p.log 2>&1 &"
         clock = {"RUNBOOK_CLOCK": str(self.clock)}
@@ -177,7 +177,7 @@ class Deployment:
         subprocess.run(["bash", "-e", "-c", command], cwd=self.project, env=self.environment, check=True)
 
     def pass_time(self, left: float = 0.0) -> None:
-        """The time until `left` seconds before now passes at once for the node, which beats on meanwhile."""
+        """Advance the running node's clocks to `left` seconds before the real time."""
         staged = self.clock.with_suffix(".new")
         staged.write_text(str(left))
         staged.replace(self.clock)
@@ -193,7 +193,7 @@ class Deployment:
         return int((self.project / "data" / self.name / "node.lock").read_text() or 0)
 
     def request(self, method: str, path: str, body: Any = None) -> tuple[int, Any]:
-        """(status, JSON body)."""
+        """Return the status and the JSON body."""
         headers = {"Content-Type": "application/json"}
         if self.token:
             headers["Authorization"] = f"Bearer {self.token}"
@@ -224,7 +224,7 @@ class Deployment:
         return str(self.order("/jobs", command=list(command), **fields)["id"])
 
     def run_for(self, seconds: float, **fields: Any) -> str:
-        """A job that was seen running, and ends so long after that. One that only sleeps may end unseen."""
+        """Submit a job that is observed running and finishes `seconds` later. A plain sleep could finish unobserved."""
         gate = self.project / f"gate-{time.monotonic_ns()}"
         job = self.submit("sh", "-c", f'until [ -e "$0" ]; do sleep 0.02; done; sleep {seconds}', str(gate), **fields)
         self.wait_for(job, "running")
@@ -236,7 +236,7 @@ class Deployment:
         return record
 
     def wait_for(self, job_id: str, *states: str) -> dict[str, Any]:
-        """The job's record once it is in one of these states."""
+        """Wait until the job is in one of `states`, and return its record."""
 
         def there() -> dict[str, Any] | None:
             record = self.job(job_id)
@@ -248,7 +248,7 @@ class Deployment:
     # -- blocks ---------------------------------------------------------------------------------------------------
 
     def run(self, block: Block) -> Outcome:
-        """Runs a block from the project's folder. Shell blocks as an argument of bash, the way that a pkill can hit."""
+        """Run a block in the project folder. A shell block is an argument of bash, so that `pkill -f` can match it."""
         if block.language == SETTINGS:
             return self._apply(block.text)
         if block.language == PYTHON:
@@ -262,7 +262,7 @@ class Deployment:
         return self._run(command)
 
     def _apply(self, text: str) -> Outcome:
-        """Settings: valid in the file of a node that starts with them and says so."""
+        """Merge a settings block into cluster.yaml, then load and print the settings to validate them."""
         self.settings |= yaml.safe_load(text)
         self.write_settings()
         check = "import sys; from config.settings import load; print(load(sys.argv[1:]))"
@@ -287,10 +287,10 @@ class Deployment:
                 output = process.communicate()[0] + f"\n(not done within {BLOCK_SECONDS:g} s)".encode()
         return Outcome(process.returncode, output.decode(errors="replace"))
 
-    # -- the end --------------------------------------------------------------------------------------------------
+    # -- cleanup -------------------------------------------------------------------------------------------------------
 
     def processes(self) -> Iterator[int]:
-        """Everything in this home, or with it in its environment: the node, its runner, jobs, shells of blocks."""
+        """Yield the pids of processes that run in this home or have it in their environment."""
         mine = str(self.home).encode()
         for folder in Path("/proc").glob("[0-9]*"):
             with contextlib.suppress(OSError):
@@ -299,10 +299,10 @@ class Deployment:
                     yield int(folder.name)
 
     def destroy(self) -> None:
-        """Ends all of it, whatever state it is in; a killed one may still be starting another."""
+        """Kill all processes of this host. Repeat until none is left, because one may be starting another."""
         deadline = time.monotonic() + HUNG
         while found := list(self.processes()):
-            assert time.monotonic() < deadline, f"these do not die: {found}"
+            assert time.monotonic() < deadline, f"these processes did not exit: {found}"
             for pid in found:
                 with contextlib.suppress(OSError):
                     os.kill(pid, signal.SIGKILL)
@@ -310,7 +310,7 @@ class Deployment:
 
 
 def _cheap_kinds() -> dict[str, Any]:
-    """The shipped kinds, with the same rules, whose jobs take a moment and no computing."""
+    """Return the shipped job kinds with their commands replaced by a short sleep."""
     body: dict[str, Any] = yaml.safe_load((ROOT / "config/jobs.yaml").read_text())
     for kind in body["kinds"].values():
         if "command" in kind:

@@ -31,7 +31,7 @@ VOTERS = ("box-1", "box-2", "box-3")
 
 
 class Box(Deployment):
-    """One of a fleet. Nothing of it is started yet."""
+    """A host of a fleet. Its node is not started yet."""
 
     def __init__(self, fleet: Path, name: str) -> None:
         super().__init__(fleet / name, name=name)
@@ -39,7 +39,7 @@ class Box(Deployment):
             "cluster": dict(QUICK),
             "queue": {},
             "health": {},
-        }  # not ten beats a second
+        }  # default heartbeat and health intervals
         self.write_settings()
 
     @property
@@ -72,7 +72,7 @@ class Box(Deployment):
             return False
 
     def page(self, path: str) -> bytes:
-        """Empty if it is refused."""
+        """Return the response body, or b"" for an HTTP error."""
         asked = urllib.request.Request(self.url + path, headers={"Authorization": f"Bearer {self.token}"})
         try:
             with urllib.request.urlopen(asked, timeout=HUNG) as answer:
@@ -82,7 +82,7 @@ class Box(Deployment):
                 return b""
 
     def status(self) -> dict[str, Any]:
-        """Empty if it does not answer."""
+        """Return the node's status, or {} if it does not respond."""
         with contextlib.suppress(OSError, ValueError):
             code, told = self.request("GET", "/status?consistency=stale")
             if code == 200:
@@ -91,7 +91,7 @@ class Box(Deployment):
 
 
 class Fleet:
-    """`boxes` box-1 to box-4; the first three are the cluster, the fourth is there for whoever needs one more."""
+    """Hosts box-1 to box-4. The first three form the cluster, and the fourth is a spare."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -109,7 +109,7 @@ class Fleet:
             box.token = token
 
     def wipe(self, *names: str) -> None:
-        """Stopped, and nothing left of their data."""
+        """Stop these hosts and delete their data."""
         for name in names:
             box = self[name]
             if box.running:
@@ -121,21 +121,21 @@ class Fleet:
             box.home.mkdir(exist_ok=True)
 
     def quick(self) -> None:
-        """As at the beginning, whatever a page's settings were."""
+        """Restore the initial fast settings after a page has changed them."""
         for box in self.boxes.values():
             box.settings["cluster"] = dict(QUICK)
             box.settings["priority"] = 0
             box.write_settings()
 
     def settle(self, *names: str, peers: tuple[str, ...] = VOTERS, **settings: Any) -> None:
-        """The file that the page has on every box, with addresses that can be dialled here."""
+        """Write the page's cluster.yaml and token to the hosts, with local peer addresses."""
         for box in [self[name] for name in names] or self.boxes.values():
             box.settings |= {**CONTENT, "peers": [self[peer].address for peer in peers], **settings}
             box.write_settings()
             box.put_token()
 
     def heal(self) -> Fleet:
-        """Three voters, all well; a fourth box is not part of it any more."""
+        """Restore three healthy voters and stop the spare host."""
         for box in self.alive():
             os.kill(box.node_pid, signal.SIGCONT)
         spare = self["box-4"]
@@ -148,7 +148,7 @@ class Fleet:
         return self.wait_voters(*VOTERS)
 
     def wait_voters(self, *names: str) -> Fleet:
-        """Waits until these are the voters, by the word of each of them, and all follow one leader."""
+        """Wait until each of these nodes reports them as the voters and all follow one leader."""
 
         def agreed() -> bool:
             said = [self[name].status() for name in names]
@@ -171,11 +171,11 @@ class Fleet:
         return [box for box in self.boxes.values() if box.running]
 
     def lead(self, name: str) -> None:
-        """Has this box lead."""
+        """Make this host the leader."""
 
         def leads() -> bool:
-            """A leader that has just been elected does not know yet that the other is well, and where every core is
-            wanted another one may be elected at any moment: then it is asked anew."""
+            """Retry the transfer, because a new leader may not yet know that the target is healthy, and a loaded
+            machine can cause an election at any time."""
             if self.leader.name != name:
                 self.here.request("POST", "/admin/leadership/transfer", {"to": name})
             return all(box.status().get("leader_id") == name for box in self.alive())
@@ -192,7 +192,7 @@ class Fleet:
         return done
 
     def events(self) -> str:
-        """coordination.log of every box."""
+        """Return the coordination.log of all hosts, concatenated."""
         logs = [box.project / "logs/coordination.log" for box in self.boxes.values()]
         return "".join(log.read_text() for log in logs if log.exists())
 
@@ -212,6 +212,6 @@ def fleet_in(folder: Path) -> Iterator[Fleet]:
 
 @pytest.fixture(scope="module")
 def shared_fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Fleet]:
-    """Started once, by the first `heal`."""
+    """A fleet for the whole module. The first `heal` starts it."""
     with fleet_in(tmp_path_factory.mktemp("fleet")) as fleet:
         yield fleet

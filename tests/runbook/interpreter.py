@@ -1,12 +1,11 @@
-"""The ``python`` of boxes and checkouts, without the start of an interpreter: that takes longer than most of what it is
-asked.
+"""A fast ``python`` for the simulated hosts. Starting a real interpreter takes longer than most commands do.
 
-One process (``python -m tests.runbook.interpreter NAME …``) imports what a node, ``p2pctl`` and the operators' API
-import. Each Python that is started there is a fork of it, with the streams, the environment and the folder of whoever
-started it. `CLIENT` asks, waits, and ends as the fork does. Nodes have their own words in ``ps``, for ``pkill -f``.
+A fork server (``python -m tests.runbook.interpreter NAME …``) imports the modules of a node, ``p2pctl`` and the
+operators' API. Each Python on a host is a fork of it, with the caller's streams, environment and directory. `CLIENT`
+requests the fork, waits for it and exits with its status. Nodes set their own command line, for ``pkill -f``.
 
-The forks have two faults to give: their clocks are set back by the seconds in the file that RUNBOOK_CLOCK names, and
-while there is a file ``sick`` in the home, asking how full a disk is fails with EIO, as on a disk that is dying.
+Two faults can be injected. The clocks are set back by the seconds in the file that RUNBOOK_CLOCK names, and while a
+file ``sick`` exists in the home, querying disk usage fails with EIO, as on a failing disk.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ from tests.support.patience import HUNG
 
 MOST_BYTES = 128 << 10
 NODE = "p2p_orchestrator.py"
-# `_socket`, for `socket` takes as long to import as all the rest.
+# Uses `_socket`, because importing `socket` would double the startup time.
 CLIENT = """#!{python} -ISs
 import _socket, array, marshal, os, sys
 door = _socket.socket(_socket.AF_UNIX, _socket.SOCK_SEQPACKET)
@@ -62,7 +61,7 @@ exec "{folder}/fork" "$@"
 
 
 def install(folder: Path) -> None:
-    """Puts ``python`` and ``p2pctl`` into this folder."""
+    """Install ``python`` and ``p2pctl`` in this folder."""
     python = PYTHON.format(python=sys.executable, folder=folder)
     order = f'#!/bin/sh\nexec "{folder}/fork" -m p2p "$@"\n'
     for name, text in (("fork", client()), ("python", python), ("p2pctl", order)):
@@ -72,8 +71,8 @@ def install(folder: Path) -> None:
 
 @functools.cache
 def client() -> str:
-    """The program that asks for a fork. All processes that run tests together have them from one, which ends with the
-    process that has started them all."""
+    """Start the fork server and return the client's source. All processes of a test run share one server, which exits
+    with the process that started them."""
     name = f"p2p-runbook-{forked.RUN}"
     until = os.getppid() if "PYTEST_XDIST_WORKER" in os.environ else os.getpid()
     subprocess.run(
@@ -87,11 +86,11 @@ def client() -> str:
     return CLIENT.format(python=sys.executable, name=f"\0{name}")
 
 
-# -- the other side ----------------------------------------------------------------------------------------------------
+# -- the fork server ---------------------------------------------------------------------------------------------------
 
 
 def _set_back() -> None:
-    """The clocks of a fork that RUNBOOK_CLOCK is set for."""
+    """Patch the clocks to run behind in forks that have RUNBOOK_CLOCK set."""
     now, clock, last = time.time_ns, time.clock_gettime_ns, [0]
 
     def back() -> int:
@@ -118,7 +117,7 @@ def _sicken() -> None:
 
 
 def _take_time() -> None:
-    """What the doctor calls hung after seconds may be a machine that has much to do."""
+    """Lengthen the doctor's timeouts, so that a busy machine is not reported as hung."""
     from p2p.cli import doctor
     from p2p.cli.doctor import asking, machine
 
@@ -127,8 +126,8 @@ def _take_time() -> None:
 
 
 def _serve(listener: socket.socket, until: ProcessHandle) -> list[str] | None:
-    """Returns in each fork with its words, and at last with None: the process behind `until` has ended."""
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # nobody waits for those who wait for the forks
+    """Return the arguments in each fork. In the server, return None once the process `until` has exited."""
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # reap the supervisors of the forks automatically
     while True:
         if first_ready([until, listener.fileno()]) is until:
             return None
@@ -144,23 +143,23 @@ def _begun(door: socket.socket) -> list[str]:
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     asked, streams, _, _ = socket.recv_fds(door, MOST_BYTES, 3)
     if not asked:
-        os._exit(0)  # it was killed before it could say what it wants
+        os._exit(0)  # the client was killed before it sent its request
     if process := os.fork():
         for stream in streams:
-            os.close(stream)  # whoever reads the other end waits for the last to close it
+            os.close(stream)  # readers see EOF only after the last copy is closed
         code = os.waitstatus_to_exitcode(os.waitpid(process, 0)[1])
-        with contextlib.suppress(OSError):  # nobody waits for it any more
+        with contextlib.suppress(OSError):  # the client has gone
             door.send(b"%d" % code)
         os._exit(0)
     door.close()
     for number, stream in enumerate(streams):
         os.dup2(stream, number)
         os.close(stream)
-    # Anew, for a stream remembers whether it can be wound back.
+    # Reopen the streams, because they cache whether they are seekable.
     sys.stdin, sys.stdout = open(0, closefd=False), open(1, "w", closefd=False)  # noqa: SIM115
     sys.stderr = open(2, "w", buffering=1, errors="backslashreplace", closefd=False)  # noqa: SIM115
     (client, *words), environment, folder = marshal.loads(asked)
-    if not words[0].endswith(NODE):  # whose jobs are to be processes
+    if not words[0].endswith(NODE):  # a node's jobs must be real processes
         sys.executable = f"{os.path.dirname(client)}/python"  # noqa: PTH120
     os.chdir(folder)
     os.environ.clear()
@@ -169,7 +168,7 @@ def _begun(door: socket.socket) -> list[str]:
 
 
 def _run(words: list[str]) -> int:
-    """As ``python WORDS`` would."""
+    """Run the equivalent of ``python WORDS``."""
     if words[0].endswith(NODE):
         from p2p.main import main as node
 

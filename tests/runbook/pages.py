@@ -18,7 +18,7 @@ PREAMBLE = blocks.read(ROOT / "docs/runbooks/index.md")[0].text
 
 
 class Place(Protocol):
-    """Where blocks are run: one host, or a fleet."""
+    """A target for running blocks: one host, or a fleet."""
 
     def run(self, block: Block) -> Outcome: ...
 

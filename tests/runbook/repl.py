@@ -1,7 +1,7 @@
-"""The prompt of ``python -m asyncio``, fed with a file: ``python repl.py FILE``.
+"""The prompt of ``python -m asyncio``, fed from a file: ``python repl.py FILE``.
 
-A block goes in line by line, as a paste does, so one that a prompt would misread (no empty line after a loop) fails
-here too. The first error ends it with exit status 1; the prompt itself would go on and hide it.
+Lines are entered one by one, as when pasting, so a block that a prompt would misread (no empty line after a loop) fails
+here too. Unlike a real prompt, it exits with status 1 at the first error.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class Prompt(code.InteractiveConsole):
         raise SystemExit(1)
 
     async def feed(self, line: str) -> bool:
-        """Whether the statement goes on in the next line."""
+        """Enter a line, and return whether the statement continues on the next one."""
         more = self.push(line)
         if self.statement is not None:
             result = types.FunctionType(self.statement, self.locals)()
@@ -49,5 +49,5 @@ async def main(path: Path) -> None:
 
 
 if __name__ == "__main__":
-    sys.path[0] = ""  # as at a prompt: modules are found from the folder it was started in
+    sys.path[0] = ""  # as at a prompt, import from the current directory
     asyncio.run(main(Path(sys.argv[1])))

@@ -37,7 +37,7 @@ def scene(section: str, **settings: Any) -> Callable[[Scene], Scene]:
     return register
 
 
-# -- troubles ---------------------------------------------------------------------------------------------------------
+# -- faults ------------------------------------------------------------------------------------------------------------
 
 
 def run_jobs(d: Deployment, n: int, *command: str, **fields: Any) -> list[str]:
@@ -49,7 +49,7 @@ def run_jobs(d: Deployment, n: int, *command: str, **fields: Any) -> list[str]:
 
 @contextmanager
 def leap(d: Deployment, left: float = 0.0, *, watchers: tuple[str, ...] = ("health_monitor",)) -> Iterator[None]:
-    """Time passes. In that moment nobody has beaten yet, so who looks for the silent looks when the body is through."""
+    """Advance the clock. The `watchers` are stopped during the body, because all heartbeats look overdue at first."""
     for name in watchers:
         d.order(f"/daemons/{name}/stop")
     d.pass_time(left)
@@ -59,7 +59,7 @@ def leap(d: Deployment, left: float = 0.0, *, watchers: tuple[str, ...] = ("heal
 
 
 def stick(d: Deployment, n: int = 2, *, ago: float = 2 * HOUR, left: float = 0.0) -> list[str]:
-    """Jobs that have run for two hours without a sign of life, beside one that computes. Starts the node if need be."""
+    """Return `n` jobs that have been inactive for two hours, beside an active one. Start the node if needed."""
     if not d.ready():
         d.start(ago=ago)
     before = {job["id"] for job in d.ask("/jobs?state=running")["jobs"]}
@@ -67,7 +67,7 @@ def stick(d: Deployment, n: int = 2, *, ago: float = 2 * HOUR, left: float = 0.0
     jobs = run_jobs(d, n, *SILENT, requires={"cpus": 0.1})
     wait_until(
         lambda: all(d.job(job).get("last_sign_of_life_seconds", 0) > 0.2 for job in jobs)
-    )  # a sleeper's start is one
+    )  # starting counts as activity
 
     def told() -> bool:
         reasons = {job["id"]: job["reason"] for job in d.ask("/work_queue/stuck?threshold_seconds=3600")["jobs"]}
@@ -87,7 +87,7 @@ def fail(d: Deployment, n: int, error: str = "CUDA error: out of memory") -> lis
 
 
 def vanish(d: Deployment, worker: str, n: int = 1) -> list[str]:
-    """A worker from elsewhere that claims jobs and is never heard of again."""
+    """Simulate a remote worker that claims `n` jobs and then disappears."""
     jobs = [d.submit(*SILENT, requires={"cpus": 1, "labels": {"zone": worker}}) for _ in range(n)]
     room = {"cpus": 64, "memory_mb": 64_000, "disk_mb": 64_000, "labels": {"zone": worker}}
     claimed: set[str] = set()
@@ -102,12 +102,12 @@ def vanish(d: Deployment, worker: str, n: int = 1) -> list[str]:
 
 
 def unsuitable(d: Deployment, n: int) -> list[str]:
-    """Jobs that no node here can run."""
+    """Submit jobs that fit on no node."""
     return [d.submit(*SILENT, requires={"labels": {"zone": "moon"}}) for _ in range(n)]
 
 
 def assert_released(d: Deployment, jobs: list[str], reason: str) -> None:
-    """Back in the queue with no attempt spent, then taken again; the abandoned attempt is fenced off."""
+    """Assert that the jobs were requeued without a failure and claimed again, and that the old attempts are fenced."""
     for job in jobs:
         steps = d.wait_for(job, "running", "pending")["history"]
         back = [step for step in steps if step["state"] == "pending"][-1]
@@ -124,7 +124,7 @@ def loops(d: Deployment) -> dict[str, Any]:
 
 
 class Restart:
-    """What was before a restart, and must be true after it."""
+    """Records the state before a restart, for `check` to compare afterwards."""
 
     def __init__(self, d: Deployment) -> None:
         self.d = d
@@ -134,7 +134,7 @@ class Restart:
         self.node = d.node_pid
 
     def check(self) -> None:
-        """Another node process, and the same process of the job, in its first attempt, under the new node."""
+        """Assert that a new node process has adopted the same job process, still in its first attempt."""
         assert self.d.ready()
         assert self.d.node_pid != self.node
         assert not Path(f"/proc/{self.node}").exists() or "State:\tZ" in Path(f"/proc/{self.node}/status").read_text()
@@ -391,11 +391,11 @@ def forget_silent_workers(d: Deployment) -> Steps:
             record = d.job(job)
             assert (record["state"], record["failed_attempts"]) == ("pending", 0)
             assert d.request("POST", "/worker/complete", {"id": job, "attempt": 1, "worker": NODE_ID})[0] == 409
-    assert d.job(mine)["attempt"] == 1, "a worker that is heard of keeps its jobs"
+    assert d.job(mine)["attempt"] == 1, "a live worker keeps its jobs"
 
 
 def fresh(d: Deployment) -> bool:
-    """The node's own worker has been heard of since the time passed."""
+    """Return whether the node's own worker has sent a heartbeat since the clock was advanced."""
     heard = {worker["node"]: worker["last_heartbeat"] for worker in d.queue()["workers"]}
     oldest = min((at for node, at in heard.items() if node != NODE_ID), default=0)
     return heard.get(NODE_ID, 0) - oldest > 300
@@ -498,7 +498,7 @@ def job_reaper(d: Deployment) -> Steps:
     assert not loops(d)["JobReaperLoop"]["running"]
     yield RELEASED
     wait_until(lambda: loops(d)["JobReaperLoop"]["running"])
-    assert (d.job(healthy)["state"], d.job(healthy)["attempt"]) == ("running", 1), "old is not stuck"
+    assert (d.job(healthy)["state"], d.job(healthy)["attempt"]) == ("running", 1), "a long-running job is not stuck"
 
 
 @scene("The worker's pull loop")
@@ -551,7 +551,7 @@ def timeouts(d: Deployment) -> Steps:
 
 @scene("Monitoring")
 def monitoring(d: Deployment) -> Steps:
-    """The block writes the script and runs it; the crontab line beside it is then run as cron would."""
+    """The block writes and runs the script. The crontab line beside it is then run as cron would run it."""
     d.start()
     done = yield RELEASED
     assert done.output == ""

@@ -1,7 +1,7 @@
-"""For every section of DAEMON_FAILURE_RECOVERY.md: the trouble it is about, and what must be true after its blocks.
+"""The scenes of DAEMON_FAILURE_RECOVERY.md. See `scenes`.
 
-A daemon dies of what the operating system tells it: while a file stands in the home, asking for the free space of the
-data directory fails with EIO, as it does on a disk that is dying. The health monitor does not survive that.
+A daemon is crashed by a real system error: while the file ``sick`` exists in the home, querying the free space of the
+data directory fails with EIO, which kills the health monitor.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ def sick(d: Deployment) -> Path:
 
 
 def fail(d: Deployment) -> Path:
-    """The health monitor dies until it is given up."""
+    """Crash the health monitor until the supervisor stops restarting it."""
     file = sick(d)
     wait_until(lambda: daemon(d, "health_monitor")["state"] == "failed")
     return file
@@ -60,7 +60,7 @@ def list_the_daemons(d: Deployment) -> Steps:
 
 
 def restarts_logged(d: Deployment) -> int:
-    """Of the health monitor; the log has them a moment after ``/daemons``."""
+    """Count the health monitor's restarts in the log, which lags slightly behind ``/daemons``."""
     log = d.project / "logs/coordination.log"
     return log.read_text().count("DAEMON_RESTARTED daemon=health_monitor") if log.exists() else 0
 
@@ -153,7 +153,7 @@ def node_hangs(d: Deployment) -> Steps:
     old = d.node_pid
     os.kill(old, signal.SIGSTOP)
     with socket.create_connection(("127.0.0.1", d.port), 5):
-        pass  # the kernel still takes connections for it
+        pass  # the kernel still accepts its connections
     done = yield
     assert str(old) in done.output
     yield

@@ -1,4 +1,4 @@
-"""For every section of P2P_LEADER_FAILOVER.md: its situation, and what must be true after each block. See `scenes`."""
+"""The scenes of P2P_LEADER_FAILOVER.md. See `scenes`."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""For every section of CLUSTER_GPU_STUCK.md: the trouble it is about, and what must be true after each of its blocks.
+"""The scenes of CLUSTER_GPU_STUCK.md. See `scenes`.
 
-The GPUs are two of a recording, which a scene changes under the node's eyes; everything else is real.
+The two GPUs come from a recording, which scenes modify while the node runs. Everything else is real.
 """
 
 from __future__ import annotations
@@ -45,11 +45,11 @@ def scene(section: str) -> Callable[[Scene], Scene]:
     return register
 
 
-# -- troubles ---------------------------------------------------------------------------------------------------------
+# -- faults ------------------------------------------------------------------------------------------------------------
 
 
 def begin(d: Deployment, *, ago: float = 0.0) -> None:
-    """A node with the GPUs of the recording, all of them idle and nobody's."""
+    """Start a node with the recorded GPUs, all idle and free."""
     config = d.project / "config"
     shutil.copy(ROOT / "tests/data/nvml/two_h100.json", config / "gpus.json")
     (config / "resources.yaml").write_text(yaml.safe_dump({"cpus": 16, "memory_mb": 16_000, "fixture": "gpus.json"}))
@@ -91,7 +91,7 @@ def log(d: Deployment) -> str:
 
 @contextlib.contextmanager
 def process(d: Deployment, **marks: str) -> Iterator[subprocess.Popen[bytes]]:
-    """One that lives on the machine, and would hold a GPU."""
+    """Start a process for the recording to list as holding a GPU."""
     environment = {"PATH": os.environ["PATH"], **marks}
     with subprocess.Popen(
         [sys.executable, "-c", HOLD], env=environment, stdout=subprocess.PIPE, start_new_session=True
@@ -105,7 +105,7 @@ def process(d: Deployment, **marks: str) -> Iterator[subprocess.Popen[bytes]]:
 
 
 def idle_job(d: Deployment, does: str = "exec sleep 600") -> str:
-    """Twenty minutes ago it began to wait for its GPU, and has said nothing since; another job works."""
+    """Return a GPU job that has been inactive for twenty minutes, beside an active job."""
     begin(d, ago=1_200)
     script = f"echo started; echo 'waiting for rank 3' >&2; {does}"
     job = run_jobs(d, 1, "sh", "-c", script, requires={"gpus": 1, "cpus": 1})[0]

@@ -1,5 +1,4 @@
-"""For every section of MODEL_DISTRIBUTION_TROUBLESHOOTING.md: its situation, and what must be true after each block.
-See `scenes`."""
+"""The scenes of MODEL_DISTRIBUTION_TROUBLESHOOTING.md. See `scenes`."""
 
 from __future__ import annotations
 
@@ -27,14 +26,14 @@ def scene(section: str) -> Callable[[Callable[[Fleet], Steps]], Callable[[Fleet]
 
 
 def train(f: Fleet, text: str) -> None:
-    """What the page promotes."""
+    """Write the checkpoint that the page promotes."""
     folder = f.here.project / "checkpoints/best"
     folder.mkdir(parents=True, exist_ok=True)
     (folder / "weights").write_text(text)
 
 
 def put(f: Fleet, text: str, *flags: str, name: str = "models/best", via: str = "box-1") -> dict[str, Any]:
-    """Another version; the newest of the name."""
+    """Upload a new version and return its record."""
     train(f, text)
     words = " ".join(("--kind model --tag promoted", *flags))
     f.here.shell(f"P2P_URL={f[via].url} p2pctl files put checkpoints/best {name} {words}")

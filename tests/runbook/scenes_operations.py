@@ -1,5 +1,4 @@
-"""For every section of P2P_ORCHESTRATOR_OPERATIONS.md: its situation, and what must be true after each block. See
-`scenes`."""
+"""The scenes of P2P_ORCHESTRATOR_OPERATIONS.md. See `scenes`."""
 
 from __future__ import annotations
 
@@ -20,7 +19,7 @@ from tests.support.nodes import ROOT, free_port, wait_until
 SCENES: dict[str, Callable[[Fleet], Steps]] = {}
 PAGE = Page(ROOT / "docs/runbooks/P2P_ORCHESTRATOR_OPERATIONS.md")
 RESET = "Reset a node's journal"  # has no scene, because two other scenes run its block
-UNHEALED = {"Start a cluster", "Two-node clusters"}  # sections that begin with nothing
+UNHEALED = {"Start a cluster", "Two-node clusters"}  # sections that start without a cluster
 
 
 def scene(section: str) -> Callable[[Callable[[Fleet], Steps]], Callable[[Fleet], Steps]]:
@@ -33,7 +32,7 @@ def scene(section: str) -> Callable[[Callable[[Fleet], Steps]], Callable[[Fleet]
 
 
 def rows(output: str) -> dict[str, list[str]]:
-    """The lines of a table by their first word; the first of each counts."""
+    """Index the lines of a table by their first word, keeping the first match."""
     found: dict[str, list[str]] = {}
     for line in output.splitlines():
         if line.strip():
@@ -48,7 +47,7 @@ def running_job(f: Fleet, box: str) -> str:
 
 
 def assert_untouched(f: Fleet, job: str) -> None:
-    """It runs in its first attempt, and its worker has taken it up."""
+    """Assert that the job is still in its first attempt and that its worker has adopted it."""
 
     def taken_up() -> bool:
         record = f.here.job(job)
@@ -337,7 +336,7 @@ def back_up(f: Fleet) -> Steps:
     f.lead("box-1")
     done = yield
     assert "backup 1 in" in done.output, done.output
-    # Every voter is gone, and this is what is left.
+    # Restore from the backup after losing every voter.
     backup = f.here.home / "p2p-backup"
     f.wipe(*VOTERS)
     box = f["box-3"]

@@ -1,4 +1,4 @@
-"""Runs docs/runbooks/DAEMON_FAILURE_RECOVERY.md: every block, in its section's trouble, on a real node."""
+"""Runs every block of docs/runbooks/DAEMON_FAILURE_RECOVERY.md in its section's situation, on a real node."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PAGE = pages.Page(ROOT / "docs/runbooks/DAEMON_FAILURE_RECOVERY.md")
 
 @pytest.fixture(scope="module")
 def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployment]:
-    """A box whose node serves the whole page."""
+    """A host whose node is shared by the whole page."""
     deployment = Deployment(tmp_path_factory.mktemp("daemons") / "home")
     try:
         deployment.start()
@@ -29,7 +29,7 @@ def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Deployment]:
 
 @pytest.fixture
 def box(one: Deployment) -> Deployment:
-    """The same, with every daemon running and nothing to do."""
+    """The shared host, with every daemon running and an empty queue."""
     one.order("/work_queue/clear", include_running=True)
     for name, told in one.ask("/daemons").items():
         if told["state"] != "running":
@@ -58,10 +58,10 @@ def test_every_scene_has_its_section() -> None:
     assert set(SCENES) == set(PAGE.sections)
 
 
-def test_the_page_is_sound() -> None:
+def test_page_follows_the_runbook_rules() -> None:
     PAGE.check()
 
 
-def test_the_page_tells_of_every_daemon_and_no_other() -> None:
+def test_page_lists_exactly_the_existing_daemons() -> None:
     table = PAGE.text.partition("| Daemon | Purpose |")[2].partition("\n\n")[0]
     assert set(re.findall(r"^\| `(\w+)` \|", table, re.MULTILINE)) == {str(daemon) for daemon in DaemonType}

@@ -1,4 +1,4 @@
-"""The executor itself: it can fail, and its `pkill` and `ssh` do to a careless block what the real ones do."""
+"""The block executor detects failures, and its `pkill` and `ssh` treat a careless block as the real ones do."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def stand_in(box: Deployment) -> subprocess.Popen[bytes]:
     return subprocess.Popen(command, env=box.environment)
 
 
-# -- it can fail --------------------------------------------------------------------------------------------------
+# -- failures ----------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -80,13 +80,13 @@ def test_a_wrong_python_block_fails(box: Deployment, text: str, sentence: str) -
     assert sentence in done.output
 
 
-def test_a_failed_block_is_told_with_its_place_and_output(box: Deployment) -> None:
+def test_failed_block_is_reported_with_its_location_and_output(box: Deployment) -> None:
     block = Block("bash", "echo why; false\n", "a section", 42)
     with pytest.raises(AssertionError, match=r"line 42, in 'a section': exit status 1\n(?s:.*)why"):
         box.run(block).check(block)
 
 
-def test_a_block_that_never_ends_fails(box: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hung_block_times_out(box: Deployment, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(deployment, "BLOCK_SECONDS", 0.3)
     done = shell(box, "sleep 600")
     assert done.status != 0
@@ -108,7 +108,7 @@ def test_a_python_block_may_await_and_echoes_values_as_a_prompt_does(box: Deploy
         ("    text\n1. item\n   ```\n   ls\n   ```\n", "not ''"),
     ],
 )
-def test_a_fence_that_nobody_would_run_is_an_error(tmp_path: Path, text: str, sentence: str) -> None:
+def test_unclosed_fence_or_unknown_language_is_an_error(tmp_path: Path, text: str, sentence: str) -> None:
     page = tmp_path / "page.md"
     page.write_text(text)
     with pytest.raises(ValueError, match=sentence):
@@ -121,7 +121,7 @@ def test_blocks_know_their_section_and_line(tmp_path: Path) -> None:
     assert [(b.language, b.section, b.line) for b in blocks.read(page)] == [("bash", "A", 3), ("python", "B", 7)]
 
 
-# -- the trap -------------------------------------------------------------------------------------------------------
+# -- pkill and ssh -----------------------------------------------------------------------------------------------------
 
 
 def test_a_plain_pkill_over_ssh_kills_its_own_shell(box: Deployment) -> None:
@@ -135,7 +135,7 @@ def test_a_plain_pkill_kills_the_shell_that_was_given_the_block(box: Deployment)
     assert "survived" not in done.output
 
 
-def test_brackets_in_the_pkill_alone_do_not_help_if_the_start_stands_beside_it(box: Deployment) -> None:
+def test_bracketed_pkill_still_matches_a_start_command_in_the_same_line(box: Deployment) -> None:
     command = "pkill -f '[p]2p_orchestrator'; python scripts/p2p_orchestrator.py --help"
     done = shell(box, f'ssh gpu-box-2 "{command}" || echo "status $?"')
     assert done.output == f"status {LOST_CONNECTION}\n"
@@ -151,7 +151,7 @@ def test_with_brackets_in_both_the_shell_survives_and_the_node_does_not(box: Dep
 
 
 def test_pkill_leaves_the_nodes_of_other_deployments_alone(box: Deployment, tmp_path: Path) -> None:
-    other = Deployment(tmp_path / "home2")  # its home begins with the name of ours
+    other = Deployment(tmp_path / "home2")  # its home has our home's path as a prefix
     try:
         theirs, ours = stand_in(other), stand_in(box)
         assert shell(box, "pkill -f '[p]2p_orchestrator'").status == 0
@@ -164,13 +164,13 @@ def test_pkill_leaves_the_nodes_of_other_deployments_alone(box: Deployment, tmp_
         other.destroy()
 
 
-def test_pkill_sends_the_signal_it_is_told(box: Deployment) -> None:
+def test_pkill_sends_the_given_signal(box: Deployment) -> None:
     node = stand_in(box)
     assert shell(box, "pkill -KILL -f '[p]2p_orchestrator'").status == 0
     assert node.wait(HUNG) == -9
 
 
-def test_ssh_runs_in_the_home_and_hands_on_output_and_status(box: Deployment) -> None:
+def test_ssh_runs_in_the_home_and_passes_on_output_and_status(box: Deployment) -> None:
     done = shell(box, 'ssh -o BatchMode=yes gpu-box-2 "pwd; exit 7" || echo "status $?"')
     assert done.output.split("\n")[:2] == [str(box.home), "status 7"]
 

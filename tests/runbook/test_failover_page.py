@@ -22,5 +22,5 @@ def test_every_scene_has_its_section() -> None:
     assert set(scenes_failover.SCENES) == set(PAGE.sections)
 
 
-def test_the_page_is_sound() -> None:
+def test_page_follows_the_runbook_rules() -> None:
     PAGE.check()

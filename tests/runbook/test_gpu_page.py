@@ -1,4 +1,4 @@
-"""Runs docs/runbooks/CLUSTER_GPU_STUCK.md: every block, in its section's trouble, on a real node with recorded GPUs."""
+"""Runs every block of docs/runbooks/CLUSTER_GPU_STUCK.md on a real node with recorded GPUs."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ def test_every_scene_has_its_section() -> None:
     assert set(SCENES) == set(PAGE.sections)
 
 
-def test_the_page_is_sound() -> None:
+def test_page_follows_the_runbook_rules() -> None:
     PAGE.check()
 
 
-def test_the_page_knows_every_fatal_xid_and_no_other() -> None:
+def test_page_lists_exactly_the_fatal_xids() -> None:
     table = PAGE.text.partition("| Reason | Cause and remedy |")[2].partition("\n\n")[0]
     named = {int(number) for row in table.splitlines() for number in re.findall(r"(?<!\d)(\d{2,3})(?!\d)", row)}
     assert named == set(FATAL_XIDS)

@@ -1,5 +1,4 @@
-"""Runs docs/runbooks/MODEL_DISTRIBUTION_TROUBLESHOOTING.md: every block, in its section's situation, on three real
-nodes."""
+"""Runs every block of docs/runbooks/MODEL_DISTRIBUTION_TROUBLESHOOTING.md on three real nodes."""
 
 from __future__ import annotations
 
@@ -23,5 +22,5 @@ def test_every_scene_has_its_section() -> None:
     assert set(scenes_models.SCENES) == set(PAGE.sections)
 
 
-def test_the_page_is_sound() -> None:
+def test_page_follows_the_runbook_rules() -> None:
     PAGE.check()

@@ -26,5 +26,5 @@ def test_every_scene_has_its_section() -> None:
     assert set(SCENES) == set(ORDER)
 
 
-def test_the_page_is_sound() -> None:
+def test_page_follows_the_runbook_rules() -> None:
     PAGE.check()

@@ -1,4 +1,4 @@
-"""The operators' Python API, name by name: beside a node in another process, and inside one."""
+"""Every call of the operators' Python API, from outside a node's process and from inside it."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ IMPORTS = [
 
 @pytest.fixture
 def box(start_node: Callable[..., NodeProcess], monkeypatch: pytest.MonkeyPatch) -> NodeProcess:
-    """A node in another process, which fills no queue by itself, and this process beside it."""
+    """A node in another process with its populator off. P2P_URL points to it."""
     node = start_node("--no-populate", "--jobs-file", str(ROOT / "config/jobs.yaml"), **QUICK)
     monkeypatch.setenv("P2P_URL", node.url)
     return node
@@ -59,7 +59,7 @@ def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
 
 @pytest.fixture
 def used(one: NodeProcess, monkeypatch: pytest.MonkeyPatch) -> NodeProcess:
-    """A node on which others have left their traces, for what does not mind them."""
+    """A shared node, for tests that tolerate state left by earlier ones."""
     monkeypatch.setenv("P2P_URL", one.url)
     get_work_queue().clear_all(include_running=True)
     return one
@@ -70,10 +70,10 @@ def test_both_import_paths_give_the_same_module(historical: str, canonical: str)
     assert importlib.import_module(historical) is importlib.import_module(canonical)
 
 
-# -- beside a node, inside a running event loop -----------------------------------------------------------------------
+# -- outside a node, in a running event loop ---------------------------------------------------------------------------
 
 
-async def test_the_queue_answers_name_by_name(box: NodeProcess) -> None:
+async def test_queue_results_support_attribute_and_key_access(box: NodeProcess) -> None:
     q = get_work_queue()
     stats = q.get_stats()
     for name in ("pending", "in_progress", "completed_hour", "failed_hour", "oldest_item_age_seconds"):
@@ -94,7 +94,7 @@ async def test_the_queue_answers_name_by_name(box: NodeProcess) -> None:
     assert q.cancel_job(job).state == "cancelled"
 
 
-async def test_counts_and_answers_may_be_awaited_or_not(box: NodeProcess) -> None:
+async def test_results_may_be_awaited_or_not(box: NodeProcess) -> None:
     q, pop, daemons = get_work_queue(), get_queue_populator(), get_daemon_manager()
     waiting = q.add_job(command=["true"], requires=NOWHERE)
     assert (await q.get_stats()).pending == q.get_stats()["pending"] == 1
@@ -140,7 +140,7 @@ def test_health_has_a_verdict_a_message_and_every_metric(used: NodeProcess) -> N
         _ = health.nonsense
 
 
-def test_clear_all_spares_what_runs_unless_told_otherwise(used: NodeProcess) -> None:
+def test_clear_all_keeps_running_jobs_by_default(used: NodeProcess) -> None:
     q = get_work_queue()
     running = q.add_job(command=["sleep", "600"], grace_seconds=0)
     used.wait_for(running, "running")
@@ -152,7 +152,7 @@ def test_clear_all_spares_what_runs_unless_told_otherwise(used: NodeProcess) -> 
     assert q.get_job(running).state == "cancelled"
 
 
-def test_the_populator_says_when_it_filled_and_when_its_daemon_does_not_run(
+def test_populator_health_reports_its_last_run_and_a_stopped_daemon(
     start_node: Callable[..., NodeProcess], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = start_node("--jobs-file", str(ROOT / "config/jobs.yaml"), "--no-worker", **QUICK)
@@ -171,7 +171,7 @@ def test_the_populator_says_when_it_filled_and_when_its_daemon_does_not_run(
     assert pop.health_check().is_healthy
 
 
-def test_loops_are_read_afresh_through_their_handles(box: NodeProcess) -> None:
+def test_loop_handles_return_current_state(box: NodeProcess) -> None:
     reaper, worker = JobReaperLoop.get_instance(), WorkerPullLoop.get_instance()
     assert isinstance(reaper, LoopHandle)
     wait_until(lambda: reaper.is_running)
@@ -191,7 +191,7 @@ def test_the_reapers_defaults_are_the_documented_ones() -> None:
     )
 
 
-def test_an_alert_is_told_once_while_it_stands_and_again_after_it_was_cleared(used: NodeProcess) -> None:
+def test_alert_is_raised_once_while_active_and_again_after_clearing(used: NodeProcess) -> None:
     for _ in range(2):
         assert emit_alert("drill", "this is a drill", severity="critical", depth=7).raised
         assert not emit_alert("drill", "this is a drill").raised
@@ -217,7 +217,7 @@ def test_an_alert_is_told_once_while_it_stands_and_again_after_it_was_cleared(us
     ],
     ids=["unknown-job", "release-unknown", "unknown-kind", "negative", "unknown-daemon", "unknown-severity"],
 )
-def test_a_wrong_call_says_what_is_wrong(
+def test_invalid_call_raises_a_descriptive_error(
     used: NodeProcess, call: Callable[[], Any], error: type[Exception], sentence: str
 ) -> None:
     with pytest.raises(error, match=sentence):
@@ -235,7 +235,7 @@ def test_a_wrong_call_says_what_is_wrong(
     ],
     ids=["queue", "populator", "daemons", "loop", "alert"],
 )
-def test_when_nothing_answers_the_error_says_what_was_tried_and_how_to_start_a_node(
+def test_unreachable_node_error_names_the_url_and_how_to_start_a_node(
     call: Callable[[], Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     url = f"http://127.0.0.1:{free_port()}"
@@ -245,10 +245,10 @@ def test_when_nothing_answers_the_error_says_what_was_tried_and_how_to_start_a_n
     assert url in str(caught.value)
 
 
-# -- stuck is not old -------------------------------------------------------------------------------------------------
+# -- stuck jobs --------------------------------------------------------------------------------------------------------
 
 
-def test_a_vanished_workers_job_is_stuck_because_its_lease_lapsed(
+def test_vanished_workers_job_is_stuck_because_its_lease_expired(
     start_node: Callable[..., NodeProcess], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     settings = QUICK | {"queue": {"lease_seconds": 1.1}}
@@ -285,7 +285,7 @@ def test_a_job_past_its_own_timeout_is_stuck(
     assert found.cause == "timeout"
 
 
-def test_a_worker_not_yet_heard_of_after_a_restart_keeps_its_jobs(
+def test_worker_keeps_its_jobs_before_its_first_heartbeat_after_a_restart(
     start_node: Callable[..., NodeProcess], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     node = start_node("--no-worker", "--no-populate", **QUICK)
@@ -307,8 +307,8 @@ def test_a_worker_not_yet_heard_of_after_a_restart_keeps_its_jobs(
 
 @pytest.fixture
 async def inside(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
-    """A node in this very process and event loop, on a free port."""
-    monkeypatch.setenv("P2P_URL", "http://127.0.0.1:1")  # who asks over HTTP fails at once
+    """A node in this process and event loop, on a free port."""
+    monkeypatch.setenv("P2P_URL", "http://127.0.0.1:1")  # any HTTP request fails immediately
     settings = build(
         {
             "node_id": "inside",
@@ -330,8 +330,8 @@ async def inside(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterat
     assert not live.is_live()
 
 
-async def test_inside_a_node_the_same_names_answer_from_its_own_event_loop(inside: Node) -> None:
-    """Every one of these blocks the very loop that a careless implementation would wait for."""
+async def test_api_works_from_the_nodes_own_event_loop(inside: Node) -> None:
+    """Each call blocks the node's event loop, so it must not wait for that loop."""
     q = get_work_queue()
     assert q.get_stats().pending == 0
     job = q.add_job(command=["true"])
@@ -353,7 +353,7 @@ async def test_inside_a_node_the_same_names_answer_from_its_own_event_loop(insid
         q.get_job("none")
 
 
-async def test_inside_a_node_a_daemon_is_restarted_by_who_blocks_its_loop(inside: Node) -> None:
+async def test_daemon_can_be_restarted_from_the_nodes_own_event_loop(inside: Node) -> None:
     reaper = JobReaperLoop.get_instance()
     assert reaper is inside.loops["JobReaperLoop"]
     assert isinstance(reaper, JobReaperLoop)
@@ -377,7 +377,7 @@ async def test_inside_a_node_a_daemon_is_restarted_by_who_blocks_its_loop(inside
             await asyncio.sleep(0.01)
 
 
-async def test_inside_a_node_other_threads_may_ask_too(inside: Node) -> None:
+async def test_api_works_from_other_threads_inside_a_node(inside: Node) -> None:
     q = get_work_queue()
     ids = await asyncio.gather(*(asyncio.to_thread(q.add_job, command=["true"]) for _ in range(8)))
     assert len(set(ids)) == 8

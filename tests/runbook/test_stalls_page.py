@@ -28,7 +28,7 @@ def test_every_scene_has_its_section() -> None:
     assert set(scenes.SCENES) == set(SECTIONS)
 
 
-def test_the_page_is_sound() -> None:
+def test_page_follows_the_runbook_rules() -> None:
     PAGE.check()
 
 

@@ -340,7 +340,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/worker/inspection/python_stack.py",
         "await process.communicate()",
         "await process.wait()",
-        "tests/unit/p2p/worker/inspection/test_python_stack.py::test_what_nobody_reads_any_more_keeps_nobody_waiting",
+        "tests/unit/p2p/worker/inspection/test_python_stack.py::test_endless_output_is_truncated_without_hanging",
     ),
     # Metrics
     "an alert fires for a leader that only Prometheus cannot reach": Fault(
@@ -371,7 +371,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/worker/gpu/devices.py",
         "min(max(unattributed - before, 0), unmet)",
         "min(unattributed, unmet)",
-        "tests/unit/p2p/worker/gpu/test_devices.py::test_what_was_there_before_our_jobs_is_a_strangers",
+        "tests/unit/p2p/worker/gpu/test_devices.py::test_memory_in_use_before_our_jobs_counts_as_foreign",
     ),
     # Found while speeding up the tests
     "a node whose runner dies during a request claims no more jobs": Fault(
@@ -527,7 +527,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/worker/gpu/nvml.py",
         "if error.code != NOT_SUPPORTED or not whole:",
         "if True:",
-        "tests/unit/p2p/worker/gpu/test_nvml.py::test_a_gpu_without_memory_of_its_own_has_the_machines",
+        "tests/unit/p2p/worker/gpu/test_nvml.py::test_gpu_with_unified_memory_reports_the_machines_memory",
     ),
     "a job gets two MIG instances and sees one": Fault(
         "f23c05b",
@@ -606,7 +606,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/worker/allocations.py",
         "return 0 if self.disk_full else max(",
         "return max(",
-        "tests/unit/p2p/worker/test_allocations.py::test_a_worker_whose_disk_is_full_takes_no_more_jobs_until_there_is_room",
+        "tests/unit/p2p/worker/test_allocations.py::test_worker_with_a_full_disk_takes_no_jobs_until_there_is_space",
     ),
     "the folders of finished jobs fill the disk": Fault(
         "7a0a667",
@@ -620,7 +620,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/worker/job_folders.py",
         "os.utime(folder)",
         "folder.stat()",
-        "tests/unit/p2p/worker/test_job_folders.py::test_an_end_is_noted_on_the_folder",
+        "tests/unit/p2p/worker/test_job_folders.py::test_finish_time_and_failure_are_recorded_on_the_folder",
     ),
     "restored voters never elect a leader and do not report why": Fault(
         "dcc3230",

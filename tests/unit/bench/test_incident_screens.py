@@ -1,4 +1,4 @@
-"""Whether a text tells a person what is wrong and what to do: the judge of `bench.incidents`."""
+"""How `bench.incidents` judges whether a text names the cause and a remedy."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ DEAD = ("n2", "dead")
         ("see the runbook P2P_LEADER_FAILOVER.md", ""),
     ],
 )  # fmt: skip
-def test_a_command_is_what_a_line_ends_with_and_what_only_shows_something_is_none(line: str, command: str) -> None:
+def test_command_is_taken_from_the_end_of_a_line_unless_it_is_read_only(line: str, command: str) -> None:
     assert command_in(line) == command
 
 
-def test_the_cause_must_stand_in_one_line_and_the_command_in_it_or_below() -> None:
+def test_cause_must_be_on_one_line_and_the_command_on_it_or_below() -> None:
     good = "all else is well\nn2 is dead since 10:14\nStart it again: p2pctl fleet up"
     assert judge(good, DEAD) == (True, "p2pctl fleet up")
     assert judge(good, DEAD).enough
@@ -34,11 +34,11 @@ def test_the_cause_must_stand_in_one_line_and_the_command_in_it_or_below() -> No
     assert judge("p2pctl fleet up\nn2 is dead", DEAD) == (True, "")
 
 
-def test_the_first_screen_ends_where_the_terminal_does() -> None:
+def test_first_screen_is_limited_to_the_terminal_size() -> None:
     lines = [f"line {n}" for n in range(30)]
     assert first_screen("\n".join(lines)).splitlines() == lines[:24]
     assert first_screen("\n".join(["x" * 200, *lines])).splitlines()[1:] == lines[:21]
 
 
-def test_there_are_ten_troubles() -> None:
+def test_there_are_ten_incidents() -> None:
     assert len(SCENES) == 10

@@ -1,4 +1,4 @@
-"""The placement benchmark: its figures on a cluster small enough to reason about, and its answer to bad input."""
+"""The placement benchmark: its figures on small clusters, and its errors for bad input."""
 
 from __future__ import annotations
 
@@ -41,8 +41,11 @@ def pods_csv(path: Path, rows: Rows) -> Path:
 
 @pytest.fixture
 def files(tmp_path: Path) -> Files:
-    """Half of the nodes have little CPU for their GPUs. There is enough for everybody if the jobs that are hungry for
-    it keep off these, but the tightest fit sends them just there. And of shares only some make a whole."""
+    """A cluster in which half of the nodes have little CPU per GPU.
+
+    All jobs fit if the CPU-heavy ones avoid those nodes, but best fit places them there. Only some GPU shares add up to
+    a whole GPU.
+    """
     nodes = [*[(24_000, 256_000, 8, "A10")] * 8, *[(96_000, 256_000, 8, "A10")] * 8]
     pods = [
         *[(2_000, 4_000, 1, 1000, "")] * 40,
@@ -65,7 +68,7 @@ Command = Callable[..., tuple[int, str, str]]
 
 @pytest.fixture
 def command(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Command:
-    """The command in this process, which is faster: (exit status, stdout, stderr)."""
+    """Runs the command in this process, for speed, and returns (exit status, stdout, stderr)."""
 
     def run(nodes: Path, pods: Path, *flags: str) -> tuple[int, str, str]:
         monkeypatch.setattr(sys, "argv", ["placement_trace", "--nodes", str(nodes), "--pods", str(pods), *flags])
@@ -85,7 +88,7 @@ def lines_by_policy(stdout: str) -> dict[str, dict[str, Any]]:
 
 @pytest.fixture
 def figures(command: Command) -> Figures:
-    """The JSON lines by policy."""
+    """Runs the command and returns its JSON lines by policy."""
 
     def of(files: Files, *flags: str) -> dict[str, dict[str, Any]]:
         status, out, err = command(*files, "--json", *flags)
@@ -106,7 +109,7 @@ def test_every_policy_has_its_line_and_ours_strands_least(files: Files, figures:
         assert {"policy", "gpu_allocation_100", "gpu_allocation_130", "decision_ms_median"} <= set(line)
         low, high = line["gpu_allocation_130_range"]
         assert 50 < low <= line["gpu_allocation_130"] <= high <= 100, name
-        assert line["gpu_allocation_100"] <= line["gpu_allocation_130"], "none departs"
+        assert line["gpu_allocation_100"] <= line["gpu_allocation_130"], "jobs never leave"
         assert 0 < line["decision_ms_median"] <= line["decision_ms_p99"]
         assert (line["seeds"], line["failures"] > 0) == (5, True)
     at_130 = {name: line["gpu_allocation_130"] for name, line in found.items()}
@@ -136,7 +139,7 @@ def test_without_json_a_table_comes_first(files: Files, command: Command) -> Non
     assert any(line.split()[:1] == ["first-fit"] for line in table)
 
 
-# Small enough to count by hand: which policy fills how much of one and a third times what there is.
+# Small enough to verify by hand: the share of GPUs allocated at 130 % demand.
 NODE = [(8_000, 8_000, 1, "A10")]
 
 
@@ -145,10 +148,11 @@ NODE = [(8_000, 8_000, 1, "A10")]
     [
         ([(8_000, 8_000, 2, "A10")], [(1_000, 1_000, 1, 1000, "")], 100.0),
         ([(8_000, 8_000, 1, "A10")], [(1_000, 1_000, 1, 600, "")], 60.0),
-        ([(8_000, 8_000, 2, "A10")], [(6_000, 1_000, 1, 1000, "")], 50.0),  # the CPU of one only
-        ([(8_000, 1_500, 2, "A10")], [(1_000, 1_000, 1, 1000, "")], 50.0),  # the memory of one only
+        ([(8_000, 8_000, 2, "A10")], [(6_000, 1_000, 1, 1000, "")], 50.0),  # CPU for only one pod
+        ([(8_000, 1_500, 2, "A10")], [(1_000, 1_000, 1, 1000, "")], 50.0),  # memory for only one pod
         ([*NODE, (8_000, 8_000, 1, "T4")], [(1_000, 0, 1, 1000, "T4|V100")], 50.0),
-        ([*NODE, (8_000, 8_000, 1, "A100")], [(1_000, 0, 1, 1000, "A10")], 50.0),  # A100 is not "A10" with more
+        # "A10" must not match A100 as a prefix
+        ([*NODE, (8_000, 8_000, 1, "A100")], [(1_000, 0, 1, 1000, "A10")], 50.0),
     ],
     ids=["all fit", "a rest nobody asks for", "CPU runs out", "memory runs out", "a model", "exactly that model"],
 )  # fmt: skip
@@ -196,7 +200,7 @@ NODES_OK, PODS_OK = f"{NODES_HEAD}\n8000,8000,1,A10\n", f"{PODS_HEAD}\n1000,1000
     ],
     ids=lambda value: value.partition(": ")[2] if isinstance(value, str) and ": " in value else "",
 )
-def test_bad_input_is_told_in_one_sentence(
+def test_bad_input_gives_a_one_line_error(
     tmp_path: Path, command: Command, nodes: str | None, pods: str | None, flags: list[str], told: str
 ) -> None:
     for name, text in (("nodes.csv", nodes), ("pods.csv", pods)):
@@ -209,14 +213,14 @@ def test_bad_input_is_told_in_one_sentence(
     assert told in line
 
 
-def test_the_command_itself_ends_with_2_and_no_traceback(tmp_path: Path) -> None:
+def test_command_exits_with_2_and_no_traceback(tmp_path: Path) -> None:
     done = bench(tmp_path / "nodes.csv", tmp_path / "pods.csv")
     assert (done.returncode, done.stdout) == (2, "")
     assert done.stderr == f"placement_trace: {tmp_path / 'nodes.csv'}: No such file or directory\n"
 
 
 @pytest.mark.parametrize("content", [b"\x00\x01\x02", b"\xff\xfe\xfa", b"PK\x03\x04" + bytes(range(256))], ids=str)
-def test_a_file_that_is_no_table_is_told_too(tmp_path: Path, command: Command, content: bytes) -> None:
+def test_binary_file_gives_a_one_line_error(tmp_path: Path, command: Command, content: bytes) -> None:
     (tmp_path / "nodes.csv").write_bytes(content)
     (tmp_path / "pods.csv").write_text(PODS_OK)
     status, _, err = command(tmp_path / "nodes.csv", tmp_path / "pods.csv")
@@ -225,7 +229,7 @@ def test_a_file_that_is_no_table_is_told_too(tmp_path: Path, command: Command, c
     assert "nodes.csv: " in line
 
 
-def test_a_folder_is_no_table(tmp_path: Path, command: Command) -> None:
+def test_folder_is_rejected(tmp_path: Path, command: Command) -> None:
     assert command(tmp_path, tmp_path) == (2, "", f"placement_trace: {tmp_path}: Is a directory\n")
 
 
@@ -235,8 +239,10 @@ def test_a_folder_is_no_table(tmp_path: Path, command: Command) -> None:
 @pytest.mark.campaign("scale")
 @pytest.mark.skipif(not (NODE_LIST.exists() and DEFAULT.exists()), reason="the trace is not beside this checkout")
 def test_on_the_trace_ours_leaves_less_unused_than_the_published_best(tmp_path: Path, figures: Figures) -> None:
-    """On every fourth line of it, against the best policy that was published. With P2P_CAMPAIGN on all of it, and
-    against the published figures."""
+    """Compare with the best published policy on every fourth line of the trace.
+
+    With P2P_CAMPAIGN, compare with the published figures on the whole trace.
+    """
     if WHOLE:
         trace = NODE_LIST, DEFAULT
         random = figures(trace, "--policy", "random", "--seeds", "42")["random"]

@@ -1,4 +1,4 @@
-"""The soak's verdict: what levels off, what grows, and what was meant to."""
+"""How the soak test distinguishes stable figures from unexpected growth."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from tests.support.nodes import NodeProcess
         ("state.db-wal", 17, 182, 0, False),
         ("state.db", 10, 19, 8, True),
         ("state.db", 10, 19, 1, False),
-        ("journal", 6, 16, 0, True),  # it may have that much
-        ("job folders", 0, 1, 0, True),  # next to nothing
+        ("journal", 6, 16, 0, True),  # within its allowance
+        ("job folders", 0, 1, 0, True),  # negligible
         ("job folders", 20, 12, 0, True),
         ("node: resident MB", 80, 86, 0, True),
         ("node: resident MB", 80, 95, 0, False),
@@ -29,12 +29,12 @@ def test_a_figure_levels_off_or_grows(name: str, first: float, last: float, mean
     assert Row(name, "n1", first, last, last, meant).level is level
 
 
-def test_each_figure_is_told_of_the_node_where_it_grew_most_and_processes_of_the_steady_one(tmp_path: Path) -> None:
+def test_rows_use_the_node_with_most_growth_and_the_steady_node_for_processes(tmp_path: Path) -> None:
     samples = Samples([NodeProcess(tmp_path)])
     for at in range(40):
         samples.figures["job folders", "n1"].append((at, 10))
         samples.figures["job folders", "n2"].append((at, 10 + at))
-        samples.figures["node: threads", "n1"].append((at, at))  # killed again and again
+        samples.figures["node: threads", "n1"].append((at, at))  # this node is killed repeatedly
         samples.figures["node: threads", "n2"].append((at, 12))
     folders, threads = samples.rows(10, 40, {}, "n2")
     assert (folders.node, folders.first, folders.last, folders.largest) == ("n2", 29, 49, 49)

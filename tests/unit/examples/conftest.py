@@ -1,4 +1,4 @@
-"""Every test has its own job folder and store, as a job has."""
+"""Each test gets its own job folder and store."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from examples.selfplay.__main__ import main
 
 @pytest.fixture(autouse=True)
 def job(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """The environment that a job process sees; gives its folder."""
+    """Set the environment of a job's process, and return the job folder."""
     folder = tmp_path / "job"
     monkeypatch.setenv("P2P_JOB_ID", "job-1")
     monkeypatch.setenv("P2P_ATTEMPT", "1")
@@ -30,7 +30,7 @@ def store(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def step(job: Path) -> Callable[..., dict[str, Any]]:
-    """Runs a step that must succeed and gives its `result.json`."""
+    """Runs a step that must succeed, and returns its `result.json`."""
 
     def run(*argv: str) -> dict[str, Any]:
         assert main(argv) == 0
@@ -42,12 +42,12 @@ def step(job: Path) -> Callable[..., dict[str, Any]]:
 
 @pytest.fixture
 def refused(capsys: pytest.CaptureFixture[str]) -> Callable[..., str]:
-    """Runs a step that must exit 2 with one sentence on stderr, and gives the sentence."""
+    """Runs a step that must exit with 2 and one line on stderr, and returns that line."""
 
     def run(*argv: str) -> str:
         try:
             code = main(argv)
-        except SystemExit as error:  # argparse's way out
+        except SystemExit as error:  # raised by argparse
             code = error.code  # type: ignore[assignment]
         sentence = capsys.readouterr().err
         assert code == 2

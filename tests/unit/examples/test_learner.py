@@ -1,4 +1,4 @@
-"""The learner: rules for many boards at once, a search in all of them, and a network that gets better by it."""
+"""The learner: vectorised game rules, batched search, and a network that improves by self-play."""
 
 from __future__ import annotations
 
@@ -35,12 +35,12 @@ def one_thread() -> Iterator[None]:
 
 
 def spiel_action(game: str, ply: int, move: int) -> int:
-    """In hex the board is turned over after each move, and OpenSpiel's is not."""
+    """Convert a move to OpenSpiel's. Our hex board is transposed after each move, and OpenSpiel's is not."""
     return move if game == "connect_four" or ply % 2 == 0 else move % 5 * 5 + move // 5
 
 
 @both
-def test_the_rules_are_openspiels(game: str) -> None:
+def test_rules_match_openspiel(game: str) -> None:
     rules, rng = load_rules(game), np.random.default_rng(1)
     boards = np.zeros((60, 2), np.uint64)
     states = [pyspiel.load_game(OPENSPIEL[game]).new_initial_state() for _ in boards]
@@ -81,12 +81,12 @@ def test_a_mirrored_game_is_the_same_game(game: str) -> None:
 
 
 @both
-def test_known_positions_are_what_trying_everything_finds(game: str) -> None:
-    """Those with few free cells; the solver has made the others in the same way."""
+def test_known_positions_match_exhaustive_search(game: str) -> None:
+    """Only positions with few free cells are checked. The solver produced the others in the same way."""
     rules, spiel, checked = load_rules(game), pyspiel.load_game(OPENSPIEL[game]), 0
 
     def worth(state: Any) -> float:
-        """What the game is worth to who has just moved."""
+        """Return the value of the game for the player who has just moved."""
         if state.is_terminal():
             return float(state.returns()[1 - len(state.history()) % 2])
         best = -1.0
@@ -127,21 +127,21 @@ def test_the_search_takes_a_win_and_sees_a_loss() -> None:
 
 
 @both
-def test_lessons_tell_who_won(game: str) -> None:
-    """Whoever makes the last move wins it; a board that is full is drawn."""
+def test_training_examples_record_the_winner(game: str) -> None:
+    """The player who makes the last move wins, unless a full board is a draw."""
     rules = load_rules(game)
     lessons = play(rules, Network(rules.inputs, rules.moves), 20, simulations=8, rng=np.random.default_rng(3))
     moves = lessons.policy.argmax(axis=1)
     _boards, worth = rules.play(lessons.boards, moves)
-    wins = worth == -1  # at once, and the search has seen it
+    wins = worth == -1  # immediate wins that the search found
     assert wins.sum() >= 5
-    assert (lessons.ended[wins] == 1).mean() > 0.5  # some were not played: the first moves are drawn by lot
+    assert (lessons.ended[wins] == 1).mean() > 0.5  # some were not played, because opening moves are random
     empty = (lessons.boards == 0).all(axis=1)
-    assert empty.sum() == 20  # a game each
+    assert empty.sum() == 20  # one per game
 
 
 @both
-def test_a_network_learns_and_wins_against_the_one_that_it_was(game: str) -> None:
+def test_trained_network_beats_its_initial_version(game: str) -> None:
     rules, rng = load_rules(game), np.random.default_rng(4)
     network, first = (Network(rules.inputs, rules.moves, seed=4, hidden=64) for _ in range(2))
     lessons = play(rules, network, 250, simulations=12, rng=rng)
@@ -163,7 +163,7 @@ ORDER = ("train", "--game", "hex5", "--games", "70", "--simulations", "4", "--se
 
 
 @pytest.mark.usefixtures("small")
-def test_a_training_that_was_interrupted_ends_with_the_same_network(
+def test_resumed_training_produces_the_same_network(
     step: Callable[..., dict[str, Any]], job: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     result = step(*ORDER)
@@ -176,7 +176,7 @@ def test_a_training_that_was_interrupted_ends_with_the_same_network(
     monkeypatch.setenv("P2P_OUTPUT_DIR", str(tmp_path / "outputs"))
     (tmp_path / "checkpoints").mkdir()
     (tmp_path / "outputs").mkdir()
-    moves = iter(range(60))  # so many, in the third round
+    moves = iter(range(60))  # stop in the third round
 
     def told_to_stop(_: StopRequest) -> None:
         if next(moves, None) is None:
@@ -201,5 +201,5 @@ def test_a_checkpoint_that_cannot_be_read_is_named(
     assert "the checkpoint 000007 cannot be read" in refused(*ORDER)
 
 
-def test_a_game_that_nobody_has_written_is_named(refused: Callable[..., str]) -> None:
+def test_unknown_game_is_rejected_by_name(refused: Callable[..., str]) -> None:
     assert "there is no game 'go'; choose from connect_four, hex5" in refused("train", "--game", "go")

@@ -1,4 +1,4 @@
-"""The loop as jobs: what is planned, and what each step makes of what the ones before have left."""
+"""The training loop as jobs: its plan, and how each step uses the outputs of earlier ones."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ Run = Callable[..., dict[str, Any]]
 
 @pytest.fixture
 def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
-    """A step in folders of its own: what it is given, and what it leaves."""
+    """Runs a step with `given` as its input folder and `left` as its output folder."""
 
     def run(given: Path, left: Path, *words: str) -> dict[str, Any]:
         for name, folder in ("P2P_JOB_DIR", tmp_path / f"job-{left.name}"), ("P2P_OUTPUT_DIR", left):
@@ -37,7 +37,7 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Run:
 
 
 def turn(run: Run, tmp_path: Path, number: int, *last: str) -> dict[str, Any]:
-    """As its jobs would have it: each finds what those have left that it has waited for, in folders of theirs."""
+    """Run one iteration as its jobs would, each with the outputs of its dependencies in subfolders."""
     given, earlier = tmp_path / f"given-{number}", tmp_path / f"improved-{number - 1}"
     given.mkdir()
     if number > 1:
@@ -47,7 +47,7 @@ def turn(run: Run, tmp_path: Path, number: int, *last: str) -> dict[str, Any]:
     return run(given, tmp_path / f"improved-{number}", "improve", *last)
 
 
-def test_turn_after_turn_the_network_gets_better(run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_network_improves_over_iterations(run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(iteration, "SIMULATIONS", 4)
     monkeypatch.setattr(iteration, "GAMES_A_STEP", 3)
     (tmp_path / "improved-0").mkdir()
@@ -61,7 +61,7 @@ def test_turn_after_turn_the_network_gets_better(run: Run, tmp_path: Path, monke
     assert last["ratings"][0]["version"] == 0
     score = last["newest_against_first"]
     assert score["wins"] > score["losses"]
-    # What a step leaves depends on the seed and on what it was given alone.
+    # A step's output depends only on its seed and its inputs.
     again = tmp_path / "again"
     run(tmp_path / "given-2", again, "improve")
     ours, theirs = (Network.load(folder / "trained.npz") for folder in (again, tmp_path / "improved-2"))
@@ -69,8 +69,8 @@ def test_turn_after_turn_the_network_gets_better(run: Run, tmp_path: Path, monke
         np.testing.assert_array_equal(one, other)
 
 
-def test_a_turn_goes_on_from_a_state_that_is_given_apart(run: Run, tmp_path: Path) -> None:
-    """As the populator gives it: the input `state`, which the first turn lacks."""
+def test_iteration_continues_from_a_separate_state_input(run: Run, tmp_path: Path) -> None:
+    """The populator passes the input `state` to every iteration but the first."""
     for number in (1, 2):
         games, state = tmp_path / f"games-{number}", tmp_path / f"state-{number - 1}"
         words = ["--state", str(state)]
@@ -98,6 +98,6 @@ def test_the_plan_is_a_file_of_jobs(capsys: pytest.CaptureFixture[str]) -> None:
     assert ["--last" in job["command"] for job in jobs] == [False] * 5 + [True]
 
 
-def test_a_step_without_games_says_so(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_step_without_games_is_an_error(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["improve", "--game", "hex5", "--earlier", str(tmp_path)]) == 2
     assert capsys.readouterr().err == "learner improve: there are no games to learn from\n"

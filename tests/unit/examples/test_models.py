@@ -1,4 +1,4 @@
-"""The model that a user asks for learns, and what it has learnt is the other one's as well."""
+"""The NumPy and PyTorch models both learn, and each can load the other's weights."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ RULES = load_rules("connect_four")
 
 
 def learn(model: Model, steps: int, *, rules: Rules = RULES) -> float:
-    """Teaches it that every position is won, and the best move the leftmost one. Returns how far off it was."""
+    """Train on positions that are all won, with the leftmost move as the best. Return the final loss."""
     rng = np.random.default_rng(5)
     boards = np.stack([rng.integers(2**20, size=64, dtype=np.uint64), np.zeros(64, np.uint64)], axis=1)
     inputs, legal = rules.describe(boards), rules.legal(boards)
@@ -25,7 +25,7 @@ def learn(model: Model, steps: int, *, rules: Rules = RULES) -> float:
     return sum([model.learn(inputs, legal, policy, np.ones(64, np.float32), rate=1e-3) for _ in range(steps)][-1])
 
 
-def test_numpy_is_what_nobody_has_to_ask_for(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_numpy_is_the_default(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv(VARIABLE, raising=False)
     assert isinstance(new_model(RULES, seed=1), Network)
 
@@ -34,7 +34,7 @@ def test_numpy_is_what_nobody_has_to_ask_for(monkeypatch: pytest.MonkeyPatch) ->
     ("kind", "why"),
     [("jax", "there is no 'jax'; choose from numpy, torch"), ("torch", "torch is not installed")],
 )
-def test_a_model_that_is_not_there_is_named(monkeypatch: pytest.MonkeyPatch, kind: str, why: str) -> None:
+def test_unknown_or_uninstalled_backend_is_named(monkeypatch: pytest.MonkeyPatch, kind: str, why: str) -> None:
     monkeypatch.setenv(VARIABLE, kind)
     monkeypatch.setitem(sys.modules, "torch", None)
     monkeypatch.delitem(sys.modules, "examples.learner.torch_network", raising=False)
@@ -42,8 +42,8 @@ def test_a_model_that_is_not_there_is_named(monkeypatch: pytest.MonkeyPatch, kin
         new_model(RULES, seed=1)
 
 
-def test_each_goes_on_where_the_other_one_was(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """Both take nearly the same steps, whichever of them took the first ones."""
+def test_each_backend_resumes_the_others_training(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    """The losses are nearly equal, whichever backend ran the first steps."""
     pytest.importorskip("torch", reason="PyTorch is not installed (pip install torch)")
     losses = {}
     for first in ("numpy", "torch"):
@@ -58,7 +58,7 @@ def test_each_goes_on_where_the_other_one_was(monkeypatch: pytest.MonkeyPatch, t
     assert list(losses.values()) == pytest.approx([losses["numpy", "numpy"]] * 4, rel=1e-2)
 
 
-def test_one_that_is_only_to_play_judges_alike(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_inference_only_export_evaluates_the_same(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     pytest.importorskip("torch", reason="PyTorch is not installed (pip install torch)")
     monkeypatch.setenv(VARIABLE, "torch")
     model = new_model(RULES, seed=3)

@@ -1,4 +1,4 @@
-"""What a job's files may be, and what its process sees."""
+"""Reading a job's JSON files, tracking free resources, and the environment of a job's process."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_a_jobs_file_is_read_as_json(tmp_path: Path, text: str, value: object) -
     assert json.loads(read) == value
 
 
-def test_what_json_has_no_word_for_is_told_of(tmp_path: Path) -> None:
+def test_non_finite_numbers_are_replaced_with_a_note(tmp_path: Path) -> None:
     path, notes = tmp_path / "result.json", list[str]()
     path.write_text('{"said": "NaN"}')
     read_json(path, LIMIT, notes)
@@ -46,7 +46,7 @@ def test_what_json_has_no_word_for_is_told_of(tmp_path: Path) -> None:
     assert notes == ["result.json has NaN, which is not finite and was replaced with null"]
 
 
-def test_no_file_is_no_result(tmp_path: Path) -> None:
+def test_missing_file_gives_no_result(tmp_path: Path) -> None:
     assert read_json(tmp_path / "result.json", LIMIT) is None
 
 
@@ -63,7 +63,7 @@ def test_no_file_is_no_result(tmp_path: Path) -> None:
     ],
     ids=["pipe", "folder", "link", "half written", "bytes", "too large", "too deep"],
 )
-def test_what_a_job_leaves_never_holds_up_its_node(tmp_path: Path, make: object, why: str) -> None:
+def test_invalid_result_file_is_rejected_without_blocking(tmp_path: Path, make: object, why: str) -> None:
     path = tmp_path / "result.json"
     assert callable(make)
     make(path)
@@ -71,7 +71,7 @@ def test_what_a_job_leaves_never_holds_up_its_node(tmp_path: Path, make: object,
         read_json(path, LIMIT)
 
 
-def test_a_worker_whose_disk_is_full_takes_no_more_jobs_until_there_is_room(
+def test_worker_with_a_full_disk_takes_no_jobs_until_there_is_space(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def full(*_: Any) -> None:
@@ -109,22 +109,22 @@ def free(place: Allocations) -> list[tuple[int, float]]:
     return [(gpu.memory_free_mb, gpu.share_free) for gpu in place.free().gpus]
 
 
-def test_what_is_free_of_a_gpu_is_measured(tmp_path: Path) -> None:
+def test_free_gpu_memory_is_measured(tmp_path: Path) -> None:
     stranger = Holder(7, 10_000, None, ProcessInfo(1, 7))
     told = [reading(used_mb=10_000, holders=(stranger,))]
     place = place_of(tmp_path, told)
     assert free(place) == [(29_500, 1.0), (40_000, 1.0)]
-    assert [gpu.memory_free_mb for gpu in place.total.gpus] == [39_500, 40_000], "with nobody there"
+    assert [gpu.memory_free_mb for gpu in place.total.gpus] == [39_500, 40_000], "the total ignores current use"
     with_gpu(place)
     assert free(place) == [(13_500, 0.5), (40_000, 1.0)]
     own = Holder(8, 12_000, None, ProcessInfo(1, 8, "python", "j", 1, str(place.attempt_folder("j", 1))))
     told[0] = reading(used_mb=22_000, holders=(stranger, own))
-    assert free(place)[0] == (13_500, 0.5), "what the job uses is what it was granted"
+    assert free(place)[0] == (13_500, 0.5), "the job's use is within its grant"
     place.jobs["j", 1].ended = True
-    assert free(place)[0] == (17_500, 1.0), "until the driver has it back it is not free"
+    assert free(place)[0] == (17_500, 1.0), "memory is not free until the driver releases it"
 
 
-def test_of_an_unhealthy_gpu_nothing_is_free_whoever_runs_there(tmp_path: Path) -> None:
+def test_unhealthy_gpu_has_no_free_capacity(tmp_path: Path) -> None:
     place = place_of(tmp_path, [reading(why="Xid 79: it has fallen off the bus")])
     assert free(place) == [(0, 0.0), (40_000, 1.0)]
     with_gpu(place)
@@ -140,7 +140,7 @@ def test_gpus_that_appear_while_the_node_runs_are_offered(tmp_path: Path) -> Non
     assert len(place.free().gpus) == len(place.total.gpus) == 2
 
 
-def test_all_processes_of_a_job_are_told_to_end_at_once_only_if_it_wants_that(tmp_path: Path) -> None:
+def test_process_group_is_signalled_only_on_request(tmp_path: Path) -> None:
     place = Allocations("n1", Offer(node="n1", cpus=4), tmp_path, "", 8)
     told = [
         {"id": f"j{n}", "attempt": 1, "command": ["true"], **more} for n, more in enumerate(({}, {"signal": "group"}))
@@ -162,9 +162,7 @@ def test_all_processes_of_a_job_are_told_to_end_at_once_only_if_it_wants_that(tm
     ],
     ids=["uuids, and the numbers beside them", "numbers", "an instance that has none", "no GPU"],
 )
-def test_a_job_is_told_its_gpus_by_uuid_or_by_number(
-    tmp_path: Path, gpus: list[str], how: str, told: dict[str, str]
-) -> None:
+def test_job_gets_its_gpus_by_uuid_or_by_index(tmp_path: Path, gpus: list[str], how: str, told: dict[str, str]) -> None:
     there = Reading(gpus=(Gpu(uuid="G1", index=0), Gpu(uuid="G2", index=3), Gpu(uuid="MIG-1", parent="G3")))
     place = place_of(tmp_path, [there])
     job = place.add({"id": "j", "attempt": 1, "command": ["true"], "gpus": gpus, "cuda_devices": how})
@@ -172,7 +170,7 @@ def test_a_job_is_told_its_gpus_by_uuid_or_by_number(
     assert {name: value for name, value in env.items() if name.startswith("CUDA_") or "GPU" in name} == told
 
 
-def test_a_job_is_told_what_it_may_use(tmp_path: Path) -> None:
+def test_job_gets_its_cpus_and_memory_in_the_environment(tmp_path: Path) -> None:
     place = Allocations("n2", Offer(node="n2", cpus=4), tmp_path, "", 8)
 
     def told(**requires: float) -> tuple[str | None, str | None]:
@@ -183,7 +181,7 @@ def test_a_job_is_told_what_it_may_use(tmp_path: Path) -> None:
     assert [told(), told(cpus=0.5), told(cpus=2, memory_mb=4000)] == [("1", None), ("0.5", None), ("2", "4000")]
 
 
-def test_a_member_of_a_gang_is_told_where_the_others_are(tmp_path: Path) -> None:
+def test_gang_member_gets_the_addresses_of_the_others(tmp_path: Path) -> None:
     place = Allocations("n2", Offer(node="n2", cpus=4), tmp_path, "", 8)
     gang = {"rank": 1, "members": ["n3", "n2"], "master_addr": "10.0.0.3", "master_port": 29_500}
     env = place.start_spec(

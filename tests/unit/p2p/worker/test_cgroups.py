@@ -1,4 +1,4 @@
-"""The least limit on the way from our own group to the root, under both versions of cgroups."""
+"""The tightest limit between the node's cgroup and the root, for cgroups v1 and v2."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ def test_a_machine_without_cgroups_has_no_limits(tmp_path: Path) -> None:
     assert limits(tmp_path) == Limits()
 
 
-def test_this_machine_can_be_asked() -> None:
+def test_limits_of_this_machine_can_be_read() -> None:
     found = limits()
     assert found.cpus is None or found.cpus > 0
     assert found.memory_bytes is None or found.memory_bytes > 0

@@ -1,4 +1,4 @@
-"""What trackers of experiments find in a job's environment, and who wins over it."""
+"""The variables that a job gets for experiment trackers, and what overrides them."""
 
 from __future__ import annotations
 
@@ -28,15 +28,13 @@ ARRAY = {"id": "1m85", "index": 7, "size": 9}
     ],
     ids=["a bare job", "a name is text", "a name that W&B would refuse", "of an array", "of a gang"],
 )
-def test_runs_are_told_from_each_other_and_found_together(
-    more: dict[str, Any], found: dict[str, str], tags: dict[str, str]
-) -> None:
+def test_runs_are_named_tagged_and_grouped(more: dict[str, Any], found: dict[str, str], tags: dict[str, str]) -> None:
     told = variables({"id": "1m85.7", "attempt": 2, **more})
     assert json.loads(told.pop("MLFLOW_RUN_CONTEXT")) == {"p2p.job": "1m85.7", "p2p.attempt": "2", **tags}
     assert told == found
 
 
-def test_what_the_job_and_the_node_have_set_wins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_variables_of_the_job_and_the_node_take_precedence(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WANDB_RUN_GROUP", "of the node")
     place = Allocations("n1", Offer(node="n1", cpus=4), tmp_path, "", 8)
     job = {"id": "j", "attempt": 1, "command": ["true"], "name": "mine", "array": ARRAY, "env": {"WANDB_NAME": "own"}}

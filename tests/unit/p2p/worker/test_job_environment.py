@@ -1,4 +1,4 @@
-"""What a job's process finds around it, by what its node was started in."""
+"""The environment of a job's process, derived from the one that its node was started in."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def run(command: str, env: dict[str, str], cwd: Path) -> str:
     return subprocess.run([command], shell=True, env=env, cwd=cwd, check=True, capture_output=True, text=True).stdout
 
 
-def test_the_commands_that_a_job_can_count_on(tmp_path: Path) -> None:
+def test_built_in_commands_are_available_to_jobs(tmp_path: Path) -> None:
     (tmp_path / "json.py").write_text("raise SystemExit('the json of somebody else')")
     tools = job_environment.make_commands(tmp_path / "bin", {"PATH": "/usr/bin:/bin"})
     assert tools is not None
@@ -85,7 +85,7 @@ def test_a_users_own_uv_comes_first(tmp_path: Path) -> None:
     assert (run("uv", env, tmp_path), env["UV_CACHE_DIR"]) == ("mine\n", "/scratch/uv")
 
 
-def test_a_node_whose_uv_is_gone_goes_on_without(
+def test_node_continues_without_uv(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     assert (tools := job_environment.make_commands(tmp_path / "bin", {"PATH": "/bin"})) is not None
@@ -161,7 +161,7 @@ def test_pip_needs_a_venv_if_the_node_reuses_packages_of_a_base_python(
     assert ("PIP_REQUIRE_VIRTUALENV" in job_environment.environment({}, tmp_path / "bin")) is not is_venv
 
 
-def test_a_folder_may_be_given_from_home_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tilde_is_expanded_in_the_working_directory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", "/home/ann")
     assert [job_environment.folder(cwd) for cwd in ("~/runs", "~", "/data/~", None)] == [
         "/home/ann/runs",
@@ -172,7 +172,7 @@ def test_a_folder_may_be_given_from_home_on(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @pytest.mark.parametrize("start", [["-m", "p2p"], ["scripts/p2p_orchestrator.py"]], ids=["p2pctl", "a node"])
-def test_modules_of_the_working_folder_and_of_pythonpath_stand_in_for_nothing(start: list[str], tmp_path: Path) -> None:
+def test_modules_in_the_cwd_and_pythonpath_do_not_shadow_imports(start: list[str], tmp_path: Path) -> None:
     for name in ("json", "random", "queue", "config"):
         (tmp_path / f"{name}.py").write_text(f"raise SystemExit('{name} of somebody else')")
     words = [str(job_environment.ROOT / word) if "/" in word else word for word in start]
@@ -190,7 +190,8 @@ def test_modules_of_the_working_folder_and_of_pythonpath_stand_in_for_nothing(st
 
 
 def test_an_installed_release_comes_before_the_packages_that_it_shares(monkeypatch: pytest.MonkeyPatch) -> None:
-    """`p2pctl fleet` lets a new release see the packages of the Python that was there, among them an older release."""
+    """With `p2pctl fleet`, a new release shares the packages of the existing Python, which may include an older
+    release."""
     mine, shared = "/opt/new/lib/python3/site-packages", "/opt/old/lib/python3/site-packages"
     monkeypatch.setattr(import_path, "__file__", f"{mine}/p2porchestrator/p2p/startup/import_path.py")
     monkeypatch.setattr(sys, "path", ["/home/ann/lib", "/usr/lib/python3", mine, shared])

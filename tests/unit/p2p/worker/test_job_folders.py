@@ -1,4 +1,4 @@
-"""Which folders of ended attempts are kept."""
+"""Retention of the folders of finished attempts."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from p2p.worker.job_folders import JobFolders, note_end
 KB = 1 << 10
 
 
-def test_tidying_spares_what_runs_and_what_is_young_and_survives_company(tmp_path: Path) -> None:
+def test_prune_keeps_running_and_recent_attempts(tmp_path: Path) -> None:
     place = Allocations("n", Offer(node="n", cpus=1), tmp_path, "http://x", 4)
     running = place.add({"id": "runs", "attempt": 1, "requires": {}})
     old = time.time() - 1_000
@@ -35,13 +35,13 @@ def test_tidying_spares_what_runs_and_what_is_young_and_survives_company(tmp_pat
 
 
 def ended(root: Path, name: str, *, ago: float, kb: int = 64, failed: bool = False) -> None:
-    """An attempt that ended so many seconds ago and left so much, some of it in a folder of its own."""
+    """Create the folder of an attempt that finished `ago` seconds ago and left `kb` KiB, partly in a subfolder."""
     folder = root / name
     (folder / "deeper").mkdir(parents=True)
     for path in (folder / "stdout", folder / "deeper" / "model"):
         path.write_bytes(bytes(kb * KB // 2))
         with path.open("rb") as file:
-            os.fsync(file.fileno())  # until then some file systems say that it takes nothing
+            os.fsync(file.fileno())  # some file systems report no blocks until a sync
     note_end(folder, failed=failed)
     at = time.time() - ago
     os.utime(folder, (at, at))
@@ -72,14 +72,14 @@ def test_folders_may_take_a_share_of_their_disk_and_the_oldest_go_first(tmp_path
     assert names(tmp_path) == ["large.1"]
 
 
-def test_the_folder_of_a_running_attempt_is_none_of_them_however_large(tmp_path: Path) -> None:
+def test_running_attempt_does_not_count_towards_the_disk_share(tmp_path: Path) -> None:
     ended(tmp_path, "runs.1", ago=5_000, kb=4_096)
     ended(tmp_path, "old.1", ago=1_000)
     assert prune(JobFolders(tmp_path), tmp_path, "runs.1", kb=100) == 0
     assert names(tmp_path) == ["old.1", "runs.1"]
 
 
-def test_the_newest_failures_go_last(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_newest_failures_are_deleted_last(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(job_folders, "PROTECTED_FAILURES", 2)
     for n in range(1, 4):
         ended(tmp_path, f"bad{n}.1", ago=2_000 - n, failed=True)
@@ -91,10 +91,10 @@ def test_the_newest_failures_go_last(tmp_path: Path, monkeypatch: pytest.MonkeyP
     assert names(tmp_path) == ["bad3.1"]
 
 
-def test_room_is_made_of_the_oldest_and_of_no_more_than_is_needed(tmp_path: Path) -> None:
+def test_make_room_deletes_finished_attempts_only_when_needed(tmp_path: Path) -> None:
     for ago, name in enumerate(("new", "old", "running"), 1):
         ended(tmp_path, name, ago=100.0 * ago, kb=256)
-    ended(tmp_path, "failed", ago=1.0, kb=256, failed=True)  # it has just ended, and is what filled the disk
+    ended(tmp_path, "failed", ago=1.0, kb=256, failed=True)  # just finished, after filling the disk
     folders, disk = JobFolders(tmp_path), os.statvfs(tmp_path)
     free = disk.f_bavail * disk.f_frsize
     assert folders.make_room({"running"}, free + (1 << 50)) == 3
@@ -106,8 +106,10 @@ def test_room_is_made_of_the_oldest_and_of_no_more_than_is_needed(tmp_path: Path
     ("reason", "exit_code", "failed"),
     [("exit", 1, True), ("exit", 0, False), ("timeout", None, True), ("cancelled", None, False)],
 )
-def test_an_end_is_noted_on_the_folder(tmp_path: Path, reason: str, exit_code: int | None, failed: bool) -> None:
-    """A job of nine days that made its files on the first is not nine days old when it ends."""
+def test_finish_time_and_failure_are_recorded_on_the_folder(
+    tmp_path: Path, reason: str, exit_code: int | None, failed: bool
+) -> None:
+    """A folder's age counts from when its job finished, not from when the files were created."""
     place = Allocations("n", Offer(node="n", cpus=1), tmp_path, "http://x", 4)
     job = place.add({"id": "long", "attempt": 1, "requires": {}})
     job.folder.mkdir()

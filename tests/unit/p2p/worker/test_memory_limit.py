@@ -23,5 +23,5 @@ from p2p.worker.allocations import memory_limit_mb
         (0, {"memory_headroom": 2}, 0),
     ],
 )
-def test_the_limit_is_what_was_asked_for_with_its_headroom(asked: int, settings: dict[str, Any], limit: int) -> None:
+def test_limit_is_the_request_times_the_headroom(asked: int, settings: dict[str, Any], limit: int) -> None:
     assert memory_limit_mb(with_defaults({"memory_mb": asked}), WorkerSettings(**settings)) == limit

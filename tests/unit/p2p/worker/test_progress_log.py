@@ -1,4 +1,4 @@
-"""What attempts have reported is kept with their folder, within a bound, whatever else lies there."""
+"""An attempt's progress history is stored in its folder, with a bounded size, whatever else the folder contains."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def told(**numbers: float) -> bytes:
 
 def test_each_report_is_a_sample_and_the_newest_comes_from_the_file_itself(tmp_path: Path) -> None:
     add(tmp_path, 1_000, told(step=1))
-    add(tmp_path, 1_000, told(step=1))  # a node that has started anew reads the same file again
+    add(tmp_path, 1_000, told(step=1))  # a restarted node reads the same file again
     add(tmp_path, 6_000, told(step=2))
     add(tmp_path, 7_000, b'{"phase": "no numbers"}')
     (tmp_path / "progress.json").write_bytes(told(step=3, losses=1))
@@ -34,8 +34,8 @@ def test_each_report_is_a_sample_and_the_newest_comes_from_the_file_itself(tmp_p
     assert read(tmp_path / "gone") is None
 
 
-def test_what_was_read_under_the_time_of_the_file_before_it_is_kept(tmp_path: Path) -> None:
-    """The job replaces its file between the look at the file's time and the look at its content."""
+def test_new_content_with_the_previous_mtime_is_kept(tmp_path: Path) -> None:
+    """The job replaces its file between the stat and the read."""
     for step in (1, 1, 2):
         add(tmp_path, 1_000, told(step=step))
     found = read(tmp_path)
@@ -43,9 +43,7 @@ def test_what_was_read_under_the_time_of_the_file_before_it_is_kept(tmp_path: Pa
     assert [(at, numbers["step"]) for at, numbers in found.samples] == [(1.0, 1), (1.001, 2)]
 
 
-def test_a_month_takes_no_more_room_than_a_day_and_keeps_its_shape(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_long_history_is_thinned_evenly_to_a_bounded_size(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(progress_log, "MOST_BYTES", 10_000)
     for n in range(5_000):
         add(tmp_path, 5_000 * n, told(step=n))
@@ -58,7 +56,7 @@ def test_a_month_takes_no_more_room_than_a_day_and_keeps_its_shape(
     assert max(b - a for a, b in pairwise(steps)) < 100  # no long gap anywhere
 
 
-def test_what_a_job_has_put_there_harms_nobody(tmp_path: Path) -> None:
+def test_malformed_content_links_and_pipes_are_harmless(tmp_path: Path) -> None:
     (tmp_path / FILE).write_text(
         '[1000, {"step": 1}]\nhalf a li\n[]\n["x", {"step": 1}]\n[2000, {"step": 2}]\n[3000, {"st'
     )
@@ -76,12 +74,10 @@ def test_what_a_job_has_put_there_harms_nobody(tmp_path: Path) -> None:
     assert read(tmp_path) == ([], None, (ANY,))  # with a warning about progress.json
 
 
-def test_a_job_that_keeps_every_report_itself_is_taken_at_its_word(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    report(1.0, 0)  # outside of a job nothing happens
+def test_jobs_own_report_file_takes_precedence(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    report(1.0, 0)  # does nothing outside a job
     monkeypatch.setenv("P2P_JOB_DIR", str(tmp_path))
-    add(tmp_path, 1_000, told(step=7))  # what a heartbeat happened to see
+    add(tmp_path, 1_000, told(step=7))  # a sample from a heartbeat
     for step in range(30):
         report(1 / (step + 1), step)
     report(accuracy=0.5, step=30)
@@ -95,7 +91,7 @@ def test_a_job_that_keeps_every_report_itself_is_taken_at_its_word(
     assert json.loads((tmp_path / "progress.json").read_text()) == {"step": 30, "accuracy": 0.5}
 
 
-def test_a_job_that_reports_without_end_fills_no_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_report_file_has_a_bounded_size(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(in_job, "MOST_BYTES", 5_000)
     monkeypatch.setenv("P2P_JOB_DIR", str(tmp_path))
     for step in range(2_000):

@@ -1,4 +1,4 @@
-"""What a node has by its file, and what is wrong with a file in words that name the field."""
+"""A node's resources file: its contents, and errors that name the invalid field."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def write(folder: Path, body: Any) -> Path:
     return path
 
 
-def test_gpus_by_a_file_with_all_that_a_test_may_say(tmp_path: Path) -> None:
+def test_gpus_are_read_from_the_file_with_all_fields(tmp_path: Path) -> None:
     one = {"model": "A40", "memory_mb": 46_000, "uuid": "GPU-a", "compute_capability": "8.6", "memory_used_mb": 6_000,
            "numa_node": 1, "nvlink": "left", "utilization": 40}  # fmt: skip
     two = {"model": "A40", "memory_mb": 46_000, "nvlink": "left"}
@@ -39,7 +39,7 @@ def test_gpus_by_a_file_with_all_that_a_test_may_say(tmp_path: Path) -> None:
     assert (offer.cpus, offer.memory_mb, len(offer.gpus)) == (4, 100, 3)
 
 
-def test_a_recording_is_found_beside_the_file_that_names_it(tmp_path: Path) -> None:
+def test_recording_path_is_relative_to_the_resources_file(tmp_path: Path) -> None:
     (tmp_path / "rec.json").write_text((ROOT / "tests/data/nvml/two_h100.json").read_text())
     found = detect(tmp_path, write(tmp_path, {"fixture": "rec.json"}))
     assert [gpu.model for gpu in found.look().gpus] == ["NVIDIA H100 80GB HBM3"] * 2
@@ -47,7 +47,7 @@ def test_a_recording_is_found_beside_the_file_that_names_it(tmp_path: Path) -> N
     assert (told["gpu_driver"], told["cuda"], told["gpu_error"]) == ("550.54.15", "12.4", None)
 
 
-def test_what_people_write_is_what_they_mean(tmp_path: Path) -> None:
+def test_units_and_unquoted_text_are_read_as_meant(tmp_path: Path) -> None:
     text = "memory_mb: 16G\nlabels: {rack: 07, country: NO, v: 1.5}\ngpus:\n- {model: 4090, memory_mb: 24G}\n"
     found = detect(tmp_path, write(tmp_path, text))
     assert (found.memory_mb, found.labels) == (16_384, {"rack": "07", "country": "NO", "v": "1.5"})
@@ -77,7 +77,7 @@ def test_what_people_write_is_what_they_mean(tmp_path: Path) -> None:
         ("[", "is not YAML"),
     ],
 )
-def test_what_is_wrong_with_a_file(tmp_path: Path, body: Any, message: str) -> None:
+def test_invalid_file_error_names_the_field(tmp_path: Path, body: Any, message: str) -> None:
     with pytest.raises(ResourcesError, match=re.escape(message)):
         detect(tmp_path, write(tmp_path, body))
 
@@ -91,8 +91,8 @@ def test_cgroups_bound_what_is_detected(tmp_path: Path, monkeypatch: pytest.Monk
     assert (detect(tmp_path, None).cpus, detect(tmp_path, None).memory_mb) == (free.cpus, free.memory_mb)
 
 
-def test_what_others_are_told_does_not_change_with_every_look(tmp_path: Path) -> None:
-    """It is sent to every node when its hash changes."""
+def test_advertised_resources_do_not_change_with_gpu_usage(tmp_path: Path) -> None:
+    """They are sent to every node whenever their hash changes."""
     body = {"cpus": 1, "memory_mb": 1, "disk_mb": 1}
     gpu = {"model": "A40", "memory_mb": 46_000}
     quiet = detect(tmp_path, write(tmp_path, {**body, "gpus": [gpu]}))

@@ -1,4 +1,4 @@
-"""Whose process is whose, what a job uses, what it uses too much, and what ended jobs left."""
+"""Attributing GPU processes to jobs, and finding utilization, excess memory and leftover processes."""
 
 from __future__ import annotations
 
@@ -101,15 +101,15 @@ def test_a_job_of_two_gpus_works_if_one_of_them_does() -> None:
 def test_memory_beyond_the_grant(claims: list[GpuGrant], used: int, found: int) -> None:
     told = reading(process(7, used - 1_000, **marked("a")), process(8, 1_000, session=100), process(9, 15_000))
     assert [excess.key for excess in excesses(claims, told)] == [A] * found
-    assert not excesses(claims, replace(told, error="NVML hangs")), "old figures accuse nobody"
+    assert not excesses(claims, replace(told, error="NVML hangs")), "a stale reading reports no excess"
 
 
-def test_an_excess_says_how_much_and_of_what() -> None:
+def test_excess_names_the_usage_the_gpu_and_the_grant() -> None:
     (excess,) = excesses([claim(share=0.5)], reading(process(7, 12_000, **marked("a"))))
     assert str(excess).startswith("it used 12000 MB of GPU G1, and was granted 10000 MB")
 
 
-def test_only_processes_of_ended_attempts_of_this_node_are_left_over() -> None:
+def test_only_processes_of_this_nodes_finished_attempts_are_leftovers() -> None:
     told = reading(
         process(1, **marked("a")),
         process(2, **marked("gone")),
@@ -126,7 +126,7 @@ def test_only_processes_of_ended_attempts_of_this_node_are_left_over() -> None:
     assert str(found[0]) == "process 2 (python) of gone, attempt 1, holds 1000 MB of GPU G1"
 
 
-def test_a_process_is_known_by_its_mark_and_session() -> None:
+def test_process_is_identified_by_its_environment_and_session() -> None:
     marks = {"P2P_JOB_ID": "j", "P2P_ATTEMPT": "3", "P2P_JOB_DIR": "/data/n1/jobs/j.3"}
     script = "print('up', flush=True); input()"
     with subprocess.Popen(
@@ -149,7 +149,7 @@ def test_a_process_is_known_by_its_mark_and_session() -> None:
     [(1, 0.0, False), (1, 1.0, False), (1, 1.05, False), (1, 2.0, True), (8, 8.0, False), (8, 12.0, True)],
     ids=["sleeps", "spins", "spins, measured late", "a core beside it", "eight ranks spin", "loaders beside them"],
 )
-def test_waiting_for_a_gpu_burns_a_core_and_is_no_work(gpus: int, cores: float, grows: bool) -> None:
+def test_spinning_one_core_per_gpu_does_not_count_as_work(gpus: int, cores: float, grows: bool) -> None:
     work = CpuWork(gpus)
     counted = [work.add(cores * at, at) for at in (0.0, 5.0, 10.0, 15.0)]
     assert counted[0] == 0
@@ -157,7 +157,7 @@ def test_waiting_for_a_gpu_burns_a_core_and_is_no_work(gpus: int, cores: float, 
     assert (counted[-1] >= 0.01 * 15) is grows, counted
 
 
-def test_cpu_work_survives_a_count_that_falls() -> None:
+def test_cpu_work_tolerates_a_decreasing_counter() -> None:
     work = CpuWork(1)
     assert [work.add(seconds, at) for at, seconds in ((0, 100), (5, 120), (10, 30), (15, 50))][-1] == pytest.approx(
         2 * (20 - 5 * 1.1 - 0.1)

@@ -23,7 +23,7 @@ def why(health: Health, *gpus: Gpu, **changes: Any) -> dict[str, str | None]:
 
 
 @pytest.mark.parametrize("number", sorted(FATAL_XIDS))
-def test_a_fatal_xid_is_remembered_until_the_node_starts_again(number: int) -> None:
+def test_fatal_xid_is_remembered_until_the_node_restarts(number: int) -> None:
     health = Health()
     told = why(health, gpu(xids=(number,)))["G1"]
     assert told is not None and told.startswith(f"Xid {number}: ")
@@ -32,17 +32,17 @@ def test_a_fatal_xid_is_remembered_until_the_node_starts_again(number: int) -> N
 
 
 @pytest.mark.parametrize("number", [13, 31, 43, 45, 63, 68, 94])
-def test_an_error_of_the_application_takes_no_gpu_away(number: int) -> None:
+def test_application_error_leaves_the_gpu_healthy(number: int) -> None:
     assert why(Health(), gpu(xids=(number,)))["G1"] is None
 
 
 @pytest.mark.parametrize("number", [46, 79, 95, 109, 110, 119, 158])
-def test_an_error_that_only_a_reset_mends_takes_the_gpu_away(number: int) -> None:
+def test_error_that_needs_a_reset_makes_the_gpu_unhealthy(number: int) -> None:
     assert why(Health(), gpu(xids=(number,)))["G1"] is not None
 
 
 @pytest.mark.parametrize("late", [False, True], ids=["counted at once", "counted by the next look"])
-def test_a_memory_error_that_was_contained_takes_no_gpu_away(late: bool) -> None:
+def test_contained_memory_error_leaves_the_gpu_healthy(late: bool) -> None:
     health = Health()
     why(health, gpu(uncorrected=3))
     assert why(health, gpu(uncorrected=3 if late else 4, xids=(94,)))["G1"] is None
@@ -57,7 +57,7 @@ def test_ecc_errors_count_from_when_the_gpu_was_first_seen_or_reset() -> None:
     assert why(health, gpu(uncorrected=5))["G1"] == "2 new uncorrected ECC errors"
     assert why(health, gpu(uncorrected=0))["G1"] is None, "after a reset"
     assert why(health, gpu(uncorrected=1))["G1"] == "1 new uncorrected ECC error"
-    assert why(health, gpu(uncorrected=None))["G1"] is None, "what is not told is no error"
+    assert why(health, gpu(uncorrected=None))["G1"] is None, "an unreported count is not an error"
 
 
 def test_a_gpu_lost_off_the_bus_stays_in_the_list_until_it_is_back() -> None:
@@ -69,19 +69,19 @@ def test_a_gpu_lost_off_the_bus_stays_in_the_list_until_it_is_back() -> None:
     assert why(health, gpu(), other) == {"G1": None, "G2": None}
 
 
-def test_a_mig_instance_that_was_taken_away_is_no_loss() -> None:
+def test_removed_mig_instance_is_not_a_lost_gpu() -> None:
     health = Health()
     why(health, gpu(uuid="MIG-1", parent="G1"), gpu(uuid="MIG-2", parent="G1"))
     assert why(health, gpu(uuid="MIG-2", parent="G1")) == {"MIG-2": None}
 
 
-def test_a_gpu_that_is_divided_now_is_not_lost() -> None:
+def test_gpu_split_into_mig_instances_is_not_lost() -> None:
     health = Health()
     why(health, gpu())
     assert why(health, gpu(uuid="MIG-1", parent="G1")) == {"MIG-1": None}
 
 
-def test_what_nvml_says_of_this_moment_counts_for_this_moment() -> None:
+def test_transient_fault_affects_only_the_current_reading() -> None:
     health = Health()
     assert why(health, gpu(fault="NVML: GPU requires restart"))["G1"] == "NVML: GPU requires restart"
     assert why(health, gpu())["G1"] is None
@@ -143,7 +143,7 @@ def test_free_memory(state: dict[str, Any], grants: dict[tuple[str, int], int], 
     assert free_mb(gpu(**state), grants, owner) == free
 
 
-def test_what_was_there_before_our_jobs_is_a_strangers() -> None:
+def test_memory_in_use_before_our_jobs_counts_as_foreign() -> None:
     told = gpu(used_mb=7_000, holders=(HIDDEN,))
     assert free_mb(told, {OURS: 16_000}, owner, before=7_000) == 23_000
     assert free_mb(replace(told, used_mb=15_000), {OURS: 16_000}, owner, before=7_000) == 23_000, "8000 are the job's"
@@ -156,16 +156,16 @@ def test_what_was_there_before_our_jobs_is_a_strangers() -> None:
     unseen=st.integers(0, 20_000),
     more=st.integers(1, 5_000),
 )
-def test_free_memory_is_never_more_than_is_really_there(
+def test_free_memory_is_never_overestimated(
     grants: dict[tuple[str, int], int], held: list[tuple[str | None, int]], unseen: int, more: int
 ) -> None:
     holders = tuple(holder(n, memory, job) for n, (job, memory) in enumerate(held))
     used = sum(memory for _, memory in held) + unseen
     now = gpu(memory_mb=100_000, used_mb=used, holders=holders)
     free = free_mb(now, grants, owner)
-    assert free <= max(100_000 - used, 0), "what is used is not free"
-    assert free <= max(100_000 - sum(grants.values()), 0), "what was promised is not free"
+    assert free <= max(100_000 - used, 0), "used memory is not free"
+    assert free <= max(100_000 - sum(grants.values()), 0), "granted memory is not free"
     strangers = sum(memory for job, memory in held if (job, 1) not in grants)
-    assert free <= max(100_000 - strangers - sum(grants.values()), 0), "nor is a stranger's part of a promise"
+    assert free <= max(100_000 - strangers - sum(grants.values()), 0), "foreign use adds to the grants"
     grown = replace(now, used_mb=used + more, holders=(*holders, holder(99, more)))
     assert free_mb(grown, grants, owner) == max(free - more, 0) or free == 0

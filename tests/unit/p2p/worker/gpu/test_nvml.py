@@ -1,5 +1,4 @@
-"""What is made of NVML's answers: from recordings, from the library where there is one, and from pynvml's own code over
-a library that is made here."""
+"""Reading NVML: from recordings, from the real library if present, and through pynvml with a stub library."""
 
 from __future__ import annotations
 
@@ -53,7 +52,7 @@ def read(name: str) -> dict[str, Gpu]:
     return {gpu.uuid: gpu for gpu in reading.gpus}
 
 
-def test_two_gpus_with_all_that_nvml_tells() -> None:
+def test_two_gpus_are_read_with_all_fields() -> None:
     reading = NvmlReader(Recorded(DATA / "two_h100.json")).read()
     assert (reading.driver, reading.cuda) == ("550.54.15", "12.4")
     idle, busy = reading.gpus
@@ -75,7 +74,7 @@ def test_mig_instances_are_offered_in_place_of_their_gpu() -> None:
         (19_968, "8.0", 31, 0)
     }
     assert {gpu.parent for gpu in gpus} == {"GPU-aaaaaaaa-0000-0000-0000-000000000001"}
-    assert gpus[1].holders == (Holder(2_000_000_002, None),), "a MIG instance does not say how much each process has"
+    assert gpus[1].holders == (Holder(2_000_000_002, None),), "a MIG instance does not report memory per process"
     assert gpus[1].used_mb == 5_013
     assert gpus[0].utilization is None
     assert {gpu.index for gpu in gpus} == {None}
@@ -105,7 +104,7 @@ def test_whether_a_process_sees_a_mig_instance_beside_others(
     assert [offer.alone for offer in NvmlReader(Recorded(recording)).read().offers()] == [alone, alone]
 
 
-def test_a_driver_that_knows_little_is_asked_in_its_own_words() -> None:
+def test_old_driver_is_read_through_older_functions() -> None:
     (gpu,) = read("rtx_4090_old_driver.json").values()
     assert (gpu.memory_mb, gpu.reserved_mb, gpu.used_mb, gpu.utilization) == (24_564, 0, 1_400, 3.0)
     assert (gpu.uncorrected, gpu.links, gpu.numa_node) == (None, (), -1)
@@ -113,7 +112,7 @@ def test_a_driver_that_knows_little_is_asked_in_its_own_words() -> None:
 
 
 @pytest.mark.parametrize("answer", [{"error": 3}, {"total": 0, "free": 0, "used": 0}], ids=["not supported", "none"])
-def test_a_gpu_without_memory_of_its_own_has_the_machines(
+def test_gpu_with_unified_memory_reports_the_machines_memory(
     recording: Path, change: Change, answer: dict[str, int]
 ) -> None:
     shutil.copy(DATA / "gb10.json", recording)
@@ -122,7 +121,7 @@ def test_a_gpu_without_memory_of_its_own_has_the_machines(
     assert (gpu.fault, gpu.memory_mb, gpu.reserved_mb, gpu.used_mb) == (None, 124_610, 0, 8_822)
 
 
-def test_a_divided_gpu_whose_instance_tells_no_memory_has_not_the_machines(recording: Path, change: Change) -> None:
+def test_mig_instance_without_memory_info_is_a_fault(recording: Path, change: Change) -> None:
     shutil.copy(DATA / "a100_mig.json", recording)
     change(lambda body: body["devices"][0]["mig"][0].pop("nvmlDeviceGetMemoryInfo_v2"))
     assert all(gpu.fault for gpu in NvmlReader(Recorded(recording)).read().gpus)
@@ -133,9 +132,7 @@ OPTIONAL = [name for name in json.loads((DATA / "two_h100.json").read_text())["d
 
 
 @pytest.mark.parametrize("question", [name for name in OPTIONAL if name.startswith("nvml")])
-def test_a_figure_that_the_driver_fails_to_tell_takes_no_gpu_away(
-    recording: Path, change: Change, question: str
-) -> None:
+def test_failed_optional_query_leaves_the_gpu_healthy(recording: Path, change: Change, question: str) -> None:
     def fail(body: dict[str, Any]) -> None:
         device = body["devices"][0]
         device.setdefault("nvmlDeviceGetMemoryInfo", device["nvmlDeviceGetMemoryInfo_v2"])
@@ -145,14 +142,12 @@ def test_a_figure_that_the_driver_fails_to_tell_takes_no_gpu_away(
     assert [gpu.fault for gpu in NvmlReader(Recorded(recording)).read().gpus] == [None, None]
 
 
-def test_a_gpu_that_is_a_numa_node_itself_is_near_the_one_that_the_kernel_names(
-    recording: Path, change: Change
-) -> None:
+def test_gpu_that_is_its_own_numa_node_uses_the_kernels_affinity(recording: Path, change: Change) -> None:
     change(lambda body: [device.update(nvmlDeviceGetNumaNodeId=8 + n) for n, device in enumerate(body["devices"])])
     assert [gpu.numa_node for gpu in NvmlReader(Recorded(recording)).read().gpus] == [0, 1]
 
 
-def test_a_gpu_that_is_to_be_divided_and_is_not_yet_is_not_lost(recording: Path, change: Change) -> None:
+def test_gpu_in_mig_mode_without_instances_is_not_lost(recording: Path, change: Change) -> None:
     reader, health = NvmlReader(Recorded(recording)), Health()
     assert len(health.judge(reader.read()).gpus) == 2
     change(lambda body: body["devices"][0].update(nvmlDeviceGetMigMode=[1, 1], nvmlDeviceGetMaxMigDeviceCount=7))
@@ -169,7 +164,7 @@ def test_gpus_behind_an_nvswitch_are_all_peers(recording: Path, change: Change) 
     assert [gpu.links for gpu in NvmlReader(Recorded(recording)).read().gpus] == [(SECOND,), (FIRST,)]
 
 
-def test_an_xid_is_told_once_and_of_the_instances_of_a_divided_gpu(recording: Path, change: Change) -> None:
+def test_xid_is_reported_once_and_for_all_mig_instances(recording: Path, change: Change) -> None:
     reader = NvmlReader(Recorded(recording))
     assert [gpu.xids for gpu in reader.read().gpus] == [(), ()]
     change(lambda body: body["devices"][1].update(xids=[79]))
@@ -190,13 +185,13 @@ def test_a_lost_gpu_keeps_its_name_and_does_not_hide_the_others(recording: Path,
     assert other.fault is None
 
 
-def test_a_gpu_that_was_lost_before_anybody_looked_is_there_too(recording: Path, change: Change) -> None:
+def test_gpu_lost_before_the_first_reading_is_listed(recording: Path, change: Change) -> None:
     change(lambda body: body["devices"][0].update({"nvmlDeviceGetHandleByIndex": {"error": 15}}))
     lost, _ = Health().judge(NvmlReader(Recorded(recording)).read()).gpus
     assert (lost.uuid, lost.healthy) == ("GPU-at-index-0", False)
 
 
-def test_nvml_that_fails_as_a_whole_is_opened_anew(recording: Path, change: Change) -> None:
+def test_nvml_is_reopened_after_a_global_failure(recording: Path, change: Change) -> None:
     reader = NvmlReader(Recorded(recording))
     reader.read()
     change(lambda body: body.update({"nvmlDeviceGetCount": {"error": 18, "text": "Driver/library version mismatch"}}))
@@ -205,7 +200,7 @@ def test_nvml_that_fails_as_a_whole_is_opened_anew(recording: Path, change: Chan
     assert len(reader.read().gpus) == 2
 
 
-def test_a_recording_that_hangs_answers_when_it_no_longer_does(recording: Path, change: Change) -> None:
+def test_hanging_recording_responds_once_released(recording: Path, change: Change) -> None:
     change(lambda body: body.update(hangs=True))
     found: list[Reading] = []
     reader = NvmlReader(Recorded(recording))
@@ -219,7 +214,7 @@ def test_a_recording_that_hangs_answers_when_it_no_longer_does(recording: Path, 
 
 
 @pytest.mark.parametrize("text", [None, "{", "[]"])
-def test_a_recording_that_is_none_says_so(tmp_path: Path, text: str | None) -> None:
+def test_invalid_recording_is_reported_with_its_path(tmp_path: Path, text: str | None) -> None:
     path = tmp_path / "none.json"
     if text is not None:
         path.write_text(text)
@@ -281,15 +276,15 @@ def test_pynvml_is_read_as_recordings_are(fake_library: Path) -> None:
     assert (gpu["compute_capability"], gpu["temperature"], gpu["uncorrected"]) == ("8.6", 52, 2)
     assert gpu["utilization"] == 61.0
     assert [holder[:3] for holder in gpu["holders"]] == [[77, 9_000, 60.0], [2_000_000_001, None, 0.0]]
-    assert second["gpus"][0]["holders"][0][2] is None, "samples are told once"
+    assert second["gpus"][0]["holders"][0][2] is None, "each sample is reported once"
 
 
-def test_pynvml_tells_of_an_xid_by_the_handle_of_its_gpu(fake_library: Path) -> None:
+def test_pynvml_attributes_an_xid_by_gpu_handle(fake_library: Path) -> None:
     for reading in look(fake_library, FAKE_NVML="xid"):
         assert reading["gpus"][0]["why"] == "Xid 79: it has fallen off the bus"
 
 
-def test_pynvml_of_a_lost_gpu_and_of_a_driver_that_is_not_loaded(fake_library: Path) -> None:
+def test_pynvml_reports_a_lost_gpu_and_an_unloaded_driver(fake_library: Path) -> None:
     first, second = look(fake_library, FAKE_NVML="lost")
     assert first["gpus"][0]["why"] is None
     assert (second["gpus"][0]["uuid"], second["gpus"][0]["why"]) == (MADE_UP, "NVML: GPU is lost")
@@ -344,7 +339,7 @@ def test_the_gpus_of_this_machine() -> None:
 
 
 @real
-def test_a_recording_of_this_machine_reads_as_it_does(tmp_path: Path) -> None:
+def test_recording_of_this_machine_matches_the_live_reading(tmp_path: Path) -> None:
     path = tmp_path / "recording.json"
     path.write_text(json.dumps(record(Library())))
     before, after = (NvmlReader(nvml).read() for nvml in (Library(), Recorded(path)))
@@ -354,7 +349,7 @@ def test_a_recording_of_this_machine_reads_as_it_does(tmp_path: Path) -> None:
     ]
 
 
-# Holds a gibibyte of the first GPU, and works for a while whenever it is told to.
+# Allocates 1 GiB on the first GPU, and runs a burst of work for each line on stdin.
 HOLD = """
 import ctypes, sys
 cuda = ctypes.CDLL("libcuda.so.1")
@@ -375,7 +370,7 @@ for _ in sys.stdin:
 
 @real
 def test_memory_and_use_of_a_process_on_this_machine() -> None:
-    """A gibibyte that is held is seen; by process where NVML names processes here (not in every container)."""
+    """A 1 GiB allocation is detected, per process if NVML lists processes (it does not in some containers)."""
     reader = NvmlReader(Library())
     before = reader.read().gpus[0]
     process = subprocess.Popen(

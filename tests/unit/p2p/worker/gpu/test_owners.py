@@ -1,4 +1,4 @@
-"""Who has a node's GPUs: jobs, strangers, nobody."""
+"""Whether each of a node's GPUs is held by jobs, held by foreign processes, or free."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
 
 
 def rows(*gpus: Gpu, jobs: dict[str, dict[str, Any]] | None = None) -> list[dict[str, Any]]:
-    """What is shown of these GPUs while these jobs run."""
+    """Return the rows shown for these GPUs while these jobs run."""
     allocations = Allocations("n1", Offer(node="n1", cpus=8, memory_mb=1, disk_mb=1), Path("/data/jobs"), "", 8)
     for name, described in (jobs or {}).items():
         allocations.add({"id": name, "attempt": 1, **described})
     return gpu_rows(Reading(gpus=gpus), list(allocations.jobs.values()), allocations.gpu_grants())
 
 
-def test_a_gpu_says_which_jobs_have_it_and_how_much() -> None:
+def test_gpu_lists_its_jobs_and_their_shares() -> None:
     half = {"gpus": ["G1"], "requires": {"gpus": 1, "gpu_share": 0.5}, "group": "vision", "kind": "command"}
     [gpu] = rows(Gpu(uuid="G1", memory_mb=80_000), jobs={"a": half, "b": {**half, "name": "ablation"}})
     assert gpu["state"] == "allocated"
@@ -30,7 +30,7 @@ def test_a_gpu_says_which_jobs_have_it_and_how_much() -> None:
     assert all(job["since"] > 0 for job in gpu["jobs"])
 
 
-def test_a_gpu_without_a_job_is_free_unless_others_hold_it_or_it_is_unfit() -> None:
+def test_gpu_without_a_job_is_free_unless_foreign_held_or_unhealthy() -> None:
     def held(memory_mb: int, name: str) -> tuple[Holder, ...]:
         return (Holder(7, memory_mb, None, ProcessInfo(5, 7, name)),)
 
@@ -45,7 +45,7 @@ def test_a_gpu_without_a_job_is_free_unless_others_hold_it_or_it_is_unfit() -> N
     assert [gpu["index"] for gpu in (free, desktop, notebook, unfit)] == [0, 1, 5, 3]
 
 
-def test_what_a_job_itself_holds_is_no_strangers() -> None:
+def test_jobs_own_process_is_not_foreign() -> None:
     own = Holder(7, 60_000, None, ProcessInfo(5, 7, "python", "a", 1, "/data/jobs/a.1"))
     [gpu] = rows(Gpu(uuid="G1", memory_mb=80_000, holders=(own,)), jobs={"a": {"gpus": ["G1"]}})
     assert gpu["strangers"] == []

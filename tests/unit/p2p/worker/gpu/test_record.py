@@ -1,4 +1,4 @@
-"""What is kept of who had a node's GPUs: whole, bounded, and true over restarts."""
+"""A node's GPU allocation history is complete, bounded in size and accurate across restarts."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ MINUTE = 60_000
 
 
 class Bench:
-    """A node's recorder with a clock that is turned by hand. `restart` is a new process over the same disk."""
+    """A node's GPU recorder with a manual clock. `restart` simulates a new process on the same disk."""
 
     def __init__(self, folder: Path) -> None:
         self.folder, self.now, self.use = folder, NOON, 50.0
@@ -75,7 +75,7 @@ async def test_a_job_is_one_bar_however_many_hours_it_runs(bench: Bench) -> None
     [bar] = bench.bars()
     assert (bar["job"], bar["name"], bar["user"], bar["busy"]) == ("a", "llama", "zoë", 50)
     assert (bar["began"], bar["ended"]) == ((NOON + 30 * MINUTE) / 1000, (NOON + 180 * MINUTE) / 1000)
-    assert bench.bars(hours=1)[0]["hours"] == 0.5, "only what is in the picture"
+    assert bench.bars(hours=1)[0]["hours"] == 0.5, "only the time within the window"
     told = bench.hours()
     assert told["present_hours"] == pytest.approx(3.5)
     [row] = told["rows"]
@@ -92,11 +92,11 @@ async def test_an_idle_reservation_shows_even_if_the_job_was_busy_for_days(bench
     assert (row["allocated_hours"], row["busy_hours"]) == (pytest.approx(3), 0)
 
 
-async def test_a_job_goes_on_over_a_restart_of_its_node(bench: Bench) -> None:
-    """The time between is the job's; how busy it was then is not known, and is not made up."""
+async def test_jobs_bar_continues_across_a_node_restart(bench: Bench) -> None:
+    """The downtime counts as allocated to the job, but not as measured."""
     bench.claim("a")
     await bench.run(20)
-    bench.now += 90 * MINUTE  # killed, and away for long
+    bench.now += 90 * MINUTE  # the node is killed and stays down
     bench.restart()
     described = {"id": "a", "attempt": 1, "gpus": ["G1"], "group": "g", "user": "zoë", "requires": {}}
     bench.jobs.adopt("a", 1, described).started_ms = NOON
@@ -116,7 +116,7 @@ async def test_half_a_gpu_is_half_the_hours(bench: Bench) -> None:
     assert [bar["job"] for bar in bench.bars()] == ["a", "b"]
 
 
-async def test_many_short_jobs_take_little_room_and_lose_no_time(bench: Bench) -> None:
+async def test_many_short_jobs_are_merged_without_losing_time(bench: Bench) -> None:
     for number in range(200):
         job = bench.claim(f"j{number}", group="even" if number % 2 else "odd")
         bench.now += 6_000
@@ -134,7 +134,7 @@ def piece(hour: int, job: str) -> Piece:
     return Piece(hour, "G1", job, 1, 0, "n" * 80, "k", "g", "u", began, began + HOUR_MS, HOUR_MS, 0, 0)
 
 
-def test_the_oldest_goes_when_it_is_too_old_or_too_much(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oldest_records_are_deleted_by_age_and_by_size(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     record, now = GpuRecord(tmp_path / "gpus.db"), NOON // HOUR_MS
     record.add([piece(now - 24 * 40, "old"), *(piece(now - n, f"j{n}-{m}") for n in range(1, 200) for m in range(20))])
     record.tidy(NOON)
@@ -147,14 +147,14 @@ def test_the_oldest_goes_when_it_is_too_old_or_too_much(tmp_path: Path, monkeypa
     assert "j199-0" not in left
 
 
-def test_a_damaged_file_is_begun_anew(tmp_path: Path) -> None:
+def test_corrupt_file_is_recreated(tmp_path: Path) -> None:
     (tmp_path / "gpus.db").write_bytes(b"not a database, but long enough to be taken for one" * 99)
     record = GpuRecord(tmp_path / "gpus.db")
     record.add([piece(NOON // HOUR_MS, "a")])
     assert [one.job for one in record.since(0)] == ["a"]
 
 
-async def test_a_full_disk_loses_nothing_that_is_written_later(bench: Bench) -> None:
+async def test_records_delayed_by_a_full_disk_are_written_later(bench: Bench) -> None:
     add = bench.record.add
     bench.claim("a")
 
@@ -169,7 +169,7 @@ async def test_a_full_disk_loses_nothing_that_is_written_later(bench: Bench) -> 
     assert [bar["hours"] for bar in bench.bars()] == [round(11 / 60, 3)]
 
 
-def test_a_crowd_of_jobs_is_drawn_with_as_many_bars_as_can_be_seen() -> None:
+def test_many_jobs_are_merged_into_a_bounded_number_of_bars() -> None:
     pieces = [
         Piece(0, "G1", f"j{n}", 1, 0, "", "k", "g", f"u{n % 2}", n * 1_000, n * 1_000 + 900, 900, 0, 0)
         for n in range(3_000)

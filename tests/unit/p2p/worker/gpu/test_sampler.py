@@ -1,4 +1,4 @@
-"""A hung driver costs one thread and no GPU's honour for longer than it hangs."""
+"""A hung driver blocks only one thread, and its GPUs are unhealthy only while it hangs."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ GPU = Gpu(uuid="G1", memory_mb=1_000)
 
 
 class Driver:
-    """NVML as it may be: it answers, or it hangs until `answer` is set."""
+    """A fake NVML whose calls block until `answer` is set."""
 
     def __init__(self) -> None:
         self.answer = threading.Event()
@@ -55,10 +55,10 @@ def sampling(driver: Driver) -> Iterator[Sampling]:
     yield make
     driver.answer.set()
     for sampler in made:
-        wait_until(sampler.stop)  # one that hung has to notice first
+        wait_until(sampler.stop)  # a blocked thread has to wake first
 
 
-def test_it_looks_again_and_again(driver: Driver, sampling: Sampling) -> None:
+def test_sampler_samples_repeatedly(driver: Driver, sampling: Sampling) -> None:
     sampler = sampling()
     assert sampler.reading.sampled is False
     sampler.start()
@@ -67,7 +67,7 @@ def test_it_looks_again_and_again(driver: Driver, sampling: Sampling) -> None:
     wait_until(lambda: sampler.reading.gpus[0].used_mb == 7)
 
 
-def test_while_it_hangs_no_gpu_is_healthy_and_then_they_are_again(driver: Driver, sampling: Sampling) -> None:
+def test_gpus_are_unhealthy_while_the_driver_hangs(driver: Driver, sampling: Sampling) -> None:
     sampler = sampling()
     sampler.start()
     threads = threading.active_count()
@@ -77,22 +77,20 @@ def test_while_it_hangs_no_gpu_is_healthy_and_then_they_are_again(driver: Driver
     assert [gpu.why for gpu in sampler.reading.gpus] == [sampler.reading.error]
     for _ in range(50):
         sampler.poke()
-        assert sampler.reading.error is not None, "asking never waits"
-    assert (driver.hanging, threading.active_count()) == (1, threads), "one thread hangs, and no second"
+        assert sampler.reading.error is not None, "reading never blocks"
+    assert (driver.hanging, threading.active_count()) == (1, threads), "only one thread hangs"
     driver.answer.set()
     wait_until(lambda: sampler.reading.error is None)
     assert sampler.reading.gpus[0].healthy
 
 
-def test_a_driver_that_hangs_from_the_start_holds_the_start_up_for_the_deadline_only(
-    driver: Driver, sampling: Sampling
-) -> None:
+def test_hung_driver_delays_startup_only_until_the_deadline(driver: Driver, sampling: Sampling) -> None:
     driver.answer.clear()
     sampler = sampling()
     sampler.start()
     wait_until(lambda: sampler.reading.error)
     assert sampler.reading.gpus == ()
-    assert not sampler.stop(), "what hangs is left behind"
+    assert not sampler.stop(), "the hung thread is abandoned"
     driver.answer.set()
 
 
@@ -104,7 +102,7 @@ def test_gpus_appear_when_a_driver_that_hung_at_the_start_comes_back(driver: Dri
     wait_until(lambda: sampler.reading.gpus == (GPU,))
 
 
-def test_a_look_that_fails_is_not_the_end(driver: Driver, sampling: Sampling) -> None:
+def test_sampler_recovers_from_a_failed_sample(driver: Driver, sampling: Sampling) -> None:
     sampler = sampling()
     sampler.start()
     driver.error = ValueError("what is this?")
@@ -115,14 +113,14 @@ def test_a_look_that_fails_is_not_the_end(driver: Driver, sampling: Sampling) ->
     wait_until(lambda: sampler.reading.gpus[0].healthy)
 
 
-def test_a_poke_looks_at_once(driver: Driver, sampling: Sampling) -> None:
+def test_poke_samples_immediately(driver: Driver, sampling: Sampling) -> None:
     sampler = sampling(interval_seconds=3_600)
     sampler.start()
     sampler.poke()
     wait_until(lambda: driver.looks == 2)
 
 
-def test_processes_are_named_on_the_way(driver: Driver, sampling: Sampling) -> None:
+def test_processes_are_identified_on_the_sampler_thread(driver: Driver, sampling: Sampling) -> None:
     where: list[str] = []
 
     def identify(pid: int) -> ProcessInfo | None:
@@ -137,7 +135,7 @@ def test_processes_are_named_on_the_way(driver: Driver, sampling: Sampling) -> N
     assert set(where) == {"gpu-sampler"}
 
 
-def test_whoever_wants_to_know_is_told_of_each_look(driver: Driver, sampling: Sampling) -> None:
+def test_on_sample_callback_is_called(driver: Driver, sampling: Sampling) -> None:
     told = threading.Event()
     sampler = sampling()
     sampler.on_sample = told.set

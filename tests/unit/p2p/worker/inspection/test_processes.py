@@ -1,4 +1,4 @@
-"""What a job that says nothing does: the process that the others wait for, and what that one waits for."""
+"""Diagnosing a silent job: which process the others wait for, and what blocks that process."""
 
 from __future__ import annotations
 
@@ -64,15 +64,15 @@ def process(pid: int, command: str, state: str = WAITS, *, parent: int = 1, **mo
     ],
     ids=["the end of a chain", "a dead worker", "one worker of two is dead", "stopped", "works", "over"],
 )
-def test_a_job_says_what_it_waits_for(found: list[Process], said: str) -> None:
+def test_summary_names_what_the_job_waits_for(found: list[Process], said: str) -> None:
     assert story(found) == said
 
 
-def test_a_process_that_spins_while_its_gpus_idle_is_said_to_wait() -> None:
+def test_process_that_spins_while_its_gpus_idle_is_reported_as_waiting() -> None:
     found = [process(5, "python train.py", WORKS, cpu_percent=100.0)]
     assert "only waits for its GPU" in story(found, gpus=1, gpu_percent=0.0)
     assert "uses 100 % of a core, 90 % of its busiest GPU" in story(found, gpus=1, gpu_percent=90.0)
-    assert "only waits" not in story(found, gpus=1, gpu_percent=None), "nobody knows"
+    assert "only waits" not in story(found, gpus=1, gpu_percent=None), "GPU utilization is unknown"
 
 
 def test_parents_come_before_their_children() -> None:
@@ -86,7 +86,7 @@ def stat(pid: int, parent: int) -> processes.Stat:
 
 @contextmanager
 def waiting(*command: str) -> Iterator[int]:
-    """A process that has come to where it waits."""
+    """Start a process, yield its pid and kill it on exit."""
     with subprocess.Popen(command, stdout=subprocess.DEVNULL) as child:
         try:
             yield child.pid
@@ -94,14 +94,14 @@ def waiting(*command: str) -> Iterator[int]:
             child.kill()
 
 
-@pytest.mark.skipif(not Path("/proc/self/wchan").exists(), reason="this kernel does not tell where a process sleeps")
-def test_the_kernel_tells_which_file_a_process_waits_for(tmp_path: Path) -> None:
+@pytest.mark.skipif(not Path("/proc/self/wchan").exists(), reason="this kernel has no /proc/PID/wchan")
+def test_file_that_blocks_a_process_is_identified(tmp_path: Path) -> None:
     pipe = tmp_path / "a pipe"
     os.mkfifo(pipe)
     with waiting("cat", str(pipe)) as pid:
         found = wait_until(lambda: (wait := wait_of(pid, pid, disk=False)).kind == "pipe" and wait)
         assert found.words == "waits for another process to open the other end of a pipe"
-        assert found.file in (str(pipe), ""), "empty where this user may not know"
+        assert found.file in (str(pipe), ""), "empty if this user lacks permission"
 
 
 def watch_of(pid: int, **more: Any) -> ProcessWatchLoop:
@@ -111,7 +111,7 @@ def watch_of(pid: int, **more: Any) -> ProcessWatchLoop:
     return ProcessWatchLoop(worker, Reading, **more)
 
 
-async def test_for_how_long_a_process_has_slept_is_remembered(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_idle_time_of_a_process_is_tracked(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(process_watch, "MEASURE_SECONDS", 0.0)
     now = [1_000.0]
     with waiting("sleep", "1000") as pid:
@@ -125,7 +125,7 @@ async def test_for_how_long_a_process_has_slept_is_remembered(monkeypatch: pytes
     assert await watch.look(("another", 1)) is None
 
 
-async def test_a_process_that_hangs_its_reader_holds_up_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_hung_read_of_a_process_times_out_and_blocks_one_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(process_watch, "READ_SECONDS", 0.01)
     goes_on, ended = threading.Event(), threading.Event()
 
@@ -140,6 +140,6 @@ async def test_a_process_that_hangs_its_reader_holds_up_nobody(monkeypatch: pyte
         with pytest.raises(Refused, match="took more than"):
             await watch.look(("j", 1))
     threads = [thread for thread in threading.enumerate() if thread.name == "processes"]
-    assert len(threads) == 1, "nobody else is sent after it"
+    assert len(threads) == 1, "no second reader is started"
     goes_on.set()
     await asyncio.to_thread(threads[0].join, HUNG)

@@ -1,4 +1,4 @@
-"""Where a Python job hangs is read without harm to it, within bounds, or a line says why not."""
+"""A Python job's stack is read without harming it and within limits. A failure is explained in one line."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ from tests.support.patience import HUNG
 
 
 def pretend(monkeypatch: pytest.MonkeyPatch, folder: Path, script: str) -> None:
-    """A py-spy that does this instead."""
+    """Replace py-spy with this shell script."""
     program = folder / "py-spy"
     program.write_text(f"#!/bin/sh\n{script}\n")
     program.chmod(0o755)
     monkeypatch.setattr(python_stack, "_program", lambda: str(program))
 
 
-async def test_the_line_in_which_a_process_waits_is_told_and_the_process_goes_on() -> None:
+async def test_stack_shows_the_waiting_line_and_the_process_continues() -> None:
     code = "def train():\n  print('here', flush=True); input()\ntrain(); print('done')"
     with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
         assert child.stdout is not None
@@ -54,9 +54,7 @@ async def test_python_that_py_spy_cannot_read_is_not_reported_as_another_program
     assert "--upgrade py-spy" in text
 
 
-async def test_where_the_node_may_not_look_a_line_says_what_to_do(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_permission_error_gives_a_one_line_remedy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     pretend(monkeypatch, tmp_path, "echo 'Permission Denied: Try running again with elevated permissions'; exit 1")
     monkeypatch.setattr(python_stack, "SCOPE", tmp_path / "scope")
     assert "--cap-add SYS_PTRACE" in await python_stack.stacks([1])
@@ -66,14 +64,14 @@ async def test_where_the_node_may_not_look_a_line_says_what_to_do(
     assert "\n" not in told
 
 
-async def test_a_look_that_hangs_or_says_too_much_is_ended(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_hung_py_spy_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(python_stack, "SECONDS", 0.05)
     pretend(monkeypatch, tmp_path, "exec sleep 1000")
     assert await python_stack.stacks([7]) == "Process 7: it could not be read within 0.05 s\n"
 
 
-async def test_what_nobody_reads_any_more_keeps_nobody_waiting(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """`asyncio` stops reading a pipe from which nobody takes anything, and then does not see that it has closed."""
+async def test_endless_output_is_truncated_without_hanging(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """`asyncio` stops reading a pipe that is not drained, and then does not see it close."""
     starts = functools.partial(asyncio.create_subprocess_exec, limit=16)
     monkeypatch.setattr(asyncio, "create_subprocess_exec", starts)
     monkeypatch.setattr(python_stack, "SECONDS", HUNG)
@@ -82,7 +80,7 @@ async def test_what_nobody_reads_any_more_keeps_nobody_waiting(tmp_path: Path, m
         assert len(await python_stack.stacks([7, 8])) == python_stack.MOST_BYTES
 
 
-def test_what_a_job_has_put_in_the_place_of_its_stack_is_not_followed(tmp_path: Path) -> None:
+def test_symlink_in_place_of_the_stack_file_is_not_followed(tmp_path: Path) -> None:
     precious = tmp_path / "precious"
     precious.write_text("weights")
     for name in (python_stack.FILE, f"{python_stack.FILE}.new"):
@@ -93,7 +91,7 @@ def test_what_a_job_has_put_in_the_place_of_its_stack_is_not_followed(tmp_path: 
     assert precious.read_text() == "weights"
 
 
-async def test_a_job_is_looked_at_before_its_time_limit_and_its_error_says_so(
+async def test_stack_is_saved_before_the_time_limit_and_named_in_the_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now = time.time()

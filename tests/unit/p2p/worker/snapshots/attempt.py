@@ -20,7 +20,7 @@ SLOT_SECONDS = 8.0
 
 
 def read(folder):
-    """The files and links below a folder, by path."""
+    """Return the files and links below a folder, by path."""
     found = (path for path in folder.rglob("*") if path.is_file() or path.is_symlink())
     return {
         str(path.relative_to(folder)): os.fsencode(f"-> {path.readlink()}") if path.is_symlink() else path.read_bytes()
@@ -93,7 +93,7 @@ class Attempt:
         self._program, self._resumes_at = program, self.now
 
     def advance(self, seconds):
-        """Lets the program run, unobserved."""
+        """Run the program without the watcher."""
         until = self.now + seconds
         while self._resumes_at <= until and not self.is_paused:
             self.now = max(self._resumes_at, self.now)
@@ -101,7 +101,7 @@ class Attempt:
         self.now = until
 
     def run(self, seconds):
-        """Lets the program run and the watcher look, as `JobSnapshots` schedules it."""
+        """Run the program and the watcher, scheduled as `JobSnapshots` does."""
         until = self.now + seconds
         while self._look_at <= until:
             self.advance(max(self._look_at - self.now, 0))
@@ -120,7 +120,7 @@ class Attempt:
         return final
 
     def next_attempt(self, taken=None):
-        """Another attempt, restored from a snapshot; by default from the newest."""
+        """Return a new attempt restored from a snapshot, by default the newest."""
         attempt = Attempt(self.folder, len(list(self.folder.glob("a.*"))) + 1, self.store, **self.job.description)
         attempt.restore(taken or self.snapshots[-1])
         return attempt

@@ -6,7 +6,7 @@ from p2p.worker.snapshots import watcher
 
 @pytest.fixture(autouse=True)
 def _simulated_costs(monkeypatch):
-    """A look costs no simulated time, whatever the load on this machine. No test here loses power, so nothing syncs."""
+    """Make scans take no simulated time under any load, and skip syncs because no test really loses power."""
     monkeypatch.setattr(watcher, "thread_time", lambda: 0.0)
     for name in ("sync_files", "sync_names"):
         monkeypatch.setattr(store, name, lambda paths, near: None)

@@ -1,5 +1,7 @@
-"""The guarantee, for generated programs that are ended at generated moments: the next attempt sees the folder as it was
-between two saves, and no more than two saves ago."""
+"""The snapshot guarantee, for generated programs that are stopped at random moments.
+
+The next attempt sees the folder as it was between two saves, at most two saves ago.
+"""
 
 from __future__ import annotations
 
@@ -100,8 +102,7 @@ def saved_in(folder):
 
 
 def trained(tmp_path, monkeypatch, pattern, seed):
-    """A program that has run until some moment after its second snapshot of a save. It also runs while files are
-    copied."""
+    """Run a program until a random moment after its second snapshot of a save. It keeps running during copies."""
     dice, attempt = Random(f"{pattern} {seed}"), Attempt(tmp_path)
     program, copy_range = Program(attempt, dice, pattern), capture.copy_range
     copy_seconds = dice.choice((0, 0, 0.2))
@@ -122,7 +123,7 @@ def trained(tmp_path, monkeypatch, pattern, seed):
 
 
 def saves_lost(attempt, program, taken=None):
-    """Checks that a snapshot restores a state that the folder had between two saves, and beginnings of its logs."""
+    """Assert that a snapshot restores a state between two saves and prefixes of the logs. Return the saves lost."""
     restored = attempt.next_attempt(taken)
     assert saved_in(restored.out) in program.states
     for log in program.logs:

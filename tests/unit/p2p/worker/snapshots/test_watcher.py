@@ -1,4 +1,4 @@
-"""Single situations: what delays a snapshot, what the last state of a process is worth, and what a restore does."""
+"""Specific cases: what delays a snapshot, when a process's final state is kept, and what a restore does."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ def test_a_folder_without_pauses_gets_snapshots_by_pausing_the_job(job):
     assert job.snapshots
 
 
-def test_ever_new_names_do_not_prevent_snapshots(job):
+def test_continuously_created_files_do_not_prevent_snapshots(job):
     def write_results():
         for letters in itertools.product("abcdefgh", repeat=3):
             job.write("".join(letters) + ".png", b"image")
@@ -107,7 +107,7 @@ def test_ever_new_names_do_not_prevent_snapshots(job):
     assert job.now - job.snapshots[-1].at < 20
 
 
-def test_saves_that_take_turns_do_not_prevent_snapshots(job):
+def test_alternating_saves_do_not_prevent_snapshots(job):
     def take_turns():
         for name in itertools.cycle(("actor.pt", "critic.pt")):
             job.write(name, b"%f" % job.now)
@@ -118,7 +118,7 @@ def test_saves_that_take_turns_do_not_prevent_snapshots(job):
     assert job.now - job.snapshots[-1].at < 25
 
 
-def test_a_full_disk_is_reported_and_the_snapshot_follows_when_there_is_room(job):
+def test_full_disk_is_reported_and_the_snapshot_is_taken_once_there_is_space(job):
     def no_room(size):
         raise OSError("there is no room")
 
@@ -130,7 +130,7 @@ def test_a_full_disk_is_reported_and_the_snapshot_follows_when_there_is_room(job
     assert (len(job.snapshots), job.watcher.problem) == (1, "")
 
 
-# -- when it ends ------------------------------------------------------------------------------------------------------
+# -- when the job exits ------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -168,7 +168,7 @@ def test_the_last_write_of_a_killed_process_counts_only_if_it_is_known_to_be_who
 
 
 @pytest.mark.parametrize("wiped", [False, True])
-def test_what_a_power_cut_has_left_never_becomes_a_snapshot(job, wiped):
+def test_files_left_by_a_power_cut_never_become_a_snapshot(job, wiped):
     if not wiped:
         job.write("model.pt", b"\0\0\0")
     job.advance(100)
@@ -194,7 +194,7 @@ def test_outputs_of_the_same_name_are_both_kept(job):
     assert [entry.path for entry in job.end(COMPLETED).outputs.entries] == [b"P2P_OUTPUT_DIR/out", b"out/a"]
 
 
-def test_the_whole_directory_as_an_output_leaves_out_what_the_job_was_given(tmp_path):
+def test_whole_directory_as_output_excludes_inputs_links_and_caches(tmp_path):
     job = Attempt(tmp_path, output_paths=["."], inputs={"data": {}}, links={"sets": "/usr"})
     for name in ("env/pyvenv.cfg", "data/a", "__pycache__/a.pyc", "model.pt"):
         job.write(f"../{name}", b"x")
