@@ -170,7 +170,9 @@ jobs:
     file.write_text(f"{{command: [cat, train.py], working_dir: {root}}}")
     assert p2pctl("submit", "--wait", "--file", file, via=running_node).code == DONE
     file.write_text("- command: [a]\n- command: [b]\n  cwd: old.log\n  working_dir: my project\n")
-    p2pctl("submit", "--file", file, via=running_node).refused(USAGE, "jobs.yaml:3: job #1: cwd: nothing in old.log is uploaded")
+    p2pctl("submit", "--file", file, via=running_node).refused(
+        USAGE, "jobs.yaml:3: job #1: cwd: nothing in old.log is uploaded"
+    )
 
 
 def test_missing_cwd_error_suggests_working_dir(running_node: NodeProcess, project: Path) -> None:

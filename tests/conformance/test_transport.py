@@ -30,27 +30,27 @@ async def two(network: Network) -> tuple[Endpoint, Endpoint]:
     for channel in ("control", "log"):
         hello = f"hello on {channel}".encode()
         a.send(b, hello, channel)
-        await b.ears.hears(hello)
+        await b.inbox.wait_for(hello)
         b.send(a, hello, channel)
-        await a.ears.hears(hello)
-    a.ears.received.clear()
-    b.ears.received.clear()
+        await a.inbox.wait_for(hello)
+    a.inbox.received.clear()
+    b.inbox.received.clear()
     return a, b
 
 
 async def test_the_first_payload_to_a_peer_arrives_with_its_senders_name(network: Network) -> None:
     a, b = await network.start("a@1"), await network.start("b@1")
     a.send(b, b"vote for me")
-    await b.ears.count(1)
-    assert b.ears.received == [("a@1", b"vote for me")]
+    await b.inbox.count(1)
+    assert b.inbox.received == [("a@1", b"vote for me")]
 
 
 async def test_peers_can_reply_to_each_other(two: tuple[Endpoint, Endpoint]) -> None:
     a, b = two
     a.send(b, b"ping", "log")
-    await b.ears.hears(b"ping")
+    await b.inbox.wait_for(b"ping")
     b.send(a, b"pong", "log")
-    await a.ears.hears(b"pong")
+    await a.inbox.wait_for(b"pong")
 
 
 @pytest.mark.parametrize("channel", ["control", "log"])
@@ -61,8 +61,8 @@ async def test_payloads_on_a_channel_arrive_in_order(two: tuple[Endpoint, Endpoi
         a.send(b, payload, channel)
         if n % 37 == 0:
             await turns(2)
-    await b.ears.count(len(wanted))
-    assert b.ears.payloads == wanted
+    await b.inbox.count(len(wanted))
+    assert b.inbox.payloads == wanted
 
 
 @pytest.mark.parametrize("size", [0, 1, 125, 126, 70_000, 4 << 20, MAX_PAYLOAD_BYTES])
@@ -71,8 +71,8 @@ async def test_payloads_of_any_size_arrive_whole(two: tuple[Endpoint, Endpoint],
     payload = bytes(range(256)) * (size // 256) + bytes(size % 256)
     a.send(b, payload, "log")
     a.send(b, b"after", "log")
-    await b.ears.count(2)
-    assert b.ears.payloads == [payload, b"after"]
+    await b.inbox.count(2)
+    assert b.inbox.payloads == [payload, b"after"]
 
 
 async def test_oversized_payload_raises_in_the_sender(two: tuple[Endpoint, Endpoint]) -> None:
@@ -80,8 +80,8 @@ async def test_oversized_payload_raises_in_the_sender(two: tuple[Endpoint, Endpo
     with pytest.raises(PayloadTooLarge):
         a.send(b, bytes(MAX_PAYLOAD_BYTES + 1), "log")
     a.send(b, b"next", "log")
-    await b.ears.count(1)
-    assert b.ears.payloads == [b"next"]
+    await b.inbox.count(1)
+    assert b.inbox.payloads == [b"next"]
 
 
 async def test_payload_for_another_disk_id_is_not_delivered(two: tuple[Endpoint, Endpoint]) -> None:
@@ -90,31 +90,31 @@ async def test_payload_for_another_disk_id_is_not_delivered(two: tuple[Endpoint,
         a.send("b@emptied", b"not for you")
         await turns()
     a.send(b, b"for you")
-    await b.ears.hears(b"for you")
-    assert b.ears.payloads == [b"for you"]
+    await b.inbox.wait_for(b"for you")
+    assert b.inbox.payloads == [b"for you"]
 
 
 async def test_payload_for_an_unknown_peer_is_dropped(two: tuple[Endpoint, Endpoint]) -> None:
     a, b = two
     a.send("nobody@1", b"lost")
     a.send(b, b"kept")
-    await b.ears.count(1)
-    assert b.ears.payloads == [b"kept"]
+    await b.inbox.count(1)
+    assert b.inbox.payloads == [b"kept"]
 
 
 async def test_a_payload_to_oneself_is_dropped(two: tuple[Endpoint, Endpoint]) -> None:
     a, b = two
     a.send(a, b"to myself")
     b.send(a, b"kept")
-    await a.ears.count(1)
-    assert a.ears.payloads == [b"kept"]
+    await a.inbox.count(1)
+    assert a.inbox.payloads == [b"kept"]
 
 
 async def test_send_does_not_deliver_synchronously(two: tuple[Endpoint, Endpoint]) -> None:
     a, b = two
     a.send(b, b"later")
-    assert b.ears.received == []
-    await b.ears.count(1)
+    assert b.inbox.received == []
+    await b.inbox.count(1)
 
 
 async def test_a_burst_beyond_the_control_queue_keeps_the_newest(two: tuple[Endpoint, Endpoint]) -> None:
@@ -122,8 +122,8 @@ async def test_a_burst_beyond_the_control_queue_keeps_the_newest(two: tuple[Endp
     limit = LIMITS["control"].count
     for n in range(limit + 10):
         a.send(b, b"%d" % n)
-    await b.ears.hears(b"%d" % (limit + 9))
-    assert b.ears.payloads == [b"%d" % n for n in range(10, limit + 10)]
+    await b.inbox.wait_for(b"%d" % (limit + 9))
+    assert b.inbox.payloads == [b"%d" % n for n in range(10, limit + 10)]
 
 
 async def test_a_burst_beyond_the_log_queue_keeps_the_oldest(two: tuple[Endpoint, Endpoint]) -> None:
@@ -131,10 +131,10 @@ async def test_a_burst_beyond_the_log_queue_keeps_the_oldest(two: tuple[Endpoint
     limit = LIMITS["log"].count
     for n in range(limit + 10):
         a.send(b, b"%d" % n, "log")
-    await b.ears.hears(b"%d" % (limit - 1))
+    await b.inbox.wait_for(b"%d" % (limit - 1))
     a.send(b, b"end", "log")
-    await b.ears.hears(b"end")
-    assert b.ears.payloads == [*(b"%d" % n for n in range(limit)), b"end"]
+    await b.inbox.wait_for(b"end")
+    assert b.inbox.payloads == [*(b"%d" % n for n in range(limit)), b"end"]
 
 
 async def test_a_burst_of_large_payloads_is_bounded_by_its_bytes(two: tuple[Endpoint, Endpoint]) -> None:
@@ -143,41 +143,41 @@ async def test_a_burst_of_large_payloads_is_bounded_by_its_bytes(two: tuple[Endp
     fit = LIMITS["log"].bytes // len(large)
     for n in range(fit + 3):
         a.send(b, b"%d" % n + large[1:], "log")
-    await b.ears.count(fit)
+    await b.inbox.count(fit)
     a.send(b, b"end", "log")
-    await b.ears.hears(b"end")
-    assert [payload[:1] for payload in b.ears.payloads] == [*(b"%d" % n for n in range(fit)), b"e"]
+    await b.inbox.wait_for(b"end")
+    assert [payload[:1] for payload in b.inbox.payloads] == [*(b"%d" % n for n in range(fit)), b"e"]
 
 
 async def test_peer_up_and_down_are_each_reported_once(network: Network) -> None:
     a, b = await network.start("a@1"), await network.start("b@1")
     a.send(b, b"hello")
-    await b.ears.hears(b"hello")
-    await a.ears.until(lambda: a.ears.hints == [("b", True)])
+    await b.inbox.wait_for(b"hello")
+    await a.inbox.until(lambda: a.inbox.hints == [("b", True)])
     await network.stop(b)
-    await a.ears.until(lambda: a.ears.hints == [("b", True), ("b", False)])
+    await a.inbox.until(lambda: a.inbox.hints == [("b", True), ("b", False)])
 
 
 async def test_restarted_peer_sends_and_receives_again(network: Network) -> None:
     a, b = await network.start("a@1"), await network.start("b@1")
     a.send(b, b"one")
-    await b.ears.hears(b"one")
+    await b.inbox.wait_for(b"one")
     b.send(a, b"one")
-    await a.ears.hears(b"one")
+    await a.inbox.wait_for(b"one")
     await network.stop(b)
     again = await network.start("b@1")
-    await persist(lambda: a.send(again, b"two"), lambda: b"two" in again.ears.payloads)
-    await persist(lambda: again.send(a, b"two"), lambda: b"two" in a.ears.payloads)
+    await persist(lambda: a.send(again, b"two"), lambda: b"two" in again.inbox.payloads)
+    await persist(lambda: again.send(a, b"two"), lambda: b"two" in a.inbox.payloads)
 
 
 async def test_peer_on_a_new_disk_receives_only_payloads_for_that_disk(network: Network) -> None:
     a, b = await network.start("a@1"), await network.start("b@1")
     a.send(b, b"one")
-    await b.ears.hears(b"one")
+    await b.inbox.wait_for(b"one")
     await network.stop(b)
     again = await network.start("b@2")
-    await persist(lambda: (a.send("b@1", b"old"), a.send("b@2", b"new")), lambda: b"new" in again.ears.payloads)
-    assert set(again.ears.payloads) == {b"new"}
+    await persist(lambda: (a.send("b@1", b"old"), a.send("b@2", b"new")), lambda: b"new" in again.inbox.payloads)
+    assert set(again.inbox.payloads) == {b"new"}
 
 
 async def test_stopped_endpoint_neither_sends_nor_receives(two: tuple[Endpoint, Endpoint]) -> None:
@@ -186,14 +186,14 @@ async def test_stopped_endpoint_neither_sends_nor_receives(two: tuple[Endpoint, 
     b.send(a, b"from beyond")
     a.send(b, b"to nobody")
     await turns(20)
-    assert (a.ears.payloads, b.ears.payloads) == ([], [])
+    assert (a.inbox.payloads, b.inbox.payloads) == ([], [])
 
 
 async def test_payload_sent_just_before_stop_arrives(two: tuple[Endpoint, Endpoint]) -> None:
     a, b = two
     a.send(b, b"stand for election now")
     await a.transport.stop()
-    await b.ears.hears(b"stand for election now")
+    await b.inbox.wait_for(b"stand for election now")
 
 
 async def test_stop_is_idempotent(network: Network) -> None:

@@ -233,7 +233,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/runner/daemon.py",
         "if alone and not self._supervisor.attempts and not self._ending:",
         "if False:",
-        "tests/unit/p2p/runner/test_alone.py::test_idle_runner_without_a_client_exits",
+        "tests/unit/p2p/runner/test_idle_exit.py::test_idle_runner_without_a_client_exits",
     ),
     "jobs lose their work when a machine is reclaimed while there is no leader": Fault(
         "96c23b4",

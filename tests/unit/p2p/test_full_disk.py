@@ -31,7 +31,7 @@ from p2p.runner.daemon import write_log
 from p2p.startup import respawn
 from tests.support.nodes import wait_until
 from tests.unit.coordination.drive import Queue, connection, dump, new_job
-from tests.unit.p2p.raft.driving import SECONDS, Rig, WatchedMachine
+from tests.unit.p2p.raft.driving import SECONDS, DriverHarness, WatchedMachine
 
 NO_ROOM = OSError(errno.ENOSPC, "No space left on device")
 
@@ -62,11 +62,11 @@ def machine() -> SmallDisk:
 
 
 @pytest.fixture
-def rig(machine: SmallDisk) -> Iterator[Rig]:
-    rig = Rig(machine=machine).start()
-    yield rig
-    rig.stop()
-    assert rig.fatal == []
+def harness(machine: SmallDisk) -> Iterator[DriverHarness]:
+    harness = DriverHarness(machine=machine).start()
+    yield harness
+    harness.stop()
+    assert harness.fatal == []
 
 
 # -- the queue --------------------------------------------------------------------------------------------------------
@@ -98,28 +98,28 @@ def test_entries_that_hit_a_full_disk_change_nothing_and_can_be_reapplied(tmp_pa
     whole.state.close()
 
 
-def test_leader_steps_down_while_its_queue_has_no_space(rig: Rig, machine: SmallDisk) -> None:
+def test_leader_steps_down_while_its_queue_has_no_space(harness: DriverHarness, machine: SmallDisk) -> None:
     machine.full.set()
-    asked = rig.propose(b"1")
+    asked = harness.propose(b"1")
     assert machine.refused.acquire(timeout=SECONDS)
-    wait_until(lambda: (rig.driver.view.role, rig.driver.view.unfit) == ("follower", "its disk is full"))
+    wait_until(lambda: (harness.driver.view.role, harness.driver.view.unfit) == ("follower", "its disk is full"))
     assert not asked.done()
     machine.full.clear()
     assert asked.result(SECONDS)[1] == b"1", "the committed entry is applied and gets its response"
-    wait_until(lambda: rig.driver.view.established and not rig.driver.view.unfit)
-    assert rig.proposed(b"2")[0][1] == b"2"
+    wait_until(lambda: harness.driver.view.established and not harness.driver.view.unfit)
+    assert harness.proposed(b"2")[0][1] == b"2"
 
 
 def test_entries_unapplied_at_a_stop_are_applied_after_the_restart(machine: SmallDisk) -> None:
-    rig = Rig(machine=machine).start()
+    harness = DriverHarness(machine=machine).start()
     machine.full.set()
-    asked = rig.propose(b"1")
+    asked = harness.propose(b"1")
     assert machine.refused.acquire(timeout=SECONDS)
-    rig.stop()
+    harness.stop()
     assert isinstance(asked.exception(SECONDS), Unknown)
-    assert (rig.fatal, machine.closed) == ([], True)
+    assert (harness.fatal, machine.closed) == ([], True)
     machine.full.clear()
-    again = Rig(rig.log, machine).start()
+    again = DriverHarness(harness.log, machine).start()
     again.stop()
     assert machine.bodies == [b"1"]
 
@@ -127,24 +127,24 @@ def test_entries_unapplied_at_a_stop_are_applied_after_the_restart(machine: Smal
 # -- the journal ------------------------------------------------------------------------------------------------------
 
 
-def test_other_journal_writes_wait_for_space_too(rig: Rig) -> None:
+def test_other_journal_writes_wait_for_space_too(harness: DriverHarness) -> None:
     tries = iter([DiskFull("no room"), None])
 
     def join(cluster: ClusterId) -> None:
         if error := next(tries):
             raise error
 
-    rig.log.join = join  # type: ignore[method-assign]
-    rig.driver.join(ClusterId("c")).result(SECONDS)
+    harness.log.join = join  # type: ignore[method-assign]
+    harness.driver.join(ClusterId("c")).result(SECONDS)
 
 
-def test_compaction_on_a_full_disk_is_not_fatal(rig: Rig) -> None:
+def test_compaction_on_a_full_disk_is_not_fatal(harness: DriverHarness) -> None:
     def compact(upto: Index) -> int:
         raise DiskFull("no room")
 
-    rig.log.compact = compact  # type: ignore[method-assign]
-    rig.driver._writer.compact(Index(1))
-    assert rig.proposed(b"1")[0][1] == b"1"
+    harness.log.compact = compact  # type: ignore[method-assign]
+    harness.driver._writer.compact(Index(1))
+    assert harness.proposed(b"1")[0][1] == b"1"
 
 
 # -- snapshots --------------------------------------------------------------------------------------------------------
@@ -183,25 +183,25 @@ def test_failed_snapshot_install_leaves_the_state_unchanged(tmp_path: Path, monk
 def test_follower_without_space_for_a_snapshot_reports_itself_unfit(machine: SmallDisk) -> None:
     fetched: Future[Path] = Future()
     fetched.set_exception(NO_ROOM)
-    rig = Rig(machine=machine, download=lambda *_: fetched).start()
+    harness = DriverHarness(machine=machine, download=lambda *_: fetched).start()
     meta = SnapshotMeta(Index(7), Term(1), Config(), b"", "state-7-1.db", 1, "")
-    rig.driver._put(lambda: rig.driver._install(rig.replica.me, meta))
-    wait_until(lambda: rig.driver.view.unfit == "its disk is full")
-    rig.driver._put(Applied(rig.driver.applied_index, StateDigest(0, 0)))
-    wait_until(lambda: not rig.driver.view.unfit)
-    rig.stop()
+    harness.driver._put(lambda: harness.driver._install(harness.replica.me, meta))
+    wait_until(lambda: harness.driver.view.unfit == "its disk is full")
+    harness.driver._put(Applied(harness.driver.applied_index, StateDigest(0, 0)))
+    wait_until(lambda: not harness.driver.view.unfit)
+    harness.stop()
 
 
 def test_cancelled_download_counts_as_failed(machine: SmallDisk, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise the follower would wait for it forever and accept no other snapshot."""
     fetched: Future[Path] = Future()
     fetched.cancel()
-    rig = Rig(machine=machine, download=lambda *_: fetched).start()
+    harness = DriverHarness(machine=machine, download=lambda *_: fetched).start()
     put: list[Any] = []
-    monkeypatch.setattr(rig.driver, "_put", put.append)
-    rig.driver._install(rig.replica.me, SnapshotMeta(Index(7), Term(1), Config(), b"", "state-7-1.db", 1, ""))
+    monkeypatch.setattr(harness.driver, "_put", put.append)
+    harness.driver._install(harness.replica.me, SnapshotMeta(Index(7), Term(1), Config(), b"", "state-7-1.db", 1, ""))
     monkeypatch.undo()
-    rig.stop()
+    harness.stop()
     assert isinstance(put[0], InstallFailed)
 
 
@@ -237,19 +237,19 @@ def test_log_reset_on_a_full_disk_does_not_block_a_stop(
     monkeypatch.setattr(snapshot, "install", lambda *_: None)
     (tmp_path / "state.db").touch()
     folders = {"state_path": tmp_path / "state.db", "snapshots": tmp_path}
-    rig = Rig(machine=machine, download=lambda *_: fetched, **folders).start()
+    harness = DriverHarness(machine=machine, download=lambda *_: fetched, **folders).start()
     tried = threading.Semaphore(0)
 
     def reset(*_: Any) -> None:
         tried.release()
         raise DiskFull("no room")
 
-    rig.log.reset = reset  # type: ignore[method-assign]
+    harness.log.reset = reset  # type: ignore[method-assign]
     meta = SnapshotMeta(Index(7), Term(1), Config(), b"", "state-7-1.db", 1, "")
-    rig.driver._put(lambda: rig.driver._install(rig.replica.me, meta))
+    harness.driver._put(lambda: harness.driver._install(harness.replica.me, meta))
     assert tried.acquire(timeout=SECONDS)
-    rig.stop()
-    assert rig.fatal == []
+    harness.stop()
+    assert harness.fatal == []
 
 
 def test_file_system_without_fallocate_is_assumed_to_have_space(

@@ -342,7 +342,7 @@ def test_explicit_replacement_delay_also_applies_after_a_clean_stop() -> None:
 
 
 @dataclass
-class Box:
+class Machine:
     """A machine. Disk ids grow, so a disk that was emptied is a new voter id."""
 
     name: str
@@ -360,7 +360,7 @@ class Box:
 class World:
     """Runs `decide` once a second, as the leader does, and checks and applies each change."""
 
-    boxes: dict[str, Box]
+    machines: dict[str, Machine]
     target: int
     now: float = 1_000.0
     config: Config = field(default_factory=Config)
@@ -368,35 +368,35 @@ class World:
     changes: int = 0
 
     def living(self, voters: tuple[VoterId, ...]) -> int:
-        here = {box.voter for box in self.boxes.values() if box.up}
+        here = {machine.voter for machine in self.machines.values() if machine.up}
         return sum(voter in here for voter in voters)
 
     def leader(self) -> VoterId | None:
         """Returns any live voter, or None without a quorum."""
         if self.living(self.config.voters) < majority(len(self.config.voters)):
             return None
-        here = {box.voter for box in self.boxes.values() if box.up}
+        here = {machine.voter for machine in self.machines.values() if machine.up}
         return next(voter for voter in self.config.voters if voter in here)
 
     def second(self) -> Change | None:
         self.now += 1
-        for box in self.boxes.values():
-            if box.up:
-                self.last_up[box.voter] = self.now
+        for machine in self.machines.values():
+            if machine.up:
+                self.last_up[machine.voter] = self.now
         leader = self.leader()
         if leader is None:
             return None
         members = [
             Member(
-                box.voter,
-                self.now - box.since if box.up else 0.0,
-                0.0 if box.up else self.now - box.since,
+                machine.voter,
+                self.now - machine.since if machine.up else 0.0,
+                0.0 if machine.up else self.now - machine.since,
                 True,
                 None,
                 0,
                 "",
             )
-            for box in self.boxes.values()
+            for machine in self.machines.values()
         ]
         followers = [
             Follower(voter, 0, self.now - self.last_up.get(voter, 0.0), 0.01, False)
@@ -420,7 +420,7 @@ class World:
         spare_before = self.living(old.voters) - majority(len(old.voters))
         spare = self.living(new.voters) - majority(len(new.voters))
         gone = set(old.voters) - set(new.voters)
-        here = {box.voter for box in self.boxes.values() if box.up}
+        here = {machine.voter for machine in self.machines.values() if machine.up}
         assert not gone & here, "a healthy voter must not be removed"
         # Only adding a voter may reduce fault tolerance, by passing through an even count.
         assert spare >= spare_before or len(new.voters) == len(old.voters) + 1
@@ -442,45 +442,45 @@ ACTS = st.lists(
 )
 
 
-@given(boxes=st.integers(1, 7), target=st.sampled_from([1, 3, 5]), acts=ACTS)
-def test_voters_keep_a_live_majority_and_converge(boxes: int, target: int, acts: list[tuple[str, str, int]]) -> None:
+@given(machines=st.integers(1, 7), target=st.sampled_from([1, 3, 5]), acts=ACTS)
+def test_voters_keep_a_live_majority_and_converge(machines: int, target: int, acts: list[tuple[str, str, int]]) -> None:
     """Machines fail, return or are wiped in any way that preserves quorum. No change loses the majority, and once all
     machines are up the cluster settles on the right number of live voters."""
-    world = World({name: Box(name, since=990.0) for name in NAMES[:boxes]}, target)
-    world.config = Config((world.boxes["a"].voter,))
+    world = World({name: Machine(name, since=990.0) for name in NAMES[:machines]}, target)
+    world.config = Config((world.machines["a"].voter,))
     world.settle()
     for name, act, seconds in acts:
-        box = world.boxes.get(name)
-        if box is None:
+        machine = world.machines.get(name)
+        if machine is None:
             continue
-        others = tuple(voter for voter in world.config.voters if voter != box.voter)
-        costs = box.voter in world.config.voters and world.living(others) < majority(len(world.config.voters))
-        if act == "up" and not box.up:
-            box.up, box.since = True, world.now
-        elif act == "down" and box.up and not costs:
-            box.up, box.since = False, world.now
-        elif act == "wipe" and box.up and not costs:
-            box.disk, box.since = box.disk + 1, world.now
+        others = tuple(voter for voter in world.config.voters if voter != machine.voter)
+        costs = machine.voter in world.config.voters and world.living(others) < majority(len(world.config.voters))
+        if act == "up" and not machine.up:
+            machine.up, machine.since = True, world.now
+        elif act == "down" and machine.up and not costs:
+            machine.up, machine.since = False, world.now
+        elif act == "wipe" and machine.up and not costs:
+            machine.disk, machine.since = machine.disk + 1, world.now
         for _ in range(seconds):
             world.second()
         assert world.leader() is not None
-    for box in world.boxes.values():
-        if not box.up:
-            box.up, box.since = True, world.now
+    for machine in world.machines.values():
+        if not machine.up:
+            machine.up, machine.since = True, world.now
     world.settle()
-    here = {box.voter for box in world.boxes.values()}
+    here = {machine.voter for machine in world.machines.values()}
     assert set(world.config.everyone) <= here, "old voter ids must be removed"
-    wanted = min(target, boxes)
+    wanted = min(target, machines)
     wanted -= wanted % 2 == 0 and wanted != target
     assert len(world.config.voters) >= wanted
     # Healthy voters are never removed, so an existing surplus or even count may remain.
-    assert len(world.config.voters) <= max(target, boxes)
+    assert len(world.config.voters) <= max(target, machines)
 
 
-@pytest.mark.parametrize(("boxes", "voters", "learners"), [(1, 1, 0), (2, 1, 1), (3, 3, 0), (4, 3, 1), (7, 3, 1)])
-def test_nodes_started_together_choose_voters_within_twenty_seconds(boxes: int, voters: int, learners: int) -> None:
-    world = World({name: Box(name, since=1_000.0) for name in NAMES[:boxes]}, 3)
-    world.config = Config((world.boxes["a"].voter,))
+@pytest.mark.parametrize(("machines", "voters", "learners"), [(1, 1, 0), (2, 1, 1), (3, 3, 0), (4, 3, 1), (7, 3, 1)])
+def test_nodes_started_together_choose_voters_within_twenty_seconds(machines: int, voters: int, learners: int) -> None:
+    world = World({name: Machine(name, since=1_000.0) for name in NAMES[:machines]}, 3)
+    world.config = Config((world.machines["a"].voter,))
     for _ in range(20):
         world.second()
     assert (len(world.config.voters), len(world.config.learners)) == (voters, learners)
@@ -489,12 +489,12 @@ def test_nodes_started_together_choose_voters_within_twenty_seconds(boxes: int, 
 
 
 def test_a_voter_that_died_is_replaced_after_fifteen_seconds_and_not_before() -> None:
-    world = World({name: Box(name, since=900.0) for name in "abcd"}, 3)
-    world.config = Config((world.boxes["a"].voter,))
+    world = World({name: Machine(name, since=900.0) for name in "abcd"}, 3)
+    world.config = Config((world.machines["a"].voter,))
     world.settle()
     died = next(voter for voter in world.config.voters if node_of(voter) != "a")
-    box = world.boxes[node_of(died)]
-    box.up, box.since = False, world.now
+    machine = world.machines[node_of(died)]
+    machine.up, machine.since = False, world.now
     for _ in range(14):
         assert world.second() is None
     for _ in range(3):

@@ -12,61 +12,69 @@ from p2p.cluster.leader_tracker import NOBODY, AskerGone, Deposed, Leader, Leade
 from p2p.ids import NodeId, Term
 
 
-def led(term: int, node: str | None, address: str | None = "there:1") -> Leader:
+def leader_at(term: int, node: str | None, address: str | None = "there:1") -> Leader:
     return Leader(Term(term), NodeId(node) if node is not None else None, address if node is not None else None)
 
 
 NEWS = [
-    pytest.param(NOBODY, led(1, "a"), led(1, "a"), id="the first"),
-    pytest.param(led(1, "a"), led(2, "b"), led(2, "b"), id="a later term"),
-    pytest.param(led(2, "b"), led(1, "a"), None, id="an earlier term"),
-    pytest.param(led(2, None), led(1, "a"), None, id="an earlier term, without a leader"),
-    pytest.param(led(2, "b"), led(2, None), None, id="none does not beat a name"),
-    pytest.param(led(2, None), led(2, "b"), led(2, "b"), id="a name beats none"),
-    pytest.param(led(2, "b"), led(3, None), led(3, None), id="a later term in which nobody leads yet"),
-    pytest.param(led(2, "b"), led(2, "b"), None, id="the same again"),
-    pytest.param(led(2, "b", None), led(2, "b", "x:1"), led(2, "b", "x:1"), id="its address becomes known"),
-    pytest.param(led(2, "b", "x:1"), led(2, "b", "y:1"), led(2, "b", "y:1"), id="its address changes"),
-    pytest.param(led(2, "b", "x:1"), led(2, "b", None), None, id="no address does not beat one"),
-    pytest.param(led(2, "b", "x:1"), led(3, "b", None), led(3, "b", None), id="of a later term it does"),
+    pytest.param(NOBODY, leader_at(1, "a"), leader_at(1, "a"), id="the first"),
+    pytest.param(leader_at(1, "a"), leader_at(2, "b"), leader_at(2, "b"), id="a later term"),
+    pytest.param(leader_at(2, "b"), leader_at(1, "a"), None, id="an earlier term"),
+    pytest.param(leader_at(2, None), leader_at(1, "a"), None, id="an earlier term, without a leader"),
+    pytest.param(leader_at(2, "b"), leader_at(2, None), None, id="none does not beat a name"),
+    pytest.param(leader_at(2, None), leader_at(2, "b"), leader_at(2, "b"), id="a name beats none"),
+    pytest.param(
+        leader_at(2, "b"), leader_at(3, None), leader_at(3, None), id="a later term in which nobody leads yet"
+    ),
+    pytest.param(leader_at(2, "b"), leader_at(2, "b"), None, id="the same again"),
+    pytest.param(
+        leader_at(2, "b", None), leader_at(2, "b", "x:1"), leader_at(2, "b", "x:1"), id="its address becomes known"
+    ),
+    pytest.param(
+        leader_at(2, "b", "x:1"), leader_at(2, "b", "y:1"), leader_at(2, "b", "y:1"), id="its address changes"
+    ),
+    pytest.param(leader_at(2, "b", "x:1"), leader_at(2, "b", None), None, id="no address does not beat one"),
+    pytest.param(
+        leader_at(2, "b", "x:1"), leader_at(3, "b", None), leader_at(3, "b", None), id="of a later term it does"
+    ),
 ]
 
 
 @pytest.mark.parametrize(("known", "news", "then"), NEWS)
 async def test_learn_accepts_only_newer_information(known: Leader, news: Leader, then: Leader | None) -> None:
-    told = LeaderTracker()
-    told.leader = known
-    assert told.learn(news) is (then is not None)
-    assert told.leader == (then or known)
+    tracker = LeaderTracker()
+    tracker.leader = known
+    assert tracker.learn(news) is (then is not None)
+    assert tracker.leader == (then or known)
 
 
 @pytest.mark.parametrize(
     ("known", "term", "then"),
     [
-        pytest.param(led(2, "b"), 2, led(2, None), id="its leader is lost"),
-        pytest.param(led(2, "b"), 3, led(3, None), id="by a later term"),
-        pytest.param(led(3, "b"), 2, None, id="gossip knew of a later one"),
-        pytest.param(led(2, None), 2, None, id="no current leader"),
+        pytest.param(leader_at(2, "b"), 2, leader_at(2, None), id="its leader is lost"),
+        pytest.param(leader_at(2, "b"), 3, leader_at(3, None), id="by a later term"),
+        pytest.param(leader_at(3, "b"), 2, None, id="gossip knew of a later one"),
+        pytest.param(leader_at(2, None), 2, None, id="no current leader"),
         pytest.param(NOBODY, 0, None, id="no leader yet"),
     ],
 )
 async def test_lost_clears_the_leader_unless_a_later_term_is_known(
     known: Leader, term: int, then: Leader | None
 ) -> None:
-    told = LeaderTracker()
-    told.leader = known
-    assert told.lost(Term(term)) is (then is not None)
-    assert told.leader == (then or known)
+    tracker = LeaderTracker()
+    tracker.leader = known
+    assert tracker.lost(Term(term)) is (then is not None)
+    assert tracker.leader == (then or known)
 
 
 async def test_waiters_wake_on_any_change_and_on_wake_waiting() -> None:
-    told = LeaderTracker()
-    for change in (lambda: told.learn(led(1, "a")), lambda: told.lost(Term(1)), told.wake_waiting):
-        waiting = [asyncio.create_task(told.change(60.0)) for _ in range(3)]
+    tracker = LeaderTracker()
+    for change in (lambda: tracker.learn(leader_at(1, "a")), lambda: tracker.lost(Term(1)), tracker.wake_waiting):
+        waiting = [asyncio.create_task(tracker.change(60.0)) for _ in range(3)]
         await asyncio.sleep(0)
         change()
         assert await asyncio.gather(*waiting) == [True] * 3
-    assert not await told.change(0.0)
+    assert not await tracker.change(0.0)
 
 
 class Request:
@@ -84,77 +92,77 @@ class Request:
             raise
 
 
-async def asked(told: LeaderTracker, request: Request, **how: Any) -> asyncio.Task[str]:
-    task = asyncio.create_task(told.unless_deposed(request.ask(), **how))
+async def asked(tracker: LeaderTracker, request: Request, **how: Any) -> asyncio.Task[str]:
+    task = asyncio.create_task(tracker.unless_deposed(request.ask(), **how))
     for _ in range(3):
         await asyncio.sleep(0)
     return task
 
 
 async def test_request_survives_changes_that_bring_no_new_leader() -> None:
-    told = LeaderTracker()
-    told.learn(led(1, "a"))
+    tracker = LeaderTracker()
+    tracker.learn(leader_at(1, "a"))
     request = Request()
-    task = await asked(told, request)
-    told.lost(Term(1))  # no other leader yet
-    told.learn(led(1, "a"))  # the same leader again
-    told.learn(led(1, "a", "there:2"))
+    task = await asked(tracker, request)
+    tracker.lost(Term(1))  # no other leader yet
+    tracker.learn(leader_at(1, "a"))  # the same leader again
+    tracker.learn(leader_at(1, "a", "there:2"))
     await asyncio.sleep(0)
     request.answer.set_result("yes")
     assert await task == "yes"
 
 
-@pytest.mark.parametrize("next_", [led(2, "b"), led(2, "a")], ids=["another", "the same in another term"])
+@pytest.mark.parametrize("next_", [leader_at(2, "b"), leader_at(2, "a")], ids=["another", "the same in another term"])
 async def test_request_is_aborted_when_a_new_leader_is_known(next_: Leader) -> None:
-    told = LeaderTracker()
-    told.learn(led(1, "a"))
+    tracker = LeaderTracker()
+    tracker.learn(leader_at(1, "a"))
     request = Request()
-    task = await asked(told, request)
-    told.learn(next_)
+    task = await asked(tracker, request)
+    tracker.learn(next_)
     with pytest.raises(Deposed, match="a does not lead"):
         await task
     assert request.given_up
 
 
 async def test_deposed_leader_gets_a_grace_period_to_respond() -> None:
-    told = LeaderTracker()
-    told.learn(led(1, "a"))
+    tracker = LeaderTracker()
+    tracker.learn(leader_at(1, "a"))
     request = Request()
-    task = await asked(told, request, last_word=60.0)
-    told.learn(led(2, "b"))
+    task = await asked(tracker, request, last_word=60.0)
+    tracker.learn(leader_at(2, "b"))
     await asyncio.sleep(0)
     request.answer.set_result("not done")
     assert await task == "not done"
-    silent = await asked(told, Request(), last_word=0.01)
-    told.learn(led(3, "c"))
+    silent = await asked(tracker, Request(), last_word=0.01)
+    tracker.learn(leader_at(3, "c"))
     with pytest.raises(Deposed):
         await silent
 
 
 async def test_request_is_aborted_when_its_caller_is_gone(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(leadership, "LISTEN_SECONDS", 0.001)
-    told = LeaderTracker()
-    told.learn(led(1, "a"))
+    tracker = LeaderTracker()
+    tracker.learn(leader_at(1, "a"))
     request = Request()
-    task = await asked(told, request, gone=lambda: True)
+    task = await asked(tracker, request, gone=lambda: True)
     with pytest.raises(AskerGone):
         await task
     assert request.given_up
 
 
 async def test_request_error_is_propagated() -> None:
-    told = LeaderTracker()
+    tracker = LeaderTracker()
     request = Request()
-    task = await asked(told, request)
+    task = await asked(tracker, request)
     request.answer.set_exception(OSError("gone"))
     with pytest.raises(OSError, match="gone"):
         await task
 
 
 async def test_cancelled_caller_leaks_no_tasks() -> None:
-    told = LeaderTracker()
+    tracker = LeaderTracker()
     request = Request()
-    task = await asked(told, request)
+    task = await asked(tracker, request)
     task.cancel()
     await asyncio.gather(task, return_exceptions=True)
     assert request.given_up

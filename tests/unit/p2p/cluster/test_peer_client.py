@@ -42,7 +42,7 @@ async def served(handler: Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
 @asynccontextmanager
-async def said(*parts: bytes, hang: bool = False) -> AsyncIterator[str]:
+async def raw_server(*parts: bytes, hang: bool = False) -> AsyncIterator[str]:
     """A server that reads a request, sends `parts`, and closes the connection unless `hang` is set."""
     done = asyncio.Event()
 
@@ -106,7 +106,7 @@ def failed(peers: PeerClient) -> dict[str, int]:
     return {reason: n for reason, n in peers.failures.items() if n}
 
 
-def nobody() -> str:
+def closed_address() -> str:
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         return f"127.0.0.1:{probe.getsockname()[1]}"
@@ -115,7 +115,7 @@ def nobody() -> str:
 @pytest.mark.parametrize("address", ["nobody", "no.such.host.invalid:1", "127.0.0.1:99999", "[::1"])
 async def test_connection_failure_is_reported_as_not_sent(peers: PeerClient, address: str) -> None:
     with pytest.raises(PeerUnreachable) as error:
-        await peers.call("POST", nobody() if address == "nobody" else address, "/", {}, seconds=HUNG)
+        await peers.call("POST", closed_address() if address == "nobody" else address, "/", {}, seconds=HUNG)
     assert error.value.sent is False
     assert str(error.value)
     assert (peers.requests, failed(peers)) == (1, {"unreachable": 1})
@@ -157,7 +157,7 @@ async def test_connect_timeout_is_reported_as_not_sent(peers: PeerClient, monkey
 async def test_request_without_a_valid_response_is_reported_as_sent(
     peers: PeerClient, parts: tuple[bytes, ...]
 ) -> None:
-    async with said(*parts) as address:
+    async with raw_server(*parts) as address:
         with pytest.raises(PeerUnreachable) as error:
             await peers.call("POST", address, "/", {}, seconds=HUNG)
     assert error.value.sent is True
@@ -167,7 +167,7 @@ async def test_request_without_a_valid_response_is_reported_as_sent(
 
 @pytest.mark.parametrize("parts", [(), (b"HTTP/1.1 200 OK\r\nContent-Length: 10\r\n\r\n123",)], ids=["at all", "whole"])
 async def test_timeout_covers_the_whole_response(peers: PeerClient, parts: tuple[bytes, ...]) -> None:
-    async with said(*parts, hang=True) as address:
+    async with raw_server(*parts, hang=True) as address:
         with pytest.raises(PeerUnreachable, match=r"no response within 0\.05 s") as error:
             await peers.call("GET", address, "/", seconds=0.05)
     assert error.value.sent is True
@@ -175,12 +175,12 @@ async def test_timeout_covers_the_whole_response(peers: PeerClient, parts: tuple
 
 
 async def test_fetch_returns_the_complete_body_or_raises(peers: PeerClient) -> None:
-    async with said(b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc") as address:
+    async with raw_server(b"HTTP/1.1 200 OK\r\nContent-Length: 3\r\n\r\nabc") as address:
         assert await peers.fetch(address, "/", seconds=HUNG) == b"abc"
-    async with said(b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nabc") as address:
+    async with raw_server(b"HTTP/1.1 200 OK\r\nContent-Length: 4\r\n\r\nabc") as address:
         with pytest.raises(PeerUnreachable):
             await peers.fetch(address, "/", seconds=HUNG)
-    async with said(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n") as address:
+    async with raw_server(b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\n\r\n") as address:
         with pytest.raises(PeerRefused):
             await peers.fetch(address, "/", seconds=HUNG)
     assert (peers.requests, failed(peers)) == (3, {"broken": 1, "refused": 1})

@@ -6,17 +6,17 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.p2p.deploy.boxes import Boxes
+from tests.unit.p2p.deploy.fake_fleet import FakeFleet
 
 
 @pytest.fixture
-def bare(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Boxes:
+def bare(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> FakeFleet:
     """Three empty hosts."""
-    return Boxes(tmp_path, monkeypatch)
+    return FakeFleet(tmp_path, monkeypatch)
 
 
 @pytest.fixture
-def fleet(bare: Boxes) -> Boxes:
+def fleet(bare: FakeFleet) -> FakeFleet:
     """A running cluster of three hosts."""
     bare("up")
     return bare

@@ -37,10 +37,10 @@ KEEPER = Path(respawn.__file__)
 @pytest.fixture
 def host(tmp_path: Path) -> Iterator[LocalHost]:
     """A host whose port is reserved but has no listener."""
-    with socket.socket() as nobody:
-        nobody.bind(("127.0.0.1", 0))
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
         spec = {"dir": str(tmp_path), "node_id": "n1", "data_dir": str(tmp_path / "data/n1"), "address": "127.0.0.1"}
-        yield LocalHost({**spec, "port": nobody.getsockname()[1], "service": "nohup", "unit": "x"}, umask=0o022)
+        yield LocalHost({**spec, "port": reserved.getsockname()[1], "service": "nohup", "unit": "x"}, umask=0o022)
 
 
 def release(host: LocalHost, name: str, *, age: float = 0.0) -> Path:
@@ -195,13 +195,13 @@ import os, signal
 alarms = []
 def alarm(seconds):
     alarms.append(seconds)
-    if len(alarms) == 3 and seconds:  # the first two are for the order itself
+    if len(alarms) == 3 and seconds:  # the first two are for the command itself
         os.kill(os.getpid(), signal.SIGALRM)
 signal.alarm = alarm
 """
 
 
-class Holds:
+class HostLock:
     """A command's lock on a host, held while its input is open. With `silent`, it times out immediately."""
 
     def __init__(self, folder: Path, mark: str, *, silent: bool = False) -> None:
@@ -218,7 +218,7 @@ class Holds:
         self.process.stdin.flush()
         self.said = json.loads(self.process.stdout.readline())
 
-    def __enter__(self) -> Holds:
+    def __enter__(self) -> HostLock:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -226,20 +226,20 @@ class Holds:
 
 
 def test_host_lock_is_exclusive_until_the_command_exits_or_times_out(tmp_path: Path) -> None:
-    with Holds(tmp_path, "ann") as first:
+    with HostLock(tmp_path, "ann") as first:
         assert first.said == {"held": True}
-        with Holds(tmp_path, "bob") as second:
+        with HostLock(tmp_path, "bob") as second:
             assert "another command is running there: restart, by ann, for " in second.said["failed"]
-        with Holds(tmp_path, "ann") as same:  # two hosts of one command that share a directory
+        with HostLock(tmp_path, "ann") as same:  # two hosts of one command that share a directory
             assert "they share a disk" in same.said["failed"]
-    with Holds(tmp_path, "bob", silent=True) as third:
+    with HostLock(tmp_path, "bob", silent=True) as third:
         assert third.said == {"held": True}
         assert third.process.wait(HUNG) == -signal.SIGALRM
-    with Holds(tmp_path, "ann") as fourth:
+    with HostLock(tmp_path, "ann") as fourth:
         assert fourth.said == {"held": True}
 
 
-class Serves:
+class FakeServer:
     """A server that responds 200 to every GET, over HTTP or with a certificate from `authority`."""
 
     def __init__(self, host: LocalHost, authority: Authority | None = None) -> None:
@@ -282,7 +282,7 @@ def running(host: LocalHost) -> Iterator[None]:
         yield
 
 
-def told_of(host: LocalHost) -> tuple[bool, str]:
+def readiness_of(host: LocalHost) -> tuple[bool, str]:
     ready = node_client.readiness(host)
     return ready["ready"], node_client.actual_scheme(host, ready)
 
@@ -291,26 +291,26 @@ def test_node_client_uses_the_configured_scheme_and_detects_a_mismatch(host: Loc
     ours, theirs = Authority(tmp_path / "ours"), Authority(tmp_path / "theirs", "another")
     settings = tmp_path / "config/cluster.yaml"
     settings.parent.mkdir()
-    with Serves(host):
-        assert told_of(host) == (True, "http")
+    with FakeServer(host):
+        assert readiness_of(host) == (True, "http")
         settings.write_text(f"port: 1\ntls_ca: {ours.ca}\ntls_cert: x\n")
-        assert told_of(host) == (False, "http")
+        assert readiness_of(host) == (False, "http")
         assert "it serves http, but is configured for https" in node_client.readiness(host)["reason"]
         with running(host), pytest.raises(OrderError, match="down --keep-jobs"):
             node_client.ask(host, "GET", "/health", None, 5.0)
-    assert told_of(host) == (False, "https")  # no server is listening
-    with Serves(host, ours):
-        assert told_of(host) == (True, "https")
+    assert readiness_of(host) == (False, "https")  # no server is listening
+    with FakeServer(host, ours):
+        assert readiness_of(host) == (True, "https")
         settings.write_text(f"tls_ca: '{theirs.ca}'\n")
-        assert told_of(host) == (False, "https")
+        assert readiness_of(host) == (False, "https")
         assert node_client.readiness(host)["reason"].startswith("its certificate is rejected: ")
         settings.write_text("tls_ca: ours/ca.pem\n")
-        assert told_of(host) == (True, "https")
+        assert readiness_of(host) == (True, "https")
 
 
 def test_no_request_is_sent_to_the_port_of_a_stopped_node(host: LocalHost) -> None:
     """The request would reveal the cluster token to whichever process has the port."""
-    with Serves(host), pytest.raises(OrderError, match="is not running"):
+    with FakeServer(host), pytest.raises(OrderError, match="is not running"):
         node_client.ask(host, "GET", "/admin/voters", None, 5.0)
 
 
@@ -324,7 +324,7 @@ def test_inspection_returns_the_certificate_without_the_key(host: LocalHost, tmp
     assert told["certificate"] == cert.read_text() and "PRIVATE" not in json.dumps(told)
 
 
-class Kept:
+class Keeper:
     """A keeper that supervises a shell script, which records each of its starts."""
 
     def __init__(self, folder: Path, script: str) -> None:
@@ -344,10 +344,10 @@ class Kept:
 
 
 @pytest.fixture
-def kept(tmp_path: Path) -> Iterator[type[Kept]]:
-    made: list[Kept] = []
+def kept(tmp_path: Path) -> Iterator[type[Keeper]]:
+    made: list[Keeper] = []
 
-    class Made(Kept):
+    class Made(Keeper):
         def __init__(self, script: str) -> None:
             super().__init__(tmp_path, script)
             made.append(self)
@@ -360,14 +360,14 @@ def kept(tmp_path: Path) -> Iterator[type[Kept]]:
         one.process.wait()
 
 
-def test_keeper_restarts_the_node_and_counts_its_exits(kept: type[Kept]) -> None:
+def test_keeper_restarts_the_node_and_counts_its_exits(kept: type[Keeper]) -> None:
     one = kept("exit 3")  # type: ignore[call-arg]
     wait_until(lambda: len(one.starts()) >= 2)
     wait_until(lambda: (one.folder / "run/ends").read_text() not in ("", "0"))
     assert "keeper: the node exited with code 3; restarting in 1 s" in (one.folder / "logs/p2p.log").read_text()
 
 
-def test_second_keeper_exits_immediately(kept: type[Kept]) -> None:
+def test_second_keeper_exits_immediately(kept: type[Keeper]) -> None:
     one = kept("exec sleep 60")  # type: ignore[call-arg]
     wait_until(one.starts)
     assert one.another().wait(HUNG) == 0
@@ -376,7 +376,7 @@ def test_second_keeper_exits_immediately(kept: type[Kept]) -> None:
         fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
 
-def test_terminated_keeper_stops_its_node_first(kept: type[Kept]) -> None:
+def test_terminated_keeper_stops_its_node_first(kept: type[Keeper]) -> None:
     one = kept("exec sleep 60")  # type: ignore[call-arg]
     (pid,) = wait_until(one.starts)
     node = psutil.Process(pid)
@@ -384,7 +384,7 @@ def test_terminated_keeper_stops_its_node_first(kept: type[Kept]) -> None:
     assert one.process.wait(HUNG) == 0 and not node.is_running()
 
 
-def test_keeper_survives_sighup_and_exits_when_not_wanted(kept: type[Kept]) -> None:
+def test_keeper_survives_sighup_and_exits_when_not_wanted(kept: type[Keeper]) -> None:
     one = kept("exec sleep 60")  # type: ignore[call-arg]
     (pid,) = wait_until(one.starts)
     one.process.send_signal(1)

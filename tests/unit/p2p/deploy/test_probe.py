@@ -36,7 +36,7 @@ def plan(python: str | Path = sys.executable) -> HostPlan:
     return HostPlan(name="h1", node_id="h1", address="127.0.0.1", advertise="127.0.0.1:8770", python=str(python))
 
 
-def pretend(path: Path, script: str) -> Path:
+def fake_program(path: Path, script: str) -> Path:
     """Writes a shell script that poses as a Python interpreter."""
     path.write_text(f"#!/bin/sh\n{script}\n")
     path.chmod(0o755)
@@ -50,7 +50,7 @@ async def test_suitable_python_is_selected() -> None:
 
 async def test_python_may_start_with_the_home_of_the_host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("HOME", str(tmp_path))
-    python = pretend(tmp_path / "my python", f'exec {sys.executable} "$@"')
+    python = fake_program(tmp_path / "my python", f'exec {sys.executable} "$@"')
     assert (await machine_of(plan("~/my python"), Shell())).python == str(python)  # type: ignore[arg-type]
 
 
@@ -58,8 +58,8 @@ async def test_python_may_start_with_the_home_of_the_host(tmp_path: Path, monkey
     ("version", "package"), [("3.8", "uv's or conda's"), ("3.10", "apt-get install -y python3.11-venv")]
 )
 async def test_old_python_is_reported_with_a_hint(tmp_path: Path, version: str, package: str) -> None:
-    pretend(tmp_path / "apt-get", "exit 1")
-    old = pretend(tmp_path / "python-of-old", f"echo {version}; exit 1")
+    fake_program(tmp_path / "apt-get", "exit 1")
+    old = fake_program(tmp_path / "python-of-old", f"echo {version}; exit 1")
     with pytest.raises(CliError) as told:
         await machine_of(plan(old), Shell(tmp_path))  # type: ignore[arg-type]
     assert (
@@ -71,7 +71,7 @@ async def test_old_python_is_reported_with_a_hint(tmp_path: Path, version: str, 
 
 async def test_python_without_venv_is_detected(tmp_path: Path) -> None:
     """This is the case on Debian and Ubuntu until python3-venv is installed."""
-    bare = pretend(tmp_path / "python", f'case "$*" in *ensurepip*) exit 1;; esac; exec {sys.executable} "$@"')
+    bare = fake_program(tmp_path / "python", f'case "$*" in *ensurepip*) exit 1;; esac; exec {sys.executable} "$@"')
     machine = await machine_of(plan(bare), Shell())  # type: ignore[arg-type]
     assert machine.python == str(bare) and f"python3.{sys.version_info[1]}-venv" in str(machine.lacks_venv)
 

@@ -52,7 +52,7 @@ def test_next_step_chooses_the_right_node(known: Facts, todo: str, step: Step | 
 @pytest.mark.parametrize(
     ("known", "todo", "says"),
     [
-        pytest.param(facts("a b c", "a b c", None), "a", "no leader", id="nobody-leads"),
+        pytest.param(facts("a b c", "a b c", None), "a", "no leader", id="no-leader"),
         pytest.param(
             facts("a b c", "a b", "a"), "a b", "b cannot be spared: of 3 voters 2 must", id="one-of-three-is-dead"
         ),
@@ -170,11 +170,11 @@ async def test_new_leader_is_polled_again_before_a_restart_is_rejected(
 ) -> None:
     """A new leader does not know yet which followers have caught up, and may not be ready itself."""
     monkeypatch.setattr(rolling, "POLL_SECONDS", 0)
-    crew = HostPool([], SimpleNamespace(), lambda *_: None, parallel=2)  # type: ignore[arg-type]
+    pool = HostPool([], SimpleNamespace(), lambda *_: None, parallel=2)  # type: ignore[arg-type]
     tables = [table(a=9_000, b=0, c=0), table(a=9_000, b=9_000, c=0), table(a=9_000, b=9_000, c=9_000)]
-    crew.hosts = {name: Ready(name, tables) for name in "abc"}  # type: ignore[misc]
-    roll = Roll(pool=crew, todo=frozenset("c"), wait_seconds=1.0)
+    pool.hosts = {name: Ready(name, tables) for name in "abc"}  # type: ignore[misc]
+    roll = Roll(pool=pool, todo=frozenset("c"), wait_seconds=1.0)
     assert await roll._next_step(frozenset("c")) == Step("c")
-    crew.hosts = {name: Ready(name, [table(a=9_000, b=0, c=0)]) for name in "abc"}  # type: ignore[misc]
+    pool.hosts = {name: Ready(name, [table(a=9_000, b=0, c=0)]) for name in "abc"}  # type: ignore[misc]
     monkeypatch.setattr(rolling, "SETTLE_SECONDS", 0.05)
     assert isinstance(await roll._next_step(frozenset("c")), Refusal)

@@ -17,7 +17,7 @@ from tests.support.patience import HUNG
 
 SECONDS = HUNG
 NODE = NodeId("n1")
-Story = list[tuple[str, int]]
+Trace = list[tuple[str, int]]
 
 
 class Gate:
@@ -48,10 +48,10 @@ class WatchedLog(MemoryLog):
     """Records ("persisted", index) after each append. Its gate blocks proposals, but not the leader's own writes, whose
     timing is unpredictable."""
 
-    def __init__(self, story: Story) -> None:
+    def __init__(self, trace: Trace) -> None:
         super().__init__(NODE)
         self.found(ClusterId("c"), Config((self.identity.voter,)))
-        self.story, self.gate, self.closed = story, Gate(), False
+        self.trace, self.gate, self.closed = trace, Gate(), False
         self.batches: list[int] = []
 
     def append(
@@ -66,7 +66,7 @@ class WatchedLog(MemoryLog):
         super().append(entries, hard_state, acked_floor, truncate)
         if entries:
             self.batches.append(len(entries))
-        self.story.extend(("persisted", entry.index) for entry in entries)
+        self.trace.extend(("persisted", entry.index) for entry in entries)
 
     def close(self) -> None:
         self.closed = True
@@ -75,8 +75,8 @@ class WatchedLog(MemoryLog):
 class WatchedMachine:
     """Returns (index, body) for each entry and emits one event per non-empty body."""
 
-    def __init__(self, story: Story, applied: int = 0) -> None:
-        self.story, self.gate, self.closed = story, Gate(), False
+    def __init__(self, trace: Trace, applied: int = 0) -> None:
+        self.trace, self.gate, self.closed = trace, Gate(), False
         self.applied_index, self.mark = applied, (0, 0)
         self.log_bytes = 0
         self.bodies: list[bytes] = []
@@ -91,7 +91,7 @@ class WatchedMachine:
             if body == self.poison:
                 raise RuntimeError("database disk image is malformed")
             self.applied_index = index
-            self.story.append(("applied", index))
+            self.trace.append(("applied", index))
             if body:
                 self.bodies.append(body)
             answers.append(((index, body), [body] if body else []))
@@ -111,7 +111,7 @@ class WatchedMachine:
         self.closed = True
 
 
-class Rig:
+class DriverHarness:
     """A driver with a watched log and state machine. Pass an existing log to simulate a restart."""
 
     def __init__(
@@ -121,9 +121,9 @@ class Rig:
         timers: Timers | None = None,
         **settings: Any,
     ) -> None:
-        self.story: Story = log.story if log is not None else []
-        self.log = log or WatchedLog(self.story)
-        self.machine = machine or WatchedMachine(self.story)
+        self.trace: Trace = log.trace if log is not None else []
+        self.log = log or WatchedLog(self.trace)
+        self.machine = machine or WatchedMachine(self.trace)
         self.fatal: list[str] = []
         self.died = threading.Event()
         self.events: list[bytes] = []
@@ -146,14 +146,14 @@ class Rig:
             **settings,
         )
 
-    def start(self) -> Rig:
+    def start(self) -> DriverHarness:
         self.elected = self.driver.start()
         self.elected.result(SECONDS)
         return self
 
     def propose(self, body: bytes, *, more: bool = False) -> Future[Any]:
         future = self.driver.propose(body)
-        future.add_done_callback(lambda done: done.exception() or self.story.append(("answered", done.result()[0])))
+        future.add_done_callback(lambda done: done.exception() or self.trace.append(("answered", done.result()[0])))
         return future
 
     def proposed(self, *bodies: bytes) -> list[Any]:
@@ -169,7 +169,7 @@ class Rig:
 
     def _on_events(self, events: list[Any]) -> None:
         self.events.extend(events)
-        self.story.extend(("told", int(event)) for event in events if event.isdigit())
+        self.trace.extend(("told", int(event)) for event in events if event.isdigit())
 
     def _on_fatal(self, why: str) -> None:
         self.fatal.append(why)

@@ -12,12 +12,12 @@ from p2p.ids import Index, Term, VoterId
 from p2p.raft.effects import Config, Entry
 from p2p.raft.messages import Append, AppendReply, Message, PreVote, PreVoteReply, Vote, VoteReply
 from tests.support.nodes import wait_until
-from tests.unit.p2p.raft.driving import SECONDS, Gate, Rig, in_thread
+from tests.unit.p2p.raft.driving import SECONDS, DriverHarness, Gate, in_thread
 
 OTHER = VoterId("n2@d")
 
 
-def obliging(message: Message) -> Message | None:
+def accepting_reply(message: Message) -> Message | None:
     """Returns the reply of a voter that accepts every append and grants every vote."""
     match message:
         case Append():
@@ -31,30 +31,30 @@ def obliging(message: Message) -> Message | None:
 
 
 @pytest.fixture
-def rig() -> Any:
+def harness() -> Any:
     """The leader of two voters."""
     sent: queue.SimpleQueue[Message | None] = queue.SimpleQueue()
 
     def answer() -> None:
         while (message := sent.get()) is not None:
-            if (reply := obliging(message)) is not None:
-                rig.driver.receive(OTHER, reply)
+            if (reply := accepting_reply(message)) is not None:
+                harness.driver.receive(OTHER, reply)
 
-    rig = Rig(send=lambda messages: [sent.put(message) for _, message in messages])
+    harness = DriverHarness(send=lambda messages: [sent.put(message) for _, message in messages])
     other = in_thread(answer)
-    rig.start()
-    rig.driver.reconfigure(Config((rig.replica.me,), (OTHER,))).result(SECONDS)
-    wait_until(lambda: rig.driver.view.followers[0].match == rig.driver.view.last_index)
-    rig.driver.reconfigure(Config(tuple(sorted((rig.replica.me, OTHER))))).result(SECONDS)
-    yield rig
-    rig.stop()
+    harness.start()
+    harness.driver.reconfigure(Config((harness.replica.me,), (OTHER,))).result(SECONDS)
+    wait_until(lambda: harness.driver.view.followers[0].match == harness.driver.view.last_index)
+    harness.driver.reconfigure(Config(tuple(sorted((harness.replica.me, OTHER))))).result(SECONDS)
+    yield harness
+    harness.stop()
     sent.put(None)
     other.join(SECONDS)
 
 
-def test_idle_leader_steps_down_when_its_disk_hangs(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_leader_steps_down_when_its_disk_hangs(harness: DriverHarness, monkeypatch: pytest.MonkeyPatch) -> None:
     """The write that hangs is the acked floor, which the leader persists without a client request."""
-    disk, append = Gate(), rig.log.append
+    disk, append = Gate(), harness.log.append
 
     def hung(entries: Sequence[Entry], *more: Any) -> None:
         if not entries:
@@ -63,11 +63,11 @@ def test_idle_leader_steps_down_when_its_disk_hangs(rig: Rig, monkeypatch: pytes
 
     try:
         disk.shut()
-        monkeypatch.setattr(rig.log, "append", hung)
-        rig.propose(b"x")  # may not resolve: the hung floor write can belong to the previous entry
+        monkeypatch.setattr(harness.log, "append", hung)
+        harness.propose(b"x")  # may not resolve: the hung floor write can belong to the previous entry
         disk.arrived()
-        wait_until(lambda: rig.driver.view.role != "leader")
+        wait_until(lambda: harness.driver.view.role != "leader")
         disk.open()
-        wait_until(lambda: rig.driver.view.role == "leader")
+        wait_until(lambda: harness.driver.view.role == "leader")
     finally:
         disk.open()

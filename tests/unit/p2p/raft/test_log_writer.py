@@ -55,7 +55,7 @@ class Store(MemoryLog):
         self.closed = True
 
 
-class Rig:
+class WriterHarness:
     def __init__(self) -> None:
         self.store = Store()
         self.written: list[int] = []
@@ -88,13 +88,13 @@ class Rig:
 
 
 @pytest.fixture
-def rig() -> Iterator[Rig]:
-    rig = Rig()
-    rig.writer.start()
-    yield rig
-    rig.store.full.clear()
-    rig.store.gate.open()
-    rig.writer.stop()
+def harness() -> Iterator[WriterHarness]:
+    harness = WriterHarness()
+    harness.writer.start()
+    yield harness
+    harness.store.full.clear()
+    harness.store.gate.open()
+    harness.writer.stop()
 
 
 def persist(seq: int, *indexes: int, term: int | None = None, floor: int = 0, truncate: int | None = None) -> Persist:
@@ -103,128 +103,128 @@ def persist(seq: int, *indexes: int, term: int | None = None, floor: int = 0, tr
     return Persist(seq, entries, hard, Index(floor), Index(truncate) if truncate is not None else None)
 
 
-def test_queued_writes_share_one_fsync_and_one_notification(rig: Rig) -> None:
-    rig.held_back(persist(2, 2), persist(3, 3, 4, term=7), persist(4, floor=3), persist(5, 5))
-    assert rig.store.appends == [([1], None, 0, None), ([2, 3, 4, 5], 7, 3, None)]
-    assert rig.written == [1, 5]
-    assert rig.writer.floor == 3
+def test_queued_writes_share_one_fsync_and_one_notification(harness: WriterHarness) -> None:
+    harness.held_back(persist(2, 2), persist(3, 3, 4, term=7), persist(4, floor=3), persist(5, 5))
+    assert harness.store.appends == [([1], None, 0, None), ([2, 3, 4, 5], 7, 3, None)]
+    assert harness.written == [1, 5]
+    assert harness.writer.floor == 3
 
 
-def test_group_uses_the_newest_term_and_the_highest_floor(rig: Rig) -> None:
-    rig.held_back(persist(2, term=7, floor=5), persist(3, term=8, floor=4))
-    assert rig.store.appends[1:] == [([], 8, 5, None)]
+def test_group_uses_the_newest_term_and_the_highest_floor(harness: WriterHarness) -> None:
+    harness.held_back(persist(2, term=7, floor=5), persist(3, term=8, floor=4))
+    assert harness.store.appends[1:] == [([], 8, 5, None)]
 
 
-def test_truncating_write_starts_a_new_group(rig: Rig) -> None:
-    rig.held_back(persist(2, 2), persist(3, 2, truncate=2), persist(4, 3))
-    assert rig.store.appends[1:] == [([2], None, 0, None), ([2, 3], None, 0, 2)]
-    assert rig.written == [1, 2, 4]
+def test_truncating_write_starts_a_new_group(harness: WriterHarness) -> None:
+    harness.held_back(persist(2, 2), persist(3, 2, truncate=2), persist(4, 3))
+    assert harness.store.appends[1:] == [([2], None, 0, None), ([2, 3], None, 0, 2)]
+    assert harness.written == [1, 2, 4]
 
 
-def test_job_runs_in_order_between_writes(rig: Rig) -> None:
+def test_job_runs_in_order_between_writes(harness: WriterHarness) -> None:
     seen: list[int] = []
-    rig.store.gate.shut()
-    rig.writer.persist(persist(1, 1))
-    rig.store.gate.arrived()
-    rig.writer.persist(persist(2, 2))
-    rig.writer.do(lambda store: seen.append(len(rig.store.appends)))
-    rig.writer.persist(persist(3, 3))
-    rig.store.gate.open()
-    rig.all_done()
+    harness.store.gate.shut()
+    harness.writer.persist(persist(1, 1))
+    harness.store.gate.arrived()
+    harness.writer.persist(persist(2, 2))
+    harness.writer.do(lambda store: seen.append(len(harness.store.appends)))
+    harness.writer.persist(persist(3, 3))
+    harness.store.gate.open()
+    harness.all_done()
     assert seen == [2]
-    assert [indexes for indexes, *_ in rig.store.appends] == [[1], [2], [3]]
+    assert [indexes for indexes, *_ in harness.store.appends] == [[1], [2], [3]]
 
 
 @pytest.mark.parametrize(("name", "limit"), [("MERGED_ENTRIES", 2), ("MERGED_BYTES", 2)])
-def test_a_group_has_a_limit(rig: Rig, monkeypatch: pytest.MonkeyPatch, name: str, limit: int) -> None:
+def test_a_group_has_a_limit(harness: WriterHarness, monkeypatch: pytest.MonkeyPatch, name: str, limit: int) -> None:
     monkeypatch.setattr(log_writer, name, limit)
-    rig.held_back(*(persist(n, n) for n in range(2, 6)))
-    assert [indexes for indexes, *_ in rig.store.appends] == [[1], [2, 3], [4, 5]]
+    harness.held_back(*(persist(n, n) for n in range(2, 6)))
+    assert [indexes for indexes, *_ in harness.store.appends] == [[1], [2, 3], [4, 5]]
 
 
-def test_empty_write_is_skipped_but_acknowledged(rig: Rig) -> None:
-    rig.writer.persist(persist(1))
-    rig.writer.persist(persist(0, floor=0))
-    rig.all_done()
-    assert rig.store.appends == []
-    assert rig.written[0] == 1
+def test_empty_write_is_skipped_but_acknowledged(harness: WriterHarness) -> None:
+    harness.writer.persist(persist(1))
+    harness.writer.persist(persist(0, floor=0))
+    harness.all_done()
+    assert harness.store.appends == []
+    assert harness.written[0] == 1
 
 
-def test_compaction_runs_in_slices_after_writes(rig: Rig) -> None:
-    rig.store.left = [20, 10, 0]
-    rig.store.gate.shut()
-    rig.writer.persist(persist(1, 1))
-    rig.store.gate.arrived()
-    rig.writer.compact(Index(50))
-    rig.writer.compact(Index(40))  # lower than the earlier request
-    rig.store.gate.open()
-    rig.all_done()
-    while len(rig.compacted) < 3:
-        rig.all_done()
-    assert rig.compacted == [30, 40, 50]
+def test_compaction_runs_in_slices_after_writes(harness: WriterHarness) -> None:
+    harness.store.left = [20, 10, 0]
+    harness.store.gate.shut()
+    harness.writer.persist(persist(1, 1))
+    harness.store.gate.arrived()
+    harness.writer.compact(Index(50))
+    harness.writer.compact(Index(40))  # lower than the earlier request
+    harness.store.gate.open()
+    harness.all_done()
+    while len(harness.compacted) < 3:
+        harness.all_done()
+    assert harness.compacted == [30, 40, 50]
 
 
 def test_full_disk_acknowledges_nothing_until_space_is_freed(
-    rig: Rig, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    harness: WriterHarness, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.setattr(room, "FULL_SECONDS", 0.001)
-    rig.store.full.set()
+    harness.store.full.set()
     with caplog.at_level(logging.WARNING, "p2p.raft.log_writer"):
-        rig.writer.persist(persist(1, 1))
+        harness.writer.persist(persist(1, 1))
         for _ in range(3):
-            assert rig.store.refused.acquire(timeout=SECONDS)
-        assert (rig.writer.trouble, rig.written) == ("its disk is full", [])
-        rig.store.full.clear()
-        rig.all_done()
-    assert (rig.writer.trouble, rig.written) == (None, [1])
+            assert harness.store.refused.acquire(timeout=SECONDS)
+        assert (harness.writer.trouble, harness.written) == ("its disk is full", [])
+        harness.store.full.clear()
+        harness.all_done()
+    assert (harness.writer.trouble, harness.written) == (None, [1])
     assert [record.levelname for record in caplog.records] == ["CRITICAL", "WARNING"]  # each logged once
 
 
-def test_stop_on_a_full_disk_returns_and_writes_nothing_after_the_gap(rig: Rig) -> None:
+def test_stop_on_a_full_disk_returns_and_writes_nothing_after_the_gap(harness: WriterHarness) -> None:
     """If space is freed during the stop, the second write must not succeed without the first."""
-    rig.store.full.set()
-    rig.writer.persist(persist(1, 1))
-    assert rig.store.refused.acquire(timeout=SECONDS)
-    rig.writer.do(lambda store: rig.store.full.clear())
-    rig.writer.persist(persist(2, 2))
-    rig.writer.stop()
-    assert (rig.store.appends, rig.written, rig.fatal) == ([], [], [])
-    assert rig.store.closed
+    harness.store.full.set()
+    harness.writer.persist(persist(1, 1))
+    assert harness.store.refused.acquire(timeout=SECONDS)
+    harness.writer.do(lambda store: harness.store.full.clear())
+    harness.writer.persist(persist(2, 2))
+    harness.writer.stop()
+    assert (harness.store.appends, harness.written, harness.fatal) == ([], [], [])
+    assert harness.store.closed
 
 
-def test_stop_completes_pending_writes_and_closes_the_store(rig: Rig) -> None:
-    rig.held_back(persist(2, 2))
-    rig.writer.persist(persist(3, 3))
-    rig.writer.stop()
-    assert rig.written[-1] == 3
-    assert rig.store.closed
+def test_stop_completes_pending_writes_and_closes_the_store(harness: WriterHarness) -> None:
+    harness.held_back(persist(2, 2))
+    harness.writer.persist(persist(3, 3))
+    harness.writer.stop()
+    assert harness.written[-1] == 3
+    assert harness.store.closed
 
 
 @pytest.mark.parametrize("error", [OSError(5, "Input/output error"), AssertionError("hole")])
 def test_any_other_failure_is_fatal_and_nothing_more_is_written(
     error: Exception, caplog: pytest.LogCaptureFixture
 ) -> None:
-    rig = Rig()
-    rig.writer.start()
-    rig.store.broken = error
+    harness = WriterHarness()
+    harness.writer.start()
+    harness.store.broken = error
     with caplog.at_level(logging.CRITICAL + 1, "p2p.raft.log_writer"):
-        rig.writer.persist(persist(1, 1))
-        assert rig.died.wait(SECONDS)
-    rig.store.broken = None
-    rig.writer.persist(persist(2, 2))
-    rig.writer.stop()
-    assert (rig.written, rig.store.appends) == ([], [])
-    assert rig.fatal[0].startswith("journal: ")
+        harness.writer.persist(persist(1, 1))
+        assert harness.died.wait(SECONDS)
+    harness.store.broken = None
+    harness.writer.persist(persist(2, 2))
+    harness.writer.stop()
+    assert (harness.written, harness.store.appends) == ([], [])
+    assert harness.fatal[0].startswith("journal: ")
 
 
 def test_a_job_that_fails_is_fatal(caplog: pytest.LogCaptureFixture) -> None:
-    rig = Rig()
-    rig.writer.start()
+    harness = WriterHarness()
+    harness.writer.start()
 
     def fails(store: Any) -> None:
         raise OSError("gone")
 
     with caplog.at_level(logging.CRITICAL + 1, "p2p.raft.log_writer"):
-        rig.writer.do(fails)
-        assert rig.died.wait(SECONDS)
-    rig.writer.stop()
+        harness.writer.do(fails)
+        assert harness.died.wait(SECONDS)
+    harness.writer.stop()

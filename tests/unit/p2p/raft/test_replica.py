@@ -152,7 +152,7 @@ def members(voters: str, learners: str = "") -> Config:
     return Config(tuple(map(voter, voters.split())), tuple(map(voter, learners.split())))
 
 
-ORDERS: dict[str, tuple[str, ReplicaEvent, type[Exception]]] = {
+REJECTED: dict[str, tuple[str, ReplicaEvent, type[Exception]]] = {
     "a proposal to a follower": ("n1", Propose((b"x",)), NotLeader),
     "a reconfiguration on a follower": ("n1", Reconfigure(members("n1 n2")), NotLeader),
     "a transfer on a follower": ("n1", Transfer(voter("n2")), NotLeader),
@@ -175,7 +175,7 @@ def everything(replica: Replica) -> dict[str, Any]:
     return parts
 
 
-@pytest.mark.parametrize(("node", "order", "refusal"), ORDERS.values(), ids=ORDERS)
+@pytest.mark.parametrize(("node", "order", "refusal"), REJECTED.values(), ids=REJECTED)
 def test_rejected_command_changes_nothing(node: str, order: ReplicaEvent, refusal: type[Exception]) -> None:
     cluster = Cluster(3, learners=1)
     cluster.elect("n3")
@@ -216,7 +216,7 @@ def test_pending_reads_are_bounded() -> None:
 
 # -- unexpected messages -----------------------------------------------------------------------------------------------
 
-NONSENSE = {
+UNEXPECTED = {
     "a vote that was not asked for": VoteReply(Term(1), True, ""),
     "an acknowledgement to one that does not lead": AppendReply(
         Term(1), True, Index(9), Term(0), Index(0), Index(9), 1, 0, True
@@ -226,7 +226,7 @@ NONSENSE = {
 }
 
 
-@pytest.mark.parametrize("message", NONSENSE.values(), ids=NONSENSE)
+@pytest.mark.parametrize("message", UNEXPECTED.values(), ids=UNEXPECTED)
 def test_unexpected_message_changes_nothing(message: Any) -> None:
     cluster = Cluster(3)
     cluster.elect("n3")

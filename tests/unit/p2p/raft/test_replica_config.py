@@ -271,8 +271,8 @@ def test_check_quorum_uses_a_new_configuration_immediately() -> None:
     silent_since = leader.progress[voter("n1")].contact
     cluster.run_to(silent_since + leader.election.timeout - 0.05)
     assert leader.role == LEADER
-    everybody = tuple(voter(f"n{n}") for n in range(1, 5))
-    cluster.step("n3", Reconfigure(Config(everybody, ())))
+    all_four = tuple(voter(f"n{n}") for n in range(1, 5))
+    cluster.step("n3", Reconfigure(Config(all_four, ())))
     cluster.run_to(silent_since + leader.election.timeout + 0.01)
     assert leader.role == FOLLOWER
     assert leader.why == "a majority does not answer"

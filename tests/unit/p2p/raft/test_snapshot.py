@@ -300,28 +300,28 @@ def test_peers_can_read_only_finished_snapshots(tmp_path: Path, name: str, offse
 
 
 def test_snapshot_files_are_synced_before_the_final_rename(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    story: list[str] = []
+    trace: list[str] = []
     real_sync, real_replace = snapshot._sync, Path.replace
 
     def sync(path: Path) -> None:
-        story.append(f"sync {path.name}")
+        trace.append(f"sync {path.name}")
         real_sync(path)
 
     def replace(path: Path, target: Path) -> Path:
-        story.append(f"rename {path.name}")
+        trace.append(f"rename {path.name}")
         return real_replace(path, target)
 
     monkeypatch.setattr(snapshot, "_sync", sync)
     monkeypatch.setattr(Path, "replace", replace)
     beside = ["sync state-40-1.sha256", "sync state-40-1.meta"]
     offer = offered(tmp_path / "leader")
-    assert story == [*beside, "sync unfinished.db", "rename unfinished.db", "sync snapshots"]
+    assert trace == [*beside, "sync unfinished.db", "rename unfinished.db", "sync snapshots"]
     incoming = snapshot.Incoming(tmp_path / "mine", offer)
     fetch(tmp_path / "leader", incoming)
-    story.clear()
+    trace.clear()
     incoming.finish()
     partial = incoming._partial.name
-    assert story == [*beside, f"sync {partial}", f"rename {partial}", "sync mine"]
+    assert trace == [*beside, f"sync {partial}", f"rename {partial}", "sync mine"]
 
 
 # -- fetching ---------------------------------------------------------------------------------------------------------
@@ -592,27 +592,27 @@ def test_install_marker_is_synced_first_and_removed_durably_last(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     follower = Follower(tmp_path)
-    story: list[tuple[str, str]] = []
+    trace: list[tuple[str, str]] = []
     real_sync, real_replace, real_unlink = snapshot._sync, Path.replace, Path.unlink
 
     def sync(path: Path) -> None:
-        story.append(("sync", path.name))
+        trace.append(("sync", path.name))
         real_sync(path)
 
     def replace(path: Path, target: Path) -> Path:
-        story.append(("rename", target.name))
+        trace.append(("rename", target.name))
         return real_replace(path, target)
 
     def unlink(path: Path, missing_ok: bool = False) -> None:
         if path.exists():
-            story.append(("unlink", path.name))
+            trace.append(("unlink", path.name))
         real_unlink(path, missing_ok)
 
     monkeypatch.setattr(snapshot, "_sync", sync)
     monkeypatch.setattr(Path, "replace", replace)
     monkeypatch.setattr(Path, "unlink", unlink)
     follower.install()
-    assert story == [
+    assert trace == [
         ("sync", "installing.unfinished"),
         ("rename", "installing.json"),
         ("sync", "snapshots"),

@@ -96,12 +96,12 @@ async def test_recycled_pid_is_never_signalled(running, earlier, boot, ended):
     await running.start("job", "sleep 1000")
     await running.reported("job", "running")
     await running.run("barrier", "true")
-    with sleeper() as stranger:
-        start = processes.read_stat(stranger.pid).start - earlier
+    with sleeper() as foreign:
+        start = processes.read_stat(foreign.pid).start - earlier
         await running.kill_runner()
         edit(
             running,
-            f"UPDATE attempts SET pid = {stranger.pid}, pid_start = {start}, directory = '/elsewhere',"
+            f"UPDATE attempts SET pid = {foreign.pid}, pid_start = {start}, directory = '/elsewhere',"
             f" boot_id = '{boot or processes.boot_id()}' WHERE job = 'job'",
         )
         end_marked(running, "job")
@@ -109,8 +109,8 @@ async def test_recycled_pid_is_never_signalled(running, earlier, boot, ended):
         report = await running.exited("job")
         assert report.reason == ("machine_restarted" if boot else "runner_lost")
         if ended:
-            assert stranger.wait(HUNG) == -15
-        assert (stranger.poll() is not None) == ended
+            assert foreign.wait(HUNG) == -15
+        assert (foreign.poll() is not None) == ended
 
 
 async def test_attempt_of_an_earlier_boot_is_machine_restarted(running):
@@ -154,13 +154,13 @@ async def test_corruption_recovery_does_not_touch_another_nodes_jobs(running):
     await neighbour.start([running.spec("looked-after", "sleep 1000")])
     await running.reported("looked-after", "running")
     env = {"P2P_JOB_ID": "theirs", "P2P_ATTEMPT": "1", "P2P_JOB_DIR": "/elsewhere/jobs/theirs"}
-    with sleeper(env) as stranger:
+    with sleeper(env) as foreign:
         await running.run("barrier", "true")
         await running.kill_runner()
         edit(running, "PRAGMA wal_checkpoint(TRUNCATE)")  # otherwise the write-ahead log would repair the file
         (running.directory / "runner.db").write_bytes(b"not a database" * 1000)
         assert await running.connect() == []
-        assert stranger.poll() is None
+        assert foreign.poll() is None
 
 
 @contextlib.contextmanager

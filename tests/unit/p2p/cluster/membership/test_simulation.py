@@ -224,14 +224,14 @@ def test_idle_members_send_one_probe_per_second_without_updates() -> None:
 @LONG
 def test_lifeguard_causes_far_fewer_false_suspicions_than_plain_swim() -> None:
     """In plain SWIM, a paused node resumes, finds its probe timed out, and suspects a member that did respond."""
-    slandered: Counter[bool] = Counter()
+    false_suspicions: Counter[bool] = Counter()
     for lifeguard in (False, True):
 
         def watch(_: NodeId, effect: Effect, __: float, lifeguard: bool = lifeguard) -> None:
             if isinstance(effect, Changed) and effect.member.by == "n1" and effect.member.state is State.SUSPECT:
-                slandered[lifeguard] += 1
+                false_suspicions[lifeguard] += 1
 
         net = cluster_of(20, seed=1, watch=watch, figures=MembershipConfig(lifeguard=lifeguard))
         disturb(net, random.Random(1), ["n1"])
         net.run(240.0)
-    assert slandered[False] > 5 * slandered[True]
+    assert false_suspicions[False] > 5 * false_suspicions[True]

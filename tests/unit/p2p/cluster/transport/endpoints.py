@@ -33,7 +33,7 @@ QUICK = replace(
 )
 
 
-class Ears:
+class Inbox:
     """Records the callbacks of one transport. `until` waits for a condition on them."""
 
     def __init__(self) -> None:
@@ -62,7 +62,7 @@ class Ears:
                 self._news.clear()
                 await self._news.wait()
 
-    async def hears(self, payload: bytes) -> None:
+    async def wait_for(self, payload: bytes) -> None:
         await self.until(lambda: payload in self.payloads)
 
     async def count(self, wanted: int) -> None:
@@ -89,8 +89,8 @@ class Endpoint:
     def __init__(self, transport: Any, voter: VoterId) -> None:
         self.transport = transport
         self.voter = voter
-        self.ears = Ears()
-        self.ears.listen(transport)
+        self.inbox = Inbox()
+        self.inbox.listen(transport)
 
     def send(self, to: Endpoint | str, payload: bytes, channel: Any = "control") -> None:
         self.transport.send(to.voter if isinstance(to, Endpoint) else VoterId(to), channel, payload)

@@ -29,12 +29,12 @@ A, B, C = NodeId("a"), NodeId("b"), NodeId("c")
 
 async def meet(a: Endpoint, b: Endpoint, channel: str = "control") -> None:
     a.send(b, b"hello", channel)
-    await b.ears.hears(b"hello")
-    b.ears.received.clear()
+    await b.inbox.wait_for(b"hello")
+    b.inbox.received.clear()
 
 
 @asynccontextmanager
-async def stranger(
+async def raw_peer(
     network: OverSockets, endpoint: Endpoint, channel: str = "control", **said: Any
 ) -> AsyncIterator[Any]:
     """A raw WebSocket peer that has sent its hello. `said` overrides fields of the hello."""
@@ -55,7 +55,7 @@ async def refusal(ws: Any) -> str:
 
 # -- accepting peers ---------------------------------------------------------------------------------------------------
 
-STRANGERS = {
+INVALID_HELLOS = {
     "wrong cluster": ({"cluster": "c2"}, "cluster: this is cluster c1, not c2"),
     "wrong disk": ({"to": "a@emptied"}, "disk: this is a@1, another disk"),
     "wrong node": ({"to": "z@1"}, "node: this is node a, not z"),
@@ -65,49 +65,49 @@ STRANGERS = {
 }
 
 
-@pytest.mark.parametrize(("said", "reason"), STRANGERS.values(), ids=STRANGERS)
+@pytest.mark.parametrize(("said", "reason"), INVALID_HELLOS.values(), ids=INVALID_HELLOS)
 async def test_invalid_hello_is_rejected_counted_and_logged_once(
     network: OverSockets, said: dict[str, Any], reason: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.WARNING, "p2p.cluster.transport")
     a = await network.start("a@1")
     for _ in range(3):
-        async with stranger(network, a, **said) as ws:
+        async with raw_peer(network, a, **said) as ws:
             assert (await refusal(ws)).startswith(reason)
     kind = reason.partition(":")[0]
     assert a.transport.refused == {kind: 3}
     assert len(caplog.records) == 1
     assert reason.partition(": ")[2] in caplog.text
-    assert (a.ears.received, a.ears.hints) == ([], [])
+    assert (a.inbox.received, a.inbox.hints) == ([], [])
 
 
 async def test_unknown_channel_is_rejected(network: OverSockets) -> None:
     a = await network.start("a@1")
-    async with stranger(network, a, channel="gossip") as ws:
+    async with raw_peer(network, a, channel="gossip") as ws:
         assert await refusal(ws) == "channel: there is no channel 'gossip' here"
 
 
 async def test_peer_that_sends_no_hello_is_disconnected(network: OverSockets) -> None:
     a = await network.start("a@1", timing=replace(QUICK, hello_seconds=0.05))
-    async with stranger(network, a, hello=None) as ws:
+    async with raw_peer(network, a, hello=None) as ws:
         assert (await ws.receive(timeout=HUNG)).type is WSMsgType.CLOSE
 
 
 async def test_stop_does_not_wait_for_a_pending_hello(network: OverSockets) -> None:
     a = await network.start("a@1", timing=replace(QUICK, hello_seconds=3600.0))
-    async with stranger(network, a, hello=None):
+    async with raw_peer(network, a, hello=None):
         async with asyncio.timeout(HUNG):
             await a.transport.stop()
 
 
 async def test_valid_hello_gets_a_hello_in_response(network: OverSockets) -> None:
     a = await network.start("a@1")
-    async with stranger(network, a) as ws:
+    async with raw_peer(network, a) as ws:
         ours = decode((await ws.receive(timeout=HUNG)).data)
         assert (ours.cluster, ours.sender, ours.to) == (CLUSTER, "a@1", "x@1")
         await ws.send_bytes(pack([b"one", b"two"]))
-        await a.ears.count(2)
-        assert a.ears.received == [("x@1", b"one"), ("x@1", b"two")]
+        await a.inbox.count(2)
+        assert a.inbox.received == [("x@1", b"one"), ("x@1", b"two")]
 
 
 BROKEN = {
@@ -122,7 +122,7 @@ async def test_invalid_frame_closes_only_its_own_link(network: OverSockets, act:
     a = await network.start("a@1")
     b = await network.start("b@1")
     await meet(b, a)
-    async with stranger(network, a) as ws:
+    async with raw_peer(network, a) as ws:
         await ws.receive(timeout=HUNG)
         try:
             await act(ws)
@@ -131,13 +131,13 @@ async def test_invalid_frame_closes_only_its_own_link(network: OverSockets, act:
         while (await ws.receive(timeout=HUNG)).type not in (WSMsgType.CLOSE, WSMsgType.CLOSED, WSMsgType.ERROR):
             pass
     b.send(a, b"still here")
-    await a.ears.hears(b"still here")
-    assert a.ears.payloads == [b"still here"]
+    await a.inbox.wait_for(b"still here")
+    assert a.inbox.payloads == [b"still here"]
 
 
 async def test_ping_gets_a_pong(network: OverSockets) -> None:
     a = await network.start("a@1")
-    async with stranger(network, a) as ws:
+    async with raw_peer(network, a) as ws:
         await ws.receive(timeout=HUNG)
         await ws.ping(b"there?")
         message = await ws.receive(timeout=HUNG)
@@ -150,12 +150,12 @@ async def test_failing_callback_closes_the_link_but_not_the_node(
     a, b = await network.start("a@1"), await network.start("b@1")
 
     def fail(*_: object) -> None:
-        b.ears.listen(b.transport)
+        b.inbox.listen(b.transport)
         raise RuntimeError("broken core")
 
     b.transport.on_receive = fail
     a.send(b, b"one")
-    await persist(lambda: a.send(b, b"two"), lambda: b"two" in b.ears.payloads)
+    await persist(lambda: a.send(b, b"two"), lambda: b"two" in b.inbox.payloads)
     assert "broken core" in caplog.text
 
 
@@ -166,7 +166,7 @@ async def test_the_token_is_sent_and_never_logged(network: OverSockets, caplog: 
     await meet(a, b)
     network.addresses[C] = "127.0.0.1:1"
     a.send("c@1", b"nobody there")
-    await a.ears.until(lambda: ("c", False) in a.ears.hints)
+    await a.inbox.until(lambda: ("c", False) in a.inbox.hints)
     assert network.server(b).authorizations == ["Bearer sesame"]
     assert "sesame" not in caplog.text
 
@@ -194,7 +194,7 @@ async def test_dialled_peer_must_be_the_intended_voter(network: OverSockets) -> 
     network.addresses[C] = network.server(b).address  # b has c's old address
     for refusing in (b, a):  # both sides count the rejection
         await persist(lambda: a.send("c@1", b"not for b"), lambda end=refusing: end.transport.refused["node"] >= 2)
-    assert b.ears.received == []
+    assert b.inbox.received == []
 
 
 async def test_a_peer_whose_server_restarts_on_the_same_port_is_found_again(network: OverSockets) -> None:
@@ -202,10 +202,10 @@ async def test_a_peer_whose_server_restarts_on_the_same_port_is_found_again(netw
     await meet(a, b)
     port = network.server(b).port
     await network.stop(b)
-    await a.ears.until(lambda: a.ears.hints[-1:] == [("b", False)])
+    await a.inbox.until(lambda: a.inbox.hints[-1:] == [("b", False)])
     again = await network.start("b@1", port=port)
-    await persist(lambda: a.send(again, b"back?"), lambda: b"back?" in again.ears.payloads)
-    assert a.ears.hints == [("b", True), ("b", False), ("b", True)]
+    await persist(lambda: a.send(again, b"back?"), lambda: b"back?" in again.inbox.payloads)
+    assert a.inbox.hints == [("b", True), ("b", False), ("b", True)]
 
 
 async def test_a_new_address_is_picked_up(network: OverSockets) -> None:
@@ -215,7 +215,7 @@ async def test_a_new_address_is_picked_up(network: OverSockets) -> None:
     await network.stop(b)
     again = await network.start("b@1")
     assert network.server(again).port != old
-    await persist(lambda: a.send(again, b"found"), lambda: b"found" in again.ears.payloads)
+    await persist(lambda: a.send(again, b"found"), lambda: b"found" in again.inbox.payloads)
 
 
 async def test_a_dead_address_is_not_dialled_in_a_hot_loop(network: OverSockets) -> None:
@@ -249,7 +249,7 @@ async def test_a_link_that_was_in_use_is_dialled_again_without_a_further_send(ne
     port = network.server(b).port
     await network.stop(b)
     again = await network.start("b@1", port=port)
-    await again.ears.until(lambda: again.ears.hints == [("a", True)])
+    await again.inbox.until(lambda: again.inbox.hints == [("a", True)])
 
 
 async def test_inbound_link_triggers_an_immediate_redial(network: OverSockets) -> None:
@@ -258,7 +258,7 @@ async def test_inbound_link_triggers_an_immediate_redial(network: OverSockets) -
     port = network.server(b).port
     await network.stop(b)
     a.send(b, b"lost")
-    await a.ears.until(lambda: a.ears.hints == [("b", False)])
+    await a.inbox.until(lambda: a.inbox.hints == [("b", False)])
     again = await network.start("b@1", port=port)
     again.send(a, b"here I am")
     await persist(lambda: None, lambda: any(link["dialed"] for link in a.transport.peers()))
@@ -268,18 +268,18 @@ async def test_refused_dial_reports_the_link_down_once(network: OverSockets) -> 
     a = await network.start("a@1")
     network.addresses[B] = "127.0.0.1:1"
     await persist(lambda: a.send("b@1", b"x"), lambda: a.transport.counts["dials"] >= 3)
-    assert a.ears.hints == [("b", False)]
+    assert a.inbox.hints == [("b", False)]
 
 
 async def test_connection_reset_reports_the_link_down_immediately(network: OverSockets) -> None:
     """The kernel resets the connections of a killed process, so no timeout is needed."""
     a = await network.start("a@1")
-    async with stranger(network, a) as ws:
-        await a.ears.until(lambda: a.ears.hints == [("x", True)])
+    async with raw_peer(network, a) as ws:
+        await a.inbox.until(lambda: a.inbox.hints == [("x", True)])
         connection = ws.get_extra_info("socket")
         connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\1\0\0\0\0\0\0\0")
         ws._response.connection.transport.abort()
-        await a.ears.until(lambda: a.ears.hints == [("x", True), ("x", False)])
+        await a.inbox.until(lambda: a.inbox.hints == [("x", True), ("x", False)])
 
 
 async def test_a_silent_address_gets_a_second_attempt_and_no_third(network: OverSockets) -> None:
@@ -300,7 +300,7 @@ async def test_a_silent_address_gets_a_second_attempt_and_no_third(network: Over
         await a.transport.stop()
         first.close()
         second.close()
-    assert a.ears.hints == []  # a timeout does not count as a refusal
+    assert a.inbox.hints == []  # a timeout does not count as a refusal
 
 
 async def test_both_ends_have_no_delay_and_a_short_user_timeout(network: OverSockets) -> None:
@@ -318,9 +318,9 @@ async def test_idle_links_close_and_reopen_without_reporting_link_down(network: 
     b = await network.start("b@1")
     await meet(a, b)
     await persist(lambda: None, lambda: not a.transport.peers() and not b.transport.peers())
-    await persist(lambda: a.send(b, b"again"), lambda: b"again" in b.ears.payloads)
-    assert ("b", False) not in a.ears.hints
-    assert ("a", False) not in b.ears.hints
+    await persist(lambda: a.send(b, b"again"), lambda: b"again" in b.inbox.payloads)
+    assert ("b", False) not in a.inbox.hints
+    assert ("a", False) not in b.inbox.hints
 
 
 async def test_link_that_only_receives_is_not_idle(network: OverSockets) -> None:
@@ -331,7 +331,7 @@ async def test_link_that_only_receives_is_not_idle(network: OverSockets) -> None
     link.opened_at = link.sent_at = link.heard_at = link.opened_at - 2 * HUNG
     assert link.idle_seconds > HUNG
     b.send(a, b"beat")
-    await a.ears.hears(b"beat")
+    await a.inbox.wait_for(b"beat")
     assert link.idle_seconds < HUNG
 
 
@@ -344,7 +344,7 @@ async def test_nothing_is_dialled_before_the_node_belongs_to_a_cluster(network: 
     b.send(a, b"too early")
     await persist(lambda: None, lambda: a.transport.refused["cluster"] > 0)
     a.transport.adopt(CLUSTER)
-    await persist(lambda: a.send(b, b"one of you"), lambda: b"one of you" in b.ears.payloads)
+    await persist(lambda: a.send(b, b"one of you"), lambda: b"one of you" in b.inbox.payloads)
 
 
 # -- channel isolation -------------------------------------------------------------------------------------------------
@@ -358,8 +358,8 @@ async def test_large_append_does_not_delay_a_heartbeat(network: OverSockets) -> 
     for _ in range(4):
         a.send(b, large, "log")
     a.send(b, b"heartbeat", "control")
-    await b.ears.count(5)
-    assert b.ears.payloads.index(b"heartbeat") <= 1
+    await b.inbox.count(5)
+    assert b.inbox.payloads.index(b"heartbeat") <= 1
 
 
 async def test_each_side_dials_its_own_pair(network: OverSockets) -> None:
@@ -371,7 +371,7 @@ async def test_each_side_dials_its_own_pair(network: OverSockets) -> None:
     ways = sorted((link["channel"], link["dialed"]) for link in a.transport.peers())
     assert ways == [("control", False), ("control", True), ("log", False), ("log", True)]
     a.send(b, b"on ours")
-    await b.ears.hears(b"on ours")
+    await b.inbox.wait_for(b"on ours")
     sent = {link["dialed"]: link["sent"] for link in a.transport.peers() if link["channel"] == "control"}
     assert sent[True] == 2
 
@@ -383,16 +383,16 @@ async def test_queued_payloads_are_sent_in_one_frame(network: OverSockets) -> No
     before = link.frames_sent
     for n in range(100):
         a.send(b, b"%d" % n)
-    await b.ears.count(100)
+    await b.inbox.count(100)
     assert link.frames_sent - before == 1
 
 
 async def test_queue_for_a_peer_that_does_not_read_is_bounded(network: OverSockets) -> None:
     a = await network.start("a@1")
-    async with stranger(network, a) as ws:
+    async with raw_peer(network, a) as ws:
         await ws.receive(timeout=HUNG)
         ws._response.connection.transport.pause_reading()
-        await a.ears.until(lambda: a.ears.hints == [("x", True)])
+        await a.inbox.until(lambda: a.inbox.hints == [("x", True)])
         (link,) = a.transport._table.links
         megabyte = bytes(1 << 20)
         for _ in range(100):
@@ -408,12 +408,12 @@ async def test_queue_for_a_peer_that_does_not_read_is_bounded(network: OverSocke
 
 async def test_the_kernel_gives_up_on_a_peer_that_does_not_read(network: OverSockets) -> None:
     a = await network.start("a@1")
-    async with stranger(network, a) as ws:
+    async with raw_peer(network, a) as ws:
         await ws.receive(timeout=HUNG)
         ws._response.connection.transport.pause_reading()
         for _ in range(20):
             a.send("x@1", bytes(1 << 20))
-        await a.ears.until(lambda: a.ears.hints == [("x", True), ("x", False)])
+        await a.inbox.until(lambda: a.inbox.hints == [("x", True), ("x", False)])
 
 
 # -- outbound-only nodes -----------------------------------------------------------------------------------------------
@@ -422,15 +422,15 @@ async def test_the_kernel_gives_up_on_a_peer_that_does_not_read(network: OverSoc
 async def test_outbound_only_node_is_reached_over_its_own_links(network: OverSockets) -> None:
     a, o = await network.start("a@1"), await network.start_outbound("o@1")
     o.transport.hold({A})
-    await a.ears.until(lambda: ("o", True) in a.ears.hints)
-    await persist(lambda: a.send(o, b"are you there?", "log"), lambda: b"are you there?" in o.ears.payloads)
+    await a.inbox.until(lambda: ("o", True) in a.inbox.hints)
+    await persist(lambda: a.send(o, b"are you there?", "log"), lambda: b"are you there?" in o.inbox.payloads)
     a.send(o, b"control too")
-    await o.ears.hears(b"control too")
+    await o.inbox.wait_for(b"control too")
     o.send(a, b"yes")
-    await a.ears.hears(b"yes")
+    await a.inbox.wait_for(b"yes")
     large = bytes(MAX_PAYLOAD_BYTES)
     a.send(o, large, "log")
-    await o.ears.hears(large)
+    await o.inbox.wait_for(large)
     assert a.transport.counts["dials"] == 0
     assert {link["dialed"] for link in o.transport.peers()} == {True}
     assert len(o.transport.peers()) == 2  # the held links are reused
@@ -441,13 +441,13 @@ async def test_held_links_stay_open_while_idle_and_reconnect(network: OverSocket
     timing = replace(QUICK, idle_seconds=0.02, wanted_seconds=0.0)
     o = await network.start_outbound("o@1", timing=timing)
     o.transport.hold({A})
-    await a.ears.until(lambda: ("o", True) in a.ears.hints)
+    await a.inbox.until(lambda: ("o", True) in a.inbox.hints)
     await asyncio.sleep(0.2)
     assert o.transport.counts["dials"] == 2
     port = network.server(a).port
     await network.stop(a)
     again = await network.start("a@1", port=port)
-    await persist(lambda: again.send(o, b"found you"), lambda: b"found you" in o.ears.payloads)
+    await persist(lambda: again.send(o, b"found you"), lambda: b"found you" in o.inbox.payloads)
 
 
 async def test_released_links_are_closed(network: OverSockets) -> None:
@@ -464,19 +464,19 @@ async def test_holding_before_the_start_is_remembered(network: OverSockets) -> N
     links = network.links("o@1")
     links.hold({A})
     await links.start()
-    await a.ears.until(lambda: ("o", True) in a.ears.hints)
+    await a.inbox.until(lambda: ("o", True) in a.inbox.hints)
     await links.stop()
 
 
 async def test_payload_for_another_disk_of_a_held_node_is_dropped(network: OverSockets) -> None:
     a, o = await network.start("a@1"), await network.start_outbound("o@1")
     o.transport.hold({A})
-    await persist(lambda: o.send(a, b"mine"), lambda: b"mine" in a.ears.payloads)
+    await persist(lambda: o.send(a, b"mine"), lambda: b"mine" in a.inbox.payloads)
     dials = o.transport.counts["dials"]
     o.send("a@0", b"not yours")
     o.send(a, b"end")
-    await a.ears.hears(b"end")
-    assert b"not yours" not in a.ears.payloads
+    await a.inbox.wait_for(b"end")
+    assert b"not yours" not in a.inbox.payloads
     assert o.transport.counts["dials"] == dials
 
 
@@ -488,8 +488,8 @@ async def test_undialable_peer_is_reached_over_its_inbound_link(network: OverSoc
     for n in range(10):
         a.send(b, b"%d" % n)
         await turns()
-    await b.ears.count(10)
-    assert b.ears.payloads == [b"%d" % n for n in range(10)]
+    await b.inbox.count(10)
+    assert b.inbox.payloads == [b"%d" % n for n in range(10)]
 
 
 # -- cloned voters -----------------------------------------------------------------------------------------------------
@@ -499,13 +499,13 @@ async def test_clone_of_a_live_voter_is_rejected_and_reported(network: OverSocke
     a, b = await network.start("a@1"), await network.start("b@1")
     await meet(b, a)
     clone = await network.start("b@1", hidden=True)
-    await persist(lambda: clone.send(a, b"me too"), lambda: a.ears.clones)
-    assert set(a.ears.clones) == {"b@1"}
+    await persist(lambda: clone.send(a, b"me too"), lambda: a.inbox.clones)
+    assert set(a.inbox.clones) == {"b@1"}
     assert a.transport.refused["clone"] >= 1
     b.send(a, b"the real one")
-    await a.ears.hears(b"the real one")
-    assert b"me too" not in a.ears.payloads
-    assert ("b", False) not in a.ears.hints
+    await a.inbox.wait_for(b"the real one")
+    assert b"me too" not in a.inbox.payloads
+    assert ("b", False) not in a.inbox.hints
 
 
 async def test_dialled_clone_is_rejected(network: OverSockets) -> None:
@@ -513,8 +513,8 @@ async def test_dialled_clone_is_rejected(network: OverSockets) -> None:
     b = await network.start("b@1")
     await meet(b, a)
     clone = await network.start("b@1")  # gossip now has the clone's address
-    await persist(lambda: a.send(b, b"for whom?", "log"), lambda: a.ears.clones)
-    assert clone.ears.payloads == []
+    await persist(lambda: a.send(b, b"for whom?", "log"), lambda: a.inbox.clones)
+    assert clone.inbox.payloads == []
     assert a.transport.refused["clone"] >= 1
 
 
@@ -523,54 +523,54 @@ async def test_restart_is_not_a_clone_when_the_old_links_are_closed(network: Ove
     await meet(b, a)
     await network.stop(b)
     again = await network.start("b@1")
-    await persist(lambda: again.send(a, b"back"), lambda: b"back" in a.ears.payloads)
-    assert a.ears.clones == []
+    await persist(lambda: again.send(a, b"back"), lambda: b"back" in a.inbox.payloads)
+    assert a.inbox.clones == []
 
 
 async def test_restart_is_not_a_clone_when_the_old_links_are_silent(network: OverSockets) -> None:
     """After a power failure, the old connection is still open but unresponsive."""
     a = await network.start("a@1")
-    async with stranger(network, a, **{"from": "b@1", "boot": "before"}) as dead:
+    async with raw_peer(network, a, **{"from": "b@1", "boot": "before"}) as dead:
         await dead.receive(timeout=HUNG)
         dead._response.connection.transport.pause_reading()
-        await a.ears.until(lambda: a.ears.hints == [("b", True)])
+        await a.inbox.until(lambda: a.inbox.hints == [("b", True)])
         b = await network.start("b@1")
-        await persist(lambda: b.send(a, b"back"), lambda: b"back" in a.ears.payloads)
+        await persist(lambda: b.send(a, b"back"), lambda: b"back" in a.inbox.payloads)
         a.send(b, b"welcome")
-        await b.ears.hears(b"welcome")
+        await b.inbox.wait_for(b"welcome")
         assert {link.boot for link in a.transport._table.links} == {b.transport._handshake._boot}
         with suppress(ConnectionError):
             await dead.send_bytes(pack([b"a ghost"]))  # the old process was only frozen, and resumes
         dead._response.connection.transport.resume_reading()
         while (await dead.receive(timeout=HUNG)).type not in (WSMsgType.CLOSED, WSMsgType.ERROR, WSMsgType.CLOSE):
             pass
-    assert b"a ghost" not in a.ears.payloads
-    assert a.ears.clones == []
+    assert b"a ghost" not in a.inbox.payloads
+    assert a.inbox.clones == []
     assert a.transport.refused == {}
 
 
 async def test_buffered_data_from_a_dead_voter_does_not_prove_it_alive(network: OverSockets) -> None:
     """If this node was stalled, the old process's last data may still be buffered when the new one connects."""
     a = await network.start("a@1")
-    async with stranger(network, a, **{"from": "b@1", "boot": "before"}) as dead:
+    async with raw_peer(network, a, **{"from": "b@1", "boot": "before"}) as dead:
         await dead.receive(timeout=HUNG)
-        async with stranger(network, a, **{"from": "b@1", "boot": "after"}) as living:
+        async with raw_peer(network, a, **{"from": "b@1", "boot": "after"}) as living:
             await turns(5)
             await dead.send_bytes(pack([b"last words"]))
             message = await living.receive(timeout=HUNG)
             assert message.type is WSMsgType.BINARY
-    assert a.ears.clones == []
+    assert a.inbox.clones == []
 
 
 async def test_late_hello_from_a_dead_process_is_not_a_clone(network: OverSockets) -> None:
     """The old process's hello is read after that process has exited and the new one has connected."""
     a, b = await network.start("a@1"), await network.start("b@1")
     await meet(b, a)
-    async with stranger(network, a, **{"from": "b@1", "boot": "before"}) as late:
+    async with raw_peer(network, a, **{"from": "b@1", "boot": "before"}) as late:
         late._response.connection.transport.pause_reading()
         await asyncio.sleep(3 * QUICK.proof_seconds)
-    await persist(lambda: b.send(a, b"alone"), lambda: b"alone" in a.ears.payloads)
-    assert a.ears.clones == []
+    await persist(lambda: b.send(a, b"alone"), lambda: b"alone" in a.inbox.payloads)
+    assert a.inbox.clones == []
     assert a.transport.refused == {}
 
 

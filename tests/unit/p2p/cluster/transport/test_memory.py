@@ -19,12 +19,12 @@ async def test_a_cut_is_one_way_and_silent() -> None:
     a.send(b, b"lost")
     b.send(a, b"heard")
     await turns()
-    assert (a.ears.payloads, b.ears.payloads) == ([b"heard"], [])
-    assert ("b", False) not in a.ears.hints
+    assert (a.inbox.payloads, b.inbox.payloads) == ([b"heard"], [])
+    assert ("b", False) not in a.inbox.hints
     network.hub.heal()
     a.send(b, b"heard")
     await turns()
-    assert b.ears.payloads == [b"heard"]
+    assert b.inbox.payloads == [b"heard"]
 
 
 async def test_partition_blocks_only_traffic_between_groups() -> None:
@@ -36,7 +36,7 @@ async def test_partition_blocks_only_traffic_between_groups() -> None:
         for receiver in (a, b, c):
             sender.send(receiver, b"from " + sender.voter.encode())
     await turns()
-    assert (a.ears.payloads, b.ears.payloads, c.ears.payloads) == ([b"from b@1"], [b"from a@1"], [])
+    assert (a.inbox.payloads, b.inbox.payloads, c.inbox.payloads) == ([b"from b@1"], [b"from a@1"], [])
 
 
 async def test_loss_matches_its_rate_and_is_deterministic() -> None:
@@ -48,9 +48,9 @@ async def test_loss_matches_its_rate_and_is_deterministic() -> None:
         for n in range(1000):
             a.send(b, b"%d" % n)
         await turns()
-        assert len(b.ears.payloads) + network.hub.lost == 1000
+        assert len(b.inbox.payloads) + network.hub.lost == 1000
         assert 200 < network.hub.lost < 400
-        heard.append(b.ears.payloads)
+        heard.append(b.inbox.payloads)
     assert heard[0] == heard[1]
 
 
@@ -60,4 +60,4 @@ async def test_unknown_peer_is_reported_down_once() -> None:
     for _ in range(3):
         a.send("x@1", b"anybody?")
         await turns()
-    assert a.ears.hints == [("x", False)]
+    assert a.inbox.hints == [("x", False)]

@@ -283,8 +283,8 @@ def test_log_takes_precedence_over_priority(asker: VoterId, message: PreVote, fi
 
 def test_old_higher_rejections_are_forgotten() -> None:
     voter = core(VoterId("z@1"))
-    for stranger in range(1_000):
-        assert judged(voter, ask(), VoterId(f"{stranger}@1"), now=10.0 + stranger) == "higher"
+    for candidate in range(1_000):
+        assert judged(voter, ask(), VoterId(f"{candidate}@1"), now=10.0 + candidate) == "higher"
     assert len(voter._refused_higher) <= 2
 
 

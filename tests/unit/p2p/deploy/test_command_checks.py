@@ -29,12 +29,12 @@ class Draining:
 
 async def test_existing_drain_is_not_overwritten() -> None:
     """`up` clears drains that have fleet's reason, so an operator's reason must be kept."""
-    his, free = Draining("his", draining=True), Draining("free", draining=False)
-    crew = HostPool([], SimpleNamespace(), lambda *_: None, parallel=2)  # type: ignore[arg-type]
-    crew.hosts = {"his": his, "free": free}  # type: ignore[dict-item]
-    looks = {name: await host.order("look") for name, host in crew.hosts.items()}
-    await orders._drain(SimpleNamespace(say=print), crew, looks, 5.0)  # type: ignore[arg-type]
-    assert (his.asked, free.asked) == ([], ["/nodes/free/drain"])
+    drained, free = Draining("his", draining=True), Draining("free", draining=False)
+    pool = HostPool([], SimpleNamespace(), lambda *_: None, parallel=2)  # type: ignore[arg-type]
+    pool.hosts = {"his": drained, "free": free}  # type: ignore[dict-item]
+    looks = {name: await host.order("look") for name, host in pool.hosts.items()}
+    await orders._drain(SimpleNamespace(say=print), pool, looks, 5.0)  # type: ignore[arg-type]
+    assert (drained.asked, free.asked) == ([], ["/nodes/free/drain"])
 
 
 @pytest.mark.parametrize(

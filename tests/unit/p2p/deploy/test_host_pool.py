@@ -12,7 +12,7 @@ from p2p.deploy.host_pool import HostPool, spread
 from p2p.errors import Failed
 
 
-class Drowsy:
+class ExpiringHost:
     """A host whose lock expires when the client has been silent for too long."""
 
     name = "a"
@@ -28,15 +28,15 @@ class Drowsy:
 
 async def test_pool_detects_that_its_host_locks_expired() -> None:
     """If a laptop sleeps during a restart, another command may take the locks and stop a second voter."""
-    host, inventory = Drowsy(), SimpleNamespace(hosts=[SimpleNamespace(name="a")])
-    async with HostPool([], inventory, lambda *_: None, parallel=1) as crew:  # type: ignore[arg-type]
-        crew.hosts = {"a": host}  # type: ignore[dict-item]
-        assert not crew.holds
-        await crew.hold("restart", rolls=True)
-        assert crew.holds
+    host, inventory = ExpiringHost(), SimpleNamespace(hosts=[SimpleNamespace(name="a")])
+    async with HostPool([], inventory, lambda *_: None, parallel=1) as pool:  # type: ignore[arg-type]
+        pool.hosts = {"a": host}  # type: ignore[dict-item]
+        assert not pool.holds
+        await pool.hold("restart", rolls=True)
+        assert pool.holds
         host.silence.set()
         await asyncio.sleep(0.01)
-        assert not crew.holds
+        assert not pool.holds
 
 
 @pytest.mark.parametrize("parallel", [1, 3])
