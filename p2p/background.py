@@ -46,7 +46,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if health is not None:
         node_id = (_ask(settings, "/status?brief=1") or (0, {}))[1].get("node_id")
         who = f"node {node_id}" if node_id else "something"
-        print(f"{who} answers on {host}:{settings.port} already; stop it before starting it again")  # noqa: T201
+        print(f"{who} already responds on {host}:{settings.port}; stop it before starting it again")  # noqa: T201
         return 0 if health[0] == 200 else 1
     log = log_file(settings, flags)
     if warning := new_cluster_warning(settings.data_dir, settings.peers):
@@ -68,9 +68,9 @@ def _wait(node: subprocess.Popen[bytes], flags: Sequence[str], settings: Setting
         if node.poll() is None:
             # A node that waits for disk space logs that, but the full disk may not have taken the line.
             full = shutil.disk_usage(log.parent).free < FULL_BYTES
-            why = "for the disk is full: it goes on when there is room" if full else f"see {log}"
-            return _fail(1, f"process {node.pid} does not answer on {host}:{settings.port}; {why}")
-        return _fail(1, f"the node ended at once. The end of {log}:\n{_tail(log)}")
+            why = "the disk is full, and it will start when there is space" if full else f"see {log}"
+            return _fail(1, f"process {node.pid} does not respond on {host}:{settings.port}; {why}")
+        return _fail(1, f"the node exited immediately. The end of {log}:\n{_tail(log)}")
     _start_respawn(node.pid, flags, settings, log)
     _print_state(settings, host, log, node.pid)
     return 0

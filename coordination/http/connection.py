@@ -304,7 +304,7 @@ class Connection:
         try:
             return node.connect(self.policy.connect)
         except OSError as error:
-            raise NodeUnreachable(f"no node answers at {node.url}: {reason(error)}") from None
+            raise NodeUnreachable(f"no node responds at {node.url}: {reason(error)}") from None
 
     def _reuse(self, node: Endpoint) -> http.client.HTTPConnection:
         """This thread's open connection to the node. A forked process must not share its parent's socket."""
@@ -359,7 +359,7 @@ def _is_idle(sock: socket.socket | None) -> bool:
 
 
 def _no_response(node: Endpoint, error: Exception) -> NodeUnreachable:
-    return NodeUnreachable(f"the node at {node.url} does not answer: {reason(error)}")
+    return NodeUnreachable(f"the node at {node.url} does not respond: {reason(error)}")
 
 
 def _checked(node: Endpoint, status: int, body: JsonObject | None, *, write: bool) -> JsonObject:

@@ -43,7 +43,7 @@ class Endpoint:
                 if parts.scheme == "https":
                     tls = tls or tls_context(os.environ.get("P2P_TLS_CA"))
                     return cls(parts.hostname, 443 if parts.port is None else parts.port, tls)
-        raise InvalidInput("url", f"{url!r} is no address of a node, which looks like http://127.0.0.1:{DEFAULT_PORT}")
+        raise InvalidInput("url", f"{url!r} is not a node URL such as http://127.0.0.1:{DEFAULT_PORT}")
 
     @property
     def scheme(self) -> str:
@@ -163,5 +163,5 @@ def time_limit(sock: socket.socket, seconds: float) -> Iterator[None]:
 def reason(error: Exception) -> str:
     """Describe a network error."""
     if isinstance(error, TimeoutError):
-        return "no answer in time"
+        return "no response in time"
     return getattr(error, "strerror", None) or str(error) or type(error).__name__

@@ -141,7 +141,7 @@ class LeaseTable:
             lease.alive_at = max(lease.alive_at, now)
 
     def drop(self, job: str, *, tell: bool = False) -> Lease | None:
-        """Removes the leases of a job and returns one of them. With `tell`, its workers are told to kill it."""
+        """Removes the leases of a job and returns one of them. With `tell`, its workers are instructed to kill it."""
         lease = self.by_job.pop(job, None)
         if lease is not None:
             for member in self.gangs.pop(job, None) or [lease]:

@@ -126,7 +126,7 @@ class Cluster:
                 except (OSError, ValueError) as error:
                     why = error
             time.sleep(0.2)
-        raise DemoError(f"no node answers: {why}; see {self.folder}/*.log")
+        raise DemoError(f"no node responds: {why}; see {self.folder}/*.log")
 
     def kill_leader(self) -> str | None:
         """Kills the leader with SIGKILL and returns its name. Returns None if the cluster would not survive that."""

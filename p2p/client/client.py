@@ -151,7 +151,7 @@ class Client:
     def send_folder(self, fields: Fields | None = None) -> Record:
         """Uploads the working directory if necessary. Returns the job fields that name it, if there is one."""
         if not body_of({**self._fields, **(fields or {})}).get("folder", True):
-            raise InvalidInput("folder", "a function needs one, for its arguments and its result; a command does not")
+            raise InvalidInput("folder", "a function call needs a job folder for its arguments and its result")
         return self._folder_fields(pinned=self._pins)
 
     def _folder_fields(self, *, pinned: bool) -> Record:

@@ -96,7 +96,7 @@ def _refused(facts: Facts, node: str) -> Refusal:
             f"{node} cannot be spared: with {count} voter{'s' * (count > 1)}, writes pause while it restarts",
             "no data is lost and jobs keep running; pass --accept-pause, or use three voters to avoid the pause",
         )
-    down = ", ".join(sorted(facts.voters - facts.serving)) or "nobody"
+    down = ", ".join(sorted(facts.voters - facts.serving)) or "none"
     return Refusal(
         f"{node} cannot be spared: of {count} voters {needed} must serve, and without it {left} would "
         f"(not serving: {down})",

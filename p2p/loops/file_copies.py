@@ -294,8 +294,7 @@ class FileCopiesLoop(Loop):
         for root in taken:
             self._holders.note_copy(root, node)
         self.stats["copies_made"] += len(taken)
-        entries = [self._bundled[root] for root in left_out & self._bundled.keys()]
-        self._backlog.extendleft(sorted(entries, reverse=True))
+        self._backlog.extend(sorted(self._bundled[root] for root in left_out & self._bundled.keys()))
         self._start_copies()
 
     def _begin(self, root: str, node: str) -> None:

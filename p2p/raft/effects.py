@@ -26,7 +26,7 @@ class HardState:
 class Entry(NamedTuple):
     """One journal entry. `body` is opaque here; empty is a leader's no-op."""
 
-    index: Index  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
+    index: Index  # type: ignore[assignment]  # hides tuple.index, which is unused
     term: Term
     body: bytes
     kind: int = COMMAND
@@ -106,7 +106,7 @@ class StateDigest(NamedTuple):
     Digests with the same `rules` (the upper half) are equal on all voters unless a state has diverged.
     """
 
-    index: int  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
+    index: int  # type: ignore[assignment]  # hides tuple.index, which is unused
     digest: int
 
     @property
@@ -135,7 +135,7 @@ class Install:
 class SnapshotMeta(NamedTuple):
     """Describes the state after entry `index`. `config` and `chain`, the log's running hash, are as of that entry."""
 
-    index: Index  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
+    index: Index  # type: ignore[assignment]  # hides tuple.index, which is unused
     term: Term
     config: Config
     chain: bytes

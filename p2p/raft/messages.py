@@ -89,7 +89,7 @@ class SnapshotOffer(NamedTuple):
     """Asks a follower that needs compacted entries to download this snapshot (`p2p.raft.effects.SnapshotMeta`)."""
 
     term: Term
-    index: Index  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
+    index: Index  # type: ignore[assignment]  # hides tuple.index, which is unused
     last_term: Term
     config: bytes
     chain: bytes

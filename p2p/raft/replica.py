@@ -231,7 +231,7 @@ class _PendingReply(NamedTuple):
 
 class _WaitingRead(NamedTuple):
     context: int
-    index: Index  # type: ignore[assignment]  # hides tuple.index, which nobody needs here
+    index: Index  # type: ignore[assignment]  # hides tuple.index, which is unused
     after_round: int  # a majority must acknowledge a message of a later round than this
 
 

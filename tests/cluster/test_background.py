@@ -103,7 +103,7 @@ def test_start_prints_the_error_of_a_node_that_exits_immediately(
     (inside.folder / "data").write_text("not a folder")
     assert background.main(flags(inside)) == 1
     told = capsys.readouterr().err
-    assert "the node ended at once" in told
+    assert "the node exited immediately" in told
     assert f"cannot create the folder {inside.folder}/data/n1" in told
 
 

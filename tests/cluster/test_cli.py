@@ -104,10 +104,10 @@ def test_leader_is_removed_from_the_voters_and_added_again(three: ClusterProcess
 def test_rejected_voter_change_prints_a_one_line_error(three: ClusterProcesses) -> None:
     node = three["n2"]
     p2pctl("voters", "add", "nobody", via=node).refused(REFUSED, "there is no node 'nobody'", "p2pctl status")
-    p2pctl("voters", "remove", "n4", via=node).refused(REFUSED, "n4 is no voter")
+    p2pctl("voters", "remove", "n4", via=node).refused(REFUSED, "n4 is not a voter")
     said = p2pctl("voters", "remove", "n4", "--json", via=node)
     assert json.loads(said.out) == {
-        "error": "n4 is no voter",
+        "error": "n4 is not a voter",
         "hint": "list them with p2pctl status",
         "exit_code": 1,
     }
@@ -196,7 +196,7 @@ def test_node_disconnects_before_responding(words: list[str], code: int) -> None
         thread.start()
         said = p2pctl(*words, "--url", f"http://127.0.0.1:{server.getsockname()[1]}")
         thread.join(10)
-    said.refused(code, "may have been done" if code == UNKNOWN else "does not answer")
+    said.refused(code, "may have been done" if code == UNKNOWN else "does not respond")
 
 
 @pytest.mark.parametrize(

@@ -67,7 +67,7 @@ def talking(begin_with: bytes, then: bytes, every: float) -> Iterator[str]:
 )
 def test_trickling_response_does_not_outlast_the_deadline(head: bytes, drop: bytes) -> None:
     with talking(head, drop, 0.2) as url:
-        p2pctl("--timeout", 0.5, "jobs", P2P_URL=url).refused(UNREACHABLE, "no answer in time")
+        p2pctl("--timeout", 0.5, "jobs", P2P_URL=url).refused(UNREACHABLE, "no response in time")
 
 
 def test_events_command_stops_after_the_replay_on_a_busy_stream() -> None:
@@ -171,7 +171,7 @@ def test_interrupted_listing_is_still_valid_json() -> None:
     assert [b"cursor=" in request for request in asked] == [False, True, True]
     with answering(first, None) as (url, _):
         said = p2pctl("jobs", "--limit", 0, "--json", P2P_URL=url)
-    said.refused(UNREACHABLE, "does not answer")
+    said.refused(UNREACHABLE, "does not respond")
     told = json.loads(said.out)
     assert (told["jobs"], told["more"], told["exit_code"]) == (rows[:2], True, UNREACHABLE)
     assert told["error"] in said.err

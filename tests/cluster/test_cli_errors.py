@@ -233,7 +233,7 @@ def test_frozen_node_times_out_and_a_waiting_notice_is_shown(idle_node: NodeProc
     idle_node.freeze()
     try:
         asking = begin("--timeout", 0.5, "jobs", via=idle_node, stderr=side, more={"TERM": "xterm"})
-        p2pctl("--timeout", 0.5, "jobs", via=idle_node).refused(UNREACHABLE, "no answer in time")
+        p2pctl("--timeout", 0.5, "jobs", via=idle_node).refused(UNREACHABLE, "no response in time")
         p2pctl("--timeout", 0.5, "clear", "--yes", via=idle_node).refused(UNKNOWN, "it may have been done")
         asking.communicate(timeout=HUNG)
         os.close(side)
@@ -243,7 +243,7 @@ def test_frozen_node_times_out_and_a_waiting_notice_is_shown(idle_node: NodeProc
         os.close(main)
     assert asking.returncode == UNREACHABLE
     assert f"waiting for {idle_node.url}" in told
-    assert "no answer in time" in told
+    assert "no response in time" in told
 
 
 def test_closed_stdout_and_stderr_cause_no_error(idle_node: NodeProcess) -> None:

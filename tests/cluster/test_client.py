@@ -164,9 +164,9 @@ def test_command_can_run_without_a_folder_but_a_function_cannot(node: NodeProces
     assert job.result(NEVER) is None
     assert client.submit(divided, 6, 3, folder=True).result(NEVER) == 2
     client.working_dir = tmp_path / "cannot be sent"
-    with pytest.raises(InvalidInput, match="folder: a function needs one"):
+    with pytest.raises(InvalidInput, match="folder: a function call needs"):
         client.submit(divided, 1)
-    with pytest.raises(InvalidInput, match="folder: a function needs one"):
+    with pytest.raises(InvalidInput, match="folder: a function call needs"):
         client.map(divided, [1])
 
 
@@ -305,7 +305,7 @@ def test_invalid_input_raises_immediately(node: NodeProcess, tmp_path: Path) -> 
         Client(node.url, working_dir=Path.home()).submit(["true"])
     with pytest.raises(NodeUnreachable, match="P2P_URL"):
         Client(f"http://127.0.0.1:{free_port()}", working_dir=None).submit(["true"])
-    with pytest.raises(InvalidInput, match="is no address"):
+    with pytest.raises(InvalidInput, match="is not a node URL"):
         Client("ftp://host")
 
 

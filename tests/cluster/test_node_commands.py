@@ -34,7 +34,7 @@ def test_a_node_is_started_shown_and_stopped(folder: Path) -> None:
     assert "start one: p2pctl node start" in node("status", "--port", port, code=1)
     started = ask("start", "--port", port, "--no-populate")
     assert port in started.stdout + started.stderr
-    assert started.returncode == 0 or "does not answer" in started.stderr, started.stderr  # it started anyway
+    assert started.returncode == 0 or "does not respond" in started.stderr, started.stderr  # it started anyway
     wait_until(lambda: ask("status", "--port", port).returncode == 0)
     told = json.loads(ask("status", "--json", "--port", port).stdout)
     assert (told["answers"], told["data_dir"].startswith(str(folder))) == (True, True)

@@ -209,7 +209,7 @@ def test_top_prints_one_frame_to_a_pipe(node: NodeProcess) -> None:
     assert (told["leader"], [job["name"] for job in told["jobs"] if job["progress"]]) == ("n1", ["piped"])
     nobody = once(url=f"http://127.0.0.1:{free_port()}")
     assert (nobody.code, nobody.out) == (3, "")
-    assert nobody.err.startswith("p2pctl: no node answers")
+    assert nobody.err.startswith("p2pctl: no node responds")
     assert once("--interval", "0").code == 2
 
 

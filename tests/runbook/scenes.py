@@ -583,7 +583,7 @@ def monitoring(d: Deployment) -> Steps:
     wait_until(lambda: "ALERT_CLEARED alert=queue_check" in events.read_text())
     d.order("/admin/shutdown")
     wait_until(lambda: not d.ready())
-    assert "no node answers" in cron().stderr
+    assert "no node responds" in cron().stderr
 
 
 @scene("Python API")

@@ -122,7 +122,7 @@ def test_node_specific_call_stays_on_the_first_node_after_a_failover(monkeypatch
 
 @pytest.mark.parametrize("urls", ["a:1,", "a:1,ftp://b", "a:1 b:2"])
 def test_every_url_of_a_list_is_checked(urls: str) -> None:
-    p2pctl("jobs", P2P_URL=urls).refused(USAGE, "is no address of a node")
+    p2pctl("jobs", P2P_URL=urls).refused(USAGE, "is not a node URL")
 
 
 def test_write_is_not_sent_on_a_socket_that_the_node_has_closed() -> None:

@@ -72,7 +72,6 @@ def test_job_without_a_name_is_encoded_as_in_earlier_builds() -> None:
         "223a5b2274727565225d2c2267726163655f7365636f6e6473223a33302e307da0a0a16ba164"
     )
     assert decode(written_by_an_earlier_build) == Submit(NOW, (job,), "k", "d")
-    assert decode(written_by_an_earlier_build) == Submit(NOW, (job,), "k", "d")
 
 
 def test_job_fields_override_the_kind() -> None:

@@ -18,7 +18,7 @@ def test_wait_warns_then_gives_up_on_an_unreachable_node(
 ) -> None:
     monkeypatch.setattr(follow, "PATIENCE_SECONDS", 2.6)
     said: list[str] = []
-    with pytest.raises(Unreachable, match="no node answers"):
+    with pytest.raises(Unreachable, match="no node responds"):
         follow.wait(Client(f"http://127.0.0.1:{free_port()}", None), "x", follow.Contact(said.append))
     assert len(said) == 1
     assert said[0].endswith("; retrying")
@@ -28,7 +28,7 @@ def test_response_resets_the_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(follow, "PATIENCE_SECONDS", 1.0)
     monkeypatch.setattr(follow, "AGAIN_SECONDS", 0.05)
     contact = follow.Contact(lambda text: None)
-    gone = Unreachable("no node answers")
+    gone = Unreachable("no node responds")
     for _ in range(25):
         contact.failed(gone)
         contact.answered()
@@ -113,5 +113,5 @@ def test_reading_logs_without_follow_fails_quickly_if_they_are_unavailable(monke
 def test_drain_wait_fails_if_the_node_is_unreachable(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(follow, "PATIENCE_SECONDS", 0.5)
     gone = Client(f"http://127.0.0.1:{free_port()}", None)
-    with pytest.raises(Unreachable, match="no node answers"):
+    with pytest.raises(Unreachable, match="no node responds"):
         orders_nodes._until_drained(gone, "n1", {"draining": True}, None)

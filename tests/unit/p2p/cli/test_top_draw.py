@@ -125,10 +125,10 @@ def test_only_the_focused_pane_is_shown_if_both_do_not_fit() -> None:
 
 
 def test_unresponsive_node_leaves_the_last_data_with_its_age() -> None:
-    old = draw.frame(View(), State(picture=cluster(), trouble="no node answers"), 100, 24, now=NOW + 83)
+    old = draw.frame(View(), State(picture=cluster(), trouble="no node responds"), 100, 24, now=NOW + 83)
     assert "NO RESPONSE, 1m23s old" in old[0].plain
     assert any("red" in str(span.style) for span in old[0].spans)
-    assert "no node answers; showing the last data received" in text(old)
+    assert "no node responds; showing the last data received" in text(old)
     assert "train j0" in text(old)
 
 

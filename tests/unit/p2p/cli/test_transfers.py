@@ -111,6 +111,6 @@ def test_unreachable_node_is_reported_before_files_are_read(tmp_path: Path) -> N
     with socket.socket() as nobody:
         nobody.bind(("127.0.0.1", 0))  # bound but not listening
         client = Client(f"http://127.0.0.1:{nobody.getsockname()[1]}", None, quiet=True)
-        with pytest.raises(Unreachable, match="no node answers at") as error, transfers.sending(client) as sender:
+        with pytest.raises(Unreachable, match="no node responds at") as error, transfers.sending(client) as sender:
             sender.send(tmp_path / "that is not there")
     assert "p2pctl node start" in error.value.hint

@@ -189,7 +189,8 @@ async def test_files_that_only_dead_nodes_had_are_lost_until_one_is_back(keeper:
     assert not keeper.loop.short
 
 
-async def test_backlog_is_copied_without_further_surveys_and_fewest_copies_first(keeper: Keeper) -> None:
+async def test_backlog_is_copied_without_further_surveys_and_fewest_copies_first(keeper: Keeper, monkeypatch) -> None:
+    monkeypatch.setattr("p2p.filestore.bulk_copies.LEAST_COPIES", 1_000)
     roots = many(100)
     for root in (*roots, C):
         keeper.name(root, copies=3)
