@@ -50,7 +50,7 @@ def test_the_commands_of_the_index_work(box: Deployment) -> None:
 
 
 @pytest.mark.parametrize("section", PAGE.sections)
-def test_the_section_does_what_it_says(section: str, box: Deployment) -> None:
+def test_section_works_as_documented(section: str, box: Deployment) -> None:
     PAGE.play(section, SCENES[section], box)
 
 

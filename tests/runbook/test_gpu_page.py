@@ -17,7 +17,7 @@ PAGE = pages.Page(ROOT / "docs/runbooks/CLUSTER_GPU_STUCK.md")
 
 
 @pytest.mark.parametrize("section", PAGE.sections)
-def test_the_section_does_what_it_says(section: str, tmp_path: Path) -> None:
+def test_section_works_as_documented(section: str, tmp_path: Path) -> None:
     deployment = Deployment(tmp_path / "home", **SETTINGS)
     try:
         PAGE.play(section, SCENES[section], deployment)

@@ -14,7 +14,7 @@ PAGE = pages.Page(ROOT / "docs/runbooks/MODEL_DISTRIBUTION_TROUBLESHOOTING.md")
 
 
 @pytest.mark.parametrize("section", PAGE.sections)
-def test_the_section_does_what_it_says(section: str, shared_fleet: Fleet) -> None:
+def test_section_works_as_documented(section: str, shared_fleet: Fleet) -> None:
     PAGE.play(section, scenes_models.SCENES[section], shared_fleet.heal())
 
 

@@ -14,7 +14,7 @@ ORDER = sorted((name for name in PAGE.sections if name != RESET), key=lambda nam
 
 
 @pytest.mark.parametrize("section", ORDER)
-def test_the_section_does_what_it_says(section: str, shared_fleet: Fleet) -> None:
+def test_section_works_as_documented(section: str, shared_fleet: Fleet) -> None:
     PAGE.play(section, SCENES[section], shared_fleet if section in UNHEALED else shared_fleet.heal())
 
 

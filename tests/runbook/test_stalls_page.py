@@ -16,7 +16,7 @@ SECTIONS = [*(RELEASED | PAGE.sections)]
 
 
 @pytest.mark.parametrize("section", SECTIONS)
-def test_the_section_does_what_it_says(section: str, tmp_path: Path) -> None:
+def test_section_works_as_documented(section: str, tmp_path: Path) -> None:
     deployment = Deployment(tmp_path / "home", **scenes.SETTINGS[section])
     try:
         PAGE.play(section, scenes.SCENES[section], deployment, RELEASED.get(section, ()))

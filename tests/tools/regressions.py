@@ -303,7 +303,7 @@ FAULTS: dict[str, Fault] = {
         "    if m.visit.outcome is Outcome.HANGS:\n        return see(DAEMONS",
         '    if m.state == "suspect":\n        return see(DAEMONS, "The node is down")\n'
         "    if m.visit.outcome is Outcome.HANGS:\n        return see(DAEMONS",
-        "tests/unit/p2p/cli/test_doctor_judges.py::test_fix_for_an_address_depends_on_the_connection_outcome",
+        "tests/unit/p2p/cli/test_doctor_findings.py::test_fix_for_an_address_depends_on_the_connection_outcome",
     ),
     # The dashboard
     "the dashboard shows a replica of unknown age as fresh": Fault(

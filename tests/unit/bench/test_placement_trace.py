@@ -154,7 +154,7 @@ NODE = [(8_000, 8_000, 1, "A10")]
         # "A10" must not match A100 as a prefix
         ([*NODE, (8_000, 8_000, 1, "A100")], [(1_000, 0, 1, 1000, "A10")], 50.0),
     ],
-    ids=["all fit", "a rest nobody asks for", "CPU runs out", "memory runs out", "a model", "exactly that model"],
+    ids=["all fit", "an unusable remainder", "CPU runs out", "memory runs out", "a model", "exactly that model"],
 )  # fmt: skip
 def test_the_share_of_gpu_allocated_is_counted(
     tmp_path: Path, figures: Figures, nodes: Rows, pods: Rows, at_130: float

@@ -101,13 +101,13 @@ async def test_at_the_timeout_the_whole_group_is_killed(tmp_path: Path) -> None:
 
 async def test_a_node_that_stops_leaves_no_command_behind(tmp_path: Path) -> None:
     line = script(tmp_path, "echo $$ > leader\nexec sleep 300")
-    teller, bus = AlertNotifier(AlertSettings(command=tuple(line), timeout_seconds=300), "n1"), EventBus()
-    await teller.start()
-    bus.subscribe(teller.on_events)
+    notifier, bus = AlertNotifier(AlertSettings(command=tuple(line), timeout_seconds=300), "n1"), EventBus()
+    await notifier.start()
+    bus.subscribe(notifier.on_events)
     bus.publish([raised("a", at=time.time())])
     leader = tmp_path / "leader"
     await until(lambda: leader.exists() and leader.read_text().strip() != "")
-    await teller.stop()
+    await notifier.stop()
     pid = int(leader.read_text())
     wait_until(lambda: not psutil.pid_exists(pid) or psutil.Process(pid).status() == psutil.STATUS_ZOMBIE)
 
@@ -118,14 +118,14 @@ async def test_raised_and_cleared_notifications_arrive_in_order(
     line = script(
         tmp_path, 'echo "$P2P_ALERT_STATE $P2P_ALERT_ALERT" >> said; test -e tried || { touch tried; exit 75; }'
     )
-    teller, bus = AlertNotifier(AlertSettings(command=tuple(line)), "n1", pause_seconds=0.02), EventBus()
-    await teller.start()
-    bus.subscribe(teller.on_events)
+    notifier, bus = AlertNotifier(AlertSettings(command=tuple(line)), "n1", pause_seconds=0.02), EventBus()
+    await notifier.start()
+    bus.subscribe(notifier.on_events)
     with caplog.at_level(logging.WARNING, logger="p2p"):
         now = time.time()
         bus.publish([raised("a", at=now), raised("b", at=now)])
-        await until(lambda: teller.stats["alerts_told"] == 2)
+        await until(lambda: notifier.stats["alerts_told"] == 2)
         bus.publish([cleared("a", at=now + 1, since=now)])
-        await teller.stop()
+        await notifier.stop()
     assert (tmp_path / "said").read_text().splitlines() == ["raised a", "raised a", "raised b", "cleared a"]
     assert caplog.records == []

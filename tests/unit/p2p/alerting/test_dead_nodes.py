@@ -51,39 +51,39 @@ class Gossip:
 class Watch:
     """The dead-node detector of one leader."""
 
-    def __init__(self, office: LeaderWithWorkers, gossip: Gossip) -> None:
-        self.office, self.gossip = office, gossip
+    def __init__(self, leader: LeaderWithWorkers, gossip: Gossip) -> None:
+        self.leader, self.gossip = leader, gossip
         self.alerts = AlertBook(EventBus())
-        self.dead = DeadNodes(gossip, office.dispatcher, self.alerts, missed_after_seconds=MISSED)
+        self.dead = DeadNodes(gossip, leader.dispatcher, self.alerts, missed_after_seconds=MISSED)
 
     def look(self) -> dict[str, str]:
         """Run one check and return the active alerts."""
-        self.dead.look(self.office.clock.now)
+        self.dead.look(self.leader.clock.now)
         return {row["alert"]: row["message"] for row in self.alerts.standing()}
 
 
 @pytest.fixture
 async def watch(tmp_path: Path) -> AsyncIterator[Watch]:
     """Three voters, and a worker with two GPUs."""
-    office = LeaderWithWorkers(str(tmp_path / "state.db"))
-    await office.dispatcher.begin_term()
+    leader = LeaderWithWorkers(str(tmp_path / "state.db"))
+    await leader.dispatcher.begin_term()
     gossip = Gossip()
     for voter in gossip.voters:
         gossip.put(voter, copy=True)
     gossip.put("w", caps="x")
-    made = Watch(office, gossip)
+    made = Watch(leader, gossip)
     assert made.look() == {}
     yield made
-    office.close()
+    leader.close()
 
 
 async def test_dead_worker_alert_lists_its_gpus_and_jobs(watch: Watch) -> None:
     for job in "abc":
-        watch.office.give(job, "w")
-    await watch.office.turn()
+        watch.leader.give(job, "w")
+    await watch.leader.turn()
     watch.gossip.put("w", State.SUSPECT, caps="x")
     watch.look()
-    watch.office.dispatcher.leases.by_worker.clear()  # its leases expire
+    watch.leader.dispatcher.leases.by_worker.clear()  # its leases expire
     watch.gossip.put("w", State.DEAD, caps="x")
     watch.gossip.gone_for = 5.0
     assert watch.look() == {}, "it may be restarting"
@@ -99,7 +99,7 @@ async def test_dead_worker_alert_lists_its_gpus_and_jobs(watch: Watch) -> None:
 
 async def test_node_that_died_before_gossiping_its_resources_raises_an_alert(watch: Watch) -> None:
     offer = Offer(node="young", cpus=4, gpus=(GpuOffer(uuid="g"),))
-    watch.office.dispatcher.update_capacity(WorkerCapacity(offer, offer, 8))
+    watch.leader.dispatcher.update_capacity(WorkerCapacity(offer, offer, 8))
     watch.gossip.put("young", State.DEAD)
     assert "The cluster lost 1 GPU." in watch.look()["node_dead:young"]
 
@@ -108,7 +108,7 @@ async def test_dead_voter_raises_an_alert_even_if_unseen_since_a_full_restart(wa
     watch.gossip.put("v1", State.DEAD, copy=True)
     del watch.gossip.known["v2"]
     assert set(watch.look()) == {"node_dead:v1"}
-    watch.office.clock.advance(round(MISSED * 1000))
+    watch.leader.clock.advance(round(MISSED * 1000))
     assert set(watch.look()) == {"node_dead:v1", "node_dead:v2"}
     assert "its vote" in watch.look()["node_dead:v2"]
 
@@ -134,7 +134,7 @@ async def test_deliberately_removed_node_raises_no_alert(watch: Watch, case: str
     if case == "left":
         state = State.LEFT
     elif case == "drained":
-        await watch.office.dispatcher.maintenance.mark("w", draining=True, reason="goes back to the shop")
+        await watch.leader.dispatcher.maintenance.mark("w", draining=True, reason="goes back to the shop")
     elif case == "removed before":
         meta["copy"] = "1"
     else:
@@ -148,7 +148,7 @@ async def test_alert_clears_when_an_operator_removes_the_node(watch: Watch, case
     watch.gossip.put("v1", State.DEAD, copy=True)
     assert set(watch.look()) == {"node_dead:v1"}
     if case == "drains it":
-        await watch.office.dispatcher.maintenance.mark("v1", draining=True, reason="it is broken")
+        await watch.leader.dispatcher.maintenance.mark("v1", draining=True, reason="it is broken")
     elif case == "takes its vote":
         watch.gossip.voters.remove("v1")
         assert set(watch.look()) == {"node_dead:v1"}, "the autopilot has replaced it"
@@ -170,21 +170,21 @@ async def test_next_leader_does_not_repeat_dead_node_alerts(watch: Watch) -> Non
     for node in ("v1", "w"):
         watch.gossip.put(node, State.DEAD, caps="x")
     watch.look()
-    heir = Watch(watch.office, watch.gossip)
-    watch.office.dispatcher.leads = False
-    heir.alerts.replace_shadow(watch.alerts.shared())
-    heir.look()
+    successor = Watch(watch.leader, watch.gossip)
+    watch.leader.dispatcher.leads = False
+    successor.alerts.replace_shadow(watch.alerts.shared())
+    successor.look()
     watch.alerts.clear_alert("node_dead:w", 0)
-    heir.alerts.replace_shadow(watch.alerts.shared())
-    heir.look()
-    watch.office.dispatcher.leads = True
-    heir.alerts.on_leadership_gained(0)
-    assert heir.look() == {"node_dead:v1": watch.alerts.standing()[0]["message"]}
+    successor.alerts.replace_shadow(watch.alerts.shared())
+    successor.look()
+    watch.leader.dispatcher.leads = True
+    successor.alerts.on_leadership_gained(0)
+    assert successor.look() == {"node_dead:v1": watch.alerts.standing()[0]["message"]}
     watch.gossip.known.pop("v1")
     watch.gossip.voters.clear()
-    assert set(heir.look()) == {"node_dead:v1"}, "gossip has forgotten it, as after a restart"
-    watch.office.clock.advance(round(REMEMBERED_SECONDS * 1000) + 1)
-    assert heir.look() == {}
+    assert set(successor.look()) == {"node_dead:v1"}, "gossip has forgotten it, as after a restart"
+    watch.leader.clock.advance(round(REMEMBERED_SECONDS * 1000) + 1)
+    assert successor.look() == {}
 
 
 async def test_dead_nodes_beyond_the_limit_share_one_alert(watch: Watch) -> None:

@@ -16,256 +16,256 @@ def notice(state: State, name: str, was: str = "") -> Notice:
 
 
 def filled(*steps: tuple[State, str], limit: int = 100) -> Outbox:
-    box = Outbox(limit)
+    outbox = Outbox(limit)
     for state, name in steps:
-        box.put(notice(state, name))
-    return box
+        outbox.put(notice(state, name))
+    return outbox
 
 
-def told(box: Outbox, outcome: Outcome = Outcome.DELIVERED) -> list[tuple[str, str]]:
+def drain(outbox: Outbox, outcome: Outcome = Outcome.DELIVERED) -> list[tuple[str, str]]:
     """Drain the outbox and return the (state, alert) pairs."""
     rows = []
-    while (current := box.begin()) is not None:
+    while (current := outbox.begin()) is not None:
         rows.append((current.state, current.alert))
-        box.end(outcome)
+        outbox.end(outcome)
     return rows
 
 
 def test_order_is_kept() -> None:
-    box = filled(("raised", "a"), ("raised", "b"), ("raised", "c"))
-    assert told(box) == [("raised", "a"), ("raised", "b"), ("raised", "c")]
-    assert [n.alert for n in box.settled] == ["a", "b", "c"]
+    outbox = filled(("raised", "a"), ("raised", "b"), ("raised", "c"))
+    assert drain(outbox) == [("raised", "a"), ("raised", "b"), ("raised", "c")]
+    assert [n.alert for n in outbox.settled] == ["a", "b", "c"]
 
 
 def test_alert_cleared_before_delivery_is_not_sent() -> None:
-    box = filled(("raised", "a"), ("raised", "b"), ("cleared", "a"))
-    assert told(box) == [("raised", "b")]
-    assert sorted((n.alert, n.state) for n in box.settled) == [("a", "cleared"), ("a", "raised"), ("b", "raised")]
+    outbox = filled(("raised", "a"), ("raised", "b"), ("cleared", "a"))
+    assert drain(outbox) == [("raised", "b")]
+    assert sorted((n.alert, n.state) for n in outbox.settled) == [("a", "cleared"), ("a", "raised"), ("b", "raised")]
 
 
 def test_clearing_of_a_delivered_alert_is_sent() -> None:
-    box = filled(("raised", "a"))
-    told(box)
-    box.put(notice("cleared", "a"))
-    assert told(box) == [("cleared", "a")]
+    outbox = filled(("raised", "a"))
+    drain(outbox)
+    outbox.put(notice("cleared", "a"))
+    assert drain(outbox) == [("cleared", "a")]
 
 
 def test_clearing_of_an_alert_from_an_earlier_leader_is_sent() -> None:
-    assert told(filled(("cleared", "a"))) == [("cleared", "a")]
+    assert drain(filled(("cleared", "a"))) == [("cleared", "a")]
 
 
 def test_clearing_is_sent_after_the_raising_in_flight() -> None:
-    box = filled(("raised", "a"))
-    box.begin()
-    box.put(notice("cleared", "a"))
-    box.end(Outcome.DELIVERED)
-    assert told(box) == [("cleared", "a")]
+    outbox = filled(("raised", "a"))
+    outbox.begin()
+    outbox.put(notice("cleared", "a"))
+    outbox.end(Outcome.DELIVERED)
+    assert drain(outbox) == [("cleared", "a")]
 
 
 def test_clearing_is_dropped_if_the_raising_in_flight_fails() -> None:
-    box = filled(("raised", "a"))
-    box.begin()
-    box.put(notice("cleared", "a"))
-    box.end(Outcome.UNDELIVERED)
-    assert told(box) == []
-    box.put(notice("raised", "a"))
-    box.put(notice("raised", "b"))
-    assert told(box) == [("raised", "a"), ("raised", "b")]
+    outbox = filled(("raised", "a"))
+    outbox.begin()
+    outbox.put(notice("cleared", "a"))
+    outbox.end(Outcome.UNDELIVERED)
+    assert drain(outbox) == []
+    outbox.put(notice("raised", "a"))
+    outbox.put(notice("raised", "b"))
+    assert drain(outbox) == [("raised", "a"), ("raised", "b")]
 
 
 def test_clearing_of_an_undelivered_alert_is_dropped_only_once() -> None:
-    box = filled(("raised", "a"))
-    assert told(box, Outcome.UNDELIVERED) == [("raised", "a")]
-    box.put(notice("cleared", "a"))
-    assert told(box) == []
-    box.put(notice("raised", "a"))
-    box.begin()
-    box.put(notice("cleared", "a"))
-    box.end(Outcome.DELIVERED)
-    assert told(box) == [("cleared", "a")]
+    outbox = filled(("raised", "a"))
+    assert drain(outbox, Outcome.UNDELIVERED) == [("raised", "a")]
+    outbox.put(notice("cleared", "a"))
+    assert drain(outbox) == []
+    outbox.put(notice("raised", "a"))
+    outbox.begin()
+    outbox.put(notice("cleared", "a"))
+    outbox.end(Outcome.DELIVERED)
+    assert drain(outbox) == [("cleared", "a")]
 
 
 def test_flapping_during_an_outage_sends_one_clearing() -> None:
     """The alert is cleared, raised and cleared again while the receiver is down."""
-    box = filled(("raised", "a"))
-    told(box)
+    outbox = filled(("raised", "a"))
+    drain(outbox)
     for state in ("cleared", "raised", "cleared"):
-        box.put(notice(state, "a"))  # type: ignore[arg-type]
-    assert told(box) == [("cleared", "a")]
+        outbox.put(notice(state, "a"))  # type: ignore[arg-type]
+    assert drain(outbox) == [("cleared", "a")]
 
 
 def test_oldest_notices_are_dropped_and_counted_when_full() -> None:
-    box = filled(*(("raised", f"a{n}") for n in range(5)), limit=3)  # type: ignore[arg-type]
-    assert (box.dropped, len(box)) == (2, 3)
-    box.put(notice("cleared", "a0"))  # its raising was never delivered
-    assert told(box) == [("raised", "a2"), ("raised", "a3"), ("raised", "a4")]
+    outbox = filled(*(("raised", f"a{n}") for n in range(5)), limit=3)  # type: ignore[arg-type]
+    assert (outbox.dropped, len(outbox)) == (2, 3)
+    outbox.put(notice("cleared", "a0"))  # its raising was never delivered
+    assert drain(outbox) == [("raised", "a2"), ("raised", "a3"), ("raised", "a4")]
 
 
 @pytest.mark.parametrize("begun", [False, True])
 def test_reminder_is_dropped_while_the_raising_is_pending(begun: bool) -> None:
-    box = filled(("raised", "a"))
+    outbox = filled(("raised", "a"))
     if begun:
-        box.begin()
-    box.put(notice("standing", "a"))
+        outbox.begin()
+    outbox.put(notice("standing", "a"))
     if begun:
-        box.end(Outcome.DELIVERED)
-    assert told(box) == ([] if begun else [("raised", "a")])
+        outbox.end(Outcome.DELIVERED)
+    assert drain(outbox) == ([] if begun else [("raised", "a")])
 
 
 def test_clearing_replaces_a_pending_reminder() -> None:
-    box = filled(("raised", "a"))
-    told(box)
-    box.put(notice("standing", "a"))
-    box.put(notice("cleared", "a"))
-    assert told(box) == [("cleared", "a")]
+    outbox = filled(("raised", "a"))
+    drain(outbox)
+    outbox.put(notice("standing", "a"))
+    outbox.put(notice("cleared", "a"))
+    assert drain(outbox) == [("cleared", "a")]
 
 
 def test_reminder_and_clearing_of_an_undelivered_alert_are_sent() -> None:
-    box = filled(("raised", "a"))
-    told(box, Outcome.UNDELIVERED)
-    box.put(notice("standing", "a"))
-    assert told(box) == [("standing", "a")]
-    box.put(notice("cleared", "a"))
-    assert told(box) == [("cleared", "a")]
+    outbox = filled(("raised", "a"))
+    drain(outbox, Outcome.UNDELIVERED)
+    outbox.put(notice("standing", "a"))
+    assert drain(outbox) == [("standing", "a")]
+    outbox.put(notice("cleared", "a"))
+    assert drain(outbox) == [("cleared", "a")]
 
 
 @pytest.mark.parametrize("outcome", list(Outcome))
 def test_clearing_of_an_escalated_alert_is_sent(outcome: Outcome) -> None:
     """The receiver got the warning, so it needs the clearing whether or not the escalation arrived."""
-    box = filled(("raised", "a"))
-    told(box)
-    box.put(notice("raised", "a", was="warning"))
-    assert told(box, outcome) == [("raised", "a")]
-    box.put(notice("raised", "a", was="warning"))
-    box.put(notice("cleared", "a"))
-    assert told(box) == [("cleared", "a")]
+    outbox = filled(("raised", "a"))
+    drain(outbox)
+    outbox.put(notice("raised", "a", was="warning"))
+    assert drain(outbox, outcome) == [("raised", "a")]
+    outbox.put(notice("raised", "a", was="warning"))
+    outbox.put(notice("cleared", "a"))
+    assert drain(outbox) == [("cleared", "a")]
 
 
 def test_alert_escalated_and_cleared_before_delivery_is_not_sent() -> None:
-    box = filled(("raised", "a"))
-    box.put(notice("raised", "a", was="warning"))
-    box.put(notice("cleared", "a"))
-    assert told(box) == []
-    assert len(box.settled) == 3
+    outbox = filled(("raised", "a"))
+    outbox.put(notice("raised", "a", was="warning"))
+    outbox.put(notice("cleared", "a"))
+    assert drain(outbox) == []
+    assert len(outbox.settled) == 3
 
 
 def test_clearing_is_sent_after_a_failed_reminder() -> None:
-    box = filled(("raised", "a"))
-    told(box)
-    box.put(notice("standing", "a"))
-    told(box, Outcome.UNDELIVERED)
-    box.put(notice("cleared", "a"))
-    assert told(box) == [("cleared", "a")]
+    outbox = filled(("raised", "a"))
+    drain(outbox)
+    outbox.put(notice("standing", "a"))
+    drain(outbox, Outcome.UNDELIVERED)
+    outbox.put(notice("cleared", "a"))
+    assert drain(outbox) == [("cleared", "a")]
 
 
 def test_notice_that_is_put_back_is_sent_next() -> None:
-    box = filled(("raised", "a"), ("raised", "b"))
-    box.begin()
-    box.put_back()
-    assert len(box) == 2
-    assert told(box) == [("raised", "a"), ("raised", "b")]
+    outbox = filled(("raised", "a"), ("raised", "b"))
+    outbox.begin()
+    outbox.put_back()
+    assert len(outbox) == 2
+    assert drain(outbox) == [("raised", "a"), ("raised", "b")]
 
 
 # -- postponed notices -------------------------------------------------------------------------------------------------
 
 
-def put_off(box: Outbox, *, perhaps: bool = False) -> None:
+def postpone_all(outbox: Outbox, *, perhaps: bool = False) -> None:
     """Try each notice once while the receiver is down."""
-    while box.begin() is not None:
-        box.postpone(maybe_delivered=perhaps)
+    while outbox.begin() is not None:
+        outbox.postpone(maybe_delivered=perhaps)
 
 
 def test_postponed_notices_wait_for_resume_and_keep_their_order() -> None:
-    box = filled(("raised", "a"), ("raised", "b"))
-    put_off(box)
-    assert (told(box), len(box), box.postponed, box.settled) == ([], 2, 2, [])
-    box.resume(one=True)
-    assert told(box) == [("raised", "a")]
-    box.put(notice("raised", "c"))
-    box.resume()
-    assert told(box) == [("raised", "b"), ("raised", "c")]
+    outbox = filled(("raised", "a"), ("raised", "b"))
+    postpone_all(outbox)
+    assert (drain(outbox), len(outbox), outbox.postponed, outbox.settled) == ([], 2, 2, [])
+    outbox.resume(one=True)
+    assert drain(outbox) == [("raised", "a")]
+    outbox.put(notice("raised", "c"))
+    outbox.resume()
+    assert drain(outbox) == [("raised", "b"), ("raised", "c")]
 
 
 def test_alert_cleared_while_postponed_is_not_sent() -> None:
-    box = filled(("raised", "a"))
-    put_off(box)
-    box.put(notice("raised", "a", was="warning"))
-    put_off(box)
-    box.put(notice("cleared", "a"))
-    box.resume()
-    assert told(box) == [] and len(box.settled) == 3
+    outbox = filled(("raised", "a"))
+    postpone_all(outbox)
+    outbox.put(notice("raised", "a", was="warning"))
+    postpone_all(outbox)
+    outbox.put(notice("cleared", "a"))
+    outbox.resume()
+    assert drain(outbox) == [] and len(outbox.settled) == 3
 
 
 def test_clearing_of_a_possibly_delivered_alert_is_sent() -> None:
-    box = filled(("raised", "a"))
-    put_off(box, perhaps=True)
-    box.put(notice("cleared", "a"))
-    assert told(box) == [("cleared", "a")]
+    outbox = filled(("raised", "a"))
+    postpone_all(outbox, perhaps=True)
+    outbox.put(notice("cleared", "a"))
+    assert drain(outbox) == [("cleared", "a")]
 
 
 def test_postponed_clearing_is_sent_before_the_next_raising() -> None:
-    box = filled(("cleared", "a"))
-    put_off(box)
-    box.put(notice("raised", "a"))
-    assert told(box) == [("cleared", "a"), ("raised", "a")]
+    outbox = filled(("cleared", "a"))
+    postpone_all(outbox)
+    outbox.put(notice("raised", "a"))
+    assert drain(outbox) == [("cleared", "a"), ("raised", "a")]
 
 
 @pytest.mark.parametrize("perhaps", [False, True])
 def test_clearing_during_a_failed_raising_is_sent_only_if_it_may_have_arrived(perhaps: bool) -> None:
-    box = filled(("raised", "a"))
-    box.begin()
-    box.put(notice("cleared", "a"))
-    box.postpone(maybe_delivered=perhaps)
-    box.resume()
-    assert told(box) == ([("cleared", "a")] if perhaps else [])
+    outbox = filled(("raised", "a"))
+    outbox.begin()
+    outbox.put(notice("cleared", "a"))
+    outbox.postpone(maybe_delivered=perhaps)
+    outbox.resume()
+    assert drain(outbox) == ([("cleared", "a")] if perhaps else [])
 
 
 def test_clearing_of_an_alert_delivered_by_an_interim_leader_is_sent() -> None:
     """This node loses leadership during a failing delivery. The next leader delivers the alert, then this node leads
     again."""
-    box = filled(("raised", "a"))
-    box.begin()
-    box.void_cluster_alerts()
-    box.end(Outcome.UNDELIVERED)
-    box.put(notice("cleared", "a"))
-    assert told(box) == [("cleared", "a")]
+    outbox = filled(("raised", "a"))
+    outbox.begin()
+    outbox.void_cluster_alerts()
+    outbox.end(Outcome.UNDELIVERED)
+    outbox.put(notice("cleared", "a"))
+    assert drain(outbox) == [("cleared", "a")]
 
 
 def test_deposed_leader_drops_an_undelivered_raising_and_its_clearing() -> None:
-    box = filled(("raised", "a"))
-    box.begin()
-    box.put(notice("cleared", "a"))
-    box.void_cluster_alerts()
-    box.end(Outcome.UNDELIVERED)
-    assert told(box) == []
+    outbox = filled(("raised", "a"))
+    outbox.begin()
+    outbox.put(notice("cleared", "a"))
+    outbox.void_cluster_alerts()
+    outbox.end(Outcome.UNDELIVERED)
+    assert drain(outbox) == []
 
 
 def test_postponed_notices_are_dropped_first() -> None:
-    box = filled(("raised", "a"), limit=3)
-    put_off(box)
+    outbox = filled(("raised", "a"), limit=3)
+    postpone_all(outbox)
     for name in "bcd":
-        box.put(notice("raised", name))
-    box.resume()
-    assert (box.dropped, told(box)) == (1, [("raised", "b"), ("raised", "c"), ("raised", "d")])
+        outbox.put(notice("raised", name))
+    outbox.resume()
+    assert (outbox.dropped, drain(outbox)) == (1, [("raised", "b"), ("raised", "c"), ("raised", "d")])
 
 
 @given(st.lists(st.sampled_from(["a", "b", "told", "lost", "unheard", "recall", "recall one"]), max_size=30))
 def test_receiver_eventually_has_the_true_state(steps: list[str]) -> None:
     """Two alerts are raised and cleared at random, while the receiver fails and its responses get lost."""
-    box, stands, believed = Outbox(), dict.fromkeys("ab", False), dict.fromkeys("ab", False)
+    outbox, stands, believed = Outbox(), dict.fromkeys("ab", False), dict.fromkeys("ab", False)
     for step in steps:
         if step in stands:
             stands[step] = not stands[step]
-            box.put(notice("raised" if stands[step] else "cleared", step))
+            outbox.put(notice("raised" if stands[step] else "cleared", step))
         elif step.startswith("recall"):
-            box.resume(one=step != "recall")
-        elif (current := box.begin()) is not None:
+            outbox.resume(one=step != "recall")
+        elif (current := outbox.begin()) is not None:
             if step != "lost":
                 believed[current.alert] = current.state == "raised"
             if step == "told":
-                box.end(Outcome.DELIVERED)
+                outbox.end(Outcome.DELIVERED)
             else:
-                box.postpone(maybe_delivered=step == "unheard")
-    box.resume()
-    believed |= {name: state == "raised" for state, name in told(box)}
-    assert believed == stands and len(box) == 0
+                outbox.postpone(maybe_delivered=step == "unheard")
+    outbox.resume()
+    believed |= {name: state == "raised" for state, name in drain(outbox)}
+    assert believed == stands and len(outbox) == 0

@@ -74,14 +74,14 @@ def test_no_leader_message_names_missing_voters_and_a_start_command() -> None:
     assert "enough voters are reachable" in no_leader_text(Voters("n2"), repair)()
 
 
-class Heard:
+class ClockReadings:
     """The clock readings that n1 receives from the other nodes."""
 
     def __init__(self) -> None:
         self.now = 1_000.0
         self.clocks = Clocks("n1", now=lambda: self.now, monotonic=lambda: self.now)
 
-    def hear(self, members: int = 3, **ahead: float) -> dict[str, float]:
+    def receive(self, members: int = 3, **ahead: float) -> dict[str, float]:
         for node, by in ahead.items():
             headers = {ASKER: node, CLOCK: str(round((self.now + by) * 1000))}
             self.clocks.note(headers, lambda node: node != "stranger")
@@ -89,17 +89,19 @@ class Heard:
 
 
 def test_the_clock_that_differs_from_most_is_the_wrong_one() -> None:
-    heard = Heard()
-    assert [heard.hear(n2=0.1, n3=-3.0, stranger=500.0) for _ in range(KEPT)] == [{}] * KEPT
-    assert [heard.hear(n2=0.1, n3=300.0) for _ in range(KEPT + 1)][-2:] == [{}, {"n3": pytest.approx(299.9)}]
-    heard.now += OLD_SECONDS + 1
-    assert [heard.hear(n2=-20.0) for _ in range(KEPT)] == [{}] * KEPT, "only a third node can show which clock is wrong"
-    assert heard.hear(members=2) == {"n2": pytest.approx(-20.0)}
-    heard.clocks.note({ASKER: "n2", CLOCK: "²"}, lambda _: True)
+    readings = ClockReadings()
+    assert [readings.receive(n2=0.1, n3=-3.0, stranger=500.0) for _ in range(KEPT)] == [{}] * KEPT
+    assert [readings.receive(n2=0.1, n3=300.0) for _ in range(KEPT + 1)][-2:] == [{}, {"n3": pytest.approx(299.9)}]
+    readings.now += OLD_SECONDS + 1
+    assert [readings.receive(n2=-20.0) for _ in range(KEPT)] == [{}] * KEPT, (
+        "only a third node can show which clock is wrong"
+    )
+    assert readings.receive(members=2) == {"n2": pytest.approx(-20.0)}
+    readings.clocks.note({ASKER: "n2", CLOCK: "²"}, lambda _: True)
 
 
 def test_jump_of_the_leaders_clock_is_not_blamed_on_other_nodes() -> None:
-    heard = Heard()
-    assert [heard.hear(n2=0.0, n3=0.0) for _ in range(KEPT)] == [{}] * KEPT
-    assert [heard.hear(n2=-300.0) for _ in range(KEPT)] == [{}] * KEPT, "there is no newer reading from n3"
-    assert [heard.hear(n3=-300.0) for _ in range(KEPT)] == [{}, {}, {"n1": pytest.approx(300.0)}]
+    readings = ClockReadings()
+    assert [readings.receive(n2=0.0, n3=0.0) for _ in range(KEPT)] == [{}] * KEPT
+    assert [readings.receive(n2=-300.0) for _ in range(KEPT)] == [{}] * KEPT, "there is no newer reading from n3"
+    assert [readings.receive(n3=-300.0) for _ in range(KEPT)] == [{}, {}, {"n1": pytest.approx(300.0)}]

@@ -25,7 +25,7 @@ PAUSE = 0.02
 
 
 @asynccontextmanager
-async def telling(
+async def notifying(
     receiver: Receiver,
     *,
     pause: float = PAUSE,
@@ -34,17 +34,17 @@ async def telling(
 ) -> AsyncIterator[tuple[EventBus, AlertNotifier]]:
     """Yield an event bus and a subscribed notifier that sends to `receiver`."""
     chosen = AlertSettings.model_validate({"webhooks": [receiver.url], "timeout_seconds": 0.3, **settings})
-    teller, bus = AlertNotifier(chosen, "n1", on_told=on_told, pause_seconds=pause), EventBus()
-    await teller.start()
-    bus.subscribe(teller.on_events)
+    notifier, bus = AlertNotifier(chosen, "n1", on_told=on_told, pause_seconds=pause), EventBus()
+    await notifier.start()
+    bus.subscribe(notifier.on_events)
     try:
-        yield bus, teller
+        yield bus, notifier
     finally:
-        await teller.stop()
+        await notifier.stop()
 
 
 async def test_alert_is_sent_in_slack_format() -> None:
-    async with Receiver() as receiver, telling(receiver) as (bus, teller):
+    async with Receiver() as receiver, notifying(receiver) as (bus, notifier):
         now = time.time()
         bus.publish([raised("disk_low", "5 MB <left> & falling", severity="critical", at=now, source="disk")])
         await receiver.until(lambda: len(receiver.taken) == 1)
@@ -60,13 +60,13 @@ async def test_alert_is_sent_in_slack_format() -> None:
         assert all(isinstance(value, str | int | float) for value in payload.values())
         assert second["text"] == ":white_check_mark: cleared: `disk_low` on n1, after 2 min"
         assert second["metadata"]["event_payload"]["key"] == payload["key"]
-    assert teller.stats["alerts_told"] == 2
+    assert notifier.stats["alerts_told"] == 2
 
 
 @pytest.mark.parametrize("least", ["warning", "critical"])
 async def test_escalation_includes_the_previous_severity(least: str) -> None:
     """A receiver of critical alerts never got the warning, so it sees no previous severity."""
-    async with Receiver() as receiver, telling(receiver, min_severity=least) as (bus, _):
+    async with Receiver() as receiver, notifying(receiver, min_severity=least) as (bus, _):
         now = time.time()
         bus.publish([raised("a", at=now)])
         bus.publish([raised("a", severity="critical", at=now, was="warning")])
@@ -91,29 +91,29 @@ async def test_escalation_includes_the_previous_severity(least: str) -> None:
     ids=["fails twice", "hangs", "cut off", "429", "408"],
 )
 async def test_delivery_is_retried_until_the_receiver_recovers(steps: tuple[int | str, ...]) -> None:
-    async with Receiver(*steps) as receiver, telling(receiver) as (bus, teller):
+    async with Receiver(*steps) as receiver, notifying(receiver) as (bus, notifier):
         bus.publish([raised("a", at=time.time())])
         await receiver.until(lambda: receiver.told == [("raised", "a")])
         assert len(receiver.bodies) == len(steps) + 1
-        assert teller.stats["alert_tries_failed"] == len(steps)
-    assert teller.stats["alerts_given_up"] == 0
+        assert notifier.stats["alert_tries_failed"] == len(steps)
+    assert notifier.stats["alerts_given_up"] == 0
 
 
 @pytest.mark.parametrize("form", ["seconds", "date"])
 async def test_retry_after_is_honoured(form: str) -> None:
     due = int(time.time()) + 2
     told = "1" if form == "seconds" else formatdate(due, usegmt=True)
-    async with Receiver((429, {"Retry-After": told})) as receiver, telling(receiver) as (bus, _):
+    async with Receiver((429, {"Retry-After": told})) as receiver, notifying(receiver) as (bus, _):
         bus.publish([raised("a", at=time.time())])
         await receiver.until(lambda: bool(receiver.taken))
         assert receiver.at[1] - receiver.at[0] >= 1.0 if form == "seconds" else time.time() >= due
 
 
 async def test_retry_after_beyond_the_retry_window_is_honoured() -> None:
-    async with Receiver(then=(429, {"Retry-After": "3600"})) as receiver, telling(receiver) as (bus, teller):
+    async with Receiver(then=(429, {"Retry-After": "3600"})) as receiver, notifying(receiver) as (bus, notifier):
         bus.publish([raised("a", at=time.time())])
         await receiver.until(lambda: len(receiver.bodies) == 1)
-        await until(lambda: teller.stats["alerts_put_off"] == 1)
+        await until(lambda: notifier.stats["alerts_put_off"] == 1)
         assert len(receiver.bodies) == 1
 
 
@@ -125,7 +125,7 @@ async def test_notices_delayed_by_an_outage_are_sent_afterwards_if_still_current
     told: list[str] = []
     async with (
         Receiver() as receiver,
-        telling(receiver, give_up_seconds=0.1, on_told=lambda name, *_: told.append(name)) as (bus, teller),
+        notifying(receiver, give_up_seconds=0.1, on_told=lambda name, *_: told.append(name)) as (bus, notifier),
     ):
         now = time.time()
         bus.publish([raised("before", at=now)])
@@ -133,7 +133,7 @@ async def test_notices_delayed_by_an_outage_are_sent_afterwards_if_still_current
         receiver.then = 500
         with caplog.at_level(logging.WARNING):
             bus.publish([cleared("before", at=now, since=now), *(raised(f"a{n}", at=now) for n in range(4))])
-            await until(lambda: teller.stats["alerts_put_off"] >= 5)
+            await until(lambda: notifier.stats["alerts_put_off"] >= 5)
             bus.publish([cleared("a0", at=now, since=now)])
             await until(lambda: told == ["before", "a0"])  # a0 has nothing left to send
             tried = len(receiver.bodies)
@@ -146,7 +146,7 @@ async def test_notices_delayed_by_an_outage_are_sent_afterwards_if_still_current
         after = receiver.told[1:]
         assert sorted(after) == [("cleared", "before"), ("raised", "a1"), ("raised", "a2"), ("raised", "a3")]
         assert [r.getMessage() for r in caplog.records[1:]] == ["webhook 1 (127.0.0.1) is responding again"]
-    assert teller.stats["alerts_given_up"] == teller.stats["alerts_dropped"] == 0
+    assert notifier.stats["alerts_given_up"] == notifier.stats["alerts_dropped"] == 0
 
 
 async def test_former_leader_drops_cluster_alerts_delayed_by_an_outage() -> None:
@@ -154,17 +154,17 @@ async def test_former_leader_drops_cluster_alerts_delayed_by_an_outage() -> None
     told: list[str] = []
     async with (
         Receiver(then=500) as receiver,
-        telling(receiver, give_up_seconds=0.1, on_told=lambda name, *_: told.append(name)) as (bus, teller),
+        notifying(receiver, give_up_seconds=0.1, on_told=lambda name, *_: told.append(name)) as (bus, notifier),
     ):
         now = time.time()
         bus.publish(
             [raised("deep", at=now), raised("disk_low", at=now, source="disk"), cleared("old", at=now, since=1.0)]
         )
-        await until(lambda: teller.stats["alerts_put_off"] >= 3)
-        teller.on_leadership_lost()
-        await until(lambda: teller.waiting() == 2)
+        await until(lambda: notifier.stats["alerts_put_off"] >= 3)
+        notifier.on_leadership_lost()
+        await until(lambda: notifier.waiting() == 2)
         receiver.then = 200
-        await until(lambda: teller.waiting() == 0)
+        await until(lambda: notifier.waiting() == 0)
         bus.publish([cleared("deep", at=now, since=now)])  # leader again; the interim leader sent the raising
         await until(lambda: len(receiver.told) == 3)
     assert sorted(receiver.told) == [("cleared", "deep"), ("cleared", "old"), ("raised", "disk_low")]
@@ -173,12 +173,12 @@ async def test_former_leader_drops_cluster_alerts_delayed_by_an_outage() -> None
 
 async def test_leader_deposed_between_tries_does_not_retry() -> None:
     """A late raising could follow the next leader's clearing and leave the alert active forever."""
-    async with Receiver((500, {"Retry-After": "1"})) as receiver, telling(receiver) as (bus, teller):
+    async with Receiver((500, {"Retry-After": "1"})) as receiver, notifying(receiver) as (bus, notifier):
         now = time.time()
         bus.publish([raised("deep", at=now)])
-        await until(lambda: teller.stats["alert_tries_failed"] == 1)
-        teller.on_leadership_lost()
-        await until(lambda: teller.waiting() == 0)
+        await until(lambda: notifier.stats["alert_tries_failed"] == 1)
+        notifier.on_leadership_lost()
+        await until(lambda: notifier.waiting() == 0)
         assert receiver.told == []
         bus.publish([cleared("deep", at=now, since=now)])  # leader again; the interim leader sent the raising
         await receiver.until(lambda: receiver.told == [("cleared", "deep")])
@@ -186,16 +186,16 @@ async def test_leader_deposed_between_tries_does_not_retry() -> None:
 
 @pytest.mark.parametrize("status", [400, 403, 404, 410, 302])
 async def test_permanent_failure_is_not_retried(status: int) -> None:
-    async with Receiver(status) as receiver, telling(receiver) as (bus, teller):
+    async with Receiver(status) as receiver, notifying(receiver) as (bus, notifier):
         bus.publish([raised("a", at=time.time()), raised("b", at=time.time())])
         await receiver.until(lambda: receiver.told == [("raised", "b")])
         assert len(receiver.bodies) == 2
-    assert teller.stats["alerts_given_up"] == 1
+    assert notifier.stats["alerts_given_up"] == 1
 
 
 async def test_request_without_a_response_counts_as_possibly_delivered() -> None:
     """The receiver got the raising but never responded, so the clearing is sent."""
-    async with Receiver(HANG) as receiver, telling(receiver, give_up_seconds=0) as (bus, _):
+    async with Receiver(HANG) as receiver, notifying(receiver, give_up_seconds=0) as (bus, _):
         bus.publish([raised("a", at=time.time())])
         await receiver.until(lambda: len(receiver.bodies) == 1)
         bus.publish([cleared("a", at=time.time(), since=1.0)])
@@ -206,7 +206,7 @@ async def test_alerts_below_min_severity_are_not_sent() -> None:
     told: list[str] = []
     async with (
         Receiver() as receiver,
-        telling(receiver, min_severity="critical", on_told=lambda name, *_: told.append(name)) as (bus, _),
+        notifying(receiver, min_severity="critical", on_told=lambda name, *_: told.append(name)) as (bus, _),
     ):
         now = time.time()
         bus.publish([raised("a", at=now), cleared("a", at=now, since=now), raised("b", severity="critical", at=now)])
@@ -218,20 +218,20 @@ async def test_alerts_below_min_severity_are_not_sent() -> None:
 async def test_one_receiver_that_hangs_delays_no_other() -> None:
     async with Receiver(then=HANG) as hung, Receiver() as well:
         settings = AlertSettings(webhooks=(SecretStr(hung.url), SecretStr(well.url)), timeout_seconds=300)
-        teller, bus = AlertNotifier(settings, "n1"), EventBus()
-        await teller.start()
-        bus.subscribe(teller.on_events)
+        notifier, bus = AlertNotifier(settings, "n1"), EventBus()
+        await notifier.start()
+        bus.subscribe(notifier.on_events)
         bus.publish([raised("a", at=time.time()), raised("b", at=time.time())])
         await well.until(lambda: len(well.taken) == 2)
         async with asyncio.timeout(HUNG):  # shutdown does not wait for a hung receiver
-            await teller.stop()
+            await notifier.stop()
 
 
 async def test_pending_notices_are_sent_at_shutdown() -> None:
     async with Receiver(503) as receiver:
-        async with telling(receiver, pause=60.0) as (bus, teller):
+        async with notifying(receiver, pause=60.0) as (bus, notifier):
             bus.publish([raised("a", at=time.time())])
-            await until(lambda: teller.stats["alert_tries_failed"] == 1)
+            await until(lambda: notifier.stats["alert_tries_failed"] == 1)
             bus.publish([raised("b", at=time.time())])
         assert receiver.told == [("raised", "a"), ("raised", "b")]
 
@@ -239,7 +239,7 @@ async def test_pending_notices_are_sent_at_shutdown() -> None:
 async def test_notices_undelivered_at_shutdown_are_left_for_the_next_start() -> None:
     told: list[str] = []
     async with Receiver(then=503) as receiver:
-        async with telling(receiver, on_told=lambda name, *_: told.append(name)) as (bus, _):
+        async with notifying(receiver, on_told=lambda name, *_: told.append(name)) as (bus, _):
             bus.publish([raised("a", at=time.time())])
             await receiver.until(lambda: len(receiver.bodies) >= 1)
         assert told == []
@@ -250,10 +250,10 @@ async def test_reminders_are_sent_only_if_configured() -> None:
     async with Receiver() as receiver:
         settings = AlertSettings(webhooks=(SecretStr(receiver.url),), repeat_seconds=60)
         object.__setattr__(settings, "repeat_seconds", 0.05)
-        teller = AlertNotifier(settings, "n1", standing=lambda: rows)
-        await teller.start()
+        notifier = AlertNotifier(settings, "n1", standing=lambda: rows)
+        await notifier.start()
         await receiver.until(lambda: len(receiver.taken) >= 2)
-        await teller.stop()
+        await notifier.stop()
         assert set(receiver.told) == {("standing", "a")}
         assert "(for 2.0 h)" in receiver.taken[0]["text"]
     assert AlertSettings().repeat_seconds is None
@@ -262,22 +262,22 @@ async def test_reminders_are_sent_only_if_configured() -> None:
 async def test_webhook_url_never_appears_in_logs_or_stats(caplog: pytest.LogCaptureFixture) -> None:
     with caplog.at_level(logging.DEBUG):
         steps = [step for wrong in (500, HANG, CUT, 404, 302) for step in (wrong, 200)]
-        async with Receiver(*steps) as receiver, telling(receiver, give_up_seconds=0) as (bus, teller):
+        async with Receiver(*steps) as receiver, notifying(receiver, give_up_seconds=0) as (bus, notifier):
             bus.publish([raised(f"a{n}", at=time.time()) for n in range(10)])
             await receiver.until(lambda: len(receiver.taken) == 8)  # all except the permanent failures
             url = receiver.url
         gone = AlertSettings(
             webhooks=(SecretStr(url), SecretStr(f"https://nobody.invalid/{receiver.SECRET}")), give_up_seconds=0
         )
-        teller, bus = AlertNotifier(gone, "n1"), EventBus()
-        await teller.start()
-        bus.subscribe(teller.on_events)
+        notifier, bus = AlertNotifier(gone, "n1"), EventBus()
+        await notifier.start()
+        bus.subscribe(notifier.on_events)
         bus.publish([raised("c", at=time.time())])
-        await until(lambda: teller.stats["alerts_put_off"] == 2)
-        await teller.stop()
+        await until(lambda: notifier.stats["alerts_put_off"] == 2)
+        await notifier.stop()
     logged = [r for r in caplog.records if r.name.startswith("p2p")]
     assert len(logged) >= 7, caplog.text
-    assert receiver.SECRET not in caplog.text + repr(gone) + str(teller.stats)
+    assert receiver.SECRET not in caplog.text + repr(gone) + str(notifier.stats)
     assert f"http://127.0.0.1:{url.split(':')[2].split('/')[0]}/" not in caplog.text
 
 

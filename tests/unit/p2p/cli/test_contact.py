@@ -47,7 +47,7 @@ def test_each_kind_of_pending_reason_is_printed_once(monkeypatch: pytest.MonkeyP
     assert said == ["x is pending: fits now; first in line", "x is pending: waits for room; 1 jobs came before it"]
 
 
-class Elected(Client):
+class ElectingClient(Client):
     """A client that reports no leader at first, then a completed job."""
 
     def __init__(self) -> None:
@@ -61,7 +61,7 @@ class Elected(Client):
 
 
 def test_an_election_is_waited_out() -> None:
-    assert follow.wait(Elected(), "x", follow.Contact(lambda text: None))["state"] == "completed"
+    assert follow.wait(ElectingClient(), "x", follow.Contact(lambda text: None))["state"] == "completed"
 
 
 def test_waiting_for_a_gang_shows_the_output_of_all_members() -> None:
@@ -70,7 +70,7 @@ def test_waiting_for_a_gang_shows_the_output_of_all_members() -> None:
     assert {source.rank for source in orders_output._sinks_of({"id": "x"})} == {None}
 
 
-class Full(Client):
+class BusyQueueClient(Client):
     """A client whose job waits for capacity, then for a retry, and is then cancelled."""
 
     def __init__(self) -> None:
@@ -90,9 +90,9 @@ def test_waiting_for_a_job_prints_once_why_it_has_not_started(
 ) -> None:
     monkeypatch.setattr(follow, "WAIT_NOTICE_SECONDS", 0.0)
     if how == "alone":
-        orders_output.until_over(Full(), ["x"])
+        orders_output.until_over(BusyQueueClient(), ["x"])
     else:
-        orders_output.show_to_the_end(Full(), "x")
+        orders_output.show_to_the_end(BusyQueueClient(), "x")
     lines = capfd.readouterr().err.splitlines()
     assert lines[:2] == [
         "p2pctl: x is pending: needs 4 GPUs; first in line for 0 s",

@@ -153,7 +153,7 @@ def test_squeue_filters_and_formats(queue: Queue, words: tuple[str, ...], said: 
         (("-u", "ann", "-t", "PD"), [f"{ARRAY}.{index}" for index in (1, 2, 5, 6, 7, 8)]),
         ((NUMBERS[TWO],), [TWO]),
     ],
-    ids=["by number and id", "members", "one's own", "what waits", "one that has ended"],
+    ids=["by number and id", "members", "one's own", "pending", "finished"],
 )
 def test_scancel_cancels_the_selected_jobs(queue: Queue, words: tuple[str, ...], cancelled: list[str]) -> None:
     assert p2pctl("scancel", *words, P2P_USER="ann").code == DONE

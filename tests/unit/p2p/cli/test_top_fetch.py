@@ -19,7 +19,7 @@ from tests.support.nodes import wait_until
 NODES, JOBS = 1_000, 100_000
 
 
-class Huge(ThreadingHTTPServer):
+class FakeCluster(ThreadingHTTPServer):
     """A fake node that records its requests."""
 
     daemon_threads = True
@@ -61,7 +61,7 @@ class Huge(ThreadingHTTPServer):
 
 
 class _Handler(BaseHTTPRequestHandler):
-    server: Huge
+    server: FakeCluster
 
     def do_GET(self) -> None:
         parts = urlsplit(self.path)
@@ -85,8 +85,8 @@ class _Handler(BaseHTTPRequestHandler):
 
 
 @pytest.fixture
-def server() -> Iterator[Huge]:
-    with Huge() as made:
+def server() -> Iterator[FakeCluster]:
+    with FakeCluster() as made:
         thread = threading.Thread(target=made.serve_forever, args=(0.02,))
         thread.start()
         yield made
@@ -106,7 +106,7 @@ class Pauses(threading.Event):
         return super().wait(0.01)
 
 
-def test_refresh_of_a_huge_cluster_sends_only_bounded_requests(server: Huge) -> None:
+def test_refresh_of_a_huge_cluster_sends_only_bounded_requests(server: FakeCluster) -> None:
     fetcher = Fetcher(server.url, None, interval=1.0)
     fetcher.jobs_wanted = 80
     state = fetcher.once()
@@ -123,14 +123,14 @@ def test_refresh_of_a_huge_cluster_sends_only_bounded_requests(server: Huge) -> 
     assert len(fetcher._addresses) <= MAX_ADDRESSES
 
 
-def test_a_cluster_of_an_earlier_version_lists_single_jobs(server: Huge) -> None:
+def test_a_cluster_of_an_earlier_version_lists_single_jobs(server: FakeCluster) -> None:
     server.broken.add("/job_list")
     found = Fetcher(server.url, None, interval=1.0).once().picture
     assert found is not None
     assert (len(found.jobs), found.more_jobs, found.jobs_trouble) == (50, True, "")
 
 
-def test_slow_cluster_is_polled_less_often(server: Huge) -> None:
+def test_slow_cluster_is_polled_less_often(server: FakeCluster) -> None:
     server.slow = 0.2
     fetcher = Fetcher(server.url, None, interval=0.2)
     pauses = fetcher._wake = Pauses()
@@ -142,22 +142,22 @@ def test_slow_cluster_is_polled_less_often(server: Huge) -> None:
     assert pauses.asked_for[0] is not None and pauses.asked_for[0] >= 0.2 * PACE, "the response took 0.2 s"
 
 
-def test_endpoints_missing_on_an_older_node_are_skipped(server: Huge) -> None:
+def test_endpoints_missing_on_an_older_node_are_skipped(server: FakeCluster) -> None:
     server.broken = {"/work_queue/history", "/alerts", "/nodes", "/nodes/node-0000/history"}
     found = Fetcher(server.url, None, interval=1.0).once().picture
     assert found is not None
     assert (found.ends, found.alerts, len(found.nodes)) == ((), (), NODES)
 
 
-def test_jobs_are_shown_without_queue_counts(server: Huge) -> None:
+def test_jobs_are_shown_without_queue_counts(server: FakeCluster) -> None:
     server.status = server.status | {"work_queue": None}
     found = Fetcher(server.url, None, interval=1.0).once().picture
     assert found is not None
     assert found.jobs
 
 
-def test_addresses_that_were_learnt_are_tried_when_the_first_is_gone(server: Huge) -> None:
-    with Huge() as other:
+def test_addresses_that_were_learnt_are_tried_when_the_first_is_gone(server: FakeCluster) -> None:
+    with FakeCluster() as other:
         thread = threading.Thread(target=other.serve_forever, args=(0.02,))
         thread.start()
         other.status = other.status | {"node_id": "node-0001"}
@@ -174,7 +174,7 @@ def test_addresses_that_were_learnt_are_tried_when_the_first_is_gone(server: Hug
     assert (state.picture.asked, state.trouble, state.address) == ("node-0001", "", other.url)
 
 
-def test_last_data_is_kept_with_an_error_when_no_node_responds(server: Huge) -> None:
+def test_last_data_is_kept_with_an_error_when_no_node_responds(server: FakeCluster) -> None:
     server.status = server.status | {"peers": {}}
     fetcher = Fetcher(server.url, None, interval=1.0)
     fetcher.refresh()
@@ -189,7 +189,7 @@ def test_last_data_is_kept_with_an_error_when_no_node_responds(server: Huge) -> 
         Fetcher("http://127.0.0.1:9", None, interval=1.0).once()
 
 
-def test_rejected_cancel_is_reported(server: Huge) -> None:
+def test_rejected_cancel_is_reported(server: FakeCluster) -> None:
     fetcher = Fetcher(server.url, None, interval=30.0)
     fetcher.start()
     try:
@@ -204,7 +204,7 @@ def test_rejected_cancel_is_reported(server: Huge) -> None:
         fetcher.stop()
 
 
-def test_paused_fetcher_stops_polling_but_still_cancels(server: Huge) -> None:
+def test_paused_fetcher_stops_polling_but_still_cancels(server: FakeCluster) -> None:
     fetcher = Fetcher(server.url, None, interval=0.2)
     pauses, samples = fetcher._wake, fetcher._wake_samples = Pauses(), Pauses()
 

@@ -18,7 +18,7 @@ from tests.support.nodes import wait_until
 from tests.unit.p2p.filestore.on_threads import FilesOnThreads
 
 
-class Workplace:
+class SetupNode:
     """A node's folders, and the project folder `mine` that the jobs use."""
 
     def __init__(self, folder: Path) -> None:
@@ -37,47 +37,47 @@ class Workplace:
 
 
 @pytest.fixture
-async def place(tmp_path: Path) -> AsyncIterator[Workplace]:
-    place = Workplace(tmp_path)
-    yield place
-    place.files.stop()
+async def node(tmp_path: Path) -> AsyncIterator[SetupNode]:
+    node = SetupNode(tmp_path)
+    yield node
+    node.files.stop()
 
 
-async def test_concurrent_jobs_share_one_setup_run(place: Workplace) -> None:
-    line = f"echo x >> {place.folder}/runs; cat train.py > made; echo ${{P2P_JOB_ID-nobody}} >> made"
-    found = await asyncio.gather(*(place.setup.folder_for(place.job(f"j{n}", line)) for n in range(30)))
-    assert (place.folder / "runs").read_text() == "x\n"
+async def test_concurrent_jobs_share_one_setup_run(node: SetupNode) -> None:
+    line = f"echo x >> {node.folder}/runs; cat train.py > made; echo ${{P2P_JOB_ID-nobody}} >> made"
+    found = await asyncio.gather(*(node.setup.folder_for(node.job(f"j{n}", line)) for n in range(30)))
+    assert (node.folder / "runs").read_text() == "x\n"
     assert len(set(found)) == 1 and found[0] is not None
     assert (found[0] / "made").read_text() == "print(1)nobody\n", "setup runs without a job's variables"
-    later = JobSetup(place.files, place.folder / "setup", lambda job: {})  # type: ignore[arg-type]
+    later = JobSetup(node.files, node.folder / "setup", lambda job: {})  # type: ignore[arg-type]
     later.tidy()
-    assert await later.folder_for(place.job("later", line)) == found[0], "after a restart of the node too"
-    assert (place.folder / "runs").read_text() == "x\n"
+    assert await later.folder_for(node.job("later", line)) == found[0], "after a restart of the node too"
+    assert (node.folder / "runs").read_text() == "x\n"
 
 
 async def test_failed_setup_runs_once_fails_all_jobs_and_is_retried_later(
-    place: Workplace, monkeypatch: pytest.MonkeyPatch
+    node: SetupNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    line = f"echo x >> {place.folder}/runs; echo first; echo 'no compiler' >&2; exit 3"
-    jobs = [place.job(f"j{n}", line) for n in range(30)]
-    ends = await asyncio.gather(*map(place.setup.folder_for, jobs), return_exceptions=True)
+    line = f"echo x >> {node.folder}/runs; echo first; echo 'no compiler' >&2; exit 3"
+    jobs = [node.job(f"j{n}", line) for n in range(30)]
+    ends = await asyncio.gather(*map(node.setup.folder_for, jobs), return_exceptions=True)
     assert {type(end) for end in ends} == {SetupFailed}
     (sentence,) = set(map(str, ends))
     assert sentence.startswith("its setup failed with exit code 3: ") and sentence.endswith("first\nno compiler")
     assert {(job.folder / "stderr").read_text() for job in jobs} == {"first\nno compiler\n"}
     with pytest.raises(SetupFailed):
-        await place.setup.folder_for(place.job("next", line))
-    assert (place.folder / "runs").read_text() == "x\n"
+        await node.setup.folder_for(node.job("next", line))
+    assert (node.folder / "runs").read_text() == "x\n"
     monkeypatch.setattr(job_setup, "REMEMBERED_SECONDS", 0.0)
-    await asyncio.gather(place.setup.folder_for(place.job("later", line)), return_exceptions=True)
-    assert (place.folder / "runs").read_text() == "x\nx\n"
+    await asyncio.gather(node.setup.folder_for(node.job("later", line)), return_exceptions=True)
+    assert (node.folder / "runs").read_text() == "x\nx\n"
     assert (jobs[0].folder / "stderr").read_text() == "first\nno compiler\n", "each job has its own copy of the log"
 
 
-async def test_setup_is_killed_when_the_last_waiting_job_is_cancelled(place: Workplace) -> None:
-    pids = place.folder / "pids"
+async def test_setup_is_killed_when_the_last_waiting_job_is_cancelled(node: SetupNode) -> None:
+    pids = node.folder / "pids"
     line = f"setsid sh -c 'sleep 1000 & wait' & sleep 1000 & echo $! $$ > {pids}.new; mv {pids}.new {pids}; wait"
-    first, second = (asyncio.create_task(place.setup.folder_for(place.job(id, line))) for id in ("a", "b"))
+    first, second = (asyncio.create_task(node.setup.folder_for(node.job(id, line))) for id in ("a", "b"))
     await asyncio.to_thread(wait_until, pids.exists)
     first.cancel()
     await asyncio.wait([first])
@@ -85,7 +85,7 @@ async def test_setup_is_killed_when_the_last_waiting_job_is_cancelled(place: Wor
     assert Path(f"/proc/{main}").exists(), "the other one still waits"
     second.cancel()
     await asyncio.wait([second])
-    work = str(place.folder)
+    work = str(node.folder)
     assert [pid for pid in Path("/proc").glob("[0-9]*") if _folder_of(pid).startswith(work)] == []
 
 
@@ -96,19 +96,19 @@ def _folder_of(pid: Path) -> str:
         return ""
 
 
-async def test_setup_is_subject_to_the_jobs_time_limit(place: Workplace) -> None:
+async def test_setup_is_subject_to_the_jobs_time_limit(node: SetupNode) -> None:
     with pytest.raises(SetupFailed, match=r"its setup was killed after 0\.5 s, the time limit of the job: sleep 1000"):
-        await place.setup.folder_for(place.job("a", "sleep 1000", timeout_seconds=0.5))
+        await node.setup.folder_for(node.job("a", "sleep 1000", timeout_seconds=0.5))
 
 
-async def test_folders_that_no_job_has_used_for_long_are_deleted(place: Workplace) -> None:
-    found = [await place.setup.folder_for(place.job("a", f"echo {n}")) for n in range(job_setup.KEPT + 2)]
+async def test_folders_that_no_job_has_used_for_long_are_deleted(node: SetupNode) -> None:
+    found = [await node.setup.folder_for(node.job("a", f"echo {n}")) for n in range(job_setup.KEPT + 2)]
     folders = [folder.parent for folder in found if folder is not None]
     made = (folders[0] / "done").stat().st_mtime
     for age, folder in enumerate(folders):
         os.utime(folder / "done", (0, made - 2 * job_setup.YOUNG_SECONDS - age))
-    (interrupted := place.folder / "setup/interrupted/work").mkdir(parents=True)
+    (interrupted := node.folder / "setup/interrupted/work").mkdir(parents=True)
     os.utime(folders[0] / "done", (0, 0))
-    place.setup.tidy()
+    node.setup.tidy()
     assert [folder.exists() for folder in folders] == [False, *[True] * (job_setup.KEPT - 1), False, False]
     assert not interrupted.exists()

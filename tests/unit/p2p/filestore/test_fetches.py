@@ -18,7 +18,7 @@ from tests.support.patience import HUNG
 from tests.unit.p2p.files.sources import Source, sources
 
 
-class Here:
+class FetchingNode:
     """A node, and two others that hold a tree. `ways` lists the sources that are currently available."""
 
     def __init__(self, folder: Path, others: list[Source]) -> None:
@@ -39,30 +39,30 @@ class Here:
 
 
 @pytest.fixture
-async def here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Here]:
+async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[FetchingNode]:
     monkeypatch.setattr(fetches, "AGAIN_SECONDS", 0.01)
     monkeypatch.setattr(download, "PAUSE_SECONDS", 0.001)
     with sources(tmp_path, "a", "b") as others:
-        made = Here(tmp_path, others)
+        made = FetchingNode(tmp_path, others)
         yield made
         await made.fetches.stop()
 
 
-async def test_tree_is_fetched_once_a_source_is_available(here: Here) -> None:
-    both = [asyncio.create_task(here.fetches.wait(here.fetches.begin(here.root, ()))) for _ in range(2)]
-    await here.asked.wait()
-    here.ways = [here.others[0].way]
+async def test_tree_is_fetched_once_a_source_is_available(node: FetchingNode) -> None:
+    both = [asyncio.create_task(node.fetches.wait(node.fetches.begin(node.root, ()))) for _ in range(2)]
+    await node.asked.wait()
+    node.ways = [node.others[0].way]
     await asyncio.wait_for(asyncio.gather(*both), HUNG)
-    assert here.store.has(here.root)
-    assert here.arrived == 1
-    assert here.fetches.bytes_fetched == here.others[0].tree.size
+    assert node.store.has(node.root)
+    assert node.arrived == 1
+    assert node.fetches.bytes_fetched == node.others[0].tree.size
 
 
-async def test_fetch_continues_while_it_makes_progress(here: Here, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_fetch_continues_while_it_makes_progress(node: FetchingNode, monkeypatch: pytest.MonkeyPatch) -> None:
     """The source disconnects after each part, which fails the download each time."""
     monkeypatch.setattr(fetches, "PATIENCE_SECONDS", 0.0)
     monkeypatch.setattr(download, "TRIES", 1)
-    source = here.others[0]
+    source = node.others[0]
 
     def one(source: Source, number: int, data: bytes) -> bytes:
         if source.sent and source.sent[-1] == number - 1:
@@ -70,19 +70,19 @@ async def test_fetch_continues_while_it_makes_progress(here: Here, monkeypatch: 
             raise ConnectionError
         return data
 
-    source.send, here.ways = one, [source.way]
-    await asyncio.wait_for(here.fetches.wait(here.fetches.begin(here.root, ())), HUNG)
-    assert here.store.has(here.root)
+    source.send, node.ways = one, [source.way]
+    await asyncio.wait_for(node.fetches.wait(node.fetches.begin(node.root, ())), HUNG)
+    assert node.store.has(node.root)
     assert -9 in source.sent
 
 
-async def test_fetch_is_cancelled_with_its_last_waiter(here: Here, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_fetch_is_cancelled_with_its_last_waiter(node: FetchingNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fetches, "UNWANTED_SECONDS", 0.0)
-    source = here.others[0]
-    source.send, here.ways = Source.hang, [source.way]
-    fetch = here.fetches.begin(here.root, ())
-    waiting = [asyncio.create_task(here.fetches.wait(fetch)) for _ in range(2)]
-    await here.asked.wait()
+    source = node.others[0]
+    source.send, node.ways = Source.hang, [source.way]
+    fetch = node.fetches.begin(node.root, ())
+    waiting = [asyncio.create_task(node.fetches.wait(fetch)) for _ in range(2)]
+    await node.asked.wait()
     waiting[0].cancel()
     await asyncio.wait([waiting[0]])
     await asyncio.sleep(0)

@@ -38,7 +38,7 @@ class Watch:
     """The alert loop on the leader n1. `now` is in seconds."""
 
     def __init__(self, folder: Path) -> None:
-        self.office, self.files = LeaderWithWorkers(str(folder / "state.db")), FilesOfN1(folder / "files")
+        self.leader, self.files = LeaderWithWorkers(str(folder / "state.db")), FilesOfN1(folder / "files")
         self.alerts, self.now = AlertBook(EventBus()), 0.0
         self.loop = self.another()
         self.reports = dict.fromkeys(("n1", "n2", "n3"), 0)
@@ -46,16 +46,16 @@ class Watch:
     def another(self) -> FileAlertsLoop:
         """Return a new loop, as the next leader would have."""
         files: Any = self.files
-        return FileAlertsLoop(files, self.office.dispatcher, self.alerts, node="n1", monotonic=lambda: self.now)
+        return FileAlertsLoop(files, self.leader.dispatcher, self.alerts, node="n1", monotonic=lambda: self.now)
 
     def name(self, name: str, copies: int) -> None:
-        self.office.apply(c.PutFiles(self.office.clock.now, name, ROOTS[name], 1, 1, "data", (), copies, 0))
+        self.leader.apply(c.PutFiles(self.leader.clock.now, name, ROOTS[name], 1, 1, "data", (), copies, 0))
 
     def has(self, node: str, *names: str) -> None:
         """Send a full file report from the node."""
         self.reports[node] += 1
         report = FilesReport(node, "life", self.reports[node], tuple(ROOTS[name] for name in names), whole=True)
-        self.office.dispatcher.files.report(report)
+        self.leader.dispatcher.files.report(report)
 
     async def look(self, *, after: float = 0.0) -> dict[str, tuple[str, str]]:
         """Run the loop once and return the severity and message of each active alert."""
@@ -68,14 +68,14 @@ class Watch:
 async def watch(tmp_path: Path) -> AsyncIterator[Watch]:
     """Three live nodes on which every name has the required number of copies."""
     made = Watch(tmp_path)
-    await made.office.dispatcher.begin_term()
+    await made.leader.dispatcher.begin_term()
     for name, copies in (("data/a", 0), ("data/everywhere", -1), ("data/once", 1)):
         made.name(name, copies)
     made.has("n1", *ROOTS)
     made.has("n2", "data/a", "data/everywhere")
     made.has("n3", "data/everywhere")
     yield made
-    made.office.close()
+    made.leader.close()
 
 
 async def test_name_that_stays_under_replicated_raises_an_alert(watch: Watch) -> None:
@@ -107,9 +107,9 @@ async def test_new_leader_keeps_the_alert_while_it_waits_for_file_reports(watch:
     await watch.look()
     assert await watch.look(after=PATIENCE_SECONDS)
     watch.loop = watch.another()
-    watch.office.dispatcher.files.forget("n3")
+    watch.leader.dispatcher.files.forget("n3")
     assert await watch.look() and watch.loop.short is None, "n3 has not reported its files yet"
-    watch.office.clock.advance(round(GATHER_SECONDS * 1000))
+    watch.leader.clock.advance(round(GATHER_SECONDS * 1000))
     assert await watch.look() and watch.loop.short == 2, "n3 runs an older release"
 
 

@@ -17,13 +17,13 @@ A, B, C, D = "a", "b", "c", "d"
 
 
 class Node:
-    """Node n1, with a leader that receives its reports unless `deaf` is set."""
+    """Node n1, with a leader that receives its reports unless `drops_reports` is set."""
 
     lacking_bytes: int | None = None
 
     def __init__(self) -> None:
         self.has: list[str] = []
-        self.holders, self.deaf, self.reports = FileHolders(), False, 0
+        self.holders, self.drops_reports, self.reports = FileHolders(), False, 0
         self.leader, self.on_change = self, lambda: None
         self.store = SimpleNamespace(held=lambda: [SimpleNamespace(root=root) for root in self.has])
         self.led = SimpleNamespace(leader=SimpleNamespace(node="n2", term=1))
@@ -34,7 +34,7 @@ class Node:
 
     async def report_files(self, report: FilesReport) -> bool:
         self.reports += 1
-        if self.deaf:
+        if self.drops_reports:
             raise Refused(503, "nobody leads")
         return self.holders.report(report)
 
@@ -50,9 +50,9 @@ async def test_leader_learns_a_nodes_files_despite_lost_reports() -> None:
     assert await node.turn() == [A, B]
     node.has = [B, C]
     assert await node.turn() == [B, C]
-    node.deaf, node.has = True, [C]
+    node.drops_reports, node.has = True, [C]
     assert await node.turn() == [B, C]
-    node.deaf = False
+    node.drops_reports = False
     assert await node.turn() == [C]
     node.holders = FileHolders()  # a new leader
     node.led.leader.term = 2
@@ -95,7 +95,7 @@ def holders() -> FileHolders:
         (("n1", "other life", 2, (C,)), False),
         (("n3", "life", 1, (C,)), False),
     ],
-    ids=["the next", "the same again", "one is missing", "the node has started anew", "a stranger"],
+    ids=["the next", "the same again", "one is missing", "restarted node", "unknown node"],
 )
 def test_incremental_report_is_accepted_only_in_sequence(
     holders: FileHolders, report: Sequence[Any], taken: bool

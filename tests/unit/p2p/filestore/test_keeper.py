@@ -25,7 +25,7 @@ from tests.unit.p2p.files.trees import kept, written
 HOUR = 3600.0
 
 
-class Box:
+class KeptStore:
     """A store and its keeper, with a fake leader and a manual clock. Files may use up to `room` bytes."""
 
     def __init__(self, folder: Path, *, room: float = 1e9, hours: float = 24) -> None:
@@ -54,97 +54,97 @@ class Box:
 
 
 def test_unneeded_tree_is_deleted_after_the_retention_period(tmp_path: Path) -> None:
-    box = Box(tmp_path)
-    needed, unneeded = box.add("a"), box.add("b")
-    box.needed = {needed}
-    box.later = 23 * HOUR
-    box.settle()
-    assert box.keeper.tidy() == 0
-    box.later = 25 * HOUR
-    box.settle()
-    assert box.keeper.tidy() == 1
-    assert box.roots() == {needed}
-    assert unneeded not in box.roots()
-    assert box.store.used_bytes == 1_000
+    node = KeptStore(tmp_path)
+    needed, unneeded = node.add("a"), node.add("b")
+    node.needed = {needed}
+    node.later = 23 * HOUR
+    node.settle()
+    assert node.keeper.tidy() == 0
+    node.later = 25 * HOUR
+    node.settle()
+    assert node.keeper.tidy() == 1
+    assert node.roots() == {needed}
+    assert unneeded not in node.roots()
+    assert node.store.used_bytes == 1_000
 
 
 def test_recent_tree_is_kept_even_with_zero_retention(tmp_path: Path) -> None:
-    box = Box(tmp_path, room=1_500, hours=0)
-    young = box.add("a")
-    box.settle()
-    assert box.keeper.tidy() == 0
+    node = KeptStore(tmp_path, room=1_500, hours=0)
+    young = node.add("a")
+    node.settle()
+    assert node.keeper.tidy() == 0
     with pytest.raises(OSError, match="within the last hour"):
-        box.keeper.make_room(1_000)
-    assert box.roots() == {young}
+        node.keeper.make_room(1_000)
+    assert node.roots() == {young}
 
 
 def test_nothing_is_deleted_without_a_leader_or_in_its_first_minute(tmp_path: Path) -> None:
-    box = Box(tmp_path, room=1_500)
-    box.add("a")
-    box.later, box.leads = 100 * HOUR, False
+    node = KeptStore(tmp_path, room=1_500)
+    node.add("a")
+    node.later, node.leads = 100 * HOUR, False
     with pytest.raises(Refused):
-        box.keeper.tidy()
+        node.keeper.tidy()
     with pytest.raises(OSError, match="no leader") as refused:
-        box.keeper.make_room(1_000)
+        node.keeper.make_room(1_000)
     assert refused.value.errno == errno.ENOSPC
-    box.leads = True  # undelivered results may still need files
-    assert box.keeper.tidy() == 0
+    node.leads = True  # undelivered results may still need files
+    assert node.keeper.tidy() == 0
     with pytest.raises(OSError, match="not yet known"):
-        box.keeper.make_room(1_000)
-    box.later += SETTLED_SECONDS
-    assert box.keeper.tidy() == 1
+        node.keeper.make_room(1_000)
+    node.later += SETTLED_SECONDS
+    assert node.keeper.tidy() == 1
 
 
 def test_least_recently_used_trees_are_evicted_first(tmp_path: Path) -> None:
-    box = Box(tmp_path, room=4_500)
-    roots = [box.add(name) for name in "abcd"]
-    box.later = YOUNG_SECONDS + 60
-    box.needed = {roots[0]}
-    box.store.touch(roots[1])
-    box.settle()
-    box.keeper.make_room(400)
-    assert box.roots() == set(roots)  # there was enough space
-    box.keeper.make_room(1_000)
-    assert box.roots() == {roots[0], roots[1], roots[3]}
+    node = KeptStore(tmp_path, room=4_500)
+    roots = [node.add(name) for name in "abcd"]
+    node.later = YOUNG_SECONDS + 60
+    node.needed = {roots[0]}
+    node.store.touch(roots[1])
+    node.settle()
+    node.keeper.make_room(400)
+    assert node.roots() == set(roots)  # there was enough space
+    node.keeper.make_room(1_000)
+    assert node.roots() == {roots[0], roots[1], roots[3]}
     with pytest.raises(OSError, match="4\\.5 MB") as refused:
-        box.keeper.make_room(4_500_000)
+        node.keeper.make_room(4_500_000)
     assert refused.value.errno == errno.ENOSPC
     assert "no room for 4.5 MB of files on this node: 3,500 bytes are free" in str(refused.value)
-    assert roots[0] in box.roots()
+    assert roots[0] in node.roots()
 
 
 def test_files_over_their_disk_share_are_evicted_early(tmp_path: Path) -> None:
-    box = Box(tmp_path, room=2_500)
-    roots = [box.add(name) for name in "abc"]
-    box.later = YOUNG_SECONDS + 60
-    box.settle()
-    assert box.keeper.tidy() == 1
-    assert box.roots() == set(roots[1:])
+    node = KeptStore(tmp_path, room=2_500)
+    roots = [node.add(name) for name in "abc"]
+    node.later = YOUNG_SECONDS + 60
+    node.settle()
+    assert node.keeper.tidy() == 1
+    assert node.roots() == set(roots[1:])
 
 
 def test_space_is_reserved_for_transfers_in_progress(tmp_path: Path) -> None:
-    box = Box(tmp_path, room=10_000)
+    node = KeptStore(tmp_path, room=10_000)
     source = written(tmp_path / "source", {"f": b"f" * 6_000, "g": b"g"})
-    arrival = box.store.receive(source.tree)
-    box.keeper.make_room(arrival.missing_bytes)
+    arrival = node.store.receive(source.tree)
+    node.keeper.make_room(arrival.missing_bytes)
     arrival.write(next(number for number in arrival.missing() if arrival.parts[number].length == 1), b"g")
-    box.keeper.make_room(arrival.missing_bytes)  # a resumed transfer is not counted twice
+    node.keeper.make_room(arrival.missing_bytes)  # a resumed transfer is not counted twice
     with pytest.raises(OSError, match="on their way"):
-        box.keeper.make_room(6_001)
+        node.keeper.make_room(6_001)
 
 
 def test_scrub_reads_everything_within_a_week_across_restarts_and_finds_corruption(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(keeper, "READ_BYTES_PER_SECOND", 1e12)
-    box = Box(tmp_path)
-    roots = [box.add(name) for name in "abcdefgh"]
-    bad = box.store.tree(roots[5]).entries[0].object
-    box.store.object_path(bad).chmod(0o644)
-    box.store.object_path(bad).write_bytes(b"F" * 1_000)
+    node = KeptStore(tmp_path)
+    roots = [node.add(name) for name in "abcdefgh"]
+    bad = node.store.tree(roots[5]).entries[0].object
+    node.store.object_path(bad).chmod(0o644)
+    node.store.object_path(bad).write_bytes(b"F" * 1_000)
     read, lost = 0, set[str]()
     for _ in range(8):
-        again = Box(tmp_path)  # a restart
+        again = KeptStore(tmp_path)  # a restart
         again.keeper.tidy()
         read += again.keeper.read_on(7 * 24 * HOUR / 8)
         lost |= again.store.lost
@@ -154,8 +154,8 @@ def test_scrub_reads_everything_within_a_week_across_restarts_and_finds_corrupti
 
 
 async def test_loop_queries_the_leader_and_refetches_corrupt_trees(tmp_path: Path) -> None:
-    box = Box(tmp_path)
-    root = box.add("a")
+    node = KeptStore(tmp_path)
+    root = node.add("a")
     fetched: list[str] = []
 
     async def needed_files(roots: list[str]) -> set[str]:
@@ -166,14 +166,14 @@ async def test_loop_queries_the_leader_and_refetches_corrupt_trees(tmp_path: Pat
 
     files: Any = SimpleNamespace(
         archive=None,
-        store=box.store,
+        store=node.store,
         settings=FileSettings(),
         leader=SimpleNamespace(needed_files=needed_files),
         run=run,
         fetch_soon=fetched.append,
     )
     loop = FileKeeperLoop(files, reserve_bytes=0)
-    box.store.lose([box.store.tree(root).entries[0].object])
+    node.store.lose([node.store.tree(root).entries[0].object])
     async with asyncio.timeout(HUNG):
         await loop.run_once()
         assert fetched == [root]
@@ -190,11 +190,11 @@ async def test_loop_queries_the_leader_and_refetches_corrupt_trees(tmp_path: Pat
 
 
 def test_space_is_lacking_only_if_unneeded_trees_cannot_free_it(tmp_path: Path) -> None:
-    box = Box(tmp_path, room=3_100)
-    box.needed = {box.add(name) for name in "abc"}
-    assert box.keeper.lacking_bytes() == pytest.approx(210, abs=2)
+    node = KeptStore(tmp_path, room=3_100)
+    node.needed = {node.add(name) for name in "abc"}
+    assert node.keeper.lacking_bytes() == pytest.approx(210, abs=2)
     with pytest.raises(OSError, match="no room"):
-        box.keeper.make_room(1_000)
-    assert box.keeper.lacking_bytes() == pytest.approx(900, abs=2)
-    box.needed.pop()
-    assert box.keeper.lacking_bytes() == 0
+        node.keeper.make_room(1_000)
+    assert node.keeper.lacking_bytes() == pytest.approx(900, abs=2)
+    node.needed.pop()
+    assert node.keeper.lacking_bytes() == 0

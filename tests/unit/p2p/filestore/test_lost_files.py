@@ -21,24 +21,24 @@ OUTPUT, INPUT = "d" * 64, "e" * 64
 async def watch(tmp_path: Path) -> AsyncIterator[Watch]:
     """The job `train` has completed with the outputs `OUTPUT`."""
     made = Watch(tmp_path)
-    office = made.office
-    await office.dispatcher.begin_term()
+    leader = made.leader
+    await leader.dispatcher.begin_term()
     for node in made.reports:
         made.has(node)
-    office.submit("train", files=(INPUT,))
-    office.give("train", "n2")
+    leader.submit("train", files=(INPUT,))
+    leader.give("train", "n2")
     done = c.AttemptDone("train", 1, "n2", True, None, None, 0, True, 0, "exit", outputs=Outputs(OUTPUT, 1, 1).packed())
-    office.apply(c.Finish(office.clock.now, (done,)))
+    leader.apply(c.Finish(leader.clock.now, (done,)))
     yield made
-    office.close()
+    leader.close()
 
 
 def survey(watch: Watch, state: str, *roots: str) -> None:
-    watch.office.dispatcher.files.note_survey(dict.fromkeys(roots, Absence(state, ("n2",))), set(), {})
+    watch.leader.dispatcher.files.note_survey(dict.fromkeys(roots, Absence(state, ("n2",))), set(), {})
 
 
 async def warnings(watch: Watch, job: str) -> list[str]:
-    return [one.warning() for one in await missing_of_job(watch.office.dispatcher, job)]
+    return [one.warning() for one in await missing_of_job(watch.leader.dispatcher, job)]
 
 
 async def test_lost_outputs_are_reported_until_the_job_is_retried(watch: Watch) -> None:
@@ -46,8 +46,8 @@ async def test_lost_outputs_are_reported_until_the_job_is_retried(watch: Watch) 
     severity, message = (await watch.look())["files_lost"]
     assert severity == "critical" and message.startswith("files are lost with node n2 (outputs of train)")
     assert await warnings(watch, "train") == ["its outputs are lost with node n2; to run it again: p2pctl retry train"]
-    await watch.office.dispatcher.retry("train", key="")
-    record = await watch.office.dispatcher.ask(lambda reader: reader.job("train"))
+    await watch.leader.dispatcher.retry("train", key="")
+    record = await watch.leader.dispatcher.ask(lambda reader: reader.job("train"))
     assert record is not None and (record["state"], record["outputs"]) == ("pending", [])
     assert await watch.look() == {} and await warnings(watch, "train") == []
 
@@ -55,14 +55,14 @@ async def test_lost_outputs_are_reported_until_the_job_is_retried(watch: Watch) 
 async def test_report_clears_when_the_files_of_the_job_are_deleted(watch: Watch) -> None:
     survey(watch, LOST, OUTPUT)
     assert "files_lost" in await watch.look()
-    watch.office.apply(c.DeleteFiles(watch.office.clock.now, ("train",), "requested by ada"))
+    watch.leader.apply(c.DeleteFiles(watch.leader.clock.now, ("train",), "requested by ada"))
     assert await watch.look() == {} and await warnings(watch, "train") == []
 
 
 async def test_report_clears_when_a_holder_returns(watch: Watch) -> None:
     survey(watch, LOST, OUTPUT)
     assert await watch.look()
-    watch.office.dispatcher.files.note_copy(OUTPUT, "n2")
+    watch.leader.dispatcher.files.note_copy(OUTPUT, "n2")
     assert await watch.look() == {} and await warnings(watch, "train") == []
 
 
@@ -71,28 +71,28 @@ async def test_outputs_on_a_node_that_is_away_are_not_lost(watch: Watch) -> None
     assert await watch.look() == {}
     assert await warnings(watch, "train") == ["its outputs are unavailable: only on node n2, which is away"]
     with pytest.raises(Refused, match="completed"):
-        await watch.office.dispatcher.retry("train", key="")
+        await watch.leader.dispatcher.retry("train", key="")
 
 
 async def test_completed_job_is_not_retried_while_a_voter_is_older(watch: Watch) -> None:
     survey(watch, LOST, OUTPUT)
-    watch.office.dispatcher.level = lambda: c.KEEPING - 1
+    watch.leader.dispatcher.level = lambda: c.KEEPING - 1
     with pytest.raises(Refused, match="upgrade"):
-        await watch.office.dispatcher.retry("train", key="")
+        await watch.leader.dispatcher.retry("train", key="")
 
 
 async def test_lost_inputs_matter_only_to_jobs_that_would_start(watch: Watch) -> None:
     survey(watch, LOST, INPUT)
     assert await watch.look() == {}
-    watch.office.submit("waiting", files=(INPUT,))
+    watch.leader.submit("waiting", files=(INPUT,))
     assert "(working directory or inputs of waiting)" in (await watch.look())["files_lost"][1]
     survey(watch, LOST, INPUT, OUTPUT)
     with pytest.raises(Refused, match="inputs are lost with node n2"):
-        await watch.office.dispatcher.retry("train", key="")
+        await watch.leader.dispatcher.retry("train", key="")
 
 
 async def test_outputs_that_stay_short_of_copies_are_an_alert(watch: Watch) -> None:
-    watch.office.dispatcher.files.note_survey({}, {OUTPUT}, {})
+    watch.leader.dispatcher.files.note_survey({}, {OUTPUT}, {})
     assert await watch.look() == {}
     assert "outputs of train" in (await watch.look(after=3600))["files_few_copies"][1]
 

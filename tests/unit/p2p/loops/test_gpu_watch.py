@@ -34,7 +34,7 @@ from tests.support.patience import HUNG
 GPU = Gpu(uuid="G1", model="NVIDIA A40", memory_mb=46_000, utilization=0.0)
 
 
-class Rooms:
+class FakeDispatcher:
     def __init__(self) -> None:
         self.told: list[WorkerCapacity] = []
 
@@ -52,11 +52,11 @@ class Runner:
         self.stopped.append((job, reason))
 
 
-class Box:
+class GpuNode:
     """A worker that is in sync with its runner, and its GPU watch loop."""
 
     def __init__(self, folder: Path, policy: Any = "warn") -> None:
-        self.bus, self.dispatcher, self.runner = EventBus(), Rooms(), Runner()
+        self.bus, self.dispatcher, self.runner = EventBus(), FakeDispatcher(), Runner()
         self.alerts = AlertBook(self.bus)
         self.reading = Reading(gpus=(GPU,))
         self.place = Allocations("n1", Offer(node="n1", cpus=8), folder, "http://x", 4, gpus=lambda: self.reading)
@@ -87,74 +87,76 @@ def of(job: LocalJob, pid: int, memory_mb: int) -> Holder:
 
 
 @pytest.fixture
-def box(tmp_path: Path) -> Box:
-    return Box(tmp_path)
+def node(tmp_path: Path) -> GpuNode:
+    return GpuNode(tmp_path)
 
 
-async def test_unhealthy_gpu_raises_one_alert_that_clears_on_recovery(box: Box) -> None:
-    box.reading = Reading(gpus=(replace(GPU, why="Xid 79: it has fallen off the bus"),))
+async def test_unhealthy_gpu_raises_one_alert_that_clears_on_recovery(node: GpuNode) -> None:
+    node.reading = Reading(gpus=(replace(GPU, why="Xid 79: it has fallen off the bus"),))
     for _ in range(3):
-        await box.loop.run_once()
-    assert box.standing == {"gpu_unhealthy_G1": "GPU G1 (NVIDIA A40) is not offered: Xid 79: it has fallen off the bus"}
-    box.reading = Reading(gpus=(GPU,))
-    await box.loop.run_once()
-    assert [event.type for _, event in box.bus.tail()] == ["ALERT_RAISED", "ALERT_CLEARED"]
+        await node.loop.run_once()
+    assert node.standing == {
+        "gpu_unhealthy_G1": "GPU G1 (NVIDIA A40) is not offered: Xid 79: it has fallen off the bus"
+    }
+    node.reading = Reading(gpus=(GPU,))
+    await node.loop.run_once()
+    assert [event.type for _, event in node.bus.tail()] == ["ALERT_RAISED", "ALERT_CLEARED"]
 
 
-async def test_hung_nvml_raises_one_alert_for_all_gpus(box: Box) -> None:
-    box.reading = Reading(gpus=(GPU,)).all_unhealthy("NVML has not responded for over 10 s")
-    await box.loop.run_once()
-    assert list(box.standing) == ["gpu_error"]
+async def test_hung_nvml_raises_one_alert_for_all_gpus(node: GpuNode) -> None:
+    node.reading = Reading(gpus=(GPU,)).all_unhealthy("NVML has not responded for over 10 s")
+    await node.loop.run_once()
+    assert list(node.standing) == ["gpu_error"]
 
 
-async def test_loop_reports_nothing_before_the_first_sample(box: Box) -> None:
-    box.reading = Reading(sampled=False)
-    await box.loop.run_once()
-    assert (box.standing, box.dispatcher.told) == ({}, [])
+async def test_loop_reports_nothing_before_the_first_sample(node: GpuNode) -> None:
+    node.reading = Reading(sampled=False)
+    await node.loop.run_once()
+    assert (node.standing, node.dispatcher.told) == ({}, [])
 
 
-async def test_leader_is_notified_when_free_capacity_changes(box: Box) -> None:
+async def test_leader_is_notified_when_free_capacity_changes(node: GpuNode) -> None:
     for _ in range(3):
-        await box.loop.run_once()
-    assert [room.free.gpus[0].memory_free_mb for room in box.dispatcher.told] == [46_000]
-    box.reading = Reading(gpus=(replace(GPU, used_mb=100, utilization=99.0),))
-    await box.loop.run_once()
-    assert len(box.dispatcher.told) == 1, "small changes are not reported"
-    box.reading = Reading(gpus=(replace(GPU, used_mb=20_000),))
-    await box.loop.run_once()
-    assert [room.free.gpus[0].memory_free_mb for room in box.dispatcher.told] == [46_000, 26_000]
-    box.reading = Reading(gpus=(replace(GPU, used_mb=20_000, why="Xid 79"),))
-    await box.loop.run_once()
-    assert not box.dispatcher.told[-1].free.gpus[0].healthy
+        await node.loop.run_once()
+    assert [room.free.gpus[0].memory_free_mb for room in node.dispatcher.told] == [46_000]
+    node.reading = Reading(gpus=(replace(GPU, used_mb=100, utilization=99.0),))
+    await node.loop.run_once()
+    assert len(node.dispatcher.told) == 1, "small changes are not reported"
+    node.reading = Reading(gpus=(replace(GPU, used_mb=20_000),))
+    await node.loop.run_once()
+    assert [room.free.gpus[0].memory_free_mb for room in node.dispatcher.told] == [46_000, 26_000]
+    node.reading = Reading(gpus=(replace(GPU, used_mb=20_000, why="Xid 79"),))
+    await node.loop.run_once()
+    assert not node.dispatcher.told[-1].free.gpus[0].healthy
 
 
-async def test_gpu_memory_alert_is_active_while_a_job_exceeds_its_grant(box: Box) -> None:
-    job = box.job("greedy", gpu_share=0.5)
-    box.hold(of(job, 7, 12_000))
-    await box.loop.run_once()
-    assert "it used 12000 MB of GPU G1, and was granted 10000 MB" in box.standing["gpu_memory_greedy.1"]
-    assert box.runner.stopped == []
-    box.hold(of(job, 7, 9_000))
-    await box.loop.run_once()
-    assert box.standing == {}
+async def test_gpu_memory_alert_is_active_while_a_job_exceeds_its_grant(node: GpuNode) -> None:
+    job = node.job("greedy", gpu_share=0.5)
+    node.hold(of(job, 7, 12_000))
+    await node.loop.run_once()
+    assert "it used 12000 MB of GPU G1, and was granted 10000 MB" in node.standing["gpu_memory_greedy.1"]
+    assert node.runner.stopped == []
+    node.hold(of(job, 7, 9_000))
+    await node.loop.run_once()
+    assert node.standing == {}
 
 
 async def test_kill_policy_stops_the_attempt_once_with_the_reason(tmp_path: Path) -> None:
-    box = Box(tmp_path, policy="kill")
-    job = box.job("greedy", gpu_share=0.5)
-    box.job("modest", gpu_share=0.5)
-    box.hold(of(job, 7, 12_000))
+    node = GpuNode(tmp_path, policy="kill")
+    job = node.job("greedy", gpu_share=0.5)
+    node.job("modest", gpu_share=0.5)
+    node.hold(of(job, 7, 12_000))
     for _ in range(3):
-        await box.loop.run_once()
-    assert box.runner.stopped == [("greedy", "gpu_memory")]
+        await node.loop.run_once()
+    assert node.runner.stopped == [("greedy", "gpu_memory")]
     report = AttemptReport(job="greedy", attempt=1, state="exited", started_ms=1, signal=15, reason="gpu_memory",
                            error="gpu_memory: killed by SIGTERM")  # fmt: skip
-    done = result_of(box.place, report, job)
+    done = result_of(node.place, report, job)
     assert done.error is not None
     assert done.error.startswith("gpu_memory: killed by SIGTERM: it used 12000 MB of GPU G1")
     assert (done.ok, done.cause, done.retryable) == (False, "gpu_memory", True)
     by_itself = report._replace(reason="exit", exit_code=0, signal=None, error=None)
-    assert result_of(box.place, by_itself, job).error is None
+    assert result_of(node.place, by_itself, job).error is None
 
 
 # -- leftover processes of finished jobs -------------------------------------------------------------------------------
@@ -191,8 +193,8 @@ def processes(monkeypatch: pytest.MonkeyPatch) -> Iterator[Processes]:
         process.communicate()
 
 
-def marks(box: Box, job: str, attempt: int = 1, folder: Path | None = None) -> dict[str, str]:
-    where = (folder or box.place.folder) / f"{job}.{attempt}"
+def marks(node: GpuNode, job: str, attempt: int = 1, folder: Path | None = None) -> dict[str, str]:
+    where = (folder or node.place.folder) / f"{job}.{attempt}"
     return {"P2P_JOB_ID": job, "P2P_ATTEMPT": str(attempt), "P2P_JOB_DIR": str(where)}
 
 
@@ -200,78 +202,80 @@ def holding(process: subprocess.Popen[bytes]) -> Holder:
     return Holder(process.pid, 1_000, None, identify(process.pid))
 
 
-async def turns(box: Box, until: Any) -> None:
+async def turns(node: GpuNode, until: Any) -> None:
     async with asyncio.timeout(HUNG):
         while not until():
-            await box.loop.run_once()
+            await node.loop.run_once()
             await asyncio.sleep(0.02)
 
 
 async def test_leftovers_are_killed_and_foreign_processes_are_not(
-    box: Box, processes: Processes, tmp_path: Path
+    node: GpuNode, processes: Processes, tmp_path: Path
 ) -> None:
-    mild = processes.start(MILD, **marks(box, "gone"))
-    stubborn = processes.start(STUBBORN, **marks(box, "gone", 2))
-    elsewhere = processes.start(MILD, **marks(box, "gone", folder=tmp_path / "another-node/jobs"))
+    mild = processes.start(MILD, **marks(node, "gone"))
+    stubborn = processes.start(STUBBORN, **marks(node, "gone", 2))
+    elsewhere = processes.start(MILD, **marks(node, "gone", folder=tmp_path / "another-node/jobs"))
     stranger = processes.start(MILD)
-    running = box.job("running")
-    own = processes.start(MILD, **marks(box, "running"))
+    running = node.job("running")
+    own = processes.start(MILD, **marks(node, "running"))
     spared = [elsewhere, stranger, own]
-    box.hold(*map(holding, [mild, stubborn, *spared]))
+    node.hold(*map(holding, [mild, stubborn, *spared]))
     seen: set[str] = set()
 
     def both_gone() -> bool:
-        seen.update(box.standing)
+        seen.update(node.standing)
         return mild.poll() is not None and stubborn.poll() is not None
 
-    await turns(box, both_gone)
+    await turns(node, both_gone)
     assert (mild.returncode, stubborn.returncode) == (-signal.SIGTERM, -signal.SIGKILL)
     assert seen == {"gpu_leftovers"}
     assert [process.poll() for process in spared] == [None] * 3
-    assert box.loop.stats["leftovers_ended"] == 2
+    assert node.loop.stats["leftovers_ended"] == 2
     assert not running.ended
-    box.hold(*map(holding, spared))
-    await box.loop.run_once()
-    assert box.standing == {}
+    node.hold(*map(holding, spared))
+    await node.loop.run_once()
+    assert node.standing == {}
 
 
-async def test_nothing_is_killed_before_the_worker_is_in_sync_with_the_runner(box: Box, processes: Processes) -> None:
+async def test_nothing_is_killed_before_the_worker_is_in_sync_with_the_runner(
+    node: GpuNode, processes: Processes
+) -> None:
     """After a restart there are no allocations until the runner reports, so every running job looks finished."""
-    process = processes.start(MILD, **marks(box, "runs-from-before"))
-    box.hold(holding(process))
-    box.worker._synced = False
+    process = processes.start(MILD, **marks(node, "runs-from-before"))
+    node.hold(holding(process))
+    node.worker._synced = False
     for _ in range(10):
-        await box.loop.run_once()
+        await node.loop.run_once()
         await asyncio.sleep(0.02)
     assert process.poll() is None
-    box.worker._synced = True
-    await turns(box, lambda: process.poll() is not None)
+    node.worker._synced = True
+    await turns(node, lambda: process.poll() is not None)
 
 
-async def test_reused_pid_is_not_signalled(box: Box, processes: Processes) -> None:
-    process = processes.start(MILD, **marks(box, "gone"))
+async def test_reused_pid_is_not_signalled(node: GpuNode, processes: Processes) -> None:
+    process = processes.start(MILD, **marks(node, "gone"))
     held = holding(process)
     assert held.process is not None
-    box.hold(held._replace(process=held.process._replace(start=held.process.start - 1)))
+    node.hold(held._replace(process=held.process._replace(start=held.process.start - 1)))
     for _ in range(20):
-        await box.loop.run_once()
+        await node.loop.run_once()
         await asyncio.sleep(0.02)
     assert process.poll() is None
-    assert box.loop.stats["leftovers_ended"] == 0
+    assert node.loop.stats["leftovers_ended"] == 0
 
 
 # -- cancellation ------------------------------------------------------------------------------------------------------
 
 
-async def test_loop_survives_repeated_starts_and_cancellations(box: Box) -> None:
+async def test_loop_survives_repeated_starts_and_cancellations(node: GpuNode) -> None:
     for _ in range(30):
-        task = asyncio.create_task(box.loop.run())
+        task = asyncio.create_task(node.loop.run())
         await asyncio.sleep(0)
-        box.loop.poke()
+        node.loop.poke()
         await asyncio.sleep(0)
         task.cancel()
         assert (await asyncio.wait([task], timeout=HUNG))[0]
-    assert not box.loop.is_running
+    assert not node.loop.is_running
 
 
 # -- job activity ------------------------------------------------------------------------------------------------------
@@ -285,18 +289,20 @@ def sample(cpu_seconds: float, output: int = 0) -> ActivitySample:
 
 @pytest.mark.parametrize(
     ("use", "busy"), [(None, True), (0.0, False), (4.9, False), (5.0, True), (97.0, True)],
-    ids=["cannot be told", "idle", "as good as idle", "works", "works hard"],
+    ids=["unknown", "idle", "nearly idle", "works", "works hard"],
 )  # fmt: skip
-async def test_gpu_job_is_busy_if_its_gpus_are(box: Box, use: float | None, busy: bool) -> None:
-    job = box.job("j")
-    box.reading = Reading(gpus=(replace(GPU, utilization=use),))
-    told = gpu_use_of(box.place)
+async def test_gpu_job_is_busy_if_its_gpus_are(node: GpuNode, use: float | None, busy: bool) -> None:
+    job = node.job("j")
+    node.reading = Reading(gpus=(replace(GPU, utilization=use),))
+    told = gpu_use_of(node.place)
     assert activity_of(job, sample(0), None, told.get(job.key)).busy is busy
     assert activity_of(job, None, None, told.get(job.key)).busy is busy
 
 
-async def test_gpu_job_that_spins_on_one_core_counts_as_inactive(box: Box, monkeypatch: pytest.MonkeyPatch) -> None:
-    job = box.job("j")
+async def test_gpu_job_that_spins_on_one_core_counts_as_inactive(
+    node: GpuNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    job = node.job("j")
     at = [100.0]
     monkeypatch.setattr(activity.time, "monotonic", lambda: at[0])
     told = []
@@ -307,7 +313,7 @@ async def test_gpu_job_that_spins_on_one_core_counts_as_inactive(box: Box, monke
     assert activity_of(job, sample(55.0), None, 0.0).cpu_seconds > 30, "many busy cores count as activity"
 
 
-async def test_job_without_gpus_is_judged_by_its_cpu_time(box: Box) -> None:
-    job = box.place.add({"id": "j", "attempt": 1, "requires": {}})
+async def test_job_without_gpus_is_judged_by_its_cpu_time(node: GpuNode) -> None:
+    job = node.place.add({"id": "j", "attempt": 1, "requires": {}})
     signs = activity_of(job, sample(3.5, output=7), None, None)
     assert (signs.busy, signs.cpu_seconds, signs.output_bytes) == (False, 3.5, 7)

@@ -8,7 +8,7 @@ from config.settings import QueueSettings
 from p2p.loops.queue_maintenance import IDLE_SECONDS, WAITING_SECONDS, QueueMaintenanceLoop
 
 
-class FakeDesk:
+class FakeDispatcher:
     leads, anything_waits = True, False
     on_waiting: Callable[[], None]
 
@@ -36,27 +36,27 @@ class FakeDesk:
 
 
 async def test_loop_runs_frequently_only_while_jobs_wait() -> None:
-    desk = FakeDesk()
-    loop = QueueMaintenanceLoop(desk, QueueSettings())  # type: ignore[arg-type]
+    dispatcher = FakeDispatcher()
+    loop = QueueMaintenanceLoop(dispatcher, QueueSettings())  # type: ignore[arg-type]
     await loop.run_once()
     assert loop.interval_seconds == IDLE_SECONDS
-    desk.on_waiting()
+    dispatcher.on_waiting()
     assert loop._poke.is_set()  # a job that just failed may be due before the next iteration
     loop._poke.clear()
-    desk.anything_waits = True
+    dispatcher.anything_waits = True
     await loop.run_once()
-    desk.on_waiting()
+    dispatcher.on_waiting()
     assert not loop._poke.is_set()  # the next iteration is soon, so further failures do not wake the loop
     assert loop.interval_seconds == WAITING_SECONDS
-    assert desk.ticks == 1, "about one tick per second, whatever the interval"
+    assert dispatcher.ticks == 1, "about one tick per second, whatever the interval"
     assert loop.stats == {"jobs_woken": 6, "workers_forgotten": 1, "jobs_pruned": 2}
-    desk.anything_waits = False
+    dispatcher.anything_waits = False
     await loop.run_once()
     assert loop.interval_seconds == IDLE_SECONDS
 
 
 async def test_follower_does_no_maintenance() -> None:
-    desk = FakeDesk()
-    desk.leads = False
-    await QueueMaintenanceLoop(desk, QueueSettings()).run_once()  # type: ignore[arg-type]
-    assert desk.looks == desk.ticks == 0
+    dispatcher = FakeDispatcher()
+    dispatcher.leads = False
+    await QueueMaintenanceLoop(dispatcher, QueueSettings()).run_once()  # type: ignore[arg-type]
+    assert dispatcher.looks == dispatcher.ticks == 0

@@ -15,30 +15,30 @@ from tests.unit.coordination.leader.test_new_leader import LEASE
 
 
 @pytest.fixture
-async def office(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
+async def leader(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
     """A leader with one job on a worker that has just sent a heartbeat."""
-    office = LeaderWithWorkers(str(tmp_path / "state.db"))
-    await office.dispatcher.begin_term()
-    office.give("a", "w")
-    yield office
-    office.close()
+    leader = LeaderWithWorkers(str(tmp_path / "state.db"))
+    await leader.dispatcher.begin_term()
+    leader.give("a", "w")
+    yield leader
+    leader.close()
 
 
-async def test_leader_that_was_frozen_reaps_no_jobs(office: LeaderWithWorkers) -> None:
+async def test_leader_that_was_frozen_reaps_no_jobs(leader: LeaderWithWorkers) -> None:
     """Its workers sent heartbeats that it could not receive."""
-    reaper = JobReaperLoop(office.dispatcher)
+    reaper = JobReaperLoop(leader.dispatcher)
     await reaper.turn()
-    office.clock.advance(2 * LEASE)
+    leader.clock.advance(2 * LEASE)
     await reaper.turn()
     assert reaper.stats["jobs_reaped"] == 0
 
 
-async def test_a_worker_that_is_silent_for_a_lease_loses_its_job(office: LeaderWithWorkers) -> None:
-    reaper = JobReaperLoop(office.dispatcher)
+async def test_a_worker_that_is_silent_for_a_lease_loses_its_job(leader: LeaderWithWorkers) -> None:
+    reaper = JobReaperLoop(leader.dispatcher)
     for _ in range(LEASE // 5_000):
         assert reaper.stats["jobs_reaped"] == 0
         await reaper.turn()
-        office.clock.advance(5_000)
+        leader.clock.advance(5_000)
     await reaper.turn()
     assert reaper.stats["jobs_reaped"] == 1
 
@@ -46,19 +46,19 @@ async def test_a_worker_that_is_silent_for_a_lease_loses_its_job(office: LeaderW
 @pytest.mark.parametrize("then", ["the same leader", "another leader"])
 @pytest.mark.parametrize(("limit", "reaped"), [({"timeout_seconds": 6 * 3_600}, 0), ({}, 1)], ids=["own limit", "none"])
 async def test_inactive_job_with_a_time_limit_is_not_reaped(
-    office: LeaderWithWorkers, limit: dict[str, float], reaped: int, then: str
+    leader: LeaderWithWorkers, limit: dict[str, float], reaped: int, then: str
 ) -> None:
     """It may be waiting for a licence or another machine. Only jobs without a limit are reaped for inactivity."""
     body = {"command": ["sleep", "20000"], **limit}
-    (job,) = (await office.dispatcher.submit([body], batch=False, key="", digest=""))["ids"]
-    office.add_workers("v")
-    await office.dispatcher.claim("v", wait_seconds=0)
-    silent = [Beat(ActivityReport(job, 1, cpu_seconds=0.0, output_bytes=0), office.clock.now)]
-    await office.dispatcher.heartbeat("v", silent, first=False)
+    (job,) = (await leader.dispatcher.submit([body], batch=False, key="", digest=""))["ids"]
+    leader.add_workers("v")
+    await leader.dispatcher.claim("v", wait_seconds=0)
+    silent = [Beat(ActivityReport(job, 1, cpu_seconds=0.0, output_bytes=0), leader.clock.now)]
+    await leader.dispatcher.heartbeat("v", silent, first=False)
     if then == "another leader":
-        await office.dispatcher.begin_term()
+        await leader.dispatcher.begin_term()
     for _ in range(2):
-        office.clock.advance(3_700_000)
-        await office.dispatcher.heartbeat("v", silent, first=False)
-    verdicts = JobReaperLoop(office.dispatcher).verdicts()
+        leader.clock.advance(3_700_000)
+        await leader.dispatcher.heartbeat("v", silent, first=False)
+    verdicts = JobReaperLoop(leader.dispatcher).verdicts()
     assert [verdict.cause for verdict in verdicts if verdict.lease.job == job] == ["no_sign_of_life"] * reaped

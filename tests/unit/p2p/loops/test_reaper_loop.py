@@ -13,7 +13,7 @@ from p2p.loops import job_reaper as reaper_module
 from p2p.loops.job_reaper import JobReaperConfig, JobReaperLoop
 
 
-class FakeDesk:
+class FakeDispatcher:
     leads = True
 
     def __init__(self) -> None:
@@ -42,72 +42,72 @@ class FakeDesk:
         )  # fmt: skip
 
 
-def reaper(desk: FakeDesk, **config: Any) -> JobReaperLoop:
-    return JobReaperLoop(desk, JobReaperConfig(**config))  # type: ignore[arg-type]
+def reaper(dispatcher: FakeDispatcher, **config: Any) -> JobReaperLoop:
+    return JobReaperLoop(dispatcher, JobReaperConfig(**config))  # type: ignore[arg-type]
 
 
 async def test_attempts_of_a_silent_worker_are_reaped_after_a_lease() -> None:
-    desk = FakeDesk()
-    loop = reaper(desk)
-    desk.hold("j")
+    dispatcher = FakeDispatcher()
+    loop = reaper(dispatcher)
+    dispatcher.hold("j")
     for _ in range(6):
         await loop.run_once()
-        assert desk.expired == []
-        desk.mono += 5_000
+        assert dispatcher.expired == []
+        dispatcher.mono += 5_000
     await loop.run_once()
-    assert desk.expired == ["j"]
+    assert dispatcher.expired == ["j"]
     assert loop.stats["jobs_reaped"] == 1
 
 
 async def test_inactive_attempt_is_inspected_before_it_is_reaped(monkeypatch: pytest.MonkeyPatch) -> None:
     """It is spared if it becomes active meanwhile. An unresponsive node causes only a short delay."""
     monkeypatch.setattr(reaper_module, "LOOK_SECONDS", 0.01)
-    desk = FakeDesk()
-    loop, looked = reaper(desk, stuck_job_threshold_seconds=20), []
+    dispatcher = FakeDispatcher()
+    loop, looked = reaper(dispatcher, stuck_job_threshold_seconds=20), []
     for job in ("silent", "wakes", "unreachable"):
-        desk.hold(job)
-    desk.mono += 20_000
-    for lease in desk.leases.by_job.values():
-        lease.renewed_at = desk.mono
+        dispatcher.hold(job)
+    dispatcher.mono += 20_000
+    for lease in dispatcher.leases.by_job.values():
+        lease.renewed_at = dispatcher.mono
 
     async def look(lease: Lease) -> None:
-        looked.append((lease.job, list(desk.expired)))
+        looked.append((lease.job, list(dispatcher.expired)))
         if lease.job == "wakes":
-            lease.alive_at = desk.mono
+            lease.alive_at = dispatcher.mono
         if lease.job == "unreachable":
             await asyncio.Event().wait()
 
     loop.last_look = look
     await loop.run_once()
     assert looked == [("silent", []), ("unreachable", []), ("wakes", [])]
-    assert desk.expired == ["silent", "unreachable"]
+    assert dispatcher.expired == ["silent", "unreachable"]
 
 
 async def test_a_node_that_was_frozen_does_not_reap_its_healthy_jobs_when_it_wakes() -> None:
-    desk = FakeDesk()
-    loop = reaper(desk)
-    desk.hold("j")
+    dispatcher = FakeDispatcher()
+    loop = reaper(dispatcher)
+    dispatcher.hold("j")
     await loop.run_once()
-    desk.mono += 3_600_000
+    dispatcher.mono += 3_600_000
     await loop.run_once()
-    assert desk.expired == [], "the leader was paused, not the worker"
+    assert dispatcher.expired == [], "the leader was paused, not the worker"
     for _ in range(6):
-        desk.mono += 5_000
+        dispatcher.mono += 5_000
         await loop.run_once()
-    assert desk.expired == ["j"], "a lease later silence counts again"
+    assert dispatcher.expired == ["j"], "a lease later silence counts again"
 
 
 async def test_full_batch_triggers_the_next_cycle_immediately() -> None:
-    desk = FakeDesk()
-    loop = reaper(desk, max_jobs_to_reap_per_cycle=2)
+    dispatcher = FakeDispatcher()
+    loop = reaper(dispatcher, max_jobs_to_reap_per_cycle=2)
     for n in range(3):
-        desk.hold(f"j{n}")
-    desk.mono += 30_000
+        dispatcher.hold(f"j{n}")
+    dispatcher.mono += 30_000
     await loop.run_once()
-    assert desk.expired == ["j0", "j1"]
+    assert dispatcher.expired == ["j0", "j1"]
     assert loop._poke.is_set()
     await loop.run_once()
-    assert desk.expired == ["j0", "j1", "j2"]
+    assert dispatcher.expired == ["j0", "j1", "j2"]
 
 
 @pytest.mark.parametrize("value", [-1, 0, float("nan"), float("inf"), "5", None, True])

@@ -29,7 +29,7 @@ from tests.support.patience import HUNG
 
 
 class FakeRunner:
-    """Records requests. `lose` drops the connection, and each call named in `deaf` fails once as if disconnected."""
+    """Records requests. `lose` drops the connection, and each of `failing_calls` fails once as if disconnected."""
 
     runner_version = VERSION
     start_fields = frozenset(StartSpec._fields)
@@ -41,7 +41,7 @@ class FakeRunner:
         self.started: list[Key] = []
         self.stopped: list[Key] = []
         self.acked: list[Key] = []
-        self.deaf: set[str] = set()
+        self.failing_calls: set[str] = set()
         self.connected = False
         self.connections = 0
 
@@ -51,8 +51,8 @@ class FakeRunner:
         return self.known
 
     def _check(self, what: str) -> None:
-        if what in self.deaf:
-            self.deaf.discard(what)
+        if what in self.failing_calls:
+            self.failing_calls.discard(what)
             raise RunnerUnavailable(f"lost while asked to {what}")
 
     async def start(self, specs: list[StartSpec]) -> None:
@@ -86,7 +86,7 @@ class FakeRunner:
         self._loop._on_report(list(reports))
 
 
-class FakeDesk:
+class FakeDispatcher:
     """A fake dispatcher with scripted responses."""
 
     def __init__(self) -> None:
@@ -99,7 +99,7 @@ class FakeDesk:
         self.describing.set()
         self.finish_errors: list[Exception] = []
         self.leaves: list[float] = []
-        self.nobody_leads = False
+        self.has_no_leader = False
         self.room: WorkerCapacity | None = None
 
     def update_capacity(self, room: WorkerCapacity) -> None:
@@ -132,7 +132,7 @@ class FakeDesk:
 
     async def leave(self, worker: str, seconds: float) -> None:
         self.leaves.append(seconds)
-        if self.nobody_leads:
+        if self.has_no_leader:
             raise Refused(503, "nobody is known to lead; nothing was done")
 
     def give(self, job: str, attempt: int = 1) -> None:
@@ -145,7 +145,7 @@ class FakeDesk:
 
 class Worker:
     def __init__(self, folder: Path) -> None:
-        self.dispatcher = FakeDesk()
+        self.dispatcher = FakeDispatcher()
         place = Allocations("n1", Offer(node="n1", cpus=64), folder, "http://127.0.0.1:1", 64)
         self.loop = WorkerPullLoop(
             self.dispatcher, place, folder, WorkerSettings(), heartbeat_seconds=3_600, lease_seconds=30
@@ -245,7 +245,7 @@ async def test_job_that_finishes_during_adoption_is_reported(worker: Worker) -> 
 
 
 async def test_a_job_the_runner_never_got_is_started_over_the_next_connection(worker: Worker) -> None:
-    worker.runner.deaf = {"start"}
+    worker.runner.failing_calls = {"start"}
     worker.dispatcher.give("a")
     await worker.until(lambda: worker.runner.connections == 2)
     await worker.until(lambda: worker.runner.started == [("a", 1)])
@@ -271,7 +271,7 @@ async def test_result_is_acknowledged_to_the_runner_only_after_the_leader_accept
 
 async def test_result_is_reported_again_if_its_acknowledgement_is_lost(worker: Worker) -> None:
     await worker.holds("a")
-    worker.runner.deaf = {"ack"}
+    worker.runner.failing_calls = {"ack"}
     worker.runner.known = [ended("a")]
     worker.runner.report(ended("a"))
     await worker.until(lambda: worker.runner.acked)
@@ -307,7 +307,7 @@ async def test_result_from_before_a_restart_is_reported(worker: Worker) -> None:
 async def test_kill_lost_with_its_connection_is_repeated(worker: Worker) -> None:
     await worker.holds("a")
     worker.runner.known = [running("a")]
-    worker.runner.deaf = {"stop"}
+    worker.runner.failing_calls = {"stop"}
     worker.dispatcher.stale = [AttemptId("a", 1)]
     worker.dispatcher.claims.put_nowait(([], [Notice("a", 1)]))
     await worker.until(lambda: worker.runner.stopped == [("a", 1)])
@@ -499,7 +499,7 @@ def test_progress_file_that_stays_unreadable_is_reported(tmp_path: Path) -> None
 async def test_leaving_node_stops_its_jobs_in_time_without_a_leader(worker: Worker) -> None:
     """The machine is reclaimed regardless, and the grace period lets a job save its work."""
     await worker.holds("a")
-    worker.dispatcher.nobody_leads = True
+    worker.dispatcher.has_no_leader = True
     leaving = asyncio.create_task(worker.loop.leave(10))  # less than the grace of 30 s
     await worker.until(lambda: worker.runner.stopped == [("a", 1)])
     assert worker.runner.last_grace_seconds <= 7, "time remains to copy the last snapshot"
@@ -509,12 +509,12 @@ async def test_leaving_node_stops_its_jobs_in_time_without_a_leader(worker: Work
 
 
 async def test_late_leader_is_sent_the_remaining_time(worker: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
-    worker.dispatcher.nobody_leads = True
+    worker.dispatcher.has_no_leader = True
     leaving = asyncio.create_task(worker.loop.leave(100))
     await worker.until(lambda: worker.dispatcher.leaves)
     clock = time.monotonic
     monkeypatch.setattr(time, "monotonic", lambda: clock() + 60)
-    worker.dispatcher.nobody_leads = False
+    worker.dispatcher.has_no_leader = False
     await worker.until(leaving.done)
     assert worker.dispatcher.leaves[0] > 90
     assert 30 < worker.dispatcher.leaves[-1] < 40

@@ -176,7 +176,7 @@ def test_events_are_counted_by_type_kind_and_cause() -> None:
 # -- the endpoint ------------------------------------------------------------------------------------------------------
 
 
-class Bare:
+class FakeNode:
     """The minimum of a node that `Exposition` needs. Each test supplies the collectors."""
 
     def __init__(self, *, votes: bool = True) -> None:
@@ -213,7 +213,7 @@ async def test_failing_collector_is_omitted_entirely_and_counted(only: dict[str,
 
     only["desk"] = half
     only["http"] = lambda parts, page: page.add("p2p_event_listeners", 2)
-    page = Exposition(Bare(votes=False))  # type: ignore[arg-type]
+    page = Exposition(FakeNode(votes=False))  # type: ignore[arg-type]
     for n in (1, 2):
         told = await values(page)
         assert "p2p_leases" not in told and told["p2p_event_listeners"] == 2
@@ -222,23 +222,23 @@ async def test_failing_collector_is_omitted_entirely_and_counted(only: dict[str,
 
 async def test_busy_reader_omits_only_the_queue_metrics(only: dict[str, Any]) -> None:
     only["http"] = lambda parts, page: page.add("p2p_event_listeners", 2)
-    bare = Bare()
-    told = await values(Exposition(bare))  # type: ignore[arg-type]
+    node = FakeNode()
+    told = await values(Exposition(node))  # type: ignore[arg-type]
     assert told["p2p_event_listeners"] == 2 and told["p2p_scrape_errors_totalqueue"] == 1
     assert "process_open_fds" in told and not any(name.startswith("p2p_jobs") for name in told)
-    assert bare.asked[0].cancelled(), "an abandoned query must not run later"
+    assert node.asked[0].cancelled(), "an abandoned query must not run later"
 
 
 async def test_non_voter_has_no_queue_metrics(only: dict[str, Any]) -> None:
-    bare = Bare(votes=False)
-    told = await values(Exposition(bare))  # type: ignore[arg-type]
-    assert not bare.asked and told["p2p_scrape_errors_totalqueue"] == 0
+    node = FakeNode(votes=False)
+    told = await values(Exposition(node))  # type: ignore[arg-type]
+    assert not node.asked and told["p2p_scrape_errors_totalqueue"] == 0
 
 
 async def test_concurrent_scrapes_share_one_response(only: dict[str, Any]) -> None:
     made = []
     only["http"] = lambda parts, page: made.append(page)
-    page = Exposition(Bare(votes=False))  # type: ignore[arg-type]
+    page = Exposition(FakeNode(votes=False))  # type: ignore[arg-type]
     plain = await asyncio.gather(*(page.page() for _ in range(50)))
     assert len(made) == 1 and len(set(plain)) == 1
     await page.page()
@@ -246,8 +246,8 @@ async def test_concurrent_scrapes_share_one_response(only: dict[str, Any]) -> No
 
 
 async def test_cancelled_scrape_does_not_affect_the_others(only: dict[str, Any]) -> None:
-    bare = Bare()
-    page = Exposition(bare)  # type: ignore[arg-type]
+    node = FakeNode()
+    page = Exposition(node)  # type: ignore[arg-type]
     first, second = asyncio.create_task(page.page()), asyncio.create_task(page.page())
     await asyncio.sleep(0)
     first.cancel()
@@ -256,7 +256,7 @@ async def test_cancelled_scrape_does_not_affect_the_others(only: dict[str, Any])
 
 async def test_stop_cancels_a_scrape_in_progress(only: dict[str, Any], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(exposition, "QUEUE_SECONDS", 60.0)
-    page = Exposition(Bare())  # type: ignore[arg-type]
+    page = Exposition(FakeNode())  # type: ignore[arg-type]
     asking = asyncio.create_task(page.page())
     await asyncio.sleep(0)
     async with asyncio.timeout(HUNG):

@@ -20,7 +20,7 @@ def runs(*, worker: Any, takes_jobs: bool = True) -> bool | None:
     return NodeStatus.attempt_runs(node, "job", 1)
 
 
-@pytest.mark.parametrize("restored", [None, False], ids=["no workplace yet", "the runner was not asked yet"])
+@pytest.mark.parametrize("restored", [None, False], ids=["no worker yet", "runner not queried yet"])
 def test_starting_node_reports_that_it_does_not_know_what_it_runs(restored: bool | None) -> None:
     """A client that follows a log would take False to mean that the job has finished."""
     workplace = SimpleNamespace(jobs={})

@@ -26,7 +26,7 @@ LIMIT = 10_000
         ('{"loss": NaN, "best": -Infinity}', {"loss": None, "best": None}),
         ("[" * 60 + "]" * 60, json.loads("[" * 60 + "]" * 60)),
     ],
-    ids=["an object", "what Python writes for not a number", "as deep as it may be"],
+    ids=["an object", "NaN and Infinity", "as deep as it may be"],
 )
 def test_a_jobs_file_is_read_as_json(tmp_path: Path, text: str, value: object) -> None:
     path = tmp_path / "result.json"

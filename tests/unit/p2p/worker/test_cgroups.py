@@ -56,7 +56,7 @@ CASES: dict[str, tuple[str, list[str], dict[str, str], Limits]] = {
         {"memory/a/memory.limit_in_bytes": "700000000", "unified/b/cpu.max": "100000 100000"},
         Limits(1.0, 700_000_000),
     ),
-    "the group is not to be seen here": ("0::/../elsewhere\n", [V2], {"cpu.max": "400000 100000"}, Limits(4.0, None)),
+    "the group is not visible": ("0::/../elsewhere\n", [V2], {"cpu.max": "400000 100000"}, Limits(4.0, None)),
     "nonsense in the files": ("0::/a\n", [V2], {"a/cpu.max": "?", "a/memory.max": ""}, Limits()),
 }  # fmt: skip
 
@@ -78,7 +78,7 @@ def test_limits_of_this_machine_can_be_read() -> None:
 
 STAT = "anon 500\nfile 700\ninactive_file 300\ntotal_inactive_file 250"
 USED: dict[str, tuple[str, list[str], dict[str, str], Memory | None]] = {
-    "v2: of the tightest group, without what the kernel would give up": (
+    "v2: the tightest group, without reclaimable memory": (
         "0::/pod/p2p\n", [V2],
         {"pod/p2p/memory.max": "9000", "pod/p2p/memory.current": "1", "pod/p2p/memory.stat": STAT,
          "pod/memory.max": "2000", "pod/memory.current": "1200", "pod/memory.stat": STAT},
@@ -91,7 +91,7 @@ USED: dict[str, tuple[str, list[str], dict[str, str], Memory | None]] = {
         Memory(5000, 1000),
     ),
     "no limit": ("0::/a\n", [V2], {"a/memory.max": "max", "a/memory.current": "5", "a/memory.stat": STAT}, None),
-    "nothing told": ("0::/a\n", [V2], {"a/memory.max": "700"}, None),
+    "usage missing": ("0::/a\n", [V2], {"a/memory.max": "700"}, None),
     "nonsense": ("0::/a\n", [V2], {"a/memory.max": "7", "a/memory.current": "x", "a/memory.stat": "?"}, None),
 }  # fmt: skip
 

@@ -26,7 +26,7 @@ ARRAY = {"id": "1m85", "index": 7, "size": 9}
         ({"array": ARRAY}, {"WANDB_RUN_GROUP": "1m85"}, {"p2p.array": "1m85"}),
         ({"gang": GANG}, {"WANDB_RUN_GROUP": "1m85.7"}, {"p2p.rank": "1"}),
     ],
-    ids=["a bare job", "a name is text", "a name that W&B would refuse", "of an array", "of a gang"],
+    ids=["a bare job", "a name is text", "a name too long for W&B", "of an array", "of a gang"],
 )
 def test_runs_are_named_tagged_and_grouped(more: dict[str, Any], found: dict[str, str], tags: dict[str, str]) -> None:
     told = variables({"id": "1m85.7", "attempt": 2, **more})

@@ -48,7 +48,7 @@ OWN = f"{job_environment.ROOT}/.venv"
         "pipx",
         "the user's PYTHONPATH",
         "secrets and settings of the node",
-        "what uv is told of the node's own project",
+        "uv variables of the node's project",
     ],
 )
 def test_a_job_has_the_environment_of_its_users_shell(

@@ -49,7 +49,7 @@ async def led(tmp_path: Path) -> AsyncIterator[Boxes]:
 
 
 @pytest.fixture
-def desk(led: Boxes) -> DispatcherClient:
+def client(led: Boxes) -> DispatcherClient:
     """The client of a worker on node b."""
     return DispatcherClient("b", led.b.dispatcher, led.b.leadership, led.b.peers)
 
@@ -66,56 +66,56 @@ def end(job: str, attempt: int = 1) -> AttemptDone:
 
 
 async def test_job_ids_from_an_older_leader_refer_to_the_oldest_attempts(
-    desk: DispatcherClient, monkeypatch: pytest.MonkeyPatch
+    client: DispatcherClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def answer(*_: object) -> dict[str, list[str]]:
         return {"stale": ["a", "a", "gone"], "cancelled": ["b"]}
 
-    monkeypatch.setattr(desk, "_call", answer)
+    monkeypatch.setattr(client, "_call", answer)
     beats = [Beat(ActivityReport(job, attempt), 5) for job, attempt in (("a", 3), ("b", 1), ("a", 2), ("a", 1))]
-    assert await desk.heartbeat(WORKER, beats, first=False) == ([("a", 1), ("a", 2)], [("b", 1)])
+    assert await client.heartbeat(WORKER, beats, first=False) == ([("a", 1), ("a", 2)], [("b", 1)])
 
 
 @pytest.mark.parametrize("leader", ["a", "b"], ids=["another node leads", "this node leads"])
-async def test_job_from_claim_to_finish(led: Boxes, desk: DispatcherClient, leader: str) -> None:
+async def test_job_from_claim_to_finish(led: Boxes, client: DispatcherClient, leader: str) -> None:
     await led.elect(getattr(led, leader))
     (job,) = await submitted(led)
-    desk.update_capacity(ROOM._replace(ports=(20_001,)))
-    assert await desk.heartbeat(WORKER, [], first=True) == ([], [])
-    jobs, doomed = await desk.claim(WORKER, wait_seconds=0)
+    client.update_capacity(ROOM._replace(ports=(20_001,)))
+    assert await client.heartbeat(WORKER, [], first=True) == ([], [])
+    jobs, doomed = await client.claim(WORKER, wait_seconds=0)
     assert ([told["id"] for told in jobs], doomed) == ([job], [])
     assert led.leader is not None
     assert led.leader.dispatcher.capacities[WORKER].ports == (20_001,)
     beat = Beat(ActivityReport(job, 1, cpu_seconds=1.5, progress=b"{}"), 5)
     stranger = Beat(ActivityReport("stranger", 3), None)
-    assert await desk.heartbeat(WORKER, [beat, stranger], first=False) == ([("stranger", 3)], [])
-    described = await desk.describe([(job, 1), (job, 2), ("none", 1)])
+    assert await client.heartbeat(WORKER, [beat, stranger], first=False) == ([("stranger", 3)], [])
+    described = await client.describe([(job, 1), (job, 2), ("none", 1)])
     assert list(described) == [(job, 1)]
     assert described[(job, 1)]["command"] == ["true"]
-    assert await desk.finish((end(job),)) == [None]
-    assert await desk.finish((end(job),)) == [None]  # repeated, as after a lost response
-    (refused,) = await desk.finish((end(job, 2),))
+    assert await client.finish((end(job),)) == [None]
+    assert await client.finish((end(job),)) == [None]  # repeated, as after a lost response
+    (refused,) = await client.finish((end(job, 2),))
     assert isinstance(refused, Refused)
     assert (refused.status, refused.field) == (409, "attempt")
     assert (await led.a.ask("GET", f"/jobs/{job}?consistency=stale")).body["state"] == "completed"
 
 
-async def test_cancellation_reaches_a_parked_claim(led: Boxes, desk: DispatcherClient) -> None:
+async def test_cancellation_reaches_a_parked_claim(led: Boxes, client: DispatcherClient) -> None:
     (job,) = await submitted(led)
-    desk.update_capacity(ROOM)
-    await desk.claim(WORKER, wait_seconds=0)
-    desk.update_capacity(NONE)
-    asking = asyncio.create_task(desk.claim(WORKER, wait_seconds=30))
+    client.update_capacity(ROOM)
+    await client.claim(WORKER, wait_seconds=0)
+    client.update_capacity(NONE)
+    asking = asyncio.create_task(client.claim(WORKER, wait_seconds=30))
     while not led.a.dispatcher.rounds._parked:
         await asyncio.sleep(0.001)
     await led.a.dispatcher.cancel([job], "why", key="")
     assert await asking == ([], [Notice(job, 1, "cancelled")])
 
 
-async def test_capacity_freed_while_a_claim_is_parked_reaches_the_leader(led: Boxes, desk: DispatcherClient) -> None:
+async def test_capacity_freed_while_a_claim_is_parked_reaches_the_leader(led: Boxes, client: DispatcherClient) -> None:
     (job,) = await submitted(led)
-    desk.update_capacity(NONE)
-    asking = asyncio.create_task(desk.claim(WORKER, wait_seconds=30))
+    client.update_capacity(NONE)
+    asking = asyncio.create_task(client.claim(WORKER, wait_seconds=30))
     while not led.a.dispatcher.rounds._parked:
         await asyncio.sleep(0.001)
     on_its_way, let_go = asyncio.Event(), asyncio.Event()
@@ -126,10 +126,10 @@ async def test_capacity_freed_while_a_claim_is_parked_reaches_the_leader(led: Bo
             await let_go.wait()
 
     led.a.before = slowly
-    desk.update_capacity(WorkerCapacity(FREE, FREE, 0))
+    client.update_capacity(WorkerCapacity(FREE, FREE, 0))
     await on_its_way.wait()
     for places in (0, 1):  # only the latest update counts
-        desk.update_capacity(WorkerCapacity(FREE, FREE, places))
+        client.update_capacity(WorkerCapacity(FREE, FREE, places))
     let_go.set()
     async with asyncio.timeout(HUNG):
         jobs, _ = await asking
@@ -139,8 +139,8 @@ async def test_capacity_freed_while_a_claim_is_parked_reaches_the_leader(led: Bo
     assert not [task for task in asyncio.all_tasks() if "_send_capacity" in repr(task)]
 
 
-async def test_claim_fails_with_503_without_a_leader(led: Boxes, desk: DispatcherClient) -> None:
-    desk.update_capacity(ROOM)
+async def test_claim_fails_with_503_without_a_leader(led: Boxes, client: DispatcherClient) -> None:
+    client.update_capacity(ROOM)
     for leader in (
         Leader(Term(9), None, None),
         Leader(Term(10), NodeId("b"), "b:1"),
@@ -148,16 +148,16 @@ async def test_claim_fails_with_503_without_a_leader(led: Boxes, desk: Dispatche
     ):
         led.b.leadership.leader = leader
         with pytest.raises(Refused, match="no leader is known") as error:
-            await desk.claim(WORKER, wait_seconds=30)
+            await client.claim(WORKER, wait_seconds=30)
         assert error.value.status == 503
 
 
 @pytest.mark.parametrize("successor", ["b", "c"], ids=["this node", "another"])
 async def test_claim_parked_at_a_deposed_leader_is_interrupted_and_can_be_repeated(
-    led: Boxes, desk: DispatcherClient, successor: str
+    led: Boxes, client: DispatcherClient, successor: str
 ) -> None:
-    desk.update_capacity(ROOM)
-    asking = asyncio.create_task(desk.claim(WORKER, wait_seconds=30))
+    client.update_capacity(ROOM)
+    asking = asyncio.create_task(client.claim(WORKER, wait_seconds=30))
     while not led.a.dispatcher.rounds._parked:
         await asyncio.sleep(0.001)
     led.leader = None  # a does not know that it is deposed: its claim stays parked
@@ -165,25 +165,25 @@ async def test_claim_parked_at_a_deposed_leader_is_interrupted_and_can_be_repeat
     with pytest.raises(OutcomeUnknown, match="does not lead any more"):
         await asking
     (job,) = await submitted(led)
-    jobs, _ = await desk.claim(WORKER, wait_seconds=30)
+    jobs, _ = await client.claim(WORKER, wait_seconds=30)
     assert [told["id"] for told in jobs] == [job]
 
 
-async def test_deposed_leader_rejects_a_heartbeat(led: Boxes, desk: DispatcherClient) -> None:
+async def test_deposed_leader_rejects_a_heartbeat(led: Boxes, client: DispatcherClient) -> None:
     led.depose()
     with pytest.raises(Refused) as error:
-        await desk.heartbeat(WORKER, [], first=False)
+        await client.heartbeat(WORKER, [], first=False)
     assert error.value.status == 503
 
 
-async def test_unknown_outcome_is_passed_on_to_the_worker(led: Boxes, desk: DispatcherClient) -> None:
+async def test_unknown_outcome_is_passed_on_to_the_worker(led: Boxes, client: DispatcherClient) -> None:
     (job,) = await submitted(led)
     led.inject(led.a, led.lost_and_deposed)
     with pytest.raises(OutcomeUnknown):
-        await desk.finish((end(job),))
+        await client.finish((end(job),))
 
 
-class Mute(PeerClient):
+class CannedPeerClient(PeerClient):
     """A peer client that returns or raises a fixed value."""
 
     def __init__(self, told: Any) -> None:
@@ -197,22 +197,22 @@ class Mute(PeerClient):
 
 @pytest.mark.parametrize("told", [None, [], {}, {"jobs": {}}, {"jobs": []}, "x"], ids=repr)
 async def test_unreadable_response_is_an_unknown_outcome(led: Boxes, told: Any) -> None:
-    desk = DispatcherClient("b", led.b.dispatcher, led.b.leadership, Mute(told))
-    desk.update_capacity(ROOM)
+    client = DispatcherClient("b", led.b.dispatcher, led.b.leadership, CannedPeerClient(told))
+    client.update_capacity(ROOM)
     with pytest.raises(OutcomeUnknown, match="cannot read"):
-        await desk.claim(WORKER, wait_seconds=0)
+        await client.claim(WORKER, wait_seconds=0)
 
 
-async def test_cancelled_claim_gets_no_jobs(led: Boxes, desk: DispatcherClient) -> None:
-    desk.update_capacity(ROOM)
-    asking = asyncio.create_task(desk.claim(WORKER, wait_seconds=30))
+async def test_cancelled_claim_gets_no_jobs(led: Boxes, client: DispatcherClient) -> None:
+    client.update_capacity(ROOM)
+    asking = asyncio.create_task(client.claim(WORKER, wait_seconds=30))
     while not led.a.dispatcher.rounds._parked:
         await asyncio.sleep(0.001)
-    desk.update_capacity(NONE)
+    client.update_capacity(NONE)
     asking.cancel()
     assert isinstance((await asyncio.gather(asking, return_exceptions=True))[0], asyncio.CancelledError)
-    desk.update_capacity(ROOM)  # not sent, because no claim is parked
-    assert desk._capacity_task is None
+    client.update_capacity(ROOM)  # not sent, because no claim is parked
+    assert client._capacity_task is None
     while led.a.dispatcher.rounds._parked:
         await submitted(led)
         await asyncio.sleep(0.001)
@@ -297,25 +297,25 @@ async def test_claim_wait_is_capped(led: Boxes, monkeypatch: pytest.MonkeyPatch)
 
 
 async def test_job_whose_claim_response_was_lost_is_released_and_claimed_again(
-    led: Boxes, desk: DispatcherClient
+    led: Boxes, client: DispatcherClient
 ) -> None:
     """The leader failed after journaling the claim, so the next leader knows of it and the worker does not."""
     (job,) = await submitted(led)
-    desk.update_capacity(ROOM)
+    client.update_capacity(ROOM)
     led.inject(led.a, led.committed_and_deposed)
     with pytest.raises((OutcomeUnknown, Refused)):
-        await desk.claim(WORKER, wait_seconds=0)
+        await client.claim(WORKER, wait_seconds=0)
     await led.elect(led.c)
     held = led.c.dispatcher.leases.by_job[job]
-    assert await desk.heartbeat(WORKER, [], first=False, whole=True) == ([], [])
+    assert await client.heartbeat(WORKER, [], first=False, whole=True) == ([], [])
     assert job in led.c.dispatcher.leases.by_job  # the response may still arrive
     held.renewed_at -= led.c.dispatcher.leases.lease_ms // 6
-    await desk.heartbeat(WORKER, [], first=False, whole=False)
+    await client.heartbeat(WORKER, [], first=False, whole=False)
     assert job in led.c.dispatcher.leases.by_job  # that heartbeat was partial
-    await desk.heartbeat(WORKER, [], first=False, whole=True)
+    await client.heartbeat(WORKER, [], first=False, whole=True)
     (release,) = (command for command in led.queue.commands if isinstance(command, c.Release))
     assert release.reason == "its worker never received it"
-    jobs, _ = await desk.claim(WORKER, wait_seconds=5)
+    jobs, _ = await client.claim(WORKER, wait_seconds=5)
     assert [(told["id"], told["attempt"]) for told in jobs] == [(job, 2)]
     record = (await led.c.ask("GET", f"/jobs/{job}")).body
     assert (record["state"], record["attempt"]) == ("claimed", 2)
@@ -329,10 +329,10 @@ async def test_former_leader_keeps_its_latest_cordon_or_drain_mark() -> None:
 
     own: Any = SimpleNamespace(leads=True, rounds=SimpleNamespace(unschedulable={}), claim=nothing)
     unused: Any = None
-    desk = DispatcherClient("n1", own, unused, unused)
-    desk._mark = "draining"
+    client = DispatcherClient("n1", own, unused, unused)
+    client._mark = "draining"
     for said in ("", "cordoned"):
         own.leads, own.rounds.unschedulable = True, {"n1": said} if said else {}
-        await desk.claim("n1", wait_seconds=0)
+        await client.claim("n1", wait_seconds=0)
         own.leads = False
-        assert desk.mark == said
+        assert client.mark == said

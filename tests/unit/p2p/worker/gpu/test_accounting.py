@@ -49,8 +49,8 @@ def reading(*holders: Holder, use: float | None = None, **changes: Any) -> Readi
         (process(7), None),
         (Holder(7, 1_000), None),
     ],
-    ids=["marked", "in the session", "marked, in another's session", "another attempt", "another node's", "a stranger",
-         "not to be seen"],
+    ids=["marked", "in the session", "marked, in another's session", "another attempt", "another node's", "foreign",
+         "invisible"],
 )  # fmt: skip
 def test_ownership(holder: Holder, whose: tuple[str, int] | None) -> None:
     assert ownership([claim(), claim(B)])(holder) == whose
@@ -72,7 +72,7 @@ def test_ownership(holder: Holder, whose: tuple[str, int] | None) -> None:
         (Reading(gpus=(Gpu(uuid="G1", fault="NVML: GPU is lost"),)), 0.0),
     ],
     ids=["the device's", "idle", "not measured", "by process", "the neighbour works", "two processes of the job",
-         "somebody works whom we cannot see", "NVML hangs", "nobody has looked", "no such GPU",
+         "an invisible process works", "NVML hangs", "not sampled yet", "no such GPU",
          "a lost GPU does nothing"],
 )  # fmt: skip
 def test_use_of_a_job(told: Reading, use: float | None) -> None:

@@ -41,7 +41,7 @@ def test_error_that_needs_a_reset_makes_the_gpu_unhealthy(number: int) -> None:
     assert why(Health(), gpu(xids=(number,)))["G1"] is not None
 
 
-@pytest.mark.parametrize("late", [False, True], ids=["counted at once", "counted by the next look"])
+@pytest.mark.parametrize("late", [False, True], ids=["counted immediately", "counted by the next sample"])
 def test_contained_memory_error_leaves_the_gpu_healthy(late: bool) -> None:
     health = Health()
     why(health, gpu(uncorrected=3))
@@ -123,18 +123,18 @@ FREE: dict[str, tuple[dict[str, Any], dict[Any, int], int]] = {
     "granted and used counts once": ({"used_mb": 9_000, "holders": (holder(1, 9_000, "a"),)}, {OURS: 16_000}, 30_000),
     "used beyond the grant": ({"used_mb": 20_000, "holders": (holder(1, 20_000, "a"),)}, {OURS: 16_000}, 26_000),
     "declared nothing": ({"used_mb": 20_000, "holders": (holder(1, 20_000, "a"),)}, {OURS: 0}, 26_000),
-    "a stranger beside a job": (
+    "a foreign process beside a job": (
         {"used_mb": 12_000, "holders": (holder(1, 2_000, "a"), holder(2, 10_000))}, {OURS: 16_000}, 20_000,
     ),
-    "what an ended job left is a stranger's": ({"used_mb": 5_000, "holders": (holder(1, 5_000, "old"),)}, {}, 41_000),
-    "nobody we see, no job of ours": ({"used_mb": 7_000, "holders": (HIDDEN,)}, {}, 39_000),
-    "nobody we see may be our job": ({"used_mb": 7_000, "holders": (HIDDEN,)}, {OURS: 16_000}, 30_000),
-    "but not beyond what it declared": ({"used_mb": 20_000, "holders": (HIDDEN,)}, {OURS: 16_000}, 26_000),
+    "leftovers count as foreign": ({"used_mb": 5_000, "holders": (holder(1, 5_000, "old"),)}, {}, 41_000),
+    "invisible process, no job": ({"used_mb": 7_000, "holders": (HIDDEN,)}, {}, 39_000),
+    "invisible process may be the job": ({"used_mb": 7_000, "holders": (HIDDEN,)}, {OURS: 16_000}, 30_000),
+    "invisible process beyond the grant": ({"used_mb": 20_000, "holders": (HIDDEN,)}, {OURS: 16_000}, 26_000),
     "two jobs": (
         {"used_mb": 15_000, "holders": (holder(1, 5_000, "a"), holder(2, 10_000, "b"))},
         {OURS: 8_000, OTHER: 8_000}, 28_000,
     ),
-    "never below nothing": ({"used_mb": 46_000, "holders": (holder(2, 46_000),)}, {OURS: 16_000}, 0),
+    "never negative": ({"used_mb": 46_000, "holders": (holder(2, 46_000),)}, {OURS: 16_000}, 0),
 }  # fmt: skip
 
 

@@ -19,7 +19,7 @@ NOON = 1_800_000_000_000 // HOUR_MS * HOUR_MS
 MINUTE = 60_000
 
 
-class Bench:
+class RecordingNode:
     """A node's GPU recorder with a manual clock. `restart` simulates a new process on the same disk."""
 
     def __init__(self, folder: Path) -> None:
@@ -62,71 +62,71 @@ class Bench:
 
 
 @pytest.fixture
-def bench(tmp_path: Path) -> Bench:
-    return Bench(tmp_path)
+def node(tmp_path: Path) -> RecordingNode:
+    return RecordingNode(tmp_path)
 
 
-async def test_a_job_is_one_bar_however_many_hours_it_runs(bench: Bench) -> None:
-    await bench.run(30)
-    job = bench.claim("a", name="llama")
-    await bench.run(150)
-    bench.end(job)
-    await bench.run(30)
-    [bar] = bench.bars()
+async def test_a_job_is_one_bar_however_many_hours_it_runs(node: RecordingNode) -> None:
+    await node.run(30)
+    job = node.claim("a", name="llama")
+    await node.run(150)
+    node.end(job)
+    await node.run(30)
+    [bar] = node.bars()
     assert (bar["job"], bar["name"], bar["user"], bar["busy"]) == ("a", "llama", "zoë", 50)
     assert (bar["began"], bar["ended"]) == ((NOON + 30 * MINUTE) / 1000, (NOON + 180 * MINUTE) / 1000)
-    assert bench.bars(hours=1)[0]["hours"] == 0.5, "only the time within the window"
-    told = bench.hours()
+    assert node.bars(hours=1)[0]["hours"] == 0.5, "only the time within the window"
+    told = node.hours()
     assert told["present_hours"] == pytest.approx(3.5)
     [row] = told["rows"]
     assert (row["of"], row["allocated_hours"], row["busy_hours"]) == ("zoë", pytest.approx(2.5), pytest.approx(1.25))
 
 
-async def test_an_idle_reservation_shows_even_if_the_job_was_busy_for_days(bench: Bench) -> None:
-    bench.claim("a")
-    bench.use = 100.0
-    await bench.run(10 * 60)
-    bench.use = 0.0
-    await bench.run(3 * 60)
-    [row] = bench.hours(hours=3)["rows"]
+async def test_an_idle_reservation_shows_even_if_the_job_was_busy_for_days(node: RecordingNode) -> None:
+    node.claim("a")
+    node.use = 100.0
+    await node.run(10 * 60)
+    node.use = 0.0
+    await node.run(3 * 60)
+    [row] = node.hours(hours=3)["rows"]
     assert (row["allocated_hours"], row["busy_hours"]) == (pytest.approx(3), 0)
 
 
-async def test_jobs_bar_continues_across_a_node_restart(bench: Bench) -> None:
+async def test_jobs_bar_continues_across_a_node_restart(node: RecordingNode) -> None:
     """The downtime counts as allocated to the job, but not as measured."""
-    bench.claim("a")
-    await bench.run(20)
-    bench.now += 90 * MINUTE  # the node is killed and stays down
-    bench.restart()
+    node.claim("a")
+    await node.run(20)
+    node.now += 90 * MINUTE  # the node is killed and stays down
+    node.restart()
     described = {"id": "a", "attempt": 1, "gpus": ["G1"], "group": "g", "user": "zoë", "requires": {}}
-    bench.jobs.adopt("a", 1, described).started_ms = NOON
-    await bench.run(10)
-    [bar] = bench.bars()
-    assert (bar["began"], bar["ended"], bar["hours"]) == (NOON / 1000, bench.now / 1000, 2.0)
-    [row] = bench.hours()["rows"]
+    node.jobs.adopt("a", 1, described).started_ms = NOON
+    await node.run(10)
+    [bar] = node.bars()
+    assert (bar["began"], bar["ended"], bar["hours"]) == (NOON / 1000, node.now / 1000, 2.0)
+    [row] = node.hours()["rows"]
     assert row["allocated_hours"] == pytest.approx(2)
     assert row["measured_hours"] < 0.6
 
 
-async def test_half_a_gpu_is_half_the_hours(bench: Bench) -> None:
+async def test_half_a_gpu_is_half_the_hours(node: RecordingNode) -> None:
     for name in "ab":
-        bench.claim(name, requires={"gpus": 1, "gpu_share": 0.5}, user=name)
-    await bench.run(60)
-    assert [row["allocated_hours"] for row in bench.hours()["rows"]] == [pytest.approx(0.5)] * 2
-    assert [bar["job"] for bar in bench.bars()] == ["a", "b"]
+        node.claim(name, requires={"gpus": 1, "gpu_share": 0.5}, user=name)
+    await node.run(60)
+    assert [row["allocated_hours"] for row in node.hours()["rows"]] == [pytest.approx(0.5)] * 2
+    assert [bar["job"] for bar in node.bars()] == ["a", "b"]
 
 
-async def test_many_short_jobs_are_merged_without_losing_time(bench: Bench) -> None:
+async def test_many_short_jobs_are_merged_without_losing_time(node: RecordingNode) -> None:
     for number in range(200):
-        job = bench.claim(f"j{number}", group="even" if number % 2 else "odd")
-        bench.now += 6_000
-        bench.end(job)
-        await bench.loop.run_once()
-    await bench.run(30)
-    rows = [piece for piece in bench.record.since(0) if piece.job]
+        job = node.claim(f"j{number}", group="even" if number % 2 else "odd")
+        node.now += 6_000
+        node.end(job)
+        await node.loop.run_once()
+    await node.run(30)
+    rows = [piece for piece in node.record.since(0) if piece.job]
     assert len(rows) <= 4
     assert sum(piece.jobs for piece in rows) == 200
-    assert [row["allocated_hours"] for row in bench.hours("group")["rows"]] == [pytest.approx(1 / 6)] * 2
+    assert [row["allocated_hours"] for row in node.hours("group")["rows"]] == [pytest.approx(1 / 6)] * 2
 
 
 def piece(hour: int, job: str) -> Piece:
@@ -154,19 +154,19 @@ def test_corrupt_file_is_recreated(tmp_path: Path) -> None:
     assert [one.job for one in record.since(0)] == ["a"]
 
 
-async def test_records_delayed_by_a_full_disk_are_written_later(bench: Bench) -> None:
-    add = bench.record.add
-    bench.claim("a")
+async def test_records_delayed_by_a_full_disk_are_written_later(node: RecordingNode) -> None:
+    add = node.record.add
+    node.claim("a")
 
     def full(pieces: object) -> None:
         raise gpu_record.apsw.FullError("database or disk is full")
 
-    bench.record.add = full  # type: ignore[method-assign]
-    await bench.run(10)
-    assert bench.loop.errors == 10
-    bench.record.add = add  # type: ignore[method-assign]
-    await bench.run(1)
-    assert [bar["hours"] for bar in bench.bars()] == [round(11 / 60, 3)]
+    node.record.add = full  # type: ignore[method-assign]
+    await node.run(10)
+    assert node.loop.errors == 10
+    node.record.add = add  # type: ignore[method-assign]
+    await node.run(1)
+    assert [bar["hours"] for bar in node.bars()] == [round(11 / 60, 3)]
 
 
 def test_many_jobs_are_merged_into_a_bounded_number_of_bars() -> None:

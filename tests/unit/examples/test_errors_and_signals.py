@@ -52,7 +52,7 @@ def test_invalid_flag_is_named_in_the_error(argv: str, words: list[str], refused
 
 
 @pytest.mark.parametrize("step", ["play", "evaluate", "tournament"])
-def test_missing_openspiel_says_how_to_get_it(step: str, refused: Refused, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_openspiel_gives_an_install_hint(step: str, refused: Refused, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "pyspiel", None)
     assert "OpenSpiel is not installed: pip install open_spiel" in refused(step)
 

@@ -175,7 +175,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         "w4",
         "does not respond",
     ),
-    "a stranger": (
+    "another program": (
         cluster(member("w4", role="worker", visit=gone(Outcome.NOT_A_NODE))),
         "address",
         PROBLEM,
@@ -385,7 +385,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         "n2",
         "90 MB free",
     ),
-    "disk by what is free": (
+    "disk by free space": (
         cluster(member("n2", says={"disk_free_mb": 100})),
         "disk",
         PROBLEM,
@@ -407,7 +407,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         None,
         "there is no worker",
     ),
-    "nobody asks": (cluster(queue=QueueFacts(pending=1)), "workers", PROBLEM, None, "no worker requests jobs"),
+    "no worker claims": (cluster(queue=QueueFacts(pending=1)), "workers", PROBLEM, None, "no worker requests jobs"),
     "drains": (
         cluster(member("n2", draining=True, mark_reason="a new disk")),
         "workers",
@@ -416,7 +416,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         "it is draining (a new disk)",
     ),
     "cordoned": (cluster(member("n2", cordoned=True)), "workers", WARNING, "n2", "it is cordoned: no new jobs"),
-    "sick GPU": (
+    "unhealthy GPU": (
         cluster(member("n2", gpus=SICK)),
         "gpus",
         PROBLEM,
@@ -462,7 +462,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         None,
         "2 jobs show no activity",
     ),
-    "old news": (
+    "stale queue data": (
         cluster(queue=QueueFacts(active_workers=3, consistency="stale", age=90.0)),
         "queue",
         WARNING,
@@ -484,7 +484,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         None,
         "alert diverged is active: copies differ",
     ),
-    "no answer": (cluster(unanswered=("/jobs",)), "answers", WARNING, "n1", "it did not respond to /jobs"),
+    "no response": (cluster(unanswered=("/jobs",)), "answers", WARNING, "n1", "it did not respond to /jobs"),
 }
 
 
