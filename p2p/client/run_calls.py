@@ -84,7 +84,9 @@ def _run_in_child(calls: _Calls, todo: list[int], outcomes: list[dict[str, Any]]
     path, count = _in_job_dir(".p2p-outcomes"), 0
     with open(path, "w+b") as journal:
         os.remove(path)
+        signal.pthread_sigmask(signal.SIG_BLOCK, _forwarded())  # until `_wait` has installed its handlers
         if (pid := os.fork()) == 0:
+            signal.pthread_sigmask(signal.SIG_UNBLOCK, _forwarded())
             saved_at = time.monotonic()
             for number in todo:
                 outcomes[number : number + 1] = [calls.outcome(number)]
@@ -124,12 +126,17 @@ def _wait(pid: int) -> tuple[int, bool]:
         with suppress(ProcessLookupError):
             os.kill(pid, number)
 
-    stops = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP}
-    handlers = {number: signal.signal(number, forward) for number in (*stops, signal.SIGUSR1, signal.SIGUSR2)}
+    handlers = {number: signal.signal(number, forward) for number in _forwarded()}
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, handlers)
     _, status = os.waitpid(pid, 0)
     for number, handler in handlers.items():
         signal.signal(number, handler)
-    return -os.WTERMSIG(status) if os.WIFSIGNALED(status) else os.WEXITSTATUS(status), bool(received & stops)
+    code = -os.WTERMSIG(status) if os.WIFSIGNALED(status) else os.WEXITSTATUS(status)
+    return code, bool(received - {signal.SIGUSR1, signal.SIGUSR2})
+
+
+def _forwarded() -> set[signal.Signals]:
+    return {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2}
 
 
 def _cloudpickle() -> Any:
