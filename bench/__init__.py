@@ -1,5 +1,4 @@
-"""Benchmarks: one question a file, one command each (``python -m bench.throughput``); prints a table and a JSON line.
+"""Benchmarks, one per module (``python -m bench.throughput``). Each prints a table and a JSON line.
 
-Figures are ratios within one run where they can be: machines are shared and noisy. The figures are in
-docs/benchmarks.md.
+Machines are shared and noisy, so results are ratios within one run where possible. See docs/benchmarks.md.
 """

@@ -1,8 +1,8 @@
-"""A thousand calls of a function that sleeps for 10 ms: ``python -m bench.calls``.
+"""Times a thousand calls of a function that sleeps for 10 ms: ``python -m bench.calls``.
 
-Ours, Dask distributed and Ray take turns on this machine, each with its defaults: a cluster that has started and is
-idle, then all calls at once, from the first one to the last result. Each is warm, for it has run a few calls before.
-The other two are installed by uv for this run alone. Ray is started as `p2p-engine` does it.
+This project, Dask distributed and Ray run alternately with their defaults. Each gets all calls together on an idle,
+warmed-up cluster, and is timed from the first call to the last result. uv installs Dask and Ray for this run only. Ray
+is started the way `p2p-engine` starts it.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def ray() -> float:
 
 
 def _python(package: str) -> list[str]:
-    """A Python that has this package."""
+    """The command that runs Python with `package` installed."""
     options = ["--quiet", "--no-project", "--python", sys.executable, "--with", package]
     return [os.fspath(uv.find_uv_bin()), "run", *options, "python"]
 

@@ -1,11 +1,10 @@
-"""How long does the leader take to decide who gets what when a worker has room again?
+"""Measures how long the leader takes to assign a job when a worker frees capacity.
 
-A queue on a file with 100,000 pending jobs of 200 shapes (sizes, GPU models, parts of GPUs, gangs, groups, kinds, time
-limits) and 500 unequal workers, all full and all waiting. Again and again a job ends somewhere; the time is from the
-moment its worker's free room is known to the moment its claim is answered: a round over all shapes, the commit, the
-answer. The journal is a thread that applies at once, so that no disk and no network is in it. *Planner* is the part
-that the round's pure decision takes. Beside each time stands what it took of processor time, for machines that others
-use too.
+The on-disk queue has 100,000 pending jobs of 200 shapes (sizes, GPU models, GPU shares, gangs, groups, kinds, time
+limits), and 500 different workers are full and waiting. Jobs finish one at a time. Each measurement runs from the
+report of free capacity to the claim's response, and covers one scheduling round and the commit. The journal is a thread
+that applies entries immediately, without disk or network. *Planner* is the share of the pure scheduling decision. CPU
+time is also reported, since it is more reliable on a shared machine.
 
 Usage: python -m bench.claims [--jobs N] [--shapes N] [--workers N] [--ends N] [--profile FILE]
 """
@@ -38,13 +37,13 @@ from coordination.reads.reader import QueueReader
 from coordination.scheduling.fit import GpuOffer, Offer, take, with_defaults
 
 MODELS = {"NVIDIA H100 80GB": 81_559, "NVIDIA A100 40GB": 40_960, "NVIDIA A40": 46_068, "NVIDIA RTX 4090": 24_564}
-MAX_JOBS = 32  # at one time on a worker
+MAX_JOBS = 32  # concurrent jobs per worker
 ANSWER_SECONDS = 2.0
 T0 = 1_700_000_000_000
 
 
 class Applier:
-    """A journal of one voter that forgets: what is proposed is applied at once, in order, on a thread."""
+    """A journal that stores nothing, and applies proposals immediately and in order on a thread."""
 
     def __init__(self, state: QueueState, reader: QueueReader, bus: EventBus) -> None:
         self._state, self._reader, self._bus = state, reader, bus
@@ -87,7 +86,7 @@ class Applier:
 
 
 class Worker:
-    """A worker as it would count its room, and its one claim that waits."""
+    """A simulated worker that tracks its free capacity and has one waiting claim."""
 
     def __init__(self, offer: Offer) -> None:
         self.total = self.free = offer
@@ -136,7 +135,7 @@ def workers(n: int, dice: random.Random) -> list[Worker]:
 
 
 def shapes(n: int, dice: random.Random) -> list[tuple[str, LaneKey, int]]:
-    """Texts of so many different lanes, their keys and priorities."""
+    """Returns the text, key and priority of `n` distinct lanes."""
     made: dict[str, tuple[LaneKey, int]] = {}
     while len(made) < n:
         requires: dict[str, Any] = {
@@ -179,7 +178,7 @@ class Bench:
         self.lanes = shapes(asked.shapes, self.dice)
         self.workers = {worker.total.node: worker for worker in workers(asked.workers, self.dice)}
         self.submitted = 0
-        self.rounds: list[tuple[float, float]] = []  # of each decision of the planner: seconds, and of processor time
+        self.rounds: list[tuple[float, float]] = []  # wall and CPU seconds of each planner decision
 
     async def submit(self, n: int) -> None:
         batch = []
@@ -200,7 +199,7 @@ class Bench:
         worker.claim = asyncio.ensure_future(self.dispatcher.claim(worker.total.node, wait_seconds=3_600))
 
     async def answered(self, worker: Worker, seconds: float) -> bool:
-        """Whether its claim has got something; if so it claims again."""
+        """Returns whether the worker's claim received jobs. Claims again after any response."""
         assert worker.claim is not None
         await asyncio.wait([worker.claim], timeout=seconds)
         if not worker.claim.done():
@@ -214,7 +213,7 @@ class Bench:
         return bool(jobs)
 
     async def fill(self) -> None:
-        """Until everybody is full and waits."""
+        """Runs until every worker is full and waiting."""
         for worker in self.workers.values():
             self.ask(worker)
         quiet = 0
@@ -226,7 +225,7 @@ class Bench:
                 await self.answered(worker, 0)
 
     async def end(self, worker: Worker, job: str, why: str) -> None:
-        """A job ends, or makes way."""
+        """Reports that a job has exited or was preempted."""
         ok, attempt = why == "exit", worker.end(job)["attempt"]
         error, exit_code = (None, 0) if ok else (f"it was {why}", 143)
         done = c.AttemptDone(job, attempt, worker.total.node, ok, None, error, exit_code, True, T0, why)
@@ -327,9 +326,9 @@ def main() -> None:
     flags.add_argument("--jobs", type=int, default=100_000)
     flags.add_argument("--shapes", type=int, default=200)
     flags.add_argument("--workers", type=int, default=500)
-    flags.add_argument("--ends", type=int, default=2_000, help="jobs that end, one after the other")
+    flags.add_argument("--ends", type=int, default=2_000, help="number of job completions to measure")
     flags.add_argument("--seed", type=int, default=1)
-    flags.add_argument("--profile", help="writes cProfile's statistics of the decisions to this file")
+    flags.add_argument("--profile", help="file for the cProfile statistics of the decisions")
     asked = flags.parse_args()
     with tempfile.TemporaryDirectory() as folder:
         bench = Bench(Path(folder), asked)
@@ -342,10 +341,10 @@ def main() -> None:
         [
             ("pending jobs / shapes / waiting workers", f"{told['pending']:,} / {told['shapes']} / {told['workers']}"),
             ("running jobs", f"{told['running']:,}, placed in {told['filled_s']} s"),
-            ("room free to claim answered, p50 / p99 / worst", _three(told, "claim_ms") + " ms (asked: p99 below 5)"),
-            ("  of processor time", _three(told, "claim_cpu_ms") + " ms"),
-            ("of that the planner, p50 / p99 / worst", _three(told, "planner_ms") + " ms"),
-            ("  of processor time", _three(told, "planner_cpu_ms") + " ms"),
+            ("free capacity to response, p50 / p99 / worst", _three(told, "claim_ms") + " ms (target: p99 below 5)"),
+            ("  CPU time", _three(told, "claim_cpu_ms") + " ms"),
+            ("planner only, p50 / p99 / worst", _three(told, "planner_ms") + " ms"),
+            ("  CPU time", _three(told, "planner_cpu_ms") + " ms"),
             ("decided / nothing fitted", f"{told['decided']} / {told['nothing_fitted']}"),
         ],
         told,

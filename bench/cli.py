@@ -1,7 +1,7 @@
-"""How long does ``p2pctl`` take to start?
+"""Measures the start-up time of ``p2pctl``.
 
-A process of its own for each start, as a person starts it, the orders in turn, so that what else the machine does falls
-on all of them alike. ``python -c pass`` is what no program in Python can be faster than.
+Each start is a new process. The commands alternate, so that other load on the machine affects them equally. ``python -c
+pass`` is the lower bound for any Python program.
 
 Usage: python -m bench.cli [--starts N]
 """
@@ -29,7 +29,7 @@ ORDERS: dict[str, Sequence[str]] = {
 
 
 def start(command: Sequence[str], environment: dict[str, str]) -> tuple[float, float]:
-    """One process: seconds from its start to its end, and seconds of CPU, which depend less on what else runs."""
+    """Runs one process, and returns its wall and CPU seconds. CPU time depends less on other load."""
     before, began = os.times(), time.perf_counter()
     subprocess.run(command, env=environment, cwd=ROOT, stdout=subprocess.DEVNULL, check=True)
     taken, after = time.perf_counter() - began, os.times()

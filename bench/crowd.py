@@ -1,10 +1,9 @@
-"""Members for a benchmark: a thousand of them in one process, who join a real node over the real gossip protocol.
+"""Simulates a thousand members in one process, which join a real node over the real gossip protocol.
 
-Each has an address of its own (127.1.x.y), its own membership core and a description of eight GPUs. They answer
-whatever the node asks: probes, states, descriptions. What they do not do is probe each other, which would cost this
-machine what a thousand machines have to spare; a herald brings the node the news of all of them, as gossip would, among
-it what each announces anew every half minute. So to the node, and to whoever looks at its pages, they are there. Linux
-only: elsewhere 127.1.x.y is not an address of this machine.
+Each member has its own address (127.1.x.y), its own membership core and eight GPUs, and responds to the node's probes
+and requests for state and capabilities. To save CPU time, the members do not probe each other. Instead, one "herald"
+member sends the node the updates that gossip would carry, including each member's announcement every 30 s. Linux only:
+on other systems 127.1.x.y is not a loopback address.
 
 Usage: python -m bench.crowd --node HOST:PORT [--members N]
 """
@@ -34,12 +33,12 @@ from p2p.cluster.membership.message import Message, News, decode, encode
 from p2p.cluster.transport.gossip import Gossip
 from p2p.ids import ClusterId, DiskId, NodeId
 
-ANNOUNCE_SECONDS = 30.0  # between two words of one member about its GPUs (`node_info.GPU_META_SECONDS`)
+ANNOUNCE_SECONDS = 30.0  # between a member's GPU announcements (`node_info.GPU_META_SECONDS`)
 MODELS = (("NVIDIA H100 80GB HBM3", 81_559, "9.0"), ("NVIDIA A100-SXM4-40GB", 40_960, "8.0"))
 
 
 def capabilities(n: int) -> dict[str, Any]:
-    """What member number `n` has."""
+    """The capabilities of member `n`."""
     model, memory_mb, capability = MODELS[n % len(MODELS)]
     gpu = {"model": model, "memory_mb": memory_mb, "compute_capability": capability, "numa_node": 0, "healthy": True}
     return {
@@ -117,7 +116,7 @@ class Crowd:
         await self._herald.join([self.node])
 
     async def announce(self) -> None:
-        """What changes of the members reaches the node, as much of it in a second as gossip would bring."""
+        """Sends the members' updates to the node, at the rate at which gossip would deliver them."""
         each = max(round(len(self._cores) / ANNOUNCE_SECONDS), 1)
         boot = self._herald.me.boot if self._herald is not None else ""
         async with aiohttp.ClientSession() as session:
@@ -144,7 +143,7 @@ class Crowd:
         for effect in self._cores[host].step(asked, time.monotonic()):
             if isinstance(effect, Reply) and effect.ticket == asked.ticket:
                 return web.Response(body=encode(effect.message), content_type="application/msgpack")
-        return web.Response(status=503)  # it would have to ask another first
+        return web.Response(status=503)  # an indirect probe, which is not simulated
 
     async def _described(self, request: web.Request) -> web.Response:
         body = msgpack.packb(capabilities(self._numbers.get(_local(request), 0)))

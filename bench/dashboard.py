@@ -1,11 +1,10 @@
-"""How soon is the web page there, and what does an open one cost, with 100,000 jobs and 1,000 members?
+"""Measures the dashboard's load time and running cost with 100,000 jobs and 1,000 members.
 
-A real node with jobs in every state; members are `bench.crowd`'s, who speak the real gossip protocol; a headless
-Chromium (Playwright) opens the page anew each time, with nothing in its cache. *First paint* and *first contentful
-paint* are the browser's own (Paint Timing), the jobs table is filled when 50 rows of it are there, a *long task* held
-the page for over 50 ms (Long Tasks API). Then one page of the map of all nodes is left open, while jobs come and go:
-its memory after a garbage collection at the beginning and the end, what it asks and gets, and the processor time of the
-node with and without it.
+A real node has jobs in every state, and members from `bench.crowd`. Headless Chromium (Playwright) loads the page
+repeatedly with an empty cache. *First paint* and *first contentful paint* come from the Paint Timing API. The jobs
+table counts as filled at 50 rows. A *long task* blocks the page for over 50 ms (Long Tasks API). The node map is then
+left open while jobs come and go, to measure its heap after garbage collection at the start and the end, its requests
+and traffic, and the node's CPU time with and without it.
 
 Usage: python -m bench.dashboard [--jobs N] [--members N] [--loads N] [--minutes N]
 """
@@ -39,7 +38,7 @@ ASKED = (
 )  # fmt: skip
 CPU_SECONDS = 20.0
 CHURN_PER_SECOND = 10
-# The least that lets Chromium run where it may make no sandbox of its own; and no talk to its maker meanwhile.
+# Lets Chromium run where it cannot create a sandbox, and disables its background traffic.
 ARGUMENTS = ["--no-sandbox", "--disable-gpu", "--no-first-run", "--disable-background-networking", "--disable-sync"]
 WATCH = """
 window.seen = {long: [], filled: null, mapped: null};
@@ -61,7 +60,7 @@ def ask(url: str, path: str, body: Any = None) -> Any:
 
 
 class Work:
-    """Jobs that are submitted, and workers who do them in name."""
+    """Submits jobs, and simulates the workers that run them."""
 
     def __init__(self, url: str) -> None:
         self._url, self._draw, self._n = url, random.Random(3), itertools.count()
@@ -84,7 +83,7 @@ class Work:
         }
 
     def do(self, count: int, *, leave: float = 0.0) -> None:
-        """Claims so many; ends them, one in twenty badly, but for a share that goes on running."""
+        """Claims `count` jobs, leaves the fraction `leave` running and finishes the rest. One in twenty fails."""
         while count > 0:
             worker = f"gpu-box-{self._draw.randrange(900):04}"
             claim = {"worker": worker, "resources": {"cpus": 1}, "max_jobs": min(count, 500), "wait_seconds": 2}
@@ -102,14 +101,14 @@ class Work:
                 ask(self._url, "/worker/fail", {**item, **error})
 
     def churn(self, stop: threading.Event) -> None:
-        """A little of everything, until told to stop."""
+        """Submits and finishes a few jobs per second until `stop` is set."""
         while not stop.wait(1.0):
             self.submit(CHURN_PER_SECOND)
             self.do(CHURN_PER_SECOND)
 
 
 def fill(url: str, jobs: int) -> dict[str, int]:
-    """So many jobs in all states; answers how many of each."""
+    """Creates `jobs` jobs in all states, and returns the count per state."""
     work = Work(url)
     work.submit(jobs)
     work.do(int(jobs * 0.6))
@@ -122,7 +121,7 @@ def fill(url: str, jobs: int) -> dict[str, int]:
 
 
 def gather(url: str, members: int, crowd: subprocess.Popen[str]) -> None:
-    """Waits until the node knows all members and what each has."""
+    """Waits until the node knows all members and their capabilities."""
     assert crowd.stdout is not None
     if crowd.stdout.readline().strip() != "joined":
         raise SystemExit("the members could not join")
@@ -158,16 +157,16 @@ def load(browser: Browser, url: str, where: str, what: str) -> dict[str, Any]:
 
 
 def _wait(page: Page, what: str) -> None:
-    """Not with `wait_for_function`, which the page's policy forbids: it makes code of text inside the page."""
+    """Polls, because the page's content security policy forbids the eval that `wait_for_function` uses."""
     until = time.monotonic() + 60
     while page.evaluate(f"seen.{what}") is None:
         if time.monotonic() > until:
-            raise SystemExit(f"no page in a minute: {what}")
+            raise SystemExit(f"the page did not load within a minute: {what}")
         page.wait_for_timeout(20)
 
 
 def _count(page: Page) -> Counter[str]:
-    """Requests and bytes on the wire, from now on; filled while the page lives."""
+    """Returns a live count of the page's requests and transferred bytes."""
     counted: Counter[str] = Counter()
     session = page.context.new_cdp_session(page)
     session.send("Network.enable")
@@ -185,7 +184,7 @@ def _count(page: Page) -> Counter[str]:
 
 
 def heap_mb(page: Page) -> float:
-    """What lives in the page's memory, garbage collected."""
+    """The page's heap size after garbage collection."""
     session = page.context.new_cdp_session(page)
     session.send("HeapProfiler.collectGarbage")
     used = session.send("Runtime.getHeapUsage")["usedSize"]
@@ -194,7 +193,7 @@ def heap_mb(page: Page) -> float:
 
 
 def cpu_percent(process: psutil.Process, page: Page | None, seconds: float) -> float:
-    """Of one core."""
+    """The process's CPU use over `seconds`, in percent of one core."""
     before, began = process.cpu_times(), time.monotonic()
     if page is None:
         time.sleep(seconds)
@@ -205,8 +204,8 @@ def cpu_percent(process: psutil.Process, page: Page | None, seconds: float) -> f
 
 
 def cost_ms(url: str, process: psutil.Process, path: str, times: int = 40) -> float:
-    """Processor time that the node spends on one such request. An open page costs less than what others do meanwhile
-    varies by, so it cannot be read off the node's whole use."""
+    """The node's CPU time for one request to `path`. An open page costs less than the noise in the node's total CPU
+    use, so the requests are measured separately."""
     request = urllib.request.Request(url + path, headers={"Accept-Encoding": "gzip"})
     before, began = process.cpu_times(), time.monotonic()
     for _ in range(times):
@@ -284,7 +283,7 @@ def main() -> None:
     flags.add_argument("--loads", type=int, default=5, help="visits to each page")
     flags.add_argument("--minutes", type=float, default=1.0, help="how long one page stays open")
     asked = flags.parse_args()
-    # Nobody renews the leases of workers in name.
+    # The simulated workers do not renew their leases.
     with node("--no-worker", settings={"queue": {"lease_seconds": 86_400}}) as running:
         states = fill(running.url, asked.jobs)
         command = [sys.executable, "-m", "bench.crowd", "--node", running.url[7:], "--members", str(asked.members)]
@@ -299,7 +298,7 @@ def main() -> None:
     for page in ("jobs_page", "nodes_page"):
         of = told[page]
         rows += [
-            (f"{page}: first paint", f"{of['first_paint']} ms, worst {of['worst_first_paint']} ms (asked: 500 ms)"),
+            (f"{page}: first paint", f"{of['first_paint']} ms, worst {of['worst_first_paint']} ms (target: 500 ms)"),
             (f"{page}: first contentful paint", f"{of['first_contentful_paint']} ms"),
             (f"{page}: filled", f"{of['there']} ms"),
             (f"{page}: longest task", f"{of['longest_task']} ms"),
@@ -307,7 +306,7 @@ def main() -> None:
         ]
     opened = told["open_page"]
     rows += [(f"open page: {name}", str(value)) for name, value in opened.items()]
-    report("The web page", rows, figures)
+    report("Dashboard", rows, figures)
 
 
 if __name__ == "__main__":

@@ -1,8 +1,8 @@
-"""How long is nothing acknowledged when the leader dies?
+"""Measures how long writes are unavailable after the leader dies.
 
-Three nodes on this machine at default settings. The leader is killed with SIGKILL (or stopped with SIGTERM), at once a
-survivor is asked to take a job, and the time until it says 201 is taken: election, taking office, replication and all.
-Then the dead node is started again, and once it votes and is well the next leader dies.
+Three local nodes use the default settings. The leader receives SIGKILL or SIGTERM, and a job is immediately submitted
+to a survivor. The time until the 201 response includes the election, the new leader's start-up and replication. The
+dead node is restarted, and the next round starts once it is a healthy voter.
 
 Usage: python -m bench.failover [--kills N] [--stops N]
 """
@@ -22,7 +22,7 @@ from tests.support.nodes import ClusterProcesses
 def gap(cluster: ClusterProcesses, number: int, tag: str) -> float:
     """Seconds from the signal to the first acknowledged write on a survivor."""
     leader = cluster.wait_voters(3)
-    cluster.wait_equal()  # the survivors hold what they are to go on from
+    cluster.wait_equal()  # the survivors have caught up
     survivor = Caller(next(node for node in cluster.all if node is not leader), timeout=30.0)
     assert leader.process is not None
     began = time.perf_counter()

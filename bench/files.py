@@ -1,11 +1,10 @@
-"""How fast do files travel between nodes, and from a person's folder?
+"""Measures file transfer between nodes, and uploads from a user's directory.
 
-*To five nodes*: one node has a tree, five others take it, all on this machine. Beside it, in the same run, as many
-bytes over plain aiohttp: a server that sends the files as they are, and one client that writes them to the disk, one
-after the other. Memory is the most that a node's process has grown by meanwhile.
+*Replication*: five local nodes copy a tree from a sixth. The baseline transfers as many bytes with plain aiohttp, from
+a static file server to one client that writes the files sequentially. Memory is the peak growth of a node's process.
 
-*A submit*: ``p2pctl submit --working-dir`` of a folder of small files, the first time and again, when nothing has
-changed. Beside it ``rsync -a`` of that folder on this machine, if it is installed.
+*Submit*: ``p2pctl submit --working-dir`` of a directory of small files, the first time and again without changes. The
+baseline is a local ``rsync -a``, if it is installed.
 
 Usage: python -m bench.files [--size MIB] [--nodes N] [--files N]
 """
@@ -37,11 +36,11 @@ from p2p.files.upload import upload
 from tests.support.nodes import ClusterProcesses, NodeProcess, free_port
 
 MIB = 1 << 20
-PARTS = 8  # files that the bytes are in
+PARTS = 8  # number of large files
 PIECE = 1 << 20
 FOLDERS = 50
 LINE = b"a line of source text, as long as they often are\n"
-EVERY = 0.05  # seconds between two looks at the memory
+EVERY = 0.05  # seconds between memory samples
 
 
 def plain(words: list[str]) -> web.Application:
@@ -61,7 +60,7 @@ def timed(work: Callable[[], object]) -> float:
 
 
 def make_large(folder: Path, size: int) -> None:
-    """Files that no two of which are alike."""
+    """Writes `PARTS` files of random bytes."""
     folder.mkdir()
     for n in range(PARTS):
         with (folder / f"{n}.bin").open("wb") as file:
@@ -71,7 +70,7 @@ def make_large(folder: Path, size: int) -> None:
 
 @contextlib.contextmanager
 def plain_server(folder: Path) -> Iterator[str]:
-    """Its URL."""
+    """Serves `folder`, and yields the URL."""
     port = free_port()
     words = ["-H", "127.0.0.1", "-P", str(port), "bench.files:plain", str(folder)]
     command, nowhere = [sys.executable, "-m", "aiohttp.web", *words], subprocess.DEVNULL
@@ -87,7 +86,7 @@ def plain_server(folder: Path) -> Iterator[str]:
 
 
 async def fetch_plainly(url: str, folder: Path, target: Path, times: int) -> None:
-    """Every file of the folder, so many times, over one connection; synced, as nodes sync what they take."""
+    """Downloads every file `times` times over one connection, with an fsync as on a node."""
     async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=1)) as session:
         for turn in range(times):
             for file in folder.iterdir():
@@ -100,7 +99,7 @@ async def fetch_plainly(url: str, folder: Path, target: Path, times: int) -> Non
 
 
 class Memory:
-    """The most memory that each process has had, beyond what it had at the beginning."""
+    """Tracks the peak growth of each process's resident set."""
 
     def __init__(self, nodes: list[NodeProcess]) -> None:
         self._processes = [psutil.Process(node.process.pid) for node in nodes if node.process is not None]
@@ -129,7 +128,7 @@ class Memory:
 
 
 def send(node: NodeProcess, folder: Path) -> str:
-    """Brings a folder to one node; returns its root."""
+    """Uploads a directory to one node, and returns its root digest."""
     link = Link(address(node.node_id, node.address, token=None, tls=None))
     read = scan(folder)
     upload(link, read)
@@ -138,24 +137,24 @@ def send(node: NodeProcess, folder: Path) -> str:
 
 
 def spread(node: NodeProcess, root: str, copies: int) -> None:
-    """Returns when so many nodes have it."""
+    """Waits until `copies` nodes have the tree."""
     while True:
         status, told = node.request("POST", f"/trees/{root}/keep?copies={copies}", timeout=60)
         if status != 200 or (told["done"] and len(told["nodes"]) < copies):
-            raise SystemExit(f"the copies were not taken: {told}")
+            raise SystemExit(f"replication failed: {told}")
         if told["done"]:
             return
 
 
 def to_others(cluster: ClusterProcesses, scratch: Path, size: int) -> dict[str, float]:
-    """Seconds of each way, and megabytes of memory."""
+    """The seconds taken by replication and by the baseline, and the memory growth in MB."""
     folder, others = scratch / "large", len(cluster.all) - 1
     make_large(folder, size)
     (scratch / "plain").mkdir()
     with plain_server(folder) as url:
         plainly = timed(lambda: asyncio.run(fetch_plainly(url, folder, scratch / "plain", others)))
     shutil.rmtree(scratch / "plain")
-    source = cluster.all[-1]  # no voter, as most nodes are
+    source = cluster.all[-1]  # a non-voter, like most nodes
     root = send(source, folder)
     term = cluster.leader().status()["term"]
     with Memory(cluster.all) as memory:
@@ -174,7 +173,7 @@ def to_others(cluster: ClusterProcesses, scratch: Path, size: int) -> dict[str, 
 
 
 def make_small(folder: Path, files: int) -> None:
-    """Files as those of a project: a few kilobytes each, in some folders."""
+    """Writes files like those of a source tree: a few kilobytes each, in `FOLDERS` directories."""
     for n in range(files):
         place = folder / f"package_{n % FOLDERS}"
         place.mkdir(parents=True, exist_ok=True)
@@ -209,9 +208,9 @@ def submits(node: NodeProcess, scratch: Path, files: int) -> dict[str, float]:
 
 def main() -> None:
     flags = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
-    flags.add_argument("--size", type=int, default=1024, help="MiB that go to the other nodes")
-    flags.add_argument("--nodes", type=int, default=6, help="how many there are, the one that has them included")
-    flags.add_argument("--files", type=int, default=5_000, help="small files in the folder of a submit")
+    flags.add_argument("--size", type=int, default=1024, help="size of the replicated tree, in MiB")
+    flags.add_argument("--nodes", type=int, default=6, help="number of nodes, including the source")
+    flags.add_argument("--files", type=int, default=5_000, help="number of small files in the submitted directory")
     asked = flags.parse_args()
     with voters(asked.nodes, settings={"files": {"copies": 1}}, voting=min(asked.nodes, 3)) as cluster:
         scratch = cluster.folder / "scratch"
@@ -224,8 +223,8 @@ def main() -> None:
         ("one plain aiohttp stream", f"{sent / large['plain_seconds']:,.0f} MiB/s"),
         (f"from one node to {asked.nodes - 1}", f"{sent / large['nodes_seconds']:,.0f} MiB/s ({share:.0%})"),
         (
-            "memory meanwhile",
-            f"+{large['source_grown_mb']:.0f} MB where it is, +{large['receiver_grown_mb']:.0f} MB where it goes",
+            "memory growth",
+            f"+{large['source_grown_mb']:.0f} MB on the source, +{large['receiver_grown_mb']:.0f} MB on a receiver",
         ),
         ("leader changes", f"{large['leader_changes']:.0f}"),
         (f"submit of {asked.files:,} files", f"{small['first_submit_seconds']:.2f} s"),

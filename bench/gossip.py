@@ -1,10 +1,10 @@
-"""How soon is a death known, how often is a living member slandered, and what does it cost, at 30, 300, 1,000 members?
+"""Measures failure detection time, false positives and traffic of gossip with 30, 300 and 1,000 members.
 
-The real membership core on the simulator's virtual clock (0.5 to 3 ms each way), so the figures are the protocol's and
-not this machine's. *Detection*: members are killed one by one, silently. *Slander*: 5 % of the members stand still for
-1 to 5 s again and again, each time as they send a question; counted are healthy members suspected or declared dead, and
-sleepers declared dead, with Lifeguard and without (plain SWIM with suspicion). *Traffic*: message bodies as encoded,
-idle and with every member announcing something once a minute. The last column is what was computed from the timers.
+The real membership core runs on the simulator's virtual clock (0.5 to 3 ms each way), so the results do not depend on
+this machine. *Detection*: members are killed silently, one at a time. *False positives*: 5 % of the members repeatedly
+pause for 1 to 5 s as they send a request. Suspicions and declared deaths are counted with Lifeguard and without (plain
+SWIM with suspicion). *Traffic*: encoded message bodies, when idle and with one announcement per member per minute. The
+last column is computed from the timers.
 
 Usage: python -m bench.gossip [--members 30,300,1000] [--processes 1] [--json]
 """
@@ -32,7 +32,7 @@ from tests.support.simulated_gossip import Network, Watch
 SLOW_SHARE = 0.05
 SETTLE_SECONDS = 40.0
 
-# members -> (deaths, seconds between them, virtual seconds of slander, of traffic): about a minute of one core each
+# members -> (deaths, seconds between them, virtual seconds of `slander` and of `traffic`); about a CPU minute each
 EFFORT = {30: (120, 8.0, 1_800.0, 120.0), 300: (30, 6.0, 75.0, 10.0), 1_000: (12, 4.0, 15.0, 5.0)}
 PUBLISHED = {
     30: {"first probe": "0.69 / 4.4", "known everywhere": "8.5", "exchanges": "2"},
@@ -42,7 +42,7 @@ PUBLISHED = {
 
 
 def cluster(members: int, seed: int, watch: Watch | None = None, *, lifeguard: bool = True) -> Network:
-    """All of them know each other already."""
+    """A network in which all members already know each other."""
     net = Network(random.Random(seed), watch=watch)
     figures = MembershipConfig(story_entries=16, lifeguard=lifeguard)
     records = [_record(n) for n in range(members)]
@@ -71,7 +71,7 @@ def _record(n: int) -> Member:
 
 @dataclass
 class Death:
-    """When the others took note of one, in virtual seconds."""
+    """The virtual times at which other members noticed a death."""
 
     at: float
     probed: float | None = None
@@ -80,7 +80,7 @@ class Death:
 
 
 def detection(members: int, deaths: int, gap: float) -> dict[str, Any]:
-    """Seconds from a silent death to the first probe, the first suspicion, the first verdict, and everybody's."""
+    """Seconds from a silent death to the first probe, the first suspicion, and the first and last verdict."""
     seen: dict[NodeId, Death] = {}
     complete: list[Death] = []
     missed = 0
@@ -126,7 +126,7 @@ def _spread(seconds: list[float]) -> list[float]:
 
 
 def slander(members: int, seconds: float, *, lifeguard: bool) -> dict[str, Any]:
-    """False rumours and false deaths, by whom they are about. A rumour counts once, where it begins."""
+    """Counts false suspicions and deaths of healthy and of slow members, once per incarnation."""
     slow: set[NodeId] = set()
     begun: set[tuple[NodeId, int]] = set()  # (member, incarnation) of rumours
     buried: set[tuple[NodeId, int]] = set()
@@ -205,16 +205,16 @@ def rows(result: dict[str, Any]) -> list[tuple[str, str]]:
         ("first suspicion, p50 / p99 s", _pair(found["first_suspicion"], "")),
         ("first verdict, p50 / p99 s", _pair(found["first_verdict"], "")),
         ("known everywhere, p50 / p99 s", _pair(found["known_everywhere"], published.get("known everywhere", ""))),
-        ("deaths, of which somebody missed", f"{found['deaths'] + found['missed']}, {found['missed']}"),
+        ("deaths, and those that a member missed", f"{found['deaths'] + found['missed']}, {found['missed']}"),
     ]
     for name in ("lifeguard", "plain"):
         told = result[name]
         lines += [
             (
-                f"{told['slow']} sleepers, {told['minutes']} min, {name}: the healthy",
+                f"{told['slow']} slow, {told['minutes']} min, {name}: healthy members",
                 f"{told['healthy_suspected']} suspected, {told['healthy_declared_dead']} declared dead",
             ),
-            ("  the sleepers", f"{told['slow_suspected']} suspected, {told['slow_declared_dead']} declared dead"),
+            ("  slow members", f"{told['slow_suspected']} suspected, {told['slow_declared_dead']} declared dead"),
         ]
     for name in ("idle", "churn"):
         cost = result["traffic"][name]
@@ -230,7 +230,7 @@ def _pair(values: list[float], published: str) -> str:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--members", default="30,300,1000", help="sizes, separated by commas")
-    parser.add_argument("--processes", type=int, default=1, help="sizes measured side by side")
+    parser.add_argument("--processes", type=int, default=1, help="number of sizes measured in parallel")
     parser.add_argument("--json", action="store_true", help="print the JSON line only")
     options = parser.parse_args()
     sizes = [int(size) for size in options.members.split(",")]

@@ -1,4 +1,4 @@
-"""What every benchmark shares: a real node on a free port and a folder of its own, and the printing of results."""
+"""Shared helpers: a real node with its own port and directory, and the printing of results."""
 
 from __future__ import annotations
 
@@ -49,8 +49,8 @@ class BenchNode:
 
 @contextlib.contextmanager
 def node(*flags: str, settings: dict[str, Any] | None = None, tree: Path = ROOT) -> Iterator[BenchNode]:
-    """Starts a node that does not fill its own queue; ends it, its runner and its jobs afterwards. `tree`: another
-    build's checkout."""
+    """Starts a node without a populator, and stops it with its runner and jobs afterwards. `tree` is the checkout to
+    run."""
     folder = new_folder()
     port = free_port()
     (folder / "cluster.yaml").write_text(yaml.safe_dump(settings or {}))
@@ -82,16 +82,16 @@ def node(*flags: str, settings: dict[str, Any] | None = None, tree: Path = ROOT)
 
 def new_folder() -> Path:
     """A folder for what one run writes."""
-    # Not under /tmp: ext4 looks for free inodes near the parent folder, passes over those freed in the last minutes and
-    # is ten times slower at it where thousands were. For the same reason a run leaves its folder for a later one to
-    # delete: what it deletes itself, the next run pays for.
+    # Not under /tmp: ext4 allocates inodes near the parent directory and skips recently freed ones, which is ten times
+    # slower after thousands were freed. For the same reason a run does not delete its own directory, which would slow
+    # down the next run.
     (ROOT / "data").mkdir(exist_ok=True)
     atexit.register(_delete_old)
     return Path(tempfile.mkdtemp(prefix="bench-", dir=ROOT / "data"))
 
 
 def _delete_old() -> None:
-    """Deletes what benchmarks of more than ten minutes ago have left."""
+    """Deletes the directories of runs that are more than ten minutes old."""
     for folder in (ROOT / "data").glob("bench-*"):
         if folder.stat().st_mtime < time.time() - KEEP_SECONDS:
             delete_run(folder)
@@ -110,12 +110,12 @@ def _wait_ready(url: str, process: subprocess.Popen[bytes]) -> None:
     deadline = time.monotonic() + START_SECONDS
     while True:
         if process.poll() is not None:
-            raise SystemExit(f"the node ended with {process.returncode}")
+            raise SystemExit(f"the node exited with code {process.returncode}")
         with contextlib.suppress(OSError), urllib.request.urlopen(f"{url}/ready", timeout=5) as answer:
             if answer.status == 200:
                 return
         if time.monotonic() > deadline:
-            raise SystemExit("the node did not get ready")
+            raise SystemExit("the node did not become ready")
         time.sleep(0.05)
 
 
@@ -138,12 +138,12 @@ def machine() -> str:
     gib = psutil.virtual_memory().total / (1 << 30)
     system = f"Linux {platform.release()}, Python {platform.python_version()}"
     had, stolen = (now - before for now, before in zip(_ticks(), _TICKS_AT_START, strict=True))
-    host = f"; its host kept {stolen / (had + stolen):.0%} of the time that was wanted" if stolen > had / 100 else ""
+    host = f"; CPU steal time {stolen / (had + stolen):.0%}" if stolen > had / 100 else ""
     return f"{os.cpu_count()} cores ({model}), {gib:.0f} GiB, {system}{host}"
 
 
 def _ticks() -> tuple[float, float]:
-    """For how long the cores have worked, and for how long they would have but for other guests of the same host."""
+    """The machine's busy CPU seconds, and the seconds stolen by other guests of its host."""
     times = psutil.cpu_times()
     return times.user + times.system, times.steal
 

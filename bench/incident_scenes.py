@@ -1,8 +1,8 @@
-"""Ten troubles, staged on real nodes of this machine.
+"""Ten incidents, staged on real local nodes.
 
-A scene is a generator: it makes the trouble and yields the node that a person asks. It goes on when somebody is about
-to paste the command that the screens name, and does then what people must do themselves before it helps: install what
-is missing, say. `SCENES` has them by name, each with the patterns that a line must have to name the cause.
+A scene is a generator that causes the incident and yields the node to query. It resumes just before the suggested
+command is run, and performs any manual step that must come first, such as installing a missing package. `SCENES` maps
+names to scenes, each with the patterns that a line must match to identify the cause.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ time.time = lambda: time.time_ns() / 1e9
 
 
 class Scene(NamedTuple):
-    """A trouble. `cause`: what a line must say to name it."""
+    """An incident. A line identifies it if it matches all patterns in `cause`."""
 
     name: str
     cause: tuple[str, ...]
@@ -54,14 +54,14 @@ def scene(name: str, *cause: str) -> Callable[[Callable[[Stage], Iterator[NodePr
 
 
 class Stage(contextlib.ExitStack):
-    """Where a trouble is played: a folder, and nodes that end with it. `told` is what the notification command gets."""
+    """An incident's directory and nodes. `told` is the file that the notification command writes."""
 
     def __init__(self, folder: Path) -> None:
         super().__init__()
         self.folder, self.told = folder, folder / "told.jsonl"
 
     def settings(self, more: Mapping[str, Mapping[str, Any]]) -> dict[str, Any]:
-        """Thresholds of seconds where people have minutes."""
+        """Settings whose thresholds are seconds instead of minutes."""
         quick: dict[str, dict[str, Any]] = {
             "cluster": {"young_steady_seconds": 0.3, "steady_seconds": 0.3, "preempt": False},
             "queue": {"lease_seconds": 5, "heartbeat_seconds": 0.5},
@@ -78,7 +78,7 @@ class Stage(contextlib.ExitStack):
     def nodes(
         self, count: int = 3, *, offer: Mapping[str, Any] | None = None, started: bool = True, **settings: Any
     ) -> ClusterProcesses:
-        """A cluster whose nodes run jobs; each has what `offer` says."""
+        """A cluster whose nodes run jobs, each with the resources in `offer`."""
         resources = self.folder / "resources.yaml"
         resources.write_text(yaml.safe_dump({"cpus": 4, "memory_mb": 16_000, "gpus": []} | dict(offer or {})))
         flags = ["--no-populate", "--resources", str(resources)]
@@ -88,7 +88,7 @@ class Stage(contextlib.ExitStack):
         return cluster.start(voters=min(count, 3)) if started else cluster
 
     def _end_restarted(self) -> None:
-        """Ends the nodes that a pasted command has started, as their users would, so that nobody starts them again."""
+        """Gracefully stops the nodes that a pasted command started, so that they are not respawned."""
         for lock in self.folder.rglob("node.lock"):
             pid = int(lock.read_text() or 0)
             if _belongs_to(pid, self.folder):
@@ -114,7 +114,7 @@ def submit_many(node: NodeProcess, count: int, **job: Any) -> None:
 
 @scene("full-disk", r"\bn3\b", r"disk.*(full|free)|free.*disk")
 def full_disk(stage: Stage) -> Iterator[NodeProcess]:
-    """What ended jobs have left has filled it."""
+    """A finished job's files fill a node's disk."""
     cluster = stage.nodes(started=False, queue={"min_free_disk_mb": 16}, work={"keep_folders_disk_share": 1.0})
     disk = cluster["n3"].folder
     disk.mkdir(parents=True)
@@ -134,7 +134,7 @@ def two_dead(stage: Stage) -> Iterator[NodeProcess]:
     cluster = stage.nodes()
 
     def told() -> bool:
-        """Nodes tell each other how they are started when they have joined."""
+        """Whether n1 knows the others' start commands, which nodes share after joining."""
         nodes = cluster["n1"].request("GET", "/nodes")[1]["nodes"]
         return all((nodes[name]["resources"] or {}).get("start") for name in ("n2", "n3"))
 
@@ -153,7 +153,7 @@ def no_such_memory(stage: Stage) -> Iterator[NodeProcess]:
 
 @scene("wrong-clock", r"\bn3\b", r"clock", r"\b5 min")
 def wrong_clock(stage: Stage) -> Iterator[NodeProcess]:
-    """It was right when the node joined; `timedatectl` sets it again."""
+    """A node's clock jumps after it has joined. `timedatectl` resets it."""
     cluster, clock = stage.nodes(started=False), stage.folder / "clock"
     start = stage.folder / "start"
     start.mkdir()
@@ -167,7 +167,7 @@ def wrong_clock(stage: Stage) -> Iterator[NodeProcess]:
 
 @scene("module-missing", r"\bn3\b", MODULE)
 def module_missing(stage: Stage) -> Iterator[NodeProcess]:
-    """A person installs it before the node gets work again."""
+    """One node lacks a module, which the user installs before the node gets jobs again."""
     cluster = stage.nodes(offer={"cpus": 2})
     for name in ("n1", "n2"):
         install_module(cluster[name])
@@ -184,7 +184,7 @@ def install_module(node: NodeProcess) -> None:
 
 @scene("forgotten-job", r"forgotten", r"GPU", r"wait")
 def forgotten_job(stage: Stage) -> Iterator[NodeProcess]:
-    """It holds all GPUs and uses none, while others wait for one."""
+    """A job holds all GPUs without using them, while other jobs wait."""
     gpu = {"model": "NVIDIA H100", "memory_mb": 80_000, "utilization": 0}
     cluster = stage.nodes(1, offer={"gpus": [gpu] * 4}, reaper={"gpu_idle_seconds": 2})
     node = cluster["n1"]
@@ -196,7 +196,7 @@ def forgotten_job(stage: Stage) -> Iterator[NodeProcess]:
 
 @scene("other-code", r"\bn3\b", r"(other|same|different) code")
 def other_code(stage: Stage) -> Iterator[NodeProcess]:
-    """Somebody has changed a line on one machine, and takes that back."""
+    """One node runs modified code, and the user reverts the change."""
     cluster = stage.nodes(started=False)
     copy = stage.folder / "checkout"
     for part in ("p2p", "coordination", "config", "scripts"):
@@ -229,14 +229,14 @@ def frozen_leader(stage: Stage) -> Iterator[NodeProcess]:
 
 @scene("outrun-queue", r"\b\d{3} jobs pending")
 def outrun_queue(stage: Stage) -> Iterator[NodeProcess]:
-    """More comes than ends. Another node has room for many more of them."""
+    """Jobs arrive faster than they finish."""
     cluster = stage.nodes(1, offer={"cpus": 0.01}, health={"queue_depth": 50, "queue_depth_seconds": 1})
     submit_many(cluster["n1"], 150, command=["sleep", "1"], name="sweep", requires={"cpus": 0.01})
     yield cluster["n1"]
 
 
 def stand_in(stage: Stage, program: str, does: str) -> None:
-    """What this program does for whoever pastes a command: it must not touch this machine."""
+    """Installs a stub for `program`, so that a pasted command cannot change this machine."""
     path = stage.folder / "bin" / program
     path.parent.mkdir(exist_ok=True)
     path.write_text(f"#!/bin/sh\n{does}\n")

@@ -1,8 +1,8 @@
-"""What a person sees of a trouble with nothing but the product, and whether that is enough.
+"""Reads the screens that a user sees during an incident, and checks that they explain it.
 
-There are three screens: the first 24 lines of ``p2pctl status``, the top of the dashboard, and the alert, as ``p2pctl
-alerts`` shows it and as a notification command gets it. Each is enough if it has the cause in words and a command that
-mends it. `judge` decides that, and is pure; `Screens` reads them. `incident_scenes` has the troubles.
+The three screens are the first 24 lines of ``p2pctl status``, the top of the dashboard, and the alert (from ``p2pctl
+alerts`` and from the notification command). A screen is sufficient if it states the cause and a command that fixes it.
+`Screens` reads them, and the pure function `judge` checks them. The incidents are in `incident_scenes`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from tests.support.terminals import OnTerminal
 ROWS, COLUMNS = 24, 80
 STATUS, DASHBOARD, ALERT = SCREENS = ("status", "dashboard", "alert")
 PROGRAMS = ("p2pctl", "ssh", "sudo", "kill", "timedatectl", "systemctl", "scripts/start", "cd")
-# What these orders do is show something; of `alerts`, `nodes` and the like it is the same unless another word follows.
+# Read-only commands. `alerts`, `nodes` and similar groups are read-only unless a subcommand follows.
 ONLY_SHOW = re.compile(
     r"p2pctl (status|why|doctor|jobs?|logs|failures|stuck|events|top|gpus|stats|workers|leader"
     r"|(alerts|nodes|voters|daemons|files|schedules)( list)?( -\S+)*$)\b"
@@ -41,7 +41,7 @@ _TOP = """() => {
 
 
 class Verdict(NamedTuple):
-    """What a text has of what a person needs. `command` is the one to paste, "" if there is none."""
+    """Whether a text states the cause, and the command that it suggests ("" if none)."""
 
     cause: bool
     command: str
@@ -52,8 +52,7 @@ class Verdict(NamedTuple):
 
 
 def judge(text: str, cause: Sequence[str]) -> Verdict:
-    """Whether one line has all of these patterns, and the first command that changes something, there or in the two
-    lines below."""
+    """Finds a line that matches all patterns, and the first mutating command in that line or the next two."""
     lines = text.splitlines()
     named = [at for at, line in enumerate(lines) if all(re.search(one, line, re.IGNORECASE) for one in cause)]
     commands = (command_in(line) for at in named for line in lines[at : at + 3])
@@ -61,7 +60,7 @@ def judge(text: str, cause: Sequence[str]) -> Verdict:
 
 
 def command_in(line: str) -> str:
-    """The command that a person would paste from this line. One that only shows something mends nothing."""
+    """The first command in `line` that is not read-only, or ""."""
     for found in _COMMAND.findall(line):
         if not ONLY_SHOW.match(found):
             return str(found)
@@ -69,7 +68,7 @@ def command_in(line: str) -> str:
 
 
 def first_screen(text: str, *, rows: int = ROWS, columns: int = COLUMNS) -> str:
-    """The lines that a terminal of this size has room for; it breaks those that are too long."""
+    """The lines that fit on a terminal of this size, counting wrapped lines."""
     shown, left = [], rows
     for line in text.splitlines():
         left -= max(-(-len(line) // columns), 1)
@@ -86,11 +85,11 @@ class Screens:
         self._page, self._folder, self._told = page, folder, told
 
     def open(self, node: NodeProcess) -> None:
-        """The dashboard of this node."""
+        """Opens the node's dashboard."""
         self._page.goto(f"{node.url}/dashboard")
 
     def read(self, node: NodeProcess) -> dict[str, list[str]]:
-        """The texts of each screen; each of them must be enough."""
+        """The texts of each screen, all of which must be sufficient."""
         return {
             STATUS: [first_screen(self._terminal(node, "status"))],
             DASHBOARD: [str(self._page.evaluate(_TOP))],
@@ -109,7 +108,7 @@ class Screens:
         return [json.loads(line) for line in text.splitlines()]
 
     def _standing(self) -> list[str]:
-        """The messages of alerts that a receiver knows of, and does not know to be over."""
+        """The messages of the alerts that were sent and not cleared."""
         known: dict[str, str] = {}
         for notice in self._notices():
             known.pop(notice["key"], None)

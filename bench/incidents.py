@@ -1,14 +1,12 @@
-"""Does a person see what is wrong, and what to do, with nothing but the product?
+"""Checks that the product alone shows a user what is wrong and how to fix it.
 
-Each of ten troubles (`bench.incident_scenes`) is staged on real nodes of this machine. Then the three screens that
-people look at (`bench.incident_screens`) must name the cause in words and a command. The command is pasted, that is run
-as it stands, and the trouble must be gone from the screens.
+Ten incidents (`bench.incident_scenes`) are staged on real local nodes. The three screens (`bench.incident_screens`)
+must state the cause and a command. That command is run verbatim, and the incident must then disappear from the screens.
 
-Prints a table, a row a trouble: the seconds until each screen was enough, and from the command until all of them had
-nothing of it any more. Ends with 1 if a screen was not enough, or the command did not help. With -v it prints what the
-screens said.
+Prints one row per incident: the seconds until each screen was sufficient, and from the command until all were clear.
+Exits with 1 if a screen was insufficient or the command did not help. With -v, also prints the screens.
 
-Usage (as root, which the small disk needs): python -m bench.incidents [-v] [NAME …]
+Usage (as root, to mount the small disk): python -m bench.incidents [-v] [NAME …]
 """
 
 from __future__ import annotations
@@ -30,7 +28,7 @@ from bench.incident_scenes import SCENES, Scene, Stage, stand_in
 from bench.incident_screens import SCREENS, Screens, browser_page, judge
 from tests.support.nodes import NodeProcess
 
-SEEN_SECONDS = 30.0  # a screen that has not named it by then does not
+SEEN_SECONDS = 30.0  # the time limit for a screen to show the cause
 GONE_SECONDS = 20.0
 PASTED_SECONDS = 60.0
 LOOK_SECONDS = 0.3
@@ -38,13 +36,13 @@ LOOK_SECONDS = 0.3
 
 @dataclass(slots=True)
 class Result:
-    """How a trouble went. `seen`: the seconds until each screen was enough; `gone`: from the command on."""
+    """`seen`: the seconds until each screen was sufficient. `gone`: the seconds from the command to recovery."""
 
     name: str
     seen: dict[str, float] = field(default_factory=dict)
     gone: float | None = None
     command: str = ""
-    said: str = ""  # by the command
+    said: str = ""  # the command's output
     texts: dict[str, list[str]] = field(default_factory=dict)
 
     @property
@@ -57,7 +55,7 @@ class Result:
 
 
 def play(scene: Scene, page: Page, folder: Path, *, patience: float = SEEN_SECONDS) -> Result:
-    """Stages the trouble, looks, pastes the command, and looks again."""
+    """Stages the incident, reads the screens, runs the suggested command and reads them again."""
     result = Result(scene.name)
     with Stage(folder) as stage:
         steps = scene.play(stage)
@@ -84,13 +82,13 @@ def play(scene: Scene, page: Page, folder: Path, *, patience: float = SEEN_SECON
 
 
 def _command(texts: Sequence[str], scene: Scene) -> str:
-    """What to paste, if each of the texts is enough."""
+    """The suggested command if all texts are sufficient, otherwise ""."""
     verdicts = [judge(text, scene.cause) for text in texts]
     return verdicts[0].command if all(verdict.enough for verdict in verdicts) else ""
 
 
 def _looks(limit: float) -> Iterator[Callable[[], float]]:
-    """Again and again until the limit: what tells the seconds since the first look began."""
+    """Polls for `limit` seconds, yielding a function that returns the elapsed time."""
     begun = time.monotonic()
 
     def passed() -> float:
@@ -102,8 +100,8 @@ def _looks(limit: float) -> Iterator[Callable[[], float]]:
 
 
 def paste(command: str, stage: Stage, node: NodeProcess) -> str:
-    """Runs the line as a person's shell would, and answers what it said. Another machine is this one (`ssh`), and what
-    would change this one does nothing."""
+    """Runs `command` in a shell and returns its output. `ssh` runs locally, and programs that would change this machine
+    are stubbed."""
     stand_in(stage, "ssh", 'shift; exec sh -c "$*"')
     stand_in(stage, "sudo", 'exec "$@"')
     for program in ("timedatectl", "systemctl"):
@@ -127,14 +125,14 @@ def show(results: Sequence[Result]) -> None:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("names", nargs="*", metavar="NAME", help=f"of {', '.join(SCENES)}; without one all")
-    parser.add_argument("-v", "--verbose", action="store_true", help="print what the screens said")
+    parser.add_argument("names", nargs="*", metavar="NAME", help=f"{', '.join(SCENES)} (default: all)")
+    parser.add_argument("-v", "--verbose", action="store_true", help="print the screens")
     parser.add_argument(
-        "--patience", type=float, default=SEEN_SECONDS, metavar="SECONDS", help="for a screen to name it"
+        "--patience", type=float, default=SEEN_SECONDS, metavar="SECONDS", help="time limit for the screens"
     )
     arguments = parser.parse_args()
     if unknown := [name for name in arguments.names if name not in SCENES]:
-        parser.error(f"there is no trouble {unknown[0]}; there are {', '.join(SCENES)}")
+        parser.error(f"unknown incident {unknown[0]}; choose from {', '.join(SCENES)}")
     print(machine())
     results = []
     with browser_page() as page:
@@ -144,7 +142,7 @@ def main() -> int:
             if arguments.verbose:
                 for screen, texts in results[-1].texts.items():
                     print(f"\n--- {name}: {screen}", *texts, sep="\n")
-                print(f"\n--- {name}: the command said\n{results[-1].said}", flush=True)
+                print(f"\n--- {name}: output of the command\n{results[-1].said}", flush=True)
     show(results)
     return 0 if all(result.well for result in results) else 1
 

@@ -1,8 +1,8 @@
-"""How soon does a submitted job start on an idle node, and does the node answer while it is saturated?
+"""Measures job start latency on an idle node, and response time on a saturated one.
 
-*Submit to start*: one /bin/true at a time; from just before the POST to the start the runner records (wall clock of one
-machine). *Health under load*: GET /health every 20 ms from a process of its own while the no-op load of
-`bench.throughput` runs flat out.
+*Submit to start*: one /bin/true at a time, from just before the POST to the start time that the runner records. *Health
+under load*: a separate process requests GET /health every 20 ms while the no-op load of `bench.throughput` runs at full
+speed.
 
 Usage: python -m bench.latency [--jobs N] [--load N]
 """
@@ -21,7 +21,7 @@ from bench.harness import node, quantile, report
 from bench.throughput import noop
 
 PING_SECONDS = 0.02
-CUT_OFF_MS = 0.5  # on average: a start is recorded in whole milliseconds
+CUT_OFF_MS = 0.5  # the mean error from truncating start times to whole milliseconds
 
 
 def submit_to_start(port: int, jobs: int) -> list[float]:
@@ -51,7 +51,7 @@ def submit_to_start(port: int, jobs: int) -> list[float]:
 
 
 def ping(port: int, seconds: float) -> list[float]:
-    """Milliseconds of each GET /health for a while; a connection each, as curl makes."""
+    """Milliseconds of each GET /health, with a new connection per request."""
     taken = []
     end = time.monotonic() + seconds
     while time.monotonic() < end:
@@ -77,7 +77,7 @@ def health_under_load(url: str, port: int, jobs: int) -> tuple[list[float], floa
 def main() -> None:
     flags = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
     flags.add_argument("--jobs", type=int, default=400)
-    flags.add_argument("--load", type=int, default=30_000, help="no-op jobs during which /health is asked")
+    flags.add_argument("--load", type=int, default=30_000, help="no-op jobs to run while /health is polled")
     asked = flags.parse_args()
     with node() as working:
         submit_to_start(working.port, 20)  # warm up
@@ -87,10 +87,10 @@ def main() -> None:
     report(
         "Latency of one node",
         [
-            ("submit to start, median", f"{quantile(starts, 0.5):.1f} ms (asked: 10)"),
-            ("submit to start, p99", f"{quantile(starts, 0.99):.1f} ms (asked: three medians)"),
+            ("submit to start, median", f"{quantile(starts, 0.5):.1f} ms (target: 10)"),
+            ("submit to start, p99", f"{quantile(starts, 0.99):.1f} ms (target: three medians)"),
             (f"/health at {rate:,.0f} no-op jobs/s, median", f"{quantile(pings, 0.5):.1f} ms"),
-            ("/health under that load, p99", f"{quantile(pings, 0.99):.1f} ms (asked: 50)"),
+            ("/health under that load, p99", f"{quantile(pings, 0.99):.1f} ms (target: 50)"),
             ("/health under that load, worst", f"{max(pings):.1f} ms of {len(pings)}"),
         ],
         {

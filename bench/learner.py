@@ -1,15 +1,14 @@
-"""Self-play and learning of `examples.learner` beside OpenSpiel's own AlphaZero in Python: ``python -m bench.learner``.
+"""Compares `examples.learner` with OpenSpiel's Python AlphaZero: ``python -m bench.learner``.
 
-Both play connect four against themselves on one core, in turns, with 32 simulations a move and a network that has not
-learnt yet. Moves are drawn by lot for the first twelve of a game. Then each learns from batches of 1,024 positions.
+They run alternately on one core. Each plays Connect Four against itself with an untrained network and 32 simulations
+per move, sampling the first twelve moves of a game, and then trains on batches of 1,024 positions.
 
-What differs: ours plays 256 games at once and asks its network about all of them together; the peer's actor plays one
-after the other, as it does by itself. Between a board and an answer both networks have two layers of 256. The peer has
-the second of them once for each answer: 166,152 weights, where ours has 111,112. Ours is also shown which cells would
-make four. Its time to learn includes the making of batches, that of the peer does not.
+Ours plays 256 games in one batch, while OpenSpiel's actor plays them sequentially. Both networks have two hidden layers
+of 256 units between input and output. OpenSpiel has a separate second layer per head, so it has 166,152 weights to our
+111,112. Our inputs also mark the cells that would complete four. Only our training time includes building the batches.
 
-Times are processor time, since other work may share the core. The peer's packages (JAX, Flax) are installed by uv for
-this run alone.
+Times are CPU times, since other work may share the core. uv installs OpenSpiel's dependencies (JAX, Flax) for this run
+only.
 """
 
 from __future__ import annotations
@@ -38,7 +37,7 @@ PACKAGES = "open_spiel", "jax", "flax", "optax", "chex", "orbax-checkpoint"
 
 
 def ours() -> dict[str, float]:
-    """Games and moves played, and positions learnt from, in a second of processor time."""
+    """Games and moves played, and positions trained on, per CPU second."""
     rules, rng = load_rules("connect_four"), np.random.default_rng(1)
     network = Network(rules.inputs, rules.moves)
     with threadpool_limits(1):
@@ -52,7 +51,7 @@ def ours() -> dict[str, float]:
 
 
 def peer() -> dict[str, float]:
-    """The same of `PEER`."""
+    """The same rates for `PEER`."""
     packages = [word for name in PACKAGES for word in ("--with", name)]
     command = [
         uv.find_uv_bin(),

@@ -1,7 +1,7 @@
-"""The peer of `bench.learner`, in a Python environment of its own: OpenSpiel's search, evaluator and model, put
-together as its `alpha_zero.py` does. Prints what it does in a second of processor time, as JSON.
+"""The OpenSpiel side of `bench.learner`, which runs in its own environment. It combines OpenSpiel's search, evaluator
+and model as `alpha_zero.py` does, and prints its rates per CPU second as JSON.
 
-`python learner_openspiel.py SIMULATIONS WIDTH VARIED BATCH`; `bench.learner` says what these are.
+Usage: python learner_openspiel.py SIMULATIONS WIDTH VARIED BATCH (see `bench.learner`)
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ API = "nnx"  # the default of its `Config`; the older "linen" takes four times a
 def main() -> None:
     simulations, width, varied, batch = (int(word) for word in sys.argv[1:])
     game = pyspiel.load_game("connect_four")
-    # One layer that both answers share and one for each: two between a board and an answer, as ours has.
+    # One shared layer and one per head give the same depth as our network.
     sizes = game.observation_tensor_shape(), game.num_distinct_actions(), width, 1
     model = utils.api_selector(API).Model.build_model("mlp", *sizes, 1e-4, 1e-3, None)
     bot = mcts.MCTSBot(

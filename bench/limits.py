@@ -1,8 +1,8 @@
-"""How far can a job get beyond its limits before the runner has seen it, and what does looking cost?
+"""Measures how far a job can exceed its limits before the runner notices, and the cost of monitoring.
 
-*Log cap*: ``yes`` under a cap of 16 MB for a while; what its folder takes of the disk, looked at every millisecond.
-*Memory limit*: a job that grows as fast as Python lets it, under a watched limit of 1,000 MB; how far its resident set
-was above that when it was killed. *Quiet*: CPU time of a runner whose jobs sleep, with and without a limit.
+*Log cap*: the disk use of ``yes`` under a 16 MB cap, sampled every millisecond. *Memory limit*: the excess resident set
+at which a fast-growing Python job is killed under a polled limit of 1,000 MB. *Quiet*: the CPU time of a runner whose
+jobs sleep, with and without a limit.
 
 Usage: python -m bench.limits [--seconds S] [--runs N] [--folder DIR]
 """
@@ -30,7 +30,7 @@ GROW = f"x = [bytearray(b'x' * (1 << 20)) for _ in range({6 * LIMIT_MB})]; impor
 
 
 class Runner:
-    """A runner of its own in a folder of its own."""
+    """A standalone runner in its own directory."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -87,7 +87,7 @@ def taken_mb(folder: Path, stop: threading.Event, seen: list[float]) -> None:
 
 
 async def flood(folder: Path | None, seconds: float) -> tuple[float, list[float]]:
-    """(MB/s that ``yes`` wrote, MB on disk at each look)."""
+    """Returns the MB/s that ``yes`` wrote, and the samples of disk use in MB."""
     seen: list[float] = []
     stop = threading.Event()
     async with runner(folder) as made:
@@ -132,13 +132,13 @@ def main() -> None:
     flags = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
     flags.add_argument("--seconds", type=float, default=10.0)
     flags.add_argument("--runs", type=int, default=8)
-    flags.add_argument("--folder", type=Path, help="on the file system that is asked about")
+    flags.add_argument("--folder", type=Path, help="a directory on the file system to test")
     asked = flags.parse_args()
     rate, disk = asyncio.run(flood(asked.folder, asked.seconds))
     over = asyncio.run(growth(asked.folder, asked.runs))
     shares = [asyncio.run(quiet(asked.folder, asked.seconds, limit)) for limit in (0, LIMIT_MB)]
     report(
-        "Limits that hold",
+        "Enforcement of limits",
         [
             (f"yes at {rate:,.0f} MB/s, cap {CAP_MB} MB: on disk, median", f"{quantile(disk, 0.5):.0f} MB"),
             ("the same, p99", f"{quantile(disk, 0.99):.0f} MB"),

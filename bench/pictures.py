@@ -1,9 +1,8 @@
-"""Pictures for the documentation, of a real cluster: ``python -m bench.pictures top`` writes docs/images/top.svg,
-``python -m bench.pictures dashboard`` those of the web page.
+"""Generates the documentation's screenshots from a real cluster: ``python -m bench.pictures [top] [dashboard]``.
 
-Five nodes with made-up GPUs (``--resources``) run jobs that report progress; what draws the picture is what draws
-`p2pctl top`, of what that cluster answers. Nothing in it is made up but the GPUs. All five share this machine, so all
-show the same CPU and memory.
+For docs/images/top.svg, five nodes with simulated GPUs (``--resources``) run jobs that report progress, and the drawing
+code of `p2pctl top` renders their responses. Only the GPUs are simulated. The nodes share this machine, so they all
+show the same CPU and memory use.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ from p2p.cli.top.view import JOBS, View
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 
 WIDTH, HEIGHT = 124, 31
-SETTLE_SECONDS = 75.0  # a minute with ended jobs in it, and node samples, which are taken every ten seconds
+SETTLE_SECONDS = 75.0  # a full minute of finished jobs, and several node samples (one every ten seconds)
 THEME = TerminalTheme(
     (13, 17, 23),
     (201, 209, 217),
@@ -63,7 +62,7 @@ for step in range(1, steps + 1):
 
 @contextmanager
 def cluster(folder: Path) -> Iterator[ClusterProcesses]:
-    """Five boxes, three of which vote."""
+    """Five nodes, three of which are voters."""
     made = ClusterProcesses(folder, 0, flags=["--no-populate"])
     try:
         for at, (name, (model, count, memory, used, busy)) in enumerate(BOXES.items()):
@@ -90,7 +89,7 @@ def cluster(folder: Path) -> Iterator[ClusterProcesses]:
 
 
 def work(node: NodeProcess, folder: Path) -> None:
-    """Jobs of several kinds and lengths, some of which wait for room."""
+    """Submits jobs of several kinds and lengths, some of which must wait for capacity."""
     script = folder / "train.py"
     script.write_text(TRAIN)
 
@@ -112,7 +111,7 @@ def work(node: NodeProcess, folder: Path) -> None:
 
 
 def top(out: Path) -> list[Path]:
-    """One frame of `p2pctl top`, as a person would see it."""
+    """Renders one frame of `p2pctl top`."""
     with tempfile.TemporaryDirectory() as name, cluster(Path(name)) as made:
         folder, node = Path(name), made["gpu-01"]
         work(node, folder)
@@ -120,7 +119,7 @@ def top(out: Path) -> list[Path]:
         node.request("POST", "/nodes/gpu-04/drain", {"reason": "a new power supply"})
         fetcher = Fetcher(node.url, None, interval=1.0)
         begun = time.monotonic()
-        while time.monotonic() - begun < SETTLE_SECONDS:  # minutes must go by for there to be ends by the minute
+        while time.monotonic() - begun < SETTLE_SECONDS:  # fills the per-minute completion counts
             for n in range(6):
                 node.submit(name=f"selfplay late {n}", command=["true"], requires={"cpus": 1}, priority=20)
             time.sleep(3)
@@ -133,13 +132,13 @@ def top(out: Path) -> list[Path]:
         out.mkdir(parents=True, exist_ok=True)
         svg = shot.export_svg(title="p2pctl top", theme=THEME, unique_id="top")
         svg = re.sub(r"@font-face \{.*?\}", "", svg, flags=re.DOTALL)
-        svg = svg.replace("Fira Code, monospace", FONTS)  # a picture on a page loads no fonts
+        svg = svg.replace("Fira Code, monospace", FONTS)  # an embedded SVG cannot load fonts
         (out / "top.svg").write_text("\n".join(line.rstrip() for line in svg.splitlines()) + "\n", encoding="utf-8")
         return [out / "top.svg"]
 
 
 def dashboard(out: Path) -> list[Path]:
-    """The web page, in a browser: see `bench.pictures_dashboard`."""
+    """See `bench.pictures_dashboard`."""
     from bench.pictures_dashboard import dashboard  # a browser is not needed for the others
 
     return dashboard(out)
@@ -149,7 +148,7 @@ PICTURES = {"top": top, "dashboard": dashboard}
 
 
 def main(words: list[str]) -> int:
-    """Makes the pictures that are named, or all."""
+    """Generates the named pictures, or all of them."""
     for word in words or list(PICTURES):
         if word not in PICTURES:
             print(f"there is no picture {word!r}; there are: {', '.join(PICTURES)}", file=sys.stderr)

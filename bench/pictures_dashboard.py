@@ -1,8 +1,7 @@
-"""Pictures of the dashboard for the documentation, of a real cluster in a real browser: docs/images/dashboard-*.png.
+"""Takes the screenshots docs/images/dashboard-*.png of a real cluster in a real browser.
 
-Five nodes share this machine; the GPUs they offer are recordings that change with time, as a job's use does. Nothing
-else is made up: jobs run, end and fail, and the page shows what the nodes answer. The last picture is of a node that
-has lost its majority.
+Five nodes share this machine. Only their GPUs are simulated, by NVML recordings that change over time. The last
+screenshot shows a node that has lost quorum.
 
 Usage: python -m bench.pictures dashboard
 """
@@ -30,7 +29,7 @@ from config.settings import ROOT
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 from tests.support.programs import needs
 
-SETTLE_SECONDS = 360.0  # so many minutes are seen in the charts
+SETTLE_SECONDS = 360.0  # the period that the charts show
 STEP_SECONDS = 5.0
 WIDE, NARROW = {"width": 1280, "height": 860}, {"width": 400, "height": 860}
 ARGUMENTS = ["--no-sandbox", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking"]
@@ -57,7 +56,7 @@ for step in range(1, steps + 1):
 
 
 class Recordings:
-    """What NVML would say on each box. Rewritten every few seconds, each GPU with a load of its own."""
+    """Simulated NVML responses for each node, rewritten every few seconds with a different load per GPU."""
 
     def __init__(self, folder: Path) -> None:
         self._folder, self._stop, self._random = folder, threading.Event(), random.Random(7)
@@ -109,7 +108,7 @@ class Recordings:
 
 @contextmanager
 def cluster(folder: Path, recordings: Recordings) -> Iterator[ClusterProcesses]:
-    """Five boxes, three of which vote."""
+    """Five nodes, three of which are voters."""
     made = ClusterProcesses(folder, 0, flags=["--no-populate"])
     try:
         for at, (name, (_, count, _, zone)) in enumerate(BOXES.items()):
@@ -130,7 +129,7 @@ def cluster(folder: Path, recordings: Recordings) -> Iterator[ClusterProcesses]:
         made.destroy()
 
 
-# what was said last -> how often of a hundred games
+# last line of stderr -> percentage of games that fail with it
 FAILURES = {
     "ValueError: the board is full": 4,
     "torch.OutOfMemoryError: CUDA out of memory. Tried to allocate {gib:.2f} GiB": 2,
@@ -149,7 +148,7 @@ SCHEDULES: dict[str, dict[str, Any]] = {
 
 
 class Work:
-    """A morning of an invented group: a few long trainings, evaluations, many small games, some of which fail."""
+    """A sample workload: a few long training jobs, evaluations and many short games, some of which fail."""
 
     def __init__(self, node: NodeProcess) -> None:
         self._node = node
@@ -159,7 +158,7 @@ class Work:
         return self._node.submit(name=name, command=["train", str(steps), str(pause)], **more)
 
     def begin(self) -> str:
-        """Answers the job that has a picture of its own."""
+        """Submits the long jobs and the schedules. Returns the job whose page is captured."""
         gpu = {"gpus": 1, "cpus": 4}
         shown = self._train("llama ablation 3", 4000, 0.25, requires=gpu, group="language", kind="training")
         self._train("resnet-50 baseline", 3000, 0.5, requires=gpu, group="vision", kind="training")
@@ -172,7 +171,7 @@ class Work:
         return shown
 
     def more(self, minute: float) -> None:
-        """What comes in five seconds. What a busy machine's cluster does not take is not missed."""
+        """Submits five seconds' worth of short jobs. Rejections by a busy cluster are ignored."""
         jobs: list[dict[str, Any]] = []
         for n in range(self._random.randint(2, 9)):
             seconds = self._random.uniform(4.0, 40.0)
@@ -189,7 +188,7 @@ class Work:
         self._node.request("POST", "/jobs", {"jobs": jobs})
 
     def _failing(self) -> list[str] | None:
-        """What says one of `FAILURES` and ends, as often as that has it; else None."""
+        """Returns a command that fails with one of `FAILURES`, at the given rates, or None."""
         drawn = self._random.uniform(0, 100)
         for words, share in FAILURES.items():
             if (drawn := drawn - share) < 0:
@@ -211,12 +210,12 @@ def open_page(browser: Browser, node: NodeProcess, where: str, **context: Any) -
     expect(page.locator("#banners > *")).to_have_count(0, timeout=60_000)  # a busy machine's leader may be late
     if where in ("#/", "#/queue"):
         expect(page.locator(".reasons li").first).to_be_visible(timeout=60_000)
-    page.wait_for_timeout(2_500)  # the pages that ask for more than the first round have it then
+    page.wait_for_timeout(2_500)  # some pages make further requests
     return page
 
 
 def dashboard(out: Path) -> list[Path]:
-    """Makes them all; answers their paths."""
+    """Takes all screenshots, and returns their paths."""
     made: list[Path] = []
     out.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory() as name, Recordings(Path(name)) as recordings:

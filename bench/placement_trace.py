@@ -1,12 +1,12 @@
-"""How much of a cluster's GPUs do placement policies fill, on the Alibaba GPU trace of 2023?
+"""Compares the GPU allocation of placement policies on the Alibaba GPU trace of 2023.
 
-The protocol is that of the simulator of "Beware of Fragmentation" (USENIX ATC 2023): copies of randomly drawn pods are
-added until the trace asks for 1.3 times the GPUs there are; they are shuffled and offered one by one; none departs, and
-one that fits nowhere is dropped. The score is the share of GPU allocated when arrivals have asked for 100 % and 130 %.
-Random, best-fit and FGD are rebuilt from the paper, so that its published means check this replay: with scores cut to
-whole percents and ties to the first node, as there.
+The method follows the simulator of "Beware of Fragmentation" (USENIX ATC 2023). Copies of random pods are added until
+the trace requests 1.3 times the cluster's GPUs. The pods are shuffled and offered one by one. None departs, and one
+that fits nowhere is dropped. The score is the share of GPUs allocated when requests reach 100 % and 130 %. Random,
+best-fit and FGD are reimplemented from the paper (scores truncated to whole percents, ties to the first node), so that
+its published means validate this replay.
 
-`ours` sees arrivals only, never the file; `ours-known` is told the file's mix beforehand, as FGD is.
+`ours` sees only the arrivals so far. `ours-known` is given the trace's mix in advance, as FGD is.
 
 Usage: python -m bench.placement_trace --nodes N.csv --pods P.csv [--seeds 42-51] [--policy NAME] [--json]
 """
@@ -46,7 +46,7 @@ class BadInput(Exception):
 
 
 class Nowhere:
-    """For a fleet that nothing has been chosen from yet."""
+    """A placeholder scoring, until a policy installs its own."""
 
     epoch = 0
 
@@ -94,7 +94,7 @@ class FirstFit:
 
 
 class Ranked:
-    """The node of least cost, ties to the first: as `Candidates` finds it for the leader."""
+    """Chooses the cheapest node, with ties to the first, using the leader's `Candidates`."""
 
     def __init__(self, fleet: Candidates, scoring: Scoring) -> None:
         self._fleet = fleet
@@ -106,7 +106,7 @@ class Ranked:
 
 
 class BestFit:
-    """The node with least CPU and GPU left, each measured in the largest node's, its fullest GPU."""
+    """Prefers the node with the least CPU and GPU left (relative to the largest node), and its fullest GPU."""
 
     epoch = 0
 
@@ -122,7 +122,7 @@ class BestFit:
 
 
 class Fgd:
-    """Fragmentation Gradient Descent: the node whose expected fragmentation grows least, told the mix beforehand."""
+    """Fragmentation Gradient Descent: prefers the node whose expected fragmentation grows least for a known mix."""
 
     epoch = 0
 
@@ -413,7 +413,9 @@ def main() -> int:
     parser.add_argument("--pods", type=Path, required=True, help="the trace's pod list (CSV)")
     parser.add_argument("--seeds", default="42-51", help="a range or a list (default 42-51)")
     parser.add_argument("--policy", default="all", help=f"all, or one of {', '.join(POLICIES)}")
-    parser.add_argument("--processes", type=int, default=1, help="seeds measured side by side (times suffer)")
+    parser.add_argument(
+        "--processes", type=int, default=1, help="number of seeds measured in parallel (distorts the times)"
+    )
     parser.add_argument("--json", action="store_true", help="print the JSON lines only, one a policy")
     options = parser.parse_args()
     try:

@@ -1,5 +1,4 @@
-"""An idle Ray on this machine, started as `p2p-engine` does it. Left to itself its head asks cloud providers what
-machine this is."""
+"""Starts an idle local Ray the way `p2p-engine` does. By default, its head would query cloud metadata services."""
 
 from __future__ import annotations
 
@@ -18,7 +17,7 @@ from p2p.engines.ray_cluster import RayCluster
 
 @contextmanager
 def ray_head(python: Sequence[str]) -> Iterator[dict[str, str]]:
-    """`python` starts a Python that has Ray. Gives the variables by which `ray.init()` finds the cluster."""
+    """`python` is a command for a Python with Ray. Yields the variables with which `ray.init()` finds the cluster."""
     with tempfile.TemporaryDirectory() as folder:
         alone = Member(job="bench", attempt="1", node="here", folder=Path(folder), cpus=os.cpu_count() or 1)
         cluster = RayCluster(alone, Driver(list(python), []))

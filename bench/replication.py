@@ -1,10 +1,9 @@
-"""What does it cost to have every entry on a majority of three disks?
+"""Measures the cost of replicating every entry to a majority of three voters.
 
-*No-op jobs*: submitted, claimed and completed over HTTP at the leader, by `bench.throughput.noop`, on one voter and on
-three by turns; the ratio is the median of those of the turns. That is done twice: with all of them on all cores, and
-with the leader on a core of its own, as if the others had machines of theirs.
-*One write*: single submits one after the other, at the leader and through a follower.
-*At rest*: CPU time and memory of the three processes over a minute in which nobody asks anything.
+*No-op jobs*: `bench.throughput.noop` runs alternately against one voter and three, and the median ratio is reported.
+This is done with all cores shared, and again with the leader on its own core, as if on a separate machine. *One write*:
+sequential single submits, to the leader and through a follower. *At rest*: CPU time and memory of the three processes
+during a minute without requests.
 
 Usage: python -m bench.replication [--noop N] [--writes N] [--rest SECONDS]
 """
@@ -38,7 +37,7 @@ def by_turns(alone: NodeProcess, leader: NodeProcess, jobs: int) -> tuple[float,
 
 @contextmanager
 def set_apart(leaders: list[NodeProcess], followers: list[NodeProcess]) -> Iterator[None]:
-    """Leaves one core to the leaders, which take turns, and the others to the followers and to this process."""
+    """Pins the leaders, which run alternately, to one core, and the followers and this process to the others."""
     cores = sorted(os.sched_getaffinity(0))
 
     def place(own: list[int], others: list[int]) -> None:
@@ -55,7 +54,7 @@ def set_apart(leaders: list[NodeProcess], followers: list[NodeProcess]) -> Itera
 
 
 def rates(one: float, three: float, ratio: float) -> str:
-    return f"one voter {one:,.0f} jobs/s, three {three:,.0f} jobs/s: {100 * ratio:.0f} % (asked: 80 %)"
+    return f"one voter {one:,.0f} jobs/s, three {three:,.0f} jobs/s: {100 * ratio:.0f} % (target: 80 %)"
 
 
 def latencies(node: NodeProcess, count: int, tag: str) -> list[float]:
@@ -63,7 +62,7 @@ def latencies(node: NodeProcess, count: int, tag: str) -> list[float]:
     for n in range(count):
         began = time.perf_counter()
         if caller.submit(f"{tag}-{n}") not in (200, 201):
-            raise SystemExit(f"{node} did not take a write")
+            raise SystemExit(f"{node} did not accept a write")
         took.append(time.perf_counter() - began)
     caller.close()
     return took
@@ -91,7 +90,7 @@ def told(took: list[float]) -> str:
 
 def main() -> None:
     flags = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
-    flags.add_argument("--noop", type=int, default=10_000, help="no-op jobs a turn")
+    flags.add_argument("--noop", type=int, default=10_000, help="no-op jobs per round")
     flags.add_argument("--writes", type=int, default=2_000, help="single submits")
     flags.add_argument("--rest", type=float, default=60, help="seconds at rest")
     asked = flags.parse_args()

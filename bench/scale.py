@@ -1,12 +1,13 @@
-"""Does a claim stay cheap, and the node small, from ten to a million pending jobs?
+"""Measures claim latency and memory with ten to a million pending jobs.
 
-Memory is the resident set of the orchestrator, and of its runner beside it, idle and with the queue full. Claims are
-of one job each over HTTP, on a node with nothing else to do; every claimed job is completed outside the measured time.
-First of all it is measured how long the largest entries keep the apply thread, for which all reads and other writes
-wait: the processor time of the first of a batch of 10,000 jobs, of each that follows it and makes a part of them, the
-same where each job names nine older ones, and of the largest entries that begin and that end attempts.
+Memory is the resident set of the node and its runner, when idle and with a full queue. Each claim fetches one job over
+HTTP from an otherwise idle node. Completing the job is not timed.
 
-Usage: python -m bench.scale [--pending N] [--claims N]      0 pending: only the entries
+The benchmark first measures the CPU time for which the largest entries block the apply thread, and with it all reads
+and writes: the first entry of a batch of 10,000 jobs, each following entry that creates a part of the batch, the same
+with nine dependencies per job, and the largest entries that start and finish attempts.
+
+Usage: python -m bench.scale [--pending N] [--claims N]      --pending 0 measures only the entries
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ SHAPES = 20
 
 
 class Client:
-    """One kept connection."""
+    """A client with one persistent connection."""
 
     def __init__(self, port: int) -> None:
         self._connection = http.client.HTTPConnection("127.0.0.1", port, timeout=120)
@@ -52,7 +53,7 @@ class Client:
 
 
 def bodies(first: int, count: int) -> list[dict[str, Any]]:
-    """That many jobs of twenty shapes and mixed priorities."""
+    """`count` jobs of twenty shapes and mixed priorities."""
     return [
         {
             "command": ["python", "-m", "examples.selfplay", "play", "--seed", str(n)],
@@ -64,7 +65,7 @@ def bodies(first: int, count: int) -> list[dict[str, Any]]:
 
 
 def fill(client: Client, jobs: int) -> float:
-    """Submits that many jobs; jobs a second."""
+    """Submits `jobs` jobs, and returns the rate per second."""
     began = time.perf_counter()
     for first in range(0, jobs, BATCH):
         client.post("/jobs", {"jobs": bodies(first, min(BATCH, jobs - first))})
@@ -72,7 +73,7 @@ def fill(client: Client, jobs: int) -> float:
 
 
 def entries(rounds: int = 5) -> dict[str, float]:
-    """Milliseconds of processor time that applying each kind of entry takes, the median of some."""
+    """The median CPU milliseconds needed to apply each kind of entry."""
     taken: dict[str, list[float]] = {}
     now = 1_700_000_000_000
     gc.freeze()  # as a node does at its start
@@ -85,7 +86,7 @@ def entries(rounds: int = 5) -> dict[str, float]:
 
         def apply(what: str, command: c.Command) -> Any:
             body = c.encode(command)
-            gc.collect()  # what making the batch has left behind
+            gc.collect()  # garbage from building the batch
             began = time.thread_time()
             ((answer, _),) = state.apply_batch([(state.applied_index + 1, 1, body)])
             taken.setdefault(what, []).append(1000 * (time.thread_time() - began))
@@ -148,11 +149,11 @@ def main() -> None:
     held = entries()
     held_ms = {f"{what}_held_ms": round(ms, 1) for what, ms in held.items()}
     kept = [
-        ("apply thread kept by 10,000 new jobs", f"{held['submit']:.0f} ms of processor time"),
-        (f"by each {MOST_ITEMS} of them that are made then", f"{held['part']:.0f} ms"),
-        ("the same where each names nine older ones", f"{held['submit_of_nine']:.0f} / {held['part_of_nine']:.0f} ms"),
-        (f"by {MOST_ITEMS} claims / {MOST_ENDS} ends", f"{held['claim']:.0f} / {held['finish']:.0f} ms"),
-        ("by as many ends for each of which nine jobs wait", f"{held['finish_of_nine']:.0f} ms"),
+        ("apply thread blocked by 10,000 new jobs", f"{held['submit']:.0f} ms of CPU time"),
+        (f"by each part of {MOST_ITEMS} jobs", f"{held['part']:.0f} ms"),
+        ("the same with nine dependencies each", f"{held['submit_of_nine']:.0f} / {held['part_of_nine']:.0f} ms"),
+        (f"by {MOST_ITEMS} claims / {MOST_ENDS} completions", f"{held['claim']:.0f} / {held['finish']:.0f} ms"),
+        ("by as many completions with nine dependents each", f"{held['finish_of_nine']:.0f} ms"),
     ]
     if not asked.pending:
         report("What the largest entries cost", kept, {"bench": "scale", "pending": 0, **held_ms})
@@ -174,14 +175,14 @@ def main() -> None:
         f"One node with {asked.pending:,} pending jobs",
         [
             *kept,
-            ("resident set, idle", f"{idle_mb:.0f} MB + {runner_mb:.0f} MB runner (asked: 90)"),
-            ("resident set, full", f"{full_mb:.0f} MB: {per_job:.0f} B a pending job (asked: 1,500)"),
+            ("resident set, idle", f"{idle_mb:.0f} MB + {runner_mb:.0f} MB runner (target: 90)"),
+            ("resident set, full", f"{full_mb:.0f} MB: {per_job:.0f} B a pending job (target: 1,500)"),
             ("on disk, full", f"{disk_mb:,.0f} MB"),
             ("submitted in batches of 10,000", f"{rate:,.0f} jobs/s"),
             ("claim with tens pending, median / p99", f"{quantile(few, 0.5):.2f} / {quantile(few, 0.99):.2f} ms"),
             (
                 f"claim with {asked.pending:,} pending, median / p99",
-                f"{quantile(many, 0.5):.2f} / {quantile(many, 0.99):.2f} ms (asked: p99 10)",
+                f"{quantile(many, 0.5):.2f} / {quantile(many, 0.99):.2f} ms (target: p99 10)",
             ),
         ],
         {

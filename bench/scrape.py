@@ -1,8 +1,8 @@
-"""What does a scrape of ``/metrics`` cost a node with 100,000 jobs and 1,000 members?
+"""Measures the cost of a ``/metrics`` scrape on a node with 100,000 jobs and 1,000 members.
 
-A real node with that many pending jobs, one kind of which is only among the youngest: the worst case for the age of the
-oldest of each. Then the crowd of `bench.status` joins. Times are of the answer over HTTP; CPU is the node's own, which
-says more on a busy machine.
+The jobs are pending, and one kind occurs only among the newest, which is the worst case for finding the oldest job of
+each kind. The members come from `bench.status`. The HTTP response time is reported with the node's CPU time, which is
+more reliable on a busy machine.
 
 Usage: python -m bench.scrape [--jobs N] [--members N] [--requests N]
 """
@@ -32,7 +32,7 @@ def scrape(url: str) -> bytes:
 
 
 def fill(url: str, jobs: int) -> None:
-    """Pending jobs, whom no node fits; of "tournament" there is the newest one only."""
+    """Submits jobs that fit no node. Only the newest has the kind "tournament"."""
     body: dict[str, Any] = {"command": ["true"], "requires": {"cpus": 4_000}}
     for first in range(0, jobs, BATCH):
         batch = [{**body, "priority": n % 100} for n in range(first, min(first + BATCH, jobs))]

@@ -1,10 +1,9 @@
-"""What do jobs cost that differ a little from each other, beside as many equal ones?
+"""Measures the cost of jobs with slightly different requirements, relative to identical jobs.
 
-Ten thousand jobs are submitted to a leader's desk, and a few workers claim and finish all of them, one place after the
-other; once with equal requirements, then with 10,000 different ones. After every hundred ends a reader asks for what
-people look at: the queue's figures, a page of jobs, one job and why it waits, and all reasons. Printed are the
-processor time of a job (submit, claim and end, the workers' part and the reads with it) and the longest read. The
-journal is a thread that applies at once, so no disk and no network is in it.
+Ten thousand jobs are submitted to a dispatcher, and a few workers claim and finish them one slot at a time. After every
+hundred completions, a reader requests the queue's status, a page of jobs, one job with its pending reason, and all
+reasons. The output is the CPU time per job (including the workers and the reads) and the longest read. The journal is a
+thread that applies entries immediately, without disk or network.
 
 Usage: python -m bench.shapes [--jobs N] [--workers N] [--only NAME] [--profile FILE]
 """
@@ -40,11 +39,11 @@ from coordination.scheduling.fit import GpuOffer, Offer, take, with_defaults
 from coordination.unified_queue_populator import Populator
 
 BATCH = 1_000
-PLACES = 8  # jobs at one time on a worker
-READ_EVERY = 100  # ends
+PLACES = 8  # concurrent jobs per worker
+READ_EVERY = 100  # completions
 PLAIN = {"command": ["true"]}
 
-# What the n-th of the jobs says beside its command.
+# The fields of the n-th job in each case, apart from its command.
 DIFFERENT: dict[str, Callable[[int], dict[str, Any]]] = {
     "equal": lambda n: {"requires": {"memory_mb": 1_000}},
     "memory_mb": lambda n: {"requires": {"memory_mb": 1 + n}},
@@ -60,7 +59,7 @@ DIFFERENT: dict[str, Callable[[int], dict[str, Any]]] = {
 
 
 class Cost(NamedTuple):
-    """Of one run: seconds and processor milliseconds a job, and the reads beside it in milliseconds."""
+    """One run's CPU milliseconds per job, its duration, and the milliseconds of each read."""
 
     cpu_ms: float
     took_s: float
@@ -68,7 +67,7 @@ class Cost(NamedTuple):
 
 
 class Bench:
-    """A leader's desk over an empty queue, and workers."""
+    """A dispatcher with an empty queue, and workers."""
 
     def __init__(self, folder: Path, workers: int) -> None:
         bus, path = EventBus(), str(folder / "state.db")
@@ -98,7 +97,7 @@ class Bench:
         return {}
 
     async def work(self, total: Offer) -> None:
-        """Claims until nothing is left, and ends the oldest of its jobs whenever it has no place more."""
+        """Claims jobs until none is left, and finishes its oldest job whenever its slots are full."""
         mine: dict[str, dict[str, Any]] = {}
         while self.left > 0:
             free = total
@@ -116,7 +115,7 @@ class Bench:
                     self.look.set()
 
     async def read(self, taken: list[float]) -> None:
-        """What people look at, again and again."""
+        """Times the common read requests whenever `look` is set."""
         asked = self.operations
         while await self.look.wait():
             self.look.clear()
@@ -136,7 +135,7 @@ class Bench:
             await self.dispatcher.tick()
 
     async def run(self, jobs: int, told: Callable[[int], dict[str, Any]], ends: int) -> Cost:
-        """Until so many have ended."""
+        """Submits the jobs, and runs until `ends` of them have finished."""
         await self.dispatcher.begin_term()
         gc.collect()
         reads: list[float] = []
@@ -187,10 +186,10 @@ def main() -> None:
     flags.add_argument("--jobs", type=int, default=10_000)
     flags.add_argument("--workers", type=int, default=4)
     flags.add_argument(
-        "--only", choices=list(DIFFERENT), action="append", help="beside the equal ones; may be repeated"
+        "--only", choices=list(DIFFERENT), action="append", help="case to compare with equal jobs; may be repeated"
     )
-    flags.add_argument("--profile", help="writes cProfile's statistics of the event loop to this file")
-    flags.add_argument("--ends", type=int, help="stop when so many have ended; all, if it is not said")
+    flags.add_argument("--profile", help="file for the cProfile statistics of the event loop")
+    flags.add_argument("--ends", type=int, help="number of completions after which to stop (default: all)")
     asked = flags.parse_args()
     ends = asked.ends or asked.jobs
     names = ["equal", *(asked.only or [name for name in DIFFERENT if name != "equal"])]

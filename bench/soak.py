@@ -1,14 +1,13 @@
-"""Do disk use, memory and descriptors level off while nodes are killed and one disk is nearly full?
+"""Checks that disk use, memory and descriptors level off while nodes are killed and one disk is nearly full.
 
-Three voters and a worker run short real processes that clients submit one at a time, cancel, retry and read
-(`bench.soak_clients`). n1's data and logs are on a small file system, on which a neighbour leaves FREE_MB. Every few
-seconds something happens: SIGKILL to a node or to a runner, SIGTERM to a node, another leader, or the neighbour takes
-all of the disk. What died is started again after a second, as ``scripts/start`` does. Nobody kills n2, so its memory
-tells about the whole time. In the end nothing that was acknowledged may be missing, no attempt may have begun twice,
-and all voters must hold the same queue.
+Three voters and a worker run short processes that clients submit, cancel, retry and read (`bench.soak_clients`). n1's
+data and logs are on a small file system with FREE_MB free. Every few seconds a fault is injected: SIGKILL to a node or
+runner, SIGTERM to a node, a leadership transfer, or a full disk. A dead node is restarted after a second, as by
+``scripts/start``. n2 is never killed, so its memory covers the whole run. At the end, no acknowledged job may be
+missing, no attempt may have started twice, and all voters must hold the same queue.
 
-Each figure is of the first third after warming up, beside the last third, of the node where it grew most
-(`bench.soak_samples`). SETTINGS make the limits of what is kept bite within minutes.
+Each figure compares the first third after warm-up with the last third, on the node where it grew most
+(`bench.soak_samples`). SETTINGS lowers the retention limits so that they take effect within minutes.
 
 Usage (as root): python -m bench.soak [--seconds N] [--seed N]
 """
@@ -46,20 +45,20 @@ SETTINGS: dict[str, dict[str, Any]] = {
 }
 RESOURCES = {"cpus": 8, "memory_mb": 16_000, "gpus": []}
 WARM_SHARE = 1 / 3
-KEY_BYTES = 150  # what state.db has for each idempotency key, which it keeps for a day
+KEY_BYTES = 150  # size in state.db of an idempotency key, which is kept for a day
 SAMPLE_SECONDS = 5.0
 PAUSE_SECONDS = (5.0, 25.0)
 READY_SECONDS = 180.0
 
 
 class Neighbour:
-    """Somebody else's file on n1's disk, which takes all but so many MB."""
+    """An unrelated file that fills n1's disk."""
 
     def __init__(self, folder: Path) -> None:
         self._file = folder / "neighbour"
 
     def leave(self, free_mb: float) -> None:
-        """Grows or shrinks until so much is free. A disk that is full meanwhile is what this is about."""
+        """Resizes the file to leave `free_mb` free. Errors from a full disk are expected."""
         size = self._file.stat().st_size if self._file.exists() else 0
         size = max(size + shutil.disk_usage(self._file.parent).free - int(free_mb * (1 << 20)), 0)
         with contextlib.suppress(OSError):
@@ -70,7 +69,7 @@ class Neighbour:
 
 @contextlib.contextmanager
 def small_disk(folder: Path, size_mb: int) -> Iterator[None]:
-    """An ext4 of this size at `folder`."""
+    """Mounts an ext4 file system of this size at `folder`."""
     folder.mkdir(parents=True)
     image = folder.with_suffix(".image")
     with image.open("wb") as file:
@@ -86,7 +85,7 @@ def small_disk(folder: Path, size_mb: int) -> Iterator[None]:
 
 
 class Trouble:
-    """What happens to the nodes. One thing at a time, so that most voters are there."""
+    """Injects faults one at a time, so that a majority of the voters stays up."""
 
     def __init__(self, cluster: ClusterProcesses, clients: Clients, neighbour: Neighbour, seed: int) -> None:
         self._cluster, self._clients, self._neighbour = cluster, clients, neighbour
@@ -106,7 +105,7 @@ class Trouble:
                     node.start(wait=False)
             elif not node.running:
                 assert node.process is not None
-                self._clients.problem(f"{node.node_id} ended by itself with {node.process.returncode}")
+                self._clients.problem(f"{node.node_id} exited unexpectedly with code {node.process.returncode}")
                 self._again[node.node_id] = now + 1
         if now >= self._full_until:
             self._neighbour.leave(FREE_MB)
@@ -126,7 +125,7 @@ class Trouble:
         return True
 
     def end(self) -> None:
-        """Everybody is there, and has room."""
+        """Frees the disk and restarts all dead nodes."""
         self._neighbour.leave(DISK_MB)
         self._full_until = 0.0
         for name in self._again:
@@ -166,12 +165,12 @@ class Trouble:
         self._neighbour.leave(0)
         self._full_until = time.monotonic() + self._rng.uniform(3, 10)
         self.counts["disk full"] += 1
-        if self._rng.random() < 0.5:  # it is started again before there is room
+        if self._rng.random() < 0.5:  # restarts the node while its disk is full
             self._end(self._cluster[SMALL], signal.SIGKILL)
 
 
 def soak(folder: Path, seconds: float, seed: int) -> tuple[list[Row], Clients, Trouble]:
-    """The whole of it, in `folder`."""
+    """Runs the soak test in `folder`."""
     resources = folder / "resources.yaml"
     resources.write_text(yaml.safe_dump(RESOURCES))
     (folder / "ledger").touch()
@@ -217,7 +216,7 @@ def main() -> None:
     flags.add_argument("--seconds", type=float, default=1_800)
     flags.add_argument("--seed", type=int, default=1)
     asked = flags.parse_args()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # the nodes end with this, and their disk is unmounted
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # stops the nodes and unmounts the disk
     (ROOT / "data").mkdir(exist_ok=True)
     folder = Path(tempfile.mkdtemp(prefix="soak-", dir=ROOT / "data"))
     rows, clients, trouble = soak(folder, asked.seconds, asked.seed)

@@ -1,8 +1,8 @@
-"""The clients of the soak (`bench.soak`): they submit, look, cancel and retry through all nodes, and know in the end
-what was acknowledged to them and what has become of it.
+"""The clients of `bench.soak`. They submit, read, cancel and retry jobs through all nodes, and track the outcome of
+every acknowledged job.
 
-Finished jobs are forgotten while the soak runs, so each is followed until it has ended and judged then. Every process
-signs a ledger as it starts: no attempt may stand there twice.
+Finished jobs are pruned during the run, so each job is polled and checked as soon as it finishes. Every process appends
+a line to a ledger when it starts, and no attempt may appear there twice.
 """
 
 from __future__ import annotations
@@ -18,16 +18,16 @@ from typing import Any
 
 from tests.support.nodes import UNKNOWN, NodeProcess
 
-PACE_SECONDS = 0.8  # a client waits up to so long between two requests
+PACE_SECONDS = 0.8  # a client's longest pause between two requests
 ANSWER_SECONDS = 15.0
 CERTAIN_SECONDS = 180.0
-STEP_SECONDS = 1.0  # between two looks at a job that has not ended
-ASK_AGAIN = (0, 429, 503, 504, 507)  # not done, or nobody knows
+STEP_SECONDS = 1.0  # between two polls of an unfinished job
+ASK_AGAIN = (0, 429, 503, 504, 507)  # not executed, or outcome unknown
 ENDED = ("completed", "failed", "cancelled")
 PROBLEMS = 20
 FOLLOWERS = 3
 
-# What a job does after it has signed, how it may end, and its share of all. `$n` is the number of the attempt.
+# Name, script, allowed final states and percentage of all jobs. `$n` is the attempt number.
 SORTS: tuple[tuple[str, str, tuple[str, ...], int], ...] = (
     ("short", "exit 0", ("completed",), 50),
     ("fails", "echo cannot >&2; exit 3", ("failed",), 10),
@@ -41,23 +41,23 @@ SORTS: tuple[tuple[str, str, tuple[str, ...], int], ...] = (
 
 @dataclass(slots=True, kw_only=True)
 class Followed:
-    """A job that was acknowledged and has not been seen to end."""
+    """An acknowledged job that has not been seen to finish."""
 
     id: str
     sort: str
     tag: int
     may_end: tuple[str, ...]
     look_at: float
-    number: int = 0  # of those that were acknowledged
-    told_to_end: bool = False  # somebody has asked for its end
-    cancelled: bool = False  # and was told that it is so
+    number: int = 0  # its position among the acknowledged jobs
+    told_to_end: bool = False  # cancellation was requested
+    cancelled: bool = False  # cancellation was acknowledged
 
 
 class Clients:
-    """Threads that work until `stop`; `problems` says what contradicts what they were told."""
+    """Client threads that run until `stop`. `problems` lists the inconsistencies that they observed."""
 
     def __init__(self, nodes: Sequence[NodeProcess], ledger: Path, *, seed: int, full: str, kept: int) -> None:
-        """`full` is the node whose disk is: what its jobs write may find no room. So many finished jobs are `kept`."""
+        """`full` is the node whose disk may be too full for a job's result. The queue retains `kept` finished jobs."""
         self.nodes, self._ledger, self._full, self._kept = list(nodes), ledger, full, kept
         self.problems: deque[str] = deque(maxlen=PROBLEMS)
         self.counts: Counter[str] = Counter()
@@ -82,19 +82,19 @@ class Clients:
             thread.start()
 
     def stop(self) -> None:
-        """Returns when every job has ended; all nodes must be up."""
+        """Returns when every job has finished. All nodes must be up."""
         self._stop.set()
         for thread in (*self._threads, *self._followers):
             thread.join(2 * CERTAIN_SECONDS)
             if thread.is_alive():
-                self.problem("a client never came to its end")
+                self.problem("a client did not stop")
 
     def problem(self, what: str) -> None:
         self.counts["problems"] += 1
         self.problems.append(f"{time.strftime('%H:%M:%S')} {what}")
 
     def check(self) -> None:
-        """What the ledger says: no attempt has begun twice, and nothing ran that nobody had asked for."""
+        """Checks in the ledger that no attempt started twice and that only submitted jobs ran."""
         signed = Counter(self._ledger.read_text().splitlines())
         self.counts["processes"] = signed.total()
         for line, times in signed.items():
@@ -102,11 +102,11 @@ class Clients:
                 self.problem(f"job and attempt {line} were started {times} times")
         strangers = {line.split()[0] for line in signed} - self._seen
         if len(strangers) > self.counts["submits of unknown outcome"]:
-            self.problem(f"{len(strangers)} jobs ran that were acknowledged to nobody")
+            self.problem(f"{len(strangers)} jobs ran that were never acknowledged")
         for job in self._followed:
-            self.problem(f"job {job} has not ended")
+            self.problem(f"job {job} has not finished")
 
-    # -- what they ask ------------------------------------------------------------------------------------------------
+    # -- requests -----------------------------------------------------------------------------------------------------
 
     def _work(self, work: Callable[[random.Random], None], rng: random.Random) -> None:
         while not self._stop.wait(rng.random() * PACE_SECONDS):
@@ -172,10 +172,10 @@ class Clients:
         if status not in (200, *ASK_AGAIN):
             self.problem(f"{path}: {status} {told}")
 
-    # -- what becomes of it -------------------------------------------------------------------------------------------
+    # -- outcomes -----------------------------------------------------------------------------------------------------
 
     def _follow(self, rng: random.Random, n: int) -> None:
-        """Looks at each job of its share until it has ended."""
+        """Polls each job of this thread's share until it finishes."""
         until = float("inf")
         while time.monotonic() < until:
             if self._stop.is_set() and until == float("inf"):
@@ -190,7 +190,7 @@ class Clients:
             time.sleep(0.1)
 
     def _look(self, rng: random.Random, job: Followed) -> None:
-        cancelled = job.cancelled  # before the record is asked for: whoever was told so must find it so
+        cancelled = job.cancelled  # read first: an acknowledged cancellation must show in the record
         status, record = self._ask(rng, "GET", f"/jobs/{job.id}")
         job.look_at = time.monotonic() + STEP_SECONDS
         if status in ASK_AGAIN:
@@ -222,17 +222,17 @@ class Clients:
         if state == "completed" and record["result"] != job.tag and record["worker"] != self._full:
             self.problem(f"job {job.id} has the result {record['result']}, not {job.tag}; {history}")
 
-    # -- how they ask -------------------------------------------------------------------------------------------------
+    # -- transport ----------------------------------------------------------------------------------------------------
 
     def _certain(self, rng: random.Random, path: str, body: Any, key: str) -> tuple[int, Any]:
-        """Asks again, with the same key, through whoever answers, until the outcome is known."""
+        """Retries on random nodes with the same idempotency key until the outcome is known."""
         until = time.monotonic() + CERTAIN_SECONDS
         while True:
             status, told = self._ask(rng, "POST", path, body, {"Idempotency-Key": key})
             if status not in ASK_AGAIN:
                 return status, told
             if time.monotonic() > until:
-                self.problem(f"{path}: no certain answer within {CERTAIN_SECONDS:g} s; last {status} {told}")
+                self.problem(f"{path}: outcome unknown after {CERTAIN_SECONDS:g} s; last {status} {told}")
                 return status, told
             time.sleep(0.2)
 
@@ -245,7 +245,7 @@ class Clients:
         try:
             status, told = node.request(method, path, body, headers=headers, timeout=ANSWER_SECONDS)
         except UNKNOWN:
-            self.refusals["no answer"] += 1
+            self.refusals["no response"] += 1
             return 0, None
         if status in ASK_AGAIN:
             why = told.get("detail", told) if isinstance(told, dict) else told

@@ -1,4 +1,4 @@
-"""What the soak (`bench.soak`) measures of each node every few seconds, and its verdict: does it level off?"""
+"""Samples each node's resource use during `bench.soak`, and decides whether it levels off."""
 
 from __future__ import annotations
 
@@ -25,20 +25,20 @@ PARTS = {  # of a node's data directory; in MB
     "runner's records": ("runner",),
 }
 ALL = "all of these"
-LIMITS = {  # what a part may grow to, whatever happens; in MB
-    "journal": 20.0,  # the log in front of it is folded in from 16 MB on
+LIMITS = {  # sizes in MB up to which growth is always accepted
+    "journal": 20.0,  # its write-ahead log is checkpointed at 16 MB
     "state.db-wal": 32.0,
     "runner's records": 5.0,
     "logs": 600.0,  # two of 50 MB, and five older ones of each
-    ALL: float("inf"),  # its parts are judged
+    ALL: float("inf"),  # only its parts are checked
 }
-MOST_RATIO = {True: 1.1, False: 1.25}  # of a process's figures, and of a folder's, which go up and down
-LITTLE = 2.0  # so many MB, descriptors or threads more are nothing
+MOST_RATIO = {True: 1.1, False: 1.25}  # for process figures, and for directories, which fluctuate
+LITTLE = 2.0  # growth in MB, descriptors or threads that is ignored
 
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One figure of the node where it grew most. `meant` is by how much it was to grow, as documented."""
+    """One figure, on the node where it grew most. `meant` is its documented, expected growth."""
 
     name: str
     node: str
@@ -49,7 +49,7 @@ class Row:
 
     @property
     def ratio(self) -> float:
-        """Of the last third to the first, without what was meant."""
+        """The ratio of the last third to the first, excluding the expected growth."""
         growth = self.last - self.first
         return 1 + (growth if growth < 0 else max(growth - self.meant, 0)) / max(self.first, 0.1)
 
@@ -83,9 +83,12 @@ class Samples:
         return known
 
     def rows(self, warm: float, end: float, meant: Mapping[str, float], steady: str) -> list[Row]:
-        """Of each figure the node where it grew most; of processes `steady`, the node that nobody has killed.
+        """Returns each figure for the node where it grew most. Process figures come from `steady`, which is never
+        killed.
 
-        Of processes the mean of each third counts. A folder is tidied up now and then, so there it is the largest."""
+        Each third is summarised by its mean for processes, and by its maximum for directories, which are cleaned up
+        periodically.
+        """
         third = (end - warm) / 3
         rows: dict[str, Row] = {}
         for (name, node), taken in self.figures.items():
@@ -123,7 +126,7 @@ def _measured(node: NodeProcess, runner: psutil.Process | None) -> dict[str, flo
 
 
 def _taken(path: Path | str) -> int:
-    """Bytes of the disk, of a file or of all that is in a folder."""
+    """The disk use of a file or directory tree, in bytes."""
     total = 0
     with contextlib.suppress(FileNotFoundError):
         total = os.lstat(path).st_blocks * 512

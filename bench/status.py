@@ -1,7 +1,7 @@
-"""How long does ``/status`` take on a node that knows 1,000 members?
+"""Measures the latency of ``/status`` on a node that knows 1,000 members.
 
-A real node; a second, scripted member joins it over real HTTP gossip and brings the other 998 with it in its state,
-each with a description of what it has. Answers are timed until the node finds out that nobody lives at those addresses.
+A scripted member joins a real node over HTTP gossip, and its state contains 998 more members with their capabilities.
+Responses are timed before the node detects that those members do not exist.
 
 Usage: python -m bench.status [--members N] [--requests N]
 """
@@ -42,7 +42,7 @@ def status(url: str) -> Any:
 
 
 async def crowd(url: str, members: int, requests: int, ask: Callable[[str], Any] | None = None) -> list[float]:
-    """Seconds of each answer (of `ask`, or of ``/status``) once the node knows everybody."""
+    """Returns the duration in seconds of each request (`ask`, or ``/status``) once the node knows all members."""
     cluster = ClusterId((await asyncio.to_thread(status, url))["cluster_id"])
     app = web.Application()
     server = web.AppRunner(app)

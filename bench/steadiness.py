@@ -1,9 +1,8 @@
-"""Does the leader change when nothing has failed?
+"""Counts leader changes in a cluster in which nothing has failed.
 
-Three voters for some minutes, a write every tenth of a second through each of them, and meanwhile: *idle* (nothing),
-*spinners* (16 processes that want all the cores there are) or *jitter* (every packet between the nodes is up to 200 ms
-late; each node in a network namespace of its own, which needs root). Every change of term is a leader that was given up
-for dead, and the aim is none.
+Three voters each receive a write every 0.1 s under one of three loads: *idle*, *spinners* (16 CPU-bound processes) or
+*jitter* (packets between nodes are delayed by up to 200 ms, using network namespaces, which need root). Each change of
+term means that a live leader was considered dead. The target is zero.
 
 Usage: python -m bench.steadiness [--minutes N] [--load idle|spinners|jitter]
 """
@@ -83,7 +82,10 @@ def main() -> None:
         for writer in writers:
             writer.join(30)
         after = max(node.status(timeout=20).get("term", before) for node in cluster.all)
-    rows = [("leader changes", f"{after - before} (asked: 0)"), ("writes that failed", f"{len(failed)} of {len(took)}")]
+    rows = [
+        ("leader changes", f"{after - before} (target: 0)"),
+        ("writes that failed", f"{len(failed)} of {len(took)}"),
+    ]
     if took:
         figures = (("median", quantile(took, 0.5)), ("p99", quantile(took, 0.99)), ("worst", max(took)))
         rows.append(("a write took", ", ".join(f"{name} {1000 * seconds:,.0f} ms" for name, seconds in figures)))

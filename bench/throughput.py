@@ -1,8 +1,8 @@
-"""How many jobs a second does one node take through their whole life?
+"""Measures how many jobs per second one node takes from submission to completion.
 
-Two measurements in one run. *No-op*: jobs submitted in batches, claimed and completed over HTTP by a client on the same
-machine, journal fsynced, no process started. *Real processes*: ``/bin/true`` through the node's own worker and runner
-(log files and exit codes kept), beside a bare asyncio spawn loop of the same command, before and after, for the ratio.
+*No-op*: a local client submits jobs in batches, and claims and completes them over HTTP. The journal is fsynced, and no
+process starts. *Real processes*: the node's worker and runner run ``/bin/true``, keeping logs and exit codes. The
+baseline is a bare asyncio loop that spawns the same command, measured before and after.
 
 Usage: python -m bench.throughput [--noop N] [--real N] [--batch N]
 """
@@ -27,14 +27,14 @@ from p2p.runner.starts import THREADS
 
 CLAIMERS = 3
 CLAIM_JOBS = 500
-FASTEST = 5_000  # processes a second, which no node reaches
+FASTEST = 5_000  # processes per second, an upper bound for any node
 LOOK_SECONDS = 0.2
-NEWEST = 1_000  # jobs: the one that ends last is among them, as they begin in their order
+NEWEST = 1_000  # jobs start in order, so the last to finish is among this many newest
 
 
 async def _post(session: aiohttp.ClientSession, path: str, body: Any) -> Any:
     async with session.post(path, data=orjson.dumps(body), headers={"Content-Type": "application/json"}) as answer:
-        told = orjson.loads(await answer.read())  # the client takes its time from the cores of the node
+        told = orjson.loads(await answer.read())  # the client shares the node's cores
         if answer.status >= 300:
             raise SystemExit(f"{path}: {answer.status} {told}")
         return told
@@ -63,11 +63,11 @@ async def noop(url: str, jobs: int, batch: int) -> float:
                     ended = time.perf_counter()
 
         await asyncio.gather(submit(), *(work(f"w{n}") for n in range(CLAIMERS)))
-        return jobs / (ended - began)  # not until now: the last claims have waited for a second, and got nothing
+        return jobs / (ended - began)  # excludes the final claims, which wait a second for nothing
 
 
 async def bare_spawn(count: int, at_once: int = 32) -> float:
-    """Processes a second of a bare asyncio spawn loop: nothing kept but the exit code."""
+    """Processes per second of a bare asyncio spawn loop that keeps only the exit code."""
     left = count
 
     async def loop() -> None:
@@ -83,8 +83,8 @@ async def bare_spawn(count: int, at_once: int = 32) -> float:
 
 
 def kernel_alone(count: int) -> float:
-    """Processes a second that each get what a job gets (a session, three folders, two logs), if nothing else is done:
-    no queue, no journal, no record. No node can be faster."""
+    """Processes per second with a job's setup (a session, three directories, two logs) but no queue, journal or record.
+    This is an upper bound for a node."""
     root, env = new_folder(), dict(os.environ)
     specs = [StartSpec("job", 1, ["/bin/true"], env, f"{root}/{n}", folders=("a", "b")) for n in range(count)]
     with Path(os.devnull).open() as null, ThreadPoolExecutor(THREADS) as threads:
@@ -97,8 +97,8 @@ def kernel_alone(count: int) -> float:
 
 
 async def real(url: str, jobs: int, batch: int, *, folder: bool = True) -> float:
-    """Real processes a second from the first submit to the last end, by the queue's record of it: a client that asked
-    often enough to see that moment would take its time from the node's cores."""
+    """Processes per second from the first submission to the last recorded finish time. Polling often enough to observe
+    that moment would take CPU time from the node."""
     async with aiohttp.ClientSession(url) as session:
         job = {"command": ["/bin/true"], "requires": {"cpus": 0.001}} | ({} if folder else {"folder": False})
         body = {"jobs": [job] * batch}
@@ -125,7 +125,7 @@ def main() -> None:
     flags = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
     flags.add_argument("--noop", type=int, default=50_000, help="no-op jobs")
     flags.add_argument("--real", type=int, default=6_000, help="real processes")
-    flags.add_argument("--batch", type=int, default=1_000, help="jobs a submission")
+    flags.add_argument("--batch", type=int, default=1_000, help="jobs per submission")
     asked = flags.parse_args()
     with node("--no-worker") as quiet:
         asyncio.run(noop(quiet.url, asked.batch * 5, asked.batch))  # warm up
@@ -139,13 +139,13 @@ def main() -> None:
     report(
         "Throughput of one node",
         [
-            ("no-op jobs over HTTP", f"{noop_rate:,.0f} jobs/s (asked: 5,000)"),
+            ("no-op jobs over HTTP", f"{noop_rate:,.0f} jobs/s (target: 5,000)"),
             ("real /bin/true through the runner", f"{real_rate:,.0f} processes/s"),
             (
                 "bare asyncio spawn loop",
                 f"{spawn:,.0f} processes/s ({spawn_before:,.0f} before, {spawn_after:,.0f} after)",
             ),
-            ("real / bare", f"{100 * real_rate / spawn:.0f} % (asked: 80 %)"),
+            ("real / bare", f"{100 * real_rate / spawn:.0f} % (target: 80 %)"),
         ],
         {
             "bench": "throughput",

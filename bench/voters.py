@@ -1,4 +1,4 @@
-"""Voters for the benchmarks that use the tests' own nodes, and the asking of them on connections that stay open."""
+"""Voters for benchmarks that use the test suite's nodes, and a keep-alive client for them."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ NOOP = {"command": ["true"], "requires": {"cpus": 900}}
 def voters(
     n: int = 3, *flags: str, settings: dict[str, Any] | None = None, voting: int | None = None
 ) -> Iterator[ClusterProcesses]:
-    """A cluster of `n` nodes that run no jobs and fill no queue. All of them vote, or `voting` of them."""
+    """A cluster of `n` nodes without workers or populators, of which `voting` (default: all) are voters."""
     folder = new_folder()
     cluster = ClusterProcesses(folder, n, flags=["--no-populate", "--no-worker", *flags], settings=settings)
     try:
@@ -31,14 +31,14 @@ def voters(
 
 
 class Caller:
-    """Asks one node, on a connection that it keeps open."""
+    """Sends requests to one node over a persistent connection."""
 
     def __init__(self, node: NodeProcess, *, timeout: float = 5.0) -> None:
         self.node, self._timeout = node, timeout
         self._connection: http.client.HTTPConnection | None = None
 
     def submit(self, key: str) -> int:
-        """The status of a submit, 0 if there was no answer."""
+        """Submits a job, and returns the HTTP status, or 0 if there was no response."""
         if self._connection is None:
             self._connection = http.client.HTTPConnection(self.node.host, self.node.port, timeout=self._timeout)
         headers = {"Content-Type": "application/json", "Idempotency-Key": key}

@@ -1,8 +1,8 @@
-"""How soon does a leader answer a thousand workers?
+"""Measures a leader's response times with a thousand workers.
 
-Each of them speaks the worker's HTTP, over connections of its own: it claims a job whenever one of its cores is free,
-sends a heartbeat every five seconds with all that it runs, and reports what has ended. There is always a job to be had,
-so a claim takes as long as the leader needs to give one. The workers are all in this process, on the leader's machine.
+Each simulated worker uses the worker API over its own connections. It claims a job whenever a core is free, sends a
+heartbeat every five seconds and reports finished jobs. The queue is never empty, so a claim's duration is the time that
+the leader needs to assign a job. All workers run in this process, on the leader's machine.
 
 Usage: python -m bench.workers [--workers N] [--cores N] [--job-seconds N] [--seconds N]
 """
@@ -28,14 +28,14 @@ HEADERS = {"Content-Type": "application/json"}
 
 
 class Workers:
-    """All of them. `took`: milliseconds of each request after `begin`, by what was asked. `full`: all cores have a job.
-    Until then no job ends: a leader on a slow machine might never see all of them busy."""
+    """The simulated workers. `took` has the milliseconds of each request after `begin`, by endpoint. `full` is set once
+    every core has a job. No job finishes before that, or a slow leader might never fill them all."""
 
     def __init__(self, session: aiohttp.ClientSession, workers: int, cores: int, job_seconds: float) -> None:
         self._session, self._cores, self._job_seconds = session, cores, job_seconds
         self.took: defaultdict[str, list[float]] = defaultdict(list)
         self.begin = float("inf")
-        self.full, self._free = asyncio.Event(), workers * cores  # how many have had no job yet
+        self.full, self._free = asyncio.Event(), workers * cores  # cores that have not had a job yet
 
     async def _ask(self, what: str, body: dict[str, Any]) -> Any:
         began = time.perf_counter()
@@ -47,9 +47,9 @@ class Workers:
         return told
 
     async def work(self, name: str) -> None:
-        """One worker, for ever."""
+        """Runs one worker until cancelled."""
         draw = random.Random(name)
-        await asyncio.sleep(draw.uniform(0, HEARTBEAT_SECONDS))  # they have not started together
+        await asyncio.sleep(draw.uniform(0, HEARTBEAT_SECONDS))  # staggers the workers
         whole = {"cpus": self._cores, "memory_mb": 64_000}
         running: dict[str, int] = {}
         free = asyncio.Semaphore(self._cores)
@@ -74,7 +74,7 @@ class Workers:
                 left = {**whole, "cpus": self._cores - len(running)}
                 body = {"worker": name, "resources": left, "capacity": whole, "wait_seconds": 30}
                 told = await self._ask("claim", body)
-                assert told["jobs"], "there is always one"
+                assert told["jobs"], "the queue is never empty"
                 for job in told["jobs"]:
                     running[job["id"]] = job["attempt"]
                     group.create_task(run(job))
@@ -109,8 +109,8 @@ def main() -> None:
     flags = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
     flags.add_argument("--workers", type=int, default=1_000)
     flags.add_argument("--cores", type=int, default=4)
-    flags.add_argument("--job-seconds", type=float, default=60.0, help="on average")
-    flags.add_argument("--seconds", type=float, default=60.0, help="how long they are measured")
+    flags.add_argument("--job-seconds", type=float, default=60.0, help="mean duration of a job")
+    flags.add_argument("--seconds", type=float, default=60.0, help="duration of the measurement")
     asked = flags.parse_args()
     with node("--no-worker") as leader:
         workers = asyncio.run(measure(leader.url, asked))
@@ -122,7 +122,7 @@ def main() -> None:
         rate = len(taken) / asked.seconds
         rows.append((what, f"{rate:,.0f} /s: median {middle:.1f} ms, p99 {late:.1f} ms, worst {max(taken):.0f} ms"))
         line[f"{what}_ms_p99"] = round(late, 1)
-    rows.append(("the leader", f"{used.user + used.system:.0f} s of processor time in all, {memory:.0f} MB"))
+    rows.append(("the leader", f"{used.user + used.system:.0f} s of CPU time in all, {memory:.0f} MB"))
     report(f"{asked.workers:,} workers on one leader", rows, line)
 
 

@@ -1,8 +1,8 @@
-"""How large does the write-ahead log of the queue get when jobs come one at a time?
+"""Measures the peak size of the queue's write-ahead log when jobs are submitted one at a time.
 
-One node that runs no jobs; a client on a connection that stays open submits them singly, each an entry and a commit of
-its own, and looks at ``state.db-wal`` after each. It is folded in from 16 MB on (`p2p.raft.journal.checkpoints`), and
-what comes meanwhile is added.
+A client submits jobs to a node without a worker, so that each is one entry and one commit, and checks the size of
+``state.db-wal`` after each. A checkpoint starts at 16 MB (`p2p.raft.journal.checkpoints`), and the log keeps growing
+while it runs.
 
 Usage: python -m bench.write_ahead [--jobs N]
 """

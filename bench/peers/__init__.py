@@ -1,6 +1,5 @@
-"""Other queues beside ours, in the same run: ``python -m bench.peers``.
+"""Compares this project with other job queues in one run: ``python -m bench.peers``.
 
-`__main__` starts each of them by turns and prints the table. Every other file is a program that runs one queue, by the
-Python of an environment that has only that queue, with the settings that its manual gives for short tasks. Such a
-program imports nothing of this project but `measured`.
+`__main__` runs the queues alternately and prints the table. Each `with_*` file runs one queue in its own environment,
+with the settings that its manual recommends for short tasks, and imports only `measured` from this project.
 """

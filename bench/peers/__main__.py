@@ -1,8 +1,8 @@
-"""Starts our node and each of the others by turns, several times, and prints what each of them did best in the middle.
+"""Runs our node and the other queues alternately for several rounds, and prints the medians.
 
 Usage: python -m bench.peers [--rounds N] [NAME…]
 
-It needs PyPI, and for Celery and saq a ``redis-server``.
+Needs PyPI, and ``redis-server`` for Celery and saq.
 """
 
 from __future__ import annotations
@@ -35,13 +35,13 @@ HERE = Path(__file__).parent
 OURS, LEAN = "ours, fsynced", "ours, without folders"
 BARE, KERNEL = "bare asyncio spawn loop", "folders, logs and no queue"
 BATCH = 1_000
-STRONGEST = {"work": {"max_jobs": 1_000}}  # of our settings, for short processes
-MOST_SECONDS = 60.0  # for one of them to start and to be measured
+STRONGEST = {"work": {"max_jobs": 1_000}}  # our fastest settings for short processes
+MOST_SECONDS = 60.0  # the time limit for starting and measuring one queue
 Measures = dict[str, float | None]
 
 
 class Peer(NamedTuple):
-    """`packages`: what its environment has. `redis`: it needs one."""
+    """The packages that a queue needs, and whether it needs Redis."""
 
     packages: tuple[str, ...]
     redis: bool = False
@@ -68,7 +68,7 @@ def ours() -> Measures:
 
 
 def lean() -> Measures:
-    """As the others are measured: a task has no folder and no logs."""
+    """Measures jobs without a directory or logs, like the other queues' tasks."""
     with node(settings=STRONGEST) as working:
         return {"empty": None, "processes": _processes(working, folder=False), "start_ms": None}
 
@@ -111,7 +111,7 @@ def peer(name: str, python: Path) -> Measures:
 
 
 def _end_all(leader: subprocess.Popen[bytes]) -> None:
-    """A program and the workers that it has left behind."""
+    """Kills a program and any workers that it left behind."""
     with suppress(ProcessLookupError):
         os.killpg(leader.pid, signal.SIGKILL)
     leader.wait()
@@ -119,7 +119,7 @@ def _end_all(leader: subprocess.Popen[bytes]) -> None:
 
 @contextmanager
 def _redis() -> Iterator[str]:
-    """One that keeps nothing on disk."""
+    """Starts Redis without persistence, and yields its URL."""
     port = free_port()
     options = ["--port", str(port), "--bind", "127.0.0.1", "--save", "", "--appendonly", "no", "--loglevel", "warning"]
     with subprocess.Popen(["redis-server", *options], stdout=subprocess.DEVNULL) as running:
@@ -166,7 +166,7 @@ def main() -> None:
                 print(name, taken[name][-1], file=sys.stderr, flush=True)
     middle = {name: _middle(rounds) for name, rounds in taken.items()}
     report(
-        "Tasks that do nothing; that run /bin/true; from submit to start on an idle machine (beside ours: 1.00)",
+        "No-op tasks; /bin/true tasks; submit to start on an idle machine (in brackets: ratio to ours)",
         [(name, _row(one, middle[OURS])) for name, one in middle.items()],
         {"bench": "peers", **middle},
     )

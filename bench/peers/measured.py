@@ -1,7 +1,7 @@
-"""What is measured of each queue, and how its tasks tell that they are done: a byte in a named pipe, whose path is in
-``DONE``. Tasks run in processes that we have not started, so there is no shorter way that all of them share.
+"""The measurements that all queues share. A task reports completion by writing a byte to the named pipe ``$DONE``,
+which is the cheapest channel that works from every queue's worker processes.
 
-Only the standard library, for this runs in the Python of each queue.
+This module runs in each queue's environment, so it uses only the standard library.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ import time
 from collections.abc import Callable
 from statistics import median
 
-EMPTY, PROCESSES, STARTS = 4_000, 4_000, 50  # tasks that do nothing, that run /bin/true, that come one at a time
-WARM_UP = 10  # so many times fewer, before anything is measured
+EMPTY, PROCESSES, STARTS = 4_000, 4_000, 50  # numbers of no-op, /bin/true and sequential tasks
+WARM_UP = 10  # the warm-up runs 1/WARM_UP as many tasks
 IDLE_SECONDS = 0.01
 _pipe: int | None = None
 
@@ -29,31 +29,28 @@ def _say(what: bytes) -> None:
 
 
 def nothing() -> None:
-    """A task."""
     _say(b".")
 
 
 def process() -> None:
-    """A task."""
     subprocess.run(["/bin/true"], check=True)
     _say(b".")
 
 
 def now() -> None:
-    """A task."""
     _say(struct.pack("d", time.time()))
 
 
 class Pipe:
-    """Reads what tasks say."""
+    """Reads the tasks' reports."""
 
     def __init__(self) -> None:
         if not os.path.exists(os.environ["DONE"]):  # noqa: PTH110
             os.mkfifo(os.environ["DONE"])
-        self._end = os.open(os.environ["DONE"], os.O_RDWR)  # also writing: else reading it ends with the first writer
+        self._end = os.open(os.environ["DONE"], os.O_RDWR)  # O_RDWR avoids EOF when a writer closes
 
     def empty(self) -> None:
-        """Drops what a queue says that runs some tasks twice."""
+        """Discards extra reports from a queue that ran some tasks twice."""
         while select.select([self._end], [], [], 0)[0]:
             os.read(self._end, 1 << 16)
 
@@ -65,7 +62,7 @@ class Pipe:
 
 
 def rate(run: Callable[[int], object], count: int) -> float:
-    """Tasks a second, from the first submit to the last end. `run` returns when all of them have ended."""
+    """Tasks per second from the first submit to the last completion. `run` returns when all have finished."""
     run(count // WARM_UP)
     began = time.perf_counter()
     run(count)
@@ -98,7 +95,7 @@ def report(
 
 
 def report_by_pipe(submit: Callable[[str, int], object]) -> None:
-    """For queues with workers of their own. `submit` sends so many tasks of a name: nothing, process or now."""
+    """For queues with their own workers. `submit(name, count)` enqueues tasks named nothing, process or now."""
     pipe = Pipe()
 
     def run(name: str) -> Callable[[int], object]:

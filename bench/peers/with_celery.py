@@ -1,4 +1,4 @@
-"""Celery on Redis that keeps nothing on disk, without results, and with many tasks fetched ahead."""
+"""Celery on Redis without persistence or results, and with a large prefetch."""
 
 from __future__ import annotations
 

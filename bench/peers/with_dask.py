@@ -1,5 +1,5 @@
-"""Dask distributed with one worker that is sent all tasks at once, and without what watches over it: for short tasks
-that is twice as fast as its defaults."""
+"""Dask distributed with one worker, no scheduler-side queuing and no monitoring. For short tasks, this is twice as fast
+as the defaults."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ def submit(name: str, count: int) -> None:
 if __name__ == "__main__":
     consumer = Path(sys.executable).with_name("huey_consumer")
     workers = str(2 * (os.cpu_count() or 1))
-    # It looks for tasks again after `-d` seconds, and after `-m` at the latest.
+    # The polling interval starts at `-d` seconds and backs off to `-m`.
     options = ["-k", "process", "-w", workers, "-d", "0.001", "-m", "0.01", "-n", "-q"]
     with subprocess.Popen([consumer, "with_huey.queue", *options], stdout=subprocess.DEVNULL) as running:
         measured.report_by_pipe(submit)

@@ -1,4 +1,4 @@
-"""saq on Redis that keeps nothing on disk, with a worker process for each core."""
+"""saq on Redis without persistence, with one worker process per core."""
 
 from __future__ import annotations
 
@@ -47,4 +47,4 @@ if __name__ == "__main__":
     worker = [saq, "with_saq.settings", "--workers", str(os.cpu_count()), "--quiet"]
     with asyncio.Runner() as runner, subprocess.Popen(worker, stdout=subprocess.DEVNULL) as running:
         measured.report_by_pipe(lambda name, count: runner.run(submit(name, count)))
-        running.kill()  # it would wait for tasks that it has sent out twice; who started us ends its workers
+        running.kill()  # a graceful stop would wait for duplicated tasks; our parent kills the workers

@@ -1,5 +1,5 @@
-"""The demo: three nodes on this machine make a player stronger, and one of them is killed meanwhile.
+"""The demo: three local nodes train a game player, and the leader is killed during training.
 
-It starts the nodes as a person would (`cluster`), submits the loop of `examples.learner` once, watches it over HTTP and
-ends with a page (`report`). Ctrl-C stops it; a second start goes on. However it exits, `cleanup` stops its processes.
+The demo starts the nodes (`cluster`), submits the `examples.learner` loop, follows it over HTTP and writes an HTML
+`report`. Ctrl-C stops it, and the next run resumes. However it exits, `cleanup` stops its processes.
 """

@@ -1,4 +1,4 @@
-"""`scripts/demo`: starts the nodes, has them learn, kills one, and shows what came of it."""
+"""`scripts/demo`: starts the nodes, runs the training loop, kills the leader and reports the results."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ SEED = 1
 
 
 class Demo:
-    """`console`: where a person reads; `loop`: how long it is."""
+    """Runs the loop whose size is given by `loop`, and prints progress to `console`."""
 
     def __init__(self, cluster: Cluster, console: Console, loop: dict[str, int]) -> None:
         self._cluster, self._console, self._loop = cluster, console, loop
@@ -36,7 +36,7 @@ class Demo:
         self._console.print(text, highlight=False)
 
     def submit(self) -> list[str]:
-        """The ids of the jobs that improve the network. However often a demo is started, they are submitted once."""
+        """Submits the loop idempotently, and returns the ids of the jobs that improve the network."""
         jobs = plan.jobs(game="connect_four", simulations=32, token_file=None, **self._loop)
         ids: list[str] = self._cluster.ask("/jobs", jobs, key=f"demo-{self._loop['turns']}-{self._loop['seed']}")["ids"]
         return ids[1::2]
@@ -55,7 +55,7 @@ class Demo:
             due = not killed and len(ids) // 2 <= len(self.turns) < len(ids)
             if due and (leader := self._cluster.kill_leader()):
                 killed, back_at = leader, time.monotonic() + AWAY_SECONDS
-                self.say(f"{killed}, which led, is killed: another one leads, and no job is lost")
+                self.say(f"killed the leader, {killed}: another node takes over, and no job is lost")
             if back_at and time.monotonic() > back_at:
                 self._cluster.launch(killed)
                 self.say(f"{killed} is back")
@@ -69,7 +69,7 @@ class Demo:
 
     def _tell_turn(self, job: Json) -> None:
         turn, score = job["result"], job["result"]["against_best"]
-        verdict = "the best now" if turn["promoted"] else "no better"
+        verdict = "promoted" if turn["promoted"] else "not promoted"
         self.say(
             f"turn {turn['turn']} of {self._loop['turns']}: {turn['games']:,} games played, "
             f"right in {turn['accuracy']:.0%} of known positions; "
@@ -80,7 +80,7 @@ class Demo:
         said = 0
         for running in self._cluster.drain():
             if running != said:
-                self.say(f"waiting for {running} running job(s) to end; Ctrl-C again stops them")
+                self.say(f"waiting for {running} running job(s) to finish; press Ctrl-C again to stop them")
                 said = running
 
 
@@ -97,17 +97,17 @@ def minutes_allowed() -> float:
 
 
 def play(demo: Demo, until: float) -> None:
-    """Watches until the last turn, until the time is up or a person stops it."""
+    """Follows the loop until it finishes, the time limit is reached or the user interrupts it."""
     try:
         met = time.monotonic() < until and demo.watch(demo.submit(), until)
         demo.say(
-            "that was all; scripts/demo --fresh starts over"
+            "finished; run scripts/demo --fresh to start over"
             if met
-            else "the time is up; scripts/demo goes on from here"
+            else "the time is up; run scripts/demo again to resume"
         )
     except KeyboardInterrupt:
         met = False
-        demo.say("stopping; a second start goes on from here")
+        demo.say("stopping; run scripts/demo again to resume")
     if not met:
         try:
             demo.drain()
@@ -118,23 +118,23 @@ def play(demo: Demo, until: float) -> None:
 def arguments() -> argparse.Namespace:
     flags = argparse.ArgumentParser(
         prog="scripts/demo",
-        description="Three nodes make a player of connect four stronger, and one of them is killed.",
+        description="Train a Connect Four player on three local nodes, and kill the leader during training.",
     )
-    flags.add_argument("--fresh", action="store_true", help="forget what an earlier demo has learnt and start over")
-    flags.add_argument("--quick", action="store_true", help="two short turns, in a folder of their own")
+    flags.add_argument("--fresh", action="store_true", help="delete the data of earlier runs and start over")
+    flags.add_argument("--quick", action="store_true", help="run two short turns in a separate directory")
     flags.add_argument(
         "--seed",
         type=whole_number(0, MAX_SEED),
         default=SEED,
         metavar="K",
-        help=f"another one, another player ({SEED})",
+        help=f"random seed for training (default: {SEED})",
     )
-    flags.add_argument("--json", action="store_true", help="end with one line for programs; all else goes to stderr")
+    flags.add_argument("--json", action="store_true", help="print a JSON summary; other output goes to stderr")
     return flags.parse_args()
 
 
 def main() -> int:
-    """Exit code 0 when it came to its end, the time was up or a person stopped it; 1 if something went wrong."""
+    """Returns 0 if the demo finished, reached its time limit or was interrupted, and 1 on an error."""
     asked = arguments()
     stream = sys.stderr if asked.json else sys.stdout
     # A log or a pipe has no width of its own; a table squeezed into 80 columns is hard to read.
@@ -147,7 +147,7 @@ def main() -> int:
     try:
         until = time.monotonic() + 60 * minutes_allowed()
         cluster.start(fresh=asked.fresh)
-        demo.say(f"three nodes run; look at {cluster.url('box-1')}/dashboard. Their files are under {folder}")
+        demo.say(f"three nodes run with data in {folder}; open {cluster.url('box-1')}/dashboard")
         play(demo, until)
     except KeyboardInterrupt:
         demo.say("stopped")
@@ -159,9 +159,9 @@ def main() -> int:
             cluster.stop()
     if demo.turns:
         write_page(folder / "report.html", demo.turns)
-        if "ratings" in demo.turns[-1]:  # which only the last turn tells
+        if "ratings" in demo.turns[-1]:  # only the last turn computes ratings
             console.print(versions_table(demo.turns[-1]))
-        demo.say(f"the curves, and a game: {folder / 'report.html'}")
+        demo.say(f"learning curves and a sample game: {folder / 'report.html'}")
     if asked.json:
         print(json.dumps(summary(demo.turns)))
     return 0

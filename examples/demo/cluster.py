@@ -1,4 +1,4 @@
-"""Three nodes on this machine, each with a folder and a share of the cores, as three boxes would be."""
+"""Three nodes on this machine, each with its own data directory and a share of the cores."""
 
 from __future__ import annotations
 
@@ -24,17 +24,17 @@ from . import cleanup
 
 ROOT = Path(__file__).resolve().parents[2]
 BOXES = ("box-1", "box-2", "box-3")
-FIRST_PORT = 8771  # 8770 is that of a node of yours
+FIRST_PORT = 8771  # leaves the default port, 8770, to the user's own node
 START_SECONDS, ANSWER_SECONDS = 90.0, 60.0
 Json = dict[str, Any]
 
 
 class DemoError(Exception):
-    """The demo cannot go on; the message says why."""
+    """An error that stops the demo."""
 
 
 class Cluster:
-    """`folder`: what the nodes keep; a later cluster goes on with it."""
+    """The demo's nodes. Their data is in `folder`, from which a later run resumes."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -46,7 +46,7 @@ class Cluster:
         return f"http://127.0.0.1:{self._ports[box]}"
 
     def start(self, *, fresh: bool = False) -> None:
-        """Returns once all of them take work. `fresh` deletes the data of earlier demos first. Raises DemoError."""
+        """Returns once all nodes accept jobs. `fresh` deletes the data of earlier demos first. Raises DemoError."""
         self._start_cleaner()
         cleanup.stop_all(self.folder)  # in case the cleaner of an earlier demo was killed too
         self._ports = _free_ports()
@@ -62,7 +62,7 @@ class Cluster:
         for box in BOXES:
             while not self._takes_work(box):
                 if (code := self._nodes[box].poll()) is not None:
-                    raise DemoError(f"{box} ended with {code}; see {self.folder / box}.log")
+                    raise DemoError(f"{box} exited with code {code}; see {self.folder / box}.log")
                 if time.monotonic() > until:
                     raise DemoError(f"{box} was not ready within {START_SECONDS:g} s; see {self.folder / box}.log")
                 time.sleep(0.2)
@@ -86,7 +86,7 @@ class Cluster:
             )
 
     def launch(self, box: str) -> None:
-        """Starts the process of one of them."""
+        """Starts one node process."""
         data = self.folder / box
         command = [
             *(sys.executable, str(ROOT / "scripts" / "p2p_orchestrator.py"), "--node-id", box, "--no-populate"),
@@ -110,13 +110,13 @@ class Cluster:
 
     def _takes_work(self, box: str) -> bool:
         with contextlib.suppress(OSError):
-            _ask(self.url(box), f"/nodes/{box}/undrain", {})  # the last demo drained it, which outlives its process
+            _ask(self.url(box), f"/nodes/{box}/undrain", {})  # the previous run's drain survives a restart
             _ask(self.url(box), "/ready")
             return True
         return False
 
     def ask(self, path: str, body: Json | None = None, *, key: str = "") -> Json:
-        """The answer of the first node that has one: any of them will do. Raises DemoError."""
+        """Returns the response of the first node that responds. Raises DemoError."""
         until = time.monotonic() + ANSWER_SECONDS
         why: Exception | None = None
         while time.monotonic() < until:
@@ -139,7 +139,7 @@ class Cluster:
         return leader
 
     def drain(self) -> Iterator[int]:
-        """Lets what runs end; tells how many jobs that still are."""
+        """Drains all nodes, and yields the number of running jobs until there are none."""
         for box in BOXES:
             self.ask(f"/nodes/{box}/drain", {})
         while running := self.ask("/work_queue_status")["in_progress"]:
@@ -165,9 +165,9 @@ def _try_lock(descriptor: int) -> bool:
 
 
 def _free_ports() -> dict[str, int]:
-    """Those after the usual one, or any that are free."""
+    """A port for each node: from `FIRST_PORT` upwards if available, otherwise any free one."""
     ports = {}
-    with contextlib.ExitStack() as held:  # so that none is given twice
+    with contextlib.ExitStack() as held:  # keeps the ports bound, so that none is chosen twice
         for port, box in enumerate(BOXES, FIRST_PORT):
             probe = held.enter_context(socket.socket())
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

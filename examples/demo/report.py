@@ -1,4 +1,4 @@
-"""What came of it: a table, and a page with the curves and a game to be played again, move by move."""
+"""The demo's results: a table, and an HTML page with learning curves and a replay of one game."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ PAGE = Path(__file__).with_name("report.html")
 
 
 def versions_table(result: Json) -> Table:
-    """The versions of the network, as the last turn has compared them."""
+    """The ratings of the network's versions, as computed by the last turn."""
     table = Table(title="Each version against the others")
     for column in ("after", "Elo", "right in known positions"):
         table.add_column(column, justify="right")
@@ -27,7 +27,7 @@ def versions_table(result: Json) -> Table:
 
 
 def summary(turns: Sequence[Json]) -> Json:
-    """One line for programs. What only the last turn tells is null before it."""
+    """The output of ``--json``. Values that only the last turn computes are null until then."""
     last: Json = turns[-1] if turns else {}
     return {
         "newest_against_first": last.get("newest_against_first"),
@@ -57,7 +57,7 @@ def write_page(file: Path, turns: Sequence[Json]) -> None:
 
 
 def curve(points: Sequence[tuple[float, float]], errors: Sequence[float] = (), *, unit: str = "", step: int) -> str:
-    """An SVG with a point for each number of games, a line through them, and a mark for each `step` of the numbers."""
+    """An SVG line chart over the number of games, with a grid line every `step` on the y axis."""
     if not points:
         return "<p>not yet</p>"
     errors = errors or [0.0] * len(points)

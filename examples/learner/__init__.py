@@ -1,19 +1,19 @@
-"""A player that gets stronger by playing against itself: a small network, a search that it guides, and games that teach
-it what the search has found.
+"""An AlphaZero-style player that improves by self-play, using a small network and a tree search that it guides.
 
-    search     looks ahead in hundreds of games at once, where the network says that it is worth while
+    search     searches hundreds of games in one batch, guided by the network
        |
        v
-    selfplay   plays a batch of games with it, and keeps every position with what the search thought of it
+    selfplay   plays a batch of games, and records each position with the search's policy and value
        |
        v
-    training   the network learns to say at first sight what the search found, and who won in the end
+    training   trains the network to predict the search's results and the winner
        |
        v
-    judging    positions whose true value is known, and matches against earlier networks, tell whether it helped
+    judging    measures the network on solved positions and in matches against earlier versions
 
-Another game needs a module like `connect_four` (`game` says what it must have), another model one like `network`.
-``python -m examples.selfplay train`` runs it as one job (`train`), and needs nothing of the orchestrator. ``python -m
-examples.learner plan`` makes it a loop of many (`plan`), whose steps are in `iteration`. The populator runs the same
-steps for days: see ``loops`` in ``config/jobs.yaml``.
+To add a game, write a module like `connect_four` (`game` defines the interface). To add a model, follow `network`.
+
+``python -m examples.selfplay train`` runs the training as one job (`train`), and does not need the orchestrator.
+``python -m examples.learner plan`` splits it into many jobs (`plan`), whose steps are in `iteration`. The populator can
+run the same steps for days: see ``loops`` in ``config/jobs.yaml``.
 """

@@ -1,8 +1,8 @@
-"""`python -m examples.learner plan | play | improve`: the loop that makes a player stronger, on a whole cluster.
+"""`python -m examples.learner plan | play | improve`: the training loop, distributed over a cluster.
 
     p2p-python -m examples.learner plan --game hex5 | p2pctl submit --file /dev/stdin
 
-`plan` prints the jobs; `play` and `improve` are what they run.
+`plan` prints the jobs, which run `play` and `improve`.
 """
 
 from __future__ import annotations
@@ -27,28 +27,28 @@ MAX_GAMES = 100_000
 
 def build_parser() -> Parser:
     parser = Parser(
-        prog="learner", description="A network plays against itself, learns from it, and is judged, turn after turn."
+        prog="learner", description="Train a network by repeated turns of self-play, learning and evaluation."
     )
     steps = parser.add_subparsers(dest="step", required=True, metavar="STEP")
     number = whole_number(1, MAX_GAMES)
 
     step = _add_step(steps, "plan", "print the whole loop as a file for p2pctl submit --file")
     step.add_argument("--turns", type=whole_number(1, MAX_TURNS), default=10, metavar="N", help="(10)")
-    step.add_argument("--games", type=number, default=1000, metavar="N", help="a turn (1000)")
-    step.add_argument("--players", type=number, default=4, metavar="N", help="jobs that share them (4)")
-    step.add_argument("--simulations", type=number, default=32, metavar="S", help="search a move (32)")
-    step.add_argument("--token-file", metavar="PATH", help="the cluster's token on the nodes, if it has one")
+    step.add_argument("--games", type=number, default=1000, metavar="N", help="games per turn (1000)")
+    step.add_argument("--players", type=number, default=4, metavar="N", help="self-play jobs per turn (4)")
+    step.add_argument("--simulations", type=number, default=32, metavar="S", help="simulations per move (32)")
+    step.add_argument("--token-file", metavar="PATH", help="path of the cluster's token file on the nodes")
 
-    step = _add_step(steps, "play", "games of the best network")
+    step = _add_step(steps, "play", "play games with the best network")
     step.add_argument("--games", type=number, default=250, metavar="N", help="(250)")
-    step.add_argument("--simulations", type=number, default=32, metavar="S", help="search a move (32)")
+    step.add_argument("--simulations", type=number, default=32, metavar="S", help="simulations per move (32)")
     step.add_argument(
-        "--part", type=whole_number(0, MAX_GAMES), default=1, metavar="K", help="no two play the same (1)"
+        "--part", type=whole_number(0, MAX_GAMES), default=1, metavar="K", help="index of this job within its turn (1)"
     )
     _add_folders(step)
 
-    step = _add_step(steps, "improve", "learn from the games; keep what is better than the best")
-    step.add_argument("--last", action="store_true", help="then all versions play each other")
+    step = _add_step(steps, "improve", "train on the games, and promote the network if it beats the best")
+    step.add_argument("--last", action="store_true", help="also rate the versions in a round robin")
     _add_folders(step)
     return parser
 
@@ -57,7 +57,7 @@ def _add_step(steps: argparse._SubParsersAction[Parser], name: str, summary: str
     step = steps.add_parser(name, help=summary, description=summary[0].upper() + summary[1:] + ".")
     step.add_argument("--game", default="connect_four", metavar="G", help=" or ".join(GAMES))
     step.add_argument(
-        "--seed", type=whole_number(0, MAX_SEED), default=1, metavar="K", help="another one, another loop (1)"
+        "--seed", type=whole_number(0, MAX_SEED), default=1, metavar="K", help="random seed of the loop (1)"
     )
     return step
 
@@ -67,16 +67,16 @@ def _add_folders(step: argparse.ArgumentParser) -> None:
         "--earlier",
         type=Path,
         metavar="DIR",
-        help="what earlier steps have left (fetched from the jobs before this one)",
+        help="outputs of earlier steps (default: fetched from this job's dependencies)",
     )
     step.add_argument(
-        "--state", type=Path, metavar="DIR", help="what the turn before has left, if it is not there; may be missing"
+        "--state", type=Path, metavar="DIR", help="the previous turn's state (default: --earlier); may not exist"
     )
 
 
 def run(args: argparse.Namespace) -> None:
     """Raises ExampleError, OSError."""
-    load_rules(args.game)  # before there are jobs that cannot run
+    load_rules(args.game)  # rejects an unknown game before any job is submitted
     if args.step == "plan":
         given = {name: vars(args)[name] for name in ("game", "seed", "turns", "players", "games", "simulations")}
         json.dump(plan.jobs(**given, token_file=args.token_file), sys.stdout, indent=1)

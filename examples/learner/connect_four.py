@@ -1,7 +1,7 @@
-"""Connect four: seven columns of six cells, and four in a row win.
+"""Connect Four: seven columns of six cells, and four in a row win.
 
-Column c has the bits 7c to 7c + 5, from the bottom; bit 7c + 6 stays empty, so that no row goes on in the next column.
-A move is a column.
+Column c uses bits 7c to 7c + 5, from the bottom. Bit 7c + 6 stays empty, so that no line wraps into the next column. A
+move is a column number.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ BOTTOM = np.array([1 << STEP * column for column in range(COLUMNS)], np.uint64)
 TOP = BOTTOM << np.uint64(ROWS - 1)
 BOARD = np.bitwise_or.reduce(np.uint64(1) << CELLS.astype(np.uint64))
 COLUMN = np.uint64((1 << ROWS) - 1)
-LINES = tuple(map(np.uint64, (1, STEP - 1, STEP, STEP + 1)))  # from cell to cell: up, and the three ways to the right
+LINES = tuple(map(np.uint64, (1, STEP - 1, STEP, STEP + 1)))  # bit shifts: vertical, horizontal and both diagonals
 
 
 class ConnectFour:

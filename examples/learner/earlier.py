@@ -1,7 +1,7 @@
-"""What earlier jobs have left for this one.
+"""Fetches the outputs of a job's dependencies.
 
-A job that depends on others finds their ids in its own record, and `p2pctl fetch` brings what they have left in
-`$P2P_OUTPUT_DIR`. So no job needs to know where another one ran, and the steps share no disk.
+A job finds its dependencies' ids in its own record, and `p2pctl fetch` downloads the files that they wrote to
+`$P2P_OUTPUT_DIR`. The steps therefore need no shared disk, and no job needs to know where another one ran.
 """
 
 from __future__ import annotations
@@ -15,8 +15,7 @@ from ..selfplay.errors import ExampleError
 
 
 def fetch(folder: Path) -> None:
-    """Brings into `folder` what the jobs have left that this one has waited for; nothing if there are none, or if this
-    is no job. Raises ExampleError."""
+    """Downloads the dependencies' outputs into `folder`. Does nothing outside a job. Raises ExampleError."""
     id = os.environ.get("P2P_JOB_ID")
     needed = json.loads(_ask("job", id, "--json"))["depends_on"] if id else []
     if needed:

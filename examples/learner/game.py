@@ -1,8 +1,8 @@
-"""What a game has to bring, and the games there are.
+"""The interface that a game implements, and the list of games.
 
-All rules work on many boards at once, since one call of NumPy costs the same for one board as for a hundred. A board is
-two numbers of 64 bits, a bit for each cell: the stones of whoever moves next, then those of the other player. Search
-and network so see every position with the eyes of the one who moves, and need not know who that is.
+The rules operate on batches of boards, since a NumPy call costs the same for one board as for a hundred. A board is two
+64-bit integers with one bit per cell: the stones of the player to move, then those of the opponent. The search and the
+network therefore always see a position from the side of the player to move.
 """
 
 from __future__ import annotations
@@ -28,23 +28,23 @@ class Rules(Protocol):
     """A game of two players who move in turn, without chance, and with at most 64 cells."""
 
     moves: int
-    """A move is a number from 0 up to this one."""
+    """The number of possible moves, which are numbered from 0."""
     inputs: int
-    """How many numbers tell the network of a board."""
+    """The number of network inputs per board."""
 
     def legal(self, boards: Boards) -> Flags:
-        """[board, move]: what may be played. An empty board is two zeros."""
+        """[board, move]: whether the move is legal. An empty board is two zeros."""
 
     def play(self, boards: Boards, moves: Moves) -> tuple[Boards, Numbers]:
-        """The boards after one move each, and what the game is now worth to who would move next: 1, 0 or -1 if it has
-        ended, else NaN."""
+        """Returns the boards after one move each, and their values for the next player: 1, 0 or -1 if the game is over,
+        otherwise NaN."""
 
     def describe(self, boards: Boards) -> Numbers:
-        """[board, input]: what the network sees."""
+        """[board, input]: the network's inputs."""
 
     def mirrored(self, boards: Boards, policy: Numbers) -> tuple[Boards, Numbers]:
-        """The same positions the other way round, with the `policy` (a number for each move) that belongs to them. A
-        game without symmetry returns what it was given."""
+        """Returns the mirrored positions with their mirrored `policy` (one number per move). A game without symmetry
+        returns its arguments."""
 
 
 def load_rules(name: str) -> Rules:
@@ -59,5 +59,5 @@ def bits(numbers: NDArray[np.uint64], cells: NDArray[np.intp]) -> Numbers:
     count, layers = numbers.shape
     little = numbers.astype("<u8").view(np.uint8).reshape(count, layers, 8)
     all_bits = np.unpackbits(little, axis=2, bitorder="little")
-    # Not `all_bits[:, :, cells]`: its result lies in memory the other way round, and takes seven times as long.
+    # `all_bits[:, :, cells]` would give a transposed memory layout, and take seven times as long.
     return all_bits.take(cells, axis=2).reshape(count, layers * len(cells)).astype(np.float32)

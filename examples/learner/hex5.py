@@ -1,8 +1,8 @@
-"""Hex on five by five cells: who moves joins the first row with the last one, over cells that touch.
+"""Hex on a 5x5 board: the player to move must connect the first row to the last through adjacent cells.
 
-Cell (row, column) is bit 5 * row + column, and a move is a cell. It touches its neighbours in the row, the two below
-(at its column and the one before) and the two above (at its column and the next one). The other player joins columns,
-so the board is turned over its diagonal after each move: then they, too, join rows.
+Cell (row, column) is bit 5 * row + column, and a move is a cell. A cell touches its neighbours in the row, two below
+(its column and the previous one) and two above (its column and the next one). The opponent connects columns, so the
+board is transposed after each move, and both players connect rows.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ ONE, BELOW, BELOW_LEFT = np.uint64(1), np.uint64(SIZE), np.uint64(SIZE - 1)
 
 
 def _table(place: int) -> Boards:
-    """For each pattern of a row: its cells in a column at that place."""
+    """Maps each bit pattern of a row to the same pattern in column `place`."""
     return np.array(
         [sum(1 << SIZE * cell + place for cell in range(SIZE) if row >> cell & 1) for row in range(1 << SIZE)],
         np.uint64,
@@ -51,7 +51,7 @@ class Hex5:
         return bits(boards, CELLS)
 
     def mirrored(self, boards: Boards, policy: Numbers) -> tuple[Boards, Numbers]:
-        """By half a turn."""
+        """Rotates the boards by 180 degrees."""
         turned = np.zeros_like(boards)
         for start, end in zip(STARTS, reversed(STARTS), strict=True):
             turned |= BACKWARDS[boards >> start & ROW] << end
@@ -59,7 +59,7 @@ class Hex5:
 
 
 def _turned(stones: Boards) -> Boards:
-    """Rows become columns."""
+    """Transposes the boards."""
     turned = np.zeros_like(stones)
     for start, table in zip(STARTS, AS_COLUMN, strict=True):
         turned |= table[stones >> start & ROW]
@@ -67,10 +67,10 @@ def _turned(stones: Boards) -> Boards:
 
 
 def _joined(stones: Boards) -> Flags:
-    """Whether they lead from the first row to the last."""
+    """Whether the stones connect the first row to the last."""
     reached = stones & ROW
     while True:
-        right, left = reached & NOT_LAST, reached & NOT_FIRST  # what has a neighbour there
+        right, left = reached & NOT_LAST, reached & NOT_FIRST  # cells with a neighbour on that side
         around = (
             right << ONE | left >> ONE | reached << BELOW | reached >> BELOW | left << BELOW_LEFT | right >> BELOW_LEFT
         )

@@ -1,13 +1,13 @@
-"""One turn of the loop, as jobs: several `play` with the best network so far, then one `improve`s it.
+"""One turn of the loop: several `play` jobs use the best network so far, then one `improve` job trains it.
 
-    play  play  play  play      each leaves the lessons of its games
-      \\     |     |     /
-          improve               learns from the games of the last `WINDOW` turns; a gauntlet says whether the network
-      /     |     |     \\      has become better, and only then it plays the next games
+    play  play  play  play      each outputs training data from its games
+       \\    |     |    /
+          improve               trains on the last `WINDOW` turns; the new network plays the next games
+       /    |     |    \\       only if it beats the best one in a gauntlet
     play  play  play  play
 
-The state of the whole loop is a folder that one `improve` leaves and the next one goes on from. What happens in a turn
-depends on the seed, its number and that folder alone: a step that is run again, on whichever node, does the same.
+The loop's state is a directory that each `improve` job passes to the next. A turn depends only on the seed, the turn's
+number and that directory, so a retried step gives the same result on any node.
 """
 
 from __future__ import annotations
@@ -30,28 +30,28 @@ from .models import Model, load_model, new_model
 from .selfplay import Lessons, play
 from .training import learn
 
-WINDOW = 8  # turns whose games are learnt from
-GAMES_A_STEP = 3  # of learning
-SIMULATIONS = 32  # a move, in a gauntlet
+WINDOW = 8  # turns whose games are used for training
+GAMES_A_STEP = 3  # games per training step
+SIMULATIONS = 32  # per move, in a gauntlet
 LESSONS, TRAINED, STATE = "lessons.npz", "trained.npz", "state.json"
 MOST_RATED, RATING_PAIRS = 6, 20
 
 
 @dataclass(slots=True)
 class State:
-    """How far the loop is. Version 0 is the network that had learnt nothing; another one has the number of the turn
-    that promoted it."""
+    """The loop's progress. Version 0 is the untrained network. Other versions are numbered by the turn that promoted
+    them."""
 
     game: str
     seed: int
     turn: int = 0
     games: int = 0
     versions: list[int] = field(default_factory=lambda: [0])
-    elo: float = 0.0  # of the best version, by what each has won against the one before; version 0 has 0
+    elo: float = 0.0  # of the best version: the sum of the gains at each promotion
 
     @classmethod
     def found(cls, earlier: Path, *, game: str, seed: int) -> tuple[Self, Path | None]:
-        """The state that an earlier turn left somewhere in that folder, and where; a new one if there is none."""
+        """Returns the state stored under `earlier` and its directory, or a new state and None."""
         for file in earlier.rglob(STATE):
             state = cls(**json.loads(file.read_text(encoding="utf-8")))
             if (state.game, state.seed) != (game, seed):
@@ -62,8 +62,8 @@ class State:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Step:
-    """`state`: where the state is, if there is one; `earlier`: what earlier steps have left; `outputs`: what this one
-    leaves; `folder`: for its numbers."""
+    """A step's directories: the loop's `state`, the outputs of `earlier` steps, its own `outputs`, and the `folder` for
+    its progress and result."""
 
     game: str
     seed: int
@@ -74,7 +74,7 @@ class Step:
 
 
 def play_games(step: Step, *, part: int, games: int, simulations: int) -> None:
-    """`play`: so many games of the best network. The parts of a turn differ."""
+    """`play`: plays `games` games with the best network. Each `part` of a turn plays different games."""
     began, rules = time.monotonic(), load_rules(step.game)
     state, left = State.found(step.state, game=step.game, seed=step.seed)
     best = new_model(rules, seed=step.seed) if left is None else _load(left / _name(state.versions[-1]))
@@ -88,8 +88,8 @@ def play_games(step: Step, *, part: int, games: int, simulations: int) -> None:
 
 
 def improve(step: Step, *, last: bool) -> None:
-    """`improve`: learns from the games of this turn and the ones before, and judges what came of it. After the `last`
-    turn the versions play each other."""
+    """`improve`: trains on the games of recent turns and evaluates the result. The `last` turn also rates the versions
+    in a round robin."""
     began, rules = time.monotonic(), load_rules(step.game)
     state, left = State.found(step.state, game=step.game, seed=step.seed)
     lessons = _lessons_of_this_turn(step.earlier)
@@ -97,7 +97,7 @@ def improve(step: Step, *, last: bool) -> None:
     state.games += lessons.games
     rng = np.random.default_rng([step.seed, state.turn])
     if left is None:
-        best, network = (new_model(rules, seed=step.seed) for _ in range(2))  # one is going to learn
+        best, network = (new_model(rules, seed=step.seed) for _ in range(2))  # two copies, since one is trained
         best.save(step.outputs / _name(0), only_to_play=True)
     else:
         best, network = _load(left / _name(state.versions[-1])), _load(left / TRAINED)
@@ -139,7 +139,7 @@ def improve(step: Step, *, last: bool) -> None:
 
 
 class _Progress:
-    """Writes the numbers that it is given to progress.json, now and then."""
+    """Writes progress.json at a limited rate."""
 
     def __init__(self, step: Step, kind: str) -> None:
         self._file, self._kind, self._at = step.folder / "progress.json", kind, float("-inf")
@@ -152,7 +152,7 @@ class _Progress:
 
 
 def _lessons_of_this_turn(earlier: Path) -> Lessons:
-    """What all its `play`s have left, in the order of their numbers."""
+    """The training data from this turn's `play` jobs, in order of array index."""
     files = sorted(earlier.rglob(LESSONS), key=lambda file: (len(file.parent.name), file.parent.name))
     if not files:
         raise ExampleError("there are no games to learn from")
@@ -184,12 +184,12 @@ def _compared(rules: Rules, state: State, folder: Path, rng: np.random.Generator
             {"version": version, "elo": round(rating.elo - first), "error": round(rating.error), "accuracy": right}
             for version, rating, right in zip(versions, ratings.values(), accuracies, strict=True)
         ],
-        "sample_game": sample_game(rules, networks[-1], networks[0], simulations=SIMULATIONS),  # the newest begins
+        "sample_game": sample_game(rules, networks[-1], networks[0], simulations=SIMULATIONS),  # the newest moves first
     }
 
 
 def _accuracy(rules: Rules, game: str, network: Model) -> float | None:
-    """None for a game without positions to judge it by."""
+    """Returns None for a game without solved positions."""
     positions = load_positions(rules, game)
     return None if positions is None else round(accuracy(rules, network, positions), 4)
 
@@ -202,7 +202,7 @@ def _load(file: Path) -> Model:
     try:
         return load_model(file)
     except (OSError, ValueError, KeyError) as error:
-        raise ExampleError(f"{file.name} is no network of this loop: {error!r}") from error
+        raise ExampleError(f"{file.name} is not a network of this loop: {error!r}") from error
 
 
 def _tell(step: Step, numbers: dict[str, Any], began: float) -> None:

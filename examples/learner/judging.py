@@ -1,7 +1,7 @@
-"""How good a network is: against positions whose true value is known, and against another network.
+"""Measures a network's strength on solved positions, and in matches against another network.
 
-The first is absolute. Ratings between versions can climb while the play does not get any better; the share of moves
-that give nothing away cannot. The positions in `positions/` were made by `solver`.
+Only the first measure is absolute: ratings between versions can rise without any real improvement, but the share of
+optimal moves cannot. `solver` generated the positions in `positions/`.
 """
 
 from __future__ import annotations
@@ -17,17 +17,17 @@ from ..selfplay.elo import expected_score
 from .game import Boards, Flags, Rules
 from .search import Judge, look_ahead
 
-OPENING = 4  # first moves of a match that are drawn by lot: without them all its games would be the same
+OPENING = 4  # random opening moves, without which all games of a match would be identical
 POSITIONS = Path(__file__).with_name("positions")
-CLEARLY = 50.0  # Elo: a network that is better by so much is promoted, ...
-DOUBT = 0.05  # ... with at most this chance of being no better, or of being turned down nevertheless
+CLEARLY = 50.0  # the Elo gain for which a network should be promoted
+DOUBT = 0.05  # the maximum probability of a wrong promotion, and of a wrong rejection
 PAIRS_A_TURN, MOST_TURNS = 20, 10  # of a gauntlet
 
 
 @dataclass(frozen=True, slots=True)
 class Positions:
     boards: Boards
-    right: Flags  # [position, move]: the moves after which the game is worth as much as before
+    right: Flags  # [position, move]: whether the move preserves the game's value
 
 
 class Score(NamedTuple):
@@ -45,8 +45,8 @@ class Score(NamedTuple):
 
 
 def load_positions(rules: Rules, game: str) -> Positions | None:
-    """A line has the moves that led there, a colon, and the right ones; what follows a # is a remark. None if there are
-    no positions of this game."""
+    """Returns the game's solved positions, or None. Each line of the file has the moves that lead to a position, a
+    colon, and the optimal moves. A # starts a comment."""
     file = POSITIONS / f"{game}.txt"
     if not file.exists():
         return None
@@ -65,7 +65,7 @@ def load_positions(rules: Rules, game: str) -> Positions | None:
 
 
 def accuracy(rules: Rules, judge: Judge, positions: Positions) -> float:
-    """The share of positions in which the move that looks best at first sight gives nothing away."""
+    """The share of positions in which the network's top move, without search, is optimal."""
     choice, _value = judge.evaluate(rules.describe(positions.boards), rules.legal(positions.boards))
     return float(positions.right[np.arange(len(choice)), choice.argmax(axis=1)].mean())
 
@@ -73,7 +73,7 @@ def accuracy(rules: Rules, judge: Judge, positions: Positions) -> float:
 def match(
     rules: Rules, first: Judge, second: Judge, pairs: int, *, simulations: int, rng: np.random.Generator
 ) -> Score:
-    """Two games from each of so many openings, one with each side. The score is that of `first`."""
+    """Plays two games from each of `pairs` openings, one from each side. Returns the score of `first`."""
     boards = np.zeros((pairs, 2), np.uint64)
     for _ in range(OPENING):
         lots = rng.random((pairs, rules.moves)) * rules.legal(boards)
@@ -98,7 +98,7 @@ def match(
 
 
 def sample_game(rules: Rules, first: Judge, second: Judge, *, simulations: int) -> list[int]:
-    """The moves of one game from the empty board; `first` begins."""
+    """The moves of one game from the empty board, in which `first` moves first."""
     boards, moves = np.zeros((1, 2), np.uint64), list[int]()
     while True:
         judge = second if len(moves) % 2 else first
@@ -112,9 +112,9 @@ def sample_game(rules: Rules, first: Judge, second: Judge, *, simulations: int) 
 def gauntlet(
     rules: Rules, new: Judge, best: Judge, *, simulations: int, rng: np.random.Generator
 ) -> tuple[bool, Score]:
-    """Whether `new` is to take the place of `best`. They play no more games than it takes to tell: after each turn the
-    odds of "better by `CLEARLY`" against "equal" decide, or ask for more (Wald's sequential test, with the variance as
-    it is observed). Whoever cannot be told from the best does not replace it."""
+    """Returns whether `new` should replace `best`, and the score. After each batch of games, Wald's sequential test
+    (with the observed variance) compares "better by `CLEARLY`" with "equal", and stops the match once it can decide. If
+    the test stays undecided, `best` is kept."""
     score = Score(0, 0, 0)
     for _ in range(MOST_TURNS):
         score += match(rules, new, best, PAIRS_A_TURN, simulations=simulations, rng=rng)
@@ -125,7 +125,7 @@ def gauntlet(
 
 
 def _log_odds(score: Score) -> float:
-    games = sum(score) + 1  # one game more, drawn: a clean sweep has no variance
+    games = sum(score) + 1  # adds one draw, because a clean sweep has no variance
     mean = (score.points + 0.5) / games
     variance = (score.wins + (score.draws + 1) / 4) / games - mean**2
     equal, better = 0.5, expected_score(CLEARLY)

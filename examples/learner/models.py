@@ -1,6 +1,6 @@
-"""Which model plays and learns: that of `network`, or with ``LEARNER_MODEL=torch`` in the environment `torch_network`.
+"""Selects the model: `network` by default, or `torch_network` if ``LEARNER_MODEL=torch`` is set.
 
-Either reads what the other has saved. A model of your own has the same methods, and a line here.
+Both use the same file format. To add a model, implement the same methods and register it here.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ KINDS = ("numpy", "torch")
 
 
 class Model(Judge, Protocol):
-    """A judge of positions that learns from better judgements; `Network` says what the numbers are."""
+    """A trainable position evaluator. `Network` documents the arguments."""
 
     def learn(self, inputs: Numbers, legal: Flags, policy: Numbers, value: Numbers, *, rate: float) -> Loss: ...
 
@@ -27,7 +27,7 @@ class Model(Judge, Protocol):
 
 
 def new_model(rules: Rules, *, seed: int) -> Model:
-    """One that has learnt nothing. Raises ExampleError."""
+    """Returns an untrained model. Raises ExampleError."""
     return _chosen(Network(rules.inputs, rules.moves, seed=seed))
 
 

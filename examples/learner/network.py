@@ -1,7 +1,6 @@
-"""The network: two hidden layers that say of a board which moves look good and who is going to win.
+"""A network with two hidden layers that predicts a board's policy (good moves) and value (the winner).
 
-It is small enough to learn on a single core within minutes. A model of your own has the same methods; search and
-training ask for nothing else.
+It is small enough to train on one core in minutes. Search and training work with any model that has the same methods.
 """
 
 from __future__ import annotations
@@ -15,9 +14,9 @@ import numpy as np
 from .game import Flags, Numbers
 
 HIDDEN = 256
-DECAY = 1e-4  # of the weights
+DECAY = 1e-4  # weight decay
 MEAN, SQUARE, TINY = 0.9, 0.999, 1e-8  # Adam, as in Kingma and Ba, arXiv:1412.6980
-NEVER = np.float32(-1e9)  # instead of minus infinity, which no sum survives
+NEVER = np.float32(-1e9)  # stands in for minus infinity, which would produce NaN
 
 
 class Loss(NamedTuple):
@@ -31,7 +30,7 @@ class Network:
         sizes = [inputs, hidden, hidden, moves + 1]  # the last output is the value
         self.weights: list[Numbers] = []
         for number, (ins, outs) in enumerate(pairwise(sizes)):
-            # At first every move looks the same, and every game open.
+            # Small output weights give an almost uniform policy and a value near 0.
             scale = np.sqrt(2 / ins) if number < len(sizes) - 2 else 0.01
             self.weights.append((rng.standard_normal((ins, outs)) * scale).astype(np.float32))
             self.weights.append(np.zeros(outs, np.float32))
@@ -40,12 +39,12 @@ class Network:
         self.steps = 0
 
     def evaluate(self, inputs: Numbers, legal: Flags) -> tuple[Numbers, Numbers]:
-        """[board, move]: how likely each move is to be the best one; [board]: what the game is worth, from -1 to 1."""
+        """Returns the policy [board, move] as probabilities, and the value [board] from -1 to 1."""
         outputs = self._layers(inputs)[-1]
         return _shares(outputs[:, :-1], legal), np.tanh(outputs[:, -1])
 
     def learn(self, inputs: Numbers, legal: Flags, policy: Numbers, value: Numbers, *, rate: float) -> Loss:
-        """One step towards these answers. Returns how far off it was."""
+        """Takes one gradient step towards these targets, and returns the loss."""
         layers = self._layers(inputs)
         shares, worth = _shares(layers[-1][:, :-1], legal), np.tanh(layers[-1][:, -1])
         wrong = np.empty_like(layers[-1])
@@ -56,14 +55,14 @@ class Network:
         for number in range(len(self.weights) - 2, -1, -2):
             below = layers[number // 2]
             slopes[:0] = [below.T @ wrong, wrong.sum(axis=0)]
-            if number:  # nobody asks how the inputs should have been
+            if number:  # the inputs need no gradient
                 wrong = (wrong @ self.weights[number].T) * (below > 0)
         self._step(slopes, rate)
         doubt = -(policy * np.log(shares + np.float32(TINY))).sum(axis=1).mean()
         return Loss(float(doubt), float(((worth - value) ** 2).mean()))
 
     def _layers(self, inputs: Numbers) -> list[Numbers]:
-        """The inputs, and what each layer makes of them."""
+        """The inputs, followed by each layer's activations."""
         layers = [inputs]
         for number in range(0, len(self.weights), 2):
             outputs = layers[-1] @ self.weights[number]
@@ -83,7 +82,7 @@ class Network:
             np.subtract(weights, np.float32(rate) * mean / (np.sqrt(square) + np.float32(TINY)), out=weights)
 
     def save(self, file: Path, *, only_to_play: bool = False) -> None:
-        """With all that training needs to go on as if it had not been interrupted, which is two thirds of it."""
+        """Saves the weights and, unless `only_to_play`, the optimizer state, which triples the size."""
         arrays: dict[str, Any] = {
             name: array for name, array in self.arrays().items() if name.startswith("weights") or not only_to_play
         }
@@ -91,7 +90,7 @@ class Network:
 
     @classmethod
     def load(cls, file: Path) -> Self:
-        """Raises OSError, or ValueError or KeyError if that is no network."""
+        """Raises OSError, or ValueError or KeyError if the file is not a saved network."""
         with np.load(file, allow_pickle=False) as saved:
             inputs, hidden = saved["weights0"].shape
             network = cls(inputs, saved["weights5"].size - 1, hidden=hidden)

@@ -1,7 +1,7 @@
-"""The loop as a file of jobs: turn after turn, each waits for the one before.
+"""Describes the training loop as a job file in which each turn depends on the previous one.
 
-All of it is submitted at once, so there is nobody who has to be there for it to go on: the queue knows what comes next,
-gives every job to whoever is free, and has done again what a lost node had not ended.
+All jobs are submitted together, so no driver process has to stay alive. The queue starts each job when its dependencies
+have completed, and retries the jobs of a lost node.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from typing import Any
 def jobs(
     *, game: str, seed: int, turns: int, players: int, games: int, simulations: int, token_file: str | None = None
 ) -> dict[str, Any]:
-    """What `p2pctl submit --file` takes: `turns` times `players` jobs that share `games` games, and one that improves
-    the network by them. `token_file` is the path of the cluster's token on the nodes, for ``p2pctl fetch``."""
+    """Returns a document for `p2pctl submit --file`. Each turn has `players` jobs that share `games` games, and one
+    training job. `token_file` is the path of the cluster's token on the nodes, for ``p2pctl fetch``."""
     planned: list[dict[str, Any]] = []
     for turn in range(1, turns + 1):
         last = ["--last"] if turn == turns else []
@@ -48,12 +48,12 @@ def _step(step: str, game: str, seed: int, *flags: str) -> list[str]:
 
 
 def _job(kind: str, name: str, key: str, depends_on: list[str]) -> dict[str, Any]:
-    """`key`: whoever submits the same loop again while it goes on gets the jobs that there are."""
+    """With `key`, resubmitting a loop that is still running returns the existing jobs."""
     return {
         "kind": kind,
         "name": name,
         "unique_key": key,
         "depends_on": depends_on,
         "requires": {"cpus": 1, "memory_mb": 512},
-        "max_attempts": 10,  # nobody looks after it at night
+        "max_attempts": 10,  # the loop runs unattended
     }

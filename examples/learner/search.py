@@ -1,9 +1,9 @@
-"""Monte Carlo tree search that a network guides (PUCT), in many games at once.
+"""Batched Monte Carlo tree search guided by a network (PUCT).
 
-Each simulation walks down the tree of every game, to a position that is not in it yet; then the network judges all the
-new positions in one call. That is what makes NumPy fast enough: a step costs about the same for one game as for
-hundreds. The rule is that of AlphaZero (Silver et al., "A general reinforcement learning algorithm that masters chess,
-shogi, and Go through self-play", Science 362, 2018).
+Each simulation descends every game's tree to a new position, and the network evaluates all new positions in one call.
+Batching makes NumPy fast enough: a step costs about the same for one game as for hundreds. The selection rule is that
+of AlphaZero (Silver et al., "A general reinforcement learning algorithm that masters chess, shogi, and Go through
+self-play", Science 362, 2018).
 """
 
 from __future__ import annotations
@@ -14,24 +14,24 @@ import numpy as np
 
 from .game import Boards, Flags, Moves, Numbers, Rules
 
-CURIOSITY = np.float32(1.5)  # how much a move counts that was seldom tried
-NOISE, SPREAD = 0.25, 1.0  # at the root, in games that are to teach: how much of it, and how evenly (Dirichlet)
+CURIOSITY = np.float32(1.5)  # the exploration constant
+NOISE, SPREAD = 0.25, 1.0  # weight and concentration of the Dirichlet noise at the root, in self-play
 IMPOSSIBLE = np.float32(-np.inf)
 
 
 class Judge(Protocol):
-    """What the search needs of a network."""
+    """The network interface that the search uses."""
 
     def evaluate(self, inputs: Numbers, legal: Flags) -> tuple[Numbers, Numbers]: ...
 
 
 class Found(NamedTuple):
-    tries: Numbers  # [board, move]: how often each move was looked into; the most for the best one
-    value: Numbers  # [board]: what the game is worth to who moves
+    tries: Numbers  # [board, move]: visit counts, highest for the best move
+    value: Numbers  # [board]: the value for the player to move
 
     @property
     def policy(self) -> Numbers:
-        """[board, move]: the tries, as shares of 1."""
+        """[board, move]: the normalised visit counts."""
         shares: Numbers = self.tries / self.tries.sum(axis=1, keepdims=True)
         return shares
 
@@ -39,7 +39,7 @@ class Found(NamedTuple):
 def look_ahead(
     rules: Rules, judge: Judge, boards: Boards, simulations: int, *, noise: np.random.Generator | None = None
 ) -> Found:
-    """Searches each board with so many simulations. None of these games has ended."""
+    """Runs `simulations` simulations on each board. No board may be a finished game."""
     trees = _Trees(rules, judge, boards, simulations)
     if noise is not None:
         trees.add_noise(noise)
@@ -49,24 +49,24 @@ def look_ahead(
 
 
 class _Trees:
-    """A tree for each board, all in the same arrays. A node is a position; its row has what is known of its moves."""
+    """One tree per board, stored in shared arrays. A node is a position, and its row holds its moves' statistics."""
 
     def __init__(self, rules: Rules, judge: Judge, boards: Boards, simulations: int) -> None:
         count, nodes = len(boards), len(boards) * (simulations + 1)
         self._rules, self._judge = rules, judge
         self._boards = np.zeros((nodes, 2), np.uint64)
-        self._worth = np.zeros(nodes, np.float32)  # of a position where the game has ended; else NaN
+        self._worth = np.zeros(nodes, np.float32)  # the value of a terminal position, otherwise NaN
         self._prior = np.zeros((nodes, rules.moves), np.float32)
         self._barred = np.zeros((nodes, rules.moves), np.float32)  # 0, or IMPOSSIBLE
         self._tries = np.zeros((nodes, rules.moves), np.float32)
-        self._total = np.zeros((nodes, rules.moves), np.float32)  # of the values found behind each move
-        self._next = np.full((nodes, rules.moves), -1, np.intp)  # the node behind each move
+        self._total = np.zeros((nodes, rules.moves), np.float32)  # the sum of the values backed up through each move
+        self._next = np.full((nodes, rules.moves), -1, np.intp)  # the child node for each move
         self._roots = np.arange(count)
         self._made = count
         self._add(self._roots, boards, np.full(count, np.nan, np.float32))
 
     def _add(self, nodes: Moves, boards: Boards, worth: Numbers) -> Numbers:
-        """New positions. Returns what they are worth to who moves there."""
+        """Adds new positions, and returns their values for the player to move."""
         self._boards[nodes], self._worth[nodes] = boards, worth
         goes_on = np.isnan(worth)
         nodes, boards = nodes[goes_on], boards[goes_on]
@@ -77,17 +77,17 @@ class _Trees:
         return worth
 
     def add_noise(self, rng: np.random.Generator) -> None:
-        """So that games differ, and moves are tried that the network thinks little of."""
+        """Adds Dirichlet noise, so that games differ and moves with a low prior are explored."""
         legal = self._barred[self._roots] == 0
         noise = rng.gamma(SPREAD, size=legal.shape).astype(np.float32) * legal
         noise /= noise.sum(axis=1, keepdims=True)
         self._prior[self._roots] += np.float32(NOISE) * (noise - self._prior[self._roots])
 
     def simulate(self) -> None:
-        """Walks down all trees, adds what is new, and tells the way back what it was worth."""
+        """Descends all trees, expands the new positions and backs up their values."""
         games, nodes = np.arange(len(self._roots)), self._roots
         values = np.empty(len(games), np.float32)
-        path: list[tuple[Moves, Moves, Moves]] = []  # games that were still on their way, their nodes and moves
+        path: list[tuple[Moves, Moves, Moves]] = []  # per depth: the games still descending, their nodes and moves
         new: list[tuple[Moves, Moves, Moves]] = []
         while len(games):
             moves = self._choose(nodes)
@@ -107,7 +107,7 @@ class _Trees:
             self._next[nodes, moves] = fresh
             values[games] = self._add(fresh, *self._rules.play(self._boards[nodes], moves))
         for games, nodes, moves in reversed(path):
-            values[games] *= -1  # what is good for one is bad for the other
+            values[games] *= -1  # the players alternate
             self._tries[nodes, moves] += 1
             self._total[nodes, moves] += values[games]
 

@@ -1,4 +1,4 @@
-"""Games of a network against itself, and what is to be learnt from them."""
+"""Self-play games, and the training data that they produce."""
 
 from __future__ import annotations
 
@@ -12,25 +12,25 @@ import numpy as np
 from .game import Boards, Flags, Moves, Numbers, Rules
 from .search import Judge, look_ahead
 
-AT_ONCE = 256  # games; more of them make a step dearer, not cheaper
-VARIED = 12  # first moves of a game that are drawn by lot, the better ones more often
+AT_ONCE = 256  # games per batch; larger batches are no more efficient
+VARIED = 12  # opening moves that are sampled from the policy
 
 
 @dataclass(frozen=True, slots=True)
 class Lessons:
-    """Positions, with what the search made of them and what became of the game."""
+    """Training data: positions with their search results and the game's outcome."""
 
     boards: Boards
     policy: Numbers  # [position, move]: which moves the search preferred
-    found: Numbers  # what the game was worth by the search
-    ended: Numbers  # and in the end; both for who moves there
+    found: Numbers  # the search's value for the player to move
+    ended: Numbers  # the game's outcome for the player to move
 
     def __len__(self) -> int:
         return len(self.boards)
 
     @property
     def games(self) -> int:
-        """Each began with an empty board."""
+        """The number of games, counted by their empty boards."""
         return int((self.boards == 0).all(axis=1).sum())
 
     @classmethod
@@ -42,7 +42,7 @@ class Lessons:
 
     @classmethod
     def load(cls, file: Path) -> Self:
-        """Raises OSError, or ValueError or KeyError if there are no lessons in it."""
+        """Raises OSError, or ValueError or KeyError if the file is not training data."""
         with np.load(file, allow_pickle=False) as saved:
             return cls(*(saved[field.name] for field in fields(cls)))
 
@@ -57,8 +57,8 @@ def play(
     before_move: Callable[[], None] = lambda: None,
     on_ended: Callable[[int], None] = lambda games: None,
 ) -> Lessons:
-    """Plays so many games to their ends. The same `rng` gives the same games. What `before_move` raises ends it;
-    `on_ended` is told how many have ended."""
+    """Plays `games` complete games, deterministically for a given `rng`. `before_move` may raise to abort. `on_ended`
+    receives the number of finished games."""
     numbers = np.arange(min(games, AT_ONCE))  # of the games that are being played
     boards = np.zeros((len(numbers), 2), np.uint64)
     moved = np.zeros(len(numbers), np.intp)
@@ -83,13 +83,13 @@ def play(
             numbers = np.concatenate([numbers, np.arange(begun, begun + fresh)])
             begun += fresh
     games_of, moved_of, boards_of, policies, values = (np.concatenate(parts) for parts in zip(*seen, strict=True))
-    # The result is told for who would have moved next: for every other position of the game it is the other's.
+    # The result is for the player who would move next, so it is negated for the opponent's positions.
     same_side: Flags = (lengths[games_of] - moved_of) % 2 == 0
     return Lessons(boards_of, policies, values, np.where(same_side, results[games_of], -results[games_of]))
 
 
 def _drawn(policy: Numbers, rng: np.random.Generator) -> Moves:
-    """A move for each board, by lot."""
+    """Samples one move per board from `policy`."""
     sums = policy.cumsum(axis=1)
     moves: Moves = (sums <= rng.random((len(policy), 1)) * sums[:, -1:]).sum(axis=1)
     return moves

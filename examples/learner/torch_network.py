@@ -1,7 +1,7 @@
-"""The network of `network` in PyTorch, on a GPU if the job has one.
+"""A PyTorch version of `network`, which uses a GPU if the job has one.
 
-It has the same layers and learns by the same rule, so that it goes on where the other one was, and the other way round.
-Its numbers differ slightly, and from GPU to GPU: a seed alone does not tell how a training ends.
+It has the same layers and optimizer, so either version can resume the other's training. Floating-point results differ
+slightly between the two and between GPUs, so the seed alone does not determine the outcome.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ from .network import DECAY, MEAN, NEVER, SQUARE, TINY, Loss, Network
 
 class TorchNetwork:
     def __init__(self, start: Network) -> None:
-        """Goes on from `start`."""
+        """Copies the weights and optimizer state of `start`."""
         self._device = torch.device("cuda" if torch.cuda.is_available() else "cpu")
         if self._device.type == "cpu":
-            torch.set_num_threads(1)  # more of them make such small matrices slower
+            torch.set_num_threads(1)  # more threads are slower on such small matrices
         layers: list[Any] = []
         for weights in start.weights[::2]:
             layers += [nn.Linear(*weights.shape), nn.ReLU()]
         self._layers = nn.Sequential(*layers[:-1]).to(self._device)
-        # As large a step as `Network` takes: its `rate` is told anew for each.
+        # The same optimizer as in `Network`. `learn` sets the learning rate for each step.
         self._adam = torch.optim.Adam(self._layers.parameters(), betas=(MEAN, SQUARE), eps=TINY, weight_decay=DECAY)
         self._take(start)
 
@@ -49,11 +49,11 @@ class TorchNetwork:
         return Loss(policy_loss.item(), value_loss.item())
 
     def save(self, file: Path, *, only_to_play: bool = False) -> None:
-        """As `Network` does, which can load it."""
+        """Saves in the format of `Network`."""
         self._given().save(file, only_to_play=only_to_play)
 
     def _judge(self, inputs: Numbers, legal: Flags) -> tuple[Any, Any]:
-        """[board, move]: the logarithm of how likely each move is the best one; [board]: what the game is worth."""
+        """Returns the log policy [board, move] and the value [board]."""
         outputs = self._layers(self._there(inputs))
         moves = outputs[:, :-1].masked_fill(~self._there(legal), float(NEVER))
         return moves.log_softmax(dim=1), outputs[:, -1].tanh()

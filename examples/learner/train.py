@@ -1,8 +1,7 @@
-"""`train`: a network that knows nothing plays, learns, plays better. One job, which goes on where it was.
+"""`train`: trains a network from scratch by self-play, in a single job that resumes from checkpoints.
 
-A round is `ROUND` games and some steps of learning from the games of the last `WINDOW` rounds. After each one the
-network is measured. What an attempt has reached goes to `$P2P_CHECKPOINT_DIR` once a minute, and when it is told to
-stop.
+A round plays `ROUND` games, trains on the games of the last `WINDOW` rounds and measures the network. An attempt writes
+a checkpoint to `$P2P_CHECKPOINT_DIR` once a minute, and when it receives a stop signal.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ from .selfplay import Lessons, play
 from .training import learn
 
 ROUND, WINDOW = 500, 10
-GAMES_A_STEP = 3  # of learning
+GAMES_A_STEP = 3  # games per training step
 SAVE_SECONDS = 60.0
 MATCH_PAIRS, MATCH_SIMULATIONS = 50, 32
 NETWORK = "network.npz"
@@ -37,7 +36,7 @@ NETWORK = "network.npz"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TrainOptions:
-    """`checkpoints` and `outputs` are folders of the orchestrator; None: nothing is saved there."""
+    """`checkpoints` and `outputs` are directories provided by the orchestrator, or None to save nothing."""
 
     game: str
     games: int
@@ -49,8 +48,8 @@ class TrainOptions:
 
 
 def run(options: TrainOptions, stop: StopRequest) -> None:
-    """Trains until the network has played so many games. Raises Stopped, ExampleError."""
-    # Matrices as small as these only get slower on more threads, and a sum would depend on how many there are.
+    """Trains until the network has played `options.games` games. Raises Stopped, ExampleError."""
+    # More threads are slower on such small matrices, and would make sums depend on the thread count.
     with threadpool_limits(1):
         training = Training(load_rules(options.game), options)
         training.resume()
@@ -75,7 +74,7 @@ class Training:
         self._began = self._saved_at = time.monotonic()
 
     def resume(self) -> None:
-        """Goes on from the newest checkpoint, if there is one. Raises ExampleError if it cannot be read."""
+        """Loads the newest checkpoint, if there is one. Raises ExampleError if it cannot be read."""
         saved = sorted(self._options.checkpoints.iterdir()) if self._options.checkpoints is not None else []
         if not saved:
             return
@@ -86,15 +85,15 @@ class Training:
             self.games, self.rounds, self._spent = state["games"], state["rounds"], state["seconds"]
         except (OSError, ValueError, KeyError) as error:
             raise ExampleError(f"the checkpoint {saved[-1].name} cannot be read: {error!r}") from error
-        print(f"goes on after {self.games} games", flush=True)
+        print(f"resuming after {self.games} games", flush=True)
 
     @property
     def seconds(self) -> float:
         return self._spent + time.monotonic() - self._began
 
     def round(self, stop: StopRequest) -> None:
-        """Plays and learns. What happens in a round depends on the seed, its number and the network alone. Raises
-        Stopped between two moves: then the round has not been."""
+        """Plays and trains for one round, which depends only on the seed, the round's number and the network. May raise
+        Stopped between two moves, which discards the round."""
         rng = np.random.default_rng([self._options.seed, self.rounds])
         games = min(ROUND, self._options.games - self.games)
         simulations = self._options.simulations
@@ -106,7 +105,7 @@ class Training:
         self._tell(loss)
 
     def _accuracy(self, network: Model) -> float | None:
-        """None for a game without positions to judge it by."""
+        """Returns None for a game without solved positions."""
         return None if self._positions is None else round(accuracy(self._rules, network, self._positions), 4)
 
     def _tell(self, loss: Loss) -> None:
@@ -127,7 +126,7 @@ class Training:
         print("game {done} of {total}: accuracy {accuracy}".format_map(progress), flush=True)
 
     def finish(self) -> None:
-        """Measures the network against the one that had learnt nothing, and leaves it."""
+        """Plays the network against the untrained one, then saves it and writes the result."""
         first = new_model(self._rules, seed=self._options.seed)
         rng = np.random.default_rng(self._options.seed)
         score = match(self._rules, self.network, first, MATCH_PAIRS, simulations=MATCH_SIMULATIONS, rng=rng)
@@ -147,7 +146,7 @@ class Training:
         print(f"against the first network: {score.wins} won, {score.draws} drawn, {score.losses} lost", flush=True)
 
     def save(self, *, every: float = 0.0) -> None:
-        """Leaves a checkpoint, unless the last one is younger than `every` seconds."""
+        """Writes a checkpoint, unless the last one is less than `every` seconds old."""
         if self._options.checkpoints is None or time.monotonic() - self._saved_at < every:
             return
         target = self._options.checkpoints / f"{self.rounds:06d}"

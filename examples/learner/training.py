@@ -1,7 +1,7 @@
-"""A network learns from the games of the last rounds.
+"""Trains a network on the games of recent rounds.
 
-What it is to say of a position: the moves that the search preferred, and half what the search thought of the game, half
-how it ended. The first is less a matter of luck, the second never mistaken.
+The policy target is the search's move distribution. The value target is the mean of the search's value, which is less
+noisy, and the game's outcome, which is unbiased.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def learn(
     rng: np.random.Generator,
     on_step: Callable[[int, Loss], None] = lambda step, loss: None,
 ) -> Loss:
-    """So many steps of `BATCH` positions each. Returns the mean loss of the last tenth of them."""
+    """Runs `steps` steps of `BATCH` positions each. Returns the mean loss of the last tenth of them."""
     values = (lessons.found + lessons.ended) / 2
     losses = []
     for step in range(steps):

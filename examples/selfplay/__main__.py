@@ -1,7 +1,7 @@
-"""`python -m examples.selfplay play | evaluate | tournament | train`: flags in, exit code out.
+"""The command line: `python -m examples.selfplay play | evaluate | tournament | train`.
 
-Decides what a flag may be and turns every failure into one sentence on stderr, which is what the orchestrator shows as
-the job's error. What the steps do is in the modules named after them, and `train` in `examples.learner`.
+Validates the flags and reports each failure as one line on stderr, which the orchestrator shows as the job's error.
+Each step is implemented in the module of the same name, except `train`, which is in `examples.learner`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ MAX_GAMES = 100_000
 MAX_PLAYERS = 16
 EPILOG = """\
 A step writes progress.json and result.json to $P2P_JOB_DIR, or to a new temporary folder which it names at the end.
-Exit codes: 0 done, 2 refused (one sentence on stderr says why), 143 stopped by SIGTERM.
+Exit codes: 0 done, 2 invalid input (explained on stderr), 143 stopped by SIGTERM.
 
 examples:
   python -m examples.selfplay play --game connect_four --games 20 --simulations 100
@@ -46,7 +46,7 @@ def game_name(text: str) -> str:
 
 
 def player_list(text: str) -> tuple[PlayerSpec, ...]:
-    """`mcts25,random` as players: two to `MAX_PLAYERS` of them, all different."""
+    """Parses a list such as `mcts25,random` into two to `MAX_PLAYERS` distinct players."""
     names = [name.strip() for name in text.split(",") if name.strip()]
     if not 2 <= len(names) <= MAX_PLAYERS:
         raise argparse.ArgumentTypeError(f"name 2 to {MAX_PLAYERS} players, separated by commas, not {len(names)}")
@@ -68,37 +68,41 @@ def build_parser() -> argparse.ArgumentParser:
     steps = parser.add_subparsers(dest="step", required=True, metavar="STEP")
     simulations = whole_number(1, MAX_SIMULATIONS)
 
-    step = _add_step(steps, "play", "MCTS plays itself; the games go to the store", games=20)
-    step.add_argument("--simulations", type=simulations, default=100, metavar="S", help="search a move (100)")
+    step = _add_step(steps, "play", "play MCTS against itself, and store the games", games=20)
+    step.add_argument("--simulations", type=simulations, default=100, metavar="S", help="simulations per move (100)")
     step.add_argument(
         "--opening-plies",
         type=whole_number(0, 20),
         default=3,
         metavar="P",
-        help="at most this many random first moves, so that games differ (3)",
+        help="maximum number of random opening moves (3)",
     )
-    step.add_argument("--out", type=Path, metavar="DIR", help="where games.jsonl goes (games/ in the job's folder)")
-
-    step = _add_step(steps, "evaluate", "the newest opening book against plain MCTS", games=20)
-    step.add_argument("--simulations", type=simulations, default=100, metavar="S", help="the newest's search (100)")
     step.add_argument(
-        "--baseline-simulations", type=simulations, metavar="B", help="the baseline's search (as --simulations)"
+        "--out", type=Path, metavar="DIR", help="directory for games.jsonl (games/ in the job's directory)"
+    )
+
+    step = _add_step(steps, "evaluate", "play the newest opening book against plain MCTS", games=20)
+    step.add_argument("--simulations", type=simulations, default=100, metavar="S", help="simulations per move (100)")
+    step.add_argument(
+        "--baseline-simulations", type=simulations, metavar="B", help="the baseline's simulations (as --simulations)"
     )
     step.add_argument(
         "--newest", type=Path, metavar="FILE", help="a model.json to evaluate, instead of the store's games"
     )
     _add_window(step)
 
-    step = _add_step(steps, "tournament", "a round robin with Elo ratings", games=None)
+    step = _add_step(steps, "tournament", "play a round robin and compute Elo ratings", games=None)
     step.add_argument(
         "--players", type=player_list, default="random,mcts25,mcts100,book100", metavar="A,B,…", help="(%(default)s)"
     )
-    step.add_argument("--rounds", type=whole_number(1, 10_000), default=3, metavar="R", help="two games a pairing (3)")
+    step.add_argument(
+        "--rounds", type=whole_number(1, 10_000), default=3, metavar="R", help="two games per pairing (3)"
+    )
     _add_window(step)
 
-    # Which games it knows is said by `examples.learner.game`, where people add their own.
-    step = _add_step(steps, "train", "a network learns from playing against itself", games=10_000, game_type=str)
-    step.add_argument("--simulations", type=simulations, default=32, metavar="S", help="search a move (32)")
+    # `examples.learner.game` validates the game, since users add their own there.
+    step = _add_step(steps, "train", "train a network by self-play", games=10_000, game_type=str)
+    step.add_argument("--simulations", type=simulations, default=32, metavar="S", help="simulations per move (32)")
     return parser
 
 
@@ -110,7 +114,7 @@ def _add_step(
     games: int | None,
     game_type: Callable[[str], str] = game_name,
 ) -> argparse.ArgumentParser:
-    """A step with the flags that all have."""
+    """Adds a subcommand with the common flags."""
     step = steps.add_parser(name, help=summary, description=summary[0].upper() + summary[1:] + ".")
     step.add_argument("--game", type=game_type, default="connect_four", metavar="G", help=f"{' or '.join(GAMES)}")
     if games is not None:
@@ -119,13 +123,13 @@ def _add_step(
         "--seed",
         type=whole_number(0, MAX_SEED),
         metavar="K",
-        help="the same seed gives the same games (by default from $P2P_JOB_ID)",
+        help="random seed (default: derived from $P2P_JOB_ID)",
     )
     step.add_argument(
         "--store",
         type=Path,
         metavar="DIR",
-        help="where steps share games ($SELFPLAY_STORE, else in the user's data folder)",
+        help="directory of shared games (default: $SELFPLAY_STORE, or in the user's data directory)",
     )
     return step
 
@@ -190,7 +194,7 @@ def _train(args: argparse.Namespace, seed: int, folder: Path, stop: StopRequest)
     bring("threadpoolctl")
     try:
         from ..learner import train
-    except ModuleNotFoundError as error:  # the other steps do without
+    except ModuleNotFoundError as error:  # only this step needs NumPy
         raise ExampleError(f"{error.name} is not installed: pip install numpy threadpoolctl") from None
     given = {name: os.environ.get(f"P2P_{name}_DIR") for name in ("CHECKPOINT", "OUTPUT")}
     train.run(
@@ -208,7 +212,7 @@ def _train(args: argparse.Namespace, seed: int, folder: Path, stop: StopRequest)
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Runs one step and gives its exit code. A wrong flag or `--help` raises `SystemExit`, as argparse does."""
+    """Runs one step and returns its exit code. An invalid flag or `--help` raises `SystemExit`."""
     with stop_on_signals() as stop:
         args = build_parser().parse_args(argv)
         try:
@@ -222,7 +226,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             return 2
         except Stopped as stopped:
             name = signal.Signals(stopped.signum).name
-            then = "goes on from here" if args.step == "train" else "starts afresh"
+            then = "resumes from here" if args.step == "train" else "starts over"
             print(f"selfplay {args.step}: stopped by {name}; a retry {then}", file=sys.stderr)
             return 128 + stopped.signum
     return 0

@@ -1,13 +1,12 @@
-"""The opening book: what was learnt from self-play, as a table that a person can read.
+"""The opening book: a readable table learned from self-play.
 
-For every position of the first plies, named by the moves that led to it, the book has how many games the search went on
-with each move and how many points (1 a win, half a draw) it got from them. Random opening moves are not counted: the
-book repeats the choices of the search that won, so a player with a small budget opens as one with the budget of the
-self-play games did; games of shorter searches than its own would teach it little. This is the smallest case of expert
-iteration (Anthony, Tian & Barber 2017, "Thinking Fast and Slow with Deep Learning and Tree Search"), with a table in
-the place of the network.
+Each early position is identified by the moves that led to it. For each move from it, the book counts the games in which
+the search chose that move and the points that they scored (1 for a win, 0.5 for a draw). Random opening moves are not
+counted. A player with a small search budget therefore opens like one with the budget of the self-play games, and learns
+little from games with a smaller budget than its own. This is a minimal form of expert iteration (Anthony, Tian & Barber
+2017, "Thinking Fast and Slow with Deep Learning and Tree Search"), with a table instead of a network.
 
-A book is rebuilt from the newest games of the store, so it changes as games arrive; `model.json` is one, frozen.
+The book is rebuilt from the store's newest games, so it changes as games arrive. `model.json` is a snapshot of it.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from .games import GameRecord
 
 FORMAT = 1
 BOOK_PLIES = 8
-"""How deep the book goes. Deeper positions are nearly all different, so they are hardly ever met again."""
+"""The book's depth. Deeper positions rarely recur."""
 
 
 @dataclass(slots=True)
@@ -36,7 +35,7 @@ class MoveCount:
 
 @dataclass(slots=True, kw_only=True)
 class Book:
-    """`positions`: the moves so far, joined by spaces -> move -> count. `files` and `games`: what it was built from."""
+    """`positions` maps space-separated moves -> next move -> count. `files` and `games` count the book's sources."""
 
     game: str
     files: int = 0
@@ -71,7 +70,7 @@ class Book:
         return best if best is not None and counts[best].points > 0 else None
 
     def summary(self) -> dict[str, int]:
-        """For a result: what the book was built from and how many positions it knows."""
+        """The numbers of source files, games and positions, for `result.json`."""
         return {"files": self.files, "games": self.games, "positions": len(self.positions)}
 
     def to_json(self) -> dict[str, Any]:

@@ -1,8 +1,8 @@
-"""`evaluate`: is the newest better than the baseline? (the "gauntlet")
+"""`evaluate`: a match (the "gauntlet") between the newest player and the baseline.
 
-The newest player opens from a book of the newest games of the store (or `--newest model.json`) and then searches; the
-baseline only searches. They take turns at moving first. With equal budgets the difference is what self-play has taught;
-with an empty store both are the same player, and the result says so by `book.games` = 0.
+The newest player opens from a book built from the store (or `--newest model.json`) and then searches. The baseline only
+searches. They alternate in moving first. With equal budgets, the difference measures the gain from self-play. With an
+empty store the players are identical, and the result has `book.games` = 0.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class EvaluateOptions:
 
 
 def newest_book(game: str, *, store: Path, window: int) -> Book:
-    """The book of the `window` newest files of `store`; says on stdout what it found."""
+    """Builds a book from the `window` newest files of `store`, and prints a summary."""
     records, files, skipped = Store(store).records(game, window)
     book = Book.from_games(game, records, files=files)
     print(f"book: {book.games} games of {game} from {files} files in {store}", flush=True)
@@ -49,7 +49,7 @@ def newest_book(game: str, *, store: Path, window: int) -> Book:
 
 
 def run(options: EvaluateOptions, stop: StopRequest) -> None:
-    """Plays the match, leaves the book it used as `model.json` beside the result. Raises `Stopped`, `ExampleError`."""
+    """Plays the match, and saves its book as `model.json` beside the result. Raises `Stopped`, `ExampleError`."""
     game = load_game(options.game)
     if options.newest is not None:
         book = Book.load(options.newest, game=options.game)
@@ -73,7 +73,7 @@ def run(options: EvaluateOptions, stop: StopRequest) -> None:
 def _one_game(
     game: Any, book: Book, options: EvaluateOptions, index: int, tally: Counter[str], stop: StopRequest
 ) -> str:
-    """Plays game `index` (the newest moves first in the even ones), counts it, gives the line for the log."""
+    """Plays and counts game `index`, and returns its log line. The newest player moves first in even games."""
     seed = derive_seed(options.seed, options.game, index)
     search = MCTSPlayer(game, simulations=options.simulations, seed=derive_seed(seed, "newest"))
     newest = BookPlayer(book, search)

@@ -1,4 +1,4 @@
-"""Flags of the steps, and how a wrong one is refused."""
+"""Argument parsing that the steps share."""
 
 from __future__ import annotations
 

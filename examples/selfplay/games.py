@@ -72,7 +72,7 @@ class GameRecord:
 
 
 def load_pyspiel() -> Any:
-    """OpenSpiel's module. Raises `ExampleError` saying how to install it."""
+    """Imports OpenSpiel. Raises `ExampleError` with installation instructions if it is missing."""
     try:
         bring("pyspiel")
         import pyspiel
@@ -84,7 +84,7 @@ def load_pyspiel() -> Any:
 
 
 def bring(module: str) -> None:
-    """In a checkout with its own .venv the first game brings what games need: a node that plays none does without."""
+    """Installs the `examples` extra on first use, if `module` is missing from a checkout's own .venv."""
     if importlib.util.find_spec(module) is None and Path(sys.prefix) == CHECKOUT / ".venv":
         subprocess.run([CHECKOUT / "scripts/setup", "examples"], stdout=sys.stderr, check=False)
         importlib.invalidate_caches()

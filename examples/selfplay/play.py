@@ -1,8 +1,8 @@
-"""`play`: MCTS against itself, and the games to the store.
+"""`play`: plays MCTS against itself, and publishes the games to the store.
 
-The games of a run depend on its flags alone: game number i has a seed derived from `--seed` and i. So a retried attempt
-gives the same games, and a run may be checked by repeating it. To make games differ, the first few moves of each (none
-to `--opening-plies`, drawn by lot) are random; that is also how the book gets answers to moves that MCTS does not make.
+Game i uses a seed derived from `--seed` and i, so a run depends only on its flags and a retry plays the same games.
+Each game starts with up to `--opening-plies` random moves. These make the games differ, and give the book replies to
+moves that MCTS would not make.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ def run(options: PlayOptions, stop: StopRequest) -> None:
             outcome = _outcome(record)
             tally.update({outcome: 1, "moves": len(record.moves)})
             report.advance(f"{_WORDS[outcome]} in {len(record.moves)} moves ({record.seconds:.2f} s)", tally)
-    # Published only now: half of a run, published by an attempt that was stopped, would be counted again by its retry.
+    # Publish only complete runs. Otherwise a retry would count a stopped attempt's games twice.
     published = Store(options.store).publish(options.game, path, _file_name(options))
     result = _result(options, tally, seconds=report.seconds, files=[_relative(path, options.folder)])
     report.finish({**result, "published": str(published)}, _summary(tally, options.games))
@@ -87,7 +87,7 @@ def _file_name(options: PlayOptions) -> str:
 
 
 def _relative(path: Path, folder: Path) -> str:
-    """Within the job's folder a relative path, since the folder is reached by other names from other machines."""
+    """Makes a path inside the job's directory relative, since that directory's path differs between machines."""
     path, folder = path.resolve(), folder.resolve()
     return str(path.relative_to(folder) if path.is_relative_to(folder) else path)
 

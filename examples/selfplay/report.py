@@ -1,7 +1,7 @@
-"""What a step tells the orchestrator: two JSON files in its folder, and lines on stdout.
+"""A step's reports to the orchestrator: two JSON files in its directory, and lines on stdout.
 
-`progress.json` is replaced as games end (at most `PROGRESS_INTERVAL_SECONDS` apart), `result.json` is written once at
-the end. Both are written aside and renamed, so a reader never sees half a file.
+`progress.json` is replaced as games finish (at most once per `PROGRESS_INTERVAL_SECONDS`), and `result.json` is written
+once at the end. Both are written atomically, so a reader never sees a partial file.
 """
 
 from __future__ import annotations
@@ -35,12 +35,12 @@ def job_folder() -> Path:
 
 
 def default_seed() -> int:
-    """A seed from `$P2P_JOB_ID`: jobs differ, and a retry of a job plays the same games again. 0 by hand."""
+    """A seed derived from `$P2P_JOB_ID`, so that jobs differ and a retry repeats its games. 0 outside a job."""
     return zlib.crc32(os.environ.get("P2P_JOB_ID", "").encode())
 
 
 def write_json(path: Path, value: Mapping[str, Any]) -> None:
-    """Replaces `path` in one step (write, rename). NaN and infinity are refused, since JSON has neither."""
+    """Replaces `path` atomically. NaN and infinity are rejected, since JSON has neither."""
     aside = path.with_name(f".{path.name}.{os.getpid()}")
     aside.write_text(json.dumps(value, indent=2, allow_nan=False) + "\n", encoding="utf-8")
     aside.replace(path)
@@ -86,7 +86,7 @@ class Report:
         self._write_progress(stopped=isinstance(error, Stopped))
 
     def advance(self, sentence: str, tally: Mapping[str, Any]) -> None:
-        """One more game has ended; `tally` is the result so far. Raises `Stopped` if a stop signal has come."""
+        """Counts a finished game. `tally` is the result so far. Raises `Stopped` after a stop signal."""
         self.done += 1
         self._tally = tally
         if self._prints(self.done):

@@ -1,8 +1,8 @@
-"""Stopping politely: SIGTERM lets the current game end, but not for long.
+"""Graceful shutdown: after SIGTERM, the current game has a short time to finish.
 
-The orchestrator sends SIGTERM on cancel, drain and timeout, and SIGKILL a grace period later. Games are short, so a
-step ends the one in progress and leaves; with a huge `--simulations` a game can take minutes, so after
-`PATIENCE_SECONDS` it is abandoned between two moves.
+The orchestrator sends SIGTERM on cancel, drain and timeout, and SIGKILL after a grace period. Most games are short, so
+a step finishes the current one and exits. With a huge `--simulations` a game can take minutes, so it is abandoned
+between two moves after `PATIENCE_SECONDS`.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ class StopRequest:
 
 @contextmanager
 def stop_on_signals() -> Iterator[StopRequest]:
-    """A `StopRequest` fed by SIGTERM and SIGINT; puts the former handlers back. Main thread only (Python's rule)."""
+    """Yields a `StopRequest` set by SIGTERM and SIGINT, then restores the previous handlers. Main thread only."""
     stop = StopRequest()
 
     def on_signal(signum: int, _frame: FrameType | None) -> None:

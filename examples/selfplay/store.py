@@ -1,11 +1,11 @@
-"""The store: where self-play leaves its games and the other steps find them.
+"""The store, where self-play publishes its games for the other steps.
 
-One folder a game, one file a finished `play`. A file is named after everything that decides its games, so that a
-retried job replaces its own file instead of counting its games twice. It appears whole (write aside, rename), so
-readers and writers need no lock; the oldest files go when there are more than `MAX_FILES`.
+It has one directory per game and one file per finished `play`. A file's name includes every parameter that determines
+its games, so a retried job replaces its own file. Files are written atomically, so readers and writers need no lock.
+The oldest files are deleted when there are more than `MAX_FILES`.
 
-Jobs have only their own folders, so the store is a folder of the machine: `--store`, else `$SELFPLAY_STORE`, else
-`p2p-orchestrator/selfplay` in the user's data folder. Put it on a shared disk and a whole cluster has one.
+The store is outside the jobs' directories: `--store`, else `$SELFPLAY_STORE`, else `p2p-orchestrator/selfplay` in the
+user's data directory. Put it on a shared disk to use one store for the whole cluster.
 """
 
 from __future__ import annotations
@@ -36,18 +36,18 @@ def default_store() -> Path:
     try:
         return Path.home() / ".local" / "share" / "p2p-orchestrator" / "selfplay"
     except RuntimeError:
-        raise ExampleError("--store: say where games are kept, since this user has no home folder") from None
+        raise ExampleError("--store: required, because this user has no home directory") from None
 
 
 class Store:
-    """The games under `root`. Nothing is made before something is published."""
+    """The games under `root`. Directories are created on first publication."""
 
     def __init__(self, root: Path, *, max_files: int = MAX_FILES) -> None:
         self.root = root
         self._max_files = max_files
 
     def publish(self, game: str, source: Path, name: str) -> Path:
-        """Copies `source` in as `name`, replacing its namesake, then prunes. Gives the path in the store."""
+        """Copies `source` into the store as `name`, replacing any such file, and prunes. Returns the new path."""
         folder = self.root / game
         folder.mkdir(parents=True, exist_ok=True)
         handle, aside = tempfile.mkstemp(prefix=".", suffix=".part", dir=folder)
@@ -111,7 +111,7 @@ def read_games(path: Path, *, game: str) -> Iterator[GameRecord]:
 
 
 def _modified(path: Path) -> int:
-    """Nanoseconds since 1970; 0 for a file that has just gone."""
+    """The modification time in nanoseconds, or 0 if the file was deleted."""
     try:
         return path.stat().st_mtime_ns
     except FileNotFoundError:

@@ -55,7 +55,7 @@ class Standings:
         return [sum(column) for column in zip(*rows, strict=True)]
 
     def table(self) -> dict[str, float]:
-        """Points of each player so far, for whoever watches."""
+        """Each player's points so far, for the progress report."""
         table: dict[str, float] = {}
         for (player, _other), points in self.points().items():
             table[player] = table.get(player, 0.0) + points
@@ -94,7 +94,7 @@ def _one_game(
     turn: int,
     stop: StopRequest,
 ) -> float:
-    """The first player's result. The seed is of the pairing and round, so adding a player changes no other game."""
+    """Returns the first player's result. Seeds depend on pairing and round, so a new player changes no other game."""
     first, second = pairing
     seed = derive_seed(options.seed, options.game, turn, first.name, second.name)
     record = play_game(

@@ -31,12 +31,12 @@ def test_demo_resumes_after_ctrl_c_and_its_newest_player_beats_the_first(tmp_pat
             assert any(line.startswith("turn 1 of 2: 300 games played") for line in one.stderr)
             one.send_signal(signal.SIGINT)
             said, told = one.communicate(timeout=10 * NEVER)
-        assert "stopping; a second start goes on from here" in told
+        assert "stopping; run scripts/demo again to resume" in told
         assert (one.returncode, json.loads(said)["games"]) == (0, 300)
 
         done = subprocess.run(command, cwd=here, env=env, capture_output=True, text=True, timeout=10 * NEVER)
         assert done.returncode == 0, done.stderr
-        assert "which led, is killed" in done.stderr
+        assert "killed the leader, box-" in done.stderr
         last = json.loads(done.stdout)
         assert (last["games"], last["versions"]) == (600, 3)
         assert last["newest_against_first"]["wins"] > 2 * last["newest_against_first"]["losses"]

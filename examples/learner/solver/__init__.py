@@ -1,4 +1,4 @@
-"""Makes the positions of which the true value is known: ``python -m examples.learner.solver connect_four``.
+"""Generates the solved positions: ``python -m examples.learner.solver connect_four``.
 
-The solvers are programs in C, one a game, that try everything; a C compiler is needed for this alone.
+Each game has an exhaustive solver written in C. Nothing else in the examples needs a C compiler.
 """

@@ -1,4 +1,4 @@
-"""Writes `positions/GAME.txt`: positions from games of a search without knowledge, where not every move is as good."""
+"""Writes `positions/GAME.txt`: positions from an untrained network's games in which some moves are worse."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from ..network import Network
 from ..search import look_ahead
 
 SOURCES = Path(__file__).parent
-MOVED = {"connect_four": range(12, 35), "hex5": range(2, 17)}  # moves before the position; fewer take the solver long
+MOVED = {"connect_four": range(12, 35), "hex5": range(2, 17)}  # move numbers; earlier positions are slow to solve
 COUNT = 500
 SIMULATIONS = 32
 GAMES = 64  # at a time
@@ -28,7 +28,7 @@ class Solver:
         self._process = process
 
     def values(self, board: Boards) -> list[int | None]:
-        """What each move is worth to who makes it: 1, 0 or -1; None if it is not allowed."""
+        """Each move's value for the player who makes it: 1, 0 or -1, or None if it is illegal."""
         assert self._process.stdin is not None and self._process.stdout is not None
         print(*board, file=self._process.stdin, flush=True)
         return [None if word == "x" else int(word) for word in self._process.stdout.readline().split()]
@@ -44,7 +44,7 @@ def solver(game: str) -> Iterator[Solver]:
 
 
 def positions(rules: Rules, moved: range, rng: np.random.Generator) -> Iterator[tuple[list[int], Boards]]:
-    """One of each game, with the moves that led there. Never ends."""
+    """Yields one position per game, with the moves that led to it, indefinitely."""
     network = Network(rules.inputs, rules.moves)
     while True:
         wanted = rng.choice(moved, size=GAMES)

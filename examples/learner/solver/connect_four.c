@@ -1,4 +1,4 @@
-/* The true value of every move of a position of connect four: won 1, drawn 0, lost -1 for who makes it, x: not allowed.
+/* The true value of every move of a position of connect four: 1 win, 0 draw, -1 loss for its player, x illegal.
  *
  * Reads positions as `examples/learner/connect_four.py` has them: a line with two numbers, the stones of who moves and
  * those of the other. Alpha-beta search with a table of what it has seen; it asks "is this worth at least so much?", so
@@ -17,7 +17,7 @@ typedef uint64_t stones;
 enum { COLUMNS = 7, STEP = 7, TABLE_BITS = 25 };
 static const stones BOTTOM = 0x0000040810204081, COLUMN = 63, BOARD = 0x0000040810204081 * 63;
 static const int INNER_FIRST[COLUMNS] = {3, 2, 4, 1, 5, 0, 6};
-static uint64_t *seen; /* position, question and answer in one */
+static uint64_t *seen; /* position, bound and result in one word */
 
 /* The free cells that give these stones four in a row. */
 static stones fourth(stones mine, stones taken) {
@@ -29,14 +29,14 @@ static stones fourth(stones mine, stones taken) {
   return found & BOARD & ~taken;
 }
 
-/* Whether the game is worth at least `least` (0 or 1) to who moves. */
+/* Whether the game is worth at least `least` (0 or 1) to the player to move. */
 static int worth(stones mine, stones taken, int least) {
   stones other = mine ^ taken, free = (taken + BOTTOM) & BOARD;
   if (free & fourth(mine, taken)) return 1;
   stones threats = fourth(other, taken), forced = free & threats;
-  if (forced & (forced - 1)) return 0; /* two at once */
+  if (forced & (forced - 1)) return 0; /* two threats cannot both be blocked */
   if (forced) free = forced;
-  free &= ~(threats >> 1); /* below a threat: the other would take it */
+  free &= ~(threats >> 1); /* below a threat: the opponent would complete it */
   if (!free) return taken == BOARD && least == 0;
 
   stones key = mine + taken + BOTTOM, mirrored = 0;

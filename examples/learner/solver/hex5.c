@@ -1,4 +1,4 @@
-/* The true value of every move of a position of hex on five by five cells: won 1, lost -1 for who makes it, x: not allowed.
+/* The true value of every move of a position of hex on five by five cells: 1 win, -1 loss for its player, x illegal.
  *
  * Reads positions as `examples/learner/hex5.py` has them: a line with two numbers, the stones of who moves, who joins the
  * first row with the last, and those of the other, who joins columns. The search returns not only who wins but also with
@@ -22,7 +22,7 @@ static cells around(cells some) {
   return (right << 1 | left >> 1 | some << SIZE | some >> SIZE | left << (SIZE - 1) | right >> (SIZE - 1)) & ALL;
 }
 
-/* All stones that hang together with some of them. */
+/* All stones connected to the given ones. */
 static cells group(cells some, cells stones) {
   cells last;
   some &= stones;
@@ -36,7 +36,7 @@ static cells last_edge(int rows) { return rows ? ROW << SIZE * (SIZE - 1) : COLU
 static cells lowest(cells some) { return some & -some; }
 static cells lowest_two(cells some) { return lowest(some) | lowest(some & (some - 1)); }
 
-/* The free cells with which these stones join their edges at once. */
+/* The free cells with which these stones connect their edges in one move. */
 static cells winning(cells stones, cells free, int rows) {
   cells first = first_edge(rows), last = last_edge(rows);
   return (first | around(group(first, stones))) & (last | around(group(last, stones))) & free;
@@ -65,7 +65,7 @@ static cells joined(cells stones, cells free, int rows) {
   return 0;
 }
 
-/* The cells with which the winner wins, whoever that is. */
+/* The cells that the winning player needs for the win. */
 static cells solve(cells mine, cells other, int rows) {
   cells free = ALL & ~(mine | other), wins = winning(mine, free, rows);
   if (wins) return lowest(wins);

@@ -101,7 +101,7 @@ def test_sigterm_lets_the_game_finish_and_keeps_the_count(step: str, job: Path, 
             pass
         process.send_signal(signal.SIGTERM)
         assert process.wait(timeout=HUNG) == 143
-        assert process.stderr.read() == f"selfplay {step}: stopped by SIGTERM; a retry starts afresh\n"
+        assert process.stderr.read() == f"selfplay {step}: stopped by SIGTERM; a retry starts over\n"
     progress = json.loads((job / "progress.json").read_text())
     assert progress["stopped"] is True
     assert 1 <= progress["done"] < progress["total"] == 50000
