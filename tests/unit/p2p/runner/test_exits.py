@@ -270,15 +270,21 @@ def burners(root: Path) -> list[int]:
     return found
 
 
-async def test_job_started_while_the_runner_is_frozen_completes(running):
+async def test_running_job_writes_its_logs_and_exits_while_the_runner_is_frozen(running, new_signal):
     """A job writes directly to its log files, so it never waits for the runner."""
+    go, size = new_signal("go"), 2_000_000  # more than a pipe or socket can buffer
+    write = f"head -c {size} /dev/zero"
+    spec = await running.start("job", f"read line < {go.path}; {write}; {write} >&2; exit 3")
+    started = await running.reported("job", "running")
     os.kill(running.client.runner_pid, signal.SIGSTOP)
     try:
-        await running.start("job", "echo done")
+        go.path.write_text("go\n")
+        await running.gone(started.pid)
+        assert [len(running.stream(spec, name)) for name in ("stdout", "stderr")] == [size, size]
+        assert [report.state for report in running.history] == ["running"]
     finally:
         os.kill(running.client.runner_pid, signal.SIGCONT)
-    assert (await running.exited("job")).exit_code == 0
-    await asyncio.sleep(0)
+    assert (await running.exited("job")).exit_code == 3
 
 
 @pytest.mark.parametrize(
