@@ -28,7 +28,7 @@ def trio(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]
 @pytest.fixture
 def three(trio: ClusterProcesses) -> ClusterProcesses:
     """Three healthy nodes, whatever the previous test did to them."""
-    trio.mend()
+    trio.restore()
     return trio
 
 

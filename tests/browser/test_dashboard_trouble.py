@@ -180,7 +180,7 @@ def test_page_reconnects_and_misses_no_event(watch: Callable[..., Watched], node
         missed = node.submit(command=["true"])
         expect(lost).to_be_visible()
         expect(page.locator("#facts")).to_contain_text("events not connected")
-        wire.mend()
+        wire.restore()
         expect(rows.filter(has_text=missed)).to_have_count(1)
         expect(lost).to_have_count(0)
         assert rows.filter(has_text=first).count() == 1

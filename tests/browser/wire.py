@@ -40,14 +40,14 @@ class Wire:
         self._listener.close()
 
     def cut(self) -> None:
-        """Closes all connections, and rejects new ones until `mend`."""
+        """Closes all connections, and rejects new ones until `restore`."""
         self._whole.clear()
         with self._lock:
             for one in self._held:
                 with contextlib.suppress(OSError):
                     one.shutdown(socket.SHUT_RDWR)
 
-    def mend(self) -> None:
+    def restore(self) -> None:
         self._whole.set()
 
     def _accept(self) -> None:

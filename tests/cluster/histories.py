@@ -205,7 +205,7 @@ def check(clients: Clients, cluster: ClusterProcesses) -> dict[str, int]:
     ours = clients.before | set(clients.jobs)
     problems = list(clients.problems)
     problems += [f"job {job} was acknowledged and is gone" for job in clients.jobs if job not in queue]
-    problems += [f"job {job} is there and was acknowledged to nobody" for job in queue if job not in ours]
+    problems += [f"job {job} exists, but no client received an acknowledgement" for job in queue if job not in ours]
     for job, kept in clients.jobs.items():
         if job in queue:
             problems += [f"job {job}: {what}; {queue[job]}" for what in _wrong(kept, queue[job])]
@@ -223,7 +223,7 @@ def _wrong(kept: Kept, record: dict[str, Any]) -> list[str]:
     if kept.cancelled and kept.completed:
         wrong.append("both its cancel and its completion were acknowledged")
     if state == "completed" and attempt not in kept.claims:
-        wrong.append(f"attempt {attempt} completed, which nobody was given")
+        wrong.append(f"attempt {attempt} completed, but was never assigned")
     if len(set(kept.claims)) != len(kept.claims):
         wrong.append(f"an attempt was given out twice: {kept.claims}")
     if state not in ("pending", "claimed", "running", "completed", "cancelled", "waiting"):

@@ -130,7 +130,7 @@ def test_training_resumes_on_another_node_from_its_checkpoint(cluster: ClusterPr
     assert successor is not doomed
     assert begun in (2, 3)
     assert training.end(successor)["result"] == {"begun": begun, "step": begun}
-    cluster.mend()
+    cluster.restore()
 
 
 def test_checkpoint_saved_on_preemption_reaches_the_next_attempt(cluster: ClusterProcesses) -> None:
@@ -160,7 +160,7 @@ def test_training_never_resumes_behind_its_recorded_checkpoint(cluster: ClusterP
         node.destroy()
         had = int(told.read_text())
         _, begun = training.begun(attempt + 1)
-        print(f"death {death}: {had} steps were saved, it goes on from {begun}")
+        print(f"death {death}: {had} steps were saved, resuming from {begun}")
         assert kept <= begun <= had + 1
         assert not MEASURED or begun >= had - 2
-        cluster.mend()
+        cluster.restore()

@@ -58,7 +58,7 @@ def cluster(small_disk: tuple[Path, str]) -> Iterator[ClusterProcesses]:
 @pytest.fixture(autouse=True)
 def whole(cluster: ClusterProcesses) -> Iterator[None]:
     yield
-    cluster.mend()
+    cluster.restore()
 
 
 @pytest.fixture

@@ -26,7 +26,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcess
 @pytest.fixture(autouse=True)
 def whole(cluster: ClusterProcesses) -> Iterator[None]:
     yield
-    cluster.mend()
+    cluster.restore()
 
 
 def test_kill_9_of_the_leader_loses_and_duplicates_nothing(cluster: ClusterProcesses) -> None:

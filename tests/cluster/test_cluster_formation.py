@@ -45,7 +45,7 @@ def extra_node(cluster: ClusterProcesses, tmp_path: Path) -> Iterator[Callable[.
     made: list[NodeProcess] = []
 
     def make(node_id: str, *flags: str, token: str = "the-secret-of-these-three") -> NodeProcess:
-        cluster.mend()
+        cluster.restore()
         words = [*cluster.flags, "--peers", cluster.peers(), *flags]
         made.append(NodeProcess(tmp_path / f"new-{node_id}", words, cluster.settings, node_id=node_id))
         give_token(made[-1], token)

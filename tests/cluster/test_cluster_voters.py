@@ -166,7 +166,7 @@ def test_the_autopilot_replaces_dead_voters_one_after_another(tmp_path: Path) ->
         cluster.wait_voters(3)
         cluster.leader().kill()  # if the first dead node still counted as a voter, no leader could be elected now
         clients.wait_acks()
-        cluster.mend()
+        cluster.restore()
         clients.stop()
         check(clients, cluster)
 
@@ -186,6 +186,6 @@ def test_with_default_settings_votes_follow_a_crash_and_two_departures(tmp_path:
             assert len(voters(cluster.leader())) == 1
             clients.wait_acks()
             assert p2pctl("undrain", leaving.node_id, via=cluster.leader()).code == 0
-        cluster.mend()
+        cluster.restore()
         clients.stop()
         check(clients, cluster)

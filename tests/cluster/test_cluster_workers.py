@@ -50,7 +50,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcess
 @pytest.fixture(autouse=True)
 def whole(cluster: ClusterProcesses) -> Iterator[None]:
     yield
-    cluster.mend()
+    cluster.restore()
 
 
 def gated(gate: Path, ledger: Path, at: NodeProcess, **more: Any) -> dict[str, Any]:

@@ -132,7 +132,7 @@ def test_lost_quorum_is_reported(cluster: ClusterProcesses) -> None:
 
         wait_until(known, every=0.5)
     finally:
-        cluster.mend(3)
+        cluster.restore(3)
 
 
 def test_frozen_node_is_distinguished_from_a_dead_one(
@@ -150,7 +150,7 @@ def test_frozen_node_is_distinguished_from_a_dead_one(
         assert frozen.code == WRONG
         assert "does not respond" in frozen.says("port")
     finally:
-        cluster.mend(3)
+        cluster.restore(3)
 
 
 def test_one_node_with_another_token_is_named(cluster: ClusterProcesses, tmp_path: Path) -> None:
@@ -174,7 +174,7 @@ def test_one_node_with_another_token_is_named(cluster: ClusterProcesses, tmp_pat
         node.flags[at] = right
         node.kill()
         node.start(wait=False)
-        cluster.mend(3)
+        cluster.restore(3)
 
 
 # -- tests with their own nodes ----------------------------------------------------------------------------------------

@@ -112,7 +112,7 @@ def test_a_declared_output_survives_its_machine_and_is_the_result(cluster):
     job.do(folder, "os.remove('out/old.pt'); os.remove('out/data'); write('out/model.pt', 'v2')")
     record = job.complete(folder)
     assert (job.file("out/model.pt"), job.file("out/old.pt"), record["warnings"]) == ("v2", None, [])
-    cluster.mend()
+    cluster.restore()
 
 
 def test_the_output_directory_survives_a_release_but_not_a_start_from_the_beginning(cluster):

@@ -139,22 +139,22 @@ def test_nodes_of_another_ca_or_without_tls_are_rejected_and_log_why(
         *("--no-populate", "--no-worker", "--host", "127.0.0.1"),
         *("--auth-token-file", str(made.token_file), "--peers", made.node.address),
     ]
-    stranger = NodeProcess(tmp_path / "n9", [*shared, *theirs.flags("n9")], node_id="n9")
+    foreign = NodeProcess(tmp_path / "n9", [*shared, *theirs.flags("n9")], node_id="n9")
     plain = NodeProcess(tmp_path / "n8", shared, node_id="n8")
     try:
-        stranger.start(wait=False)
+        foreign.start(wait=False)
         plain.start(wait=False)
         why = r"its certificate is refused: it is not of the CA that this node trusts"
-        wait_until(lambda: re.search(rf"{made.node.address} [^(]*cannot be reached \({why}\)", stranger.log_text))
+        wait_until(lambda: re.search(rf"{made.node.address} [^(]*cannot be reached \({why}\)", foreign.log_text))
         wait_until(lambda: "this port speaks TLS" in plain.log_text)
         # Python's TLS client disconnects, sometimes after sending an alert.
         refusal = r"127.0.0.1(: it does not accept| broke off the handshake: .* not trust) this node's certificate"
         wait_until(lambda: re.search(refusal, made.node.log_text))
         wait_until(lambda: "refused 127.0.0.1: it does not speak TLS" in made.node.log_text)
         assert set(made.node.status()["peers"]) == {"gpu-01"}
-        assert "Traceback" not in stranger.log_text + plain.log_text
+        assert "Traceback" not in foreign.log_text + plain.log_text
     finally:
-        stranger.destroy()
+        foreign.destroy()
         plain.destroy()
 
 

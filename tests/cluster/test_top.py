@@ -207,9 +207,9 @@ def test_top_prints_one_frame_to_a_pipe(node: NodeProcess) -> None:
         assert all(len(line) <= 120 and line == line.rstrip() for line in done.out.splitlines())
     told = once("--json").json
     assert (told["leader"], [job["name"] for job in told["jobs"] if job["progress"]]) == ("n1", ["piped"])
-    nobody = once(url=f"http://127.0.0.1:{free_port()}")
-    assert (nobody.code, nobody.out) == (3, "")
-    assert nobody.err.startswith("p2pctl: no node responds")
+    unreachable = once(url=f"http://127.0.0.1:{free_port()}")
+    assert (unreachable.code, unreachable.out) == (3, "")
+    assert unreachable.err.startswith("p2pctl: no node responds")
     assert once("--interval", "0").code == 2
 
 

@@ -190,9 +190,9 @@ async def test_join_retries_until_a_peer_is_reachable(cluster: Cluster) -> None:
 async def test_join_tries_all_addresses_over_several_rounds(cluster: Cluster) -> None:
     first = await cluster.start("n1", cluster="c1")
     second = await cluster.start("n2")
-    nobody = [f"127.0.0.1:{free_port()}" for _ in range(20)]
+    unreachable = [f"127.0.0.1:{free_port()}" for _ in range(20)]
     async with asyncio.timeout(HUNG):
-        assert (await second.gossip.join([*nobody, first.address])).node == "n1"
+        assert (await second.gossip.join([*unreachable, first.address])).node == "n1"
 
 
 async def test_a_blank_node_prefers_the_address_that_belongs_to_a_cluster(cluster: Cluster) -> None:

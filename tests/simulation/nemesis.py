@@ -451,7 +451,7 @@ class Nemesis:
                 node.order(Reconfigure(without(config, others[0])))
 
     def _illegal(self, rng: random.Random, config: Config) -> Config:
-        """Return an invalid configuration, which changes two voters at once or adds one that has not caught up."""
+        """Return an invalid configuration, which changes two voters in one step or adds one that has not caught up."""
         outside = [n.voter for n in self.world.nodes.values() if n.voter not in config.voters]
         if len(config.voters) >= 4 and rng.random() < 0.3:
             return Config(config.voters[2:], config.learners)

@@ -400,7 +400,7 @@ class ClusterProcesses:
             self.wait_voters(voters)
         return self
 
-    def mend(self, voters: int = 3) -> None:
+    def restore(self, voters: int = 3) -> None:
         """Thaws frozen nodes and starts stopped ones, to restore a shared cluster for the next test."""
         for node in self.all:
             if node.running:

@@ -42,7 +42,7 @@ class Verdict(NamedTuple):
 
 def exam(names: Sequence[str], *, jobs: int = 1) -> Iterator[Verdict]:
     """Yield the verdict for each of these faults as soon as it is known."""
-    with tempfile.TemporaryDirectory(prefix="mended-") as folder:
+    with tempfile.TemporaryDirectory(prefix="fixed-") as folder:
         first = Path(folder, "0")
         _copy(first)
         ended, said = _pytest(first, *sorted({FAULTS[name].test for name in names}))

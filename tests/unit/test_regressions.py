@@ -13,7 +13,9 @@ from tests.tools.regressions import FAULTS
 
 ROOT = Path(__file__).resolve().parent.parent.parent
 MOST_LEFT_TO_CAMPAIGNS = 2
-MEND = "update tests/tools/regressions.py, and check that `python -m tests.tools.regressions` still detects the fault"
+HOW_TO_FIX = (
+    "update tests/tools/regressions.py, and check that `python -m tests.tools.regressions` still detects the fault"
+)
 
 
 @cache
@@ -42,12 +44,14 @@ def test_default_run_covers_nearly_all_faults() -> None:
 @pytest.mark.parametrize("name", FAULTS)
 def test_fault_still_applies_and_its_test_exists(name: str) -> None:
     fault = FAULTS[name]
-    assert (ROOT / fault.file).read_text(encoding="utf-8").count(fault.right) == 1, f"{fault.file} has changed: {MEND}"
+    assert (ROOT / fault.file).read_text(encoding="utf-8").count(fault.right) == 1, (
+        f"{fault.file} has changed: {HOW_TO_FIX}"
+    )
     file, _, test = fault.test.partition("::")
     known = known_in(file)
-    assert test in known, f"{fault.test} detected this fault and is missing: {MEND}"
+    assert test in known, f"{fault.test} detected this fault and is missing: {HOW_TO_FIX}"
     if known[test]:
-        assert fault.only_in_a_campaign, f"{fault.test} is left out of the default run: {MEND}"
+        assert fault.only_in_a_campaign, f"{fault.test} is left out of the default run: {HOW_TO_FIX}"
 
 
 @pytest.mark.campaign("faults")

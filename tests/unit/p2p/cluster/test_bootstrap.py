@@ -313,13 +313,13 @@ LISTS = st.integers(1, 5).flatmap(
 FULL = st.integers(1, 5).map(lambda n: {name: list(NAMES[:n]) for name in NAMES[:n]})
 PAIRS = st.sets(st.tuples(st.sampled_from(NAMES), st.sampled_from(NAMES)), max_size=6)
 ACTS = st.lists(
-    st.tuples(st.sampled_from(["start", "kill", "cut", "mend"]), st.sampled_from(NAMES), st.sampled_from(NAMES)),
+    st.tuples(st.sampled_from(["start", "kill", "cut", "heal"]), st.sampled_from(NAMES), st.sampled_from(NAMES)),
     max_size=25,
 )
 
 
 async def disturbed(net: Net, acts: list[tuple[str, str, str]]) -> None:
-    """Applies `acts` (start, kill, cut, mend) at random moments of the exchange."""
+    """Applies `acts` (start, kill, cut, heal) at random moments of the exchange."""
     for act, one, other in acts:
         if act == "start" and one in net.lists:
             net.start(one)
@@ -327,7 +327,7 @@ async def disturbed(net: Net, acts: list[tuple[str, str, str]]) -> None:
             await net.kill(one)
         elif act == "cut":
             net.cut.add((one, other))
-        elif act == "mend":
+        elif act == "heal":
             net.cut.discard((one, other))
         await net.turns(net.draw.randrange(30))
 

@@ -23,9 +23,7 @@ NEWS = [
     pytest.param(leader_at(2, None), leader_at(1, "a"), None, id="an earlier term, without a leader"),
     pytest.param(leader_at(2, "b"), leader_at(2, None), None, id="none does not beat a name"),
     pytest.param(leader_at(2, None), leader_at(2, "b"), leader_at(2, "b"), id="a name beats none"),
-    pytest.param(
-        leader_at(2, "b"), leader_at(3, None), leader_at(3, None), id="a later term in which nobody leads yet"
-    ),
+    pytest.param(leader_at(2, "b"), leader_at(3, None), leader_at(3, None), id="a later term without a leader"),
     pytest.param(leader_at(2, "b"), leader_at(2, "b"), None, id="the same again"),
     pytest.param(
         leader_at(2, "b", None), leader_at(2, "b", "x:1"), leader_at(2, "b", "x:1"), id="its address becomes known"

@@ -175,7 +175,9 @@ def test_tls_uses_the_fleet_ca_or_user_certificates(tmp_path: Path) -> None:
         pytest.param(
             "hosts: {a: }\nsettings: {tls_ca: ca.pem}\n", "TLS needs tls_cert, tls_key and tls_ca", id="half-of-tls"
         ),
-        pytest.param("hosts: {a: {advertise: none}, b: {advertise: none}}\n", "no node can be reached", id="nobody"),
+        pytest.param(
+            "hosts: {a: {advertise: none}, b: {advertise: none}}\n", "no node can be reached", id="no reachable node"
+        ),
     ],
 )
 def test_error_names_the_line_and_field(tmp_path: Path, text: str, sentence: str) -> None:

@@ -93,18 +93,18 @@ class Node:
 
 
 class Cluster:
-    """`voters` and `learners` form the initial configuration. `strangers` have joined but are not part of it."""
+    """`voters` and `learners` form the initial configuration. `nonmembers` have joined but are not part of it."""
 
     def __init__(
         self,
         voters: int = 3,
         *,
         learners: int = 0,
-        strangers: int = 0,
-        say: Callable[[str], None] = lambda _: None,
+        nonmembers: int = 0,
+        emit: Callable[[str], None] = lambda _: None,
         timers: Timers | None = None,
     ) -> None:
-        self.say = say
+        self.emit = emit
         self.timers = timers or Timers()
         self.now = 0.0
         self.nodes: dict[str, Node] = {}
@@ -114,7 +114,7 @@ class Cluster:
         self.lose: Callable[[Message], bool] = lambda _: False
         self.leaders: dict[int, str] = {}
         self.agreed: dict[int, Entry] = {}
-        names = [f"n{n + 1}" for n in range(voters + learners + strangers)]
+        names = [f"n{n + 1}" for n in range(voters + learners + nonmembers)]
         members = [voter(name) for name in names[: voters + learners]]
         self.config = Config(tuple(members[:voters]), tuple(members[voters:]))
         for at, name in enumerate(names):
@@ -175,18 +175,18 @@ class Cluster:
         match effect:
             case Persist():
                 node.writes.append(effect)
-                self.say(f"{node.name} writes {_write(effect)}")
+                self.emit(f"{node.name} writes {_write(effect)}")
             case Send(to, message):
                 self._send(node, str(node_of(to)), message)
             case Apply(upto):
                 self._apply(node, upto)
             case Fetch() | OfferSnapshot() | Install():
                 node.chores.append(effect)
-                self.say(f"{node.name} {_chore(effect)}")
+                self.emit(f"{node.name} {_chore(effect)}")
             case ReadReady(context, index):
-                self.say(f"{node.name} answers read {context} once {index} is applied")
+                self.emit(f"{node.name} serves read {context} once {index} is applied")
             case ReadFailed(context):
-                self.say(f"{node.name} cannot answer read {context}")
+                self.emit(f"{node.name} cannot serve read {context}")
             case RoleChanged():
                 self._note_role(node, effect)
 
@@ -196,7 +196,7 @@ class Cluster:
         link = (node.name, to)
         lost = to not in self.nodes or not self.nodes[to].up or link in self.cuts or self.lose(message)
         lost |= link in self.muted and isinstance(message, Append)
-        self.say(f"{node.name} -> {to} {describe(message)}{' (lost)' if lost else ''}")
+        self.emit(f"{node.name} -> {to} {describe(message)}{' (lost)' if lost else ''}")
         if not lost:
             self.wire.setdefault(link, deque()).append(message)
 
@@ -204,10 +204,10 @@ class Cluster:
         """Checks I8: every promise in a message is already durable."""
         disk, hard = node.store, node.store.hard_state
         if isinstance(message, VoteReply) and message.granted:
-            assert hard.term >= message.term, f"{node.name} tells a vote that is not on its disk"
+            assert hard.term >= message.term, f"{node.name} sends a vote that is not on its disk"
         if isinstance(message, Vote):
             mine = hard.term > message.term or (hard.term, hard.voted_for) == (message.term, node.voter)
-            assert mine, f"{node.name} asks for votes, and its own is not on its disk"
+            assert mine, f"{node.name} requests votes before its own is on disk"
         if isinstance(message, AppendReply) and message.ok:
             assert hard.term >= message.term, f"{node.name} acknowledges in a term that is not on its disk"
             end = disk.base + len(disk.records)
@@ -224,25 +224,29 @@ class Cluster:
 
     def _apply(self, node: Node, upto: Index) -> None:
         fresh = node.store.read(Index(node.applied + 1), upto)
-        assert [e.index for e in fresh] == list(range(node.applied + 1, upto + 1)), "applied what is not on the disk"
+        assert [e.index for e in fresh] == list(range(node.applied + 1, upto + 1)), (
+            "applied entries that are not on disk"
+        )
         for entry in fresh:
-            assert self.agreed.setdefault(entry.index, entry) == entry, f"{node.name} applies another {entry.index}"
+            assert self.agreed.setdefault(entry.index, entry) == entry, (
+                f"{node.name} applies a different entry {entry.index}"
+            )
         node.state += tuple(fresh)
         node.applied = int(upto)
-        self.say(f"{node.name} applies {span(fresh)}")
+        self.emit(f"{node.name} applies {span(fresh)}")
         node.chores.append(Apply(upto))
 
-    def _note_role(self, node: Node, told: RoleChanged) -> None:
-        if told.role == "leader":
-            first = self.leaders.setdefault(told.term, node.name)
-            assert first == node.name, f"two leaders of term {told.term}: {first} and {node.name}"
-            self.say(f"{node.name} leads term {told.term}{', established' if told.established else ''}")
-        elif told.role == "candidate":
-            self.say(f"{node.name} is a candidate in term {told.term}")
-        elif told.leader is not None:
-            self.say(f"{node.name} follows {node_of(told.leader)} in term {told.term}")
+    def _note_role(self, node: Node, change: RoleChanged) -> None:
+        if change.role == "leader":
+            first = self.leaders.setdefault(change.term, node.name)
+            assert first == node.name, f"two leaders of term {change.term}: {first} and {node.name}"
+            self.emit(f"{node.name} leads term {change.term}{', established' if change.established else ''}")
+        elif change.role == "candidate":
+            self.emit(f"{node.name} is a candidate in term {change.term}")
+        elif change.leader is not None:
+            self.emit(f"{node.name} follows {node_of(change.leader)} in term {change.term}")
         else:
-            self.say(f"{node.name} follows nobody in term {told.term}: {told.why.replace('@d', '')}")
+            self.emit(f"{node.name} has no leader in term {change.term}: {change.why.replace('@d', '')}")
 
     # -- disks and background work -------------------------------------------------------------------------------------
 
@@ -293,7 +297,7 @@ class Cluster:
     def _install(self, node: Node, source: VoterId, meta: SnapshotMeta) -> None:
         giver = self.nodes[str(node_of(source))]
         if not giver.up or (giver.name, node.name) in self.cuts:
-            self.say(f"{node.name} could not fetch the snapshot from {giver.name}")
+            self.emit(f"{node.name} could not fetch the snapshot from {giver.name}")
             self.step(node.name, InstallFailed())
             return
         while node.writes:  # the log thread finishes earlier writes first
@@ -301,7 +305,7 @@ class Cluster:
         node.state = giver.snapshots[meta.name]
         node.applied = int(meta.index)
         node.store.reset(meta.index, meta.term, meta.chain, meta.config)
-        self.say(f"{node.name} installs the snapshot of {meta.index}/{meta.term}")
+        self.emit(f"{node.name} installs the snapshot of {meta.index}/{meta.term}")
         self.step(node.name, Installed(source, meta))
 
     def compact(self, name: str, upto: int) -> None:
@@ -324,12 +328,12 @@ class Cluster:
 
     def restart(self, name: str) -> None:
         node = self.nodes[name]
-        assert not node.up, f"{name} runs"
+        assert not node.up, f"{name} is already running"
         node.up = True
         node.disk_hangs = node.chores_wait = False
         self._boot(node)
 
-    def forget(self, name: str, upto: int) -> None:
+    def restore(self, name: str, upto: int) -> None:
         """Restarts a node from a disk backup that ends at index `upto`."""
         node = self.nodes[name]
         del node.store.records[upto - node.store.base :]
@@ -444,7 +448,7 @@ def _write(write: Persist) -> str:
         vote = write.hard_state.voted_for
         parts.append(f"term {write.hard_state.term} vote {node_of(vote) if vote else '-'}")
     if write.truncate is not None:
-        parts.append(f"forgets {write.truncate} on")
+        parts.append(f"truncates from {write.truncate}")
     parts += _entries([(e.index, e.term, e.kind, e.body) for e in write.entries])
     return ", ".join(parts) or "nothing new"
 
@@ -460,7 +464,7 @@ def _entries(entries: list[tuple[int, int, int, bytes]]) -> list[str]:
 def _chore(effect: Fetch | OfferSnapshot | Install) -> str:
     match effect:
         case Fetch(to, first):
-            return f"reads entry {first} and on for {node_of(to)}"
+            return f"reads entries from {first} for {node_of(to)}"
         case OfferSnapshot(to):
             return f"looks for a snapshot for {node_of(to)}"
         case Install(source, snapshot):
@@ -473,13 +477,13 @@ def describe(message: Message) -> str:
         case PreVote():
             return f"PreVote for term {message.next_term}, log {message.last_index}/{message.last_term}"
         case PreVoteReply():
-            word = "granted" if message.granted else f"refused ({message.reason})"
+            word = "granted" if message.granted else f"rejected ({message.reason})"
             return f"PreVote for term {message.next_term} {word}, term {message.term}"
         case Vote():
-            asked = ", asked by the leader" if message.transfer else ""
-            return f"Vote in term {message.term}, log {message.last_index}/{message.last_term}{asked}"
+            transfer = ", leadership transfer" if message.transfer else ""
+            return f"Vote in term {message.term}, log {message.last_index}/{message.last_term}{transfer}"
         case VoteReply():
-            return f"Vote {'granted' if message.granted else f'refused ({message.reason})'}, term {message.term}"
+            return f"Vote {'granted' if message.granted else f'rejected ({message.reason})'}, term {message.term}"
         case Append():
             return _append_text(message)
         case AppendReply():
@@ -501,10 +505,10 @@ def _append_text(m: Append) -> str:
 
 
 def _reply_text(m: AppendReply) -> str:
-    unwell = "" if m.ready else ", not ready"
+    readiness = "" if m.ready else ", not ready"
     if m.ok:
-        return f"holds {m.match}{unwell}, term {m.term}"
+        return f"acknowledges {m.match}{readiness}, term {m.term}"
     if not m.conflict_first:
-        return f"refused, term {m.term}"
-    why = f"has term {m.conflict_term} there" if m.conflict_term else "has nothing there"
-    return f"refused: {why}, look at {m.conflict_first}{unwell}, term {m.term}"
+        return f"rejected, term {m.term}"
+    why = f"conflicting term {m.conflict_term}" if m.conflict_term else "no entry"
+    return f"rejected: {why}, retry from {m.conflict_first}{readiness}, term {m.term}"

@@ -6,8 +6,8 @@ transcripts are being regenerated, so a wrong result cannot be recorded as corre
 
 The commands are::
 
-    cluster 3 [+ 1 learner] [+ 1 stranger]  voters n1 to n3 at time 0; a stranger is in no configuration
-    past n1 1 1 2 [term 3] [vote n2]        give n1 a log with entries of these terms
+    cluster 3 [+ 1 learner] [+ 1 nonmember] voters n1 to n3 at time 0; a nonmember is in no configuration
+    preset n1 1 1 2 [term 3] [vote n2]      give n1 a log with entries of these terms
     at 0.65                                 set the clock without ticking any node
     tick n1 [at 0.65]                       make n1 check its timers
     run to 2.0                              advance time; nodes tick when due, messages and writes take no time
@@ -19,10 +19,11 @@ The commands are::
     hang n1 | sync n1 [1] | wake n1         stall n1's disk, complete its oldest writes, resume it
     busy n1 | idle n1                       pause or resume n1's reads of entries and snapshots
     propose n1 x y | read n1 7 | transfer n1 n2 | configure n1 n1 n2 + n3 | compact n1 5 | unreachable n1 n2
-    well n1 5 | unwell n1 too hot           set n1's priority, or a reason why it must not lead
-    crash n1 | restart n1 | forget n1 3     forget restarts n1 from a backup that ends at entry 3
+    healthy n1 5 | unhealthy n1 too hot     set n1's priority, or a reason why it must not lead
+    crash n1 | restart n1 | restore n1 3    restore restarts n1 from a backup that ends at entry 3
     show n1 | followers n1                  print n1's state, or its followers' progress
-    expect n1 leader|follower|candidate|term 2|log 1 1 2|commit 3|applied x y|follows n2|heirs n2 n3|voters n1 n2
+    expect n1 leader|follower|candidate|term 2|log 1 1 2|commit 3|applied x y|voters n1 n2
+    expect n1 follows n2|leaderless|successors n2 n3
     expect n1 sees n2 replicate|probe|snapshot|regressed|gone
     expect agreement                        all running nodes have the same log and applied state
 """
@@ -74,10 +75,10 @@ class Script:
     def do(self, line: str) -> None:
         words = line.split()
         self.quiet = words[0] == "quietly"
-        order, *rest = words[self.quiet :]
-        getattr(self, f"do_{order}")(*rest)
+        command, *rest = words[self.quiet :]
+        getattr(self, f"do_{command}")(*rest)
 
-    def say(self, line: str) -> None:
+    def emit(self, line: str) -> None:
         if not self.quiet:
             self.lines.append(INDENT + line)
 
@@ -86,16 +87,16 @@ class Script:
     def do_cluster(self, voters: str, *more: str) -> None:
         sorts = dict(zip((sort.rstrip("s") for sort in more[2::3]), map(int, more[1::3]), strict=True))
         self.cluster = Cluster(
-            int(voters), learners=sorts.get("learner", 0), strangers=sorts.get("stranger", 0), say=self.say
+            int(voters), learners=sorts.get("learner", 0), nonmembers=sorts.get("nonmember", 0), emit=self.emit
         )
 
-    def do_past(self, name: str, *words: str) -> None:
+    def do_preset(self, name: str, *words: str) -> None:
         terms = [int(word) for word in words[: next((n for n, w in enumerate(words) if not w.isdigit()), len(words))]]
         named = dict(zip(words[len(terms) :: 2], words[len(terms) + 1 :: 2], strict=True))
         self.cluster.preset(name, terms, term=int(named["term"]) if "term" in named else None, vote=named.get("vote"))
 
     def do_at(self, time: str) -> None:
-        assert float(time) >= self.cluster.now, "time does not go back"
+        assert float(time) >= self.cluster.now, "the clock cannot move backwards"
         self.cluster.now = float(time)
 
     def do_tick(self, name: str, at: str = "at", time: str = "0") -> None:
@@ -179,8 +180,8 @@ class Script:
         for name in names:
             self.cluster.restart(name)
 
-    def do_forget(self, name: str, upto: str) -> None:
-        self.cluster.forget(name, int(upto))
+    def do_restore(self, name: str, upto: str) -> None:
+        self.cluster.restore(name, int(upto))
 
     def do_compact(self, name: str, upto: str) -> None:
         self.cluster.compact(name, int(upto))
@@ -188,61 +189,61 @@ class Script:
     # -- requests to replicas ------------------------------------------------------------------------------------------
 
     def do_propose(self, name: str, *bodies: str) -> None:
-        self._order(name, Propose(tuple(body.encode() for body in bodies)))
+        self._request(name, Propose(tuple(body.encode() for body in bodies)))
 
     def do_read(self, name: str, context: str) -> None:
-        self._order(name, Read(int(context)))
+        self._request(name, Read(int(context)))
 
     def do_transfer(self, name: str, to: str) -> None:
-        self._order(name, Transfer(voter(to)))
+        self._request(name, Transfer(voter(to)))
 
     def do_configure(self, name: str, *words: str) -> None:
         voters, learners = split_config(words)
-        self._order(name, Reconfigure(Config(tuple(map(voter, voters)), tuple(map(voter, learners)))))
+        self._request(name, Reconfigure(Config(tuple(map(voter, voters)), tuple(map(voter, learners)))))
 
     def do_unreachable(self, name: str, other: str) -> None:
-        self._order(name, Unreachable(voter(other)))
+        self._request(name, Unreachable(voter(other)))
 
-    def do_well(self, name: str, priority: str = "0") -> None:
+    def do_healthy(self, name: str, priority: str = "0") -> None:
         self.cluster.nodes[name].priority = int(priority)
-        self._order(name, SetFitness(int(priority)))
+        self._request(name, SetFitness(int(priority)))
 
-    def do_unwell(self, name: str, *why: str) -> None:
-        self._order(name, SetFitness(self.cluster.nodes[name].priority, " ".join(why)))
+    def do_unhealthy(self, name: str, *why: str) -> None:
+        self._request(name, SetFitness(self.cluster.nodes[name].priority, " ".join(why)))
 
-    def _order(self, name: str, event: ReplicaEvent) -> None:
+    def _request(self, name: str, event: ReplicaEvent) -> None:
         try:
             self.cluster.step(name, event)
-        except (NotLeader, ConfigRefused) as refusal:
-            self.say(f"refused: {refusal}".replace("@d", ""))
+        except (NotLeader, ConfigRefused) as error:
+            self.emit(f"rejected: {error}".replace("@d", ""))
 
     # -- inspection ----------------------------------------------------------------------------------------------------
 
     def do_show(self, name: str) -> None:
         replica = self.cluster.nodes[name].replica
         journal = replica.journal
-        base = f"behind {journal.log.base}/{journal.log.base_term}, " if journal.log.base else ""
+        base = f"compacted to {journal.log.base}/{journal.log.base_term}, " if journal.log.base else ""
         log = " ".join(f"{e.index}/{e.term}" for e in self.cluster.log(name)) or "empty"
-        self.say(f"{name} {replica.role}, term {replica.term}, voters {config_text(replica.config)}")
-        self.say(f"{base}log {log}; on disk {journal.stable_index}, commit {journal.commit_index}")
+        self.emit(f"{name} {replica.role}, term {replica.term}, voters {config_text(replica.config)}")
+        self.emit(f"{base}log {log}; on disk {journal.stable_index}, commit {journal.commit_index}")
 
     def do_followers(self, name: str) -> None:
         for p in self.cluster.nodes[name].replica.progress.values():
             lost = ", has lost its disk" if p.regressed else ""
-            way = f", under way {' '.join(map(str, p.under_way))}" if p.under_way else ""
-            self.say(f"{node_of(p.voter)} {p.state}, holds {p.match}, next {p.next}{way}{lost}")
+            way = f", in flight {' '.join(map(str, p.under_way))}" if p.under_way else ""
+            self.emit(f"{node_of(p.voter)} {p.state}, match {p.match}, next {p.next}{way}{lost}")
 
     def do_expect(self, name: str, *words: str) -> None:
         if name == "agreement":
             self._expect_agreement()
             return
         what, *rest = words
-        found, wanted = LOOKS[what](self.cluster, self.cluster.nodes[name], rest)
+        found, wanted = CHECKS[what](self.cluster, self.cluster.nodes[name], rest)
         assert found == wanted, f"{name} {what}: {found!r}, not {wanted!r}"
 
     def _expect_agreement(self) -> None:
         up = [node for node in self.cluster.nodes.values() if node.up and node.replica.config.voters]
-        assert len({tuple(node.state) for node in up}) == 1, "what was applied differs"
+        assert len({tuple(node.state) for node in up}) == 1, "the applied entries differ"
         assert len({node.replica.journal.last for node in up}) == 1, "the logs end differently"
         ends = [(node.applied, node.replica.journal.last_index) for node in up]
         assert all(applied == last for applied, last in ends), f"not everything is applied: {ends}"
@@ -254,15 +255,15 @@ def split_config(words: Iterable[str]) -> tuple[list[str], list[str]]:
     return voters.split(), learners.split()
 
 
-Look = Callable[[Cluster, Node, list[str]], tuple[object, object]]
+Check = Callable[[Cluster, Node, list[str]], tuple[object, object]]
 
 
-def _role(wanted: str) -> Look:
+def _role(wanted: str) -> Check:
     return lambda cluster, node, rest: (node.replica.role, wanted)
 
 
-def _heirs(cluster: Cluster, node: Node, rest: list[str]) -> tuple[object, object]:
-    return [str(node_of(heir)) for heir in node.replica.election.heirs], rest
+def _successors(cluster: Cluster, node: Node, rest: list[str]) -> tuple[object, object]:
+    return [str(node_of(one)) for one in node.replica.election.heirs], rest
 
 
 def _sees(cluster: Cluster, node: Node, rest: list[str]) -> tuple[object, object]:
@@ -270,7 +271,7 @@ def _sees(cluster: Cluster, node: Node, rest: list[str]) -> tuple[object, object
     return "gone" if p is None else "regressed" if p.regressed else p.state, rest[1]
 
 
-LOOKS: dict[str, Look] = {
+CHECKS: dict[str, Check] = {
     "leader": _role("leader"),
     "follower": _role("follower"),
     "candidate": _role("candidate"),
@@ -282,8 +283,8 @@ LOOKS: dict[str, Look] = {
         " ".join(rest),
     ),
     "follows": lambda cluster, node, rest: (node.replica.leader, voter(rest[0])),
-    "alone": lambda cluster, node, rest: (node.replica.leader, None),
-    "heirs": _heirs,
+    "leaderless": lambda cluster, node, rest: (node.replica.leader, None),
+    "successors": _successors,
     "sees": _sees,
     "voters": lambda cluster, node, rest: (
         tuple(map(node_of, node.replica.config.voters)),

@@ -151,7 +151,7 @@ BAD = {
     "an entry of a term before the one it follows": (append(entries=[(1, 0, b"")]), "entry of term 1 behind"),
     "entries whose terms fall": (append(entries=[(3, 0, b""), (2, 0, b"")]), "entry of term 2 behind"),
     "an entry of a term after its leader's": (append(entries=[(4, 0, b"")]), "entry of term 4"),
-    "an heir that is none": (append(heirs=[7]), "invalid voter"),
+    "a successor that is not a voter id": (append(heirs=[7]), "invalid voter"),
 }
 
 

@@ -74,7 +74,7 @@ def test_a_voter_named_twice_counts_once() -> None:
 
 def with_learner() -> Cluster:
     """Returns a cluster with leader n1 and the up-to-date learner n2."""
-    cluster = Cluster(1, strangers=1)
+    cluster = Cluster(1, nonmembers=1)
     cluster.elect("n1")
     cluster.step("n1", Reconfigure(members("n1", "n2")))
     cluster.run_to(cluster.now + 1)
@@ -126,7 +126,7 @@ def test_reads_waiting_for_a_removed_voter_complete() -> None:
 
 def test_first_catch_up_round_does_not_end_before_entries_are_stored() -> None:
     """Ongaro §4.2.1: a round ends when the learner has every entry that existed at its start."""
-    cluster = Cluster(1, strangers=1)
+    cluster = Cluster(1, nonmembers=1)
     cluster.elect("n1")
     cluster.step("n1", Propose((b"x",) * 1000))
     cluster.stabilize()

@@ -55,7 +55,7 @@ def test_new_leader_keeps_its_probe_position_for_a_silent_follower() -> None:
     cluster.step("n3", Unreachable(voter("n1")))
     assert (p.state, p.next) == (PROBE, probed_at)
     offers: list[str] = []
-    cluster.say = lambda line: offers.append(line) if "snapshot" in line else None
+    cluster.emit = lambda line: offers.append(line) if "snapshot" in line else None
     cluster.restart("n1")
     cluster.run_to(cluster.now + 2)
     assert p.state == REPLICATE
@@ -393,7 +393,7 @@ def test_entries_lost_by_a_follower_do_not_count_towards_commit() -> None:
     leader = cluster.nodes["n3"].replica
     assert leader.progress[voter("n1")].match == 2
     cluster.crash("n1")
-    cluster.forget("n1", 1)
+    cluster.restore("n1", 1)
     cluster.now += 0.1
     cluster.tick("n3")
     cluster.stabilize()
@@ -408,7 +408,7 @@ def test_entries_lost_by_a_follower_do_not_count_towards_commit() -> None:
 def beats(cluster: Cluster, seconds: float) -> list[float]:
     """Runs for `seconds` with immediate replies, and returns the times at which n3 sent to n1."""
     sent: list[float] = []
-    cluster.say = lambda line: sent.append(cluster.now) if line.startswith("n3 -> n1") else None
+    cluster.emit = lambda line: sent.append(cluster.now) if line.startswith("n3 -> n1") else None
     cluster.run_to(cluster.now + seconds)
     return sent
 

@@ -41,18 +41,18 @@ def test_every_script_has_a_comment_and_an_expectation(path: Path) -> None:
 WRONG = {
     "another leader": ("cluster 3\nelect n2\nexpect n3 leader\n", "n3 leader"),
     "a command too early": ("cluster 3\nelect n3\ndeliver n1->n2\n", "nothing from n1 to n2"),
-    "a log that differs": ("cluster 2\npast n1 1 1\nexpect n1 log 1 2\n", "n1 log"),
-    "no agreement": ("cluster 3\npast n1 1\nexpect agreement\n", "logs end differently"),
+    "a log that differs": ("cluster 2\npreset n1 1 1\nexpect n1 log 1 2\n", "n1 log"),
+    "no agreement": ("cluster 3\npreset n1 1\nexpect agreement\n", "logs end differently"),
 }
 
 
 @pytest.mark.parametrize(("text", "why"), WRONG.values(), ids=WRONG)
-def test_an_expectation_that_does_not_hold_fails(text: str, why: str) -> None:
+def test_false_expectation_fails(text: str, why: str) -> None:
     with pytest.raises(AssertionError, match=why):
         Script().run(text)
 
 
-def test_two_leaders_of_one_term_fail_whatever_a_script_expects() -> None:
+def test_two_leaders_in_one_term_fail_any_script() -> None:
     script = Script()
     script.run("cluster 3\nelect n3\n")
     script.cluster.leaders[2] = "n1"

@@ -290,7 +290,7 @@ def test_role_change_is_emitted_once() -> None:
 
 
 def test_voter_in_an_installed_configuration_campaigns_at_its_deadline() -> None:
-    cluster = Cluster(1, strangers=1)
+    cluster = Cluster(1, nonmembers=1)
     replica = cluster.nodes["n2"].replica
     config = Config((voter("n1"), VoterId("n2@d")))
     cluster.receive("n2", "n1", offer(5, 1, term=1, config=config))
