@@ -30,7 +30,7 @@ def test_job_starts_in_a_folder_with_its_input(node: NodeProcess, tmp_path: Path
     assert (said.code, said.out) == (DONE, "weights"), said.err
 
 
-def test_explicit_cwd_is_kept_and_submit_says_where_the_inputs_are(node: NodeProcess, tmp_path: Path) -> None:
+def test_explicit_cwd_is_kept_and_submit_prints_where_the_inputs_are(node: NodeProcess, tmp_path: Path) -> None:
     said = p2pctl(*SUBMIT, "--cwd", ".", "--", "sh", "-c", 'pwd; cat "$P2P_INPUT_DIR/m/f"', via=node, cwd=tmp_path)
     assert (said.code, said.out) == (DONE, f"{tmp_path}\nweights"), said.err
     assert "$P2P_INPUT_DIR" in said.err

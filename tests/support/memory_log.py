@@ -39,7 +39,7 @@ class PowerCut(Exception):
 
 
 class Staged(NamedTuple):
-    """A write that is not synced yet, and what is needed to undo it."""
+    """A write that is not synced yet, and the data needed to undo it."""
 
     entries: Sequence[Entry]
     end: int  # the last entry that the write left in place

@@ -87,7 +87,7 @@ class MemoryTransport:
         self._running = True
 
     async def stop(self) -> None:
-        """Sends what is queued, as far as the network lets it pass, and disconnects."""
+        """Sends the queued messages that the network can deliver, and disconnects."""
         for (to, channel), outbox in self._outboxes.items():
             self._flush(to, channel, outbox)
         self._running = False

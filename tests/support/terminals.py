@@ -85,7 +85,7 @@ class OnTerminal:
             os.killpg(self.process.pid, signal.SIGWINCH)
 
     def clear(self) -> None:
-        """Forgets what was shown so far."""
+        """Discards the output so far."""
         with self._lock:
             self._raw.clear()
 

@@ -114,7 +114,7 @@ async def test_result_counts_if_it_arrives_before_the_first_heartbeat(leader: Le
     assert leader.summary == ("completed", 1, 0)
 
 
-async def test_returning_worker_loses_its_attempt_once_another_has_begun(leader: Leader):
+async def test_returning_worker_loses_its_attempt_once_another_has_started(leader: Leader):
     await leader.claim(max_attempts=2)
     await leader.lapse()
     await leader.dispatcher.propose(c.Claim(T0, "other", (c.Pick(1, None),)))

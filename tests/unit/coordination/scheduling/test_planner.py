@@ -167,7 +167,7 @@ def test_higher_priority_then_first_come() -> None:
     assert order(cluster) == [*high, *late, *low]
 
 
-def test_group_with_the_least_usage_goes_first_whatever_the_priorities() -> None:
+def test_group_with_the_least_usage_goes_first_regardless_of_priority() -> None:
     cluster = PlannedCluster(box("n", cpus=2))
     cluster.runs("n", ONE, group="rich")
     cluster.jobs(ONE, group="rich", priority=100)

@@ -30,7 +30,7 @@ def faulty_index(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch
 
 
 def wait(cluster: PlannedCluster, seconds: int) -> dict[int, str]:
-    """Makes one round per second, and returns what was placed."""
+    """Runs one round per second, and returns the placements."""
     placed = {}
     for _ in range(seconds):
         placed |= cluster.places()

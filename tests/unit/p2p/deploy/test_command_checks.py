@@ -68,7 +68,7 @@ def known(**versions: str | None) -> dict[str, Any]:
     ("nodes", "noted"),
     [
         (known(new="0.2", a="0.1", b="0.1"), ["new: 0.2, while the other nodes have 0.1;"]),
-        (known(new="0.2", a="0.1", b="0.2"), []),  # an upgrade is under way
+        (known(new="0.2", a="0.1", b="0.2"), []),  # an upgrade is in progress
         (known(new="0.2", a_="0.1"), []),
         (known(new="0.2"), []),
         (known(new=None, a="0.1"), []),  # it has not reported a version yet

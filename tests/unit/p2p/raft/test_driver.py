@@ -330,7 +330,7 @@ def test_restart_replays_unapplied_entries(make: Callable[..., DriverHarness], u
     total = unapplied + 2
     first.proposed(*(b"%d" % n for n in range(total)))
     first.stop()
-    kept = 1 + total - unapplied  # the no-op and what was applied
+    kept = 1 + total - unapplied  # the no-op and the applied entries
     second = make(first.log, WatchedMachine(first.trace, applied=kept)).start()
     assert second.machine.bodies == [b"%d" % n for n in range(total - unapplied, total)]
     assert second.machine.applied_index == total + 2

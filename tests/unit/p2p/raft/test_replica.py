@@ -63,7 +63,7 @@ def test_candidate_persists_a_new_term_and_its_own_vote() -> None:
     assert (role.role, role.term, role.leader) == ("candidate", 5, None)
 
 
-def test_a_leader_begins_with_a_no_op_of_its_term() -> None:
+def test_new_leader_first_appends_a_no_op_of_its_term() -> None:
     replica = alone(term=4, last=9, applied=9)
     replica.step(Tick(), 0.0)
     persist, role = replica.step(Persisted(1), 0.0)
@@ -106,7 +106,7 @@ def test_a_proposal_is_applied_only_after_it_is_on_disk() -> None:
     assert replica.step(Persisted(persist.seq), 0.0) == [Apply(Index(3))]
 
 
-def test_each_write_carries_the_floor_of_what_is_committed() -> None:
+def test_each_write_carries_the_floor_of_the_committed_entries() -> None:
     """Corruption below the floor is never mistaken for a torn write."""
     replica = leading()
     (first,) = replica.step(Propose((b"x",)), 0.0)
