@@ -164,7 +164,7 @@ class Work:
         self._train("resnet-50 baseline", 3000, 0.5, requires=gpu, group="vision", kind="training")
         self._train("rl hex7 v12", 3000, 0.5, requires=gpu, group="games", kind="training")
         for n in range(3):
-            large = {"gpus": 8, "gpu_memory_mb": 90_000}
+            large = {"gpus": 16}
             self._train(f"70B finetune {n + 1}", 500, 1.0, requires=large, group="language", kind="training")
         for name, schedule in SCHEDULES.items():
             self._node.request("POST", "/schedules", {"name": name, **schedule})
