@@ -85,11 +85,11 @@ COMMANDS: dict[str, Place] = {
     "undrain": Place(module=_NODES, panel=NODES, help="Let a drained node accept jobs again."),
     "clean": Place(module=_NODES, panel=NODES, help="Delete finished jobs' directories to free disk space."),
     "cordon": Place(module=_NODES, panel=NODES, help="Stop scheduling new jobs on a node."),
-    "uncordon": Place(module=_NODES, panel=NODES, help="Let a cordoned node accept jobs again."),
+    "uncordon": Place(module=_NODES, panel=NODES, help="Let a node accept jobs again after `cordon`."),
     "daemons": Place(module=_DAEMONS, panel=NODES, help="List and control a node's background loops.", whole=True),
     "clear-inactive-workers": Place(module=_QUEUE, panel=NODES, help="Remove inactive workers and requeue their jobs."),
     "leader": Place(module=_STATUS, panel=CLUSTER, help="Show the current leader and its term."),
-    "transfer": Place(module=_STATUS, panel=CLUSTER, help="Transfer leadership to another voter."),
+    "transfer": Place(module=_STATUS, panel=CLUSTER, help="Make another node the leader."),
     "voters": Place(
         module=_VOTERS, panel=CLUSTER, help="List, add and remove the nodes that replicate the queue.", whole=True
     ),
@@ -104,7 +104,7 @@ COMMANDS: dict[str, Place] = {
     "recover": Place(
         module=_STATUS,
         panel=CLUSTER,
-        help="Create a new cluster from one voter after permanent loss of quorum.",
+        help="Create a new cluster from one queue replica after permanent loss of quorum.",
         needs="Linux",
     ),
     "backup": Place(module=_BACKUP, panel=CLUSTER, help="Back up the running cluster to a folder or an object store."),

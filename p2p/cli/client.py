@@ -14,6 +14,7 @@ from coordination.errors import CoordinationError, InvalidInput, NodeUnreachable
 from coordination.http.connection import Connection, NotANode, Policy, new_key
 from coordination.http.link import Address
 from p2p.errors import CliError, Failed, Unknown, Unreachable, Usage
+from p2p.startup.start_line import FLEET_HINT, is_fleet_node
 
 CONNECT_SECONDS = 5.0
 READ_SECONDS, WRITE_SECONDS = 10.0, 90.0  # the slowest write is adding a voter, which waits until it has caught up
@@ -183,7 +184,7 @@ def cli_error(error: CoordinationError, path: str = "") -> CliError:
     """Add an exit code and a hint to the error of a request for `path`."""
     match error:
         case NodeUnreachable():
-            return Unreachable(str(error), _NO_NODE)
+            return Unreachable(str(error), FLEET_HINT if is_fleet_node() else _NO_NODE)
         case OutcomeUnknown():
             return Unknown(str(error), f"check before you repeat it: {_where_to_look(path)}")
         case NotANode():

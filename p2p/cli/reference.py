@@ -13,7 +13,7 @@ HEAD = """# p2pctl
 `p2pctl COMMAND --help` by `python -m p2p.cli.reference > docs/reference/cli.md`.
 """
 _TYPE = re.compile(r" <[a-z][^>]*>$")  # click's type of a parameter; redundant beside the metavar
-SHARED = "They may stand before inner name or behind it.\n"
+SHARED = "These options may come before or after the name of the command.\n"
 
 
 def page() -> str:

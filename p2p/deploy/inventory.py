@@ -191,6 +191,8 @@ class Inventory(BaseModel):
     def _named(self, flag: str, names: str) -> set[str]:
         found = {name for name in (part.strip() for part in names.split(",")) if name}
         known = {host.name for host in self.hosts}
+        by_node_id = {host.node_id: host.name for host in self.hosts if host.node_id not in known}  # as in alerts
+        found = {by_node_id.get(name, name) for name in found}
         for name in sorted(found - known):
             raise Usage(f"{flag}: {self.path} has no host {name!r}{nearest(name, known)}")
         if not found:
@@ -231,7 +233,8 @@ def load(path: Path) -> Inventory:
     try:
         file, document = typed.read(path, _File)
     except FileNotFoundError:
-        raise Usage(f"there is no inventory {path}", "copy config/hosts.example.yaml, or pass --inventory") from None
+        hint = "run this where the fleet was installed from, or pass --inventory; for a new fleet, copy"
+        raise Usage(f"there is no inventory {path}", f"{hint} config/hosts.example.yaml") from None
     except OSError as error:
         raise Usage(f"{path}: {error.strerror}") from None
     except Unreadable as error:

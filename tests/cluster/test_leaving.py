@@ -98,12 +98,12 @@ def test_drain_for_removal_declares_a_dead_node_gone(tmp_path: Path) -> None:
         for node in others:
             node.destroy()
         wait_until(lambda: all(home.status()["peers"][name]["state"] == "dead" for name in each))
-        assert "it is dead" in p2pctl("doctor", via=home).out
+        assert "the node is down" in p2pctl("doctor", via=home).out
 
         empty, holder = (p2pctl("drain", name, "--remove", "--gone", via=home) for name in each)
         assert (empty.code, empty.out) == (0, "n2 is removed from the cluster\nno files were lost\n"), empty.err
         assert holder.code == 1 and f"lost: outputs {job}" in holder.out
-        assert "it is dead" not in p2pctl("doctor", via=home).out
+        assert "the node is down" not in p2pctl("doctor", via=home).out
         for command in ("status", "nodes"):
             lines = p2pctl(command, via=home).out.splitlines()
             assert "removed: n2, n3" in lines and not any(line.startswith(("n2", "n3")) for line in lines)

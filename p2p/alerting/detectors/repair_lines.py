@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
 from p2p.cluster.membership.member import Member, State
+from p2p.startup.start_line import FLEET_UP
 
 
 class _Known(NamedTuple):
@@ -52,11 +53,15 @@ class RepairLines:
     def start(self, node: str) -> str:
         """The command that starts the node, or "" if it is unknown."""
         known = self._known.get(node)
+        if known is not None and known.start == FLEET_UP:
+            return f"{FLEET_UP} --limit {shlex.quote(node)}"
         return self.on_machine(node, known.start) if known is not None and known.start else ""
 
     def restart(self, node: str) -> str:
         """The command that restarts the node while its jobs continue, or "" if it is unknown."""
         known = self._known.get(node)
+        if known is not None and known.start == FLEET_UP:
+            return f"p2pctl fleet restart --limit {shlex.quote(node)}"
         folder, _, start = known.start.partition(" && ") if known is not None else ("", "", "")
         stop = start.replace(" node start", " node stop", 1)
         return self.on_machine(node, f"{folder} && {stop} && {start}") if start else ""

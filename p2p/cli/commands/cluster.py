@@ -21,8 +21,8 @@ app = typer.Typer()
 def status(call: Call) -> Answer:
     """Show each node's role, state and replication lag.
 
-    Works without a leader. LAG is the number of journal entries that a voter is behind, and JOBS is the number of jobs
-    running on the node.
+    Works without a leader. LAG is the number of journal entries that a node's replica of the queue is behind, and JOBS
+    is the number of jobs running on the node.
     """
     client = call.client()
     data = cluster_requests.status(client)
@@ -37,7 +37,7 @@ def status(call: Call) -> Answer:
 
 @command(app, "leader")
 def leader(call: Call) -> Answer:
-    """Show the current leader, its term and when it was elected.
+    """Show the current leader, its term (election number) and when it was elected.
 
     Exits with 1 if there is no leader, and with 3 if the node does not respond.
     """
@@ -50,10 +50,14 @@ def transfer(
     call: Call,
     to: Annotated[
         str | None,
-        typer.Option("--to", metavar="NODE", help="Voter to make leader (default: the leader's preferred successor)."),
+        typer.Option(
+            "--to",
+            metavar="NODE",
+            help="Node to make leader, one of `p2pctl voters` (default: the leader's preferred successor).",
+        ),
     ] = None,
 ) -> Answer:
-    """Transfer leadership to another voter, and wait for the transfer to complete."""
+    """Transfer leadership to another voter (a node that replicates the queue), and wait for the transfer."""
     data = cluster_requests.transfer(call.client(), to)
     return Answer(data, show.transfer(data))
 
@@ -75,7 +79,7 @@ def recover(
         ),
     ] = False,
 ) -> Answer:
-    """Create a new cluster from one surviving voter after permanent loss of quorum. May lose data.
+    """Create a new cluster from one surviving voter (queue replica) after permanent loss of quorum. May lose data.
 
     Run this on the voter's machine while its node is stopped. Without --i-accept-data-loss, the command reports what
     may be lost, changes nothing and exits with 1.

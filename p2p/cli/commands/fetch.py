@@ -51,7 +51,10 @@ def fetch(
         ),
     ],
     watch: Annotated[
-        bool, typer.Option("--watch", "-w", help="Update the folder with each new snapshot until all jobs finish.")
+        bool,
+        typer.Option(
+            "--watch", "-w", help="Keep downloading the outputs as running jobs save them, until all jobs finish."
+        ),
     ] = False,
     include: Annotated[
         list[str] | None,
@@ -88,7 +91,7 @@ def fetch(
     A job that is running, has failed or was cancelled gives its newest files. The output names its state and their age.
 
     One job's files go into FOLDER itself, an array's into FOLDER/INDEX, and those of several jobs into FOLDER/ID. The
-    default FOLDER is the job's id. The files of a gang's members are merged.
+    default FOLDER is the job's id. The files from all nodes of a multi-node job are merged.
 
     Run the command again to update the folder or to resume a download. Only changed files are downloaded. Files that
     fetch wrote for the same job are replaced or deleted to follow the job. Files that you changed or created are left

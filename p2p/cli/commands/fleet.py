@@ -48,7 +48,10 @@ Wheelhouse = Annotated[
     typer.Option("--wheelhouse", metavar="DIR", help="Folder of wheels to use instead of a package index."),
 ]
 AcceptPause = Annotated[
-    bool, typer.Option("--accept-pause", help="Proceed with one or two voters. Writes pause while one restarts.")
+    bool,
+    typer.Option(
+        "--accept-pause", help="Proceed if only one or two nodes replicate the queue. Writes pause while one restarts."
+    ),
 ]
 Drain = Annotated[bool, typer.Option("--drain", help="Start no new jobs, and wait for running jobs to finish.")]
 DrainSeconds = Annotated[
@@ -152,7 +155,8 @@ def status(hosts: Hosts) -> Answer:
 def restart(hosts: Hosts, wait: Wait = WAIT_SECONDS, accept_pause: AcceptPause = False) -> Answer:
     """Restart the nodes one at a time, the leader last, with the inventory's settings. Jobs keep running.
 
-    The command stops at the first node that does not come back, and never takes down a majority of the voters.
+    The command stops at the first node that does not come back, and never takes down a majority of the voters (the
+    nodes that replicate the queue).
     """
     result = hosts.run(lambda fleet: orders.restart(fleet, accept_pause=accept_pause), wait=wait)
     return Answer(result, [f"restarted: {', '.join(result['done'])}", _table(result)])
@@ -190,7 +194,10 @@ def down(
         bool, typer.Option("--keep-jobs", help="Leave the jobs running. The nodes adopt them again after `up`.")
     ] = False,
     accept_pause: Annotated[
-        bool, typer.Option("--accept-pause", help="Proceed even if the remaining voters have no quorum.")
+        bool,
+        typer.Option(
+            "--accept-pause", help="Proceed even if the queue becomes unavailable because most of its replicas stop."
+        ),
     ] = False,
 ) -> Answer:
     """Stop the nodes and disable their start at boot. Data, the queue and releases are kept for the next `up`."""
@@ -211,14 +218,18 @@ def remove(
     drain_seconds: DrainSeconds = 86_400.0,
     kill_jobs: KillJobs = False,
     force: Annotated[
-        bool, typer.Option("--force", help="Stop the nodes even if the hand-over fails or times out. May lose data.")
+        bool,
+        typer.Option(
+            "--force",
+            help="Stop the nodes even if moving their files and queue replicas to other nodes fails. May lose data.",
+        ),
     ] = False,
 ) -> Answer:
     """Remove hosts from the cluster permanently, including hosts that are already gone.
 
-    A running node first hands over its vote and its files. If it is not safe to stop within --drain-seconds, or cannot
-    become so, nothing is stopped. For a host that is gone, the output names what was lost. Delete the hosts' lines in
-    the inventory afterwards.
+    A running node first moves its files and its replica of the queue to other nodes. If it is not safe to stop within
+    --drain-seconds, or cannot become so, nothing is stopped. For a host that is gone, the output names what was lost.
+    Delete the hosts' lines in the inventory afterwards.
     """
     known = hosts.inventory
     leaving = frozenset(host.name for host in known.chosen(names))

@@ -27,7 +27,9 @@ def gpus(
     hours: Annotated[int, typer.Option("--hours", metavar="N", help="Hours that --timeline covers, up to 720.")] = 24,
     usage: Annotated[
         Literal["group", "kind", "user"] | None,
-        typer.Option("--usage", metavar="OF", help="Sum allocated and busy GPU hours by group, kind or user."),
+        typer.Option(
+            "--usage", metavar="OF", help="Sum allocated and busy GPU hours by group, kind (job template) or user."
+        ),
     ] = None,
     days: Annotated[int, typer.Option("--days", metavar="N", help="Days that --usage covers, up to 30.")] = 7,
 ) -> Answer:

@@ -56,7 +56,13 @@ def jobs(
         ),
     ] = None,
     kind: Annotated[
-        str | None, typer.Option("--kind", metavar="KIND", help="Only jobs of this kind.", autocompletion=a_kind)
+        str | None,
+        typer.Option(
+            "--kind",
+            metavar="KIND",
+            help="Only jobs of this kind (a job template in config/jobs.yaml).",
+            autocompletion=a_kind,
+        ),
     ] = None,
     group: Annotated[
         str | None, typer.Option("--group", metavar="GROUP", help="Only jobs of this group.", autocompletion=a_group)
@@ -125,7 +131,23 @@ def job(call: Call, id: Id) -> Answer:
     """
     client = call.client()
     record = client.read(_path(full_id(client, id, ask=client.read)))
-    return Answer(record, show_jobs.job(record, time.time(), _node_trouble(client, record)))
+    shown = record | {"reason": errors} if (errors := _member_errors(client, record)) else record
+    return Answer(record, show_jobs.job(shown, time.time(), _node_trouble(client, record)))
+
+
+def _member_errors(client: Client, record: JsonObject) -> str:
+    """The most common errors of a failed array's members. Empty for any other job."""
+    if record["state"] != "failed" or "counts" not in record:
+        return ""
+    members = client.read(f"/jobs?{urlencode({'array': record['id'], 'state': 'failed', 'limit': 100})}")["jobs"]
+    ids: dict[str, list[str]] = {}
+    for member in members:
+        ids.setdefault(outcome.why(member), []).append(member["id"])
+    common = sorted(ids.items(), key=lambda item: -len(item[1]))[:3]
+    parts = [f"{first}{f' and {len(rest)} more' if rest else ''}: {error}" for error, (first, *rest) in common]
+    if sum(len(same) for _, same in common) < record["counts"]["failed"]:
+        parts.append(f"for the others, see p2pctl jobs --array {record['id']} --state failed")
+    return "; ".join(parts)
 
 
 @command(app, "why")
@@ -139,6 +161,7 @@ def why(call: Call, id: Id) -> Answer:
     record = client.read(_path(full_id(client, id, ask=client.read)))
     trouble = _node_trouble(client, record)
     why = show_jobs.why(record, time.time()) + (f"; but {trouble}" if trouble else "")
+    why += f"; {errors}" if (errors := _member_errors(client, record)) else ""
     data: JsonObject = {"id": record["id"], "state": record["state"], "user": record.get("user"), "why": why}
     lines: list[str | Table] = [show_jobs.line(f"{data['id']} is {data['state']}: {data['why']}")]
     data["warnings"] = outcome.warnings(record)
@@ -210,8 +233,8 @@ def retry(call: Call, ids: Ids) -> Answer:
     """Requeue failed or cancelled jobs with a full set of attempts. Also accepts a completed job whose outputs are
     lost.
 
-    A job continues from its last snapshot if it has one with checkpoints or declared outputs (--output). Otherwise it
-    starts from the beginning.
+    A job continues from the last saved copy of its checkpoints and declared outputs (--output), if there is one.
+    Otherwise it starts from the beginning.
     """
     return _for_each(call, ids, "retry", {})
 

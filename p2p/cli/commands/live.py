@@ -38,7 +38,7 @@ def doctor(call: Call) -> Answer:
 @command(app, "top")
 def top(
     call: Call,
-    once: Annotated[bool, typer.Option("--once", help="Print one snapshot and exit.")] = False,
+    once: Annotated[bool, typer.Option("--once", help="Print the current state once and exit.")] = False,
     interval: Annotated[
         float,
         typer.Option("--interval", metavar="SECONDS", help="Seconds between refreshes; longer if a refresh is slow."),
@@ -50,7 +50,7 @@ def top(
     node's GPUs, s sorts, f filters jobs, c cancels the selected job, p pauses, and ? lists all keys.
 
     If the node does not respond, the last data stays on screen with its age while other nodes are tried. In a pipe, or
-    with --json, one snapshot is printed.
+    with --json, the current state is printed once.
     """
     if not 0.2 <= interval <= 3600:
         raise Usage(f"--interval: must be from 0.2 to 3600 seconds, not {interval:g}")

@@ -20,6 +20,7 @@ from coordination.http.endpoint import Endpoint
 from p2p.cli.call import Answer, Call, command
 from p2p.errors import CliError, Usage
 from p2p.startup.import_path import isolated_command
+from p2p.startup.start_line import FLEET_HINT, FROM_INVENTORY, is_fleet_node
 from p2p.syscalls import ProcessHandle
 
 app = typer.Typer(help="Start, inspect and stop the local node.")
@@ -61,7 +62,7 @@ def stop(call: Call, flags: Flags = None) -> Answer:
             process.send_signal(signal.SIGTERM)
             ended = process.wait(STOP_SECONDS)
     except ProcessLookupError:
-        return Answer({"pid": pid}, [f"node {settings.node_id} has stopped"])
+        ended = True
     except PermissionError:
         raise NotHere(
             f"node {settings.node_id} belongs to another user (process {pid})", "stop it as that user or as root"
@@ -70,7 +71,11 @@ def stop(call: Call, flags: Flags = None) -> Answer:
         raise CliError(
             f"node {settings.node_id} (process {pid}) is still stopping", f"see {log_file(settings, flags or ())}"
         )
-    return Answer({"pid": pid}, [f"node {settings.node_id} has stopped"])
+    lines = [f"node {settings.node_id} has stopped"]
+    if is_fleet_node(flags or ()):
+        down = f"p2pctl fleet down --keep-jobs --limit {settings.node_id}"
+        lines.append(f"the fleet's supervisor will start it again; to keep it stopped, run `{down}` {FROM_INVENTORY}")
+    return Answer({"pid": pid}, lines)
 
 
 @command(app, "status", remote=False, context_settings=PASSED_ON)
@@ -127,7 +132,7 @@ def _pid(settings: Settings) -> int:
         return pid
     except (OSError, ValueError):
         pass
-    hint = "start one: p2pctl node start"
+    hint = FLEET_HINT if is_fleet_node() else "start one: p2pctl node start"
     if _health(settings) is not None:
         hint = f"a node from another directory responds on port {settings.port}: specify it with --data-dir"
     raise NotHere(f"no node runs with its data in {settings.data_dir}", hint)

@@ -53,7 +53,10 @@ def drain(
     ] = None,
     remove: Annotated[
         bool,
-        typer.Option("--remove", help="Also hand over the node's vote and files, and wait until it is safe to stop."),
+        typer.Option(
+            "--remove",
+            help="Also move the node's files and queue replica to other nodes, and wait until it is safe to stop.",
+        ),
     ] = False,
     gone: Annotated[
         bool,
@@ -63,8 +66,9 @@ def drain(
 ) -> Answer:
     """Prepare a node for a restart, or for its removal: let its jobs finish and give it no new ones.
 
-    A plain drain leaves the node's vote and files where they are. Use --remove before you give up the machine. It exits
-    with 0 once the node is safe to stop, and with 1 if that needs your help, for example a node with free space.
+    A plain drain leaves the node's files and queue replica where they are. Use --remove before you give up the machine.
+    It exits with 0 once the node is safe to stop, and with 1 if that needs your help, for example a node with free
+    space.
 
     For a machine that is already gone, use --remove --gone. It exits with 1 unless it is certain that no file was lost.
 
@@ -204,7 +208,7 @@ def cordon(call: Call, node: Node, reason: Reason = "operator") -> Answer:
 
 @command(app, "uncordon")
 def uncordon(call: Call, node: Node, reason: Reason = "operator") -> Answer:
-    """Let a cordoned node accept jobs again."""
+    """Let a node accept jobs again after `p2pctl cordon`."""
     return _mark(call, node, "uncordon", reason)
 
 

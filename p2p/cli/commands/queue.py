@@ -24,7 +24,7 @@ HOUR = 3_600.0
 
 @command(app, "stats")
 def stats(call: Call) -> Answer:
-    """Show the number of queued, running and finished jobs by kind, and the health of the queue."""
+    """Show the number of queued, running and finished jobs by kind (job template), and the health of the queue."""
     response = call.client().get("/work_queue_status")
     return Answer(response, show_queue.stats(response))
 
@@ -78,7 +78,13 @@ def failures(
 def retry_failed(
     call: Call,
     kind: Annotated[
-        str | None, typer.Option("--kind", metavar="KIND", help="Only jobs of this kind.", autocompletion=a_kind)
+        str | None,
+        typer.Option(
+            "--kind",
+            metavar="KIND",
+            help="Only jobs of this kind (a job template in config/jobs.yaml).",
+            autocompletion=a_kind,
+        ),
     ] = None,
     group: Annotated[
         str | None, typer.Option("--group", metavar="GROUP", help="Only jobs of this group.", autocompletion=a_group)
@@ -173,7 +179,9 @@ def confirm(question: str) -> None:
 @command(app, "populate")
 def populate(
     call: Call,
-    force: Annotated[bool, typer.Option("--force", help="Run even if the populator is disabled or not due.")] = False,
+    force: Annotated[
+        bool, typer.Option("--force", help="Run even if automatic filling of the queue is disabled or not due.")
+    ] = False,
 ) -> Answer:
     """Fill the queue to the targets in config/jobs.yaml now, and print how many jobs were added."""
     response = call.client().post("/populator/populate", {"force": force})
@@ -182,7 +190,7 @@ def populate(
 
 @command(app, "populator")
 def populator(call: Call) -> Answer:
-    """Show the status of the populator, which fills the queue: its last run, and why it skips any kind of job."""
+    """Show the status of the populator, which fills the queue: its last run, and why it skips any job template."""
     response = call.client().get("/populator")
     return Answer(
         response,

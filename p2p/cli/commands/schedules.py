@@ -51,7 +51,7 @@ def put(
     ] = "UTC",
     kind: Annotated[
         str | None,
-        typer.Option("--kind", metavar="KIND", help="Job kind from config/jobs.yaml.", autocompletion=a_kind),
+        typer.Option("--kind", metavar="KIND", help="Job template from config/jobs.yaml.", autocompletion=a_kind),
     ] = None,
     file: Annotated[
         Path | None, typer.Option("--file", metavar="FILE", help="YAML or JSON file that defines the job.")

@@ -34,7 +34,7 @@ def rm(
         typer.Option("--inputs", help="Also delete the working directory and inputs. The job then cannot be retried."),
     ] = False,
 ) -> Answer:
-    """Delete the outputs, snapshots, checkpoints and logs of finished jobs, on all nodes.
+    """Delete the outputs, checkpoints and logs of finished jobs on all nodes, including copies saved while they ran.
 
     The record of a job stays. Content that another job or a name needs stays too. Nothing is deleted if one of the jobs
     is unfinished, or pinned without --force.

@@ -93,7 +93,10 @@ def submit(
     kind: Annotated[
         str | None,
         typer.Option(
-            "--kind", metavar="KIND", help="Job kind from config/jobs.yaml, which sets defaults.", autocompletion=a_kind
+            "--kind",
+            metavar="KIND",
+            help="Job template from config/jobs.yaml, which sets defaults.",
+            autocompletion=a_kind,
         ),
     ] = None,
     param: Annotated[
@@ -270,10 +273,11 @@ def submit(
 ) -> Answer:
     """Submit a job, a job array or a file of jobs, and print the ids.
 
-    The job's kind can override the defaults shown here. As in Slurm, the job starts in your current directory, which
-    must exist on its node (shared storage, or the same checkout everywhere). Otherwise the attempt fails with an error.
-    With --no-cwd, the job starts in its own empty folder. That is also the default for jobs from --file and for jobs
-    whose command comes from their kind, but a file with one command per line runs in your current directory.
+    The job's kind (a template in config/jobs.yaml, chosen with --kind) can override the defaults shown here. As in
+    Slurm, the job starts in your current directory, which must exist on its node (shared storage, or the same checkout
+    everywhere). Otherwise the attempt fails with an error. With --no-cwd, the job starts in its own empty folder. That
+    is also the default for jobs from --file and for jobs whose command comes from their kind, but a file with one
+    command per line runs in your current directory.
 
     --working-dir uploads a directory, without the files that git ignores (outside a repository, those that .gitignore
     files list). Rules in .p2pignore take precedence: for example, !/data/ includes an ignored folder. A symbolic link

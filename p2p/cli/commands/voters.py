@@ -17,7 +17,7 @@ Node = Annotated[str, typer.Argument(metavar="NODE", help="Id of the node.", aut
 
 @listing(app)
 def voters(call: Call) -> Answer:
-    """List the voters and learners as the leader sees them.
+    """List the voters, which replicate the queue and elect the leader, and the learners, which only replicate it.
 
     The autopilot maintains `voter_target` voters. Changes made with `add` and `remove` are remembered and override it.
     """
@@ -26,7 +26,7 @@ def voters(call: Call) -> Answer:
 
 @command(app, "list")
 def list_them(call: Call) -> Answer:
-    """List the voters and learners as the leader sees them."""
+    """List the voters, which replicate the queue and elect the leader, and the learners, which only replicate it."""
     return _list(call)
 
 
@@ -37,13 +37,13 @@ def _list(call: Call) -> Answer:
 
 @command(app, "add")
 def add(call: Call, node: Node) -> Answer:
-    """Promote a node to voter, and wait until it has caught up."""
+    """Make a node a voter, which replicates the queue and elects the leader, and wait until it has caught up."""
     data = cluster_requests.add_voter(call.client(), node)
     return Answer(data, show.voters(data))
 
 
 @command(app, "remove")
 def remove(call: Call, node: Node) -> Answer:
-    """Demote a voter. The node remains a member of the cluster."""
+    """Stop a node from voting in leader elections. The node remains a member of the cluster."""
     data = cluster_requests.remove_voter(call.client(), node)
     return Answer(data, show.voters(data))

@@ -71,7 +71,7 @@ def alive(c: ClusterFacts) -> list[Finding]:
             found.append(problem("alive", f"it is running, but the cluster rejects it: {says}", fix, m.node))
         elif m.state == "dead" and not _expected_to_vanish(m):
             since = f" for {ago(m.last_seen_age)}" if m.last_seen_age is not None else ""
-            says = f"it is dead: no node has heard from it{since}"
+            says = f"the node is down: no other node has heard from it{since}"
             if m.visit is not None and m.visit.report is not None:
                 says += ", although it responds to this machine"
             found.append(problem("alive", says, see(DAEMONS, "The node is down"), m.node))

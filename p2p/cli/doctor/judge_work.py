@@ -229,7 +229,7 @@ CHECKS: dict[str, tuple[Judge, str]] = {
     "daemons": (daemons, "every background loop runs"),
     "disk": (disk, "every node that responded has enough free disk space"),
     "workers": (workers, "workers take jobs"),
-    "gpus": (gpus, "every GPU is offered, or there is none"),
+    "gpus": (gpus, "no node reports a GPU problem"),
     "pending": (pending, "every sampled pending job fits on some node"),
     "queue": (queue, "the queue is healthy"),
     "archive": (archive, "no archive is reported (the setting archive.url)"),

@@ -107,7 +107,10 @@ def alerts(data: JsonObject) -> Shown:
     shown: Shown = []
     for row in worst_first({"severity": "warning", **row} for row in data["alerts"]):
         where = f", on {row['node']}" if row.get("node") else ""
-        severity = "over" if row.get("over") else row["severity"] or "warning"
+        if row.get("over"):  # its message describes the problem in the present tense
+            shown.append(plain(f"cleared: {row['alert']}{where}, raised {clock(row['since'])}; no action is needed"))
+            continue
+        severity = row["severity"] or "warning"
         shown += [
             plain(f"{severity}: {row['alert']}{where}, since {clock(row['since'])}"),
             f"  {plain(row['message'])}",

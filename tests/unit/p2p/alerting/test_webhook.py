@@ -259,15 +259,23 @@ async def test_reminders_are_sent_only_if_configured() -> None:
     assert AlertSettings().repeat_seconds is None
 
 
-async def test_webhook_url_never_appears_in_logs_or_stats(caplog: pytest.LogCaptureFixture) -> None:
+async def test_webhook_url_never_appears_in_logs_or_stats(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
     with caplog.at_level(logging.DEBUG):
         steps = [step for wrong in (500, HANG, CUT, 404, 302) for step in (wrong, 200)]
         async with Receiver(*steps) as receiver, notifying(receiver, give_up_seconds=0) as (bus, notifier):
             bus.publish([raised(f"a{n}", at=time.time()) for n in range(10)])
             await receiver.until(lambda: len(receiver.taken) == 8)  # all except the permanent failures
             url = receiver.url
+
+        async def fail(_: object, host: str, *__: object, **___: object) -> None:
+            raise socket.gaierror(socket.EAI_NONAME, f"{host} is unknown")
+
+        # Both requests fail before they reach the network.
+        monkeypatch.setattr("aiohttp.TCPConnector._resolve_host", fail)
         gone = AlertSettings(
-            webhooks=(SecretStr(url), SecretStr(f"https://nobody.invalid/{receiver.SECRET}")), give_up_seconds=0
+            webhooks=(SecretStr(url), SecretStr(f"https://hooks.invalid/{receiver.SECRET}")), give_up_seconds=0
         )
         notifier, bus = AlertNotifier(gone, "n1"), EventBus()
         await notifier.start()

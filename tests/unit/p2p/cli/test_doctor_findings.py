@@ -135,7 +135,7 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         "alive",
         PROBLEM,
         "w4",
-        "it is dead: no node has heard from it for 5 min",
+        "the node is down: no other node has heard from it for 5 min",
     ),
     "suspect": (cluster(member("n2", state="suspect")), "alive", WARNING, "n2", "suspected"),
     "stopped with a vote": (

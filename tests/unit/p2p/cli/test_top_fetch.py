@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import socket
 import threading
 import time
 from collections.abc import Iterator
@@ -185,8 +186,10 @@ def test_last_data_is_kept_with_an_error_when_no_node_responds(server: FakeClust
     server.broken = set()
     fetcher.refresh()
     assert fetcher.state.trouble == ""
-    with pytest.raises(Unreachable):
-        Fetcher("http://127.0.0.1:9", None, interval=1.0).once()
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))  # reserved but not listening, so connections are refused
+        with pytest.raises(Unreachable):
+            Fetcher(f"http://127.0.0.1:{closed.getsockname()[1]}", None, interval=1.0).once()
 
 
 def test_rejected_cancel_is_reported(server: FakeCluster) -> None:

@@ -248,7 +248,7 @@ def test_paths_expand_the_home_directory(tmp_path: Path, monkeypatch: pytest.Mon
 def test_limit_selects_hosts_and_suggests_the_closest_name(tmp_path: Path) -> None:
     made = load(tmp_path, TWO)
     assert [host.name for host in made.chosen("box-2, box-1")] == ["box-1", "box-2"]
-    with pytest.raises(Usage, match="no host 'bx-2'; did you mean `machine-2`"):
+    with pytest.raises(Usage, match="no host 'bx-2'; did you mean `box-2`"):
         made.chosen("bx-2")
     with pytest.raises(Usage, match="names no host"):
         made.chosen(" ,")
