@@ -240,20 +240,23 @@ class Connection:
         """Try each node once, until one gives a result or an error that the others would give too."""
         first = self.nodes.index(self._preferred)
         errors: list[CoordinationError] = []
+        settled = pinned  # whether the preferred node stays as it is
         for node in self.nodes[:1] if pinned else self.nodes[first:] + self.nodes[:first]:
             try:
                 result = attempt(node)
             except CoordinationError as error:
+                if is_transient(error) and not concerns_another_node(error):
+                    self._avoid(node)
+                elif not settled:
+                    self._use(node)
+                    settled = True
                 if not is_transient(error):
-                    if not pinned:
-                        self._use(node)
                     raise
-                self._avoid(node)
                 if isinstance(error, OutcomeUnknown) and not repeatable:
                     raise
                 errors.append(error)
             else:
-                if not pinned:
+                if not settled:
                     self._use(node)
                 return result
         for response in errors:
@@ -341,6 +344,13 @@ def new_key() -> str:
 def is_transient(error: Exception) -> bool:
     """Whether another node, or the same one later, may succeed."""
     return isinstance(error, NodeUnreachable | OutcomeUnknown) or getattr(error, "status", 0) in TRANSIENT
+
+
+def concerns_another_node(error: Exception) -> bool:
+    """Whether the responding node works, but cannot reach a job's node or the nodes that store its log."""
+    return (
+        isinstance(error, Refused) and error.status in (502, 503) and error.field in ("node", "attempt", "id", "port")
+    )
 
 
 def _is_verdict(error: CoordinationError) -> bool:

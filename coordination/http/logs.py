@@ -7,25 +7,28 @@ import http.client
 import re
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any
 from urllib.parse import quote, urlencode
 
 from coordination.errors import CoordinationError, NodeUnreachable, Refused
-from coordination.http.connection import PAUSE_SECONDS, Connection, NotANode, is_transient
+from coordination.http.connection import PAUSE_SECONDS, Connection, NotANode, concerns_another_node, is_transient
 from coordination.http.endpoint import NETWORK_ERRORS, reason
+from coordination.queue.causes import was_lost
 
 SILENCE_SECONDS = 30.0  # after this long without a byte, reconnect to check that the node is still there
 CHUNK_BYTES = 1 << 16
-RANGE_NOT_SATISFIABLE = 416
+NOT_FOUND, RANGE_NOT_SATISFIABLE = 404, 416
 
 
 class LogStream:
     """`query` has the parameters of ``GET /jobs/ID/logs``; None values are omitted. `warn` receives a message if part
-    of the log is missing. `started` becomes true when a node first responds with the log."""
+    of the log is missing. `started` becomes true when a node first responds with the log. `cut_off` is true if
+    the end of the log may have been lost with its node."""
 
     def __init__(self, connection: Connection, job: str, warn: Callable[[str], None], **query: Any) -> None:
         self._connection, self._job, self._warn, self._query = connection, job, warn, query
-        self.started = False
+        self.started = self.cut_off = self._rewound = False
 
     @property
     def attempt(self) -> int:
@@ -41,8 +44,13 @@ class LogStream:
                 return
             except CoordinationError as error:
                 if isinstance(error, Refused) and error.status == RANGE_NOT_SATISFIABLE and self.started:
-                    self._query["offset"] = 0  # the job has truncated its log
+                    self._query["offset"], self._rewound = 0, True  # the log was truncated
                     time.sleep(PAUSE_SECONDS)
+                elif self._query.get("follow") and self.attempt and self._is_gone(error):
+                    self.cut_off = True
+                    name = f"{self._job}, attempt {self.attempt},"
+                    self._warn(f"the rest of the log of {name} is unavailable because its node is unreachable")
+                    return
                 elif is_transient(error):
                     on_failure(error)
                 else:
@@ -51,6 +59,14 @@ class LogStream:
                 yield b""
             except NETWORK_ERRORS as error:
                 on_failure(NodeUnreachable(f"the connection to {self._connection.url} was lost: {reason(error)}"))
+
+    def _is_gone(self, error: CoordinationError) -> bool:
+        """Whether the attempt's node is unreachable and the job has stopped waiting for it."""
+        if concerns_another_node(error):
+            with suppress(CoordinationError):
+                job = self._connection.get(f"/jobs/{quote(self._job, safe='')}")
+                return job["attempt"] > self.attempt or (job["finished_at"] is not None and was_lost(job, self.attempt))
+        return self.started and isinstance(error, Refused) and (error.status, error.field) == (NOT_FOUND, "node")
 
     def _read_once(self) -> Iterator[bytes]:
         query = self._query
@@ -64,6 +80,12 @@ class LogStream:
                     f"the log of {self._job}, attempt {attempt}, is a copy from {at}; "
                     f"what was written on {response.headers.get('X-P2P-Node')} after that is missing"
                 )
+            elif "X-P2P-Log-Incomplete" in response.headers:
+                self._warn(f"the log of {self._job}, attempt {attempt}, may be incomplete because its node was lost")
+            self.cut_off = bool(copied_at) or "X-P2P-Log-Incomplete" in response.headers
+            if self.cut_off and self._rewound:
+                return  # the remaining part has been read already
+            self._rewound = False
             if self.started and start > query["offset"]:
                 self._warn(f"{start - query['offset']} bytes of the {query['stream']} of {self._job} were discarded")
             query.update(attempt=attempt or None, offset=start, tail=None)

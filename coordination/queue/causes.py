@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 RETRY = "retry: "  # before the cause, if another attempt follows
 CAUSES = {
     "exit": "its process failed",
@@ -24,6 +26,18 @@ CAUSES = {
     "outputs_not_stored": "its outputs could not be stored",
     "setup_failed": "its setup failed",
 }
+
+
+def was_lost(job: dict[str, Any], attempt: int) -> bool:
+    """Whether a job's record shows that this attempt was lost with its machine and did not resume."""
+    for row in reversed(job.get("history", ())):
+        reason = (row["reason"] or "").removeprefix(RETRY)
+        if row["attempt"] == attempt:
+            if reason.startswith(("lease_lapsed", "machine_restarted")) or "stopped renewing its lease" in reason:
+                return True
+            if row["state"] in ("running", "completed"):
+                break
+    return False
 
 
 def in_words(reason: str) -> str:

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import Any, NamedTuple
 
 from coordination.errors import CoordinationError, NodeUnreachable, Refused
-from coordination.http.connection import TRANSIENT
+from coordination.http.connection import TRANSIENT, concerns_another_node
 from coordination.http.logs import LogStream
 from coordination.jobs import outcome
 from p2p.cli.client import Client, cli_error
@@ -290,7 +290,11 @@ class Output:
         def on_failure(error: CoordinationError) -> None:
             if isinstance(error, NodeUnreachable) and not log.started and not follow:
                 raise error
-            self._contact.failed(cli_error(error, "/jobs"))
+            if follow and concerns_another_node(error):
+                self._warn_once(f"the node of attempt {attempt} is unreachable; retrying")
+                time.sleep(AGAIN_SECONDS)
+            else:
+                self._contact.failed(cli_error(error, "/jobs"))
 
         try:
             for chunk in filter(None, log.read(on_failure)):
@@ -299,7 +303,7 @@ class Output:
         except CoordinationError as error:
             if not (isinstance(error, Refused) and error.status == NOT_FOUND and follow and log.attempt):
                 raise cli_error(error, "/jobs") from None
-            self._say(error.detail)
+            self._warn_once(error.detail)
         return log.attempt
 
     def _warn_once(self, notice: str) -> None:

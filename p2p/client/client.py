@@ -17,7 +17,7 @@ import time
 import warnings
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent import futures
-from functools import partial
+from functools import cache, partial
 from hashlib import sha256
 from itertools import repeat
 from operator import length_hint
@@ -28,7 +28,7 @@ from urllib.parse import quote, urlencode
 from typing_extensions import Unpack
 
 from coordination.errors import CoordinationError, InvalidInput, NodeUnreachable, Refused
-from coordination.http.connection import Connection, log, new_key
+from coordination.http.connection import Connection, concerns_another_node, log, new_key
 from coordination.http.events import follow_events
 from coordination.http.logs import LogStream
 from p2p.client.calls import ROUNDS, Function, PackedCall, dumps, import_paths, packed, split
@@ -300,20 +300,36 @@ class Client:
             return False
 
     def logs(self, job: Named, *, stream: str = "stdout", follow: bool = False) -> Iterator[str]:
-        """The log lines of a job's latest attempt. With `follow`, continues until the attempt finishes. Warns if the
-        attempt's node is gone and the stored copy may be incomplete."""
-        warn = partial(warnings.warn, stacklevel=4)
-        source = LogStream(self.connection, _id(job), warn, stream=stream, follow=int(follow))
-        failing_since = math.inf
+        """The log lines of a job's latest attempt. With `follow`, continues until the attempt finishes. If the
+        attempt is lost with its node, warns that its log is incomplete, and with `follow` continues with the next
+        attempt."""
+        id, attempt = _id(job), None
+        while True:
+            warn = cache(partial(warnings.warn, stacklevel=5))  # each warning is given once
+            source = LogStream(self.connection, id, warn, stream=stream, follow=int(follow), attempt=attempt)
+            yield from self._lines(source, follow=follow)
+            if not (follow and source.cut_off):
+                return
+            attempt = source.attempt + 1
+            while (record := self.connection.get(f"/jobs/{quote(id, safe='')}"))["attempt"] < attempt:
+                if record["finished_at"] is not None:
+                    return
+                time.sleep(AGAIN_SECONDS)
+
+    @staticmethod
+    def _lines(source: LogStream, *, follow: bool) -> Iterator[str]:
+        failing_since, notify = math.inf, cache(log.warning)
 
         def on_failure(error: CoordinationError) -> None:
             nonlocal failing_since
             if follow and isinstance(error, NodeUnreachable):
                 failing_since = time.monotonic()  # the job continues while no node is reachable
-            elif source.started:
+            elif source.attempt:
                 failing_since = min(failing_since, time.monotonic())
             if not 0 <= time.monotonic() - failing_since <= LOST_NODE_SECONDS:
                 raise error
+            if concerns_another_node(error):
+                notify("the node of attempt %d is unreachable; retrying", source.attempt)
             time.sleep(AGAIN_SECONDS)
 
         rest = bytearray()

@@ -21,7 +21,7 @@ from urllib.parse import quote, urlencode
 from aiohttp import web
 
 from coordination.errors import InvalidInput, Refused
-from coordination.queue import deleted_files
+from coordination.queue import causes, deleted_files
 from coordination.queue.log_table import StoredLog
 from p2p.api.routes import stored_logs
 from p2p.api.server.context import Context, context
@@ -40,7 +40,7 @@ START_SECONDS = 10.0  # time allowed for a claimed attempt to create its folder
 MAX_TAIL = 1_000_000
 MAX_OFFSET = 1 << 59
 JOB_ID = re.compile(r"[A-Za-z0-9_-]{1,56}(\.[0-9]{1,7})?")  # a member of an array is <array>.<index>
-COPIED_AT = "X-P2P-Log-Copied-At"
+COPIED_AT, INCOMPLETE = "X-P2P-Log-Copied-At", "X-P2P-Log-Incomplete"
 _RANGE = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
 STREAM = string("stream", "output stream", ("stdout", "stderr"), default="stdout")
 TAIL = integer("tail", "number of lines to return from the end", least=0, most=MAX_TAIL)
@@ -77,6 +77,12 @@ _LOG_HEADERS = (
         name=COPIED_AT,
         about="only for a stored copy that may lack the end of the log: when it was made, in unix seconds",
         schema={"type": "number"},
+        always=False,
+    ),
+    Header(
+        name=INCOMPLETE,
+        about="1 if the attempt was lost with its machine, so that the end of the log may be missing",
+        schema={"type": "integer"},
         always=False,
     ),
     _counts("X-P2P-Term", "the journal's term"),
@@ -128,12 +134,18 @@ class Part(NamedTuple):
 
 
 class _Log(NamedTuple):
-    """Identifies a log. `live` means that the attempt is unfinished according to the job's record."""
+    """Identifies a log. `live` means that the attempt is unfinished according to the job's record, and `lost` that
+    it was lost with its machine."""
 
     job: str
     attempt: int
     node: str
     live: bool
+    lost: bool
+
+    @property
+    def headers(self) -> dict[str, str]:
+        return {INCOMPLETE: "1"} if self.lost else {}
 
 
 @routes.get("/jobs/{id}/logs")
@@ -162,7 +174,7 @@ async def logs(request: web.Request) -> web.StreamResponse:
     if rank is not None and node is not None:
         raise InvalidInput("rank", "cannot be combined with node")
     if DIRECT in request.headers and number is not None:
-        attempt, live = number, request.headers[DIRECT] == LIVE
+        attempt, live, lost = number, request.headers[DIRECT] == LIVE, False
     else:
         job = await find_job(node_context, job_id)
         if "counts" in job:
@@ -176,18 +188,19 @@ async def logs(request: web.Request) -> web.StreamResponse:
             job = await _first_attempt(request, job)
         job_id, attempt = job["id"], number or job["attempt"]
         live = job["finished_at"] is None and attempt == job["attempt"]
+        lost = causes.was_lost(job, attempt)
         if attempt > job["attempt"]:
             raise Refused(
                 404, f"job {job_id} has no attempt {attempt}; its newest is {job['attempt']}", field="attempt"
             )
         worker = node or await _worker_of(node_context, job, attempt, rank)
         if worker is not None and worker != node_context.settings.node_id:
-            remote = _Log(job_id, attempt, worker, live)
+            remote = _Log(job_id, attempt, worker, live, lost)
             if (response := await _send_remote(request, wanted, remote, is_named=node is not None)) is not None:
                 return response
         elif worker is None and attempt > 0 and (copy := await stored_logs.find(node_context, job_id, attempt, None)):
-            return await _send_copy(request, wanted, _Log(job_id, attempt, copy.worker, live), copy)
-    return await _send_local(request, wanted, _Log(job_id, attempt, node_context.settings.node_id, live))
+            return await _send_copy(request, wanted, _Log(job_id, attempt, copy.worker, live, lost), copy)
+    return await _send_local(request, wanted, _Log(job_id, attempt, node_context.settings.node_id, live, lost))
 
 
 async def _worker_of(node_context: Context, job: dict[str, Any], attempt: int, rank: int | None) -> str | None:
@@ -207,37 +220,37 @@ async def _send_remote(
     """Sends the log of another node, or its stored copy. Returns None if the attempt is live on a node that is unknown
     here, unless the client named that node (`is_named`)."""
     node_context = context(request)
+    why = stored_logs.why_none(node_context, log.node, cut_off=log.live or log.lost or bool(wanted.offset))
     if stored_logs.is_away(node_context, log.node):
         if copy := await stored_logs.find(node_context, log.job, log.attempt, log.node):
             return await _send_copy(request, wanted, log, copy)
         if not node_context.cluster.knows(log.node):
             if log.live and not is_named:
                 return None
-            why = stored_logs.why_none(node_context, log.node, live=log.live)
             raise Refused(404, f"there is no node {log.node[:80]} that could be asked, and {why}", field="node")
     path = f"/jobs/{quote(log.job, safe='')}/logs?{urlencode({**request.query, 'attempt': log.attempt})}"
     try:
-        return await relay(request, log.node, path, direct=LIVE if log.live else "1")
+        return await relay(request, log.node, path, direct=LIVE if log.live else "1", added=log.headers)
     except Problem as problem:
         if copy := await stored_logs.find(node_context, log.job, log.attempt, log.node):
             return await _send_copy(request, wanted, log, copy)
-        problem.detail += f"; {stored_logs.why_none(node_context, log.node, live=log.live)}"
+        problem.detail += f"; {why}"
         raise
 
 
 async def _send_local(request: web.Request, wanted: LogRequest, log: _Log) -> web.StreamResponse:
     """Sends the log from the files of this node, or its stored copy if that has more."""
-    node_context, (job, attempt, node, live) = context(request), log
+    node_context, (job, attempt, node, live, lost) = context(request), log
     folder = node_context.attempt_folder(job, attempt)
     stream, runs = Stream(str(folder / wanted.stream)), node_context.attempt_runs(job, attempt)
     if attempt > 0 and runs is not True:
         if not await asyncio.to_thread(folder.is_dir):
             if runs is None:
-                raise Problem(503, f"node {node} has just started and does not know yet what it runs")
+                raise Problem(503, f"node {node} has just started and does not know yet what it runs", field="node")
             if not live:
                 if copy := await stored_logs.find(node_context, job, attempt, node):
                     return await _send_copy(request, wanted, log, copy)
-                why = stored_logs.why_none(node_context, node)
+                why = stored_logs.why_none(node_context, node, cut_off=lost)
                 detail = f"the logs of attempt {attempt} of job {job} are no longer kept on {node}, and {why}"
                 raise Refused(404, detail, field="attempt")
         elif not live and (copy := await stored_logs.longer_copy(node_context, job, attempt, (wanted.stream,))):
@@ -295,6 +308,7 @@ async def _begin(
         "X-P2P-Log-Size": str(part.kept.size),
         "X-P2P-Term": str(as_of["term"]),
         "X-P2P-Index": str(as_of["index"]),
+        **log.headers,
         **(more or {}),
     }
     if wanted.range is not None:

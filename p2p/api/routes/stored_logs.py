@@ -74,14 +74,15 @@ async def longer_copy(node_context: Context, job: str, attempt: int, names: tupl
     return None
 
 
-def why_none(node_context: Context, node: str | None, *, live: bool = False) -> str:
-    """Why the queue has no copy of what an attempt has written on this node."""
+def why_none(node_context: Context, node: str | None, *, cut_off: bool = False) -> str:
+    """Why the queue has no copy of what an attempt has written on this node. `cut_off` means that the attempt was
+    running when the node was last seen."""
     if is_below(node_context.cluster, node, KEEPING):
         return "no copy is stored, because that node's release does not store logs"
     if voters := voters_below(node_context.cluster, KEEPING):
         return f"no copy is stored, because logs are stored only after an upgrade of {', '.join(voters)}"
-    if live:
-        return "no copy is stored yet"
+    if cut_off:
+        return "no copy was stored before contact with that node was lost"
     return "no copy is stored: the attempt wrote nothing, its node could not store a copy in time, or it was deleted"
 
 

@@ -146,7 +146,7 @@ async def _try_all_routes(
         try:
             response = await _send_request(request, node_context.peers.url(target, f"{prefix}{path}"), direct, body)
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
-            reason = tls.describe_error(error)
+            reason = "timed out" if isinstance(error, TimeoutError) else tls.describe_error(error)  # omits the URL
             continue
         async with response:
             if NO_TUNNEL not in response.headers:

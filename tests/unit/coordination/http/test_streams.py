@@ -6,6 +6,8 @@ import json
 from contextlib import closing
 from itertools import islice
 
+import pytest
+
 from coordination.http.link import Link
 from p2p import Client
 from tests.support.inside import p2pctl
@@ -55,3 +57,17 @@ def test_download_leaves_a_node_that_accepts_connections_but_does_not_respond() 
         link = Link(Client([a.url, b.url]).connection.address())
         with closing(link), link.get("/trees/x") as response:
             assert json.load(response) == {"tree": "b"}
+
+
+def test_error_about_another_node_is_not_announced_as_a_failover(caplog) -> None:
+    away = reply(503, detail="node n3 is unreachable", field="node")
+    with scripted(away, log(0, b"a\n", 2)) as a, scripted(log(0, b"b\n", 2)) as b:
+        client = Client([a.url, b.url])
+        assert [*client.logs("j1"), *client.logs("j1")] == ["b\n", "a\n"]
+    assert "unavailable" not in caplog.text
+
+
+def test_log_shortened_by_a_power_cut_is_not_repeated() -> None:
+    shortened = log(0, b"one\n", 4).replace(b"\r\n", b"\r\nX-P2P-Log-Incomplete: 1\r\n", 1)
+    with scripted(log(0, b"one\ntwo\n", 99), reply(416), shortened) as a, pytest.warns(match="may be incomplete"):
+        assert list(Client(a.url).logs("j1")) == ["one\n", "two\n"]
