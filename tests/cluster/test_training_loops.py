@@ -53,5 +53,5 @@ def test_loop_completes_although_its_node_is_killed(tmp_path: Path) -> None:
         assert (tmp_path / "copy/numbers").read_text().split() == [str(n) for n in range(1, ENOUGH + 1)]
         jobs = queue_of(node).values()
         assert [job["state"] for job in jobs] == ["completed"] * 3 * ENOUGH
-        assert p2pctl("populator", via=node).out.startswith("well: populating")
+        assert p2pctl("populator", via=node).out.startswith("healthy: populating")
         assert "done after iteration 6" in p2pctl("populator", via=node).out

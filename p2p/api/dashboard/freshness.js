@@ -54,7 +54,7 @@ export function due() {
     found.push({ id: "stale", kind: "warn", text: `Stale copy: the leader ${peer?.leader_id ?? ""} did not confirm this in time.`, age: old });
   } else if (peer && old > OLD_SECONDS) {
     const why = Object.values(state.problems)[0]?.message;
-    found.push({ id: "old", kind: "warn", text: `This data is out of date${why ? `: ${why}` : ""}.`, age: old });
+    found.push({ id: "old", kind: "warn", text: why ? `This data is out of date: ${why}.` : "This data is out of date.", age: old });
   }
   if (!lost && peer?.leader_id && state.change && performance.now() - state.change.at < CHANGE_MS) {
     const { from, to } = state.change;

@@ -23,7 +23,7 @@ NAMES = frozenset({"box-1", "10.0.0.1", "localhost", "127.0.0.1"})
 
 def hosts(folder: Path, more: str = "") -> inventory.Inventory:
     file = folder / "hosts.yaml"
-    file.write_text(f"tls: true\n{more}hosts: {{machine-1: 10.0.0.1}}\n")
+    file.write_text(f"tls: true\n{more}hosts: {{box-1: 10.0.0.1}}\n")
     return inventory.load(file)
 
 

@@ -380,7 +380,7 @@ async def test_parked_copy_is_deleted(node: Node, reason: str) -> None:
 async def test_copy_that_does_not_fit_fails_before_it_is_written(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(input_copies, "RESERVE_BYTES", 1 << 62)
     copied = count_copies(node, monkeypatch)
-    with pytest.raises(NotPrepared, match="no room for the input 'data'"):
+    with pytest.raises(NotPrepared, match="not enough disk space for the input 'data'"):
         await node.job("copy")
     assert not copied and node.work.copies._promised_bytes == 0
 
