@@ -20,6 +20,7 @@ from coordination.daemon_manager import Supervisor
 from coordination.daemon_types import DaemonState, DaemonType
 from coordination.errors import InvalidInput, Refused
 from coordination.health import QueueFigures, judge, with_dead_nodes
+from coordination.jobs.causes import in_words
 from coordination.jobs.job import WORD, JobState
 from coordination.leader import snapshot_warnings
 from coordination.leader.dispatcher import Dispatcher
@@ -29,7 +30,6 @@ from coordination.leader.leases import Lease, Verdict
 from coordination.leader.queue_stats import MINUTES, QueueStats, history
 from coordination.leader.recurring import Scheduler
 from coordination.leader.stalls import Stalls
-from coordination.queue.causes import in_words
 from coordination.queue.keys import new_key
 from coordination.reads.ended_jobs import Mark
 from coordination.reads.error_groups import MOST_NAMED, ErrorGroup, error_groups

@@ -7,6 +7,7 @@ import gc
 import importlib
 import inspect
 import signal
+import threading
 from collections.abc import AsyncIterator, Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -18,6 +19,7 @@ from xdist.scheduler import LoadFileScheduling
 
 from tests.support.home import temporary_state_and_cache  # noqa: F401 - a fixture
 from tests.support.nodes import NodeProcess
+from tests.support.patience import HUNG
 from tests.support.steady import steady_clock
 from tests.tools.campaigns import CAMPAIGNS, changed_since, watching
 
@@ -142,3 +144,18 @@ def start_node(tmp_path: Path) -> Iterator[Callable[..., NodeProcess]]:
 def node(start_node: Callable[..., NodeProcess]) -> NodeProcess:
     """A ready node with the populator disabled."""
     return start_node("--no-populate")
+
+
+@pytest.fixture(autouse=True, scope="module")
+def stop_client_threads() -> Iterator[None]:
+    """A `Client` keeps polling for unfinished jobs after their node is gone. Its log lines and retries would disturb
+    the tests of later files."""
+    yield
+    for thread in threading.enumerate():
+        if thread.name == "p2p-client" and (target := getattr(thread, "_target", None)):
+            lane = target.__self__
+            with lane._lock:
+                lane._wanted.clear()
+            lane._connection.interrupt()
+            thread.join(HUNG)
+            assert not thread.is_alive()

@@ -280,6 +280,7 @@ class Connection:
         """Send a request once."""
         policy, write = self.policy, method != "GET"
         silence = (policy.write if write else policy.read) + wait
+        self._check_interrupted()  # also while no node is reachable
         connection = self._reuse(node) if policy.keep_alive else self._connect(node)
         sock = self._socket = connection.sock
         reusable = False

@@ -20,11 +20,11 @@ from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from coordination import job_warnings
+from coordination.jobs.causes import RETRY
 from coordination.jobs.job import is_exit_code_of
 from coordination.leader.leases import LeaseTable
 from coordination.leader.rounds import PlacementRounds
 from coordination.queue import commands as c
-from coordination.queue.causes import RETRY
 from coordination.reads.error_groups import last_line
 from coordination.reads.reader import QueueReader
 from coordination.reads.tries import TriedJob

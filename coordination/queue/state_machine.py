@@ -25,13 +25,13 @@ from coordination import job_warnings
 from coordination.errors import Refused
 from coordination.events import Event
 from coordination.events import EventType as E
+from coordination.jobs.causes import RETRY
 from coordination.jobs.job import FINISHED, IN_PROGRESS, NOT_STARTED, JobState, is_exit_code_of
 from coordination.jobs.lane import Head
 from coordination.queue import commands as c
 from coordination.queue import deleted_files, kept_jobs, log_table
 from coordination.queue.arrays import MOST_AT_ONCE, UNFINISHED, Array, ArrayTable
 from coordination.queue.bulk import Bulk, are_alike
-from coordination.queue.causes import RETRY
 from coordination.queue.database import QueueFile, fold_in
 from coordination.queue.dependencies import (
     DID_NOT_FAIL,

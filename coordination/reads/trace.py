@@ -15,8 +15,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from coordination.jobs.causes import RETRY
 from coordination.jobs.ids import id_time_ms
-from coordination.queue.causes import RETRY
 
 VARIABLE = "TRACEPARENT"
 ENDS = frozenset({"completed", "failed", "cancelled"})

@@ -21,7 +21,8 @@ from urllib.parse import quote, urlencode
 from aiohttp import web
 
 from coordination.errors import InvalidInput, Refused
-from coordination.queue import causes, deleted_files
+from coordination.jobs import causes
+from coordination.queue import deleted_files
 from coordination.queue.log_table import StoredLog
 from p2p.api.routes import stored_logs
 from p2p.api.server.context import Context, context
