@@ -16,11 +16,11 @@ from config.settings import HealthSettings
 from config.urls import without_passwords
 from coordination.alert_catalogue import FAILURE_RATE
 from coordination.alerts import AlertBook
+from coordination.causes import in_words
 from coordination.daemon_manager import Supervisor
 from coordination.daemon_types import DaemonState, DaemonType
 from coordination.errors import InvalidInput, Refused
 from coordination.health import QueueFigures, judge, with_dead_nodes
-from coordination.jobs.causes import in_words
 from coordination.jobs.job import WORD, JobState
 from coordination.leader import snapshot_warnings
 from coordination.leader.dispatcher import Dispatcher

@@ -11,10 +11,10 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import quote, urlencode
 
+from coordination.causes import was_lost
 from coordination.errors import CoordinationError, NodeUnreachable, Refused
 from coordination.http.connection import PAUSE_SECONDS, Connection, NotANode, concerns_another_node, is_transient
 from coordination.http.endpoint import NETWORK_ERRORS, reason
-from coordination.jobs.causes import was_lost
 
 SILENCE_SECONDS = 30.0  # after this long without a byte, reconnect to check that the node is still there
 CHUNK_BYTES = 1 << 16

@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from coordination import job_warnings
-from coordination.jobs.causes import RETRY
+from coordination.causes import RETRY
 from coordination.jobs.job import is_exit_code_of
 from coordination.leader.leases import LeaseTable
 from coordination.leader.rounds import PlacementRounds

@@ -22,10 +22,10 @@ from zlib import crc32
 import apsw
 
 from coordination import job_warnings
+from coordination.causes import RETRY
 from coordination.errors import Refused
 from coordination.events import Event
 from coordination.events import EventType as E
-from coordination.jobs.causes import RETRY
 from coordination.jobs.job import FINISHED, IN_PROGRESS, NOT_STARTED, JobState, is_exit_code_of
 from coordination.jobs.lane import Head
 from coordination.queue import commands as c

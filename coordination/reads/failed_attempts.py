@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from heapq import nlargest
 from typing import Any, NamedTuple
 
-from coordination.jobs.causes import RETRY
+from coordination.causes import RETRY
 
 ROWS = 10_000  # newest jobs examined per state; most have one attempt and are cheap
 JOBS = 1_000  # retried jobs whose histories are read

@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from coordination.jobs.causes import RETRY
+from coordination.causes import RETRY
 from coordination.jobs.ids import id_time_ms
 
 VARIABLE = "TRACEPARENT"

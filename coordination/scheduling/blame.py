@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Sequence
 
-from coordination.jobs.causes import RETRY
+from coordination.causes import RETRY
 from coordination.reads.error_groups import error_key, without_numbers
 from coordination.reads.tries import CompletedJob, HistoryStep, TriedJob
 from coordination.scheduling.failing_nodes import JOBS

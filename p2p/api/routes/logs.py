@@ -20,8 +20,8 @@ from urllib.parse import quote, urlencode
 
 from aiohttp import web
 
+from coordination import causes
 from coordination.errors import InvalidInput, Refused
-from coordination.jobs import causes
 from coordination.queue import deleted_files
 from coordination.queue.log_table import StoredLog
 from p2p.api.routes import stored_logs
