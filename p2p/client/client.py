@@ -41,6 +41,7 @@ from p2p.client.pinned_folder import PinnedFolder
 from p2p.client.progress import shown
 from p2p.client.run_calls import FOLDER, RAISED
 from p2p.client.watcher import Watcher
+from p2p.files.job_changes import members_of
 from p2p.files.selection import Selection
 
 T = TypeVar("T")
@@ -269,13 +270,7 @@ class Client:
 
     def members(self, array: str) -> Iterator[Record]:
         """The records of the array's members that have been created so far."""
-        cursor = ""
-        while True:
-            page = self.connection.get(f"/jobs?limit=1000&array={quote(array, safe='')}{cursor}")
-            yield from page["jobs"]
-            if page["cursor"] is None:
-                return
-            cursor = f"&cursor={page['cursor']}"
+        return members_of(self.connection.get, array)
 
     def wait(self, jobs: Futures[T], timeout: float | None = None) -> None:
         """Waits until all jobs have finished, successfully or not. Raises TimeoutError."""

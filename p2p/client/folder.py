@@ -23,9 +23,9 @@ from p2p.files.working_dir import WorkingDir
 log = logging.getLogger("p2p.client")
 
 
-def send_folder(connection: Connection, folder: Path, *, quiet: bool = False) -> dict[str, Any]:
-    """Uploads a working directory, and returns the fields of a job that runs in it. Unless `quiet`, the files that are
-    left out are logged as warnings."""
+def send_folder(connection: Connection, folder: Path, *, quiet: bool = False) -> tuple[dict[str, Any], WorkingDir]:
+    """Uploads a working directory. Returns the fields of a job that runs in it, and the selection of its files. Unless
+    `quiet`, the files that are left out are logged as warnings."""
     top = folder.resolve()
     if top in (top.parent, Path.home().resolve()):
         raise InvalidInput("working_dir", f"{top} is too large to upload: name your project's directory, or pass None")
@@ -35,7 +35,7 @@ def send_folder(connection: Connection, folder: Path, *, quiet: bool = False) ->
             warnings.warn(f"{folder}/{warning}", stacklevel=1)
             directory.chosen.notes.remove(warning)
         with _sender(connection, quiet=quiet) as sender:
-            return sender.send_working_dir(directory, _reject_large)
+            return sender.send_working_dir(directory, _reject_large), directory
     except Changed as error:
         raise InvalidInput("working_dir", f"{error} (to leave it out, list it in {folder / '.p2pignore'})") from None
     except BadTree as error:

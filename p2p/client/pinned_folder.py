@@ -12,7 +12,6 @@ from typing import Any
 
 from coordination.http.connection import Connection
 from p2p.client.folder import send_folder
-from p2p.files.working_dir import WorkingDir
 
 log = logging.getLogger("p2p.client")
 
@@ -38,8 +37,8 @@ class PinnedFolder:
                 self._check_for_edits()
             is_due = not self._is_edited and time.time() - self._sent_at > RENEW_SECONDS
             if is_due or not pinned:
-                self._fields = send_folder(self._connection, self.path, quiet=bool(self._fields))
-                self._stamps = {name: self._stamp(name) for name in WorkingDir(self.path).paths}
+                self._fields, directory = send_folder(self._connection, self.path, quiet=bool(self._fields))
+                self._stamps = {name: self._stamp(name) for name in directory.paths}
                 self._sent_at, self._is_edited = time.time(), False
             return self._fields
 

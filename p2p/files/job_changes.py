@@ -20,6 +20,17 @@ def record_of(ask: Ask, id: str) -> JsonObject:
     return ask(f"/jobs/{quote(id, safe='')}")
 
 
+def members_of(ask: Ask, array: str, **filters: str) -> Iterator[JsonObject]:
+    """The records of the array's members that have been created so far."""
+    query = {"array": array, **filters, "limit": PAGE}
+    while True:
+        page = ask(f"/jobs?{urlencode(query)}")
+        yield from page["jobs"]
+        if page["cursor"] is None:
+            return
+        query["cursor"] = page["cursor"]
+
+
 class JobChanges:
     """Follows one job or array. `record` is its newest record."""
 
@@ -36,7 +47,7 @@ class JobChanges:
     def all(self) -> Iterator[JsonObject]:
         """The record of the job, or of every member."""
         self.record = record_of(self._ask, self._id)
-        return self._members() if "counts" in self.record else iter([self.record])
+        return members_of(self._ask, self._id) if "counts" in self.record else iter([self.record])
 
     def changed(self) -> Iterator[JsonObject]:
         """The records that may have changed since the previous call. Of two records of a job, the later counts."""
@@ -47,27 +58,18 @@ class JobChanges:
             yield self.record
             return
         stopped, self._running = self._running, set()
-        for member in self._members(state="running"):
+        for member in members_of(self._ask, self._id, state="running"):
             self._running.add(member["id"])
             yield member
         if not self._cursor:
             for state in ("pending", "claimed"):  # they may have files of an earlier attempt
-                yield from self._members(state=state)
+                yield from members_of(self._ask, self._id, state=state)
         for member in self._finished():
             stopped.discard(member["id"])
             self._running.discard(member["id"])
             yield member
         for id in stopped - self._running:
             yield record_of(self._ask, id)
-
-    def _members(self, **filters: str) -> Iterator[JsonObject]:
-        query = {"array": self._id, **filters, "limit": PAGE}
-        while True:
-            page = self._ask(f"/jobs?{urlencode(query)}")
-            yield from page["jobs"]
-            if page["cursor"] is None:
-                return
-            query["cursor"] = page["cursor"]
 
     def _finished(self) -> Iterator[JsonObject]:
         while True:
