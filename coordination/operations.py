@@ -359,7 +359,7 @@ class Operations:
         columns = {"state": "state", "kind": "kind", "group": "grp", "worker": "worker"}
         for name in filters:
             if name not in columns:
-                raise InvalidInput(name, f"unknown filter; the filters are: {', '.join(columns)}, array, q")
+                raise InvalidInput(name, f"there is no such filter; known filters: {', '.join(columns)}, array, q")
         wanted = {columns[name]: check_text(name, value) for name, value in filters.items()}
         if "kind" in wanted:
             wanted["kind"] = self._dispatcher.kinds.canonical(wanted["kind"])

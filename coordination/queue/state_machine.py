@@ -322,7 +322,7 @@ class QueueState:
     def _answer(self, index: int, command: c.Command) -> Any:
         """Runs the command's handler, unless the request was already rejected.
 
-        A rejected request may arrive again through a leader that was partitioned. Its caller was told that nothing was
+        A rejected request may arrive again through a leader that was partitioned. Its caller believes that nothing was
         done, so it must be rejected again. It is recognized by its name, or by its key if a later request with that key
         was rejected.
         """

@@ -136,6 +136,7 @@ def _wait(pid: int) -> tuple[int, bool]:
 
 
 def _forwarded() -> set[signal.Signals]:
+    """Not a constant, because the client imports this module on Windows, which lacks some of these signals."""
     return {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2}
 
 

@@ -136,5 +136,5 @@ async def test_many_jobs_are_submitted_listed_and_waited_for(led: Boxes, around:
         await off_the_loop(lambda: queue.wait(first, 0))
     await off_the_loop(lambda: queue.cancel_job(first))
     assert (await off_the_loop(lambda: queue.wait(second))).state == "cancelled"
-    with pytest.raises((InvalidInput, Refused), match=r"unknown filter|no such parameter"):
+    with pytest.raises((InvalidInput, Refused), match="no such"):
         await off_the_loop(lambda: queue.list_jobs(colour="red"))
