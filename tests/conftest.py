@@ -17,7 +17,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 from xdist.scheduler import LoadFileScheduling
 
-from tests.support.home import temporary_state_and_cache  # noqa: F401 - a fixture
+from tests.support.home import forget_contexts, temporary_config, temporary_state_and_cache  # noqa: F401 - fixtures
 from tests.support.nodes import NodeProcess
 from tests.support.patience import HUNG
 from tests.support.steady import steady_clock

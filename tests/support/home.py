@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import os
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+
+from config import contexts
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -20,3 +23,24 @@ def temporary_state_and_cache(tmp_path_factory: pytest.TempPathFactory) -> Itera
         patch.setenv("XDG_STATE_HOME", str(tmp_path_factory.mktemp("state")))
         patch.setenv("XDG_CACHE_HOME", str(cache))
         yield
+
+
+@pytest.fixture(scope="session", autouse=True)
+def temporary_config(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """Yields the folder of the contexts. The settings of pip and uv are copied, because they name the package index."""
+    real, config = Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config"), tmp_path_factory.mktemp("config")
+    for program in ("pip", "uv"):
+        if (real / program).is_dir():
+            shutil.copytree(real / program, config / program)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("XDG_CONFIG_HOME", str(config))
+        for variable in (contexts.VARIABLE, "P2P_TOKEN"):
+            patch.delenv(variable, raising=False)
+        yield contexts.folder()
+
+
+@pytest.fixture(autouse=True)
+def forget_contexts(temporary_config: Path) -> Iterator[None]:
+    """A login in one test would otherwise redirect the clients of the following tests."""
+    yield
+    shutil.rmtree(temporary_config, ignore_errors=True)
