@@ -18,6 +18,7 @@ nav:
   - Running jobs:
       - Jobs: jobs.md
       - Scheduling: placement.md
+      - Security: security.md
       - A sweep from your laptop: how-to/sweep.md
       - Slurm scripts: how-to/slurm.md
       - Dask, Ray and torchrun: how-to/engines.md
