@@ -27,6 +27,7 @@ class DaemonType(StrEnum):
     FILE_ALERTS = "file_alerts"
     ARCHIVE = "archive"
     DEPARTURE = "departure"
+    ACCESS_SYNC = "access_sync"
 
 
 class DaemonState(StrEnum):

@@ -32,8 +32,9 @@ FILES = 6  # jobs with files, and named files
 UNCONFIRMED = 7  # `Lapse.may_have_started` and `Begin.claims`
 SNAPSHOTS = 8  # snapshots and declared outputs
 KEEPING = 9  # stored logs, pinned jobs and deleted outputs
+TEAMS = 10  # users, quotas, secrets and the audit log
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
-LEVEL = max(KEEPING, *(feature.level for feature in FEATURES.values()))
+LEVEL = max(TEAMS, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
     "Submit": {"ask": 2, "bounded": BOUNDED, "lists": BOUNDED, "asked_ms": 3, "at_once": IN_PARTS},
     "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5},
@@ -485,15 +486,32 @@ class DeleteFiles:
     force: bool = False
 
 
+class AccessChange(NamedTuple):
+    """Sets one access record. Bodies are JSON, and an empty one stands for no record."""
+
+    kind: str
+    name: str
+    body: str
+    expected: str | None  # the body that must be stored now; None accepts any
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeAccess:
+    """Applies all of these changes to the access records (`access_table`), or none."""
+
+    at_ms: int
+    changes: tuple[AccessChange, ...]
+
+
 _COMMANDS = (
     Submit, Claim, Begin, Finish, Expire, Release, Cancel, Retry, Wake, Clear, Prune, ForgetWorkers,
     ClaimGang, MarkNode, RetryMany, PutSchedule, DropSchedule, RunSchedule, Lay, PutFiles, DropFiles, KeepSnapshots,
-    KeepLogs, MarkJobs, DeleteFiles,
+    KeepLogs, MarkJobs, DeleteFiles, ChangeAccess,
 )  # fmt: skip
 Command = (
     Submit | Claim | Begin | Finish | Expire | Release | Cancel | Retry | Wake | Clear | Prune | ForgetWorkers
     | ClaimGang | MarkNode | RetryMany | PutSchedule | DropSchedule | RunSchedule | Lay | PutFiles | DropFiles
-    | KeepSnapshots | KeepLogs | MarkJobs | DeleteFiles
+    | KeepSnapshots | KeepLogs | MarkJobs | DeleteFiles | ChangeAccess
 )  # fmt: skip
 _TYPES: dict[str, type[Any]] = {kind.__name__: kind for kind in _COMMANDS}
 _ITEMS: dict[str, tuple[int, type[Any]]] = {
@@ -506,6 +524,7 @@ _ITEMS: dict[str, tuple[int, type[Any]]] = {
     "KeepSnapshots": (1, JobSnapshot),
     "KeepLogs": (1, AttemptLog),
     "RunSchedule": (4, NewJob),
+    "ChangeAccess": (1, AccessChange),
 }
 _DEFAULTS: dict[str, list[tuple[str, Any]]] = {  # command or item -> its fields, each with its default
     **{name: [(field.name, field.default) for field in fields(kind)] for name, kind in _TYPES.items()},

@@ -108,3 +108,6 @@ CREATE INDEX IF NOT EXISTS kept_jobs_warned ON kept_jobs (seq) WHERE warned_ms I
 CREATE TABLE IF NOT EXISTS deleted_files (
     seq INTEGER PRIMARY KEY, at_ms INTEGER NOT NULL, reason TEXT NOT NULL, logs INTEGER NOT NULL, inputs INTEGER NOT NULL
 );
+CREATE TABLE IF NOT EXISTS access (
+    kind TEXT NOT NULL, name TEXT NOT NULL, body TEXT NOT NULL, PRIMARY KEY (kind, name)
+) WITHOUT ROWID;

@@ -28,8 +28,8 @@ from coordination.events import Event
 from coordination.events import EventType as E
 from coordination.jobs.job import FINISHED, IN_PROGRESS, NOT_STARTED, JobState, is_exit_code_of
 from coordination.jobs.lane import Head
+from coordination.queue import access_table, deleted_files, kept_jobs, log_table
 from coordination.queue import commands as c
-from coordination.queue import deleted_files, kept_jobs, log_table
 from coordination.queue.arrays import MOST_AT_ONCE, UNFINISHED, Array, ArrayTable
 from coordination.queue.bulk import Bulk, are_alike
 from coordination.queue.database import QueueFile, fold_in
@@ -205,6 +205,7 @@ class QueueState:
             c.DropFiles: lambda _, command: self._files.drop(command),
             c.KeepSnapshots: self._on_keep_snapshots,
             c.KeepLogs: lambda index, command: log_table.add(self._run, command),
+            c.ChangeAccess: lambda _, command: access_table.change(self._run, command),
             c.DeleteFiles: lambda _, command: deleted_files.delete(self._run, self._arrays, command, self.now_ms),
         }
 

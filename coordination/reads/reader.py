@@ -23,6 +23,7 @@ from coordination import job_warnings
 from coordination.jobs.fields import with_defaults
 from coordination.jobs.indexes import PLACEHOLDER, parse
 from coordination.jobs.lane import shown_hints, shown_requires
+from coordination.queue.access_table import AccessReads
 from coordination.queue.arrays import STATES, standing
 from coordination.queue.commands import NewJob
 from coordination.queue.dependencies import LIST
@@ -129,6 +130,7 @@ class QueueReader:
         self._q = statements()
         self._open()
         self.files = FileReads(self._execute)
+        self.access = AccessReads(self._execute)
         self.retention = RetentionReads(self._execute)
         self.list = JobList(self._execute, lambda id: self.job(id, history=False), self.array_row)
         self._ended = EndedJobs(self._execute, lambda id: self.job(id, history=False))

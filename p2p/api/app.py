@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 
+from coordination.access.callers import CALLER
 from p2p.api import dashboard
 from p2p.api.routes import (
     admin,
@@ -55,9 +56,8 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 def build(context: Context) -> web.Application:
     settings = context.settings
-    token = settings.auth_token.get_secret_value() if settings.auth_token else None
     forwarder = Forwarder(context)
-    gate = Gate(token, host_names(settings.advertise) | {settings.host}, tls=settings.tls_ca is not None)
+    gate = Gate(context.token, host_names(settings.advertise) | {settings.host}, tls=settings.tls_ca is not None)
 
     @web.middleware
     async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -78,9 +78,9 @@ def build(context: Context) -> web.Application:
     async def _check_access(request: web.Request) -> None:
         """Runs `Gate.check`, and records the name of a node that has the wrong token."""
         try:
-            await gate.check(request)
+            CALLER.set(await gate.check(request))
         except Problem as problem:
-            wrong_token = problem.status == 401 and token is not None and request.path.startswith(PEER_PATHS)
+            wrong_token = problem.status == 401 and context.token.current and request.path.startswith(PEER_PATHS)
             if wrong_token and ASKER in request.headers:
                 context.cluster.refused.note(request.headers[ASKER], STRANGER)
             raise
@@ -94,6 +94,7 @@ def build(context: Context) -> web.Application:
     async def stop(app: web.Application) -> None:
         context.stopping.set()
         context.leader_events.wake()
+        context.access.wake()
         context.dispatcher.wake_parked()
 
     app.on_shutdown.insert(0, stop)

@@ -17,6 +17,7 @@ from coordination.queue.commands import LEVEL
 from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader
 from coordination.scheduling.planner import PlanPolicy
+from p2p.access.records import AccessRecords
 from p2p.cluster.cluster import Cluster, ClusterCallbacks
 from p2p.cluster.peer_client import PeerClient
 from p2p.cluster.releases import voters_below
@@ -38,7 +39,7 @@ async def open_queue(node: NodeParts) -> None:
     settings = node.settings
     kinds = Kinds.load(settings.jobs_file)
     node.tls = await asyncio.to_thread(_read_tls, settings)
-    node.peers = PeerClient(node.token, node.tls.client if node.tls else None, node=settings.node_id)
+    node.peers = PeerClient(node.token.current, node.tls.client if node.tls else None, node=settings.node_id)
     await node.peers.start()
     node.on_stop.append(node.peers.stop)
     node.journal, loaded, state = await asyncio.to_thread(
@@ -52,6 +53,10 @@ async def open_queue(node: NodeParts) -> None:
     node.on_stop.append(lambda: asyncio.to_thread(node.driver.stop))
     await _start_reader(node)
     node.dispatcher = _make_dispatcher(node, state, kinds)
+    node.access = AccessRecords(
+        settings.data_dir, node.dispatcher, node.leadership, node.peers, lambda: node.cluster.cluster or ""
+    )
+    await asyncio.to_thread(node.access.load)
     node.leadership_change = LeadershipChange(
         node.driver, node.dispatcher, node.leadership, node.alerts, node.notifier, node.clock.now_ms
     )

@@ -16,6 +16,7 @@ from p2p.alerting.detectors.no_leader import no_leader_text
 from p2p.alerting.detectors.odd_nodes import OddNodes
 from p2p.alerting.detectors.repair_lines import RepairLines
 from p2p.filestore.archive import Archive
+from p2p.loops.access_sync import AccessSyncLoop
 from p2p.loops.alert_watch import AlertWatchLoop
 from p2p.loops.archive import ArchiveLoop
 from p2p.loops.departure import DepartureLoop
@@ -45,6 +46,7 @@ def build(node: NodeParts) -> None:
     node.add_daemon(DaemonType.NODE_HISTORY, history)
     _add_alert_watch(node, repair)
     _add_file_loops(node)
+    node.add_daemon(DaemonType.ACCESS_SYNC, AccessSyncLoop(node.access, node.leadership, lambda: node.dispatcher.leads))
     node.departure = DepartureLoop(settings.node_id, info, node.cluster, node.leader_client(), node.files)
     node.add_daemon(DaemonType.DEPARTURE, node.departure)
     if settings.spot_notices.provider is not None:

@@ -58,7 +58,7 @@ async def open_files(node: NodeParts) -> None:
         settings.files,
         node=settings.node_id,
         here=f"[{host}]:{node.port}" if ":" in host else f"{host}:{node.port}",
-        token=node.token,
+        token=node.token.current,
         tls=node.tls.client if node.tls else None,
     )
     node.on_stop.append(node.files.stop)

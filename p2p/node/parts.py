@@ -19,6 +19,8 @@ from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.leader_events import LeaderEvents
 from coordination.leader.queue_stats import QueueStats
 from coordination.operations import Operations
+from p2p.access.cluster_token import ClusterToken
+from p2p.access.records import AccessRecords
 from p2p.alerting.delivery.notifier import AlertNotifier
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.leader_tracker import LeaderTracker
@@ -68,6 +70,7 @@ class NodeParts:
     driver: Driver
     read: AskReader
     dispatcher: Dispatcher
+    access: AccessRecords
     leadership_change: LeadershipChange
     files: NodeFiles  # host
     operations: Operations  # daemons
@@ -75,7 +78,7 @@ class NodeParts:
 
     def __init__(self, settings: Settings) -> None:
         self.settings, self.port = settings, settings.port
-        self.token = settings.auth_token.get_secret_value() if settings.auth_token else None
+        self.token = ClusterToken(settings.auth_token.get_secret_value() if settings.auth_token else None)
         self.on_stop: list[Callable[[], Any]] = []  # called in reverse order; each may return a coroutine
         self.shutdown = Shutdown(settings.work)
         self.rejection = ""  # why the cluster has rejected this node

@@ -47,6 +47,8 @@ async def serve_http(node: NodeParts, listener: socket.socket) -> None:
         peers=node.peers,
         cluster=node.cluster,
         files=node.files,
+        token=node.token,
+        access=node.access,
         read_index=lambda: _read_index(node),
         view=lambda: node.driver.view,
         applied_index=lambda: node.driver.applied_index,
@@ -115,4 +117,4 @@ def backend_for(node: NodeParts, loop: asyncio.AbstractEventLoop | None, operati
     if leader.node is None or leader.address is None or leader.node == node.settings.node_id:
         raise Refused(503, "no leader is known; nothing was done")
     url = f"{node.settings.scheme}://{leader.address}"
-    return live.HttpBackend(url, node.token, tls=node.tls.client if node.tls else None)
+    return live.HttpBackend(url, node.token.current, tls=node.tls.client if node.tls else None)

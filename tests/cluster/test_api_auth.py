@@ -19,6 +19,7 @@ import psutil
 import pytest
 from aiohttp import web
 
+from p2p.access.cluster_token import ClusterToken
 from p2p.api.server.errors import problem_of
 from p2p.api.server.security import Gate
 from p2p.api.server.socket_owner import socket_owner
@@ -90,7 +91,7 @@ def test_without_a_token_any_local_user_reads_and_only_the_owner_writes(idle_nod
 async def test_node_of_another_user_accepts_writes_from_that_user_and_root(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    gate = Gate(None, set())
+    gate = Gate(ClusterToken(None), set())
 
     async def handle(request: web.BaseRequest) -> web.StreamResponse:
         try:

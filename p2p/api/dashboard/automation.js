@@ -33,6 +33,7 @@ const DAEMONS = {
   departure: ["hands over the vote, jobs and files of a leaving node", false],
   file_alerts: ["raises alerts for too few replicas and a full file store", false],
   node_history: ["records this node's resource usage for an hour", false],
+  access_sync: ["copies users, tokens and quotas from the leader", false],
   tls_watch: ["loads renewed certificates", false],
   spot_notices: ["polls the cloud for a spot notice", false],
 };

@@ -97,6 +97,21 @@ async def alerts(request: web.Request) -> web.Response:
     return answer(request, news)
 
 
+@routes.get("/peer/access")
+async def access(request: web.Request) -> web.Response:
+    """Returns the leader's access records. If the caller has that ?version= already, waits up to ?wait= seconds for a
+    change, and returns an empty object if there is none."""
+    check_query(request, "version", "wait")
+    node_context = context(request)
+    version = request.query.get("version")
+    node_context.dispatcher.check_leads()
+    await node_context.access.refresh()
+    if version == node_context.access.copy.tag and not node_context.stopping.is_set():
+        await node_context.access.changed(query_int(request, "wait", least=0, most=60) or 0)
+    copy = node_context.access.copy
+    return answer(request, {} if version == copy.tag else copy._asdict())
+
+
 @routes.post("/peer/genesis")
 async def genesis(request: web.Request) -> web.Response:
     """Checks that this blank node sees the same members: ``{"members": [[node, disk]…]}``. Responds with ``{"why":

@@ -23,6 +23,8 @@ from coordination.leader.leader_events import LeaderEvents
 from coordination.operations import Operations
 from coordination.queue.keys import new_key
 from coordination.reads.reader import ENTRIES_READ
+from p2p.access.cluster_token import ClusterToken
+from p2p.access.records import AccessRecords
 from p2p.api.server.bodies import is_msgpack
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import CONSISTENCY, MIN_INDEX
@@ -69,6 +71,8 @@ class Context:
     peers: PeerClient
     cluster: Cluster
     files: NodeFiles
+    token: ClusterToken
+    access: AccessRecords
     read_index: Callable[[], Awaitable[int]]
     view: Callable[[], View]
     applied_index: Callable[[], int]

@@ -28,11 +28,13 @@ from multidict import CIMultiDict, CIMultiDictProxy
 from tenacity import AsyncRetrying, retry_if_exception_type, stop_before_delay, wait_random_exponential
 from yarl import URL
 
+from coordination.access.callers import CALLER
 from coordination.errors import CoordinationError
 from coordination.leader.proposals import REQUEST_NAME, RequestName
 from coordination.queue.keys import new_key
 from coordination.reads.reader import ENTRIES_READ
 from p2p import tls
+from p2p.api.server import caller_header
 from p2p.api.server.bodies import read_raw
 from p2p.api.server.context import MADE_KEY, Context
 from p2p.api.server.errors import Defect, Problem, problem_of
@@ -267,6 +269,7 @@ class Forwarder:
                 HOPS: str(forwarded.hops + 1),
                 DEADLINE: str(int(remaining * 1000)),
                 FORWARDED_BY: self._context.settings.node_id,
+                caller_header.HEADER: caller_header.encode(CALLER.get()),
             }
         )
         if forwarded.key is not None:

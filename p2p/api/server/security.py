@@ -13,7 +13,6 @@ Host (DNS rebinding), Origin or Sec-Fetch-Site is rejected: both attacks have ru
 from __future__ import annotations
 
 import asyncio
-import hmac
 import ipaddress
 import os
 import re
@@ -24,6 +23,10 @@ from urllib.parse import urlsplit
 
 from aiohttp import web
 
+from config import submitter
+from coordination.access.callers import Caller, Role, Via
+from p2p.access.cluster_token import ClusterToken
+from p2p.api.server import caller_header
 from p2p.api.server.errors import Problem
 from p2p.api.server.socket_owner import socket_owner
 
@@ -44,27 +47,29 @@ def is_private(path: str) -> bool:
 class Gate:
     """The access rules of one node. `names` are the host names that it accepts, in addition to IP addresses."""
 
-    def __init__(self, token: str | None, names: set[str], *, tls: bool = False) -> None:
+    def __init__(self, token: ClusterToken, names: set[str], *, tls: bool = False) -> None:
         self._tls = tls
-        self._token = token.encode() if token is not None else None
+        self._token = token
         self._names = {name.lower() for name in names} | {"localhost"}
         self._owners: weakref.WeakKeyDictionary[Any, int | None] = weakref.WeakKeyDictionary()
 
-    async def check(self, request: web.Request) -> None:
-        """Raises Problem (400, 401 or 403) if the request is not allowed."""
+    async def check(self, request: web.Request) -> Caller:
+        """Returns who makes the request. Raises Problem (400, 401 or 403) if the request is not allowed."""
         self._check_host(request)
         self._check_origin(request)
         if request.path in OPEN_PATHS or request.path.startswith(OPEN_FILES):
-            return
+            return Caller(None, Role.VIEWER, "anonymous")
         # Peer endpoints are closed to local users, and a node with the wrong token must be rejected even on the same
         # machine.
         if self._tls and request.path.startswith(PEER_PATHS):
             self._check_certificate(request)
         reading = request.method in SAFE_METHODS and not is_private(request.path)
-        if self._token is not None:
-            if not (reading and self._from_loopback(request) and not _came_through_proxy(request)):
-                self._check_token(request)
-        elif _came_through_proxy(request):
+        if self._token.current is not None:
+            if reading and self._from_loopback(request) and not _came_through_proxy(request):
+                return Caller(None, Role.VIEWER, "anonymous", request.remote or "")
+            self._check_token(request)
+            return _unrestricted(request, "cluster")
+        if _came_through_proxy(request):
             raise Problem(
                 401,
                 "this request came through a proxy, and without a token a node serves only local users; "
@@ -72,8 +77,9 @@ class Gate:
                 field="Authorization",
                 headers={"WWW-Authenticate": "Bearer"},
             )
-        elif not reading:
+        if not reading:
             await self._check_owner(request)
+        return _unrestricted(request, "local")
 
     def _check_host(self, request: web.Request) -> None:
         hosts = request.headers.getall("Host", [])
@@ -111,10 +117,8 @@ class Gate:
         return bool((mapped or address).is_loopback)
 
     def _check_token(self, request: web.Request) -> None:
-        assert self._token is not None
         scheme, _, given = request.headers.get("Authorization", "").partition(" ")
-        right = hmac.compare_digest(given.strip().encode("utf-8", "surrogateescape"), self._token)
-        if scheme.lower() != "bearer" or not right:
+        if scheme.lower() != "bearer" or not self._token.accepts(given.strip()):
             raise Problem(
                 401,
                 "this needs the cluster's token: Authorization: Bearer …",
@@ -143,6 +147,13 @@ class Gate:
                 field="Authorization",
                 headers={"WWW-Authenticate": "Bearer"},
             )
+
+
+def _unrestricted(request: web.Request, via: Via) -> Caller:
+    """The caller of a request that may do anything: the one that a node forwards it for, or else an admin."""
+    if (forwarded := request.headers.get(caller_header.HEADER)) is not None:
+        return caller_header.decode(forwarded)
+    return Caller(submitter.name_in(request.headers.get(submitter.HEADER)), Role.ADMIN, via, request.remote or "")
 
 
 def _came_through_proxy(request: web.Request) -> bool:

@@ -29,6 +29,7 @@ EVERY_COMMAND = [
     c.Wake(1, 10),
     c.Clear(1, 5, True, 10),
     c.Prune(1, ("failed",), 5, -1, 10),
+    c.ChangeAccess(1, (c.AccessChange("user", "ann", "{}", ""), c.AccessChange("user", "bob", "", None))),
     c.MarkJobs(1, ("a",), "pin"),
     c.ForgetWorkers(1, ("w",), "why"),
     c.ClaimGang(1, 7, (c.Place("w", '["GPU-1"]'), c.Place("v", None))),

@@ -34,6 +34,8 @@ from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader
 from coordination.unified_queue_populator import Populator
+from p2p.access.cluster_token import ClusterToken
+from p2p.access.records import AccessRecords
 from p2p.api import app as api
 from p2p.api.server.context import Context
 from p2p.api.server.listener import listen
@@ -198,6 +200,8 @@ class Box:
         )
         self.context = Context(
             files=self.files,
+            token=ClusterToken(token),
+            access=AccessRecords(folder, self.dispatcher, self.leadership, self.peers, lambda: "cluster"),
             settings=settings,
             operations=self.operations,
             dispatcher=self.dispatcher,

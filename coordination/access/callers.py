@@ -1,0 +1,37 @@
+"""The roles, and the identity on whose behalf a request is made."""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from enum import IntEnum
+from typing import Literal, NamedTuple
+
+# How a caller was authenticated: on a cluster without a token, by the cluster token, by a user's token, by a job's
+# credential, or not at all (a read from loopback).
+Via = Literal["local", "cluster", "token", "job", "anonymous"]
+
+
+class Role(IntEnum):
+    """Each role includes the ones before it."""
+
+    VIEWER = 1
+    MEMBER = 2
+    ADMIN = 3
+
+    @property
+    def label(self) -> str:
+        return self.name.lower()
+
+
+class Caller(NamedTuple):
+    """`name` is verified if `via` is ``token`` or ``job``, and is otherwise what the client reported, if anything.
+    `address` is the client's IP address as the first node saw it."""
+
+    name: str | None
+    role: Role
+    via: Via
+    address: str = ""
+
+
+NODE = Caller(None, Role.ADMIN, "local")  # the node's own loops, and the operators' API inside its process
+CALLER: ContextVar[Caller] = ContextVar("caller", default=NODE)

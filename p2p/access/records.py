@@ -1,0 +1,183 @@
+"""A node's copy of the access records (`coordination.queue.access_table`).
+
+Every node authenticates its own clients, including nodes without a copy of the queue and nodes that have lost the
+leader. Each therefore keeps the records in memory and in ``access.json``, and long-polls the leader for changes
+(`p2p.loops.access_sync`). The kinds in `LEADER_ONLY` are not copied.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from coordination.errors import Refused
+from coordination.jobs.names import shortened_list
+from coordination.leader.dispatcher import Dispatcher
+from coordination.queue import commands as c
+from coordination.reads.reader import QueueReader
+from p2p.access.private_file import write_private
+from p2p.cluster.leader_tracker import Deposed, LeaderTracker
+from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
+from p2p.tasks import wait_for_event
+
+log = logging.getLogger(__name__)
+
+LEADER_ONLY = frozenset({"secret", "secret_key", "invite"})
+REQUEST_SECONDS = 2.0
+UNREACHED = (PeerUnreachable, PeerRefused, Deposed)
+
+Record = Mapping[str, Any]
+ANYTHING: Final[Record] = {}  # as `Change.expected`: replace whatever is stored
+
+
+class Change(NamedTuple):
+    """Sets a record, or deletes it if `body` is None. It fails unless the stored record equals `expected`, where None
+    means that there is no such record."""
+
+    kind: str
+    name: str
+    body: Record | None
+    expected: Record | None = ANYTHING
+
+    def for_journal(self) -> c.AccessChange:
+        expected = None if self.expected is ANYTHING else _text(self.expected)
+        return c.AccessChange(self.kind, self.name, _text(self.body), expected)
+
+
+def _text(record: Record | None) -> str:
+    return "" if record is None else json.dumps(record, sort_keys=True, separators=(",", ":"))
+
+
+class Copy(NamedTuple):
+    """The records by kind and name, after `version` changes in that cluster."""
+
+    cluster: str
+    version: int
+    records: Mapping[str, Mapping[str, Record]]
+
+    @property
+    def tag(self) -> str:
+        """Identifies the content. A recovered or restored cluster has a new id, and perhaps a lower version."""
+        return f"{self.cluster}.{self.version}"
+
+
+class AccessRecords:
+    """Use it only on the event loop, except for `load`, `all` and `get`. `cluster` returns the id of the cluster."""
+
+    def __init__(
+        self,
+        folder: Path,
+        dispatcher: Dispatcher,
+        leadership: LeaderTracker,
+        peers: PeerClient,
+        cluster: Callable[[], str],
+    ) -> None:
+        self._file, self._cluster = folder / "access.json", cluster
+        self._dispatcher, self._leadership, self._peers = dispatcher, leadership, peers
+        self.copy = Copy("", 0, {})
+        self._subscribers: list[Callable[[], None]] = []
+        self._changed = asyncio.Event()
+        self._saving, self._refreshing = asyncio.Lock(), asyncio.Lock()
+        self._refreshes = 0  # the number that have begun
+
+    def load(self) -> None:
+        """Reads the copy of the previous run, if there is one. Blocks."""
+        try:
+            self.copy = Copy(**json.loads(self._file.read_bytes()))
+        except FileNotFoundError:
+            pass
+        except (OSError, ValueError, TypeError) as error:
+            log.warning("%s is unreadable (%s); users' tokens work once the leader responds", self._file, error)
+
+    def all(self, kind: str) -> Mapping[str, Record]:
+        return self.copy.records.get(kind, {})
+
+    def get(self, kind: str, name: str) -> Record | None:
+        return self.all(kind).get(name)
+
+    def subscribe(self, callback: Callable[[], None]) -> None:
+        """Calls `callback` after each change of the copy."""
+        self._subscribers.append(callback)
+
+    async def changed(self, seconds: float) -> None:
+        """Waits for the next change or `wake`, for at most `seconds`."""
+        await wait_for_event(self._changed, seconds)
+
+    def wake(self) -> None:
+        changed, self._changed = self._changed, asyncio.Event()
+        changed.set()
+
+    async def refresh(self) -> None:
+        """Brings the copy up to date if the leader responds in time. Concurrent calls share a request."""
+        begun = self._refreshes
+        async with self._refreshing:
+            if self._refreshes == begun:
+                self._refreshes += 1
+                with suppress(*UNREACHED):
+                    await self.sync()
+
+    async def sync(self, wait_seconds: int = 0) -> bool:
+        """Takes the leader's records, and returns whether there is a leader. A remote leader holds the request for
+        up to `wait_seconds` if nothing has changed. Raises UNREACHED."""
+        if self._dispatcher.leads:
+            if (found := await self._dispatcher.ask(self._read_if_changed)) is not None:
+                await self._take(found)
+            return True
+        if (address := self._leadership.leader.address) is None:
+            return False
+        path = f"/peer/access?version={self.copy.tag}&wait={wait_seconds}"
+        request = self._peers.call("GET", address, path, seconds=wait_seconds + REQUEST_SECONDS)
+        if answer := await self._leadership.unless_deposed(request):
+            await self._take(Copy(**answer))
+        return True
+
+    async def change(self, *changes: Change) -> None:
+        """On the leader: journals the changes as one entry. Raises Refused and OutcomeUnknown."""
+        dispatcher = self._dispatcher
+        if dispatcher.level() < c.TEAMS:
+            if older := dispatcher.voters_below(c.TEAMS):
+                raise Refused(
+                    409, f"upgrade every voter first; on an older release: {shortened_list(older)}"
+                )
+            raise Refused(503, "the release of some voter is not known yet; nothing was done")
+        await dispatcher.propose(c.ChangeAccess(dispatcher.now_ms(), tuple(one.for_journal() for one in changes)))
+        with suppress(*UNREACHED):  # leadership may have moved on
+            await self.sync()
+
+    async def stored(self, kind: str, name: str | None = None) -> dict[str, Record]:
+        """On the leader: the records of any kind, by name, or only the one called `name`. Raises Refused (503)."""
+        self._dispatcher.check_leads()
+        bodies = await self._dispatcher.ask(
+            lambda reader: reader.access.of_kind(kind) if name is None else {name: reader.access.body(kind, name)}
+        )
+        return {key: json.loads(body) for key, body in bodies.items() if body}
+
+    def _read_if_changed(self, reader: QueueReader) -> Copy | None:
+        version = reader.access.version()
+        if (self._cluster(), version) == (self.copy.cluster, self.copy.version):
+            return None
+        records = {
+            kind: {name: json.loads(body) for name, body in reader.access.of_kind(kind).items()}
+            for kind in reader.access.kinds(but=LEADER_ONLY)
+        }
+        return Copy(self._cluster(), version, records)
+
+    async def _take(self, found: Copy) -> None:
+        before = self.copy
+        if found.cluster == before.cluster and found.version <= before.version:
+            return  # a late response, or a deposed leader's
+        self.copy = found
+        self.wake()
+        for callback in self._subscribers:
+            callback()
+        if found.version or before.version:
+            async with self._saving:
+                try:
+                    await asyncio.to_thread(write_private, self._file, json.dumps(self.copy._asdict()).encode())
+                except OSError as error:
+                    log.warning("cannot write %s: %s", self._file, error.strerror)
