@@ -42,6 +42,7 @@ from coordination.unified_queue_populator import Populator
 DEFAULT_STUCK_SECONDS = 3600.0
 FAILURES_LOOKED_AT, SHAPES_LOOKED_AT, MOST_REASONS = 2_000, 10, 20
 FAILURES_NAMED = 200  # recent failures that are searched for the most common error
+USER_SCANS = 10
 SHARE_SECONDS = 0.5  # how long an alert command waits for the other voters to get the change
 # Environment variables whose values are masked, so that readers of the queue do not see credentials.
 _SECRET = re.compile(r"KEY|TOKEN|SECRET|PASSW|CREDENTIAL|AUTH", re.IGNORECASE)
@@ -326,10 +327,14 @@ class Operations:
             record["warnings"] += snapshot_warnings.of_array(self._dispatcher.leases, record["id"])
         return _hide_secrets(record)
 
-    async def ids(self, prefix: str, limit: int) -> dict[str, Any]:
+    async def ids(self, prefix: str, limit: int, user: str | None = None) -> dict[str, Any]:
         """``{"ids": [{id, name, kind, state}], "more"}``: the jobs and arrays with this id prefix, newest first."""
-        found, more = await self._dispatcher.ask(lambda reader: reader.ids(prefix, limit))
+        found, more = await self._dispatcher.ask(lambda reader: reader.ids(prefix, limit, user))
         return {"ids": found, "more": more}
+
+    async def owners(self, ids: Iterable[str]) -> dict[str, str | None]:
+        """See `QueueReader.owners`."""
+        return await self._dispatcher.ask(lambda reader: reader.owners(ids))
 
     async def jobs(
         self,
@@ -356,7 +361,7 @@ class Operations:
         **filters: Any,
     ) -> dict[str, Any]:
         """Like `jobs`, with the parameters of ``GET /jobs``."""
-        columns = {"state": "state", "kind": "kind", "group": "grp", "worker": "worker"}
+        columns = {"state": "state", "kind": "kind", "group": "grp", "worker": "worker", "user": "user"}
         for name in filters:
             if name not in columns:
                 raise InvalidInput(name, f"there is no such filter; known filters: {', '.join(columns)}, array, q")
@@ -384,15 +389,24 @@ class Operations:
 
     async def job_list(self, filters: dict[str, str], limit: int, after: Place = FIRST) -> dict[str, Any]:
         """A page of `coordination.reads.job_list`: ``{"jobs", "cursor"}``. An array with no running member includes the
-        reason why its next member is pending."""
+        reason why its next member is pending. One user's jobs may lie behind large sweeps of others, so a page of them
+        takes up to USER_SCANS scans, between which other queries run."""
+        found: list[dict[str, Any]] = []
 
         def read(reader: QueueReader) -> tuple[list[dict[str, Any]], Place | None, dict[str, dict[str, Any]]]:
-            found, next_ = reader.list.page(filters, limit, after)
-            still = [row["id"] for row in found if "counts" in row and not _has_in_progress(row)]
-            heads = {id: head for id in still if (head := reader.next_member(id)) is not None}
-            return found, next_, heads
+            rows, next_ = reader.list.page(filters, limit - len(found), after)
+            still = [row["id"] for row in rows if "counts" in row and not _has_in_progress(row)]
+            return rows, next_, {id: head for id in still if (head := reader.next_member(id)) is not None}
 
-        found, next_, heads = await self._dispatcher.ask(read)
+        heads: dict[str, dict[str, Any]] = {}
+        for _ in range(USER_SCANS if "user" in filters else 1):
+            rows, next_, their_heads = await self._dispatcher.ask(read)
+            listed = {row["id"] for row in found}  # a job may have changed its state between two scans
+            found += [row for row in rows if row["id"] not in listed]
+            heads |= their_heads
+            if next_ is None or len(found) == limit:
+                break
+            after = next_
         await self._annotate_all([row for row in found if "counts" not in row] + list(heads.values()))
         for row in found:
             if "counts" in row:
@@ -477,15 +491,17 @@ class Operations:
         error: Any = None,
         max_age_hours: Any = 24 * 365,
         limit: Any = 1_000_000,
+        user: Any = None,
     ) -> dict[str, Any]:
         """Requeues failed jobs with a fresh set of attempts, newest first. They can be filtered by kind, group, array,
-        or by having the same error as `error`. Returns ``{"retried": n}``."""
+        user, or by having the same error as `error`. Returns ``{"retried": n}``."""
         hours = check_number("max_age_hours", max_age_hours, most=1e6)
         retried = await self._dispatcher.retry_failed(
             kind=self._dispatcher.kinds.canonical(check_text("kind", kind)) if kind is not None else None,
             group=check_text("group", group) if group is not None else None,
             array=check_text("array", array) if array is not None else None,
             error=check_text("error", error) if error is not None else None,
+            user=check_text("user", user) if user is not None else None,
             max_age_ms=int(hours * 3_600_000),
             limit=int(check_number("limit", limit, least=1, most=1e6)),
         )

@@ -71,9 +71,17 @@ class WorkQueue:
         array: str | None = None,
         max_age_hours: float | None = None,
         limit: int | None = None,
+        user: str | None = None,
     ) -> Count:
         """Requeues failed jobs with a fresh set of attempts, newest first, and returns their number."""
-        filters = {"kind": kind, "group": group, "array": array, "max_age_hours": max_age_hours, "limit": limit}
+        filters = {
+            "kind": kind,
+            "group": group,
+            "array": array,
+            "user": user,
+            "max_age_hours": max_age_hours,
+            "limit": limit,
+        }
         given = {name: value for name, value in filters.items() if value is not None}
         return Count(self._call("retry_failed", **given)["retried"])
 
@@ -103,7 +111,7 @@ class WorkQueue:
 
     def list_jobs(self, limit: int | None = None, **filters: str) -> list[Answer]:
         """The jobs, the newest first; at most `limit`, or all. The filters are parameters of ``GET /jobs``: `state`,
-        `kind`, `group`, `worker`, `array`, `q`."""
+        `kind`, `group`, `worker`, `user`, `array`, `q`."""
         found: list[Answer] = []
         cursor: dict[str, str] = {}
         while limit is None or len(found) < limit:

@@ -90,6 +90,7 @@ class OperatorOrders:
         max_age_ms: int,
         limit: int,
         error: str | None = None,
+        user: str | None = None,
     ) -> int:
         """Retries the jobs that failed within `max_age_ms`, newest first and in slices, and returns their number. Jobs
         with a broken dependency or a taken unique key are skipped."""
@@ -101,7 +102,14 @@ class OperatorOrders:
 
             def read(reader: QueueReader, until: tuple[int, int] = until) -> Any:
                 return reader.failed(
-                    kind=kind, group=group, array=array, since_ms=since, until=until, limit=RETRY_SLICE, error=error
+                    kind=kind,
+                    group=group,
+                    array=array,
+                    since_ms=since,
+                    until=until,
+                    limit=RETRY_SLICE,
+                    error=error,
+                    user=user,
                 )
 
             ids, cursor = await self._dispatcher.ask(read)

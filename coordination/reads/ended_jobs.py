@@ -16,6 +16,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from heapq import merge
 from typing import Any, NamedTuple
 
+from coordination.reads.owners import condition
+
 STATES = ("completed", "failed", "cancelled")
 SCAN_LIMIT = 20_000  # jobs examined per page
 PAGE_BYTES = 2 << 20  # of specs and results per page
@@ -59,9 +61,9 @@ class EndedJobs:
         filters: Mapping[str, str] | None = None,
         spans: Sequence[tuple[int, int]] | None = None,
     ) -> tuple[list[Record], Mark]:
-        """Up to `limit` records, and the next mark. `filters` maps kind, grp, state or worker to a value. `spans` are
-        sorted (first, last) ranges of job numbers. A page examines at most SCAN_LIMIT jobs, so it may be empty although
-        the mark has advanced."""
+        """Up to `limit` records, and the next mark. `filters` maps kind, grp, state, worker or user to a value. `spans`
+        are sorted (first, last) ranges of job numbers. A page examines at most SCAN_LIMIT jobs, so it may be empty
+        although the mark has advanced."""
         filters = filters or {}
         states = [state for state in STATES if filters.get("state") in (None, state)]
         found: list[Record] = []
@@ -92,8 +94,7 @@ class EndedJobs:
         self, after: Mark, states: Sequence[str], filters: Mapping[str, str]
     ) -> Iterator[tuple[int, int, str, int, int]]:
         """Yields (finish time, number, id, whether it passes the filters, size) for the jobs after the mark."""
-        fits = " AND ".join(f"{name} = :{name}" for name in ("kind", "grp", "worker") if name in filters) or "1"
-        # The names come from this file, never from the caller.
+        fits = condition(filters)
         scan = (
             f"SELECT finished_ms, seq, id, {fits}, length(spec) + coalesce(length(result), 0) "  # noqa: S608
             "FROM jobs INDEXED BY jobs_done WHERE state = :ended AND state IN ('completed', 'failed', 'cancelled') "

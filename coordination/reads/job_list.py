@@ -14,6 +14,7 @@ from operator import itemgetter
 from typing import Any, NamedTuple
 
 from coordination.queue.arrays import STATES, standing
+from coordination.reads.owners import condition, owners
 
 OVER, WAITS, RUNS = range(3)  # the parts, from the last to the first
 STATES_OF = {RUNS: ("running", "claimed"), WAITS: ("pending", "waiting"), OVER: ("completed", "failed", "cancelled")}
@@ -72,7 +73,7 @@ class JobList:
 
     def page(self, filters: Mapping[str, str], limit: int, after: Place = FIRST) -> tuple[list[Record], Place | None]:
         """Up to `limit` records of jobs and arrays, and the cursor of the next page, or None at the end. `filters` maps
-        state, kind or grp to a value. An array matches the state of any of its members. A page examines at most
+        state, kind, grp or user to a value. An array matches the state of any of its members. A page examines at most
         SCAN_LIMIT jobs per state, so it may be short or empty and still have a cursor."""
         found: list[Record] = []
         size, last = 0, after
@@ -104,15 +105,18 @@ class JobList:
                 continue
             begin = after if part == after.part else Place(part, LAST, LAST)
             rows = [self._singles(state, begin, filters, arrays) for state in states]
-            yield from merge(_chosen(arrays, begin, filters), *rows, key=itemgetter(0), reverse=True)
+            chosen = (row for row in _chosen(arrays, begin, filters) if self._is_owned(row[1], filters.get("user")))
+            yield from merge(chosen, *rows, key=itemgetter(0), reverse=True)
+
+    def _is_owned(self, array: str, user: str | None) -> bool:
+        return user is None or owners(self._execute, [array])[array] == user
 
     def _singles(
         self, state: str, after: Place, filters: Mapping[str, str], arrays: list[_Array]
     ) -> Iterator[tuple[Place, str | None]]:
         """The jobs in one state that are not array members."""
-        fits = " AND ".join(f"{name} = :{name}" for name in ("kind", "grp") if name in filters) or "1"
+        fits = condition(filters)
         over = after.part == OVER
-        # The names come from this file, never from the caller.
         scan = (
             f"SELECT finished_ms, seq, {fits} FROM jobs INDEXED BY jobs_done WHERE state = :state "  # noqa: S608
             "AND state IN ('completed', 'failed', 'cancelled') AND finished_ms <= :at_ms "
@@ -155,7 +159,7 @@ class JobList:
         return found
 
 
-def _chosen(arrays: list[_Array], after: Place, filters: Mapping[str, str]) -> list[tuple[Place, str | None]]:
+def _chosen(arrays: list[_Array], after: Place, filters: Mapping[str, str]) -> list[tuple[Place, str]]:
     """The arrays in one part of the list that pass the filters, in order."""
     wanted = filters.get("state")
     places = []

@@ -34,6 +34,7 @@ from coordination.reads.error_groups import FailedJob, error_key
 from coordination.reads.failed_attempts import FailedAttempt, failed_attempts
 from coordination.reads.files import FileReads
 from coordination.reads.job_list import JobList
+from coordination.reads.owners import condition, owners
 from coordination.reads.tries import CompletedJob, HistoryStep, TriedJob
 
 MAX_PAGE = 1_000
@@ -329,19 +330,29 @@ class QueueReader:
         found = self._db.executemany(self._q["state_of"], [(id,) for id in ids])
         return {cast(str, id): cast(str, state) for id, state in found}
 
+    def owners(self, ids: Iterable[str]) -> dict[str, str | None]:
+        """The `user` of each of these jobs and arrays that exists, or None if it has none. An array member that has not
+        been created yet has the owner of its array."""
+        return owners(self._execute, ids)
+
     def holders(self, keys: Iterable[str]) -> dict[str, str]:
         """The unfinished jobs and arrays that have these unique keys, by key."""
         found = self._db.executemany(self._q["unfinished_by_key"], [(key,) for key in keys])
         return {cast(str, key): cast(str, id) for id, key in found}
 
-    def ids(self, prefix: str, limit: int) -> tuple[list[dict[str, Any]], bool]:
+    def ids(self, prefix: str, limit: int, user: str | None = None) -> tuple[list[dict[str, Any]], bool]:
         """``[{id, name, kind, state}]`` for the jobs and arrays with this id prefix, newest first, and whether there
-        are more. An array's members are skipped."""
+        are more. An array's members are skipped. With `user`, the search for that user's jobs stops after
+        SEARCH_SECONDS, and then reports that there may be more."""
         found: list[dict[str, Any]] = []
+        until = time.monotonic() + SEARCH_SECONDS
         with self._db:
             at = self._id_before(prefix + _BEHIND_ALL)
             while at is not None and at.startswith(prefix) and len(found) < limit:
-                record = self.array(at) or self.job(at, history=False)
+                if user is not None and time.monotonic() >= until:
+                    break
+                wanted = user is None or self.owners([at]).get(at) == user
+                record = self.array(at) or self.job(at, history=False) if wanted else None
                 if record is not None:
                     found.append({name: record[name] for name in ("id", "name", "kind", "state")})
                 at = self._id_before(at)
@@ -363,15 +374,12 @@ class QueueReader:
     ) -> tuple[list[dict[str, Any]], int | None]:
         """A page of jobs, newest first, and the cursor of the next page (None at the end).
 
-        `filters` maps state, kind, grp or worker to a value. `array` selects the members of an array, and `text` the
-        jobs that contain it (`says`). A page is limited by SCAN_LIMIT, SEARCH_SECONDS and PAGE_BYTES, so it may be
+        `filters` maps state, kind, grp, worker or user to a value. `array` selects the members of an array, and `text`
+        the jobs that contain it (`says`). A page is limited by SCAN_LIMIT, SEARCH_SECONDS and PAGE_BYTES, so it may be
         short or empty and still have a cursor.
         """
-        columns = ("state", "kind", "grp", "worker")
-        assert all(name in columns for name in filters)
         indexed = "state = :state AND " if "state" in filters else ""
-        rest = " AND ".join([*(f"{name} = :{name}" for name in filters if name != "state"), _FILTER if text else "1"])
-        # The column names come from the tuple above, never from the caller.
+        rest = f"{condition(filters)} AND {_FILTER if text else 1}"
         scan = (
             f"SELECT seq, id, ({rest}) AS hit, length(spec) + coalesce(length(result), 0) FROM jobs "  # noqa: S608
             f"WHERE {indexed} seq < :before AND seq > :after "
@@ -464,6 +472,7 @@ class QueueReader:
         until: tuple[int, int],
         limit: int,
         error: str | None = None,
+        user: str | None = None,
     ) -> tuple[list[str], tuple[int, int] | None]:
         """The ids of failed jobs, newest first, and the next cursor (None at the end). `until` is the exclusive (finish
         time, number) cursor. Each call examines `limit` rows. `error` selects jobs with the same
@@ -479,6 +488,8 @@ class QueueReader:
             and first < seq < last_of
             and (wanted is None or error_key(job_error) == wanted)
         ]
+        if user is not None:
+            ids = [id for id, owner in self.owners(ids).items() if owner == user]
         return ids, (rows[-1][3], rows[-1][4]) if len(rows) == limit else None
 
     def _members(self, array: str) -> tuple[int, int]:

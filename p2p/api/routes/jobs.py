@@ -59,6 +59,7 @@ STATE = string("state", "only jobs in this state", tuple(JobState))
 KIND = string("kind", "only jobs of this kind, given by name or alias", more={"x-kind": True})
 GROUP = string("group", "only jobs of this group")
 WORKER = string("worker", "only jobs whose current or last node is this one")
+OWNER = string("user", "only jobs of this user")
 ARRAY = string("array", "only the members of this array")
 CONTAINS = string(
     "q",
@@ -76,7 +77,7 @@ PREFIX = string("prefix", "id prefix; by default every id matches", more={"maxLe
 ID_LIMIT = integer("limit", "maximum number of ids", least=1, most=100, default=10)
 CURSOR = integer("cursor", "the `cursor` of the previous page", least=0, most=1 << 60)
 PLACE = string("cursor", "the `cursor` of the previous page", more={"pattern": CURSOR_PATTERN})
-FILTERS = {"state": STATE, "kind": KIND, "grp": GROUP, "worker": WORKER}  # by column
+FILTERS = {"state": STATE, "kind": KIND, "grp": GROUP, "worker": WORKER, "user": OWNER}  # by column
 
 
 class Reason(StrictModel):
@@ -187,7 +188,7 @@ def _filters(request: web.Request) -> dict[str, str]:
 @operation(
     "listJobs",
     fresh(JobPage),
-    query=(STATE, KIND, GROUP, WORKER, ARRAY, CONTAINS, LIMIT, CURSOR, ENDED_AFTER, JOBS, WAIT, *FRESHNESS),
+    query=(STATE, KIND, GROUP, WORKER, OWNER, ARRAY, CONTAINS, LIMIT, CURSOR, ENDED_AFTER, JOBS, WAIT, *FRESHNESS),
     problems=(404, 429),
     beyond={
         "q": "it has printable characters only",
@@ -260,7 +261,7 @@ def _ids(text: str | None) -> list[str] | None:
 @operation(
     "listForPeople",
     fresh(JobList),
-    query=(STATE, KIND, GROUP, LIMIT, PLACE, *FRESHNESS),
+    query=(STATE, KIND, GROUP, OWNER, LIMIT, PLACE, *FRESHNESS),
     links=(Link(to="listForPeople", parameters={"cursor": "$response.body#/cursor"}),),
 )
 async def people_list(request: web.Request) -> web.Response:
@@ -280,7 +281,7 @@ async def people_list(request: web.Request) -> web.Response:
 @operation(
     "listJobIds",
     fresh(KnownIds),
-    query=(PREFIX, ID_LIMIT, *FRESHNESS),
+    query=(PREFIX, OWNER, ID_LIMIT, *FRESHNESS),
     beyond={"prefix": "it has printable characters only"},
 )
 async def ids(request: web.Request) -> web.Response:
@@ -289,7 +290,7 @@ async def ids(request: web.Request) -> web.Response:
     prefix = PREFIX.of(request) or ""
     if prefix:
         check_text("prefix", prefix, most=MAX_TEXT)
-    found = await context(request).operations.ids(prefix, ID_LIMIT.of(request))
+    found = await context(request).operations.ids(prefix, ID_LIMIT.of(request), OWNER.of(request))
     return answer(request, {**found, "as_of": as_of}, as_of=as_of)
 
 

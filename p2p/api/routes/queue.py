@@ -7,6 +7,7 @@ from urllib.parse import urlencode
 from aiohttp import web
 from pydantic import Field
 
+from config.submitter import MAX_CHARS
 from coordination.daemon_types import DaemonType
 from coordination.health import from_a_copy
 from coordination.jobs.job import KindName, Number, ShortWord, StrictModel, Text, Whole
@@ -36,7 +37,7 @@ routes = web.RouteTableDef()
 OF_NODE = string("node", "the target node; by default this node")
 DAEMON = {"type": ("name of the daemon", {"type": "string", "enum": [str(type) for type in DaemonType]})}
 LAST_MINUTES = integer("minutes", "length of the period, in minutes before now", least=1, most=MINUTES, default=60)
-PRINTED = dict.fromkeys(("kind", "group", "array", "error"), "it has printable characters only")
+PRINTED = dict.fromkeys(("kind", "group", "array", "error", "user"), "it has printable characters only")
 THRESHOLD = number(
     "threshold_seconds", "only jobs in progress for at least this long; by default those that `stalled` counts"
 )
@@ -64,6 +65,7 @@ class RetryBody(StrictModel):
     kind: KindName | None = Field(None, description="jobs of this kind")
     group: ShortWord | None = Field(None, description="jobs of this group")
     array: Text | None = Field(None, min_length=1, max_length=64, description="members of this array")
+    user: Text | None = Field(None, min_length=1, max_length=MAX_CHARS, description="jobs of this user")
     error: Text | None = Field(
         None, min_length=1, max_length=500, description="jobs with this error, as `/work_queue/reasons` shows it"
     )

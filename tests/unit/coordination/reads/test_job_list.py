@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from coordination.reads import job_list
+from coordination.reads.ended_jobs import Mark
 from coordination.reads.job_list import FIRST, place_of
 from coordination.reads.reader import QueueReader
 from tests.unit.coordination.drive import MINUTE, Queue, new_job
@@ -125,3 +126,22 @@ def test_remaining_time_of_an_array_is_estimated_from_its_members(queue: Queue, 
 def test_invalid_cursor_is_rejected(cursor: str) -> None:
     with pytest.raises(ValueError, match="cursor"):
         place_of(cursor)
+
+
+def test_jobs_and_arrays_are_selected_by_their_owner(queue: Queue, look: Look, tmp_path: Path) -> None:
+    ann, bob = b'{"command":["true"],"user":"ann"}', b'{"command":["true"],"params":{"user":"ann"},"user":"bob"}'
+    queue.submit(new_job("a", spec=ann), new_job("b", spec=bob), new_job("unowned"))
+    queue.submit(new_job("as", spec=ann, array="1-9%1"), new_job("bs", spec=bob, array="1-2"))
+    run(queue, "a", "b", ok=False)
+    assert look(1, user="ann") == ["as", "a"]
+    assert look(user="an") == []
+    reader = QueueReader(str(tmp_path / "state.db"))
+    assert reader.owners(["b", "unowned", "as", "as.1", "as.9", "unknown"]) == {
+        "b": "bob", "unowned": None, "as": "ann", "as.1": "ann", "as.9": "ann",
+    }  # fmt: skip
+    assert [job["id"] for job in reader.jobs(filters={"user": "ann"}, limit=9, before=None)[0]] == ["as.1", "a"]
+    assert [job["id"] for job in reader.ended(Mark(), 9, filters={"user": "bob"})[0]] == ["b"]
+    assert [job["id"] for job in reader.ids("", 9, "bob")[0]] == ["bs", "b"]
+    failed, _ = reader.failed(kind=None, group=None, array=None, since_ms=0, until=(1 << 60, 0), limit=9, user="ann")
+    assert failed == ["a"]
+    reader.close()

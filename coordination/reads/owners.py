@@ -1,0 +1,42 @@
+"""The owners of jobs and arrays. The owner is the `user` of the spec, which is also where earlier releases stored it.
+
+There is no index, because it would slow down every submission. A filter costs about a microsecond per job.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any
+
+import msgpack
+
+from coordination.queue.commands import NewJob
+
+USER = "json_extract(CAST(spec AS TEXT), '$.user')"  # of a row of ``jobs``
+_COLUMNS = {"state": "state", "kind": "kind", "grp": "grp", "worker": "worker", "user": USER}
+_OF_JOB = f"SELECT {USER} FROM jobs WHERE id = ?"  # noqa: S608 - a constant
+
+Execute = Callable[[str, Any], Any]
+
+
+def condition(filters: Mapping[str, str]) -> str:
+    """The SQL condition on ``jobs`` for the filters other than `state`, with parameters of the same names."""
+    return " AND ".join(f"{_COLUMNS[name]} IS :{name}" for name in filters if name != "state") or "1"
+
+
+def owner_of_template(template: bytes) -> str | None:
+    """The owner of an array, from its column ``template``."""
+    user: str | None = json.loads(NewJob(*msgpack.unpackb(template, use_list=False)).spec).get("user")
+    return user
+
+
+def owners(execute: Execute, ids: Iterable[str]) -> dict[str, str | None]:
+    """See `QueueReader.owners`."""
+    found: dict[str, str | None] = {}
+    for id in ids:
+        if rows := execute(_OF_JOB, (id,)).fetchall():
+            found[id] = rows[0][0]
+        elif rows := execute("SELECT template FROM arrays WHERE id = ?", (id.partition(".")[0],)).fetchall():
+            found[id] = owner_of_template(rows[0][0])
+    return found
