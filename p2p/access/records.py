@@ -141,9 +141,7 @@ class AccessRecords:
         dispatcher = self._dispatcher
         if dispatcher.level() < c.TEAMS:
             if older := dispatcher.voters_below(c.TEAMS):
-                raise Refused(
-                    409, f"upgrade every voter first; on an older release: {shortened_list(older)}"
-                )
+                raise Refused(409, f"upgrade every voter first; on an older release: {shortened_list(older)}")
             raise Refused(503, "the release of some voter is not known yet; nothing was done")
         await dispatcher.propose(c.ChangeAccess(dispatcher.now_ms(), tuple(one.for_journal() for one in changes)))
         with suppress(*UNREACHED):  # leadership may have moved on
