@@ -358,6 +358,7 @@ class Settings(Section):
     resources: OwnPath | None = Field(None, description="YAML file that overrides the detected resources")
     worker: bool = Field(True, description="whether this node runs jobs")
     auth_token: SecretStr | None = Field(None, repr=False)
+    local_reads: bool = Field(True, description="whether GETs from loopback may read jobs and logs without a token")
     tls_cert: OwnPath | None = Field(None, description="this node's certificate, with the chain up to the CA (PEM)")
     tls_key: OwnPath | None = Field(None, description="private key of `tls_cert` (PEM), with mode 600")
     tls_ca: OwnPath | None = Field(None, description="certificate of a CA that signs only this cluster's nodes (PEM)")

@@ -7,7 +7,9 @@ a node's certificate.
 
 from __future__ import annotations
 
+import hashlib
 import os
+import re
 import ssl
 from collections.abc import Iterable
 from pathlib import Path
@@ -99,6 +101,12 @@ class Tls:
             ) from None
         server.verify_mode = ssl.CERT_OPTIONAL  # clients have no certificate
         return server, client, float(ssl.cert_time_to_seconds(str(certificate["notAfter"])))
+
+
+def fingerprint(ca: Path) -> str:
+    """``sha256:`` and the digest of the first certificate in a PEM file, in its DER form. Blocks."""
+    first = re.findall(f"{ssl.PEM_HEADER}.+?{ssl.PEM_FOOTER}", ca.read_text(errors="replace"), re.DOTALL)[0]
+    return f"sha256:{hashlib.sha256(ssl.PEM_cert_to_DER_cert(first)).hexdigest()}"
 
 
 def describe_error(error: BaseException) -> str:

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 
 from aiohttp import web
 
-from coordination.access.callers import CALLER
+from coordination.access.callers import CALLER, Caller
 from p2p.api import dashboard
 from p2p.api.routes import (
     admin,
@@ -37,6 +37,7 @@ from p2p.api.routes import (
     schedules,
     stacks,
     trees,
+    users,
     worker,
 )
 from p2p.api.server import held_open
@@ -44,6 +45,7 @@ from p2p.api.server.bodies import JSON_TYPE, MAX_REQUEST_BYTES, check_content_ty
 from p2p.api.server.context import CONTEXT, Context
 from p2p.api.server.errors import Problem, problem_of
 from p2p.api.server.forward import Forwarder
+from p2p.api.server.permissions import Permission, role_for
 from p2p.api.server.relay import DIRECT
 from p2p.api.server.security import PEER_PATHS, SAFE_METHODS, Gate, host_names
 from p2p.api.server.traffic import counting
@@ -57,28 +59,31 @@ Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 def build(context: Context) -> web.Application:
     settings = context.settings
     forwarder = Forwarder(context)
-    gate = Gate(context.token, host_names(settings.advertise) | {settings.host}, tls=settings.tls_ca is not None)
+    names = host_names(settings.advertise) | {settings.host}
+    gate = Gate(context.token, context.access, names, tls=settings.tls_ca is not None, local_reads=settings.local_reads)
 
     @web.middleware
     async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
         try:
             if request.version < (1, 0):
                 raise Problem(400, "the request line must end with HTTP/1.1", field="(request)")
-            await _check_access(request)
+            needed = role_for(request)
+            CALLER.set(caller := await _check_access(request, needed))
             if ASKER in request.headers:
                 context.cluster.clocks.note(request.headers, context.cluster.knows)
             if request.method not in SAFE_METHODS and not _is_not_allowed(request):
                 check_content_type(request)
-            return _announced(request, await _compressed(request, await forwarder.answer(request, handler)))
+            with gate.while_allowed(request, caller, needed):
+                return _announced(request, await _compressed(request, await forwarder.answer(request, handler)))
         except ConnectionResetError:
             raise  # the client has disconnected
         except Exception as error:
             return _announced(request, problem_of(error).response())
 
-    async def _check_access(request: web.Request) -> None:
+    async def _check_access(request: web.Request, needed: Permission) -> Caller:
         """Runs `Gate.check`, and records the name of a node that has the wrong token."""
         try:
-            CALLER.set(await gate.check(request))
+            return await gate.check(request, needed)
         except Problem as problem:
             wrong_token = problem.status == 401 and context.token.current and request.path.startswith(PEER_PATHS)
             if wrong_token and ASKER in request.headers:
@@ -89,6 +94,7 @@ def build(context: Context) -> web.Application:
     app[CONTEXT] = context
     events.prepare(app, context)
     held_open.prepare(app, context)
+    users.prepare(app, context)
     dashboard.assets()
 
     async def stop(app: web.Application) -> None:
@@ -132,7 +138,7 @@ def routes() -> list[web.RouteDef]:
         node, history, gpus, gpu_times, events, jobs, curves, reports, logs, processes, ports, stacks, outputs, files,
         retention,
         worker, queue, alerts, schedules, admin, backup, disk, description, trees, downloads, peer,
-        job_space, dashboard,
+        job_space, users, dashboard,
     )  # fmt: skip
     return [route for part in parts for route in part.routes if isinstance(route, web.RouteDef)]
 

@@ -88,6 +88,10 @@ COMMANDS: dict[str, Place] = {
     "uncordon": Place(module=_NODES, panel=NODES, help="Let a node accept jobs again after `cordon`."),
     "daemons": Place(module=_DAEMONS, panel=NODES, help="List and control a node's background loops.", whole=True),
     "clear-inactive-workers": Place(module=_QUEUE, panel=NODES, help="Remove inactive workers and requeue their jobs."),
+    "users": Place(
+        module="p2p.cli.commands.users", panel=CLUSTER, help="Manage users, their roles and their tokens.", whole=True
+    ),
+    "whoami": Place(module="p2p.cli.commands.whoami", panel=CLUSTER, help="Show your user name and role."),
     "leader": Place(module=_STATUS, panel=CLUSTER, help="Show the current leader and its term."),
     "transfer": Place(module=_STATUS, panel=CLUSTER, help="Make another node the leader."),
     "voters": Place(

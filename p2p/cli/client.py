@@ -29,15 +29,19 @@ _LISTINGS = {
     "/nodes": "nodes",
     "/schedules": "schedules list",
     "/daemons": "daemons",
+    "/users": "users",
 }
 _FULL = "wait a moment and try again; p2pctl stats shows how full the queue is"
 _HINTS = {
-    401: "name the file with the cluster's token: --token-file, or RINGRIFT_CLUSTER_AUTH_TOKEN_FILE; without one, run "
-    "this as the node's own user",
-    403: "use the node's address, or a name it knows, in --url",
+    401: "run the `p2pctl login` line from your admin, or name a token's file with --token-file or "
+    "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE; if the cluster has no token, run this as the node's own user",
     429: _FULL,
     503: "check the nodes with p2pctl status; if there is no leader, follow docs/runbooks/P2P_LEADER_FAILOVER.md",
     507: _FULL,
+}
+_FORBIDDEN = {  # by the field that a 403 names
+    "Host": "use the node's address, or a name it knows, in --url",
+    "Authorization": "p2pctl whoami shows your role; an admin can change it with p2pctl users set",
 }
 _NO_NODE = (
     "set --url or P2P_URL to another node; `p2pctl fleet tunnel` finds a live one. To start a node here, run "
@@ -192,6 +196,8 @@ def cli_error(error: CoordinationError, path: str = "") -> CliError:
         case Refused(status=404):
             listing = next((name for start, name in _LISTINGS.items() if path.startswith(start)), "status")
             return Failed(error.detail, f"list them with p2pctl {listing}", status=404, field=error.field)
+        case Refused(status=403):
+            return Failed(error.detail, _FORBIDDEN.get(error.field, ""), status=403, field=error.field)
         case Refused() | InvalidInput():
             return Failed(error.detail, _HINTS.get(error.status, ""), status=error.status, field=error.field)
     return CliError(str(error))
@@ -201,4 +207,8 @@ def _where_to_look(path: str) -> str:
     """The commands that show whether a write took effect."""
     if path.startswith(("/admin/", "/peer/")):
         return "p2pctl voters list, p2pctl leader"
-    return f"p2pctl {path.split('/')[1]}" if path.startswith(("/nodes", "/files")) else "p2pctl jobs, p2pctl stats"
+    return (
+        f"p2pctl {path.split('/')[1]}"
+        if path.startswith(("/nodes", "/files", "/users"))
+        else "p2pctl jobs, p2pctl stats"
+    )

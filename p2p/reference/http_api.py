@@ -8,7 +8,8 @@ from typing import Any
 
 from p2p.api.app import routes
 from p2p.api.server.openapi import AUTH, INFO, PROBLEMS, describe
-from p2p.api.server.security import OPEN_FILES, OPEN_PATHS, SAFE_METHODS
+from p2p.api.server.permissions import OPEN
+from p2p.api.server.security import SAFE_METHODS
 from p2p.reference.fields import plain, rows_of, table, type_of
 
 HEAD = """# HTTP API
@@ -65,11 +66,12 @@ def _overview(tags: list[dict[str, Any]], paths: list[Path]) -> list[str]:
     """Returns the table of all endpoints, by tag."""
     rows = []
     for tag in tags:
-        rows.append([f"**[{_title(tag)}](#{_slug(_title(tag))})**", ""])
+        rows.append([f"**[{_title(tag)}](#{_slug(_title(tag))})**", "", ""])
         for method, path, operation in paths:
             if operation["tags"] == [tag["name"]]:
-                rows.append([f"[{method} {path}](#{_slug(f'{method} {path}')})", operation["summary"]])
-    return table(("path", "purpose"), rows)
+                link = f"[{method} {path}](#{_slug(f'{method} {path}')})"
+                rows.append([link, operation["x-role"], operation["summary"]])
+    return table(("path", "role", "purpose"), rows)
 
 
 def _slug(heading: str) -> str:
@@ -81,8 +83,8 @@ def _slug(heading: str) -> str:
 def _common_errors(paths: list[Path]) -> dict[bool, set[str]]:
     """Returns the error statuses common to all reads (True) and to all writes (False)."""
     found: dict[bool, set[str]] = {}
-    for method, path, operation in paths:
-        if path not in OPEN_PATHS and not path.startswith(OPEN_FILES):  # these need no token
+    for method, _, operation in paths:
+        if operation["x-role"] != OPEN.label:
             found.setdefault(method in SAFE_METHODS, set(_errors(operation))).intersection_update(_errors(operation))
     return found
 
@@ -149,7 +151,7 @@ def _details(operation: dict[str, Any], shapes: dict[str, Any], common: set[str]
     answers = [_answer(status, each) for status, each in operation["responses"].items() if "$ref" not in each]
     special = [f"[{status}](#errors)" for status in _errors(operation) if status not in common]
     yield "; ".join(answers) + (f"; or {', '.join(special)}" if special else "") + ".\n"
-    by = f"Served by {operation['x-answered-by']}"
+    by = f"Role: {operation['x-role']}. Served by {operation['x-answered-by']}"
     yield f"{by}; {FRESHNESS_LINK}: {', '.join(takes)}.\n" if takes else f"{by}.\n"
 
 

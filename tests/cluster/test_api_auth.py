@@ -21,6 +21,7 @@ from aiohttp import web
 
 from p2p.access.cluster_token import ClusterToken
 from p2p.api.server.errors import problem_of
+from p2p.api.server.permissions import MEMBER
 from p2p.api.server.security import Gate
 from p2p.api.server.socket_owner import socket_owner
 from tests.support.nodes import NodeProcess, free_port, wait_until
@@ -91,11 +92,11 @@ def test_without_a_token_any_local_user_reads_and_only_the_owner_writes(idle_nod
 async def test_node_of_another_user_accepts_writes_from_that_user_and_root(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    gate = Gate(ClusterToken(None), set())
+    gate = Gate(ClusterToken(None), None, set())
 
     async def handle(request: web.BaseRequest) -> web.StreamResponse:
         try:
-            await gate.check(request)  # type: ignore[arg-type]
+            await gate.check(request, MEMBER)  # type: ignore[arg-type]
         except Exception as error:
             return problem_of(error).response()
         return web.Response(text="done")
@@ -221,7 +222,7 @@ def test_with_a_token_the_user_does_not_matter(guarded: NodeProcess) -> None:
 
 
 def test_the_token_is_compared_in_constant_time() -> None:
-    assert "compare_digest" in inspect.getsource(Gate._check_token)
+    assert "compare_digest" in inspect.getsource(ClusterToken.accepts)
 
 
 def outward_address() -> str | None:

@@ -26,6 +26,14 @@ NOT_ASKED_HERE = {
     ("POST", "/admin/voters/remove"): "likewise",
     ("POST", "/admin/leadership/transfer"): "likewise",
     ("POST", "/admin/election/start"): "likewise",
+    ("GET", "/whoami"): "it needs a cluster with a token: test_roles",
+    ("GET", "/users"): "likewise",
+    ("POST", "/users"): "likewise",
+    ("POST", "/users/{name}"): "likewise",
+    ("DELETE", "/users/{name}"): "likewise",
+    ("POST", "/users/{name}/tokens"): "likewise",
+    ("DELETE", "/users/{name}/tokens"): "likewise",
+    ("DELETE", "/users/{name}/tokens/{id}"): "likewise",
 }
 
 

@@ -269,7 +269,7 @@ FAULTS: dict[str, Fault] = {
     "any local user can call the peer endpoints": Fault(
         "d730226",
         "p2p/api/server/security.py",
-        "request.method in SAFE_METHODS and not is_private(request.path)",
+        "request.method in SAFE_METHODS and needed is VIEWER",
         "request.method in SAFE_METHODS",
         "tests/unit/p2p/api/test_security.py::test_peer_endpoints_need_the_token_on_loopback",
     ),
@@ -518,8 +518,8 @@ FAULTS: dict[str, Fault] = {
     "any client can read jobs through a proxy on the same machine": Fault(
         "3992194",
         "p2p/api/server/security.py",
-        " and not _came_through_proxy(request)):",
-        "):",
+        " and not _came_through_proxy(request):",
+        ":",
         "tests/unit/p2p/api/test_security.py::test_request_through_a_local_proxy_needs_the_token",
     ),
     "a GPU without dedicated memory is never offered": Fault(

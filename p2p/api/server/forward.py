@@ -79,6 +79,7 @@ _LOCAL_PREFIXES = (
     "/health",
     "/ready",
     "/status",
+    "/whoami",
 )
 # The receiving node itself contacts the node that has an attempt's logs, processes or files.
 _OF_ATTEMPTS = re.compile(r"/jobs/.+/(logs|processes|ports|stack|reports|files(/.*)?)", re.DOTALL)

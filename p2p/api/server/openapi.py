@@ -23,7 +23,7 @@ from coordination.http.link import BYTES
 from p2p.api.responses import Problem
 from p2p.api.server.bodies import MSGPACK_TYPES
 from p2p.api.server.errors import CONTENT_TYPE
-from p2p.api.server.forward import LEADER, LOCAL, where
+from p2p.api.server.forward import LOCAL, where
 from p2p.api.server.operation import (
     JSON,
     KEY,
@@ -35,7 +35,8 @@ from p2p.api.server.operation import (
     first_sentence,
     operation_of,
 )
-from p2p.api.server.security import OPEN_PATHS, SAFE_METHODS, is_private
+from p2p.api.server.permissions import NODE, OPEN, ROLES, VIEWER, Permission, key_of
+from p2p.api.server.security import SAFE_METHODS
 
 VERB = re.compile(r"\{verb:([a-z|]+)\}")
 PATTERN = re.compile(r"\{(\w+):[^{}]+\}")  # of a parameter that may have slashes in it
@@ -58,14 +59,15 @@ unknown: retry with the same `Idempotency-Key`.
 **Limits**: 1 MiB per job, 16 MiB per request, 10,000 jobs per batch.
 """
 AUTH = {
-    True: "Send `Authorization: Bearer <the cluster's token>`. /health needs no token, and neither do GETs "
-    "from the node's own machine, except for job files.",
+    True: "Send `Authorization: Bearer TOKEN`, with the cluster's token or a user's. Each endpoint states the least "
+    "role that it needs (`x-role`): viewer, member or admin. A member can change only their own jobs, files and "
+    "schedules. A GET from the node's own machine without a token counts as a viewer's, unless `local_reads` is off.",
     False: "Without a token, a node listens on loopback only, and accepts writes only from its own user or root.",
 }
 PROBLEMS = {
     400: "the request is malformed",
-    401: "the caller is not authorized",
-    403: "the Host header does not name this node, or the request is cross-site",
+    401: "the token is missing, invalid, expired or revoked",
+    403: "the caller lacks the role or does not own the object, the Host is foreign, or the request is cross-site",
     404: "the requested object does not exist",
     409: "the object's state does not allow the request; nothing was changed",
     413: "the request is larger than 16 MiB",
@@ -73,7 +75,7 @@ PROBLEMS = {
     416: "the requested bytes do not exist, or were dropped",
     417: "the Expect header is not 100-continue",
     422: "a field or parameter is invalid; nothing was changed",
-    429: "too many concurrent requests, or the queue is full; retry later",
+    429: "too many concurrent requests or invalid tokens, or the queue is full; retry later",
     502: "the node with the data gave no usable response",
     503: "temporarily unavailable; nothing was done",
     504: "the outcome is unknown; retry with the same Idempotency-Key",
@@ -109,6 +111,7 @@ class Declared(NamedTuple):
     summary: str
     description: str
     operation: Operation
+    needed: Permission
 
     @property
     def tag(self) -> str:
@@ -132,10 +135,11 @@ def declared(routes: Iterable[web.RouteDef]) -> Iterator[Declared]:
             continue
         text = inspect.cleandoc(route.handler.__doc__ or "").replace("``", "`")
         verbs = VERB.search(route.path)
+        needed = ROLES.get(key_of(route.method, PATTERN.sub(r"{\1}", route.path)), NODE)
         for verb in verbs[1].split("|") if verbs else [""]:
             path, id = PATTERN.sub(r"{\1}", VERB.sub(verb, route.path)), found.id.replace("{verb}", verb)
             summary = found.verbs.get(verb) or first_sentence(text)
-            yield Declared(route.method, path, id, route.handler.__module__, summary, text, found)
+            yield Declared(route.method, path, id, route.handler.__module__, summary, text, found, needed)
 
 
 def describe(
@@ -259,6 +263,7 @@ def _operation(declaration: Declared, shapes: _Shapes, *, secured: bool) -> dict
         ],
         "x-checked-beyond": _checked_beyond(op),
         "x-answered-by": {LOCAL: "the receiving node"}.get(place, "the leader"),
+        "x-role": declaration.needed.label,
     }
     medias = (JSON, MSGPACK_TYPES[0]) if declaration.writes else (JSON,)
     if op.body is not None:
@@ -267,10 +272,10 @@ def _operation(declaration: Declared, shapes: _Shapes, *, secured: bool) -> dict
         described["requestBody"] = {"required": True, "content": content}
     described["responses"] = {str(status): _answer(op, answer, medias, shapes) for status, answer in op.answers.items()}
     described["responses"] |= {
-        str(status): {"$ref": f"#/components/responses/Problem{status}"} for status in _problems(declaration, place)
+        str(status): {"$ref": f"#/components/responses/Problem{status}"} for status in _problems(declaration)
     }
-    if secured and declaration.path not in OPEN_PATHS:
-        needs_token = declaration.writes or is_private(declaration.path)
+    if secured and declaration.needed is not OPEN:
+        needs_token = declaration.writes or declaration.needed is not VIEWER
         described["security"] = [{TOKEN: []}] if needs_token else [{}, {TOKEN: []}]
     return described
 
@@ -327,19 +332,17 @@ def _problem(status: int, shapes: _Shapes) -> dict[str, Any]:
     return described | ({"headers": _headers(PROBLEM_HEADERS[status])} if status in PROBLEM_HEADERS else {})
 
 
-def _problems(declaration: Declared, place: str) -> list[int]:
+def _problems(declaration: Declared) -> list[int]:
     """Returns the error statuses of an operation: the universal ones, those implied by its kind, and those it
     declares."""
     op = declaration.operation
     statuses = {400, 403, 417, 503, *op.problems}
-    if declaration.path not in OPEN_PATHS:
-        statuses.add(401)
+    if declaration.needed is not OPEN:
+        statuses |= {401, 429}
     if op.query is not None:
         statuses.add(422)
     if declaration.writes:
         statuses |= {413, 415, 422, 429, 504}
-    if place == LEADER:
-        statuses.add(429)
     if MIN_INDEX in (op.query or ()):
         statuses.add(409)
     return sorted(statuses)

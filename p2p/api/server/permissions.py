@@ -1,15 +1,34 @@
-"""The role that each route needs. A route that is missing here is for admins only, and fails a test."""
+"""The role that each route needs. A route that is missing here needs the cluster token, and fails a test.
+
+Handlers check ownership in addition (`p2p.api.server.ownership`).
+"""
 
 from __future__ import annotations
+
+from enum import IntEnum
 
 from aiohttp import web
 
 from coordination.access.callers import Role
 
-OPEN = None  # needs no credentials
-VIEWER, MEMBER, ADMIN = Role.VIEWER, Role.MEMBER, Role.ADMIN
 
-ROLES: dict[str, Role | None] = {
+class Permission(IntEnum):
+    """The least that a caller needs. It can be compared with a `Role`."""
+
+    OPEN = 0  # no credentials
+    VIEWER = Role.VIEWER
+    MEMBER = Role.MEMBER
+    ADMIN = Role.ADMIN
+    NODE = Role.ADMIN + 1  # the cluster token: these routes act as a node, or return the secrets of jobs
+
+    @property
+    def label(self) -> str:
+        return {Permission.OPEN: "none", Permission.NODE: "cluster token"}.get(self, self.name.lower())
+
+
+OPEN, VIEWER, MEMBER, ADMIN, NODE = Permission
+
+ROLES: dict[str, Permission] = {
     "GET /": VIEWER,
     "GET /admin/archive": VIEWER,
     "POST /admin/backup": ADMIN,
@@ -60,25 +79,25 @@ ROLES: dict[str, Role | None] = {
     "GET /nodes/{id}/history": VIEWER,
     "POST /nodes/{id}/{verb}": ADMIN,
     "GET /openapi.json": VIEWER,
-    "GET /peer/access": ADMIN,
-    "GET /peer/alerts": ADMIN,
-    "GET /peer/capabilities": ADMIN,
-    "POST /peer/desk/{call}": ADMIN,
-    "POST /peer/genesis": ADMIN,
-    "POST /peer/gossip": ADMIN,
-    "GET /peer/hello": ADMIN,
-    "GET /peer/link": ADMIN,
-    "GET /peer/links": ADMIN,
-    "GET /peer/logs/{job}/{attempt}": ADMIN,
-    "GET /peer/ports/{job}/{attempt}": ADMIN,
-    "GET /peer/processes/{job}/{attempt}": ADMIN,
-    "GET /peer/progress/{job}/{attempt}": ADMIN,
-    "POST /peer/refused": ADMIN,
-    "GET /peer/snapshot/{name}": ADMIN,
-    "GET /peer/stack/{job}/{attempt}": ADMIN,
-    "* /peer/tunnel/{node}/{path}": ADMIN,
-    "GET /peer/usage": ADMIN,
-    "POST /peer/wish": ADMIN,
+    "GET /peer/access": NODE,
+    "GET /peer/alerts": NODE,
+    "GET /peer/capabilities": NODE,
+    "POST /peer/desk/{call}": NODE,
+    "POST /peer/genesis": NODE,
+    "POST /peer/gossip": NODE,
+    "GET /peer/hello": NODE,
+    "GET /peer/link": NODE,
+    "GET /peer/links": NODE,
+    "GET /peer/logs/{job}/{attempt}": NODE,
+    "GET /peer/ports/{job}/{attempt}": NODE,
+    "GET /peer/processes/{job}/{attempt}": NODE,
+    "GET /peer/progress/{job}/{attempt}": NODE,
+    "POST /peer/refused": NODE,
+    "GET /peer/snapshot/{name}": NODE,
+    "GET /peer/stack/{job}/{attempt}": NODE,
+    "* /peer/tunnel/{node}/{path}": NODE,
+    "GET /peer/usage": NODE,
+    "POST /peer/wish": NODE,
     "GET /populator": VIEWER,
     "POST /populator/populate": ADMIN,
     "GET /ports/{node}/{job}/{attempt}/{port}/{connection}": MEMBER,
@@ -94,8 +113,8 @@ ROLES: dict[str, Role | None] = {
     "GET /status": VIEWER,
     "GET /trees": MEMBER,
     "POST /trees": MEMBER,
-    "POST /trees/free": ADMIN,
-    "POST /trees/hold": ADMIN,
+    "POST /trees/free": NODE,
+    "POST /trees/hold": NODE,
     "GET /trees/{root}": MEMBER,
     "POST /trees/{root}/drop": ADMIN,
     "GET /trees/{root}/files/{path}": MEMBER,
@@ -103,7 +122,15 @@ ROLES: dict[str, Role | None] = {
     "POST /trees/{root}/keep": MEMBER,
     "GET /trees/{root}/parts": MEMBER,
     "POST /trees/{root}/parts": MEMBER,
-    "POST /trees/{root}/verify": ADMIN,
+    "POST /trees/{root}/verify": MEMBER,  # a client reports a corrupt download
+    "GET /users": ADMIN,
+    "POST /users": ADMIN,
+    "DELETE /users/{name}": ADMIN,
+    "POST /users/{name}": ADMIN,
+    "DELETE /users/{name}/tokens": ADMIN,
+    "POST /users/{name}/tokens": ADMIN,
+    "DELETE /users/{name}/tokens/{id}": ADMIN,
+    "GET /whoami": VIEWER,
     "GET /work_assignment_status": VIEWER,
     "POST /work_queue/clear": ADMIN,
     "POST /work_queue/clear_inactive_workers": ADMIN,
@@ -116,10 +143,10 @@ ROLES: dict[str, Role | None] = {
     "POST /work_queue/retry_failed": ADMIN,
     "GET /work_queue/stuck": VIEWER,
     "GET /work_queue_status": VIEWER,
-    "POST /worker/claim": ADMIN,
-    "POST /worker/complete": ADMIN,
-    "POST /worker/fail": ADMIN,
-    "POST /worker/heartbeat": ADMIN,
+    "POST /worker/claim": NODE,
+    "POST /worker/complete": NODE,
+    "POST /worker/fail": NODE,
+    "POST /worker/heartbeat": NODE,
 }
 
 
@@ -128,7 +155,7 @@ def key_of(method: str, path: str) -> str:
     return f"{'GET' if method == 'HEAD' else method} {path}"
 
 
-def role_for(request: web.Request) -> Role | None:
-    """The least role that may make this request. Any user may learn that a route does not exist."""
+def role_for(request: web.Request) -> Permission:
+    """The least that this request needs. Any user may learn that a route does not exist."""
     route = request.match_info.route
-    return VIEWER if route.resource is None else ROLES.get(key_of(route.method, route.resource.canonical), ADMIN)
+    return VIEWER if route.resource is None else ROLES.get(key_of(route.method, route.resource.canonical), NODE)

@@ -1,7 +1,7 @@
-"""Authorizes every request before its handler runs.
+"""Authenticates every request before its handler runs, and checks the caller's role against `permissions`.
 
-With a token, every request except ``/health`` and the dashboard's files needs it. GETs from loopback are exempt, so
-local users can read the queue and logs, but not peer endpoints or job files, which hold data and weights.
+On a cluster with a token, a request carries the cluster token or a user's token. A GET from loopback without any token
+is served as a viewer's, so local users can read the queue and logs, but not job files, which hold data and weights.
 
 Without a token, a node listens on loopback only, and accepts writes only from its own user or root. It identifies the
 user by the owner of the connecting socket, like PostgreSQL's ``peer`` method.
@@ -15,9 +15,9 @@ from __future__ import annotations
 import asyncio
 import ipaddress
 import os
-import re
 import socket
 import weakref
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 from urllib.parse import urlsplit
 
@@ -25,57 +25,105 @@ from aiohttp import web
 
 from config import submitter
 from coordination.access.callers import Caller, Role, Via
+from coordination.wording import clock
+from p2p.access import users
 from p2p.access.cluster_token import ClusterToken
+from p2p.access.records import AccessRecords
 from p2p.api.server import caller_header
+from p2p.api.server.bad_tokens import BadTokens
 from p2p.api.server.errors import Problem
+from p2p.api.server.open_reads import OpenReads
+from p2p.api.server.permissions import NODE, OPEN, VIEWER, Permission
 from p2p.api.server.socket_owner import socket_owner
 
-OPEN_PATHS = frozenset({"/health", "/dashboard"})
-OPEN_FILES = "/dashboard/"  # static files, which hold no secret
 PEER_PATHS = "/peer/"
-PRIVATE = re.compile(r"/peer/.*|/ports/.*|/trees(/.*)?|/jobs/.+/files(/.*)?", re.DOTALL)
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 # Headers that proxies add (RFC 7239). With one of these, a loopback connection says nothing about the real client.
 PROXY_HEADERS, PROXY_HEADER_PREFIX = frozenset({"forwarded", "via", "x-real-ip"}), "x-forwarded-"
+_UNWATCHED = nullcontext()
 
 
-def is_private(path: str) -> bool:
-    """Whether even a local GET needs the token, or must come from the node's own user."""
-    return PRIVATE.fullmatch(path) is not None
+def bearer_token(request: web.Request) -> str | None:
+    """The token in the Authorization header, or None if there is none."""
+    scheme, _, given = request.headers.get("Authorization", "").partition(" ")
+    return (given.strip() or None) if scheme.lower() == "bearer" else None
 
 
 class Gate:
-    """The access rules of one node. `names` are the host names that it accepts, in addition to IP addresses."""
+    """The access rules of one node. `names` are the host names that it accepts, in addition to IP addresses. With
+    `local_reads`, a GET from loopback needs no token if a viewer may make it."""
 
-    def __init__(self, token: ClusterToken, names: set[str], *, tls: bool = False) -> None:
-        self._tls = tls
-        self._token = token
+    def __init__(
+        self,
+        token: ClusterToken,
+        access: AccessRecords,
+        names: set[str],
+        *,
+        tls: bool = False,
+        local_reads: bool = True,
+    ) -> None:
+        self._tls, self._local_reads = tls, local_reads
+        self._token, self._access = token, access
         self._names = {name.lower() for name in names} | {"localhost"}
         self._owners: weakref.WeakKeyDictionary[Any, int | None] = weakref.WeakKeyDictionary()
+        self._bad_tokens, self._open_reads = BadTokens(), OpenReads()
 
-    async def check(self, request: web.Request) -> Caller:
-        """Returns who makes the request. Raises Problem (400, 401 or 403) if the request is not allowed."""
+    async def check(self, request: web.Request, needed: Permission) -> Caller:
+        """Returns who makes the request. Raises Problem (400, 401, 403 or 429) if the request is not allowed."""
         self._check_host(request)
         self._check_origin(request)
-        if request.path in OPEN_PATHS or request.path.startswith(OPEN_FILES):
-            return Caller(None, Role.VIEWER, "anonymous")
-        # Peer endpoints are closed to local users, and a node with the wrong token must be rejected even on the same
-        # machine.
+        if needed is OPEN:
+            return Caller(None, Role.VIEWER, "anonymous", request.remote or "")
         if self._tls and request.path.startswith(PEER_PATHS):
             self._check_certificate(request)
-        reading = request.method in SAFE_METHODS and not is_private(request.path)
-        if self._token.current is not None:
-            if reading and self._from_loopback(request) and not _came_through_proxy(request):
-                return Caller(None, Role.VIEWER, "anonymous", request.remote or "")
-            self._check_token(request)
+        reading = request.method in SAFE_METHODS and needed is VIEWER
+        if self._token.current is None:
+            return await self._local_caller(request, reading=reading)
+        if (given := bearer_token(request)) is not None:
+            caller = await self._authenticate(request, given)
+            _check_role(caller, needed)
+            return caller
+        if reading and self._local_reads and self._from_loopback(request) and not _came_through_proxy(request):
+            return Caller(None, Role.VIEWER, "anonymous", request.remote or "")
+        raise _unauthorized(f"this needs {_credential(needed)}: Authorization: Bearer …")
+
+    def while_allowed(self, request: web.Request, caller: Caller, needed: Permission) -> AbstractContextManager[None]:
+        """A context that closes the connection of a user's read if the token expires, is revoked or loses the role."""
+        if caller.via != "token" or request.method not in SAFE_METHODS or request.transport is None:
+            return _UNWATCHED
+        given = bearer_token(request) or ""
+        if self._token.accepts(given):
+            return _UNWATCHED  # a forwarded request, which the first node watches
+
+        def is_allowed() -> bool:
+            holder = users.identify(self._access, given)
+            return holder is not None and not holder.is_expired and holder.role >= needed
+
+        return self._open_reads.watching(request.transport, is_allowed)
+
+    async def _authenticate(self, request: web.Request, given: str) -> Caller:
+        """Returns the holder of a token. Raises Problem (401), which is delayed after repeated failures."""
+        if self._token.accepts(given):
             return _unrestricted(request, "cluster")
+        holder = users.identify(self._access, given)
+        if holder is None and given.startswith(users.PREFIX):  # it may be newer than this node's copy
+            await self._access.refresh()
+            holder = users.identify(self._access, given)
+        if holder is not None and not holder.is_expired:
+            return Caller(holder.name, holder.role, "token", request.remote or "")
+        await self._bad_tokens.delay(request.remote or "", from_peer=request.path.startswith(PEER_PATHS))
+        if holder is not None:
+            raise _unauthorized(f"the token of {holder.name} expired at {clock(holder.expires_at or 0)}")
+        if given.startswith(users.PREFIX):
+            raise _unauthorized("the token was revoked, or does not belong to this cluster")
+        raise _unauthorized("the token is neither the cluster's token nor a user's")
+
+    async def _local_caller(self, request: web.Request, *, reading: bool) -> Caller:
+        """The caller on a cluster without a token. Raises Problem (401)."""
         if _came_through_proxy(request):
-            raise Problem(
-                401,
+            raise _unauthorized(
                 "this request came through a proxy, and without a token a node serves only local users; "
-                "start it with --auth-token-file",
-                field="Authorization",
-                headers={"WWW-Authenticate": "Bearer"},
+                "start it with --auth-token-file"
             )
         if not reading:
             await self._check_owner(request)
@@ -116,16 +164,6 @@ class Gate:
         mapped = getattr(address, "ipv4_mapped", None)
         return bool((mapped or address).is_loopback)
 
-    def _check_token(self, request: web.Request) -> None:
-        scheme, _, given = request.headers.get("Authorization", "").partition(" ")
-        if scheme.lower() != "bearer" or not self._token.accepts(given.strip()):
-            raise Problem(
-                401,
-                "this needs the cluster's token: Authorization: Bearer …",
-                field="Authorization",
-                headers={"WWW-Authenticate": "Bearer"},
-            )
-
     @staticmethod
     def _check_certificate(request: web.Request) -> None:
         """Rejects a client without a certificate. The handshake has already verified any certificate against the CA."""
@@ -140,13 +178,28 @@ class Gate:
             ends = (connection.get_extra_info("peername"), connection.get_extra_info("sockname"))
             self._owners[connection] = await asyncio.to_thread(socket_owner, *ends)
         if self._owners[connection] not in (os.getuid(), 0):
-            raise Problem(
-                401,
+            raise _unauthorized(
                 f"without a token, writes are accepted only from the node's own user (uid {os.getuid()}) "
-                "or root; start the node with --auth-token-file to write as another user",
-                field="Authorization",
-                headers={"WWW-Authenticate": "Bearer"},
+                "or root; start the node with --auth-token-file to write as another user"
             )
+
+
+def _check_role(caller: Caller, needed: Permission) -> None:
+    if caller.role >= needed or caller.via == "cluster":
+        return
+    if needed is NODE:
+        raise Problem(403, "this is for nodes: it needs the cluster's token", field="Authorization")
+    who = caller.name or "the caller"
+    detail = f"this needs the role {needed.label}, and {who} has the role {caller.role.label}"
+    raise Problem(403, detail, field="Authorization")
+
+
+def _credential(needed: Permission) -> str:
+    return "the cluster's token" if needed is NODE else f"a token with the role {needed.label}, or the cluster's token"
+
+
+def _unauthorized(detail: str) -> Problem:
+    return Problem(401, detail, field="Authorization", headers={"WWW-Authenticate": "Bearer"})
 
 
 def _unrestricted(request: web.Request, via: Via) -> Caller:

@@ -169,7 +169,8 @@ def visit_node(asker: Asker, address: str) -> tuple[Visit, dict[str, Any]]:
     # Requests between nodes always need the token; other reads from the same machine do not.
     hello = asker.get(address, "/peer/hello")
     status = asker.get(address, "/status?consistency=stale")
-    token = False if hello.status == 401 else True if hello.well else None
+    is_user = hello.status == 403 and hello.body.get("field") == "Authorization"  # a valid token, but not a node's
+    token = False if hello.status == 401 else True if hello.well or is_user else None
     if not status.well:
         detail = plain(status.body.get("detail")) or status.why
         return Visit(outcome=status.outcome, why=detail or f"HTTP {status.status}", token=token), {}

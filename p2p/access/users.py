@@ -1,0 +1,146 @@
+"""Users and their tokens, which are access records (`p2p.access.records`).
+
+A ``user`` record has the role. A ``token`` record is named by the token's SHA-256, and has the user and the expiry
+time. Tokens are 256 random bits, so a slow password hash would add nothing.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import secrets
+import time
+from typing import Any, NamedTuple
+
+from coordination.access.callers import Role
+from coordination.errors import Refused
+from p2p.access.records import AccessRecords, Change, Record
+
+USER, TOKEN = "user", "token"
+PREFIX = "p2p_"
+NAME = r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}"
+RESERVED = frozenset({"populator"})  # the `user` of jobs that the cluster itself submits
+ID_CHARS = 8  # a token's public id is the start of its hash
+MAX_TOKENS = 20  # per user
+
+
+class Identity(NamedTuple):
+    """The holder of a token. `expires_at` is in unix seconds."""
+
+    name: str
+    role: Role
+    expires_at: float | None
+
+    @property
+    def is_expired(self) -> bool:
+        return _is_past(self.expires_at)
+
+
+def identify(access: AccessRecords, token: str) -> Identity | None:
+    """The holder of a token, even an expired one, according to this node's copy."""
+    record = access.get(TOKEN, _digest(token))
+    if record is None or (role := role_of(access, record["user"])) is None:
+        return None
+    return Identity(record["user"], role, record["expires_at"])
+
+
+def role_of(access: AccessRecords, name: str) -> Role | None:
+    """A user's role according to this node's copy, or None if there is no such user."""
+    record = access.get(USER, name)
+    return None if record is None else Role[record["role"].upper()]
+
+
+class Users:
+    """Lists and changes users on the leader. All methods raise Refused, and the changes also OutcomeUnknown."""
+
+    def __init__(self, access: AccessRecords) -> None:
+        self._access = access
+        self._changing = asyncio.Lock()  # so that a user is not removed while a token is issued
+
+    async def listing(self) -> list[dict[str, Any]]:
+        tokens: dict[str, dict[str, Record]] = {}
+        for digest, token in (await self._access.stored(TOKEN)).items():
+            tokens.setdefault(token["user"], {})[digest] = token
+        return [_shown(name, user, tokens.get(name, {})) for name, user in (await self._access.stored(USER)).items()]
+
+    async def add(self, name: str, role: str, expires_seconds: float | None) -> dict[str, Any]:
+        """Creates a user with a first token. Returns the token, which cannot be read again."""
+        if name in RESERVED:
+            raise Refused(409, f"the name {name} is reserved for the cluster's own jobs", field="name")
+        user = {"role": role, "created_at": round(time.time(), 3)}
+        issued, token = _new_token(name, role, expires_seconds)
+        async with self._changing:
+            await self._access.change(Change(USER, name, user, expected=None), token)
+        return issued
+
+    async def set_role(self, name: str, role: str) -> dict[str, Any]:
+        async with self._changing:
+            user, tokens = await self._find(name)
+            changed = {**user, "role": role}
+            await self._access.change(Change(USER, name, changed, expected=user))
+        return _shown(name, changed, tokens)
+
+    async def remove(self, name: str) -> list[str]:
+        """Deletes a user, and returns the ids of the tokens that this revoked."""
+        async with self._changing:
+            user, tokens = await self._find(name)
+            await self._access.change(Change(USER, name, None, expected=user), *_deletions(list(tokens)))
+        return [digest[:ID_CHARS] for digest in tokens]
+
+    async def issue(self, name: str, expires_seconds: float | None) -> dict[str, Any]:
+        """Adds a token to a user, and deletes the user's expired ones."""
+        async with self._changing:
+            user, tokens = await self._find(name)
+            expired = [digest for digest, token in tokens.items() if _is_past(token["expires_at"])]
+            if len(tokens) - len(expired) >= MAX_TOKENS:
+                raise Refused(409, f"{name} has {MAX_TOKENS} tokens already; revoke one first", field="name")
+            issued, token = _new_token(name, user["role"], expires_seconds)
+            await self._access.change(token, *_deletions(expired))
+        return issued
+
+    async def revoke(self, name: str, id: str | None) -> list[str]:
+        """Deletes one of a user's tokens, or all of them if `id` is None. Returns their ids."""
+        async with self._changing:
+            _, tokens = await self._find(name)
+            digests = [digest for digest in tokens if id in (None, digest[:ID_CHARS])]
+            if digests:
+                await self._access.change(*_deletions(digests))
+            elif id is not None:  # the text is not repeated, because it may be a token given by mistake
+                raise Refused(404, f"{name} has no token with this id", field="id")
+        return [digest[:ID_CHARS] for digest in digests]
+
+    async def _find(self, name: str) -> tuple[Record, dict[str, Record]]:
+        """A user's record, and the user's tokens by digest."""
+        user = (await self._access.stored(USER, name)).get(name)
+        if user is None:
+            raise Refused(404, f"there is no user {name[:80]!r}", field="name")
+        tokens = await self._access.stored(TOKEN)
+        return user, {digest: token for digest, token in tokens.items() if token["user"] == name}
+
+
+def _new_token(name: str, role: str, expires_seconds: float | None) -> tuple[dict[str, Any], Change]:
+    """Returns the description of a new token for its holder, and the change that stores its hash."""
+    token, now = PREFIX + secrets.token_hex(32), round(time.time(), 3)
+    digest, expires_at = _digest(token), None if expires_seconds is None else now + expires_seconds
+    issued = {"user": name, "role": role, "token": token, "id": digest[:ID_CHARS], "expires_at": expires_at}
+    return issued, Change(TOKEN, digest, {"user": name, "created_at": now, "expires_at": expires_at})
+
+
+def _deletions(digests: list[str]) -> list[Change]:
+    return [Change(TOKEN, digest, None) for digest in digests]
+
+
+def _shown(name: str, user: Record, tokens: dict[str, Record]) -> dict[str, Any]:
+    rows = [
+        {"id": digest[:ID_CHARS], "created_at": token["created_at"], "expires_at": token["expires_at"]}
+        for digest, token in sorted(tokens.items(), key=lambda item: item[1]["created_at"])
+    ]
+    return {"name": name, "role": user["role"], "created_at": user["created_at"], "tokens": rows}
+
+
+def _digest(token: str) -> str:
+    return hashlib.sha256(token.encode("utf-8", "surrogateescape")).hexdigest()
+
+
+def _is_past(moment: float | None) -> bool:
+    return moment is not None and moment <= time.time()

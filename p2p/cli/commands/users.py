@@ -1,0 +1,160 @@
+"""``users``: users, their roles and their tokens."""
+
+from __future__ import annotations
+
+import ipaddress
+import shlex
+import time
+from typing import Annotated, Literal
+from urllib.parse import quote, urlsplit
+
+import typer
+
+from coordination.wording import clock, count
+from p2p.cli import units
+from p2p.cli.call import Answer, Call, JsonObject, command, listing
+from p2p.cli.output import terminal
+from p2p.cli.output.terminal import Table
+from p2p.errors import Usage
+
+app = typer.Typer(help="Manage users, their roles and their tokens.")
+
+MOST_URLS = 5
+ROLE_HELP = "Role of the user: viewer (reads jobs and logs), member (also runs own jobs) or admin (does everything)."
+RoleName = Literal["viewer", "member", "admin"]
+Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the user.")]
+Expires = Annotated[
+    str | None,
+    typer.Option("--expires", metavar="TIME", help="Lifetime of the token, such as 12h or 90d (default: unlimited)."),
+]
+
+
+@listing(app)
+def users(call: Call) -> Answer:
+    """List users with their roles and tokens."""
+    return _list(call)
+
+
+@command(app, "list")
+def list_them(call: Call) -> Answer:
+    """List users with their roles and tokens."""
+    return _list(call)
+
+
+def _list(call: Call) -> Answer:
+    response = call.client().get("/users")
+    if not response["users"]:
+        return Answer(response, ["there are no users; add one with: p2pctl users add NAME"])
+    rows = []
+    for user in response["users"]:
+        tokens = [(one["id"], clock(one["created_at"]), expiry(one["expires_at"])) for one in user["tokens"]]
+        rows += [(user["name"], user["role"], *token) for token in tokens or [("-", "-", "-")]]
+    return Answer(response, [Table(("USER", "ROLE", "TOKEN ID", "ISSUED", "EXPIRES"), rows, spare=("ISSUED",))])
+
+
+@command(app, "add")
+def add(
+    call: Call,
+    name: Name,
+    role: Annotated[RoleName, typer.Option("--role", metavar="ROLE", help=ROLE_HELP)] = "member",
+    expires: Expires = None,
+) -> Answer:
+    """Create a user, and print the user's token.
+
+    The token goes to stdout, and the `p2pctl login` command to send to the user goes to stderr. The cluster stores only
+    a hash, so the token cannot be shown again.
+    """
+    return _issue(call, "/users", {"name": name, "role": role, "expires_seconds": _lifetime(expires)})
+
+
+@command(app, "set")
+def set_role(
+    call: Call, name: Name, role: Annotated[RoleName, typer.Option("--role", metavar="ROLE", help=ROLE_HELP)]
+) -> Answer:
+    """Change a user's role. The user's tokens stay valid."""
+    response = call.client().post(_path(name), {"role": role})
+    return Answer(response, [f"{name} has the role {role}"])
+
+
+@command(app, "remove")
+def remove(call: Call, name: Name) -> Answer:
+    """Delete a user and revoke the user's tokens. The user's jobs, files and schedules remain."""
+    response = call.client().delete(_path(name))
+    lines = [f"{name} is removed, with {count(len(response['revoked']), 'token')}"]
+    lines.append(f"unfinished jobs continue; to cancel them: p2pctl scancel --user {name}")
+    lines += [f"a schedule still runs; to delete it: p2pctl schedules drop {one}" for one in response["schedules"]]
+    return Answer(response, lines)
+
+
+@command(app, "token")
+def token(call: Call, name: Name, expires: Expires = None) -> Answer:
+    """Issue another token to a user, and print it like `users add`. The user's other tokens stay valid."""
+    return _issue(call, f"{_path(name)}/tokens", {"expires_seconds": _lifetime(expires)})
+
+
+@command(app, "revoke")
+def revoke(
+    call: Call,
+    name: Name,
+    id: Annotated[
+        str | None, typer.Argument(metavar="[ID]", help="Id of a token, as `users list` shows it (default: all).")
+    ] = None,
+) -> Answer:
+    """Revoke one or all of a user's tokens. Every node rejects them within seconds, and closes their streams."""
+    if id == "":
+        raise Usage("ID is empty", "omit it to revoke all of the user's tokens")
+    response = call.client().delete(f"{_path(name)}/tokens" + ("" if id is None else f"/{quote(id, safe='')}"))
+    return Answer(response, [f"{count(len(response['revoked']), 'token')} of {name} revoked"])
+
+
+def _issue(call: Call, path: str, body: JsonObject) -> Answer:
+    client = call.client()
+    issued = client.post(path, body)
+    urls = _reachable([client.url, *issued["urls"]])
+    words = ["p2pctl", "login", ",".join(urls)]
+    if issued["ca_fingerprint"] is not None:
+        words += ["--ca-fingerprint", issued["ca_fingerprint"]]
+    else:
+        terminal.err("warning: the cluster does not use TLS, so the token will cross the network unencrypted")
+    if _is_loopback(urls[0]):
+        terminal.err("warning: the nodes have only loopback addresses, so this login works only on their machine")
+    login = shlex.join([*words, "--token", issued["token"]])
+    until = "" if issued["expires_at"] is None else f", until {clock(issued['expires_at'])}"
+    terminal.err(terminal.plain(f"Send this line to {issued['user']} privately (role {issued['role']}{until}):"))
+    terminal.err(terminal.plain(login))
+    return Answer({**issued, "login": login}, [issued["token"]])
+
+
+def _reachable(urls: list[str]) -> list[str]:
+    """The URLs that may work on another machine, or all of them if none does. Loopback may be the end of a tunnel."""
+    distinct = list(dict.fromkeys(url.rstrip("/") for url in urls))
+    return ([url for url in distinct if not _is_loopback(url)] or distinct)[:MOST_URLS]
+
+
+def _is_loopback(url: str) -> bool:
+    host = urlsplit(url).hostname or ""
+    try:
+        address = ipaddress.ip_address(host)
+    except ValueError:
+        return host == "localhost"
+    return address.is_loopback or address.is_unspecified
+
+
+def _lifetime(text: str | None) -> float | None:
+    try:
+        seconds = None if text is None else units.seconds(text)
+    except units.InvalidValue as error:
+        raise Usage(f"--expires: {error}") from None
+    if seconds is not None and seconds <= 0:
+        raise Usage("--expires: must be greater than 0", "omit it for a token that does not expire")
+    return seconds
+
+
+def expiry(moment: float | None) -> str:
+    return "never" if moment is None else clock(moment) + " (expired)" * (moment <= time.time())
+
+
+def _path(name: str) -> str:
+    if not name:
+        raise Usage("NAME is empty")
+    return f"/users/{quote(name, safe='')}"

@@ -1,0 +1,33 @@
+"""``whoami``: the identity that the cluster sees."""
+
+from __future__ import annotations
+
+import typer
+
+from p2p.cli.call import Answer, Call, command
+from p2p.cli.commands.users import expiry
+
+app = typer.Typer()
+
+CREDENTIALS = {
+    "token": "a user token",
+    "cluster": "the cluster token",
+    "job": "a job's credential",
+    "local": "none, because the cluster has no token",
+    "anonymous": "none; reads from the node's own machine need no token",
+}
+
+
+@command(app, "whoami")
+def whoami(call: Call) -> Answer:
+    """Show your user name and role, and when your token expires."""
+    client = call.client()
+    response = client.get("/whoami")
+    lines = [
+        f"user:        {response['user'] or '-'}",
+        f"role:        {response['role']}",
+        f"credential:  {CREDENTIALS.get(response['via'], response['via'])}",
+        *([f"expires:     {expiry(response['expires_at'])}"] if response["via"] == "token" else []),
+        f"node:        {client.url}",
+    ]
+    return Answer(response, lines)
