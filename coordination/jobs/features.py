@@ -33,6 +33,9 @@ _OF_COMMANDS = [  # see `of_command`
 _OF_SAVED_FILES = {"checkpoints": "checkpoint_files", "snapshots": "snapshots"}  # by key: what earlier attempts saved
 FEATURES = {feature.name: feature for feature in (*(row[-1] for row in _OF_FIELDS), *_OF_COMMANDS)}
 
+# Advertised like a feature, but no job waits for it: a gang gets a key only if all its members can use one.
+GANG_KEY = "gang_key"
+
 # The first two releases advertise no features, so theirs are listed here.
 FIRST_RELEASE: frozenset[str] = frozenset()
 SECOND_RELEASE = frozenset({"files", "outputs", "checkpoint_files", "stdin", "gpu_indexes", "home_cwd", "job_commands"})
@@ -79,7 +82,7 @@ def of_node(runner_fields: Collection[str]) -> frozenset[str]:
         name
         for name, feature in FEATURES.items()
         if feature.runner_field is None or feature.runner_field in runner_fields
-    )
+    ) | {GANG_KEY}
 
 
 def beyond(level: int, features: Iterable[str]) -> list[str]:

@@ -13,13 +13,14 @@ from __future__ import annotations
 
 import asyncio
 import json
+import secrets
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from functools import lru_cache
 from typing import Any, NamedTuple
 
 from config import json_text
-from coordination.jobs.features import FEATURES, needed_by
+from coordination.jobs.features import FEATURES, GANG_KEY, needed_by
 from coordination.jobs.fields import ALWAYS_SENT, SENT
 from coordination.jobs.lane import Head, lane_key
 from coordination.leader.endings import Endings
@@ -413,9 +414,9 @@ class PlacementRounds:
             for assignment in decided.assignments:
                 began: list[StartedAttempt] = []
                 if (job := claimed.get(assignment.seq)) is not None:
-                    port = self._meeting_port(assignment, job) if _is_gang(assignment) else 0
+                    meeting = self._meeting(assignment, job) if _is_gang(assignment) else None
                     for rank, (worker, _) in enumerate(assignment.members):
-                        jobs[worker].append(self._job_to_send(job, assignment, rank, began, now, port))
+                        jobs[worker].append(self._job_to_send(job, assignment, rank, began, now, meeting))
                     if assignment.slow:
                         planner.safety_net.record(job.id, assignment.members[0][0], now)
                 planner.settled(assignment, began, now)
@@ -445,6 +446,15 @@ class PlacementRounds:
                     found[job["id"]] = job
         return list(found.values())
 
+    def _meeting(self, decision: Assignment, claimed: Claimed) -> dict[str, Any]:
+        """What all members of a gang need to connect to each other. They authenticate each other with the key, which
+        is sent only to them and is not stored."""
+        meeting: dict[str, Any] = {"master_port": self._meeting_port(decision, claimed)}
+        capacities = [self.capacities.get(worker) for worker, _ in decision.members]
+        if all(capacity is None or GANG_KEY in capacity.free.features for capacity in capacities):
+            meeting["key"] = secrets.token_hex(32)
+        return meeting
+
     def _meeting_port(self, decision: Assignment, claimed: Claimed) -> int:
         """The port on which rank 0 of a gang listens: one that its node reported as free, if there is any."""
         first = decision.members[0][0]
@@ -455,15 +465,21 @@ class PlacementRounds:
         return capacity.ports[0]
 
     def _job_to_send(
-        self, claimed: Claimed, decision: Assignment, rank: int, began: list[StartedAttempt], now: int, port: int
+        self,
+        claimed: Claimed,
+        decision: Assignment,
+        rank: int,
+        began: list[StartedAttempt],
+        now: int,
+        meeting: dict[str, Any] | None,
     ) -> dict[str, Any]:
         """Builds the job that is sent to a worker. If the attempt is still current, it is also added to `began`, and
         its limits are stored in its lease."""
         worker, gpus = decision.members[rank]
         job = for_worker(claimed, gpus)
-        if len(decision.members) > 1:
+        if meeting is not None:
             names = [name for name, _ in decision.members]
-            job["gang"] = {"rank": rank, "members": names, "master_port": port}
+            job["gang"] = {"rank": rank, "members": names, **meeting}
         lease = self._leases.of(worker, claimed.id)
         if lease is not None and lease.attempt == claimed.attempt:
             lease.grace_ms = round(float(job["grace_seconds"]) * 1000)

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any
 
 from config.documents import Unreadable, decode
 from p2p import portable
 from p2p.cli.output import terminal
+from p2p.engines import exposure
 from p2p.errors import Usage
 
 MAX_STDIN_BYTES = 256 << 10
@@ -45,6 +46,11 @@ def under_engine(command: Sequence[str], *, cluster: str | None, torchrun: bool,
     check_not_quoted(command)
     many = [] if per_node is None else ["--nproc-per-node", str(per_node)]
     return ["p2p-engine", cluster or "torchrun", *many, "--", *command]
+
+
+def warn_about_open_ports(jobs: Iterable[Mapping[str, Any]]) -> None:
+    if warning := exposure.warning(jobs):
+        terminal.err(terminal.plain(f"p2pctl: {warning}"))
 
 
 def standard_input(command: Sequence[str], *, wanted: bool, source: IO[bytes]) -> str | None:

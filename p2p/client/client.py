@@ -41,6 +41,7 @@ from p2p.client.pinned_folder import PinnedFolder
 from p2p.client.progress import shown
 from p2p.client.run_calls import FOLDER, RAISED
 from p2p.client.watcher import Watcher
+from p2p.engines import exposure
 from p2p.files.job_changes import members_of
 from p2p.files.selection import Selection
 
@@ -114,6 +115,8 @@ class Client:
             )
         command = [word.as_posix() if isinstance(word, Path) else str(word) for word in what]
         body = {**body_of({**self._fields, **fields}), "command": command}
+        if warning := exposure.warning([body]):
+            log.warning("%s", warning)
         if body.get("folder", True):
             body |= self._in_folder(self.send_folder(fields))
         return self._followed(self.connection.post("/jobs", body, key=idempotency_key)["id"], is_call=False)

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from ipaddress import ip_address
 from pathlib import Path
+
+KEY_VARIABLE = "P2P_GANG_KEY"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -24,6 +27,8 @@ class Member:
     memory_mb: int = 0  # 0: unspecified
     gpus: int = 0
     grace_seconds: float = 30.0
+    # The source of the attempt's `credentials`. Empty in a gang whose leader or members include an older release.
+    key: str = field(default="", repr=False)
 
     @property
     def on_loopback(self) -> bool:
@@ -36,17 +41,19 @@ class Member:
 
 def member_of(environment: Mapping[str, str]) -> Member:
     """Reads the member from its environment. Engines need whole cores, so it gets at least one."""
+    size = int(environment.get("WORLD_SIZE", "1"))
     return Member(
         job=environment["P2P_JOB_ID"],
         attempt=environment["P2P_ATTEMPT"],
         node=environment["P2P_NODE_ID"],
         folder=Path(environment["P2P_JOB_DIR"]),
         rank=int(environment.get("RANK", "0")),
-        size=int(environment.get("WORLD_SIZE", "1")),
+        size=size,
         address=environment.get("MASTER_ADDR", "127.0.0.1"),
         port=int(environment.get("MASTER_PORT", "0")),
         cpus=max(int(float(environment.get("P2P_CPUS", "1"))), 1),
         memory_mb=int(environment.get("P2P_MEMORY_MB", "0")),
         gpus=len([gpu for gpu in environment.get("CUDA_VISIBLE_DEVICES", "").split(",") if gpu]),
         grace_seconds=float(environment.get("P2P_GRACE_SECONDS", "30")),
+        key=secrets.token_hex(32) if size == 1 else environment.get(KEY_VARIABLE, ""),
     )

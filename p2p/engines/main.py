@@ -10,12 +10,16 @@ from collections.abc import Sequence
 from p2p.engines import torchrun
 from p2p.engines.dask_cluster import DaskCluster
 from p2p.engines.driver import NOT_FOUND, lacks, taken_apart
-from p2p.engines.job import Member, member_of
+from p2p.engines.job import KEY_VARIABLE, Member, member_of
 from p2p.engines.join import join
 from p2p.engines.lead import lead
 from p2p.engines.ray_cluster import RayCluster
 
 CLUSTERS: dict[str, type[DaskCluster] | type[RayCluster]] = {"dask": DaskCluster, "ray": RayCluster}
+NO_KEY = (
+    "p2p-engine: warning: anyone who can reach this job's ports can run code in its {engine} cluster, because the "
+    "leader or one of the job's nodes runs an older release. Finish the upgrade: p2pctl fleet upgrade"
+)
 
 
 def main() -> int:
@@ -29,12 +33,16 @@ def main() -> int:
         print("p2p-engine: runs in jobs only: p2pctl submit --cluster dask -- python driver.py", file=sys.stderr)
         return 2
     member = member_of(os.environ)
+    os.environ.pop(KEY_VARIABLE, None)  # programs often log their environment
     if given.engine == "torchrun":
         return _torchrun(member, command, given.nproc_per_node)
     driver = taken_apart(command)
     kind = CLUSTERS[given.engine]
     if (lacking := lacks(driver.python, kind.module, kind.package)) is not None:
         return _refuse(lacking)
+    if not member.key:
+        print(NO_KEY.format(engine=kind.title), file=sys.stderr, flush=True)
+    member.folder.mkdir(mode=0o700, parents=True, exist_ok=True)  # a job with --no-folder has none yet
     cluster = kind(member, driver)
     return lead(member, cluster, command) if member.rank == 0 else join(member, cluster)
 

@@ -2,6 +2,9 @@
 
 A member connects and names its job. The response, a line of JSON, describes how to join the engine. The connection then
 stays open. The line ``over`` means that the driver has exited, and a close without it means that rank 0 is gone.
+
+The connection uses mutual TLS (`credentials`). Only a gang without a key uses plain TCP, as older releases do. The
+leader decides that for all members, so a peer cannot request it.
 """
 
 from __future__ import annotations
@@ -13,6 +16,7 @@ import time
 from ipaddress import ip_address
 from typing import Any, Self
 
+from p2p.engines.credentials import meeting_context
 from p2p.engines.job import Member
 
 EVERYWHERE = "0.0.0.0"  # noqa: S104 - only where rank 0 is known by an address that its machine does not have
@@ -32,6 +36,7 @@ class Door:
         self._inside: list[socket.socket] = []
         self.listener: socket.socket | None = None
         self.host = member.address
+        self._tls = meeting_context(member.key, server=True) if member.key and member.size > 1 else None
         if member.size > 1:
             self.listener = _listen(member)
             self.host = self.listener.getsockname()[0]
@@ -54,6 +59,8 @@ class Door:
         connection, _ = self.listener.accept()
         connection.settimeout(HELLO_SECONDS)
         try:
+            if self._tls is not None:
+                connection = self._tls.wrap_socket(connection, server_side=True)
             if _line(connection) == self._greeting:
                 connection.sendall(json.dumps(welcome).encode() + b"\n")
                 self._inside.append(connection)
@@ -78,6 +85,7 @@ def _listen(member: Member) -> socket.socket:
 def knock(member: Member) -> tuple[socket.socket, dict[str, Any]]:
     """Connects to rank 0 and returns the welcome. Retries forever: the queue stops this process if rank 0 never
     starts."""
+    tls = meeting_context(member.key, server=False) if member.key else None
     while True:
         try:
             connection = socket.create_connection((member.address, member.port), timeout=HELLO_SECONDS)
@@ -85,6 +93,8 @@ def knock(member: Member) -> tuple[socket.socket, dict[str, Any]]:
             connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
             for option, value in _KEEP_ALIVE:
                 connection.setsockopt(socket.IPPROTO_TCP, option, value)
+            if tls is not None:
+                connection = tls.wrap_socket(connection)
             connection.sendall(_greeting(member))
             if line := _line(connection):
                 return connection, json.loads(line)

@@ -45,6 +45,8 @@ class RayCluster:
             "RAY_USAGE_STATS_ENABLED": "0",
             "RAY_ENABLE_UV_RUN_RUNTIME_ENV": "0",  # every node already has the environment and the files
             "PYTHONPATH": self._modules,
+            # Without this, Ray replaces 127.0.0.1 with another address of the machine.
+            **({"RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0"} if self._member.on_loopback else {}),
         }
 
     def head(self, host: str) -> list[str]:
@@ -104,8 +106,8 @@ class RayCluster:
 
 
 def _own_address(host: str) -> list[str]:
-    """Ray replaces 127.0.0.1 with another address of the machine, but accepts 127.0.0.2."""
+    """Ray listens on all interfaces unless its address is exactly 127.0.0.1."""
     address = ip_address(host)
     if address.is_unspecified:
         return []
-    return ["--node-ip-address", "127.0.0.2" if address.is_loopback else host]
+    return ["--node-ip-address", "127.0.0.1" if address.is_loopback else host]

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import logging
 import os
+import re
 import sys
 import time
 from importlib import import_module
@@ -20,6 +21,17 @@ from typing import Any
 
 START_SECONDS = 120
 REPORTS = "UsageStatsHead"  # the omitted dashboard module
+FIRST_WITH_TOKEN = (2, 52)
+
+
+def token_warning(version: str) -> str | None:
+    """A warning if this release of Ray ignores the job's token."""
+    if tuple(map(int, re.findall(r"\d+", version)[:2])) >= FIRST_WITH_TOKEN:
+        return None
+    return (
+        f"p2p-engine: warning: Ray {version} has no token authentication, so anyone who can reach this job's ports can "
+        f"run code in it. Use Ray {'.'.join(map(str, FIRST_WITH_TOKEN))} or newer."
+    )
 
 
 def dashboard_modules() -> list[str]:
@@ -40,9 +52,13 @@ def dashboard_modules() -> list[str]:
 def main() -> None:
     del sys.path[0]  # keep our modules away from the user's code
     os.environ |= {"RAY_DASHBOARD_STARTUP_TIMEOUT_S": str(START_SECONDS)}  # Ray reads it when it is imported
+    os.environ.pop("RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER", None)  # with 0, `ray start` would not join a head
+    import ray
     from ray._private import node, services
     from ray.scripts import scripts
 
+    if "--head" in sys.argv and (warning := token_warning(ray.__version__)):
+        print(warning, file=sys.stderr, flush=True)
     modules = dashboard_modules() if "--head" in sys.argv else []
     for part in ("start_ray_client_server", *([] if modules else ["start_api_server"])):
         setattr(node.Node, part, lambda self, *_, **__: None)

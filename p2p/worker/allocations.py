@@ -396,6 +396,7 @@ def _gang_environment(gang: Mapping[str, Any] | None) -> dict[str, str]:
         "NODE_RANK": rank,
         "WORLD_SIZE": str(len(gang["members"])),
         "P2P_GANG_NODES": ",".join(gang["members"]),
+        "P2P_GANG_KEY": gang.get("key", ""),  # for `p2p.engines.credentials`
     }
 
 

@@ -405,6 +405,7 @@ def _submit_one(client: Client, body: dict[str, Any], flags: Iterable[str], key:
         raise
     except Failed as error:
         raise _in_flags(error, flags) from None
+    submission.warn_about_open_ports([body])
     return [response["id"]], response
 
 
@@ -415,6 +416,7 @@ def _submit_file(client: Client, file: Path, *, yes: bool) -> tuple[list[str], A
     jobs = jobs_folders.send_folders(client, jobs_file.read(file), file, yes=yes)
     with terminal.progress("submitting", total=len(jobs)) as bar:
         response = jobs_file.submit(client, jobs, file, bar.done)
+    submission.warn_about_open_ports(job.body for job in jobs)
     return response["ids"], response, any(job.body.get("array") for job in jobs)
 
 

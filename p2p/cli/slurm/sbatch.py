@@ -22,6 +22,7 @@ from p2p.cli.slurm.options import Given
 from p2p.cli.slurm.request import Options, request_of
 from p2p.cli.slurm.submit import Source, body_of, say, submit
 from p2p.cli.submission import MAX_STDIN_BYTES
+from p2p.engines import exposure
 from p2p.errors import Usage
 
 app = typer.Typer()
@@ -93,7 +94,10 @@ def _submit(client: Client, given: Sequence[Given], source: Source, arguments: S
     request = request_of(given, source.name, datetime.now().astimezone())
     for note in (*_without_meaning(given, source), *request.notes):
         say(note)
-    return submit(client, body_of(client, Options(given), request, source, arguments))
+    body = body_of(client, Options(given), request, source, arguments)
+    if warning := exposure.warning([body]):
+        say(warning)
+    return submit(client, body)
 
 
 def _share(call: Call, line: Given) -> None:

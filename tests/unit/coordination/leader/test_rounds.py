@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from coordination.jobs import features
 from coordination.jobs.lane import LaneKey, lane_text
 from coordination.leader.dispatcher import WorkerCapacity
 from coordination.leader.rounds import ENDS_SLACK_MS, MOST_HEADS, master_port
@@ -219,6 +220,19 @@ async def test_capacity_is_free_once_both_worker_and_leader_agree(leader: Worker
     done = c.AttemptDone("a", 1, "w", True, None, None, 0, True, T0, "exit")
     await leader.dispatcher.finish((done,))
     assert await leader.given(claim) == ["b"]
+
+
+async def test_gang_gets_its_own_key_only_if_all_its_members_can_use_one(leader: Workers) -> None:
+    async def keys(job: str, *supported: frozenset[str]) -> set[str | None]:
+        leader.submit(job, requires='{"nodes":2}')
+        claims = [leader.claim(replace(box(f"{job}{n}"), features=its)) for n, its in enumerate(supported)]
+        async with asyncio.timeout(HUNG):
+            return {jobs[0]["gang"].get("key") for jobs, _ in await asyncio.gather(*claims)}
+
+    current = features.of_node(())
+    (first,), (second,) = await keys("a", current, current), await keys("b", current, current)
+    assert first and second and first != second
+    assert await keys("mixed", current, features.SECOND_RELEASE) == {None}
 
 
 async def test_gang_is_sent_to_all_its_members_together(leader: Workers) -> None:

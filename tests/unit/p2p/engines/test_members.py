@@ -50,6 +50,7 @@ class Gang:
     def __init__(self, folder: Path) -> None:
         self.folder, self.port = folder, free_port()
         self.prefix: list[str] = []
+        self.key = "the key"
         (folder / "joined").mkdir()
         self.members: list[subprocess.Popen[str]] = []
 
@@ -58,7 +59,7 @@ class Gang:
             told = {
                 **{"P2P_JOB_ID": str(self.folder), "P2P_ATTEMPT": "1", "P2P_NODE_ID": f"n{rank}"},
                 **{"P2P_JOB_DIR": str(self.folder), "RANK": str(rank), "WORLD_SIZE": "3"},
-                **{"MASTER_ADDR": "127.0.0.1", "MASTER_PORT": str(self.port)},
+                **{"MASTER_ADDR": "127.0.0.1", "MASTER_PORT": str(self.port), "P2P_GANG_KEY": self.key},
                 **{"HEAD": f"touch head; {head}", "WORKER": f"touch joined/$RANK; {worker}"},
             }
             command = [*self.prefix, sys.executable, "-c", ENGINE.format(root=str(ROOT), look=LOOK), "sh", "-c", driver]
@@ -136,6 +137,7 @@ def test_an_engine_that_does_not_start_fails_the_job(gang: Gang) -> None:
 
 
 def test_connection_from_another_job_is_rejected(gang: Gang) -> None:
+    gang.key = ""  # as with an older leader; test_security.py covers gangs with a key
     gang.start("exit 0", ranks=[0])  # rank 0 listens until all members have joined
 
     def door() -> socket.socket | None:

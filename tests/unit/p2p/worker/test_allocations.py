@@ -183,8 +183,9 @@ def test_job_gets_its_cpus_and_memory_in_the_environment(tmp_path: Path) -> None
 
 def test_gang_member_gets_the_addresses_of_the_others(tmp_path: Path) -> None:
     place = Allocations("n2", Offer(node="n2", cpus=4), tmp_path, "", 8)
-    gang = {"rank": 1, "members": ["n3", "n2"], "master_addr": "10.0.0.3", "master_port": 29_500}
+    gang = {"rank": 1, "members": ["n3", "n2"], "master_addr": "10.0.0.3", "master_port": 29_500, "key": "k"}
     env = place.start_spec(
         place.add({"id": "j", "attempt": 1, "command": ["true"], "gang": gang}), WorkerSettings()
     ).env
     assert (env["P2P_GANG_NODES"], env["RANK"], env["MASTER_ADDR"]) == ("n3,n2", "1", "10.0.0.3")
+    assert env["P2P_GANG_KEY"] == "k"
