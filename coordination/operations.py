@@ -527,8 +527,12 @@ class Operations:
         await self._scheduler.drop(name)
         return {"dropped": name}
 
-    async def clear(self, include_running: Any = False) -> dict[str, Any]:
-        return {"cleared": await self._dispatcher.clear(include_running=check_flag("include_running", include_running))}
+    async def clear(self, include_running: Any = False, user: Any = None) -> dict[str, Any]:
+        cleared = await self._dispatcher.clear(
+            include_running=check_flag("include_running", include_running),
+            user=check_text("user", user) if user is not None else None,
+        )
+        return {"cleared": cleared}
 
     async def purge_failed(self, max_age_hours: Any = 24) -> dict[str, Any]:
         hours = check_number("max_age_hours", max_age_hours, most=1e6)

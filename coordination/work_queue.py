@@ -85,9 +85,11 @@ class WorkQueue:
         given = {name: value for name, value in filters.items() if value is not None}
         return Count(self._call("retry_failed", **given)["retried"])
 
-    def clear_all(self, include_running: bool = False) -> Count:
-        """Cancels all jobs that have not started, or all jobs with `include_running`. Returns their number."""
-        return Count(self._call("clear", include_running=include_running)["cleared"])
+    def clear_all(self, include_running: bool = False, user: str | None = None) -> Count:
+        """Cancels all jobs that have not started, or all jobs with `include_running`. Returns their number. `user`
+        limits this to one user's jobs."""
+        of_user = {} if user is None else {"user": user}
+        return Count(self._call("clear", include_running=include_running, **of_user)["cleared"])
 
     def release_stuck_jobs(self, threshold_seconds: float = 3600) -> Count:
         """Releases the jobs that `get_stuck_jobs` lists; returns how many."""

@@ -326,7 +326,7 @@ class Connection:
         headers = bearer(self.token)
         if self.policy.deadline is not None:
             headers["X-P2P-Deadline-Ms"] = str(int(self.policy.deadline * 1000))
-        return headers | ({"Content-Type": "application/json", **submitter.header_of(os.environ)} if write else {})
+        return headers | submitter.header_of(os.environ) | ({"Content-Type": "application/json"} if write else {})
 
 
 class _Kept:

@@ -8,8 +8,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Protocol, TypeVar
 
+from coordination.errors import Refused
+from coordination.jobs.job import IN_PROGRESS, NOT_STARTED
 from coordination.leader.batches import entry_slices
 from coordination.leader.file_holders import FileHolders
 from coordination.leader.file_reports import lost_for_retry
@@ -118,9 +121,12 @@ class OperatorOrders:
                 total += len(await self._dispatcher.propose(command))
         return total
 
-    async def clear(self, *, include_running: bool) -> int:
-        """Cancels all jobs that have not started, or all jobs with `include_running`. Later submissions are spared."""
+    async def clear(self, *, include_running: bool, user: str | None = None) -> int:
+        """Cancels all jobs that have not started, or all jobs with `include_running`. Later submissions are spared.
+        `user` limits this to one user's jobs."""
         upto = await self._dispatcher.ask(lambda reader: reader.last_seq())
+        if user is not None:
+            return await self._clear_user(user, upto, include_running=include_running)
         total = 0
         while True:
             command = c.Clear(self._dispatcher.now_ms(), upto, include_running, CLEAR_SLICE)
@@ -128,6 +134,25 @@ class OperatorOrders:
             total += n
             if n == 0:
                 return total
+
+    async def _clear_user(self, user: str, upto: int, *, include_running: bool) -> int:
+        """Closes the user's arrays first, so that they create no members behind the scan."""
+        dispatcher = self._dispatcher
+        if dispatcher.level() < c.TEAMS:
+            raise Refused(409, "one user's jobs can be cleared once every voter is upgraded", field="user")
+
+        async def clear(numbers: list[int]) -> int:
+            slices = (tuple(numbers[at : at + CLEAR_SLICE]) for at in range(0, len(numbers), CLEAR_SLICE))
+            commands = (c.Clear(dispatcher.now_ms(), upto, include_running, CLEAR_SLICE, only) for only in slices)
+            return sum([await dispatcher.propose(command) for command in commands])
+
+        total = await clear(await dispatcher.ask(lambda reader: reader.by_owner.open_arrays(user, upto)))
+        for state in (*NOT_STARTED, *(IN_PROGRESS if include_running else ())):
+            after: int | None = 0
+            while after is not None:
+                numbers, after = await dispatcher.ask(partial(_owned, user, state.value, after, upto))
+                total += await clear(numbers)
+        return total
 
     async def purge(self, states: tuple[str, ...], *, older_than_ms: int, keep: int = -1) -> int:
         """Deletes jobs in these states that are older than `older_than_ms`, or beyond the newest `keep` (-1: all)."""
@@ -174,3 +199,7 @@ class OperatorOrders:
 
 
 __all__ = ["OperatorOrders", "OrderedQueue"]
+
+
+def _owned(user: str, state: str, after: int, upto: int, reader: QueueReader) -> tuple[list[int], int | None]:
+    return reader.by_owner.in_state(user, state, after, upto)

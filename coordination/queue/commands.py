@@ -41,6 +41,7 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
     "Cancel": {"ask": 2, "asked_ms": 3},
     "Retry": {"ask": 2, "asked_ms": 3, "lost": KEEPING, "rerun": KEEPING},
     "Prune": {"made_before_ms": 2, "only": KEEPING, "only_until_ms": KEEPING},
+    "Clear": {"only": TEAMS},
     "Begin": {"back": 2, "claims": UNCONFIRMED},
     "Lapse": {"may_return": 2, "may_have_started": UNCONFIRMED},
     "Began": {"checkpoint": 2, "saved": FILES},
@@ -349,6 +350,7 @@ class Clear:
     upto_seq: int
     include_running: bool
     limit: int
+    only: tuple[int, ...] = ()  # if set, the numbers of the jobs and arrays to clear
 
 
 @dataclass(frozen=True, slots=True)

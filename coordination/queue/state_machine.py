@@ -1470,14 +1470,18 @@ class QueueState:
 
     def _on_clear(self, index: int, command: c.Clear) -> int:
         n, unfinished = 0, self.unfinished_total + self._arrays.to_come
+        only = set(command.only)
         for (array_seq,) in self._run(self._q["open_arrays"], (command.upto_seq,)).fetchall():
             array = self._arrays.at(cast(int, array_seq))
-            if not array.closed:
+            if not array.closed and (not only or array.seq in only):
                 self._arrays.close(array, cancel=False, reason="cleared by an operator")
         states = [*NOT_STARTED, *(IN_PROGRESS if command.include_running else ())]
         for state in states:
-            found = self._run(self._q["unstarted_slice"], (state.value, command.upto_seq, command.limit - n)).fetchall()
-            for (seq,) in found:
+            if only:
+                found = self._run(self._q["in_state_among"], (json.dumps(command.only), state.value))
+            else:
+                found = self._run(self._q["unstarted_slice"], (state.value, command.upto_seq, command.limit - n))
+            for (seq,) in found.fetchall():
                 row = self._row_by_seq(cast(int, seq))
                 if row.state == state:  # otherwise it was just cancelled with its dependency
                     self._cancel(row, "cleared by an operator")

@@ -16,6 +16,7 @@ from coordination.queue.commands import NewJob
 USER = "json_extract(CAST(spec AS TEXT), '$.user')"  # of a row of ``jobs``
 _COLUMNS = {"state": "state", "kind": "kind", "grp": "grp", "worker": "worker", "user": USER}
 _OF_JOB = f"SELECT {USER} FROM jobs WHERE id = ?"  # noqa: S608 - a constant
+SCAN_LIMIT = 20_000  # jobs examined per query
 
 Execute = Callable[[str, Any], Any]
 
@@ -40,3 +41,23 @@ def owners(execute: Execute, ids: Iterable[str]) -> dict[str, str | None]:
         elif rows := execute("SELECT template FROM arrays WHERE id = ?", (id.partition(".")[0],)).fetchall():
             found[id] = owner_of_template(rows[0][0])
     return found
+
+
+class OwnedJobs:
+    """Finds the numbers of one user's jobs, up to number `upto`, on the thread of its `QueueReader`."""
+
+    def __init__(self, execute: Execute) -> None:
+        self._execute = execute
+
+    def open_arrays(self, user: str, upto: int) -> list[int]:
+        query = "SELECT seq, template FROM arrays WHERE finished_ms IS NULL AND seq <= ? ORDER BY seq"
+        return [seq for seq, template in self._execute(query, (upto,)) if owner_of_template(template) == user]
+
+    def in_state(self, user: str, state: str, after: int, upto: int) -> tuple[list[int], int | None]:
+        """One slice of the jobs in this state, and the `after` of the next slice if there may be one."""
+        query = (
+            f"SELECT seq, {USER} IS ? FROM jobs INDEXED BY jobs_by_state "  # noqa: S608 - a constant
+            "WHERE state = ? AND seq > ? AND seq <= ? ORDER BY seq LIMIT ?"
+        )
+        rows = self._execute(query, (user, state, after, upto, SCAN_LIMIT)).fetchall()
+        return [seq for seq, is_owned in rows if is_owned], rows[-1][0] if len(rows) == SCAN_LIMIT else None

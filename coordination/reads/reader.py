@@ -34,7 +34,7 @@ from coordination.reads.error_groups import FailedJob, error_key
 from coordination.reads.failed_attempts import FailedAttempt, failed_attempts
 from coordination.reads.files import FileReads
 from coordination.reads.job_list import JobList
-from coordination.reads.owners import condition, owners
+from coordination.reads.owners import OwnedJobs, condition, owners
 from coordination.reads.tries import CompletedJob, HistoryStep, TriedJob
 
 MAX_PAGE = 1_000
@@ -132,6 +132,7 @@ class QueueReader:
         self._open()
         self.files = FileReads(self._execute)
         self.access = AccessReads(self._execute)
+        self.by_owner = OwnedJobs(self._execute)
         self.retention = RetentionReads(self._execute)
         self.list = JobList(self._execute, lambda id: self.job(id, history=False), self.array_row)
         self._ended = EndedJobs(self._execute, lambda id: self.job(id, history=False))

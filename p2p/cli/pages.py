@@ -16,6 +16,7 @@ from urllib.parse import urlencode
 from p2p.cli.client import Client
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
+from p2p.cli.owner_options import login_name, names_others
 from p2p.errors import CliError, Failed
 
 PAGE = 1_000
@@ -70,11 +71,29 @@ def pages(
             return
 
 
-class AsTable:
-    """Prints the jobs as a table."""
+def of_user(
+    ask: Callable[[str], JsonObject], filters: dict[str, str], user: str | None, *, path: str = JOBS
+) -> Iterator[JsonObject]:
+    """Yield all matching jobs of this user, or the caller's if it is None. If the leader lacks that filter or does
+    not know the caller, the jobs are filtered here, and the login name stands for the caller."""
+    owner = {"mine": "1"} if user is None else {"user": user}
+    try:
+        for jobs, _ in pages(ask, filters | owner, 0, path=path):
+            yield from jobs
+    except Failed as error:
+        if error.field not in owner:
+            raise
+        name = user or login_name()
+        for jobs, _ in pages(ask, filters, 0, path=path):
+            yield from (job for job in jobs if job.get("user") == name)
 
-    def __init__(self) -> None:
+
+class AsTable:
+    """Prints the jobs as a table. With `users`, it gains a column for them once a page has another user's job."""
+
+    def __init__(self, *, users: bool = True) -> None:
         self._table = terminal.StreamedTable()
+        self._may_show_users, self._shows_users = users, False
         self._shown, self._has_arrays = 0, False
 
     def page(self, jobs: list[JsonObject]) -> bool:
@@ -82,7 +101,9 @@ class AsTable:
             return True
         self._shown += len(jobs)
         self._has_arrays = self._has_arrays or any("counts" in job for job in jobs)
-        return self._table.show(show_jobs.table(jobs, time.time()))
+        if self._may_show_users and not self._shows_users and names_others(job.get("user") for job in jobs):
+            self._shows_users, self._table = True, terminal.StreamedTable()
+        return self._table.show(show_jobs.table(jobs, time.time(), users=self._shows_users))
 
     def end(self, *, more: bool) -> None:
         if not self._shown:

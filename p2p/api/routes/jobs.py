@@ -28,6 +28,7 @@ from p2p.api.responses.jobs import (
     Submitted,
     SubmittedBatch,
 )
+from p2p.api.server import owner_filter
 from p2p.api.server.bodies import (
     SMALL_BYTES,
     decode,
@@ -59,7 +60,6 @@ STATE = string("state", "only jobs in this state", tuple(JobState))
 KIND = string("kind", "only jobs of this kind, given by name or alias", more={"x-kind": True})
 GROUP = string("group", "only jobs of this group")
 WORKER = string("worker", "only jobs whose current or last node is this one")
-OWNER = string("user", "only jobs of this user")
 ARRAY = string("array", "only the members of this array")
 CONTAINS = string(
     "q",
@@ -77,7 +77,7 @@ PREFIX = string("prefix", "id prefix; by default every id matches", more={"maxLe
 ID_LIMIT = integer("limit", "maximum number of ids", least=1, most=100, default=10)
 CURSOR = integer("cursor", "the `cursor` of the previous page", least=0, most=1 << 60)
 PLACE = string("cursor", "the `cursor` of the previous page", more={"pattern": CURSOR_PATTERN})
-FILTERS = {"state": STATE, "kind": KIND, "grp": GROUP, "worker": WORKER, "user": OWNER}  # by column
+FILTERS = {"state": STATE, "kind": KIND, "grp": GROUP, "worker": WORKER}  # by column
 
 
 class Reason(StrictModel):
@@ -181,6 +181,8 @@ def _filters(request: web.Request) -> dict[str, str]:
     wanted = {column: value for column, query in FILTERS.items() if (value := query.of(request)) is not None}
     if "kind" in wanted:
         wanted["kind"] = context(request).dispatcher.kinds.canonical(wanted["kind"])
+    if (user := owner_filter.of(request)) is not None:
+        wanted["user"] = user
     return wanted
 
 
@@ -188,13 +190,28 @@ def _filters(request: web.Request) -> dict[str, str]:
 @operation(
     "listJobs",
     fresh(JobPage),
-    query=(STATE, KIND, GROUP, WORKER, OWNER, ARRAY, CONTAINS, LIMIT, CURSOR, ENDED_AFTER, JOBS, WAIT, *FRESHNESS),
+    query=(
+        STATE,
+        KIND,
+        GROUP,
+        WORKER,
+        *owner_filter.QUERY,
+        ARRAY,
+        CONTAINS,
+        LIMIT,
+        CURSOR,
+        ENDED_AFTER,
+        JOBS,
+        WAIT,
+        *FRESHNESS,
+    ),
     problems=(404, 429),
     beyond={
         "q": "it has printable characters only",
         "ended_after": "it is not given together with array, q or cursor",
         "jobs": f"it requires ended_after; there are at most {MOST_IDS} jobs, and all of them exist",
         "wait": "a value other than 0 requires ended_after",
+        **owner_filter.CHECKED,
     },
     links=(Link(to="listJobs", parameters={"cursor": "$response.body#/cursor"}),),
 )
@@ -261,7 +278,8 @@ def _ids(text: str | None) -> list[str] | None:
 @operation(
     "listForPeople",
     fresh(JobList),
-    query=(STATE, KIND, GROUP, OWNER, LIMIT, PLACE, *FRESHNESS),
+    query=(STATE, KIND, GROUP, *owner_filter.QUERY, LIMIT, PLACE, *FRESHNESS),
+    beyond=owner_filter.CHECKED,
     links=(Link(to="listForPeople", parameters={"cursor": "$response.body#/cursor"}),),
 )
 async def people_list(request: web.Request) -> web.Response:
@@ -281,8 +299,8 @@ async def people_list(request: web.Request) -> web.Response:
 @operation(
     "listJobIds",
     fresh(KnownIds),
-    query=(PREFIX, OWNER, ID_LIMIT, *FRESHNESS),
-    beyond={"prefix": "it has printable characters only"},
+    query=(PREFIX, *owner_filter.QUERY, ID_LIMIT, *FRESHNESS),
+    beyond={"prefix": "it has printable characters only", **owner_filter.CHECKED},
 )
 async def ids(request: web.Request) -> web.Response:
     """Finds jobs and arrays by id prefix, newest first. All other endpoints accept only complete ids."""
@@ -290,7 +308,7 @@ async def ids(request: web.Request) -> web.Response:
     prefix = PREFIX.of(request) or ""
     if prefix:
         check_text("prefix", prefix, most=MAX_TEXT)
-    found = await context(request).operations.ids(prefix, ID_LIMIT.of(request), OWNER.of(request))
+    found = await context(request).operations.ids(prefix, ID_LIMIT.of(request), owner_filter.of(request))
     return answer(request, {**found, "as_of": as_of}, as_of=as_of)
 
 

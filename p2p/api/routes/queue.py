@@ -28,6 +28,7 @@ from p2p.api.responses.queue import (
     Released,
     Retried,
 )
+from p2p.api.server import owner_filter
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import CONSISTENCY, FRESHNESS, fresh, integer, number, operation, string
 from p2p.api.server.relay import elsewhere, relay
@@ -37,7 +38,8 @@ routes = web.RouteTableDef()
 OF_NODE = string("node", "the target node; by default this node")
 DAEMON = {"type": ("name of the daemon", {"type": "string", "enum": [str(type) for type in DaemonType]})}
 LAST_MINUTES = integer("minutes", "length of the period, in minutes before now", least=1, most=MINUTES, default=60)
-PRINTED = dict.fromkeys(("kind", "group", "array", "error", "user"), "it has printable characters only")
+PRINTED = dict.fromkeys(("kind", "group", "array", "error"), "it has printable characters only")
+OF_ONE_USER = {"user": "it has printable characters only", **owner_filter.CHECKED}
 THRESHOLD = number(
     "threshold_seconds", "only jobs in progress for at least this long; by default those that `stalled` counts"
 )
@@ -47,7 +49,18 @@ FAILED_ON = string("node", "only attempts that failed on this node")
 LIMIT = integer("limit", "maximum number of results", least=1, most=1_000, default=20)
 
 
-class ClearBody(StrictModel):
+class OfOneUser(StrictModel):
+    """The fields that limit a bulk operation to one user's jobs."""
+
+    user: Text | None = Field(None, min_length=1, max_length=MAX_CHARS, description="jobs of this user")
+    mine: bool = Field(False, description="the caller's jobs")
+
+    @property
+    def owner(self) -> str | None:
+        return owner_filter.chosen(self.user, mine=self.mine)
+
+
+class ClearBody(OfOneUser):
     """The jobs to cancel."""
 
     include_running: bool = Field(False, description="also cancel claimed and running jobs")
@@ -59,13 +72,12 @@ class PurgeBody(StrictModel):
     max_age_hours: Number = Field(24.0, ge=0, le=1e6, description="minimum time since the failure")
 
 
-class RetryBody(StrictModel):
+class RetryBody(OfOneUser):
     """The failed jobs to retry. A job must match all of the given fields."""
 
     kind: KindName | None = Field(None, description="jobs of this kind")
     group: ShortWord | None = Field(None, description="jobs of this group")
     array: Text | None = Field(None, min_length=1, max_length=64, description="members of this array")
-    user: Text | None = Field(None, min_length=1, max_length=MAX_CHARS, description="jobs of this user")
     error: Text | None = Field(
         None, min_length=1, max_length=500, description="jobs with this error, as `/work_queue/reasons` shows it"
     )
@@ -168,10 +180,10 @@ async def reasons(request: web.Request) -> web.Response:
 
 
 @routes.post("/work_queue/clear")
-@operation("clearQueue", Cleared, body=ClearBody)
+@operation("clearQueue", Cleared, body=ClearBody, problems=(409,), beyond=OF_ONE_USER)
 async def clear(request: web.Request, body: ClearBody) -> web.Response:
     """Cancels all jobs that have not started, or with `include_running` all unfinished jobs."""
-    return answer(request, await context(request).operations.clear(body.include_running))
+    return answer(request, await context(request).operations.clear(body.include_running, body.owner))
 
 
 @routes.post("/work_queue/purge_failed")
@@ -182,10 +194,11 @@ async def purge_failed(request: web.Request, body: PurgeBody) -> web.Response:
 
 
 @routes.post("/work_queue/retry_failed")
-@operation("retryFailed", Retried, body=RetryBody, beyond={**PRINTED, "kind": "the kind exists"})
+@operation("retryFailed", Retried, body=RetryBody, beyond={**PRINTED, **OF_ONE_USER, "kind": "the kind exists"})
 async def retry_failed(request: web.Request, body: RetryBody) -> web.Response:
     """Retries the matching failed jobs, newest first."""
-    retried = await context(request).operations.retry_failed(**body.model_dump(exclude_none=True))
+    filters = body.model_dump(exclude_none=True, exclude={"user", "mine"})
+    retried = await context(request).operations.retry_failed(**filters, user=body.owner)
     return answer(request, retried)
 
 

@@ -9,7 +9,7 @@ from urllib.parse import quote, urlencode
 import typer
 
 from coordination.jobs import outcome
-from p2p.cli import pages, processes
+from p2p.cli import owner_options, pages, processes
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
 from p2p.cli.complete import a_group, a_job, a_kind, a_node, a_state
@@ -20,6 +20,7 @@ from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
 from p2p.cli.output.cluster import gone_for
 from p2p.cli.output.terminal import Table
+from p2p.cli.owner_options import Mine, User
 from p2p.errors import CliError, Failed, Usage
 
 app = typer.Typer()
@@ -67,6 +68,8 @@ def jobs(
     group: Annotated[
         str | None, typer.Option("--group", metavar="GROUP", help="Only jobs of this group.", autocompletion=a_group)
     ] = None,
+    user: User = None,
+    mine: Mine = False,
     node: Annotated[
         str | None,
         typer.Option(
@@ -95,6 +98,8 @@ def jobs(
 
     An array is one row with a bar of its members: = completed, > in progress, . queued, - cancelled, x failed.
 
+    The column USER appears if some job's user differs from your login name.
+
     Members are listed individually, as ARRAY.INDEX, with --array, --node, --search, --members or --json. With --node,
     the attempts that failed on that node in the last day are listed too. Long lists are printed page by page as they
     arrive.
@@ -104,12 +109,18 @@ def jobs(
     client = call.client()
     array = full_id(client, array, ask=client.read) if array is not None else None
     filters = {"state": state, "kind": kind, "group": group, "worker": node, "array": array, "q": search}
-    wanted = {name: value for name, value in filters.items() if value is not None}
+    wanted = {name: value for name, value in filters.items() if value is not None} | owner_options.as_query(user, mine)
     if call.as_json:
         pages.show(client, wanted, limit, pages.AsDocument())
     else:
         single = members or not wanted.keys().isdisjoint(("worker", "array", "q"))
-        pages.show(client, wanted, limit, pages.AsTable(), path=pages.JOBS if single else pages.FOR_PEOPLE)
+        pages.show(
+            client,
+            wanted,
+            limit,
+            pages.AsTable(users=not mine and user is None),
+            path=pages.JOBS if single else pages.FOR_PEOPLE,
+        )
         if node is not None:
             terminal.show(_failed_there(client, node))
 

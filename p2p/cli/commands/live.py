@@ -10,6 +10,7 @@ import typer
 
 from p2p.cli.call import Answer, Call, command
 from p2p.cli.output import terminal
+from p2p.cli.owner_options import Mine, User, as_query
 from p2p.errors import Usage
 
 app = typer.Typer()
@@ -43,6 +44,8 @@ def top(
         float,
         typer.Option("--interval", metavar="SECONDS", help="Seconds between refreshes; longer if a refresh is slow."),
     ] = 2.0,
+    user: User = None,
+    mine: Mine = False,
 ) -> Answer:
     """Monitor nodes, GPUs and jobs live, like htop.
 
@@ -56,6 +59,7 @@ def top(
         raise Usage(f"--interval: must be from 0.2 to 3600 seconds, not {interval:g}")
     from p2p.cli.top import run, snapshot
 
+    owner = as_query(user, mine)
     if call.as_json:
-        return Answer(snapshot(call.address(), call.token()))
-    raise typer.Exit(run(call.address(), call.token(), interval=interval, single=once))
+        return Answer(snapshot(call.address(), call.token(), owner))
+    raise typer.Exit(run(call.address(), call.token(), interval=interval, single=once, owner=owner))

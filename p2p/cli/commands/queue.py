@@ -9,6 +9,7 @@ from urllib.parse import urlencode
 
 import typer
 
+from p2p.cli import owner_options
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.complete import a_group, a_kind, a_node
 from p2p.cli.ids import full_id
@@ -16,6 +17,7 @@ from p2p.cli.output import failures as show_failures
 from p2p.cli.output import queue as show_queue
 from p2p.cli.output import terminal
 from p2p.cli.output.cluster import count
+from p2p.cli.owner_options import Mine, User
 from p2p.errors import Failed, Usage
 
 app = typer.Typer()
@@ -90,6 +92,8 @@ def retry_failed(
         str | None, typer.Option("--group", metavar="GROUP", help="Only jobs of this group.", autocompletion=a_group)
     ] = None,
     array: Annotated[str | None, typer.Option("--array", metavar="ID", help="Only members of this array.")] = None,
+    user: User = None,
+    mine: Mine = False,
     max_age: Annotated[
         float | None, typer.Option("--max-age", metavar="HOURS", help="Only jobs that failed within this many hours.")
     ] = None,
@@ -102,7 +106,7 @@ def retry_failed(
     array = full_id(client, array) if array is not None else None
     wanted = {"kind": kind, "group": group, "array": array, "max_age_hours": max_age, "limit": limit}
     body = {name: value for name, value in wanted.items() if value is not None}
-    response = client.post("/work_queue/retry_failed", body)
+    response = client.post("/work_queue/retry_failed", body | owner_options.as_fields(user, mine))
     return Answer(response, [f"{count(response['retried'], 'job')} requeued"])
 
 
@@ -153,13 +157,18 @@ def clear(
     include_running: Annotated[
         bool, typer.Option("--include-running", help="Also cancel jobs that are in progress.")
     ] = False,
+    user: User = None,
+    mine: Mine = False,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
 ) -> Answer:
     """Cancel all jobs that have not started, after asking for confirmation."""
-    client = call.client()
-    if not yes:
+    client, owner = call.client(), owner_options.as_fields(user, mine)
+    if owner and not yes:
+        whose = "your jobs" if mine else f"jobs of {terminal.plain(user)}"
+        confirm(f"Cancel all {whose} that have not {'finished' if include_running else 'started'}?")
+    elif not yes:
         confirm(_clear_question(client.get("/work_queue_status"), include_running))
-    response = client.post("/work_queue/clear", {"include_running": include_running})
+    response = client.post("/work_queue/clear", {"include_running": include_running, **owner})
     return Answer(response, [f"{count(response['cleared'], 'job')} cancelled"])
 
 

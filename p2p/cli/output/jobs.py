@@ -18,20 +18,21 @@ from p2p.cli.output.terminal import Table, plain
 from p2p.files.results import deletion
 
 JsonObject = dict[str, Any]
-_HEAD = ("ID", "STATE", "KIND", "NODE", "AGE", "TIME", "TRY", "FILES", "NAME", "COMMAND", "DETAILS")
+_HEAD = ("ID", "STATE", "KIND", "NODE", "USER", "AGE", "TIME", "TRY", "FILES", "NAME", "COMMAND", "DETAILS")
 SILENT_SECONDS = 60.0  # shorter pauses are usual
 _NOWHERE = re.compile(r"^fits on (?:no node|none of \d+ nodes?), even when idle: ")
-_SPARE = ("KIND", "TRY", "FILES", "AGE", "COMMAND", "TIME", "NODE")
+_SPARE = ("KIND", "TRY", "FILES", "AGE", "COMMAND", "TIME", "NODE", "USER")
 
 
-def table(jobs: list[JsonObject], now: float) -> Table:
-    """A row for each job or array."""
+def table(jobs: list[JsonObject], now: float, *, users: bool = False) -> Table:
+    """A row for each job or array. `users` adds the column USER."""
     rows = [
         [
             job["id"],
             job["state"],
             job["kind"],
             job.get("worker") or "-",
+            *([job.get("user") or "-"] if users else []),
             span(max(now - job["created_at"], 0)) if job.get("created_at") else "-",
             span(taken(job, now)) if has_run(job) else "-",
             _attempts(job),
@@ -43,10 +44,10 @@ def table(jobs: list[JsonObject], now: float) -> Table:
         for job in jobs
     ]
     return Table(
-        _HEAD,
+        [name for name in _HEAD if users or name != "USER"],
         rows,
         wide=("NAME", "COMMAND", "DETAILS"),
-        spare=_SPARE,
+        spare=_SPARE if users else _SPARE[:-1],
         instead={"COMMAND": "NAME"},
         least={"DETAILS": 36},
     )

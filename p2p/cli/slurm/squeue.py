@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 import time
 from collections.abc import Iterable, Iterator
@@ -11,7 +10,6 @@ from urllib.parse import quote
 
 import typer
 
-from config import submitter
 from p2p.cli import pages
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
@@ -24,6 +22,7 @@ app = typer.Typer()
 WITH_H = {"help_option_names": ["--help"]}  # in these commands -h is --noheader
 ENDED = 409
 UNFINISHED = "PD,CF,R"
+People = list[str | None]  # users to filter by, where None is the caller; empty for all users
 _RANGE = re.compile(r"(.+)_\[([^\]]+)\]")
 
 
@@ -122,32 +121,36 @@ def _states(text: str) -> set[str]:
         raise Usage(f"--states: {error}") from None
 
 
-def _people(user: str | None, *, me: bool) -> set[str]:
-    """The users to filter by. An empty set means all users."""
-    mine = submitter.name_in(submitter.header_of(os.environ).get(submitter.HEADER))
-    return _words(user) | ({mine} if me and mine else set())
+def _people(user: str | None, *, me: bool) -> People:
+    return [*sorted(_words(user)), *([None] if me else [])]
 
 
 def _words(text: str | None) -> set[str]:
     return {word.strip() for word in (text or "").split(",") if word.strip()}
 
 
-def _jobs(client: Client, states: set[str], users: set[str], names: set[str], groups: set[str]) -> list[JsonObject]:
+def _jobs(client: Client, states: set[str], users: People, names: set[str], groups: set[str]) -> list[JsonObject]:
     """The matching jobs, grouped into rows by `queue_rows`."""
 
     def is_wanted(row: JsonObject) -> bool:
-        wanted = ((users, "user"), (names, "name"), (groups, "group"))
+        wanted = ((names, "name"), (groups, "group"))
         return all(not allowed or row.get(field) in allowed for allowed, field in wanted)
 
     waits = [state for state in queue_rows.NOT_STARTED if state in states]
-    arrays = {row["id"]: row for row in _listed(client, waits, pages.FOR_PEOPLE) if "counts" in row and is_wanted(row)}
-    return queue_rows.together(filter(is_wanted, _listed(client, sorted(states), pages.JOBS)), arrays)
+    arrays = {
+        row["id"]: row for row in _listed(client, waits, users, pages.FOR_PEOPLE) if "counts" in row and is_wanted(row)
+    }
+    return queue_rows.together(filter(is_wanted, _listed(client, sorted(states), users, pages.JOBS)), arrays)
 
 
-def _listed(client: Client, states: Iterable[str], path: str) -> Iterator[JsonObject]:
+def _listed(client: Client, states: Iterable[str], users: People, path: str) -> Iterator[JsonObject]:
     for state in states:
-        for page, _ in pages.pages(client.read, {"state": state}, 0, path=path):
-            yield from page
+        if users:
+            found = (row for user in users for row in pages.of_user(client.read, {"state": state}, user, path=path))
+            yield from {row["id"]: row for row in found}.values()  # the caller may also be one of the named users
+        else:
+            for page, _ in pages.pages(client.read, {"state": state}, 0, path=path):
+                yield from page
 
 
 def _members(text: str) -> list[str]:

@@ -8,7 +8,6 @@ import socket
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from config import submitter
 from p2p.cli import submission
 from p2p.cli.client import Client
 from p2p.cli.commands.submit import job_of, with_folder
@@ -129,11 +128,10 @@ def _unfinished(client: Client, name: str) -> list[str]:
     """Dependencies on the submitter's unfinished jobs of this name."""
     from p2p.cli import pages
 
-    mine = submitter.name_in(submitter.header_of(os.environ).get(submitter.HEADER))
     found = []
     for state in ("running", "claimed", "pending", "waiting"):
-        for jobs, _ in pages.pages(client.read, {"state": state}, 0, path=pages.FOR_PEOPLE):
-            found += [row["id"] for row in jobs if row.get("name") == name and row.get("user") == mine]
+        mine = pages.of_user(client.read, {"state": state}, None, path=pages.FOR_PEOPLE)
+        found += [row["id"] for row in mine if row.get("name") == name]
     return [f"{id}:ended" for id in dict.fromkeys(found)][:MOST_NAMED]
 
 

@@ -23,9 +23,9 @@ from p2p.cli.top.fetch import Fetcher
 from p2p.cli.top.view import View
 
 
-def run(url: str, token: str | None, *, interval: float, single: bool) -> int:
+def run(url: str, token: str | None, *, interval: float, single: bool, owner: dict[str, str] | None = None) -> int:
     """Run `top` and return the exit code. With `single`, or without a terminal, print one snapshot. Raises CliError."""
-    fetcher = Fetcher(url, token, interval=interval)
+    fetcher = Fetcher(url, token, interval=interval, owner=owner)
     console = console_of(sys.stdout)
     if single or not (terminal.is_terminal(sys.stdout) and terminal.is_terminal(sys.stdin)):
         return once(fetcher, console)
@@ -39,10 +39,10 @@ def run(url: str, token: str | None, *, interval: float, single: bool) -> int:
     return screen.run()
 
 
-def snapshot(url: str, token: str | None) -> dict[str, Any]:
+def snapshot(url: str, token: str | None, owner: dict[str, str] | None = None) -> dict[str, Any]:
     """One snapshot as JSON data. Raises CliError."""
     with terminal.busy(f"asking {terminal.plain(url)}"):
-        found = Fetcher(url, token, interval=1.0).once().picture
+        found = Fetcher(url, token, interval=1.0, owner=owner).once().picture
     assert found is not None, "`once` raises without one"
     return {name: value for name, value in asdict(found).items() if name != "made"}  # monotonic time of this process
 

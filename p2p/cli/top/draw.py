@@ -16,6 +16,7 @@ from rich.text import Text
 from p2p.cli.output.arrays import CELLS, MARKS, Members
 from p2p.cli.output.cluster import span
 from p2p.cli.output.widths import told_apart
+from p2p.cli.owner_options import names_others
 from p2p.cli.top.fetch import WHICH, State
 from p2p.cli.top.picture import UNHEARD, JobRow, NodeRow, Picture
 from p2p.cli.top.view import JOBS, NODES, View
@@ -153,10 +154,13 @@ def node_columns(style: Style, *, gpus: bool = True) -> list[Column]:
     return columns if gpus else [column for column in columns if column.title not in OF_GPUS]
 
 
-def job_columns(style: Style) -> list[Column]:
+def job_columns(style: Style, jobs: Sequence[JobRow] = ()) -> list[Column]:
+    """The column USER appears if some of `jobs` belong to other users."""
+    user = Column("USER", 8, 6, lambda r, w: Text(r.user or "-"), flex=16, names=True)
     return [
         Column("JOB", 21, 6, lambda r, w: Text(r.id, QUIET), flex=26, names=True),
         Column("NAME", 22, 1, lambda r, w: Text(r.name), flex=48, names=True),
+        *([user] if names_others(row.user for row in jobs) else []),
         Column("KIND", 10, 8, lambda r, w: Text(r.kind, QUIET)),
         Column("STATE", 8, 2, lambda r, w: _state(r.state)),
         Column("NODE", 10, 4, lambda r, w: Text(r.node or "-"), flex=24, names=True),
@@ -460,7 +464,7 @@ def _panes(view: View, found: Picture, room: int, width: int, style: Style) -> l
         title = f"{found.jobs_state} jobs ({len(jobs)}{_of_all(found)}, by {view.orders[JOBS]})"
         if found.jobs_trouble:
             title += f": {found.jobs_trouble}"
-        lines += _pane(view, JOBS, title, job_columns(style), jobs, job_room, width, found)
+        lines += _pane(view, JOBS, title, job_columns(style, jobs), jobs, job_room, width, found)
     return lines
 
 
@@ -547,7 +551,7 @@ def page(view: View, state: State, width: int, style: Style | None = None) -> li
     lines = header(view, state, width, found.made, style)
     columns = node_columns(style, gpus=_has_gpus(found))
     lines += ["", *table(columns, nodes, width, None)]  # type: ignore[list-item]
-    lines += ["", *table(job_columns(style), jobs, width, None)] if jobs else []  # type: ignore[list-item]
+    lines += ["", *table(job_columns(style, jobs), jobs, width, None)] if jobs else []  # type: ignore[list-item]
     made = [Text(line) if isinstance(line, str) else line for line in lines]
     for line in made:
         line.rstrip()

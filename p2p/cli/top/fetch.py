@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 from coordination.http.endpoint import NETWORK_ERRORS
 from p2p.cli.client import Client
@@ -74,7 +74,9 @@ class Fetcher:
     `changed` is called on the fetcher's threads after each change of `state`.
     """
 
-    def __init__(self, url: str, token: str | None, *, interval: float) -> None:
+    def __init__(self, url: str, token: str | None, *, interval: float, owner: dict[str, str] | None = None) -> None:
+        """`owner` has the query parameters that select one user's jobs."""
+        self._owner = f"&{urlencode(owner)}" if owner else ""
         self._token, self._interval = token, interval
         self.changed: Callable[[], None] = lambda: None
         given = Client(url, token).connection.nodes
@@ -214,7 +216,7 @@ class Fetcher:
         """The requested number of rows, one per job or array, and a warning if they may be stale."""
         states = WHICH[which]
         query = f"&state={which}" if len(states) == 1 else ""
-        page, trouble = self._page(client, f"/job_list?limit={self.jobs_wanted}{query}")
+        page, trouble = self._page(client, f"/job_list?limit={self.jobs_wanted}{query}{self._owner}")
         if page is None:
             return self._single_jobs(client, states, counts)
         found = rows(page.get("jobs"))
@@ -230,7 +232,7 @@ class Fetcher:
         for state in states:
             if len(found) >= self.jobs_wanted:
                 return {"jobs": found, "cursor": True}, trouble
-            page, trouble = self._page(client, f"/jobs?limit={self.jobs_wanted}&state={state}")
+            page, trouble = self._page(client, f"/jobs?limit={self.jobs_wanted}&state={state}{self._owner}")
             found += (page or {}).get("jobs") or []
             more = more or (page or {}).get("cursor") is not None
         return {"jobs": found[: self.jobs_wanted], "cursor": more or None}, trouble

@@ -94,6 +94,7 @@ class JobRow:
     progress_text: str = ""
     why: str = ""
     members: Members | None = None  # set for an array
+    user: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -264,6 +265,7 @@ def _job(row: JsonObject, now: float, gone: Set[str]) -> JobRow:
         progress=done,
         progress_text=text,
         members=all_,
+        user=plain(row.get("user"), 40),
         why=_array_why(row)
         if all_ is not None
         else plain(short_why(row)) or (f"{node} is gone" if node in gone and state in ("claimed", "running") else ""),

@@ -31,6 +31,7 @@ class Queue:
 
     def __init__(self) -> None:
         self.posted: list[tuple[str, dict[str, Any]]] = []
+        self.caller, self.is_older = "ann", False
         self.jobs = [
             job(ONE, "running", worker="box-1", started_at=1.0),
             job(TWO, "waiting", user="bob", unfinished_dependencies=1),
@@ -52,6 +53,10 @@ class Queue:
         rows = [one for one in self.jobs if one["state"] == asked["state"]]
         if where == "/job_list":
             rows = [one for one in rows if one["id"] in NUMBERS] + [self.array] * (asked["state"] == "waiting")
+        for name in {"user", "mine"} & asked.keys():
+            if self.is_older:
+                raise Failed("there is no such parameter", status=422, field=name)
+            rows = [one for one in rows if one["user"] == asked.get("user", self.caller)]
         return {"jobs": rows, "cursor": None}
 
     def post(self, path: str, body: dict[str, Any]) -> dict[str, Any]:
@@ -172,3 +177,9 @@ def test_sinfo_has_a_row_for_each_state(queue: Queue) -> None:
         ["default*", "up", "infinite", "1", "mix", "c"],
         ["default*", "up", "infinite", "1", "down", "d"],
     ]
+
+
+@pytest.mark.parametrize(("is_older", "shown"), [(False, "bob\n"), (True, "ann\n" * 3)])
+def test_me_is_the_authenticated_caller_unless_the_leader_is_older(queue: Queue, is_older: bool, shown: str) -> None:
+    queue.caller, queue.is_older = "bob", is_older
+    assert p2pctl("squeue", "--me", "-h", "-o", "%u", P2P_USER="ann").out == shown
