@@ -405,8 +405,10 @@ class Dispatcher:
         except Exception as error:
             placed.settle(_raise(error))
             raise
-        placed.settle(self._proposals.answer(claimed))
-        return await self._proposals.answer(submitted)
+        handed_over = placed.settle(self._proposals.answer(claimed))
+        result = await self._proposals.answer(submitted)
+        await asyncio.wait([handed_over])  # the worker goes first: a process takes longer to start than a response
+        return result
 
     async def _submit_large(self, command: c.Submit) -> Any:
         """Submits a batch that is cut into parts: see `batches`."""
