@@ -32,8 +32,9 @@ ROTATE_BYTES = 50 << 20
 KEPT = 5
 MAX_WAITING = 200_000  # events; beyond it the oldest are dropped and counted
 BATCH = 2_000  # events in one write
-# Each write takes a dozen system calls. With at least MANY events, the thread waits briefly to batch more.
-MANY, GATHER_SECONDS = 100, 0.05
+# The thread waits this long before a write. That batches events, and keeps the write's dozen system calls from competing
+# with the start of the job that caused them.
+GATHER_SECONDS = 0.05
 TROUBLES = frozenset({E.WORK_FAILED, E.WORK_RETRIED, E.WORK_TIMEOUT, E.WORK_STALLED})
 
 
@@ -234,18 +235,15 @@ class EventLog:
         return event
 
     def _run(self) -> None:
-        busy = False
         while True:
             with self._wake:
-                if busy and self._many < BATCH:
+                self._wake.wait_for(lambda: self._waiting or self._closing)
+                if not self._waiting:
+                    return
+                if self._many < BATCH:
                     self._gathers = True
                     self._wake.wait_for(lambda: self._closing, GATHER_SECONDS)
                     self._gathers = False
-                while not self._waiting and not self._closing:
-                    self._wake.wait()
-                if not self._waiting:
-                    return
-                busy = self._many >= MANY
                 batch = self._next_batch()
             self._write(self._events, batch)
             self._write(self._queue, [one for event in batch if event.type in TROUBLES for one in event.each()])

@@ -150,7 +150,7 @@ def test_job_that_exceeds_its_memory_on_a_shared_gpu_is_killed(node: GpuNode) ->
     record = node.wait_for(greedy, "failed")
     assert "it used 12000 MB of GPU" in record["error"]
     assert "was granted 10000 MB" in record["error"]
-    assert f"ALERT_RAISED alert=gpu_memory_{greedy}.1" in log(node)
+    wait_until(lambda: f"ALERT_RAISED alert=gpu_memory_{greedy}.1" in log(node))
 
 
 def test_hung_nvml_blocks_nothing_and_gpus_recover(node: GpuNode) -> None:

@@ -228,6 +228,7 @@ def from_the_logs(d: Deployment) -> Steps:
     d.wait_for(timed_out, "failed")
     events = d.project / "logs/coordination.log"
     wait_until(lambda: all(word in events.read_text() for word in ("WORK_STALLED", "WORK_TIMEOUT")))
+    wait_until(lambda: "WORK_TIMEOUT" in (d.project / "logs/work_queue.log").read_text())
     done = yield
     assert done.output.count("WORK_STALLED") == len(stuck)
     assert f"job={timed_out}" in done.output

@@ -65,6 +65,7 @@ def changes_too_often(f: Fleet) -> Steps:
     before = (f.here.project / "logs/coordination.log").read_text().count(" LEADER_ELECTED ")
     for name in ("box-2", "box-3", "box-2"):
         f.lead(name)
+    wait_until(lambda: (f.here.project / "logs/coordination.log").read_text().count(" LEADER_ELECTED ") >= before + 3)
     done = yield
     counted = sum(int(words[0]) for words in map(str.split, done.output.splitlines()) if words[0].isdigit())
     assert counted >= before + 3

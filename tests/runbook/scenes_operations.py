@@ -108,7 +108,7 @@ def remove_a_node(f: Fleet) -> Steps:
     assert f.here.job(job)["state"] == "completed" and f.here.job(job)["worker"] == "box-4"
     assert not f["box-4"].running
     wait_until(lambda: f.here.ask("/nodes")["nodes"]["box-4"]["state"] == "left")
-    assert "NODE_LEFT node=box-4" in (f.here.project / "logs/coordination.log").read_text()
+    wait_until(lambda: "NODE_LEFT node=box-4" in (f.here.project / "logs/coordination.log").read_text())
     assert f.here.status()["voters"] == list(VOTERS)
     f.here.environment["NODE"] = "box-4"
     yield
