@@ -32,8 +32,8 @@ ROTATE_BYTES = 50 << 20
 KEPT = 5
 MAX_WAITING = 200_000  # events; beyond it the oldest are dropped and counted
 BATCH = 2_000  # events in one write
-# The thread waits this long before a write. That batches events, and keeps the write's dozen system calls from competing
-# with the start of the job that caused them.
+# The thread waits this long before a write. That batches events, and keeps the dozen system calls of a write from
+# competing with the start of the job that caused them.
 GATHER_SECONDS = 0.05
 TROUBLES = frozenset({E.WORK_FAILED, E.WORK_RETRIED, E.WORK_TIMEOUT, E.WORK_STALLED})
 
