@@ -4,6 +4,7 @@
 - Elsewhere: everything that ``.gitignore`` files do not exclude.
 - ``.p2pignore`` files take precedence. They exclude more, or include with ``!``, even from an ignored folder.
 - Version control data, Python environments, caches and a node's data folder are never uploaded.
+- `p2p.files.working_dir` then removes credentials from this choice.
 - A folder that is not ignored is created even if none of its files are sent, because programs expect to write into it.
 """
 
@@ -40,6 +41,7 @@ class Chosen:
     """The paths to upload with their sizes, and the messages for the user.
 
     `files` counts regular files and `links` lists symlinks. `warnings` are the `notes` about doubtful ignore lines.
+    `included` are the files that a ``!`` line of ``.p2pignore`` matches directly, and not through their folder.
     """
 
     sizes: dict[bytes, int] = field(default_factory=dict)
@@ -48,6 +50,7 @@ class Chosen:
     warnings: list[str] = field(default_factory=list)
     omitted: list[Omitted] = field(default_factory=list)
     links: list[str] = field(default_factory=list)
+    included: set[bytes] = field(default_factory=set)
 
     @property
     def size(self) -> int:
@@ -256,6 +259,8 @@ class _Choice:
             is_folder = entry.is_dir(follow_symlinks=False)
             one = path + name
             own = folder.level.says(one, name, is_folder=is_folder) if folder.level is not None else None
+            if own is False and not is_folder:
+                self._chosen.included.add(os.fsencode(one))
             own = folder.own if own is None else own
             takes = own is False or (own is None and folder.judge.takes(one, name, is_folder=is_folder))
             if is_folder:

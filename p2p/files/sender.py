@@ -60,6 +60,7 @@ class Sender:
     def send_working_dir(self, directory: WorkingDir, confirm: Callable[[int], None]) -> dict[str, Any]:
         """Returns the fields of a job that runs in the directory. If it is larger than `LARGE_BYTES`, `confirm` is
         called with its size first, and raises an error to prevent the upload."""
+        directory.withhold_credentials(self.address().headers.get("Authorization", "").partition(" ")[2] or None)
         chosen = directory.chosen
         self._warn_all(chosen.notes)
         self.info(f"{directory.top.resolve()}: {_summary(chosen)}")

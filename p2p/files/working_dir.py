@@ -10,11 +10,12 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
-from coordination.job_warnings import first_of
-from p2p.files import outside_links
+from coordination.job_warnings import MOST_NAMED, first_of
+from p2p.files import credentials, outside_links
 from p2p.files.choose import OWN, choose, folders_above
 from p2p.files.not_sent import NotSent
-from p2p.files.tree import BadTree, Tree
+from p2p.files.omitted import CREDENTIAL, Omitted, as_line
+from p2p.files.tree import BadTree, Tree, shown
 
 
 class WorkingDir:
@@ -24,6 +25,24 @@ class WorkingDir:
         self.top, self.chosen = top, choose(top)
         self.links = outside_links.find(top, self.chosen.links)
         self._not_sent = NotSent(top, self.chosen)
+        self._withheld: list[bytes] = []
+
+    def withhold_credentials(self, token: str | None) -> None:
+        """Removes the credentials that ``.p2pignore`` does not include. `token` is the one that the client uses."""
+        chosen = self.chosen
+        found = sorted(
+            path
+            for path, size in chosen.sizes.items()
+            if path not in chosen.included and credentials.is_credential(self.top, path, size, token)
+        )
+        for path in found:
+            del chosen.sizes[path]
+        names = [os.fsdecode(path) for path in found]
+        emptied = {name.rpartition("/")[0] for name in names} - folders_above(map(os.fsdecode, chosen.sizes)) - {""}
+        chosen.sizes.update(dict.fromkeys(map(os.fsencode, emptied), 0))
+        chosen.files -= len(found)
+        chosen.omitted[:0] = [Omitted(name, CREDENTIAL, [name], 1) for name in names[:MOST_NAMED]]
+        self._withheld += found
 
     @property
     def paths(self) -> list[bytes]:
@@ -56,8 +75,20 @@ class WorkingDir:
         ]
 
     def notices(self) -> list[str]:
-        """One line about large ignored files and Git LFS pointers, and one about links, if there are any."""
+        """One line each, where it applies, about large ignored files and Git LFS pointers, credentials, ``.env`` files
+        and links."""
         lines = [self._not_sent.line()]
+        if self._withheld:
+            line = as_line(os.fsdecode(self._withheld[0]))
+            lines.append(f"credentials not sent: {_named(self._withheld)} (to send one, add {line} to {OWN})")
+        if dotenv := sorted(
+            path
+            for path, size in self.chosen.sizes.items()
+            if size and credentials.is_dotenv(path) and path not in self.chosen.included
+        ):
+            lines.append(
+                f"sent, and readable by every member of the cluster: {_named(dotenv)} (for keys, use --secret)"
+            )
         if self.links:
             named = first_of([f"{path} -> {target}" for path, target in self.links.items()])
             lines.append(f"kept as links, whose targets are not sent and must exist on the node: {named}")
@@ -76,3 +107,7 @@ class WorkingDir:
             )
         optional = {"links": self.links, "not_sent": self._not_sent.job_field()}
         return {"working_dir": root, **{name: value for name, value in optional.items() if value and name in accepted}}
+
+
+def _named(paths: list[bytes]) -> str:
+    return first_of([shown(path) for path in paths])

@@ -1,0 +1,85 @@
+"""Credentials in a working directory, and in the project's own checkout."""
+
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from p2p.files.working_dir import WorkingDir
+
+ROOT = Path(__file__).parents[4]
+TOKEN = "0f3a9c1e5b7d24680f3a9c1e"
+
+
+def pem(kind):
+    return f"-----BEGIN {kind}-----\nAAAA\n-----END {kind}-----\n".encode()
+
+
+def prepared(top, files):
+    for path, content in files.items():
+        (top / path).parent.mkdir(parents=True, exist_ok=True)
+        (top / path).write_bytes(content)
+    directory = WorkingDir(top)
+    directory.withhold_credentials(TOKEN)
+    return directory
+
+
+@pytest.mark.parametrize(
+    ("path", "content"),
+    [
+        (".ssh/id_ed25519", pem("OPENSSH PRIVATE KEY")),
+        ("deploy", pem("RSA PRIVATE KEY").replace(b"\n", b"\r\n")),
+        ("config/tls/ca.key", b"\xef\xbb\xbf" + pem("PRIVATE KEY")),
+        ("node.pem", pem("CERTIFICATE") + pem("EC PRIVATE KEY")),
+        ("service-account.json", b'{"private_key": "-----BEGIN PRIVATE KEY-----\\nAAAA"}'),
+        (".netrc", b"machine example.org login me password x"),
+        ("config/token", b"of another cluster"),
+        ("mine", f"# the lab\n{TOKEN}\n".encode()),
+        ("Token.txt", TOKEN.encode("utf-16")),
+        ("ann.token", b"p2p_" + b"a" * 43 + b"\n"),
+    ],
+)
+def test_credential_is_withheld_and_named(tmp_path, path, content):
+    directory = prepared(tmp_path, {path: content, "train.py": b"pass"})
+    assert path.encode() not in directory.paths
+    assert directory.chosen.files == 1
+    (notice,) = directory.notices()
+    assert notice.startswith("credentials not sent:") and f"add !/{path} to .p2pignore" in notice
+    assert directory.job_fields("root", {"job_fields": ["not_sent"]})["not_sent"] == {"credential": [path]}
+
+
+def test_similar_files_are_sent(tmp_path):
+    files = {
+        "ca.pem": pem("CERTIFICATE"),
+        ".ssh/id_ed25519.pub": b"ssh-ed25519 AAAA",
+        "tokens.txt": b"the\nof\n",
+        "test_keys.py": b'KEY = """\n' + pem("PRIVATE KEY") + b'"""',
+        ".env.example": b"KEY=",
+    }
+    directory = prepared(tmp_path, files)
+    assert set(directory.paths) == {path.encode() for path in files}
+    assert directory.notices() == []
+
+
+def test_only_a_line_for_the_file_includes_it(tmp_path):
+    keys = dict.fromkeys(("certs/test.key", "certs/real.key", "only/real.key"), pem("PRIVATE KEY"))
+    directory = prepared(tmp_path, {**keys, ".p2pignore": b"!certs/\n!/certs/test.key\n"})
+    assert set(directory.paths) == {b".p2pignore", b"certs/test.key", b"only"}
+
+
+def test_dotenv_is_sent_with_a_notice_until_it_is_included(tmp_path):
+    directory = prepared(tmp_path, {".env": b"HF_TOKEN=x"})
+    (notice,) = directory.notices()
+    assert directory.paths == [b".env"] and ".env" in notice and "--secret" in notice
+    assert prepared(tmp_path, {".p2pignore": b"!.env"}).notices() == []
+
+
+def test_checkout_ignores_the_credential_files_of_the_docs(tmp_path):
+    paths = [
+        "config/token", "config/webhooks", "config/tls/ca.key", "config/node.pem", "config/monitoring/cluster.token",
+        "tls/ca.key", "tls/gpu-01.key",
+    ]  # fmt: skip
+    (tmp_path / ".gitignore").write_bytes((ROOT / ".gitignore").read_bytes())
+    subprocess.run(["git", "init", "-q"], cwd=tmp_path, check=True)
+    ignored = subprocess.run(["git", "check-ignore", *paths], cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert ignored.stdout.split() == paths
