@@ -18,8 +18,8 @@ class InvalidInput(CoordinationError):
 class Refused(CoordinationError):
     """The command was rejected, and nothing was changed.
 
-    `status` is the HTTP status: 404 not found, 409 not allowed in the current state, 422 not acceptable, 429 queue
-    full, 503 no leader, 507 disk full.
+    `status` is the HTTP status: 403 not permitted, 404 not found, 409 not allowed in the current state, 422 not
+    acceptable, 429 queue full, 503 no leader, 507 disk full.
     """
 
     def __init__(self, status: int, detail: str, *, field: str = "") -> None:
@@ -36,6 +36,13 @@ class OutcomeUnknown(CoordinationError):
     key is safe: it takes effect at most once."""
 
     idempotency_key: str | None = None
+
+
+def not_owner(what: str, owner: str | None, *, field: str) -> Refused:
+    """The rejection of a member's request about another user's job, file or schedule."""
+    if owner:
+        return Refused(403, f"{what} belongs to {owner}; only its owner or an admin may do this", field=field)
+    return Refused(403, f"{what} has no owner; only an admin may do this", field=field)
 
 
 def in_words(error: BaseException) -> str:

@@ -14,6 +14,7 @@ from typing import Any, cast
 
 from config.settings import HealthSettings
 from config.urls import without_passwords
+from coordination.access.callers import CALLER, Role
 from coordination.alert_catalogue import FAILURE_RATE
 from coordination.alerts import AlertBook
 from coordination.causes import in_words
@@ -659,10 +660,13 @@ def _how_far(lease: Lease, progress: Any, now: int) -> dict[str, Any] | None:
 
 
 def _hide_secrets(job: dict[str, Any]) -> dict[str, Any]:
-    """Masks the credentials in a job's environment and input URLs, and returns the job. Nested values are replaced, not
-    modified, because several records may share them."""
+    """Masks the credentials in a job's environment and input URLs, and returns the job. A user sees no values of
+    another user's environment, where any name may hold a credential. Nested values are replaced, not modified, because
+    several records may share them."""
     if "env" in job:
-        job["env"] = {name: "***" if _SECRET.search(name) else value for name, value in job["env"].items()}
+        caller = CALLER.get()
+        is_foreign = caller.via in ("token", "job") and caller.role < Role.ADMIN and job.get("user") != caller.name
+        job["env"] = {name: "***" if is_foreign or _SECRET.search(name) else text for name, text in job["env"].items()}
     if job.get("inputs"):
         job["inputs"] = _without_passwords(job["inputs"])
     return job

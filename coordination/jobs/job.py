@@ -395,7 +395,9 @@ class JobSpec(StrictModel):
         )
     )
     unique_key: Annotated[Text, Field(min_length=1, max_length=200)] | None = job_field(
-        "if an unfinished job has this key, its id is returned and no job is created", route=Route.QUEUE
+        "if an unfinished job has this key, its id is returned and no job is created; with a user's token, the key "
+        "gets the prefix `@USER/`",
+        route=Route.QUEUE,
     )
     not_before: Annotated[Number, BeforeValidator(_unix_seconds), Field(ge=0, le=LATEST), _TIME] | None = job_field(
         "earliest start: unix seconds, an ISO 8601 time with its UTC offset, or a delay such as `+2h`",
@@ -540,7 +542,8 @@ class JobSpec(StrictModel):
         checked="it has printable characters only",
     )
     user: Annotated[str, Field(min_length=1, max_length=MAX_USER_CHARS), AfterValidator(_shown)] | None = job_field(
-        "the submitter, for display only; by default the value of the P2P-User header", route=Route.WORKER_ALWAYS
+        "the owner; with a user's token always that user, and otherwise by default the P2P-User header",
+        route=Route.WORKER_ALWAYS,
     )
 
     @model_validator(mode="after")

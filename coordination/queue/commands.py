@@ -46,6 +46,8 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
     "Lapse": {"may_return": 2, "may_have_started": UNCONFIRMED},
     "Began": {"checkpoint": 2, "saved": FILES},
     "Finish": {"inherits": 2, "gang_warnings": 7, "late_outputs": SNAPSHOTS},
+    "PutFiles": {"user": TEAMS, "only_own": TEAMS},
+    "DropFiles": {"user": TEAMS, "only_own": TEAMS},
     "NewJob": {"files": FILES},
     "AttemptDone": {"outputs": FILES, "saved": FILES},
 }
@@ -450,7 +452,10 @@ class RunSchedule:
 @dataclass(frozen=True, slots=True)
 class PutFiles:
     """Adds a file tree as the newest version of a name. If the newest version already has this root, only its other
-    fields are updated. Versions beyond the newest `keep` are dropped (0 keeps all)."""
+    fields are updated. Versions beyond the newest `keep` are dropped (0 keeps all).
+
+    `user` becomes the owner of a new name. With `only_own`, the command is rejected if the name exists and `user` is
+    not its owner."""
 
     at_ms: int
     name: str
@@ -461,15 +466,19 @@ class PutFiles:
     tags: tuple[str, ...]
     copies: int  # number of nodes; 0: the configured default, -1: every node
     keep: int
+    user: str = ""
+    only_own: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class DropFiles:
-    """Drops one version of a name, or all versions if `version` is 0."""
+    """Drops one version of a name, or all versions if `version` is 0. `only_own` is as in `PutFiles`."""
 
     at_ms: int
     name: str
     version: int
+    user: str = ""
+    only_own: bool = False
 
 
 @dataclass(frozen=True, slots=True)

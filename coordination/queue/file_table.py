@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple, Self
 
-from coordination.errors import Refused
+from coordination.errors import Refused, not_owner
 from coordination.queue import commands as c
 
 _ROOT = re.compile(r"[0-9a-f]{64}")
@@ -75,8 +75,15 @@ def _tree(value: Any) -> tuple[str, int, int]:
     return root, size, files
 
 
+def owner_of(run: Callable[..., Any], name: str) -> str:
+    """The user who owns a name, or an empty string."""
+    rows = run("SELECT user FROM file_users WHERE name = ?", (name,)).fetchall()
+    return str(rows[0][0]) if rows else ""
+
+
 class FileTable:
-    """The tables ``files``, ``outputs``, ``saved_files`` and ``needed_files`` on the state machine's connection."""
+    """The tables ``files``, ``file_users``, ``outputs``, ``saved_files`` and ``needed_files`` on the state machine's
+    connection."""
 
     def __init__(self, run: Callable[..., Any]) -> None:
         self._run = run
@@ -86,6 +93,8 @@ class FileTable:
         newest = self._run(
             "SELECT version, root FROM files WHERE name = ? ORDER BY version DESC LIMIT 1", (command.name,)
         ).fetchone()
+        if newest is not None and (refused := self._check_owner(command)):
+            return refused
         is_new = newest is None or newest[1] != command.root
         version = (newest[0] if newest is not None else 0) + is_new
         if is_new and self._run("SELECT count(*) FROM files").fetchone()[0] >= MAX_VERSIONS:
@@ -104,6 +113,8 @@ class FileTable:
                 now_ms,
             ),
         )
+        if newest is None and command.user:
+            self._run("INSERT OR REPLACE INTO file_users VALUES (?, ?)", (command.name, command.user))
         if command.keep:
             self._run("DELETE FROM files WHERE name = ? AND version <= ?", (command.name, version - command.keep))
         return {"name": command.name, "version": version, "created": is_new}
@@ -113,13 +124,23 @@ class FileTable:
         known = [version for (version,) in self._run("SELECT version FROM files WHERE name = ?", (command.name,))]
         if not known:
             return Refused(404, f"there are no files {command.name!r}", field="name")
+        if refused := self._check_owner(command):
+            return refused
         if command.version and command.version not in known:
             return Refused(404, f"{command.name} has no version {command.version}", field="version")
         self._run(
             "DELETE FROM files WHERE name = ? AND (version = ? OR ? = 0)",
             (command.name, command.version, command.version),
         )
-        return 1 if command.version else len(known)
+        dropped = 1 if command.version else len(known)
+        if dropped == len(known):
+            self._run("DELETE FROM file_users WHERE name = ?", (command.name,))
+        return dropped
+
+    def _check_owner(self, command: c.PutFiles | c.DropFiles) -> Refused | None:
+        if command.only_own and (owner := owner_of(self._run, command.name)) != command.user:
+            return not_owner(f"the name {command.name}", owner, field="name")
+        return None
 
     def need(self, seq: int, roots: Iterable[str]) -> None:
         """Job or array number `seq` needs these trees."""

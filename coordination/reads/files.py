@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from coordination import job_warnings
 from coordination.queue import deleted_files, log_table
+from coordination.queue.file_table import owner_of
 from coordination.queue.snapshot_table import Recorded, recorded
 from coordination.reads import file_usage
 from coordination.reads.file_owners import FileOwners
@@ -105,6 +106,10 @@ class FileReads:
         """All versions of a name, the newest first."""
         rows = self._run(f"SELECT {_COLUMNS} FROM files WHERE name = ? ORDER BY version DESC", (name,))  # noqa: S608
         return [Version(*row) for row in rows]
+
+    def users_of(self, names: Iterable[str]) -> dict[str, str]:
+        """The owners of those names that have one."""
+        return {name: user for name in names if (user := owner_of(self._run, name))}
 
     def superseded_inputs(self, record: dict[str, Any]) -> list[str]:
         """Warnings about the inputs of a job or array with dependencies, if they got a newer version while it waited.

@@ -22,6 +22,7 @@ class FileVersion(TypedDict):
     tags: list[str]
     copies: Annotated[int, says("requested number of replicas; 0: the setting files.copies; -1: every node")]
     created_at: At
+    user: Annotated[str | None, says("owner of the name; if null, only admins can change it")]
     nodes: Annotated[list[str], says("nodes that store this version")]
     missing: NotRequired[Annotated[str, says("why no live node stores it, such as `lost with node n2`")]]
 

@@ -111,6 +111,7 @@ class MarkedJobs(TypedDict):
 
     ids: Annotated[list[str], says("the jobs and arrays that were found")]
     unknown: Annotated[list[str], says("the ids that were not found")]
+    of_others: NotRequired[Annotated[list[str], says("other users' jobs, for which the fetch was not recorded")]]
 
 
 class SnapshotMember(TypedDict):

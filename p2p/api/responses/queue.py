@@ -170,6 +170,7 @@ class Assignment(TypedDict):
 
 class Cleared(TypedDict):
     cleared: Annotated[int, says("number of jobs cleared")]
+    user: NotRequired[Annotated[str, says("for a member: the name to whose jobs the request was limited")]]
 
 
 class Purged(TypedDict):
@@ -179,6 +180,7 @@ class Purged(TypedDict):
 
 class Retried(TypedDict):
     retried: Annotated[int, says("number of jobs retried")]
+    user: NotRequired[Annotated[str, says("for a member: the name to whose jobs the request was limited")]]
 
 
 class Released(TypedDict):

@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import shutil
 from contextlib import suppress
-from typing import Annotated
+from typing import Annotated, Any
 from urllib.parse import quote
 
 from aiohttp import web
 from pydantic import AfterValidator, Field
 
+from coordination.access.callers import CALLER
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.file_names import NAME as FILE_NAME
 from coordination.jobs.file_names import check_name, split_version
 from coordination.jobs.job import Root, ShortWord, StrictModel, Whole
 from coordination.leader.file_reports import all_missing
+from coordination.leader.iterations import name_of
 from coordination.leader.lost_files import LOST
 from coordination.queue import commands as c
 from coordination.reads.files import Version
@@ -23,6 +25,7 @@ from p2p.api.routes.history import NODE
 from p2p.api.routes.job_space import free_trees
 from p2p.api.routes.outputs import holders
 from p2p.api.routes.queue import Nothing
+from p2p.api.server import ownership
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import FRESHNESS, fresh, integer, operation, string
 from p2p.api.server.relay import elsewhere, relay
@@ -89,7 +92,8 @@ async def one(request: web.Request) -> web.Response:
 
 async def _shown(node_context: Context, found: list[Version]) -> list[dict[str, object]]:
     nodes = await holders(node_context, [one.root for one in found])
-    shown = [{**one.as_json(), "nodes": nodes.get(one.root, [])} for one in found]
+    owners = await node_context.dispatcher.ask(lambda reader: reader.files.users_of({one.name for one in found}))
+    shown = [{**one.as_json(), "user": owners.get(one.name), "nodes": nodes.get(one.root, [])} for one in found]
     for row in shown:
         if (absence := node_context.dispatcher.files.absence(row["root"])) is not None:
             row["missing"] = str(absence)
@@ -121,16 +125,25 @@ def _named(request: web.Request) -> tuple[str, int]:
 @routes.post("/files")
 @operation("putFiles", fresh(PutAnswer), body=NewFiles, example=EXAMPLE, problems=(409,))
 async def put(request: web.Request, body: NewFiles) -> web.Response:
-    """Registers an uploaded tree as the newest version of a name, unless it already is."""
+    """Registers an uploaded tree as the newest version of a name, unless it already is. A name belongs to the user
+    who stored its first version."""
     node_context = context(request)
     dispatcher = node_context.dispatcher
     dispatcher.check_leads()
     _check_there(node_context, body.root)
     if dispatcher.level() < c.FILES:
         raise Refused(503, "a voter of an earlier version does not support named files; upgrade it first")
-    fields = body.model_dump()
-    made = await dispatcher.propose(c.PutFiles(dispatcher.now_ms(), **{**fields, "tags": tuple(body.tags)}))
+    if body.name.startswith(name_of("")):
+        ownership.check_owner(f"the state of a training loop ({body.name})", None, field="name")
+    fields = {**body.model_dump(), "tags": tuple(body.tags), **_acting()}
+    made = await dispatcher.propose(c.PutFiles(dispatcher.now_ms(), **fields))
     return answer(request, made, as_of=node_context.as_of())
+
+
+def _acting() -> dict[str, Any]:
+    """The fields of a command that say who changes a name. A cluster without a token records no owners."""
+    caller = CALLER.get()
+    return {"user": caller.name or "" if caller.via != "local" else "", "only_own": ownership.is_restricted()}
 
 
 def _check_there(node_context: Context, root: str) -> None:
@@ -152,7 +165,7 @@ async def drop(request: web.Request, body: Nothing) -> web.Response:
     name, version = _named(request)
     dispatcher = node_context.dispatcher
     versions = await dispatcher.ask(lambda reader: reader.files.versions(name))
-    dropped = await dispatcher.propose(c.DropFiles(dispatcher.now_ms(), name, version))
+    dropped = await dispatcher.propose(c.DropFiles(dispatcher.now_ms(), name, version, **_acting()))
     roots = [one.root for one in versions if not version or one.version == version]
     needed = set[str]()
     with suppress(Refused, OutcomeUnknown):  # the name is dropped, so losing the leadership now is not an error

@@ -16,6 +16,7 @@ from aiohttp import web
 from pydantic import Field, ValidationError
 
 from config import submitter
+from coordination.access.callers import CALLER
 from coordination.errors import Refused
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused
 from coordination.jobs.job import Root, StrictModel
@@ -23,6 +24,7 @@ from coordination.queue import commands as c
 from coordination.reads.file_usage import Target
 from p2p.api.responses.space import DeletedJobFiles, FileUsage
 from p2p.api.routes.worker import JobId
+from p2p.api.server import ownership
 from p2p.api.server.bodies import check_query, read_raw
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.gather import AT_ONCE, gather
@@ -34,7 +36,9 @@ routes = web.RouteTableDef()
 
 LIMIT = integer("limit", "maximum number of rows in each list", least=1, most=1_000, default=20)
 USER = Header(
-    name=submitter.HEADER, about="the requesting user, which the jobs' records will name", schema={"type": "string"}
+    name=submitter.HEADER,
+    about="the name for the jobs' records, unless a user's token gives it",
+    schema={"type": "string"},
 )
 LARGE_TREES = 200  # each node reports the sizes of this many trees
 JOBS_PER_ENTRY = 500
@@ -115,8 +119,8 @@ async def delete(request: web.Request, body: JobsToClear) -> web.Response:
     if dispatcher.level() < c.KEEPING:
         older = ", ".join(voters_below(node_context.cluster, c.KEEPING)) or "unknown"
         raise Refused(409, f"files of jobs can be deleted once every voter is upgraded; on an older release: {older}")
-    user = submitter.name_in(request.headers.get(submitter.HEADER))
-    reason = f"requested by {user or 'a user'}"
+    await ownership.check_jobs(node_context, body.ids, field="ids")
+    reason = f"requested by {CALLER.get().name or 'a user'}"
     found = await dispatcher.ask(lambda reader: {id: reader.files.targets(id) for id in body.ids})
     targets = _checked(found, body)
     ids, roots, skipped = list(targets), set[str](), dict[str, str]()

@@ -8,6 +8,7 @@ from aiohttp import web
 from pydantic import Field
 
 from config import submitter
+from coordination.access.callers import CALLER
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs.fields import CHECKED
 from coordination.jobs.job import MAX_BATCH_JOBS, JobSpec, JobState, StrictModel, Text
@@ -28,7 +29,7 @@ from p2p.api.responses.jobs import (
     Submitted,
     SubmittedBatch,
 )
-from p2p.api.server import owner_filter
+from p2p.api.server import owner_filter, ownership
 from p2p.api.server.bodies import (
     SMALL_BYTES,
     decode,
@@ -53,7 +54,8 @@ LOCATION = Header(
 )
 USER = Header(
     name=submitter.HEADER,
-    about=f"the submitter, for jobs without a `user`; percent-encoded UTF-8, cut to {submitter.MAX_CHARS} characters",
+    about="the submitter, for jobs without a `user`; ignored with a user's token; percent-encoded UTF-8, cut to "
+    f"{submitter.MAX_CHARS} characters",
     schema={"type": "string"},
 )
 STATE = string("state", "only jobs in this state", tuple(JobState))
@@ -122,9 +124,13 @@ async def submit(request: web.Request) -> web.Response:
     digest = await digest_of(raw)
     batch, body = _split(raw, packed=is_msgpack(request))
     try:
-        user = submitter.name_in(request.headers.get(submitter.HEADER))
         submitted = await operations.submit(
-            body, key=key, digest=digest, batch=batch, env=_trace_of(request), user=user
+            ownership.own_jobs(context(request), body, batch=batch),
+            key=ownership.scoped_key(context(request), key),
+            digest=digest,
+            batch=batch,
+            env=_trace_of(request),
+            user=CALLER.get().name,
         )
     except Exception as error:
         if isinstance(error, Refused) and batch and error.field.startswith("depends_on"):
@@ -352,18 +358,21 @@ async def record(request: web.Request) -> web.Response:
     },
 )
 async def change(request: web.Request, body: Reason) -> web.Response:
-    """Responds with the job, 404 if it does not exist, or 409 if its state does not allow the change."""
+    """Responds with the job, 403 if it is another user's, 404 if it does not exist, or 409 if its state does not allow
+    the change."""
     operations = context(request).operations
     job_id, verb = request.match_info["id"], request.match_info["verb"]
     key = idempotency_key(request)
+    stored_key = ownership.scoped_key(context(request), key)
     try:
+        await ownership.check_jobs(context(request), [job_id])
         match verb:
             case "cancel":
-                job = await operations.cancel(job_id, body.reason, key=key)
+                job = await operations.cancel(job_id, body.reason, key=stored_key)
             case "release":
-                job = await operations.release(job_id, body.reason, key=key)
+                job = await operations.release(job_id, body.reason, key=stored_key)
             case _:
-                job = await operations.retry(job_id, key=key)
+                job = await operations.retry(job_id, key=stored_key)
     except Refused as error:
         raise problem_of(error, key) from error
     return answer(request, job, as_of=context(request).as_of(), headers={"Idempotency-Key": key})

@@ -10,7 +10,8 @@ from aiohttp import web
 
 from coordination.errors import InvalidInput, Refused
 from p2p.api.responses.processes import JobProcesses
-from p2p.api.routes.logs import JOB, NODE, RANK, attempt_worker, find_one, id_in_path
+from p2p.api.routes.logs import JOB, NODE, RANK, attempt_worker, find_job, find_one, id_in_path
+from p2p.api.server import ownership
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import operation
@@ -58,6 +59,13 @@ async def running_attempt(request: web.Request, what: str) -> Running:
     if node is not None and node not in {job["worker"], *(one["worker"] for one in job.get("members") or ())}:
         raise Refused(404, f"job {job_id} does not run on {node[:80]!r}", field="node")
     return Running(job["id"], job["attempt"], node or str(attempt_worker(job, job["attempt"], rank)))
+
+
+async def check_job_owner(request: web.Request, job_id: str) -> None:
+    """On any node: raises Refused (403, 404, 503) unless the caller may interact with this job's processes."""
+    if ownership.is_restricted():
+        job = await find_job(context(request), job_id)
+        ownership.check_owner(f"job {job['id']}", job.get("user"), field="id")
 
 
 async def told_by(node_context: Context, running: Running, what: str, query: str = "") -> Any:

@@ -28,7 +28,7 @@ from p2p.api.responses.queue import (
     Released,
     Retried,
 )
-from p2p.api.server import owner_filter
+from p2p.api.server import owner_filter, ownership
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import CONSISTENCY, FRESHNESS, fresh, integer, number, operation, string
 from p2p.api.server.relay import elsewhere, relay
@@ -50,14 +50,19 @@ LIMIT = integer("limit", "maximum number of results", least=1, most=1_000, defau
 
 
 class OfOneUser(StrictModel):
-    """The fields that limit a bulk operation to one user's jobs."""
+    """The fields that limit a bulk operation to one user's jobs. A member's request is always limited to their own."""
 
     user: Text | None = Field(None, min_length=1, max_length=MAX_CHARS, description="jobs of this user")
     mine: bool = Field(False, description="the caller's jobs")
 
     @property
     def owner(self) -> str | None:
-        return owner_filter.chosen(self.user, mine=self.mine)
+        return ownership.user_filter(owner_filter.chosen(self.user, mine=self.mine))
+
+    @property
+    def implied(self) -> dict[str, str | None]:
+        """The response's field that tells a member that only their own jobs were considered."""
+        return {"user": self.owner} if ownership.is_restricted() else {}
 
 
 class ClearBody(OfOneUser):
@@ -182,8 +187,9 @@ async def reasons(request: web.Request) -> web.Response:
 @routes.post("/work_queue/clear")
 @operation("clearQueue", Cleared, body=ClearBody, problems=(409,), beyond=OF_ONE_USER)
 async def clear(request: web.Request, body: ClearBody) -> web.Response:
-    """Cancels all jobs that have not started, or with `include_running` all unfinished jobs."""
-    return answer(request, await context(request).operations.clear(body.include_running, body.owner))
+    """Cancels all jobs that have not started, or with `include_running` all unfinished jobs. A member cancels only
+    their own."""
+    return answer(request, await context(request).operations.clear(body.include_running, body.owner) | body.implied)
 
 
 @routes.post("/work_queue/purge_failed")
@@ -196,10 +202,10 @@ async def purge_failed(request: web.Request, body: PurgeBody) -> web.Response:
 @routes.post("/work_queue/retry_failed")
 @operation("retryFailed", Retried, body=RetryBody, beyond={**PRINTED, **OF_ONE_USER, "kind": "the kind exists"})
 async def retry_failed(request: web.Request, body: RetryBody) -> web.Response:
-    """Retries the matching failed jobs, newest first."""
+    """Retries the matching failed jobs, newest first. A member retries only their own."""
     filters = body.model_dump(exclude_none=True, exclude={"user", "mine"})
     retried = await context(request).operations.retry_failed(**filters, user=body.owner)
-    return answer(request, retried)
+    return answer(request, retried | body.implied)
 
 
 @routes.post("/work_queue/clear_inactive_workers")

@@ -10,6 +10,7 @@ from pydantic import Field, StrictBool
 from coordination.jobs.job import StrictModel, Text
 from coordination.queue.kept_jobs import FETCHED, PIN, UNPIN
 from p2p.api.responses.jobs import MarkedJobs
+from p2p.api.server import ownership
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import operation
 
@@ -38,21 +39,22 @@ class KeepBody(StrictModel):
 @operation("keepJobs", MarkedJobs, body=KeepBody, example=EXAMPLE, problems=(409,))
 async def keep(request: web.Request, body: KeepBody) -> web.Response:
     """Pins jobs or arrays, so that their records, files and logs are never deleted automatically."""
-    return await _mark(request, body.ids, PIN if body.pinned else UNPIN)
+    await ownership.check_jobs(context(request), body.ids, field="ids")
+    found = await context(request).dispatcher.retention.mark(body.ids, PIN if body.pinned else UNPIN)
+    return answer(request, _marked(body.ids, found))
 
 
 @routes.post("/retention/fetched")
 @operation("recordFetch", MarkedJobs, body=FetchedBody, example=EXAMPLE, problems=(409,))
 async def fetched(request: web.Request, body: FetchedBody) -> web.Response:
-    """Records that the results of jobs were fetched. They are then deleted first, and without a warning."""
-    if body.part == "all":
-        return await _mark(request, body.ids, FETCHED)
-    return _marked(request, body.ids, await context(request).dispatcher.retention.record_part(body.ids, body.part))
+    """Records that the results of jobs were fetched. They are then deleted first, and without a warning. A member's
+    fetch of another user's job is not recorded, because the owner may still need the results."""
+    retention = context(request).dispatcher.retention
+    others = await ownership.jobs_of_others(context(request), body.ids)
+    ids = [id for id in body.ids if id not in others]
+    found = await (retention.mark(ids, FETCHED) if body.part == "all" else retention.record_part(ids, body.part))
+    return answer(request, _marked(ids, found) | ({"of_others": others} if others else {}))
 
 
-async def _mark(request: web.Request, ids: list[str], mark: str) -> web.Response:
-    return _marked(request, ids, await context(request).dispatcher.retention.mark(ids, mark))
-
-
-def _marked(request: web.Request, ids: list[str], found: list[str]) -> web.Response:
-    return answer(request, {"ids": found, "unknown": sorted(set(ids) - set(found))})
+def _marked(ids: list[str], found: list[str]) -> dict[str, list[str]]:
+    return {"ids": found, "unknown": sorted(set(ids) - set(found))}

@@ -12,6 +12,7 @@ from coordination.jobs.job import ShortWord
 from coordination.jobs.schedules import Schedule
 from p2p.api.responses.queue import Dropped, ScheduleList, ScheduleRecord
 from p2p.api.routes.queue import Nothing
+from p2p.api.server import ownership
 from p2p.api.server.bodies import read_object
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import FRESHNESS, Link, fresh, operation
@@ -65,11 +66,14 @@ async def one(request: web.Request) -> web.Response:
     },
 )
 async def put(request: web.Request) -> web.Response:
-    """Creates or replaces a schedule."""
+    """Creates or replaces a schedule. With a user's token, the schedule and its runs belong to that user."""
     body: dict[str, Any] = await read_object(request)
     if "name" not in body:
         raise InvalidInput("name", "is required")
     name = body.pop("name")
+    await _check_owner(request, name)
+    if "job" in body:
+        body["job"] = ownership.own_job(context(request), body["job"], "job")
     schedule = await context(request).operations.put_schedule(name, **{str(key): value for key, value in body.items()})
     return answer(request, schedule, as_of=context(request).as_of())
 
@@ -88,6 +92,7 @@ async def put(request: web.Request) -> web.Response:
 )
 async def switch(request: web.Request, body: Nothing) -> web.Response:
     """Changes only `enabled`. Responds with 404 for an unknown schedule, and 409 for one from jobs.yaml."""
+    await _check_owner(request, request.match_info["name"])
     enabled = request.match_info["verb"] == "resume"
     schedule = await context(request).operations.switch_schedule(request.match_info["name"], enabled)
     return answer(request, schedule, as_of=context(request).as_of())
@@ -98,4 +103,13 @@ async def switch(request: web.Request, body: Nothing) -> web.Response:
 async def drop(request: web.Request, body: Nothing) -> web.Response:
     """Deletes a schedule, but not the jobs that it submitted. Responds with 404 for an unknown schedule, and 409 for
     one from jobs.yaml."""
+    await _check_owner(request, request.match_info["name"])
     return answer(request, await context(request).operations.drop_schedule(request.match_info["name"]))
+
+
+async def _check_owner(request: web.Request, name: Any) -> None:
+    """Raises Refused (403) if a schedule of this name exists, and the caller may not change it."""
+    if ownership.is_restricted():
+        for row in (await context(request).operations.schedules())["schedules"]:
+            if row["name"] == name:
+                ownership.check_owner(f"schedule {name}", row["schedule"]["job"].get("user"), field="name")

@@ -16,7 +16,7 @@ from coordination.errors import Refused
 from p2p.api.responses.processes import Stack
 from p2p.api.routes import stored_logs
 from p2p.api.routes.logs import ATTEMPT, JOB, JOB_ID, NODE, RANK, attempt_worker, find_one, id_in_path
-from p2p.api.routes.processes import ONE_OF_THEM, Running, running_attempt, told_by
+from p2p.api.routes.processes import ONE_OF_THEM, Running, check_job_owner, running_attempt, told_by
 from p2p.api.routes.queue import Nothing
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
@@ -33,6 +33,7 @@ MOST_ATTEMPTS = 5  # number of recent attempts to search for a saved stack
 async def take(request: web.Request, body: Nothing) -> web.Response:
     """Takes stack traces of a running job's Python processes, and saves them with the attempt. The processes keep
     running."""
+    await check_job_owner(request, id_in_path(request))
     running = await running_attempt(request, "stack")
     if running.node is None:
         raise Refused(409, f"job {running.job} does not run now; use GET for its saved stacks", field="id")

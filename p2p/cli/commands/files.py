@@ -81,12 +81,14 @@ def _table(found: list[JsonObject]) -> Table:
             size_of(one["size"]),
             age(now - one["created_at"]),
             " ".join(one["tags"]) or "-",
+            one.get("user") or "-",
             _nodes(one),
         )
         for one in found
     ]
-    head = ("NAME", "VERSION", "KIND", "FILES", "SIZE", "AGE", "TAGS", "ON")
-    return Table(head, rows, wide=("NAME", "TAGS", "ON"), spare=("TAGS", "KIND", "AGE"))
+    head = ("NAME", "VERSION", "KIND", "FILES", "SIZE", "AGE", "TAGS", "USER", "ON")
+    table = Table(head, rows, wide=("NAME", "TAGS", "ON"), spare=("TAGS", "KIND", "AGE"))
+    return table if any(one.get("user") for one in found) else table.without({"USER"})
 
 
 def _nodes(version: JsonObject) -> str:

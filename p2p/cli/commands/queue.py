@@ -107,7 +107,7 @@ def retry_failed(
     wanted = {"kind": kind, "group": group, "array": array, "max_age_hours": max_age, "limit": limit}
     body = {name: value for name, value in wanted.items() if value is not None}
     response = client.post("/work_queue/retry_failed", body | owner_options.as_fields(user, mine))
-    return Answer(response, [f"{count(response['retried'], 'job')} requeued"])
+    return Answer(response, [f"{count(response['retried'], 'job')}{_whose(response)} requeued"])
 
 
 @command(app, "release-stuck")
@@ -169,7 +169,12 @@ def clear(
     elif not yes:
         confirm(_clear_question(client.get("/work_queue_status"), include_running))
     response = client.post("/work_queue/clear", {"include_running": include_running, **owner})
-    return Answer(response, [f"{count(response['cleared'], 'job')} cancelled"])
+    return Answer(response, [f"{count(response['cleared'], 'job')}{_whose(response)} cancelled"])
+
+
+def _whose(response: JsonObject) -> str:
+    """Tells a member that the jobs of other users were not considered."""
+    return f" of {response['user']}" if "user" in response else ""
 
 
 def _clear_question(response: JsonObject, include_running: bool) -> str:

@@ -148,11 +148,13 @@ def schedules(data: JsonObject, now: float) -> Shown:
                 str(row["runs"]),
                 row["last_job"] or "-",
                 row["origin"],
+                body["job"].get("user") or "-",
                 row["note"] or "-",
             ]
         )
-    head = ("NAME", "CRON", "ZONE", "NEXT", "RUNS", "LAST JOB", "FROM", "NOTE")
-    return [Table(head, rows, wide=("NOTE",), spare=("FROM", "RUNS", "ZONE", "NOTE"))]
+    head = ("NAME", "CRON", "ZONE", "NEXT", "RUNS", "LAST JOB", "FROM", "USER", "NOTE")
+    table = Table(head, rows, wide=("NOTE",), spare=("FROM", "RUNS", "ZONE", "NOTE"))
+    return [table if any(row["schedule"]["job"].get("user") for row in data["schedules"]) else table.without({"USER"})]
 
 
 def nodes(data: JsonObject) -> Shown:

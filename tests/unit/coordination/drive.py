@@ -25,6 +25,8 @@ TABLES = (
     "members",
     "nodes",
     "keys",
+    "file_users",
+    "access",
     "counts",
     "shape_counts",
     "minutes",
