@@ -37,6 +37,7 @@ nav:
       - macOS and Windows: how-to/platforms.md
   - Operating:
       - Install a cluster over ssh: how-to/fleet.md
+      - Sharing a cluster with a team: how-to/team.md
       - Mixed versions during an upgrade: how-to/upgrade.md
       - Spot instances: how-to/spot.md
       - Backup and restore: how-to/backup.md

@@ -1,0 +1,145 @@
+"""Users and roles on real nodes with TLS: a leader, and a worker that accepts no connections from other nodes."""
+
+from __future__ import annotations
+
+import copy
+import hashlib
+import http.client
+import re
+import shlex
+import ssl
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from p2p.api.server.permissions import ADMIN, MEMBER, NODE, OPEN, ROLES, VIEWER
+from tests.cluster.streams import streaming
+from tests.support.certificates import Authority
+from tests.support.cli import DONE, REFUSED, USAGE, Said, p2pctl
+from tests.support.described import Described
+from tests.support.documents import Page
+from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
+
+TOKEN = "a-token-that-only-tests-have"
+# A value for each parameter with a pattern, by the start of the route.
+VERBS = {"/jobs": "cancel", "/nodes": "drain", "/daemons": "stop", "/schedules": "pause"}
+
+
+class Team:
+    """`leader` serves reads from loopback without a token, and `worker` does not."""
+
+    def __init__(self, cluster: ClusterProcesses) -> None:
+        self.authority = Authority(cluster.folder / "tls")
+        token_file = cluster.folder / "token"
+        token_file.touch(mode=0o600)
+        token_file.write_text(TOKEN)
+        cluster.token = TOKEN
+        cluster.flags += ["--auth-token-file", str(token_file), "--host", "127.0.0.1"]
+        self.leader = cluster.make("n1", *self.authority.flags("n1"))
+        behind_nat = ("--peers", self.leader.address, "--advertise", "none")
+        self.worker = cluster.make(
+            "n2", *self.authority.flags("n2"), *behind_nat, settings={"voter": False, "local_reads": False}
+        )
+        self.leader.tls = self.worker.tls = ssl.create_default_context(cafile=self.authority.ca)
+        self.leader.tls.load_cert_chain(*self.authority.issue("client"))  # so that only the token decides on /peer
+        cluster.start("n1").start("n2")
+
+    def add(self, name: str, role: str) -> str:
+        status, issued = self.leader.request("POST", "/users", {"name": name, "role": role})
+        assert status == 201, issued
+        return issued["token"]
+
+    def p2pctl(self, *words: str, token: str = TOKEN) -> Said:
+        return p2pctl(*words, via=self.leader, P2P_TLS_CA=str(self.authority.ca), RINGRIFT_CLUSTER_AUTH_TOKEN=token)
+
+
+@pytest.fixture(scope="module")
+def team(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Team]:
+    with ClusterProcesses(tmp_path_factory.mktemp("team"), 0, flags=["--no-populate"]) as cluster:
+        yield Team(cluster)
+
+
+def with_token(node: NodeProcess, token: str | None) -> NodeProcess:
+    client = copy.copy(node)
+    client.token = token
+    return client
+
+
+def try_route(connection: http.client.HTTPConnection, route: str, headers: dict[str, str]) -> tuple[int, str]:
+    """Sends a request that is invalid in its query and its content type, so that an allowed one has no effect."""
+    method, template = route.split()
+    verb = next((verb for start, verb in VERBS.items() if template.startswith(start)), "x")
+    path = re.sub(r"\{\w+\}", "1", template.replace("{verb}", verb))
+    connection.request(method.replace("*", "POST"), f"{path}?no=1", headers=headers | {"Content-Type": "text/plain"})
+    with connection.getresponse() as response:
+        return response.status, response.read().decode(errors="replace")
+
+
+def test_every_route_with_every_role(team: Team) -> None:
+    def bearer(token: str) -> dict[str, str]:
+        return {"Authorization": f"Bearer {token}"}
+
+    callers = [
+        (team.leader, {"X-Forwarded-For": "203.0.113.7"}, OPEN, 401),  # from another machine
+        (team.leader, {}, VIEWER, 401),
+        (team.worker, {}, OPEN, 401),
+        *((team.leader, bearer(team.add(has.label, has.label)), has, 403) for has in (VIEWER, MEMBER, ADMIN)),
+        (team.leader, bearer(TOKEN), NODE, None),
+    ]
+    for node, headers, has, rejection in callers:
+        connection = node.connection()
+        for route, needed in ROLES.items():
+            status, text = try_route(connection, route, headers)
+            assert "no such endpoint" not in text, route
+            if needed <= has:
+                assert status not in (401, 403), (route, has, text)
+            else:
+                named = "cluster's token" if needed is NODE else f"role {needed.label}"
+                assert (status, named in text) == (rejection, True), (route, has, text)
+        connection.close()
+
+
+def test_worker_behind_nat_follows_changes_of_tokens(team: Team) -> None:
+    eve = with_token(team.worker, team.add("eve", "member"))
+    job = eve.submit(command=["sh", "-c", "echo started; exec sleep 600"], requires={"node": "n2", "cpus": 0.1})
+    assert eve.job(job)["user"] == "eve"
+    relayed = with_token(team.leader, eve.token)
+    with streaming(eve, "/events") as events, streaming(relayed, f"/jobs/{job}/logs?follow=1") as log:
+        assert log.line() == "started\n"
+        assert team.leader.request("DELETE", "/users/eve/tokens")[0] == 200
+        for stream in (events, log):
+            with pytest.raises((http.client.IncompleteRead, OSError)):
+                stream.rest()
+    wait_until(lambda: eve.request("GET", "/status")[0] == 401)
+    assert team.leader.job(job)["state"] == "running"
+
+
+def test_commands_of_the_guide(team: Team) -> None:
+    with Page("docs/how-to/team.md") as page:
+        blocks = [block for block in page.take("bash") if block.startswith("p2pctl users ")]
+    add, *changes = [shlex.split(line, comments=True)[1:] for block in blocks for line in block.splitlines()]
+    added = team.p2pctl(*add)
+    token = added.out.removesuffix("\n")
+    digest = hashlib.sha256(ssl.PEM_cert_to_DER_cert(team.authority.ca.read_text())).hexdigest()
+    assert (
+        added.err.splitlines()[-1] == f"p2pctl login {team.leader.url} --ca-fingerprint sha256:{digest} --token {token}"
+    )
+    assert team.p2pctl("whoami", token=token).out.split()[:4] == ["user:", "ann", "role:", "member"]
+    team.p2pctl("users", token=token).refused(REFUSED, "needs the role admin", "ann has the role member", "whoami")
+    for words in changes:
+        assert team.p2pctl(*words).code == DONE, words
+    team.p2pctl("jobs", token=token).refused(REFUSED, "revoked", "p2pctl login")
+    team.p2pctl("users", "add", "bob", "--expires", "soon").refused(USAGE, "--expires")
+
+
+def test_responses_match_the_description(team: Team) -> None:
+    api = Described(team.leader)
+    api.ask("POST", "/users", {"name": "dan"}, status=201)
+    issued: dict[str, Any] = api.ask("POST", "/users/dan/tokens", {"expires_seconds": 60}, status=201)
+    api.ask("GET", "/whoami", headers={"Authorization": f"Bearer {issued['token']}"})
+    api.ask("GET", "/users")
+    api.ask("POST", "/users/dan", {"role": "viewer"})
+    for path in (f"/users/dan/tokens/{issued['id']}", "/users/dan/tokens", "/users/dan"):
+        api.ask("DELETE", path)
+    assert api.told["paths"]["/users"]["get"]["x-role"] == "admin"
