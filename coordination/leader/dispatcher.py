@@ -27,7 +27,7 @@ from coordination.jobs.fields import DEFAULTS, SENT
 from coordination.jobs.file_names import split_version
 from coordination.jobs.indexes import parse
 from coordination.jobs.kinds import Kinds
-from coordination.leader import older_voters
+from coordination.leader import job_secrets, older_voters
 from coordination.leader.another_try import decide_retries
 from coordination.leader.batches import MOST_ENDS, MOST_ITEMS, entry_slices, laid_out, parts_of
 from coordination.leader.endings import Ending
@@ -127,6 +127,7 @@ class Dispatcher:
         self.level: Callable[[], int] = lambda: c.LEVEL  # the entry format that all voters read; see `commands.LATER`
         self.voters_below: Callable[[int], Sequence[str]] = lambda level: ()  # those known to read a lower level
         self.members: Callable[[], Iterable[str]] = lambda: ()  # includes nodes that have not requested work yet
+        self.secrets: job_secrets.SecretStore = job_secrets.NoSecrets()
         self.on_waiting: Callable[[], None] = lambda: None  # called when a job starts to wait: see `wake_due`
         self.on_completed: Callable[[str], None] = lambda job: None
         self._steady_offset = clock.now_ms() - clock.mono_ms()
@@ -660,6 +661,12 @@ class Dispatcher:
                 found[key] = {name: record[name] for name in _SENT_FIELDS} | {"id": key[0], "attempt": key[1]}
                 found[key]["members"] = record.get("members", [])
         return found
+
+    async def secrets_of(self, job: str, attempt: int, worker: str) -> job_secrets.SecretValues:
+        """See `job_secrets.for_worker`."""
+        self.check_leads()
+        record = await self.ask(lambda reader: reader.job(job, history=False))
+        return await job_secrets.for_worker(self.secrets, record, attempt, worker)
 
     async def finish(self, items: tuple[c.AttemptDone, ...]) -> list[Refused | None]:
         """Records the results of attempts. Returns None for each, or its rejection (409 for a stale attempt).

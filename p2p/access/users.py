@@ -80,11 +80,11 @@ class Users:
             await self._access.change(Change(USER, name, changed, expected=user))
         return _shown(name, changed, tokens)
 
-    async def remove(self, name: str) -> list[str]:
-        """Deletes a user, and returns the ids of the tokens that this revoked."""
+    async def remove(self, name: str, *also: Change) -> list[str]:
+        """Deletes a user in one entry with `also`, and returns the ids of the tokens that this revoked."""
         async with self._changing:
             user, tokens = await self._find(name)
-            await self._access.change(Change(USER, name, None, expected=user), *_deletions(list(tokens)))
+            await self._access.change(Change(USER, name, None, expected=user), *_deletions(list(tokens)), *also)
         return [digest[:ID_CHARS] for digest in tokens]
 
     async def issue(self, name: str, expires_seconds: float | None) -> dict[str, Any]:

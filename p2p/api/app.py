@@ -35,6 +35,7 @@ from p2p.api.routes import (
     reports,
     retention,
     schedules,
+    secrets,
     stacks,
     trees,
     users,
@@ -137,7 +138,7 @@ def routes() -> list[web.RouteDef]:
     parts = (
         node, history, gpus, gpu_times, events, jobs, curves, reports, logs, processes, ports, stacks, outputs, files,
         retention,
-        worker, queue, alerts, schedules, admin, backup, disk, description, trees, downloads, peer,
+        worker, queue, alerts, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
         job_space, users, dashboard,
     )  # fmt: skip
     return [route for part in parts for route in part.routes if isinstance(route, web.RouteDef)]

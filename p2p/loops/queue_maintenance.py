@@ -38,3 +38,4 @@ class QueueMaintenanceLoop(Loop):
             self.stats["workers_forgotten"] += await self._dispatcher.clear_inactive_workers(SILENT_WORKER_MS)
             await self._dispatcher.forget_machines(SILENT_WORKER_MS)
             self.stats["jobs_pruned"] += await self._dispatcher.retention.prune(self._policy)
+            await self._dispatcher.secrets.maintain()

@@ -18,6 +18,8 @@ from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader
 from coordination.scheduling.planner import PlanPolicy
 from p2p.access.records import AccessRecords
+from p2p.access.secret_keys import DataKeys
+from p2p.access.secrets import Secrets
 from p2p.cluster.cluster import Cluster, ClusterCallbacks
 from p2p.cluster.peer_client import PeerClient
 from p2p.cluster.releases import voters_below
@@ -57,6 +59,7 @@ async def open_queue(node: NodeParts) -> None:
         settings.data_dir, node.dispatcher, node.leadership, node.peers, lambda: node.cluster.cluster or ""
     )
     await asyncio.to_thread(node.access.load)
+    node.dispatcher.secrets = node.secrets = Secrets(node.access, DataKeys(node.token))
     node.leadership_change = LeadershipChange(
         node.driver, node.dispatcher, node.leadership, node.alerts, node.notifier, node.clock.now_ms
     )

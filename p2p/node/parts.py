@@ -21,6 +21,7 @@ from coordination.leader.queue_stats import QueueStats
 from coordination.operations import Operations
 from p2p.access.cluster_token import ClusterToken
 from p2p.access.records import AccessRecords
+from p2p.access.secrets import Secrets
 from p2p.alerting.delivery.notifier import AlertNotifier
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.leader_tracker import LeaderTracker
@@ -71,6 +72,7 @@ class NodeParts:
     read: AskReader
     dispatcher: Dispatcher
     access: AccessRecords
+    secrets: Secrets
     leadership_change: LeadershipChange
     files: NodeFiles  # host
     operations: Operations  # daemons

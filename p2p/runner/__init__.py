@@ -4,7 +4,8 @@ An exit status goes only to the parent, so the process that starts a job must ou
 runner (`session`, `daemon`) share only a Unix socket. `recorder` writes each start to runner.db (`store`) and passes it
 to `supervisor`, which launches the process through `starts`, `spawn` and `posix_spawn`, and later reaps it.
 `background_tasks` runs the log cap (`logs`), memory polling (`memory`), activity sampling (`activity`) and the cleanup
-after a killed runner (`orphans`). `launch` and `serve` start the daemon.
+after a killed runner (`orphans`). `launch` and `serve` start the daemon. `masker` and `masking` keep secrets out of
+the logs.
 
 Invariants (each has a test):
 

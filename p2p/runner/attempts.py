@@ -11,6 +11,7 @@ from typing import Any
 
 from p2p.runner.groups import Group
 from p2p.runner.logs import LogPair
+from p2p.runner.masker import Masker
 from p2p.runner.protocol import AttemptReport, Key, StartSpec
 from p2p.runner.scripts import why_it_failed
 
@@ -103,6 +104,8 @@ class Attempt:
     others: asyncio.TimerHandle | None = None  # sends SIGTERM to the other processes, if the main one still runs then
     deadline: asyncio.TimerHandle | None = None  # sends SIGKILL
     logs: LogPair | None = None
+    secrets: Sequence[str] = field(default=(), repr=False)  # the values to mask
+    masker: Masker | None = None  # until all output is in the logs
 
     @property
     def key(self) -> Key:
@@ -122,6 +125,7 @@ class Attempt:
             memory_kill=spec.memory_kill,
             signal_group=spec.signal_group,
             spec=spec,
+            secrets=spec.secrets and [spec.env.get(name, "") for name in spec.secrets],
         )
 
     @classmethod

@@ -138,6 +138,13 @@ class RunnerClient:
         response = await self._linked().request(("sample", number), "sample", number=number)
         return [ActivitySample.from_wire(item) for item in response["items"]]
 
+    async def secrets(self, key: Key) -> list[str]:
+        """The values that are masked for an attempt. Only the runner that started the attempt has them."""
+        link, number = self._linked(), next(self._numbers)
+        if "secrets" not in link.start_fields:
+            return []
+        return list((await link.request(("secrets", number), "secrets", number=number, items=[key]))["values"])
+
     async def shutdown(self) -> None:
         """Stops an idle runner. Unacknowledged results stay on disk. Raises ``RunnerBusy`` while jobs run."""
         link = self._linked()

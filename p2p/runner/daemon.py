@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import os
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -182,6 +182,10 @@ class Daemon:
 
     def on_sample(self, session: Session, number: Any) -> None:
         self._background.request_sample(session, number)
+
+    def secrets_of(self, key: Key) -> Sequence[str]:
+        attempt = self._supervisor.attempts.get(key)
+        return attempt.secrets if attempt is not None else ()
 
     def on_shutdown(self) -> int:
         """Returns the number of unfinished jobs. If there are none, the process exits once its records are on disk."""

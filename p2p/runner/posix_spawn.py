@@ -47,12 +47,18 @@ _ATTRIBUTES = _attributes()
 class Process:
     """A process that is ready to start in a new session. Its stdin is the descriptor `null`. The child opens the two
     `logs` itself, because every child has to copy and close whatever the runner has open. Without logs it writes to
-    `null`. Raises ValueError for a string that cannot be passed to a process."""
+    the two `pipes`, or else to `null`. Raises ValueError for a string that cannot be passed to a process."""
 
     __slots__ = ("_actions", "_argv", "_directory", "_env")
 
     def __init__(
-        self, argv: Sequence[str], env: Mapping[str, str], null: int, logs: Sequence[str], directory: str
+        self,
+        argv: Sequence[str],
+        env: Mapping[str, str],
+        null: int,
+        logs: Sequence[str],
+        directory: str,
+        pipes: Sequence[int] = (),
     ) -> None:
         self._actions = actions = _Structure()
         _init(actions)
@@ -61,6 +67,8 @@ class Process:
             _check(_add_dup2(actions, null, number))
         for number, path in enumerate(paths, 1):
             _check(_add_open(actions, number, path, LOG_FLAGS, 0o666))
+        for number, pipe in enumerate(pipes, 1):
+            _check(_add_dup2(actions, pipe, number))
         if _add_chdir is not None:
             _check(_add_chdir(actions, place))
         shared, own = layers(env)

@@ -1,8 +1,8 @@
 """The protocol between the node and the runner: frames, messages and their limits.
 
 A frame is a 4-byte big-endian length and a msgpack map with a ``kind``. The client sends ``hello`` and receives a
-``hello`` and the ``known`` attempts. It then sends ``start``, ``stop``, ``ack``, ``sample`` and ``shutdown``, and the
-runner sends ``reports``. Anything else is a ``ProtocolError``, which closes only the connection.
+``hello`` and the ``known`` attempts. It then sends ``start``, ``stop``, ``ack``, ``sample``, ``secrets`` and
+``shutdown``, and the runner sends ``reports``. Anything else is a ``ProtocolError``, which closes only the connection.
 
 A ``hello`` announces optional features:
 
@@ -24,7 +24,7 @@ import msgpack
 from p2p.runner.environment import NOTHING, Added, Environment
 
 PROTOCOL = 1  # increment when an older peer could misunderstand a newer one
-VERSION = "0.9.0"  # of the runner's code; the orchestrator replaces a runner of another version once that is idle
+VERSION = "0.10.0"  # of the runner's code; the orchestrator replaces a runner of another version once that is idle
 
 MAX_FRAME_BYTES = 32 * 1024 * 1024
 MAX_REPORTS_PER_FRAME = 1_000  # with 5 KB of error each, 5 MB: far below a frame
@@ -74,6 +74,7 @@ class StartSpec(NamedTuple):
     signal_group: bool = False  # send SIGTERM to all processes together, not to the main process first
     folders: Sequence[str] = ()  # subdirectories to create
     bare: bool = False  # do not create the directory, and discard the output
+    secrets: Sequence[str] = ()  # variables of `env` whose values are masked in the logs and in the error
 
     @property
     def key(self) -> Key:
@@ -94,7 +95,7 @@ class StartSpec(NamedTuple):
         # Older clients do not send the fields below.
         limit, folders = get("memory_limit_mb", 0), get("folders", [])
         flags = (get("memory_kill", True), get("memory_group", True), get("signal_group", False))
-        bare = get("bare", False)
+        bare, secrets = get("bare", False), get("secrets", [])
         _check(cwd is None or type(cwd) is str, "cwd: a path or nothing")
         _check(timeout is None or _is_seconds(timeout), "timeout_seconds: a number >= 0 or nothing")
         _check(_is_seconds(grace), "grace_seconds: a number >= 0")
@@ -103,7 +104,8 @@ class StartSpec(NamedTuple):
         are_texts = type(folders) in (list, tuple) and {*map(type, folders)} <= _TEXT
         _check(are_texts and all(folders) and "/" not in "".join(folders), "folders: names")
         _check({type(bare), *map(type, flags)} == {bool}, "memory_kill, memory_group, signal_group, bare: booleans")
-        return cls._make((*own, cwd, timeout, grace, cap, limit, *flags, tuple(folders), bare))
+        _check(type(secrets) in (list, tuple) and {*map(type, secrets)} <= _TEXT, "secrets: names")
+        return cls._make((*own, cwd, timeout, grace, cap, limit, *flags, tuple(folders), bare, tuple(secrets)))
 
 
 def start_fields(hello: Mapping[str, Any]) -> frozenset[str]:

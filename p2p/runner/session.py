@@ -36,6 +36,7 @@ class Host(Protocol):
     def on_stop(self, key: Key, *, reason: str, grace_seconds: float) -> None: ...
     def on_ack(self, keys: Iterable[Key]) -> None: ...
     def on_sample(self, session: Session, number: Any) -> None: ...
+    def secrets_of(self, key: Key) -> Sequence[str]: ...
     def on_shutdown(self) -> int: ...
     def log(self, line: str) -> None: ...
 
@@ -110,6 +111,10 @@ class Session(asyncio.Protocol):
     def _on_sample(self, message: dict[str, Any]) -> None:
         self._host.on_sample(self, message.get("number"))
 
+    def _on_secrets(self, message: dict[str, Any]) -> None:
+        values = [value for key in check_keys(message.get("items")) for value in self._host.secrets_of(key)]
+        self._send("secrets", number=message.get("number"), values=values)
+
     def _on_shutdown(self, message: dict[str, Any]) -> None:
         self._send("shutdown", unfinished=self._host.on_shutdown())
 
@@ -119,6 +124,7 @@ class Session(asyncio.Protocol):
         "stop": _on_stop,
         "ack": _on_ack,
         "sample": _on_sample,
+        "secrets": _on_secrets,
         "shutdown": _on_shutdown,
     }
 

@@ -1,7 +1,8 @@
 """Prepares and starts the main process of a job, and explains failures.
 
 The child gets its own session, an empty stdin, its log files in append mode (so that truncating them is safe) or
-/dev/null, default signal dispositions, no descriptor of the runner, and exactly the given environment.
+/dev/null, default signal dispositions, no descriptor of the runner, and exactly the given environment. A job with
+secrets gets the pipes of a `Masker` in place of its log files.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from itertools import takewhile
 from pathlib import Path
 
 from p2p.runner import scripts
+from p2p.runner.masker import Masker
 from p2p.runner.posix_spawn import LOG_FLAGS, Process, inside
 from p2p.runner.protocol import StartSpec
 
@@ -31,10 +33,10 @@ class Start:
     """Does the preparation that needs no disk. In a batch this costs a third as much, as each spawn flushes CPU
     caches."""
 
-    __slots__ = ("_folders", "_logs", "_process", "_spec")
+    __slots__ = ("_folders", "_logs", "_masker", "_null_fd", "_process", "_spec")
 
-    def __init__(self, spec: StartSpec, null_fd: int) -> None:
-        self._spec, directory = spec, spec.directory
+    def __init__(self, spec: StartSpec, null_fd: int, masker: Masker | None = None) -> None:
+        self._spec, self._null_fd, self._masker, directory = spec, null_fd, masker, spec.directory
         self._folders = () if spec.bare else (directory, *[f"{directory}/{name}" for name in spec.folders])
         self._logs = () if spec.bare else (f"{directory}/stdout", f"{directory}/stderr")
         self._process: Process | OSError | ValueError
@@ -62,10 +64,18 @@ class Start:
             raise SpawnFailed(NOT_RUNNABLE, f"cannot run {spec.argv[0]!r}: {_explain(process)}")
         program = _find_program(spec)
         try:
-            return process.begin(program)
+            return process.begin(program) if self._masker is None else self._begin_masked(self._masker, program)
         except OSError as error:
             with _entered(spec):
                 raise SpawnFailed(_exit_code(error), f"cannot run {program!r}: {_why(error, program)}") from error
+
+    def _begin_masked(self, masker: Masker, program: str) -> int:
+        spec, pipes = self._spec, masker.start(self._logs)
+        try:
+            return Process(spec.argv, spec.env, self._null_fd, (), _directory(spec), pipes).begin(program)
+        finally:
+            for pipe in pipes:
+                os.close(pipe)
 
     def _make_folders(self) -> None:
         try:

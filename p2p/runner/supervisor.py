@@ -28,6 +28,8 @@ from p2p.runner.attempts import EXITED, MAIN_SHARE, RUNNING, STARTING, Attempt, 
 from p2p.runner.groups import Group, Groups
 from p2p.runner.kernel_log import WRITE_SECONDS, KernelLog
 from p2p.runner.logs import LogPair, cap_once, tail
+from p2p.runner.masker import Masker
+from p2p.runner.masking import Mask
 from p2p.runner.processes import JobMark
 from p2p.runner.protocol import Key, StartSpec
 from p2p.runner.starts import THREADS, Starts
@@ -96,6 +98,8 @@ class ProcessSupervisor:
     def _prepare(self, attempt: Attempt) -> None:
         assert attempt.spec is not None and attempt.state == STARTING
         attempt.group = self._group_for(attempt.spec)
+        if attempt.secrets and not attempt.spec.bare:
+            attempt.masker = Masker(attempt.secrets)
 
     def _take_started(self) -> list[Attempt]:
         """Returns the attempts whose main process has already exited, in start order."""
@@ -319,6 +323,7 @@ class ProcessSupervisor:
         if attempt is not None:
             attempt.strays.discard(pid)
             command = attempt.stray_commands.pop(pid, "")
+            command = Mask(attempt.secrets).text(command, cut=True)
             if attempt.reaped and attempt.ending is None and os.WIFSIGNALED(status) and attempt.signalled:
                 attempt.cut_short = attempt.cut_short or command
             attempt.stray_cpu_seconds += usage.ru_utime + usage.ru_stime
@@ -374,6 +379,11 @@ class ProcessSupervisor:
             if timer is not None:
                 timer.cancel()
         attempt.timeout = attempt.deadline = attempt.others = None
+        if attempt.masker is not None:  # this method is called again when its last output is in the logs
+            masker, attempt.masker = attempt.masker, None
+            attempt.deadline = self._loop.call_later(UNKILLABLE_SECONDS, self._finish, attempt)
+            masker.finish(lambda: self._loop.call_soon_threadsafe(self._finish, attempt))
+            return
         if attempt.logs is not None:
             attempt.logs.enforce()
             attempt.logs = None

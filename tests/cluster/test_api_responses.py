@@ -61,6 +61,13 @@ def over(api: Described, job: str, *states: str) -> None:
     wait_until(lambda: api.node.job(job)["state"] in states)
 
 
+def test_secrets(api: Described) -> None:
+    assert api.ask("POST", "/secrets/KEY?user=ann", {"value": "a value"})["user"] == "ann"
+    assert [one["name"] for one in api.ask("GET", "/secrets")["secrets"]] == ["KEY"]
+    api.ask("DELETE", "/secrets/KEY?shared=1", status=404)
+    api.ask("DELETE", "/secrets/KEY?user=ann")
+
+
 def test_jobs_in_every_state(api: Described) -> None:
     done = submitted(api, **sh("echo out; echo '{\"a\": 1}' > $P2P_JOB_DIR/result.json"), name="a job of its own")
     failed = submitted(api, **sh("echo no >&2; exit 3", max_attempts=1))

@@ -97,11 +97,12 @@ async def set_role(request: web.Request, body: NewRole) -> web.Response:
 @routes.delete("/users/{name}")
 @operation("removeUser", RemovedUser, body=Nothing, path=NAME, problems=(404, 409))
 async def remove(request: web.Request, body: Nothing) -> web.Response:
-    """Deletes a user and revokes all of the user's tokens. The user's jobs, files and schedules remain."""
+    """Deletes a user with all of the user's tokens and secrets. The user's jobs, files and schedules remain."""
     name = request.match_info["name"]
     rows = (await context(request).operations.schedules())["schedules"]
     schedules = [row["name"] for row in rows if row["schedule"]["job"].get("user") == name and row["next_due_at"]]
-    return answer(request, {"user": name, "revoked": await request.app[USERS].remove(name), "schedules": schedules})
+    revoked = await request.app[USERS].remove(name, *await context(request).secrets.deletions_for(name))
+    return answer(request, {"user": name, "revoked": revoked, "schedules": schedules})
 
 
 @routes.post("/users/{name}/tokens")

@@ -25,6 +25,7 @@ from coordination.queue.keys import new_key
 from coordination.reads.reader import ENTRIES_READ
 from p2p.access.cluster_token import ClusterToken
 from p2p.access.records import AccessRecords
+from p2p.access.secrets import Secrets
 from p2p.api.server.bodies import is_msgpack
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import CONSISTENCY, MIN_INDEX
@@ -73,6 +74,7 @@ class Context:
     files: NodeFiles
     token: ClusterToken
     access: AccessRecords
+    secrets: Secrets
     read_index: Callable[[], Awaitable[int]]
     view: Callable[[], View]
     applied_index: Callable[[], int]

@@ -78,7 +78,7 @@ def set_role(
 
 @command(app, "remove")
 def remove(call: Call, name: Name) -> Answer:
-    """Delete a user and revoke the user's tokens. The user's jobs, files and schedules remain."""
+    """Delete a user with the user's tokens and secrets. The user's jobs, files and schedules remain."""
     response = call.client().delete(_path(name))
     lines = [f"{name} is removed, with {count(len(response['revoked']), 'token')}"]
     lines.append(f"unfinished jobs continue; to cancel them: p2pctl scancel --user {name}")

@@ -36,6 +36,8 @@ from coordination.reads.reader import QueueReader
 from coordination.unified_queue_populator import Populator
 from p2p.access.cluster_token import ClusterToken
 from p2p.access.records import AccessRecords
+from p2p.access.secret_keys import DataKeys
+from p2p.access.secrets import Secrets
 from p2p.api import app as api
 from p2p.api.server.context import Context
 from p2p.api.server.listener import listen
@@ -198,10 +200,14 @@ class Box:
             token=token,
             tls=None,
         )
+        cluster_token = ClusterToken(token)
+        access = AccessRecords(folder, self.dispatcher, self.leadership, self.peers, lambda: "cluster")
+        secrets = self.dispatcher.secrets = Secrets(access, DataKeys(cluster_token, lambda: folder / "secrets.key"))
         self.context = Context(
             files=self.files,
-            token=ClusterToken(token),
-            access=AccessRecords(folder, self.dispatcher, self.leadership, self.peers, lambda: "cluster"),
+            token=cluster_token,
+            access=access,
+            secrets=secrets,
             settings=settings,
             operations=self.operations,
             dispatcher=self.dispatcher,

@@ -1,0 +1,55 @@
+"""The names and sizes of secrets, and which environment variables look like credentials. Clients and nodes share it."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]{0,63}")
+NAME_RULE = "a secret's name has 1 to 64 letters, digits and _ . -, and starts with a letter or _"
+MAX_VALUE_BYTES = 64 << 10
+MAX_PER_JOB = 16  # the kernel limits the size of a whole environment
+VARIABLE = "P2P_SECRETS"  # in a job: the names of the variables that hold secrets, separated by commas
+# Whole words only, because TOKENIZERS_PARALLELISM and MAX_TOKENS are not credentials.
+_CREDENTIAL = re.compile(
+    r"(^|_)(TOKEN|SECRET|PASSWD|PASS|CREDENTIALS?|(API|ACCESS|SECRET|PRIVATE|OPENAI|WANDB)_?KEY)$|PASSWORD$",
+    re.IGNORECASE,
+)
+_NOT_CREDENTIAL = re.compile(
+    r"(^|_)(BOS|EOS|PAD|UNK|SEP|CLS|MASK|FIRST|SECOND|SINGLE|PER)_(TOKEN|PASS)$", re.IGNORECASE
+)
+_URL_WITH_PASSWORD = re.compile(r"://[^/@\s:]*:[^/@\s]+@")
+
+
+def by_variable(words: Iterable[str]) -> dict[str, str]:
+    """Parses ``NAME`` and ``VARIABLE=NAME``. Raises ValueError if a variable has two different secrets."""
+    found: dict[str, str] = {}
+    for word in words:
+        variable, equals, name = word.partition("=")
+        if found.setdefault(variable, name := name if equals else variable) != name:
+            raise ValueError(f"{variable[:40]!r} is given twice")
+    return found
+
+
+def check_value(value: object) -> None:
+    """Raises ValueError, whose message does not contain the value."""
+    if not isinstance(value, str):
+        raise ValueError("must be a string")
+    if not value.strip():
+        raise ValueError("is empty")
+    if "\0" in value:
+        raise ValueError("has a NUL character, which an environment variable cannot hold; encode it with base64")
+    try:
+        size = len(value.encode())
+    except UnicodeEncodeError:
+        raise ValueError("is not UTF-8 text; encode it with base64") from None
+    if size > MAX_VALUE_BYTES:
+        raise ValueError(f"is larger than {MAX_VALUE_BYTES >> 10} KiB")
+
+
+def is_credential(variable: str, value: str) -> bool:
+    """Whether a variable probably holds a credential itself, and not a switch or the path of a file."""
+    if _URL_WITH_PASSWORD.search(value):
+        return True
+    is_named = _CREDENTIAL.search(variable) and not _NOT_CREDENTIAL.search(variable)
+    return bool(is_named) and value.lower() not in ("", "0", "1", "true", "false") and not value.startswith(("/", "~/"))

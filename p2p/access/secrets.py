@@ -1,0 +1,131 @@
+"""The leader's store of secrets: who owns them, and which job gets which value.
+
+A secret is an access record named ``OWNER/NAME``, or ``/NAME`` if it is shared. A job gets its user's secret of a name,
+or else the shared one. Values are encrypted (`secret_keys`), and leave this module only through `for_attempt`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import logging
+import time
+from collections.abc import Mapping
+from typing import Any
+
+from coordination.errors import InvalidInput, Refused
+from coordination.leader.job_secrets import SecretValues, Wanted
+from p2p.access import secret_keys
+from p2p.access.records import AccessRecords, Change, Record
+from p2p.access.secret_keys import DataKeys, decrypt, encrypt
+
+log = logging.getLogger(__name__)
+
+KIND = "secret"
+MAX_PER_OWNER = 200
+UNREADABLE = "cannot be decrypted, because it was stored under another cluster token or key file"
+
+
+class Secrets:
+    """All methods are for the leader's event loop, and raise Refused (503) elsewhere. An `owner` of None means the
+    shared secrets."""
+
+    def __init__(self, access: AccessRecords, keys: DataKeys) -> None:
+        self._access, self._keys = access, keys
+        self._writing = asyncio.Lock()
+        self._checked = False  # whether `maintain` has looked for unreadable secrets
+
+    async def put(self, owner: str | None, name: str, value: str) -> dict[str, Any]:
+        """Creates or replaces a secret, and returns its description."""
+        path = _path(owner, name)
+        async with self._writing:
+            stored = await self._access.stored(KIND)
+            if path not in stored and sum(_split(other)[0] == owner for other in stored) >= MAX_PER_OWNER:
+                raise Refused(409, f"there are already {MAX_PER_OWNER} such secrets; delete one first", field="name")
+            id, key, new_key = await self._keys.for_writing(await self._access.stored(secret_keys.KIND))
+            record = {"key": id, "value": encrypt(key, value.encode(), path), "at": round(time.time(), 3)}
+            await self._access.change(*new_key, Change(KIND, path, record))
+        return _described(path, record, readable=True)
+
+    async def delete(self, owner: str | None, name: str) -> None:
+        """Raises Refused (404) if there is no such secret."""
+        path = _path(owner, name)
+        if not await self._access.stored(KIND, path):
+            whose = f"{owner} has no" if owner else "there is no shared"
+            raise Refused(404, f"{whose} secret {name[:80]!r}", field="name")
+        await self._access.change(Change(KIND, path, None))
+
+    async def deletions_for(self, owner: str) -> list[Change]:
+        """The changes that delete all secrets of a user."""
+        return [Change(KIND, path, None) for path in await self._access.stored(KIND) if _split(path)[0] == owner]
+
+    async def describe(self) -> list[dict[str, Any]]:
+        """All secrets, without their values."""
+        stored, keys = await self._access.stored(KIND), await self._access.stored(secret_keys.KIND)
+        return [
+            _described(path, record, readable=await self._decrypt(path, record, keys) is not None)
+            for path, record in sorted(stored.items())
+        ]
+
+    async def rewrap(self, *tokens: str) -> list[Change]:
+        """The changes after which each of these cluster tokens, and no other, can decrypt the secrets. A rotation
+        journals them together with the new token."""
+        return await self._keys.rewrap(await self._access.stored(secret_keys.KIND), tokens)
+
+    async def maintain(self) -> None:
+        """Wraps the keys for the current token where necessary, and warns once of secrets that cannot be decrypted."""
+        keys = await self._access.stored(secret_keys.KIND)
+        if changes := await self._keys.catch_up(keys):
+            await self._access.change(*changes)
+        if keys and not self._checked:
+            self._checked = True
+            if lost := sum(not one["readable"] for one in await self.describe()):
+                log.warning("%d of the secrets cannot be decrypted; `p2pctl secrets list` shows which", lost)
+
+    async def check(self, wanted: Wanted) -> None:
+        """Raises InvalidInput unless each of these secrets exists and is readable."""
+        for (user, name), field in wanted.items():
+            try:
+                await self._read(user, name)
+            except Refused as error:
+                if error.status != 404:
+                    raise
+                raise InvalidInput(field, error.detail) from None
+
+    async def for_attempt(self, user: str | None, names: Mapping[str, str]) -> SecretValues:
+        """The values of a job's `secrets`. Raises Refused (404) if one is missing or unreadable."""
+        found = {variable: await self._read(user, name) for variable, name in names.items()}
+        version = hashlib.sha256(repr([(variable, one[1]) for variable, one in sorted(found.items())]).encode())
+        return SecretValues({variable: one[0] for variable, one in found.items()}, version.hexdigest())
+
+    async def _read(self, user: str | None, name: str) -> tuple[str, str]:
+        """A value in clear and encrypted."""
+        for owner in dict.fromkeys((user, None)):
+            for path, record in (await self._access.stored(KIND, _path(owner, name))).items():
+                value = await self._decrypt(path, record, await self._access.stored(secret_keys.KIND, record["key"]))
+                if value is None:
+                    command = f"p2pctl secrets set {'' if owner else '--shared '}{name}"
+                    raise Refused(404, f"the secret {name} {UNREADABLE}; set it again with `{command}`")
+                return value, record["value"]
+        whose = f"of {user} nor a shared one" if user else "that is shared, and the job has no user"
+        raise Refused(404, f"there is no secret {name} {whose}; set it with `p2pctl secrets set {name}`")
+
+    async def _decrypt(self, path: str, record: Record, keys: Mapping[str, Record]) -> str | None:
+        id = record["key"]
+        key = await self._keys.open(id, keys[id]) if id in keys else None
+        value = decrypt(key, record["value"], path) if key is not None else None
+        return None if value is None else value.decode()
+
+
+def _path(owner: str | None, name: str) -> str:
+    return f"{owner or ''}/{name}"
+
+
+def _split(path: str) -> tuple[str | None, str]:
+    owner, _, name = path.rpartition("/")
+    return owner or None, name
+
+
+def _described(path: str, record: Record, *, readable: bool) -> dict[str, Any]:
+    owner, name = _split(path)
+    return {"name": name, "user": owner, "shared": owner is None, "updated_at": record["at"], "readable": readable}

@@ -1,0 +1,88 @@
+"""``/secrets``: sets, lists and deletes secrets. No route returns a value."""
+
+from __future__ import annotations
+
+from aiohttp import web
+from pydantic import Field
+
+from config import secret_names, submitter
+from coordination.access.callers import CALLER, Role
+from coordination.errors import InvalidInput, Refused
+from coordination.jobs.job import StrictModel
+from p2p.api.responses.secrets import DeletedSecret, SecretList, SecretRecord
+from p2p.api.routes.queue import Nothing
+from p2p.api.server.bodies import read_object, validate
+from p2p.api.server.context import answer, context
+from p2p.api.server.operation import flag, fresh, operation, string
+
+routes = web.RouteTableDef()
+
+NAME = {"name": ("the secret's name", {"type": "string", "pattern": f"^{secret_names.NAME.pattern}$"})}
+SHARED = flag("shared", "the shared secret of this name, which every member's jobs may use; only for admins")
+USER = string("user", "the owner, if that is not the caller; only for admins", more={"minLength": 1})
+ONE_OWNER = {"user": "it is not given together with shared"}
+
+
+class SecretValue(StrictModel):
+    """The value of a secret."""
+
+    value: str = Field(min_length=1, repr=False, description="text of at most 64 KiB, stored exactly as given")
+
+
+@routes.get("/secrets")
+@operation("listSecrets", fresh(SecretList))
+async def listing(request: web.Request) -> web.Response:
+    """Lists the caller's secrets and the shared ones, without values. An admin sees those of all users."""
+    as_of, caller = await context(request).read_point(request), CALLER.get()
+    found = await context(request).secrets.describe()
+    visible = [one for one in found if caller.role is Role.ADMIN or one["user"] in (None, caller.name)]
+    return answer(request, {"secrets": visible, "as_of": as_of}, as_of=as_of)
+
+
+@routes.post("/secrets/{name}")
+@operation(
+    "setSecret",
+    SecretRecord,
+    reads=SecretValue,
+    example={"value": "hf_example"},
+    query=(SHARED, USER),
+    path=NAME,
+    problems=(409,),
+    beyond={"value": "it is not blank, has no NUL character, and is at most 64 KiB", **ONE_OWNER},
+)
+async def put(request: web.Request) -> web.Response:
+    """Creates or replaces a secret. Attempts that start later get the new value. The secret of a caller without a name
+    is shared."""
+    owner, name = _owner(request), request.match_info["name"]
+    if not secret_names.NAME.fullmatch(name):
+        raise InvalidInput("name", secret_names.NAME_RULE)
+    body = await read_object(request)
+    try:
+        secret_names.check_value(body.get("value"))  # first, because the model's errors quote their input
+    except ValueError as error:
+        raise InvalidInput("value", str(error)) from None
+    return answer(request, await context(request).secrets.put(owner, name, validate(SecretValue, body).value))
+
+
+@routes.delete("/secrets/{name}")
+@operation(
+    "deleteSecret", DeletedSecret, body=Nothing, query=(SHARED, USER), path=NAME, problems=(404, 409), beyond=ONE_OWNER
+)
+async def delete(request: web.Request, body: Nothing) -> web.Response:
+    """Deletes a secret. Running attempts keep its value, and jobs that need it later fail."""
+    owner, name = _owner(request), request.match_info["name"]
+    if not secret_names.NAME.fullmatch(name):
+        raise Refused(404, f"there is no secret {name[:80]!r}", field="name")
+    await context(request).secrets.delete(owner, name)
+    return answer(request, {"deleted": name, "user": owner})
+
+
+def _owner(request: web.Request) -> str | None:
+    """Whose secret the request is about; None for a shared one. Raises InvalidInput, and Refused (403)."""
+    caller, shared, user = CALLER.get(), SHARED.of(request), USER.of(request)
+    if user is not None and (shared or not user.isprintable() or not 0 < len(user) <= submitter.MAX_CHARS):
+        raise InvalidInput("user", "cannot be combined with shared" if shared else "is not a user's name")
+    owner = None if shared else user or caller.name
+    if caller.role is not Role.ADMIN and (owner is None or owner != caller.name):
+        raise Refused(403, f"only an admin may change {'shared secrets' if owner is None else 'the secrets of others'}")
+    return owner

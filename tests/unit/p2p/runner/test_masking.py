@@ -1,0 +1,136 @@
+"""Secrets are masked in text, in JSON, and in a job's logs before they reach the disk."""
+
+import itertools
+import json
+import os
+import random
+import re
+import signal
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from p2p.runner import masking, processes
+from p2p.runner.masking import Mask, MaskedStream
+from tests.support.nodes import wait_until
+
+VALUE = "hf_Zq81kT0ps3cr3t"
+ODD = 'it\'s "a" $ecret\\\u00e9 +/'
+KEY = "-----BEGIN KEY-----\nTUlJRXZRSUJBREFO\nQmdrcWhraUc5dzBC\n-----END KEY-----"
+
+
+def plainly_masked(data: bytes, values: list[bytes]) -> bytes:
+    covered = {
+        at + n for value in values for at in range(len(data)) if data.startswith(value, at) for n in range(len(value))
+    }
+    return re.sub(rb"\*+", b"*", bytes(ord("*") if at in covered else byte for at, byte in enumerate(data)))
+
+
+def test_result_does_not_depend_on_how_the_stream_is_split():
+    draw = random.Random(40)
+    for _ in range(400):
+        values = ["".join(draw.choices("ab", k=draw.randint(4, 7))) for _ in range(draw.randint(1, 3))]
+        data, mask = "".join(draw.choices("aabb\n", k=60)).encode(), Mask(values)
+        stream, cuts = MaskedStream(mask), [0, *sorted(draw.sample(range(60), 20)), 60]
+        out = b"".join(stream.feed(data[a:b]) for a, b in itertools.pairwise(cuts)) + stream.end()
+        assert out == mask.text(data.decode()).encode()
+        assert re.sub(rb"\*+", b"*", out) == plainly_masked(data, [value.encode() for value in values])
+
+
+def test_unfinished_line_is_not_held_back():
+    stream = MaskedStream(Mask([VALUE, KEY]))
+    assert stream.feed(b"\r 45%|###  | 9/20") == b"\r 45%|###  | 9/20"
+    assert stream.feed(b" hf_Z") == b" "
+    assert stream.feed(b"oo") == b"hf_Zoo"
+
+
+@pytest.mark.parametrize("value", [VALUE, ODD, KEY, KEY.replace("\n", "\r\n"), "john\npw12"])
+def test_values_are_masked_as_bash_prints_them(value):
+    script = 'env; export -p; set; set -x; : "$S"; X=$S'
+    env = {"S": value, "PATH": os.defpath, "LC_ALL": "C.UTF-8"}
+    output = subprocess.run(["bash", "-c", f"exec 2>&1; {script}"], env=env, capture_output=True, check=True).stdout
+    masked = Mask([value]).text(output.decode())
+    assert not [word for word in re.findall(r"\w{4,}", value) if re.search(rf"\b{word}\b", masked)]
+
+
+def test_password_of_a_url_and_a_truncated_value_are_masked():
+    mask = Mask(["postgres://ann:p%40ssw0rd!@db/x", VALUE, "abc"])
+    assert mask.text("wrong password p@ssw0rd! for abc") == "wrong password *** for abc"
+    assert mask.text(f"curl -H {VALUE[:9]}", cut=True) == "curl -H ***"
+
+
+def test_json_stays_valid():
+    document = {"n": 12345678, ODD: [f"a {KEY} b", "12345678"]}
+    masked = Mask([ODD, KEY, "12345678"]).json(json.dumps(document).encode())
+    assert json.loads(masked) == {"n": 12345678, "***": ["a *** b", "***"]}
+
+
+async def start(node, script, **more):
+    await node.connect()
+    spec = node.spec("j", script, secrets=["S"], **more)
+    spec = spec._replace(env={**spec.env, "S": VALUE})
+    await node.client.start([spec])
+    return spec
+
+
+def files_with_value(folder: Path) -> list[Path]:
+    return [path for path in folder.rglob("*") if path.is_file() and VALUE.encode() in path.read_bytes()]
+
+
+def masking_process(runner: int) -> int:
+    def found():
+        children = (stat.pid for stat in processes.scan() if stat.parent == runner)
+        return next((pid for pid in children if masking.__file__ in processes.command_of(pid, 1000)), None)
+
+    wait_until(found)
+    return found()
+
+
+async def test_value_reaches_the_job_but_no_file_or_report(node):
+    spec = await start(node, 'printf %.5s $S; echo ${S#?????}; set -x; echo "${#S} $S" >/dev/stdout; exit 3')
+    report = await node.exited("j")
+    assert node.stream(spec) == b"***\n17 ***\n"
+    assert report.exit_code == 3
+    assert "+ echo 17 ***" in report.error
+    assert await node.client.secrets(spec.key) == [VALUE]
+    assert not files_with_value(node.root)
+
+
+async def test_command_of_a_killed_background_process_is_masked(node):
+    await start(node, "mkfifo f; sh -c 'echo >f; sleep 600; :' $S & read x <f", bare=True, cwd=str(node.root))
+    report = await node.exited("j")
+    assert "***" in report.error
+    assert not files_with_value(node.root)
+
+
+async def test_job_that_kills_its_process_group_loses_no_output(node):
+    spec = await start(node, "seq 100000; echo $S; kill -9 0")
+    assert (await node.exited("j")).signal == signal.SIGKILL
+    assert node.stream(spec).endswith(b"\n100000\n***\n")
+
+
+async def test_runner_takes_over_when_the_masking_process_dies(node):
+    spec = await start(node, "mkfifo f; echo a $S; read x <f; echo b $S")
+    await node.reported("j", "running")
+    wait_until(lambda: node.stream(spec) == b"a ***\n")
+    os.kill(masking_process(node.client.runner_pid), signal.SIGKILL)
+    Path(spec.directory, "f").write_text("\n")
+    assert (await node.exited("j")).exit_code == 0
+    assert node.stream(spec) == b"a ***\nb ***\n"
+
+
+async def test_masking_continues_when_the_runner_dies(node):
+    spec = await start(node, "mkfifo f; echo a $S; read x <f; echo b $S")
+    await node.reported("j", "running")
+    wait_until(lambda: node.stream(spec) == b"a ***\n")
+    masker = masking_process(node.client.runner_pid)
+    await node.kill_runner()
+    Path(spec.directory, "f").write_text("\n")
+    await node.gone(masker)
+    assert node.stream(spec) == b"a ***\nb ***\n"
+
+
+async def test_missing_program_fails_like_any_other(node):
+    await start(node, "/no/such/program")
+    assert (await node.exited("j")).exit_code == 127
