@@ -1,13 +1,12 @@
 """The backends of the operators' API: direct calls inside a node, and HTTP from any other process.
 
 `Backend.call(name, **arguments)` runs an operation of `coordination.operations`. A node installs the live backend when
-it starts. Every other process calls the node at ``P2P_URL``.
+it starts. Every other process calls the cluster that `coordination.http.target.resolve` finds.
 """
 
 from __future__ import annotations
 
 import asyncio
-import os
 import ssl
 import threading
 import urllib.parse
@@ -15,9 +14,9 @@ from collections.abc import Callable, Coroutine
 from functools import lru_cache
 from typing import Any, Protocol
 
-from config.access import read_token
 from coordination.answers import Answer
 from coordination.http.connection import Connection, Policy, new_key
+from coordination.http.target import Target, resolve
 
 TIMEOUT_SECONDS, RESEND_SECONDS = 60.0, 30.0
 
@@ -99,15 +98,16 @@ class LiveBackend:
 
 
 class HttpBackend:
-    """Calls the HTTP API of the nodes at `url`; see `coordination.http.connection.Connection` for the arguments.
+    """Calls the HTTP API of a client's `Target`, or of the peer at `url` with a node's `token` and `tls`.
     NODE_OPERATIONS go to the first URL only. An idempotent write whose outcome is unknown is resent for `resend`
     seconds."""
 
     def __init__(
-        self, url: str | None, token: str | None, *, tls: ssl.SSLContext | None = None, resend: float = 0.0
+        self, url: str | Target, token: str | None = None, *, tls: ssl.SSLContext | None = None, resend: float = 0.0
     ) -> None:
         policy = Policy(read=TIMEOUT_SECONDS, write=TIMEOUT_SECONDS, retry=0.0, resend=resend, keep_alive=False)
-        self._connection = Connection(url, token, policy, tls=tls)
+        target = url if isinstance(url, Target) else Target((url,), token, tls, warn=None)
+        self._connection = Connection(target, policy=policy)
 
     @property
     def url(self) -> str:
@@ -149,13 +149,13 @@ def is_live() -> bool:
 
 
 def backend() -> Backend:
-    """The backend to use: the live objects inside a node, else the node at ``P2P_URL``."""
+    """The backend to use: the live objects inside a node, else the cluster of the variables or the context."""
     if _live is not None:
         return _live
-    return _http_backend(os.environ.get("P2P_URL"), read_token(os.environ, None), os.environ.get("P2P_TLS_CA"))
+    return _http_backend(resolve())
 
 
 @lru_cache(maxsize=1)
-def _http_backend(url: str | None, token: str | None, ca: str | None) -> HttpBackend:
+def _http_backend(target: Target) -> HttpBackend:
     """Cached for each set of settings, so that later calls skip a node that is down."""
-    return HttpBackend(url, token, resend=RESEND_SECONDS)
+    return HttpBackend(target, resend=RESEND_SECONDS)

@@ -13,9 +13,11 @@ import subprocess
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from config import contexts
 from config.access import SettingsError
 from config.settings import ROOT, Settings, load, log_file
 from coordination.http.endpoint import Endpoint, tls_context
@@ -128,7 +130,10 @@ def _print_state(settings: Settings, host: str, log: Path, pid: int) -> None:
     # A cluster with a token opens only /health to other machines, but all reads to this one.
     state = "is ready" if ready and ready[0] == 200 else f"runs: {ready[1].get('reason', '') if ready else ''}"
     print(f"node {settings.node_id} {state}")  # noqa: T201
-    print(f"  http://{host}:{settings.port}/  log {log}  process {pid}; to stop it: kill {pid}")  # noqa: T201
+    print(f"  {settings.scheme}://{host}:{settings.port}/  log {log}  process {pid}; to stop it: kill {pid}")  # noqa: T201
+    with suppress(SettingsError):
+        if context := contexts.current_name():
+            print(f"  p2pctl uses the context {context!r}; for this node, run: p2pctl context use --none")  # noqa: T201
     if ready and str(ready[1].get("reason")).startswith("waiting"):
         print("  the cluster cannot survive a failure until three nodes vote: see p2pctl status")  # noqa: T201
     elif ready and ready[0] == 200 and (warning := _wait_for_voters(settings)):

@@ -18,17 +18,15 @@ import logging
 import os
 import secrets
 import socket
-import ssl
 import threading
 import time
 import weakref
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from config import submitter
-from config.access import read_token
 from coordination.errors import CoordinationError, InvalidInput, NodeUnreachable, OutcomeUnknown, Refused
 from coordination.http.endpoint import (
     NETWORK_ERRORS,
@@ -36,13 +34,13 @@ from coordination.http.endpoint import (
     JsonObject,
     abort,
     bearer,
-    endpoints,
     exchange,
     json_body,
     reason,
     time_limit,
 )
 from coordination.http.link import Address
+from coordination.http.target import ContextUnreachable, Target, Urls
 
 log = logging.getLogger("p2p.client")
 
@@ -55,6 +53,7 @@ ADVICE = (
     ". Start a node with: nohup python scripts/p2p_orchestrator.py > logs/p2p.log 2>&1 &   or set P2P_URL to the URL "
     "of a running one"
 )
+CONTEXT_ADVICE = ". To use a node on this machine instead, pass its URL, or run: p2pctl context use --none"
 
 T = TypeVar("T")
 
@@ -83,37 +82,39 @@ class Policy:
 
 
 class Connection:
-    """A thread-safe connection to a cluster. See `endpoints` for `urls`. `on_failover` receives a message whenever a
-    different node takes over. Raises InvalidInput."""
+    """A thread-safe connection to a cluster. See `Target.of` for `urls` and `token`. `on_failover` receives a
+    message whenever a different node takes over. Raises InvalidInput."""
 
     def __init__(
         self,
-        urls: str | Sequence[str] | None,
-        token: str | None,
+        urls: Urls | Target,
+        token: str | None = None,
         policy: Policy | None = None,
         *,
-        tls: ssl.SSLContext | None = None,
         on_failover: Callable[[str], None] = log.warning,
     ) -> None:
+        self.target = Target.of(urls, token)
+        token = self.target.token
         if token is not None and not (token.isascii() and token.isprintable()):
             raise InvalidInput("token", "must be one line of printable ASCII characters")
-        self.nodes, self.token, self.policy = endpoints(urls, tls), token, policy or Policy()
+        self.nodes, self.token, self.policy = list(self.target.nodes), token, policy or Policy()
         self.on_failover = on_failover
         self._preferred = self._current = self.nodes[0]  # the node to try first, and the one that responded last
         self._has_responded = self._interrupted = False
         self._local = threading.local()
         self._socket: socket.socket | None = None  # of the latest request
 
-    @classmethod
-    def to(cls, urls: str | Sequence[str] | None, token: str | None, policy: Policy | None = None) -> Connection:
-        """Like the constructor, but the token defaults to the one in the environment."""
-        return cls(urls, token or read_token(os.environ, None), policy)
-
     def another(self) -> Connection:
         """A copy for a thread whose requests other threads may `interrupt`."""
-        other = Connection(self.urls, self.token, self.policy, on_failover=self.on_failover)
+        other = Connection(self.target, policy=self.policy, on_failover=self.on_failover)
+        other.nodes = list(self.nodes)
         other._preferred, other._current, other._has_responded = self._preferred, self._current, True
         return other
+
+    @property
+    def node(self) -> Endpoint:
+        """The node that responded last."""
+        return self._current
 
     @property
     def url(self) -> str:
@@ -263,7 +264,11 @@ class Connection:
             if not isinstance(response, NodeUnreachable):
                 raise response
         note = "; this request concerns that node, so no other URL was tried" if len(errors) < len(self.nodes) else ""
-        raise NodeUnreachable("; ".join(map(str, errors)) + note + self.policy.advice)
+        reasons = "; ".join(map(str, errors)) + note
+        if self.target.context is None:
+            raise NodeUnreachable(reasons + self.policy.advice)
+        advice = CONTEXT_ADVICE if self.policy.advice else ""
+        raise ContextUnreachable(f"cannot reach the cluster of the context {self.target.context!r}: {reasons}{advice}")
 
     def _use(self, node: Endpoint) -> None:
         previous, self._current, self._preferred = self._current, node, node
@@ -306,8 +311,8 @@ class Connection:
 
     def _connect(self, node: Endpoint) -> http.client.HTTPConnection:
         try:
-            return node.connect(self.policy.connect)
-        except OSError as error:
+            return self.target.connect(node, self.policy.connect)
+        except NETWORK_ERRORS as error:
             raise NodeUnreachable(f"no node responds at {node.url}: {reason(error)}") from None
 
     def _reuse(self, node: Endpoint) -> http.client.HTTPConnection:

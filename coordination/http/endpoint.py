@@ -8,7 +8,7 @@ import os
 import socket
 import ssl
 import threading
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any
@@ -19,6 +19,7 @@ from coordination.errors import InvalidInput
 
 MAX_RESPONSE_BYTES = 256 << 20
 NETWORK_ERRORS = (OSError, http.client.HTTPException)
+UNTRUSTED, NOT_TLS = "certificate verify failed", "it does not speak TLS"  # two results of `reason`
 
 JsonObject = dict[str, Any]
 
@@ -32,16 +33,16 @@ class Endpoint:
     tls: ssl.SSLContext | None = field(default=None, compare=False)
 
     @classmethod
-    def parse(cls, url: str, tls: ssl.SSLContext | None = None) -> Endpoint:
-        """Parse ``[http[s]://]HOST[:PORT]``. An https URL uses `tls`, or else `tls_context`. Raises InvalidInput."""
+    def parse(cls, url: str, tls: ssl.SSLContext | None = None, *, default_scheme: str = "http") -> Endpoint:
+        """Parse ``[http[s]://]HOST[:PORT]``. An https URL uses `tls`, or else the system's CAs. Raises InvalidInput."""
         with suppress(ValueError):
-            parts = urlsplit(url if "//" in url else f"http://{url}")
+            parts = urlsplit(url if "//" in url else f"{default_scheme}://{url}")
             extra = parts.path.strip("/") or parts.username or parts.query
             if parts.hostname and not extra and not any(char <= " " for char in url):
                 if parts.scheme == "http":
                     return cls(parts.hostname, 80 if parts.port is None else parts.port)
                 if parts.scheme == "https":
-                    tls = tls or tls_context(os.environ.get("P2P_TLS_CA"))
+                    tls = tls or tls_context(None)
                     return cls(parts.hostname, 443 if parts.port is None else parts.port, tls)
         raise InvalidInput("url", f"{url!r} is not a node URL such as http://127.0.0.1:{DEFAULT_PORT}")
 
@@ -81,13 +82,6 @@ class Endpoint:
         return status, body or {}
 
 
-def endpoints(urls: str | Sequence[str] | None, tls: ssl.SSLContext | None = None) -> list[Endpoint]:
-    """Parse a sequence of URLs, or a string with commas between them. The default is ``P2P_URL``, and then the node on
-    this machine. Raises InvalidInput."""
-    urls = urls or os.environ.get("P2P_URL") or f"http://127.0.0.1:{DEFAULT_PORT}"
-    return [Endpoint.parse(url.strip(), tls) for url in (urls.split(",") if isinstance(urls, str) else urls)]
-
-
 def tls_context(ca: str | os.PathLike[str] | None) -> ssl.SSLContext:
     """Trust the CA in the file `ca` under any host name, because only the cluster's nodes have its certificates.
     Without a file, trust the system's CAs and check the host name. Raises InvalidInput."""
@@ -96,6 +90,18 @@ def tls_context(ca: str | os.PathLike[str] | None) -> ssl.SSLContext:
     except OSError as error:
         raise InvalidInput("P2P_TLS_CA", f"{ca}: {error.strerror or 'there is no certificate in it'}") from None
     context.check_hostname = not ca
+    return context
+
+
+def trusting(pem: str) -> ssl.SSLContext:
+    """Like `tls_context`, for the certificates in PEM text. Raises InvalidInput."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname = False
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the cluster's CA may itself have an issuer
+    try:
+        context.load_verify_locations(cadata=pem)
+    except (OSError, ValueError, TypeError):
+        raise InvalidInput("ca", "is not a valid certificate") from None
     return context
 
 
@@ -164,4 +170,8 @@ def reason(error: Exception) -> str:
     """Describe a network error."""
     if isinstance(error, TimeoutError):
         return "no response in time"
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"{UNTRUSTED} ({error.verify_message})"
+    if isinstance(error, ssl.SSLError) and error.reason in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
+        return NOT_TLS
     return getattr(error, "strerror", None) or str(error) or type(error).__name__

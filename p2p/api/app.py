@@ -13,6 +13,7 @@ from p2p.api import dashboard
 from p2p.api.routes import (
     admin,
     alerts,
+    authority,
     backup,
     curves,
     description,
@@ -137,7 +138,7 @@ async def _compressed(request: web.Request, response: web.StreamResponse) -> web
 def routes() -> list[web.RouteDef]:
     parts = (
         node, history, gpus, gpu_times, events, jobs, curves, reports, logs, processes, ports, stacks, outputs, files,
-        retention,
+        retention, authority,
         worker, queue, alerts, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
         job_space, users, dashboard,
     )  # fmt: skip

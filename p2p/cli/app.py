@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import AsJson, Call, Timeout, TokenFile, Url
+from p2p.cli.call import AsJson, Call, ContextName, Timeout, TokenFile, Url
 from p2p.cli.lazy import Place, group_of
 
 JOBS, QUEUE, NODES, CLUSTER, SELF = "Jobs", "Queue", "Nodes", "Cluster", "Shell"
@@ -20,8 +20,8 @@ EXIT_CODES = (
 )
 EPILOG = f"""{EXIT_CODES}
 
-The token is read from --token-file, RINGRIFT_CLUSTER_AUTH_TOKEN_FILE or RINGRIFT_CLUSTER_AUTH_TOKEN, never from the
-command line."""
+The token is read from --token-file, RINGRIFT_CLUSTER_AUTH_TOKEN_FILE, RINGRIFT_CLUSTER_AUTH_TOKEN, P2P_TOKEN or the
+context that `p2pctl login` stored, in this order."""
 
 _STATUS, _VOTERS, _JOBS = "p2p.cli.commands.cluster", "p2p.cli.commands.voters", "p2p.cli.commands.jobs"
 _OUTPUT, _SUBMIT, _QUEUE = "p2p.cli.commands.logs", "p2p.cli.commands.submit", "p2p.cli.commands.queue"
@@ -30,6 +30,7 @@ _ALERTS, _SCHEDULES, _DAEMONS = "p2p.cli.commands.alerts", "p2p.cli.commands.sch
 _SBATCH, _SQUEUE = "p2p.cli.slurm.sbatch", "p2p.cli.slurm.squeue"
 _LIVE, _NODE, _FETCH = "p2p.cli.commands.live", "p2p.cli.commands.node", "p2p.cli.commands.fetch"
 _BACKUP = "p2p.cli.commands.backup"
+_LOGIN = "p2p.cli.commands.login"
 COMMANDS: dict[str, Place] = {
     "submit": Place(module=_SUBMIT, panel=JOBS, help="Submit a job, a job array or a file of jobs."),
     "jobs": Place(module=_JOBS, panel=JOBS, help="List jobs: running, then queued, then finished."),
@@ -115,6 +116,9 @@ COMMANDS: dict[str, Place] = {
     "restore": Place(
         module=_BACKUP, panel=CLUSTER, help="Create the data directory of a new cluster from a backup.", needs="Linux"
     ),
+    "login": Place(module=_LOGIN, panel=SELF, help="Log in to a cluster, and make it the current context."),
+    "logout": Place(module=_LOGIN, panel=SELF, help="Delete a context and its token from this machine."),
+    "context": Place(module="p2p.cli.commands.contexts", panel=SELF, help="List and select contexts.", whole=True),
     "completion": Place(module=_SELF, panel=SELF, help="Print a shell completion script."),
 }
 
@@ -144,10 +148,13 @@ def shared_flags(
     ctx: typer.Context,
     url: Url = None,
     token_file: TokenFile = None,
+    context: ContextName = None,
     timeout: Timeout = None,
     as_json: AsJson = False,
     version: Annotated[bool, typer.Option("--version", callback=_version, help="Print the version and exit.")] = False,
 ) -> None:
     call = ctx.obj
     assert isinstance(call, Call)
-    call.merge(url=url, token_file=Path(token_file) if token_file else None, timeout=timeout, as_json=as_json)
+    call.merge(
+        url=url, token_file=Path(token_file) if token_file else None, context=context, timeout=timeout, as_json=as_json
+    )

@@ -11,14 +11,18 @@ from __future__ import annotations
 import inspect
 import json
 import os
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Annotated, Any, NamedTuple
 
 import typer
 
-from config.access import DEFAULT_PORT, SettingsError, read_token
+from config import contexts
+from config.access import DEFAULT_PORT, SettingsError
+from coordination.errors import InvalidInput
+from coordination.http.target import Target, resolve
 from p2p.cli.client import Client
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
@@ -45,14 +49,14 @@ class Call:
     token_file: Path | None = None
     timeout: float | None = None
     as_json: bool = False
+    context: str | None = None
     last_client: Client | None = None
 
-    def client(self, **options: Any) -> Client:
-        """A client for the nodes at `address`. Raises Usage."""
+    def client(self, target: Target | None = None, **options: Any) -> Client:
+        """A client for the cluster of this invocation, or for `target`. Raises Usage."""
         self.last_client = Client(
-            self.address(),
-            self.token(),
-            self.timeout,
+            target or self.target(),
+            seconds=self.timeout,
             busy=terminal.busy,
             say=terminal.err,
             quiet=self.as_json,
@@ -60,23 +64,43 @@ class Call:
         )
         return self.last_client
 
-    def token(self) -> str | None:
-        """The cluster's secret, from a file or the environment. Raises Usage."""
-        try:
-            return read_token(os.environ, self.token_file)
-        except SettingsError as error:
-            raise Usage(str(error)) from None
+    def target(self, env: Mapping[str, str] = os.environ) -> Target:
+        """The nodes, token and CA from the options, the environment and the contexts. Raises Usage."""
+        with usage_errors():
+            return replace(resolve(self.url, token_file=self.token_file, context=self.context, env=env), warn=warn)
 
-    def address(self) -> str:
-        """The node's URL: from ``--url``, from P2P_URL, or the default port of this machine."""
-        return self.url or os.environ.get("P2P_URL") or f"http://127.0.0.1:{DEFAULT_PORT}"
-
-    def merge(self, *, url: str | None, token_file: Path | None, timeout: float | None, as_json: bool) -> None:
+    def merge(
+        self, *, url: str | None, token_file: Path | None, context: str | None, timeout: float | None, as_json: bool
+    ) -> None:
         """Apply the options given after the command's name, which override those given before it."""
         self.url = url or self.url
         self.token_file = token_file or self.token_file
+        self.context = context or self.context
         self.timeout = timeout if timeout is not None else self.timeout
         self.as_json = as_json or self.as_json
+
+
+@contextmanager
+def usage_errors() -> Iterator[None]:
+    """Report an invalid option, token file or context as invalid usage."""
+    try:
+        yield
+    except SettingsError as error:
+        raise Usage(str(error)) from None
+    except InvalidInput as error:
+        raise Usage(f"--{error}" if error.field.islower() else str(error)) from None
+
+
+def warn(message: str) -> None:
+    terminal.err(f"p2pctl: warning: {message}")
+
+
+def a_context(incomplete: str) -> list[str]:
+    """Shell completion of context names."""
+    try:
+        return [name for name in contexts.names() if name.startswith(incomplete)]
+    except (SettingsError, OSError):
+        return []
 
 
 def _seconds(value: float | None) -> float | None:
@@ -91,7 +115,7 @@ Url = Annotated[
         "--url",
         metavar="URL",
         help="URL of any node, or several separated by commas for failover "
-        f"(default: P2P_URL, or http://127.0.0.1:{DEFAULT_PORT}).",
+        f"(default: P2P_URL, the current context, or http://127.0.0.1:{DEFAULT_PORT}).",
         rich_help_panel=PANEL,
     ),
 ]
@@ -100,7 +124,17 @@ TokenFile = Annotated[
     typer.Option(
         "--token-file",
         metavar="FILE",
-        help="File that contains the cluster token. Only its owner may have read access.",
+        help="File that contains the token. Only its owner may have read access.",
+        rich_help_panel=PANEL,
+    ),
+]
+ContextName = Annotated[
+    str | None,
+    typer.Option(
+        "--context",
+        metavar="NAME",
+        help="Context to use, as stored by `p2pctl login` (default: P2P_CONTEXT, or the current context).",
+        autocompletion=a_context,
         rich_help_panel=PANEL,
     ),
 ]
@@ -118,6 +152,7 @@ AsJson = Annotated[bool, typer.Option("--json", help="Print JSON instead of a ta
 SHARED: dict[str, tuple[Any, Any]] = {
     "url": (Url, None),
     "token_file": (TokenFile, None),
+    "context": (ContextName, None),
     "timeout": (Timeout, None),
     "as_json": (AsJson, False),
 }

@@ -12,7 +12,9 @@ from typing import Any
 
 from coordination.errors import CoordinationError, InvalidInput, NodeUnreachable, OutcomeUnknown, Refused
 from coordination.http.connection import Connection, NotANode, Policy, new_key
+from coordination.http.endpoint import UNTRUSTED
 from coordination.http.link import Address
+from coordination.http.target import ContextUnreachable, Target
 from p2p.errors import CliError, Failed, Unknown, Unreachable, Usage
 from p2p.startup.start_line import FLEET_HINT, is_fleet_node
 
@@ -43,6 +45,10 @@ _FORBIDDEN = {  # by the field that a 403 names
     "Host": "use the node's address, or a name it knows, in --url",
     "Authorization": "p2pctl whoami shows your role; an admin can change it with p2pctl users set",
 }
+OTHER_CONTEXT = (
+    "for a node on this machine, run `p2pctl context use --none`; for another cluster, see `p2pctl context list`"
+)
+_OTHER_CA = "if the cluster's CA was replaced, run `p2pctl login` with the new --ca-fingerprint and --keep-token"
 _NO_NODE = (
     "set --url or P2P_URL to another node; `p2pctl fleet tunnel` finds a live one. To start a node here, run "
     "`p2pctl node start`, or in a checkout: nohup python scripts/p2p_orchestrator.py &"
@@ -50,15 +56,16 @@ _NO_NODE = (
 
 
 class Client:
-    """Sends requests to the nodes in `url`, which is a comma-separated list. All methods raise CliError.
+    """Sends requests to the nodes of a `Target`, or of a comma-separated list of URLs.
+    All methods raise CliError.
 
     `seconds` is the deadline that the node is given. `busy` is entered around each request to show that it is in
     progress, `say` prints notices, and `quiet` hides the progress bars of file transfers."""
 
     def __init__(
         self,
-        url: str,
-        token: str | None,
+        url: str | Target,
+        token: str | None = None,
         seconds: float | None = None,
         *,
         busy: Callable[[str], AbstractContextManager[None]] = lambda what: nullcontext(),
@@ -153,9 +160,21 @@ class Client:
                 response = self.connection.request(method, path, body, key=key)
         except CoordinationError as error:
             self.under_way = False
-            raise cli_error(error, path) from None
+            raise self._with_context(cli_error(error, path)) from None
         self.under_way = False
         return response
+
+    def _with_context(self, error: CliError) -> CliError:
+        """Say where a rejected token came from, because the user did not type it."""
+        target = self.connection.target
+        if isinstance(error, Failed) and error.status == 401 and target.context is not None:
+            error.hint = (
+                f"the token is from the context {target.context!r}; get a new one from an admin, and run `p2pctl login`"
+                if target.stored_token
+                else f"the token is from --token-file or a variable, not from the context {target.context!r}; "
+                f"to use the context's token, pass only --context {target.context}"
+            )
+        return error
 
 
 def ask_until(
@@ -187,6 +206,8 @@ def cli_errors(path: str = "") -> Iterator[None]:
 def cli_error(error: CoordinationError, path: str = "") -> CliError:
     """Add an exit code and a hint to the error of a request for `path`."""
     match error:
+        case ContextUnreachable():
+            return Unreachable(str(error), _OTHER_CA if UNTRUSTED in str(error) else OTHER_CONTEXT)
         case NodeUnreachable():
             return Unreachable(str(error), FLEET_HINT if is_fleet_node() else _NO_NODE)
         case OutcomeUnknown():

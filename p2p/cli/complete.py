@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable
+from dataclasses import replace
 from typing import Any
 from urllib.parse import quote, urlencode
 
@@ -22,9 +23,12 @@ def _completer(find: Callable[[Any, str], Iterable[tuple[str, str]]]) -> Callabl
         from p2p.cli.call import Call
 
         try:
-            shared = ctx.find_root().params | ctx.params
-            call = Call(url=shared.get("url"), token_file=shared.get("token_file"), timeout=DEADLINE_SECONDS)
-            client = call.client(connect_seconds=DEADLINE_SECONDS, slack_seconds=0.0)
+            root = ctx.find_root().params
+            shared = {name: ctx.params.get(name) or root.get(name) for name in ("url", "token_file", "context")}
+            call = Call(**shared, timeout=DEADLINE_SECONDS)
+            # A warning would garble the prompt. The command that is being completed prints it.
+            target = replace(call.target(), warn=lambda message: None)
+            client = call.client(target, connect_seconds=DEADLINE_SECONDS, slack_seconds=0.0)
             found = [pair for pair in find(client, incomplete) if pair[0].startswith(incomplete)]
         except Exception:
             if os.environ.get("P2P_TRACEBACK"):

@@ -7,7 +7,6 @@ from contextlib import suppress
 from dataclasses import replace
 
 from coordination.errors import InvalidInput
-from coordination.http.endpoint import Endpoint
 from p2p.cli.client import Client
 from p2p.errors import CliError
 
@@ -17,8 +16,9 @@ def add_other_nodes(client: Client) -> None:
     tunnel or a proxy they may belong to unrelated machines, which must not be sent the token."""
     with suppress(CliError, InvalidInput, OSError):
         alive = [node["address"] for node in client.get("/nodes")["nodes"].values() if node["state"] == "alive"]
-        current, known = Endpoint.parse(client.url), client.connection.nodes
-        advertised = [replace(Endpoint.parse(address), tls=current.tls) for address in alive if address]
+        current, known, target = client.connection.node, client.connection.nodes, client.connection.target
+        others = [target.at(f"{current.scheme}://{address}") for address in alive if address]
+        advertised = [other.nodes[0] for other in others if other.token == target.token]
         aliases = {current, replace(current, host=socket.gethostbyname(current.host))}
         if aliases.intersection(advertised):
             known.extend([node for node in advertised if node not in aliases and node not in known])

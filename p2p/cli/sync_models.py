@@ -41,7 +41,8 @@ def parser() -> argparse.ArgumentParser:
     made.add_argument("names", nargs="*", metavar="NAME", help="model name, such as models/best or models/best@3")
     made.add_argument("--nodes", metavar="N1,N2", default="", help="act only on these nodes (default: all)")
     made.add_argument("--dry-run", action="store_true", help="only show what would be done")
-    made.add_argument("--url", help="URL of any node (default: P2P_URL, or the local node)")
+    made.add_argument("--url", help="URL of any node (default: P2P_URL, the current context, or the local node)")
+    made.add_argument("--context", metavar="NAME", help="context to use, as stored by `p2pctl login`")
     made.add_argument("--token-file", type=Path, metavar="FILE", help="file that contains the cluster token")
     made.add_argument("--json", action="store_true", help="print JSON instead of a table")
     return made
@@ -51,7 +52,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     """Run the command and return the exit code."""
     terminal.open_closed()
     asked = parser().parse_intermixed_args(arguments)
-    call = Call(url=asked.url, token_file=asked.token_file, as_json=asked.json)
+    call = Call(url=asked.url, token_file=asked.token_file, context=asked.context, as_json=asked.json)
     try:
         return print_answer(call, _carry_out(call, asked))
     except CliError as error:

@@ -31,6 +31,7 @@ from coordination.errors import CoordinationError, InvalidInput, NodeUnreachable
 from coordination.http.connection import Connection, concerns_another_node, log, new_key
 from coordination.http.events import follow_events
 from coordination.http.logs import LogStream
+from coordination.http.target import resolve
 from p2p.client.calls import ROUNDS, Function, PackedCall, dumps, import_paths, packed, split
 from p2p.client.executor import Executor
 from p2p.client.fetching import fetch
@@ -58,7 +59,10 @@ LOST_NODE_SECONDS = 120.0  # how long a followed log may be unavailable before a
 class Client:
     """Submits jobs and waits for their results.
 
-    `url` names a node, or several for failover (default: ``P2P_URL``, or this machine's node). Jobs run in a copy of
+    `url` names a node, or several for failover (default: ``P2P_URL``, the current context of ``p2pctl login``, or this
+    machine's node). `context` selects another context, with its URLs, token and CA.
+
+    Jobs run in a copy of
     `working_dir`; with None nothing is uploaded. The copy is made at the first submission and used for all later ones,
     unless `pin_working_dir` is False. `python` runs functions: a path that is the same on all nodes, or a command such
     as ``["uv", "run", "python"]``. `progress` shows a bar while waiting for many calls (default: in notebooks).
@@ -69,13 +73,14 @@ class Client:
         url: str | Sequence[str] | None = None,
         *,
         token: str | None = None,
+        context: str | None = None,
         working_dir: str | Path | None = ".",
         python: str | Sequence[str] | None = None,
         progress: bool | None = None,
         pin_working_dir: bool = True,
         **fields: Unpack[Fields],
     ) -> None:
-        self.connection = Connection.to(url, token)
+        self.connection = Connection(resolve(url, token=token, context=context))
         self.working_dir = None if working_dir is None else Path(working_dir).expanduser()
         self._python = [sys.executable] if python is None else [python] if isinstance(python, str) else list(python)
         self._progress, self._fields = progress, fields

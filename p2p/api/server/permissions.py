@@ -41,6 +41,7 @@ ROLES: dict[str, Permission] = {
     "GET /alerts": VIEWER,
     "POST /alerts": ADMIN,
     "POST /alerts/clear": ADMIN,
+    "GET /ca.pem": OPEN,
     "POST /clean": ADMIN,
     "GET /curves": VIEWER,
     "GET /daemons": VIEWER,

@@ -28,7 +28,7 @@ def doctor(call: Call) -> Answer:
     from p2p.cli.doctor import show
 
     with show.progress(wanted=not call.as_json) as say:
-        result = examination.examine(call.address(), call.token_file, os.environ, say=say)
+        result = examination.examine(call, os.environ, say=say)
     code = examination.exit_code(result)
     if not call.as_json and terminal.is_terminal(sys.stdout):
         show.in_colour(result)
@@ -61,5 +61,5 @@ def top(
 
     owner = as_query(user, mine)
     if call.as_json:
-        return Answer(snapshot(call.address(), call.token(), owner))
-    raise typer.Exit(run(call.address(), call.token(), interval=interval, single=once, owner=owner))
+        return Answer(snapshot(call.target(), owner))
+    raise typer.Exit(run(call.target(), interval=interval, single=once, owner=owner))

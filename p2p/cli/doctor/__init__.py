@@ -8,14 +8,18 @@ seconds at most, however many nodes are dead.
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 from config.access import SettingsError, read_token
 from coordination.http.endpoint import Endpoint
+from coordination.http.target import Target
 from coordination.troubles import place
+from p2p.cli.call import Call
 from p2p.cli.client import Client
 from p2p.cli.doctor import asking, judge_cluster, judge_machine, judge_work
 from p2p.cli.doctor.asking import Progress, ask_cluster, is_this_machine
@@ -23,14 +27,14 @@ from p2p.cli.doctor.facts import ClusterFacts, Visit
 from p2p.cli.doctor.findings import Finding, Level, warning
 from p2p.cli.doctor.machine import MachineFacts, inspect_machine, token_source
 from p2p.cli.parallel import at_once
+from p2p.errors import Usage
 
 JsonObject = dict[str, Any]
 MACHINE_SECONDS = 5.0
 
 
 def examine(
-    url: str,
-    token_file: Path | None,
+    call: Call,
     env: Mapping[str, str],
     *,
     folder: Path | None = None,
@@ -38,15 +42,15 @@ def examine(
 ) -> JsonObject:
     """``{"asked", "well", "seconds", "findings": [{check, level, node, says, fix}]}``. Raises Usage for a bad URL."""
     begun = time.monotonic()
-    node, skipped = _first_live(url)
-    scheme, address, port = node.scheme, node.address, node.port
     folder = folder or Path.cwd()
+    target = _target(call, env, folder)
+    node, skipped = _first_live(target)
+    address, port = node.address, node.port
     local = is_this_machine(address)
-    token = _token(token_file, env, folder)
     machine, cluster = at_once(
         [
-            lambda: inspect_machine(port, local=local, token_file=token_file, env=env, folder=folder),
-            lambda: ask_cluster(address, token, say, scheme=scheme),
+            lambda: inspect_machine(port, local=local, token_file=call.token_file, env=env, folder=folder),
+            lambda: ask_cluster(address, target, say, scheme=node.scheme),
         ],
         time.monotonic() + MACHINE_SECONDS,
     )
@@ -56,6 +60,9 @@ def examine(
         warning("url", f"no node responds at {one.url}", f"Examine it with: p2pctl doctor --url {one.url}")
         for one in skipped
     ]
+    if target.context is not None and isinstance(cluster, Visit):
+        says = f"{node.url} is from the context {target.context!r}"
+        findings.insert(after_problems, warning("context", says, "for a local node, run: p2pctl context use --none"))
     return {
         "asked": address,
         "well": not any(finding.level is Level.PROBLEM for finding in findings),
@@ -94,9 +101,9 @@ def exit_code(result: JsonObject) -> int:
     return 0 if result["well"] else 1
 
 
-def _first_live(url: str) -> tuple[Endpoint, list[Endpoint]]:
+def _first_live(target: Target) -> tuple[Endpoint, Sequence[Endpoint]]:
     """The first of these nodes that responds, and those before it. If none responds, the first is examined."""
-    nodes = Client(url, None).connection.nodes
+    nodes = Client(target).connection.nodes
     if len(nodes) > 1:
         probes = [partial(node.probe, "/health", asking.ANSWER_SECONDS) for node in nodes]
         for at, response in enumerate(at_once(probes, time.monotonic() + asking.ANSWER_SECONDS)):
@@ -105,15 +112,18 @@ def _first_live(url: str) -> tuple[Endpoint, list[Endpoint]]:
     return nodes[0], []
 
 
-def _token(token_file: Path | None, env: Mapping[str, str], folder: Path) -> str | None:
-    """The cluster token. An invalid token file is reported as a finding, and the checks continue without a token."""
+def _target(call: Call, env: Mapping[str, str], folder: Path) -> Target:
+    """An invalid token file is reported as a finding, and the checks continue without a token. Without any token or
+    context, the token file of the nodes in `folder` is used."""
     try:
-        if (found := read_token(env, token_file)) is not None:
-            return found
-        default = token_source(None, env, folder)
-        return read_token({}, default.path) if default is not None else None
-    except SettingsError:
-        return None
+        target = call.target(env)
+    except Usage:
+        others = {name: value for name, value in env.items() if name != "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE"}
+        return replace(replace(call, token_file=None).target(others), token=None)
+    if target.token is None and target.context is None and (default := token_source(None, env, folder)):
+        with suppress(SettingsError):
+            return replace(target, token=read_token({}, default.path))
+    return target
 
 
 __all__ = ["examine", "exit_code", "judged", "DEFAULT_PORT", "plain", "Usage"]

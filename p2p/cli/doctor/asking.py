@@ -6,19 +6,19 @@ members are queried, starting with voters and unhealthy nodes.
 
 from __future__ import annotations
 
-import socket
+import ssl
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
-import psutil
-
 from coordination.errors import CoordinationError, InvalidInput
 from coordination.http.connection import Connection, Policy
-from coordination.http.endpoint import NETWORK_ERRORS, Endpoint, bearer, exchange
+from coordination.http.endpoint import NETWORK_ERRORS, Endpoint, bearer, exchange, reason
 from coordination.http.events import Event, EventStream
+from coordination.http.target import NeedsTls, Target
+from coordination.http.target import is_this_machine as is_local_host
 from p2p.cli.doctor import reading
 from p2p.cli.doctor.facts import Clock, ClusterFacts, Member, Outcome, Visit
 from p2p.cli.output.plain import plain
@@ -31,6 +31,7 @@ TWO_LOOKS_SECONDS = 1.0  # minimum time between the two reads of the term
 MAX_VISITS = 250
 PENDING_LOOKED_AT = 50
 NOT_OURS = (404, 405, 503)  # an older node lacks the endpoint, or there is no leader; neither is reported
+SPEAKS_TLS = "it speaks TLS, but the URL is not https:// and no CA is known"
 Progress = Callable[[str], None]
 
 
@@ -55,9 +56,13 @@ class Reply:
 class Asker:
     """Sends requests with the cluster's token, all before one deadline (monotonic seconds)."""
 
-    token: str | None
+    target: Target
     deadline: float
     scheme: str = "http"
+
+    def at(self, address: str) -> Target:
+        """Raises InvalidInput."""
+        return self.target.at(f"{self.scheme}://{address}")
 
     def get(self, address: str, path: str) -> Reply:
         """Returns network errors as the reply's `outcome`; never raises them. `address` is HOST:PORT."""
@@ -65,15 +70,20 @@ class Asker:
         if left <= 0:
             return Reply(Outcome.SILENT, "no time was left for the request")
         try:
-            connection = Endpoint.parse(f"{self.scheme}://{address}").connect(min(CONNECT_SECONDS, left))
+            target = self.at(address)
+            # /health needs no token, so it shows what listens at the address before a token is sent there.
+            target = replace(target, token=None) if path == "/health" else target
+            connection = target.connect(target.nodes[0], min(CONNECT_SECONDS, left))
         except InvalidInput as error:
             return Reply(Outcome.NO_ROUTE, plain(error.detail))
-        except OSError as error:
+        except NeedsTls:
+            return Reply(Outcome.TLS, SPEAKS_TLS)
+        except NETWORK_ERRORS as error:
             return Reply(*_connection_failure(error))
         try:
             connection.sock.settimeout(max(0.05, min(ANSWER_SECONDS, self.deadline - time.monotonic())))
             began = time.time()
-            status, body = exchange(connection, "GET", path, bearer(self.token))
+            status, body = exchange(connection, "GET", path, bearer(target.token))
         except TimeoutError:
             return Reply(Outcome.HANGS, "it accepts connections but does not respond")
         except (*NETWORK_ERRORS, ValueError) as error:
@@ -82,10 +92,14 @@ class Asker:
             connection.close()
         if body is None:
             return Reply(Outcome.NOT_A_NODE, f"HTTP {status}, and the response is not from a node")
+        if status == 400 and "speaks TLS" in str(body.get("detail")):
+            return Reply(Outcome.TLS, SPEAKS_TLS)
         return Reply(Outcome.ANSWERED, "", status, body, began, time.time())
 
 
-def _connection_failure(error: OSError) -> tuple[Outcome, str]:
+def _connection_failure(error: Exception) -> tuple[Outcome, str]:
+    if isinstance(error, ssl.SSLError):
+        return Outcome.TLS, plain(reason(error))
     if isinstance(error, TimeoutError):
         return Outcome.SILENT, f"no connection within {CONNECT_SECONDS:g} s"
     why = plain(getattr(error, "strerror", None) or error)
@@ -95,12 +109,12 @@ def _connection_failure(error: OSError) -> tuple[Outcome, str]:
 
 
 def ask_cluster(
-    address: str, token: str | None, say: Progress = lambda words: None, *, scheme: str = "http"
+    address: str, target: Target, say: Progress = lambda words: None, *, scheme: str = "http"
 ) -> ClusterFacts | Visit:
     """Collect the facts from the node at `address` and the other members. If that node fails, return the failed
     visit."""
     begun = time.monotonic()
-    asker = Asker(token, begun + WHOLE_SECONDS, scheme)
+    asker = Asker(target, begun + WHOLE_SECONDS, scheme)
     say(f"querying {address}")
     visit, first = visit_node(asker, address)
     if visit.report is None:
@@ -127,7 +141,8 @@ def ask_cluster(
     facts = replace(
         facts,
         on_member=is_this_machine(address),
-        token_given=token is not None,
+        tls=scheme == "https",
+        token_given=target.token is not None,
         token=visit.token,
         elections=changes,
         unanswered=tuple(path for path, reply in by_page.items() if not reply.well and reply.status not in NOT_OURS),
@@ -171,6 +186,10 @@ def visit_node(asker: Asker, address: str) -> tuple[Visit, dict[str, Any]]:
     status = asker.get(address, "/status?consistency=stale")
     is_user = hello.status == 403 and hello.body.get("field") == "Authorization"  # a valid token, but not a node's
     token = False if hello.status == 401 else True if hello.well or is_user else None
+    if status.status == 401:
+        token = False
+    if asker.target.token and not asker.at(address).token:  # the token was withheld, so the node did not reject it
+        token = None
     if not status.well:
         detail = plain(status.body.get("detail")) or status.why
         return Visit(outcome=status.outcome, why=detail or f"HTTP {status.status}", token=token), {}
@@ -199,7 +218,7 @@ def elections(asker: Asker, address: str) -> int | None:
         return None
     events: list[Event] = []
     try:
-        connection = Connection(f"{asker.scheme}://{address}", asker.token, Policy(connect=seconds, read=seconds))
+        connection = Connection(asker.at(address), policy=Policy(connect=seconds, read=seconds))
         for event in EventStream(connection).history(silence=0.3, total=ANSWER_SECONDS):
             events.append(event)
     except CoordinationError:
@@ -211,8 +230,6 @@ def elections(asker: Asker, address: str) -> int | None:
 
 def is_this_machine(address: str) -> bool:
     try:
-        found = {str(info[4][0]) for info in socket.getaddrinfo(Endpoint.parse(address).host, None)}
-    except (OSError, InvalidInput):
+        return is_local_host(Endpoint.parse(address).host)
+    except InvalidInput:
         return False
-    ours = {a.address.partition("%")[0] for nic in psutil.net_if_addrs().values() for a in nic}
-    return any(ip in ours or ip == "::1" or ip.startswith("127.") for ip in found)

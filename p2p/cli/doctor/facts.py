@@ -14,6 +14,7 @@ class Outcome(StrEnum):
     SILENT = "silent"  # no connection in time
     NO_ROUTE = "no route"  # no route to the address, or an unknown name
     HANGS = "hangs"  # a program listens but does not respond
+    TLS = "tls"  # the client and the node disagree about TLS or the CA
     NOT_A_NODE = "not a node"  # another program responds
 
 
@@ -169,6 +170,7 @@ class ClusterFacts:
     asked: SelfReport
     members: tuple[Member, ...] = ()
     not_visited: int = 0
+    tls: bool | None = None  # whether the queried node uses TLS
     token_given: bool = False
     token: bool | None = None  # whether the queried node accepted the token
     voters: VotersFacts | None = None

@@ -5,6 +5,7 @@ A check returns findings only for problems. `CHECKS` has the message for a check
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Callable, Mapping
 
@@ -27,6 +28,7 @@ YOUNG_SECONDS = 60.0  # a younger cluster may still get voters: the autopilot pr
 LAG_ENTRIES, SILENT_SECONDS = 1_000, 0.6
 MANY_ELECTIONS = 4
 THIS_MACHINE = "(this machine)"
+_LOOPBACK = re.compile(r"localhost|127(\.\d+){3}|\[::1\]")
 _WAITS_FOR = {"token": "The token", "clock": "Clocks", "cluster": "A node in the wrong cluster"}
 
 
@@ -129,6 +131,7 @@ def _why_unreachable(m: Member) -> str:
         Outcome.NO_ROUTE: "there is no route from here",
         Outcome.HANGS: "it accepts connections but does not respond",
         Outcome.NOT_A_NODE: "another program responds",
+        Outcome.TLS: "the TLS connection fails",
         Outcome.ANSWERED: "",
     }[m.visit.outcome]
     return (
@@ -140,6 +143,8 @@ def _address_fix(m: Member) -> str:
     assert m.visit is not None
     if m.visit.outcome is Outcome.HANGS:
         return see(DAEMONS, "The node hangs")
+    if m.visit.outcome is Outcome.TLS:
+        return "give all nodes a valid certificate from the same CA: docs/how-to/tls.md"
     if m.visit.outcome in (Outcome.SILENT, Outcome.NO_ROUTE):
         gone = m.state == "suspect"
         return see(DAEMONS, "The node is down") if gone else f"open the port between the machines: {_ports()}"
@@ -215,6 +220,19 @@ def token(c: ClusterFacts) -> list[Finding] | None:
         for m in c.members
         if m.visit is not None and m.visit.token is False
     ]
+
+
+def tls(c: ClusterFacts) -> list[Finding] | None:
+    """Whether traffic between machines is encrypted. A member without an address counts as another machine."""
+    hosts = {(m.address or "").rpartition(":")[0] for m in c.members if m.state != "left"}
+    if c.tls is not False or len(hosts) < 2 or all(map(_LOOPBACK.fullmatch, hosts - {""})):
+        return [] if c.tls else None
+    says = "the nodes do not use TLS, so tokens and the data of jobs cross the network unencrypted"
+    fix = (
+        "set `tls: true` in config/hosts.yaml, and run `p2pctl fleet down --keep-jobs` and `p2pctl fleet up`; "
+        "for nodes that you start yourself, see docs/how-to/tls.md"
+    )
+    return [warning("tls", says, fix)]
 
 
 def cluster_id(c: ClusterFacts) -> list[Finding]:
@@ -358,6 +376,7 @@ CHECKS: dict[str, tuple[Judge, str]] = {
     "clock": (clock, "the clocks agree within 2 s"),
     "version": (version, "all nodes have the same version and run the same code"),
     "token": (token, "the nodes accept the given token"),
+    "tls": (tls, "connections are encrypted"),
     "cluster": (cluster_id, "all nodes belong to the same cluster"),
     "quorum": (quorum, "the cluster can lose a voter, or has only one"),
     "voters": (voters, "every copy of the queue is up to date"),

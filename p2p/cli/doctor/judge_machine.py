@@ -53,6 +53,9 @@ def port(m: MachineFacts, visit: Visit | None) -> list[Finding]:
         return []
     if visit.outcome is Outcome.ANSWERED:
         return [_refuses(visit)]
+    if visit.outcome is Outcome.TLS:
+        fix = "run `p2pctl login` with the cluster's current URLs and CA fingerprint: docs/how-to/tls.md"
+        return [problem("tls", f"a server responds, but the connection fails: {visit.why}", fix)]
     if not m.local:
         return [_nothing_there(visit)]
     listener = m.listener
@@ -75,7 +78,7 @@ def port(m: MachineFacts, visit: Visit | None) -> list[Finding]:
 
 def _refuses(visit: Visit) -> Finding:
     if visit.token is False:
-        fix = f"pass the cluster's token file with --token-file: {see(OPERATIONS, 'The token')}"
+        fix = f"run `p2pctl login`, or pass the token's file with --token-file: {see(OPERATIONS, 'The token')}"
         return problem("token", "a node responds, but the token is missing or rejected", fix)
     return problem(
         "port", f"a node responds, but does not report its status: {visit.why}", see(DAEMONS, "The node hangs")

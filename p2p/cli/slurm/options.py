@@ -22,7 +22,7 @@ TAKEN = {
 }  # fmt: skip
 SWITCHES = {"no-requeue": "", "parsable": "", "requeue": "", "wait": "W", "yes": ""}
 EITHER = {"exclusive": ""}
-SHARED = ("url", "token-file", "timeout")  # global options; --json is a switch
+SHARED = ("url", "token-file", "context", "timeout")  # global options; --json is a switch
 SAME = {"tasks-per-node": "ntasks-per-node", "workdir": "chdir", "gpu": "gpus"}
 NO_MEANING = {
     "account": "A", "acctg-freq": "", "bb": "", "bbf": "", "clusters": "M", "core-spec": "S", "cores-per-socket": "",
@@ -108,8 +108,9 @@ def _next(name: str, left: list[str], given: Given) -> str:
 def _full_name(written: str, given: Given) -> str:
     """Expand a possibly abbreviated option name."""
     name = SAME.get(written, written)
-    # --outputs is not Slurm's and cannot be abbreviated, so that --out means --output, as it does there.
-    found = [name] if name in _ALL else [known for known in _ALL if known.startswith(name) and known != "outputs"]
+    # Options that Slurm lacks cannot be abbreviated, so that --out means --output, as it does there.
+    ours = ("outputs", "context")
+    found = [name] if name in _ALL else [known for known in _ALL if known.startswith(name) and known not in ours]
     if len(found) == 1 and name:
         return found[0]
     near = found or difflib.get_close_matches(name, _ALL, 1)

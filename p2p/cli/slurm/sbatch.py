@@ -110,6 +110,7 @@ def _share(call: Call, line: Given) -> None:
     call.merge(
         url=line.values.get("url"),
         token_file=Path(token_file) if token_file else None,
+        context=line.values.get("context"),
         timeout=seconds,
         as_json="json" in line.values,
     )

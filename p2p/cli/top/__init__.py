@@ -11,21 +11,25 @@ from __future__ import annotations
 
 import os
 import sys
+from contextlib import suppress
 from dataclasses import asdict
 from typing import Any
 
 from rich.console import Console
 
+from coordination.http.target import Target
 from p2p import portable
+from p2p.cli.client import Client
 from p2p.cli.output import terminal
 from p2p.cli.top import draw
-from p2p.cli.top.fetch import Fetcher
+from p2p.cli.top.fetch import CONNECT_SECONDS, Fetcher
 from p2p.cli.top.view import View
+from p2p.errors import CliError
 
 
-def run(url: str, token: str | None, *, interval: float, single: bool, owner: dict[str, str] | None = None) -> int:
+def run(target: Target, *, interval: float, single: bool, owner: dict[str, str] | None = None) -> int:
     """Run `top` and return the exit code. With `single`, or without a terminal, print one snapshot. Raises CliError."""
-    fetcher = Fetcher(url, token, interval=interval, owner=owner)
+    fetcher = Fetcher(target, interval=interval, owner=owner)
     console = console_of(sys.stdout)
     if single or not (terminal.is_terminal(sys.stdout) and terminal.is_terminal(sys.stdin)):
         return once(fetcher, console)
@@ -34,15 +38,18 @@ def run(url: str, token: str | None, *, interval: float, single: bool, owner: di
         return once(fetcher, console)
     from p2p.cli.top.screen import Screen
 
+    if target.token and target.nodes[0].tls is None:  # the screen would hide the warning about an unencrypted token
+        with suppress(CliError):
+            Client(target, connect_seconds=CONNECT_SECONDS).check_listens()
     screen = Screen(fetcher, console)
     fetcher.changed = screen.changed
     return screen.run()
 
 
-def snapshot(url: str, token: str | None, owner: dict[str, str] | None = None) -> dict[str, Any]:
+def snapshot(target: Target, owner: dict[str, str] | None = None) -> dict[str, Any]:
     """One snapshot as JSON data. Raises CliError."""
-    with terminal.busy(f"asking {terminal.plain(url)}"):
-        found = Fetcher(url, token, interval=1.0, owner=owner).once().picture
+    with terminal.busy(f"asking {terminal.plain(','.join(target.urls))}"):
+        found = Fetcher(target, interval=1.0, owner=owner).once().picture
     assert found is not None, "`once` raises without one"
     return {name: value for name, value in asdict(found).items() if name != "made"}  # monotonic time of this process
 

@@ -17,7 +17,9 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from coordination.http.endpoint import NETWORK_ERRORS
-from p2p.cli.client import Client
+from coordination.http.target import Target
+from p2p.cli.call import usage_errors
+from p2p.cli.client import OTHER_CONTEXT, Client
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
 from p2p.cli.output.plain import plain, plain_lines
@@ -74,12 +76,14 @@ class Fetcher:
     `changed` is called on the fetcher's threads after each change of `state`.
     """
 
-    def __init__(self, url: str, token: str | None, *, interval: float, owner: dict[str, str] | None = None) -> None:
+    def __init__(
+        self, url: str | Target, token: str | None = None, *, interval: float, owner: dict[str, str] | None = None
+    ) -> None:
         """`owner` has the query parameters that select one user's jobs."""
         self._owner = f"&{urlencode(owner)}" if owner else ""
-        self._token, self._interval = token, interval
+        self._target, self._interval = Target.of(url, token), interval
         self.changed: Callable[[], None] = lambda: None
-        given = Client(url, token).connection.nodes
+        given = Client(self._target).connection.nodes
         self._addresses, self._scheme = [node.url for node in given], given[0].scheme
         self._lock = threading.Lock()
         self._state = State(address=self._addresses[0])
@@ -133,7 +137,8 @@ class Fetcher:
         """Fetch one snapshot with usage samples. Raises Unreachable or Failed if no node responds."""
         self.refresh()
         if self.state.picture is None:
-            raise Unreachable(self.state.trouble or "no node responds", "set --url or P2P_URL to a node that runs")
+            hint = OTHER_CONTEXT if self._target.context else "set --url or P2P_URL to a node that runs"
+            raise Unreachable(self.state.trouble or "no node responds", hint)
         found = self.state.picture
         self.visible = tuple(row.node for row in found.nodes[:MAX_SAMPLED])
         self.sample()
@@ -164,14 +169,16 @@ class Fetcher:
                 self._set(message=f"{job} {outcome}: {plain(error.sentence)}")
 
     def _client(self, address: str) -> Client:
-        return Client(address, self._token, ANSWER_SECONDS, connect_seconds=CONNECT_SECONDS, slack_seconds=0.5)
+        with usage_errors():
+            target = self._target.at(address)
+        return Client(target, seconds=ANSWER_SECONDS, connect_seconds=CONNECT_SECONDS, slack_seconds=0.5)
 
     def refresh(self) -> None:
         """Query the node that responded last, then others. Never raises."""
         trouble = ""
         for address in self._addresses[:TRIED_AT_ONCE]:
-            client = self._client(address)
             try:
+                client = self._client(address)
                 status = client.get("/status?consistency=stale")
             except CliError as error:
                 trouble = trouble or plain(error.sentence)

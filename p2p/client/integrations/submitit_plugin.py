@@ -18,6 +18,7 @@ from submitit.core.core import Executor
 from submitit.core.utils import DelayedSubmission, JobPaths, UncompletedJobError
 from submitit.helpers import TorchDistributedEnvironment
 
+from config import contexts
 from coordination.errors import InvalidInput
 from p2p.client.calls import PackedCall, RemoteTraceback, name_of
 from p2p.client.client import Client
@@ -77,10 +78,15 @@ class P2PJob(Job):  # type: ignore[misc]
 
     def __getstate__(self) -> dict[str, Any]:
         stored = {name: value for name, value in vars(self).items() if name not in ("_client", "_call")}
-        return {**stored, "urls": self._client.connection.urls}
+        return {**stored, "urls": self._client.connection.urls, "context": self._client.connection.target.context}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
-        self._client = Client(state.pop("urls"), working_dir=None)
+        context = state.pop("context", None)
+        if context is not None and context in contexts.names():  # another machine may lack it
+            self._client = Client(context=context, working_dir=None)
+            del state["urls"]
+        else:
+            self._client = Client(state.pop("urls"), working_dir=None)
         self.__dict__.update(state)
         self._call = self._client.job(self.job_id)
 
@@ -96,9 +102,10 @@ class P2PExecutor(Executor):  # type: ignore[misc]
         url: str | None = None,
         working_dir: str | None = ".",
         python: str | Sequence[str] | None = None,
+        context: str | None = None,
     ) -> None:
         super().__init__(folder)
-        self._client = Client(url, working_dir=working_dir, python=python)
+        self._client = Client(url, context=context, working_dir=working_dir, python=python)
         self._one_output = False
 
     @classmethod

@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 
 from coordination.http.events import Parser, events_in
+from coordination.http.target import Target
 from p2p.cli.doctor import machine, reading
 from p2p.cli.doctor.asking import Asker, ask_cluster, is_this_machine
 from p2p.cli.doctor.facts import ClusterFacts, Outcome, Visit
@@ -136,21 +137,21 @@ def http(body: bytes, status: str = "200 OK") -> bytes:
     ],
 )
 def test_response_is_classified(serving: Callable[[bytes | None], str], answer: bytes | None, outcome: Outcome) -> None:
-    reply = Asker(None, time.monotonic() + HUNG).get(serving(answer), "/health")
+    reply = Asker(Target.of(None), time.monotonic() + HUNG).get(serving(answer), "/health")
     assert reply.outcome is outcome
 
 
 def test_refused_connection_is_distinguished_from_an_unknown_host() -> None:
-    asker = Asker(None, time.monotonic() + 10)
+    asker = Asker(Target.of(None), time.monotonic() + 10)
     assert asker.get(f"127.0.0.1:{free_port()}", "/").outcome is Outcome.REFUSED
     assert asker.get("no-such-host.invalid:1", "/").outcome is Outcome.NO_ROUTE
     assert asker.get("x" * 70 + ".invalid:1", "/").outcome is Outcome.NO_ROUTE
     assert asker.get("[::1:1", "/").outcome is Outcome.NO_ROUTE
-    assert Asker(None, time.monotonic()).get("127.0.0.1:1", "/").outcome is Outcome.SILENT
+    assert Asker(Target.of(None), time.monotonic()).get("127.0.0.1:1", "/").outcome is Outcome.SILENT
 
 
 def test_hung_server_times_out(serving: Callable[[bytes | None], str]) -> None:
-    seen = ask_cluster(serving(None), "a-token")
+    seen = ask_cluster(serving(None), Target.of(None, "a-token"))
     assert isinstance(seen, Visit)
     assert seen.outcome is Outcome.HANGS
 
@@ -165,7 +166,7 @@ def test_members_are_queried_directly_and_a_hung_one_hides_no_other(
         "n2": {"state": "alive", "address": serving(http(json.dumps(other).encode()))},
         "n3": {"state": "alive", "address": serving(None)},
     }
-    seen = ask_cluster(serving(http(json.dumps(here | {"peers": peers}).encode())), None)
+    seen = ask_cluster(serving(http(json.dumps(here | {"peers": peers}).encode())), Target.of(None))
     assert isinstance(seen, ClusterFacts)
     visits = {member.node: member.visit for member in seen.members}
     assert visits["n3"] is not None and visits["n3"].outcome is Outcome.HANGS

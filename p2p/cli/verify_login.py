@@ -1,0 +1,100 @@
+"""The requests of ``p2pctl login``: fetch the CA that has a known fingerprint, and check the token."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+from coordination.errors import NodeUnreachable, Refused
+from coordination.http import authority
+from coordination.http.endpoint import NOT_TLS, UNTRUSTED, Endpoint
+from coordination.http.target import Target
+from p2p.cli.call import Call, warn
+from p2p.cli.client import CONNECT_SECONDS, Client
+from p2p.cli.output import terminal
+from p2p.errors import CliError, Failed, Unreachable
+
+_NETWORK = "check the addresses, and that this machine can reach them (VPN, firewall or ssh tunnel)"
+_NEW_LINE = "ask an admin of the cluster for a new login command"
+
+
+def fetch_ca(call: Call, urls: Sequence[str], pins: Sequence[str]) -> str:
+    """The certificates with these fingerprints, as PEM text, from the first node that has any. Raises CliError."""
+    failures: list[CliError] = []
+    for node in map(Endpoint.parse, urls):
+        try:
+            with terminal.busy(f"waiting for {node.url}"):
+                offered = authority.download(node, call.timeout or CONNECT_SECONDS)
+        except NodeUnreachable as error:
+            plain = "the node does not use TLS, so the token was not sent; " + _NEW_LINE
+            failures.append(Unreachable(str(error), plain if NOT_TLS in str(error) else _NETWORK))
+            continue
+        except Refused as error:
+            hint = "the node may run an earlier release; get ca.pem from an admin, and pass it with --ca FILE"
+            failures.append(Failed(error.detail, hint if error.status in (401, 404) else ""))
+            continue
+        if any(pin in offered for pin in pins):
+            _report_differences(list(offered), pins)
+            return "".join(pem for fingerprint, pem in offered.items() if fingerprint in pins)
+        failures.append(
+            Failed(
+                f"the CA of {node.url} does not have the given fingerprint, so the token was not sent",
+                f"this is another cluster, its CA was replaced, or the connection is intercepted; {_NEW_LINE}",
+            )
+        )
+    responded = [failure for failure in failures if isinstance(failure, Failed)]
+    raise responded[0] if responded else Unreachable("; ".join(one.sentence for one in failures), failures[0].hint)
+
+
+def _report_differences(offered: Sequence[str], pins: Sequence[str]) -> None:
+    for pin in pins:
+        if pin not in offered:
+            warn(f"the cluster has no CA with the fingerprint {pin}, so that CA is not stored")
+    if any(fingerprint not in pins for fingerprint in offered):
+        warn(
+            "the cluster has a further CA, which this login does not trust; if the CA is being replaced, "
+            "log in again with the new fingerprint and --keep-token"
+        )
+
+
+def identity(call: Call, urls: Sequence[str], token: str | None, ca: str | None) -> dict[str, Any]:
+    """The response of ``/whoami``, which is empty for a node of an earlier release. Raises CliError."""
+    try:
+        found = _whoami(call.client(Target(tuple(urls), token, ca, guessed=True, warn=warn)))
+    except Unreachable as error:
+        hint = _NETWORK
+        if UNTRUSTED in error.sentence:
+            hint = f"the token was not sent; {_NEW_LINE}" if ca else "add the cluster's --ca-fingerprint, or --ca FILE"
+        raise Unreachable(error.sentence, hint) from None
+    except Failed as error:
+        if error.status != 401:
+            raise
+        raise _rejected(token, error.sentence) from None
+    if found.get("via") == "anonymous":
+        raise _rejected(token, "it is not valid")
+    if token and found.get("via") == "local":
+        warn("this cluster has no token, so the given one was not checked")
+    return found
+
+
+def _whoami(client: Client) -> dict[str, Any]:
+    try:
+        return client.get("/whoami")
+    except Failed as error:
+        if error.status != 404:
+            raise
+    # Earlier releases do not check the token of most reads from their own machine, which may be the end of a tunnel.
+    try:
+        client.get("/trees/0")
+    except Failed as error:
+        if error.status == 401:
+            raise
+    return {}
+
+
+def _rejected(token: str | None, why: str) -> Failed:
+    if token is None:
+        return Failed("the cluster needs a token", "pass it with --token, or on stdin", status=401)
+    return Failed(
+        f"the cluster rejected the token: {why}", f"check that all of it was copied, or {_NEW_LINE}", status=401
+    )
