@@ -42,6 +42,7 @@ nav:
       - Spot instances: how-to/spot.md
       - Backup and restore: how-to/backup.md
       - TLS between nodes: how-to/tls.md
+      - Lock out a node or a token: how-to/lock-out.md
       - The dashboard: how-to/dashboard.md
       - Alerts: how-to/alerts.md
       - Prometheus and Grafana: monitoring.md

@@ -51,7 +51,8 @@ CLONED_DISK = AlertType("cloned_disk", "cluster", 2, CRITICAL, None,
 DISK_LOW = AlertType("disk_low", "disk", 3, CRITICAL, None,
     "Free disk space is below `queue.min_free_disk_mb`.", "Free space with `p2pctl rm` or `p2pctl clean`.")
 NODE_REFUSED = AlertType("node_refused:NODE", "members", 4, WARNING, None,
-    "A node cannot join because its token, clock or protocol differs.", "Correct it on that node.")
+    "A node cannot join because it was removed, or because its token, clock or protocol differs.",
+    "Stop a removed node, or run `p2pctl nodes readmit`. Correct any other cause on that node.")
 CLOCK_OFF = AlertType("clock_off:NODE", "members", 4, WARNING, None,
     "A node's clock differs from that of most other nodes by more than 10 s.", "Set the clock.")
 NODE_DEAD = AlertType("node_dead:NODE", "node", 5, CRITICAL, None,

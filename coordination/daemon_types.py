@@ -28,6 +28,7 @@ class DaemonType(StrEnum):
     ARCHIVE = "archive"
     DEPARTURE = "departure"
     ACCESS_SYNC = "access_sync"
+    LOCK_OUT = "lock_out"
 
 
 class DaemonState(StrEnum):

@@ -34,6 +34,12 @@ def removed_lines(nodes: Iterable[str]) -> list[str]:
     return [plain(f"removed: {names}")] if names else []
 
 
+def lock_out_lines(response: JsonObject) -> list[str]:
+    """The limits of the lock-out that a removal has caused. A leader of an older release locks nothing out."""
+    older = {"warnings": ["the node is not locked out, because the leader runs an older release"]}
+    return [plain(f"warning: {line}") for line in response.get("lock_out", older)["warnings"]]
+
+
 def lost_with(nodes: Collection[str], rows: JsonObject, report: JsonObject) -> list[JsonObject] | None:
     """The entries of `report` (``/missing-files``) that may be due to these nodes. `rows` are those of ``/nodes``, read
     before the report. None if the leader cannot know it yet."""

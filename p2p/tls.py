@@ -1,8 +1,8 @@
 """The SSL contexts of a node, and readable TLS errors.
 
-Any peer with a certificate from the cluster's CA is a node, whatever its address (docs/decisions/0022). Clients check
-the node's certificate as usual, and authenticate with the token. `p2p.api.server.security` decides which requests need
-a node's certificate.
+Any peer with a certificate from the cluster's CA is a node, whatever its address, unless the certificate is that of a
+removed node (docs/decisions/0022). Clients check the node's certificate as usual, and authenticate with the token.
+`p2p.api.server.security` decides which requests need a node's certificate.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import hashlib
 import os
 import re
 import ssl
-from collections.abc import Iterable
+from collections.abc import Container, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -34,6 +34,7 @@ _ALERTS = {
 _NOT_OURS = "it is not of the CA that this node trusts"
 # X509_V_ERR_…: signed by a CA of the same name, self-signed, signed by an unknown one.
 _VERDICTS = dict.fromkeys((7, 18, 19, 20, 21), _NOT_OURS)
+_REVOKED, _LOCKED_OUT = 23, "it belongs to a removed node"
 
 
 class TlsError(Exception):
@@ -52,6 +53,35 @@ class _Newest(ssl.SSLContext):
         return self.newest.wrap_socket(*args, **named)
 
 
+def certificate_id(certificate: Mapping[str, Any]) -> str:
+    """Identifies a result of ``getpeercert`` by signed fields. A hash of the whole certificate would not do, because
+    its holder can encode an ECDSA signature in a second valid way."""
+    signed = [certificate.get(name) for name in ("serialNumber", "issuer", "subject", "notBefore")]
+    return hashlib.sha256(repr(signed).encode()).hexdigest()[:16]
+
+
+def _reject_locked_out(context: ssl.SSLContext, tls: Tls) -> None:
+    """Makes a client's handshake fail with a removed node, before any request and its token is sent."""
+
+    def check(certificate: Mapping[str, Any] | None) -> None:
+        if tls.locked_out and certificate and certificate_id(certificate) in tls.locked_out:
+            error = ssl.SSLCertVerificationError(_LOCKED_OUT)
+            error.verify_code, error.verify_message = _REVOKED, _LOCKED_OUT
+            raise error
+
+    class Object(ssl.SSLObject):
+        def do_handshake(self) -> None:
+            super().do_handshake()
+            check(self.getpeercert())
+
+    class Socket(ssl.SSLSocket):
+        def do_handshake(self, block: bool = False) -> None:
+            super().do_handshake(block)
+            check(self.getpeercert())
+
+    context.sslobject_class, context.sslsocket_class = Object, Socket
+
+
 class Tls:
     """The SSL contexts of one node: `server` for incoming connections, `client` for outgoing ones. Raises TlsError."""
 
@@ -59,6 +89,8 @@ class Tls:
         self._cert, self._key, self._ca = cert, key, ca
         self.server, self.client = _Newest(ssl.PROTOCOL_TLS_SERVER), _Newest(ssl.PROTOCOL_TLS_CLIENT)
         self.expires_at = 0.0  # unix seconds
+        self.certificate = ""  # the id of this node's
+        self.locked_out: Container[str] = ()  # the ids of the certificates of removed nodes
         self._seen: tuple[object, ...] = ()
         self.refresh()
 
@@ -69,11 +101,13 @@ class Tls:
         if stamp == self._seen:
             return False
         self._seen = stamp
-        self.server.newest, self.client.newest, self.expires_at = self._contexts()
+        self.server.newest, self.client.newest, certificate = self._contexts()
+        self.expires_at = float(ssl.cert_time_to_seconds(str(certificate["notAfter"])))
+        self.certificate = certificate_id(certificate)
         return True
 
-    def _contexts(self) -> tuple[ssl.SSLContext, ssl.SSLContext, float]:
-        """New server and client contexts, and the certificate's expiry time. A trial handshake finds what a peer would
+    def _contexts(self) -> tuple[ssl.SSLContext, ssl.SSLContext, dict[str, Any]]:
+        """New server and client contexts, and this node's certificate. A trial handshake finds what a peer would
         reject."""
         _check_readable(("tls_cert", self._cert), ("tls_key", self._key), ("tls_ca", self._ca))
         if self._key.stat().st_mode & 0o077:
@@ -100,7 +134,8 @@ class Tls:
                 f"tls_cert {self._cert} would be refused by this cluster's nodes: {describe_error(error)}"
             ) from None
         server.verify_mode = ssl.CERT_OPTIONAL  # clients have no certificate
-        return server, client, float(ssl.cert_time_to_seconds(str(certificate["notAfter"])))
+        _reject_locked_out(client, self)
+        return server, client, certificate
 
 
 def fingerprint(ca: Path) -> str:

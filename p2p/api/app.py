@@ -33,6 +33,7 @@ from p2p.api.routes import (
     ports,
     processes,
     queue,
+    removal,
     reports,
     retention,
     schedules,
@@ -49,6 +50,7 @@ from p2p.api.server.errors import Problem, problem_of
 from p2p.api.server.forward import Forwarder
 from p2p.api.server.permissions import Permission, role_for
 from p2p.api.server.relay import DIRECT
+from p2p.api.server.removed_nodes import check_not_removed
 from p2p.api.server.security import PEER_PATHS, SAFE_METHODS, Gate, host_names
 from p2p.api.server.traffic import counting
 from p2p.cluster.refused_nodes import ASKER, STRANGER
@@ -69,6 +71,7 @@ def build(context: Context) -> web.Application:
         try:
             if request.version < (1, 0):
                 raise Problem(400, "the request line must end with HTTP/1.1", field="(request)")
+            check_not_removed(request, context)
             needed = role_for(request)
             CALLER.set(caller := await _check_access(request, needed))
             if ASKER in request.headers:
@@ -138,7 +141,7 @@ async def _compressed(request: web.Request, response: web.StreamResponse) -> web
 def routes() -> list[web.RouteDef]:
     parts = (
         node, history, gpus, gpu_times, events, jobs, curves, reports, logs, processes, ports, stacks, outputs, files,
-        retention, authority,
+        retention, removal, authority,
         worker, queue, alerts, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
         job_space, users, dashboard,
     )  # fmt: skip

@@ -79,7 +79,7 @@ COMMANDS: dict[str, Place] = {
     "node": Place(module=_NODE, panel=NODES, help="Start, inspect and stop the local node.", whole=True, needs="Linux"),
     "top": Place(module=_LIVE, panel=NODES, help="Monitor nodes, GPUs and jobs live, like htop."),
     "status": Place(module=_STATUS, panel=NODES, help="Show each node's role, state and replication lag."),
-    "nodes": Place(module=_NODES, panel=NODES, help="List nodes with their resources and availability."),
+    "nodes": Place(module="p2p.cli.commands.members", panel=NODES, help="List, remove and readmit nodes.", whole=True),
     "gpus": Place(module="p2p.cli.commands.gpus", panel=NODES, help="Show GPU allocations and usage."),
     "workers": Place(module=_QUEUE, panel=NODES, help="List worker nodes with their job counts."),
     "drain": Place(module=_NODES, panel=NODES, help="Prepare a node for a restart, or for its removal."),

@@ -114,6 +114,8 @@ class Cluster:
         self._leadership_change: asyncio.Task[None] | None = None
         self._leaderless = 0  # iterations without a leader
         self._refused_since: dict[str, float] = {}  # time of the first name conflict, by address
+        self.lock_out = peers.lock_out
+        self.lock_out.members = self.members
         self.refused = RefusedNodes(identity.node)
         self.clocks = Clocks(str(identity.node))
         self._durations = StateDurations()
@@ -135,6 +137,7 @@ class Cluster:
             meta=self._meta(),
             token=token,
             tls=tls,
+            lock_out=self.lock_out,
             adopt=False,
         )
         self._bootstrapper = Bootstrapper(
@@ -353,9 +356,20 @@ class Cluster:
     # -- members ---------------------------------------------------------------------------------------------------
 
     def address_of(self, node: NodeId) -> str | None:
-        """A node's address, from gossip or else the address book. None if it is unknown or outbound-only."""
+        """A node's address, from gossip or else the address book. None if it is unknown, outbound-only or removed."""
+        if node in self.lock_out.nodes:
+            return None
         member = self.gossip.member(node)
         return member.address if member is not None else self._book.addresses.get(node)
+
+    def set_removed(self, records: Mapping[str, Mapping[str, Any]]) -> None:
+        """Applies the records of the removed nodes (`p2p.cluster.lock_out`)."""
+        before = self.lock_out.nodes
+        self.lock_out.update(records)
+        self._voter_admin.locked_out = self.lock_out.nodes
+        self.links.lock_out(self.lock_out.nodes)
+        for node in before - self.lock_out.nodes:
+            self.refused.admit(node)
 
     def _on_member_changed(self, member: Member, old: Member | None) -> None:
         self._durations.changed(member)
@@ -396,11 +410,13 @@ class Cluster:
 
     def anchors_of(self, node: str) -> tuple[NodeId, ...]:
         """The members to which a node holds a tunnel."""
-        return self._member(node).via
+        return () if node in self.lock_out.nodes else self._member(node).via
 
     def route_to(self, node: NodeId) -> tuple[str | None, tuple[str, ...]]:
         """The node's address or None, and the addresses of its other anchors. Raises Refused (404)."""
         member = self._member(node)
+        if node in self.lock_out.nodes:
+            return None, ()
         anchors = [self.address_of(anchor) for anchor in member.via if anchor != node_of(self.me)]
         return member.address, tuple(address for address in anchors if address is not None)
 
@@ -650,6 +666,10 @@ class Cluster:
     async def remove_voter(self, node: str) -> dict[str, Any]:
         await self._voter_admin.remove(node)
         return await self.voters()
+
+    async def release_voter(self, node: str) -> None:
+        """Takes the vote of a node that is being removed. The node may vote again if it is readmitted."""
+        await self._voter_admin.remove(node, remember=False)
 
     @property
     def given_up(self) -> set[tuple[str, str]]:

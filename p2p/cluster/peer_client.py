@@ -13,6 +13,7 @@ import aiohttp
 import msgpack
 
 from coordination.http.endpoint import bearer
+from p2p.cluster.lock_out import LockOut
 from p2p.cluster.refused_nodes import ASKER, CLOCK
 from p2p.tls import describe_error
 
@@ -48,6 +49,7 @@ class PeerClient:
         # Responses are relayed unchanged to clients, which may not accept compression.
         self._headers = {"Accept-Encoding": "identity", ASKER: node, **bearer(token)}
         self._session: aiohttp.ClientSession | None = None
+        self.lock_out = LockOut()
         self.requests = 0
         self.failures = dict.fromkeys(FAILURES, 0)
 
@@ -56,7 +58,11 @@ class PeerClient:
             limit=0, limit_per_host=KEPT_CONNECTIONS, keepalive_timeout=30.0, ssl=self._tls or True
         )
         self._session = aiohttp.ClientSession(
-            connector=connector, headers=self._headers, cookie_jar=aiohttp.DummyCookieJar(), auto_decompress=False
+            connector=connector,
+            headers=self._headers,
+            cookie_jar=aiohttp.DummyCookieJar(),
+            auto_decompress=False,
+            middlewares=(self.lock_out.guard,),
         )
 
     async def stop(self) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Callable, Container, Coroutine, Iterable
 from concurrent.futures import Future
 from typing import Any, NamedTuple, TypeVar
 
@@ -68,6 +68,7 @@ class VoterAdmin:
         self._set_wish, self._publish, self._levels = set_wish, publish, levels
         self._ordered_at = float("-inf")  # monotonic: when an operator last changed the voters
         self.given_up: set[tuple[str, str]] = set()  # (node, boot) of voters removed by an operator while dead
+        self.locked_out: Container[str] = ()
         self.autopilot_status = "not leading"
         self.formation = Formation()
         self._policy = policy_of(settings)
@@ -82,6 +83,8 @@ class VoterAdmin:
         """Makes the member a learner, and a voter as soon as it has caught up."""
         if member.state is not State.ALIVE:
             raise Refused(409, f"{member.node} is {member.state}", field="node")
+        if member.node in self.locked_out:
+            raise Refused(409, f"{member.node} was removed from the cluster", field="node")
         if is_leaving(member):
             raise Refused(409, f"{member.node} is leaving the cluster", field="node")
         voter = voter_id(member.node, member.disk)
@@ -101,8 +104,9 @@ class VoterAdmin:
                     raise
                 await asyncio.sleep(0.1)
 
-    async def remove(self, node: str) -> None:
-        """Removes a voter. If it is the leader, returns once another node leads."""
+    async def remove(self, node: str, *, remember: bool = True) -> None:
+        """Removes a voter. If it is the leader, returns once another node leads. With `remember`, a running node
+        stores that it is not to vote again."""
         config = self._view.config
         removed = {voter for voter in config.everyone if node_of(voter) == node}
         member = self._gossip.member(NodeId(node))
@@ -114,7 +118,7 @@ class VoterAdmin:
         if len(config.voters) == 1 and removed & set(config.voters):
             raise Refused(409, "the last voter cannot be removed", field="node")
         self._ordered_at = time.monotonic()
-        if member is not None and member.state.here:
+        if member is not None and member.state.here and remember:
             await self._set_wish(member, False)
         else:
             self.given_up.add((node, member.boot if member is not None else ""))
@@ -198,6 +202,8 @@ class VoterAdmin:
             facts = self._durations.facts(member)
             # An earlier build would halt at the first entry that it cannot read.
             wish = facts.wish if announced_number(member, "entries") >= written else False
+            if member.node in self.locked_out:
+                wish = False
             members.append(facts._replace(wish=wish, started_together=member.node in started_together))
         return members
 

@@ -12,6 +12,7 @@ from coordination.http.link import DIRECT, Address, address
 from coordination.queue.commands import FILES
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import State
+from p2p.cluster.refused_nodes import ASKER
 from p2p.cluster.releases import level_of, voters_below
 from p2p.filestore.takers import is_leaving, risk_of
 from p2p.ids import NodeId
@@ -59,4 +60,5 @@ class Ways:
         return [self._address(node, anchor, f"/peer/tunnel/{quote(node, safe='')}") for anchor in anchors]
 
     def _address(self, node: str, host_and_port: str, prefix: str = "") -> Address:
-        return address(node, host_and_port, token=self._token, tls=self._tls, prefix=prefix)
+        way = address(node, host_and_port, token=self._token, tls=self._tls, prefix=prefix)
+        return replace(way, headers={**way.headers, ASKER: self._node})

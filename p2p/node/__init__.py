@@ -13,7 +13,7 @@ import signal
 from collections.abc import Callable
 
 from coordination.events import Event, EventType
-from p2p.node import consensus, daemons, host, reporting, serving, worker
+from p2p.node import consensus, credentials, daemons, host, reporting, serving, worker
 from p2p.node.parts import NodeParts, StartError, log, version
 from p2p.node.shutdown import ShutdownRequested
 from p2p.startup import allocator
@@ -30,6 +30,7 @@ class Node(NodeParts):
         listener = await host.bind_port(self)
         await reporting.start_events_and_alerts(self)  # early, so that a node can report why it stops
         await consensus.open_queue(self)  # peer client, journal, queue state and dispatcher
+        credentials.enforce_lock_out(self)
         await host.open_files(self)
         reporting.build_status(self)
         daemons.build(self)

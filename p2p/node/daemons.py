@@ -9,6 +9,7 @@ from coordination.leader.file_expiry import FileExpiry
 from coordination.leader.recurring import Scheduler
 from coordination.operations import Operations
 from coordination.unified_queue_populator import Populator
+from p2p.access.removal import Removals
 from p2p.alerting.detectors.archive_leader import LeaderCheck
 from p2p.alerting.detectors.dead_nodes import DeadNodes
 from p2p.alerting.detectors.last_signs import LastSigns
@@ -26,6 +27,7 @@ from p2p.loops.file_keeper import FileKeeperLoop
 from p2p.loops.file_report import FileReportLoop
 from p2p.loops.health_monitor import HealthMonitorLoop
 from p2p.loops.job_reaper import JobReaperConfig, JobReaperLoop
+from p2p.loops.lock_out import LockOutLoop
 from p2p.loops.node_history import NodeHistoryLoop
 from p2p.loops.queue_maintenance import QueueMaintenanceLoop
 from p2p.loops.queue_populator import QueuePopulatorLoop
@@ -47,6 +49,9 @@ def build(node: NodeParts) -> None:
     _add_alert_watch(node, repair)
     _add_file_loops(node)
     node.add_daemon(DaemonType.ACCESS_SYNC, AccessSyncLoop(node.access, node.leadership, lambda: node.dispatcher.leads))
+    lock_out = LockOutLoop(Removals(node.access, node.cluster, node.dispatcher), node.dispatcher)
+    node.add_daemon(DaemonType.LOCK_OUT, lock_out)
+    node.bus.subscribe(lock_out.on_events, joined=True)
     node.departure = DepartureLoop(settings.node_id, info, node.cluster, node.leader_client(), node.files)
     node.add_daemon(DaemonType.DEPARTURE, node.departure)
     if settings.spot_notices.provider is not None:

@@ -17,6 +17,7 @@ from p2p.raft.storage.room import FULL
 from p2p.startup.code_digest import code_digest
 from p2p.startup.start_line import own_start_line
 from p2p.status.gpu_table import gpu_rows
+from p2p.tls import Tls
 from p2p.worker.gpu.accounting import ownership
 from p2p.worker.gpu.devices import Reading, free_mb, usage
 from p2p.worker.gpu.sampler import GpuSampler
@@ -34,6 +35,7 @@ class NodeInfo:
         self._alerts, self._loops, self._start_line = alerts, loops, own_start_line()
         self.resources: Resources | None = None
         self.gpus: GpuSampler | None = None
+        self.tls: Tls | None = None
         self.leaving = False  # whether this node is leaving the cluster permanently
         self._gpu_meta: dict[str, Any] = {}
         self._gpu_meta_at = float("-inf")
@@ -100,6 +102,8 @@ class NodeInfo:
         resources = self.capabilities()
         meta: dict[str, Any] = {"running_jobs": self.running_jobs(), "draining": self.draining, "entries": LEVEL}
         meta["code"] = CODE
+        if self.tls is not None:
+            meta["cert"] = self.tls.certificate
         if self.leaving:
             meta["leaving"] = True
         meta |= self.gpu_meta()

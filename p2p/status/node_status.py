@@ -162,6 +162,8 @@ class NodeStatus:
         """Why ``/ready`` fails; None if the node is ready."""
         if self._stopping():
             return "stopping"
+        if self.cluster.gossip.rejection:
+            return self.cluster.gossip.rejection
         if self.cluster.waiting_for is not None:
             return f"waiting: {self.cluster.waiting_for}"
         unfit, leader = self.driver.view.unfit, self.leadership.leader.node

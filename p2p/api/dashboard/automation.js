@@ -34,6 +34,7 @@ const DAEMONS = {
   file_alerts: ["raises alerts for too few replicas and a full file store", false],
   node_history: ["records this node's resource usage for an hour", false],
   access_sync: ["copies users, tokens and quotas from the leader", false],
+  lock_out: ["locks out nodes that have stopped after a drain for removal", true],
   tls_watch: ["loads renewed certificates", false],
   spot_notices: ["polls the cloud for a spot notice", false],
 };

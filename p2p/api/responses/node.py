@@ -129,6 +129,38 @@ class Nodes(TypedDict):
     as_of: AsOf
 
 
+CertificateOutcome = Annotated[
+    Literal["locked", "shared", "unknown"] | None,
+    says("whether the node's certificate is locked out too, or else why not; null without TLS"),
+]
+
+
+class LockOut(TypedDict):
+    locked: Annotated[bool, says("false while a voter runs an older release")]
+    certificate: CertificateOutcome
+    warnings: Annotated[list[str], says("what the lock-out does not prevent")]
+
+
+class NodeRemoved(TypedDict):
+    node: str
+    lock_out: LockOut
+
+
+class NodeReadmitted(TypedDict):
+    node: str
+    was_removed: bool
+
+
+class RemovedNode(TypedDict):
+    removed_at: At
+    by: Annotated[str | None, says("the user who removed it, if that is known")]
+    certificate: CertificateOutcome
+
+
+class RemovedNodes(TypedDict):
+    removed: Annotated[dict[str, RemovedNode], says("the nodes that are locked out, by id")]
+
+
 class Mark(TypedDict, total=False):
     """A node's cordon and drain state after a change. The other fields are present only for a member."""
 
@@ -154,6 +186,7 @@ class Mark(TypedDict, total=False):
     spot: bool
     leaving: bool
     departure: Departure | None
+    lock_out: Annotated[LockOut, says("only after a drain that declares the node gone")]
 
 
 class Journal(TypedDict):

@@ -13,8 +13,10 @@ from coordination.health import from_a_copy
 from coordination.jobs.job import Number, StrictModel, Text
 from coordination.leader.departures import FOR_REMOVAL, Remaining
 from coordination.queue.commands import KEEPING
+from coordination.removal import DONE
 from p2p.api.responses.node import BriefStatus, Health, Index, Mark, Nodes, Ready, ShuttingDown, Status
 from p2p.api.routes.queue import Nothing
+from p2p.api.routes.removal import NODE, check_known, lock_out_if_gone, removals
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import (
@@ -31,7 +33,6 @@ from p2p.cluster.releases import is_below
 
 routes = web.RouteTableDef()
 
-NODE = {"id": ("the node's id", {"type": "string", "minLength": 1})}
 BRIEF = flag("brief", "1: omit the peers, the loops and the queue")
 METRICS = DeclaredAnswer(media=TEXT, about="Prometheus text format 0.0.4, or OpenMetrics if Accept requests it")
 RESTART_SECONDS = 30.0  # a node that has been down for longer is not just restarting
@@ -130,7 +131,7 @@ class MarkBody(StrictModel):
     problems=(404,),
     verbs={
         "drain": "Stops placing jobs on the node, to prepare its restart or, with `remove`, its removal.",
-        "undrain": "Cancels a drain.",
+        "undrain": "Cancels a drain, and readmits a removed node.",
         "cordon": "Stops placing jobs on the node. Its running jobs continue.",
         "uncordon": "Cancels a cordon.",
     },
@@ -143,13 +144,7 @@ class MarkBody(StrictModel):
 async def mark(request: web.Request, body: MarkBody) -> web.Response:
     """Cordons or drains a node, or reverses that."""
     node_context, node_id, verb = context(request), request.match_info["id"], request.match_info["verb"]
-    dispatcher = node_context.dispatcher
-    if (
-        node_id not in node_context.nodes()
-        and node_id not in dispatcher.capacities
-        and node_id not in dispatcher.maintenance.marks
-    ):
-        raise Problem(404, f"there is no node {node_id[:80]!r}", field="id")
+    check_known(node_context, node_id)
     if body.deadline_seconds is not None and verb != "drain":
         raise InvalidInput("deadline_seconds", f"belongs to drain, not to {verb}")
     if body.remove and verb != "drain":
@@ -157,6 +152,10 @@ async def mark(request: web.Request, body: MarkBody) -> web.Response:
     reason = FOR_REMOVAL + body.reason if body.remove else body.reason
     marks = await node_context.operations.mark_node(node_id, verb, reason, body.deadline_seconds)
     row = {"node": node_id, **node_context.nodes().get(node_id, {}), **marks}
+    if verb == "undrain":
+        await removals(node_context).readmit(node_id, new_certificate=False)
+    elif body.remove and reason.endswith(DONE):
+        row["lock_out"] = await lock_out_if_gone(node_context, node_id)
     return answer(request, with_departure(node_context, node_id, row))
 
 

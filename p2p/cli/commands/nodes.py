@@ -1,4 +1,4 @@
-"""``nodes``, ``drain``, ``undrain``, ``cordon``, ``uncordon``."""
+"""``drain``, ``undrain``, ``cordon``, ``uncordon``."""
 
 from __future__ import annotations
 
@@ -27,13 +27,6 @@ REPORT_SECONDS = 10.0
 
 Node = Annotated[str, typer.Argument(metavar="NODE", help="Id of the node.", autocompletion=a_node)]
 Reason = Annotated[str, typer.Option("--reason", metavar="TEXT", help="Reason to show with the node and in the log.")]
-
-
-@command(app, "nodes")
-def nodes(call: Call) -> Answer:
-    """List nodes with their resources, running jobs, availability and number of active alerts."""
-    response = call.client().get("/nodes")
-    return Answer(response, show_queue.nodes(response))
 
 
 @command(app, "drain")
@@ -68,7 +61,7 @@ def drain(
 
     A plain drain leaves the node's files and queue replica where they are. Use --remove before you give up the machine.
     It exits with 0 once the node is safe to stop, and with 1 if that needs your help, for example a node with free
-    space.
+    space. Once the node has stopped, it is locked out.
 
     For a machine that is already gone, use --remove --gone. It exits with 1 unless it is certain that no file was lost.
 
@@ -93,7 +86,11 @@ def drain(
         raise
     if gone:
         lost = _lost_with(client, node, until)
-        lines = [plain(f"{node} is removed from the cluster"), *removal.loss_lines(lost)]
+        lines = [
+            plain(f"{node} is removed from the cluster"),
+            *removal.loss_lines(lost),
+            *removal.lock_out_lines(response),
+        ]
         return Answer({**response, "lost": lost}, lines, 0 if lost == [] else BLOCKED)
     if remove:
         return _until_safe(client, node, response, until)
@@ -176,7 +173,7 @@ def _until_drained(client: Client, node: str, response: JsonObject, until: float
 
 @command(app, "undrain")
 def undrain(call: Call, node: Node, reason: Reason = "operator") -> Answer:
-    """Let a drained node accept jobs again. This also cancels a drain for removal."""
+    """Let a drained node accept jobs again. This also cancels a drain for removal, and readmits a removed node."""
     return _mark(call, node, "undrain", reason)
 
 

@@ -27,6 +27,7 @@ from typing import Any
 
 from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponential
 
+from p2p.cluster.lock_out import REMOVED, LockOut
 from p2p.cluster.membership.config import MembershipConfig
 from p2p.cluster.membership.core import MembershipCore, Transition
 from p2p.cluster.membership.events import (
@@ -114,6 +115,7 @@ class Gossip:
         meta: Meta | None = None,
         token: str | None = None,
         tls: ssl.SSLContext | None = None,
+        lock_out: LockOut | None = None,
         adopt: bool = True,
         figures: MembershipConfig | None = None,
         draw: Draw | None = None,
@@ -129,6 +131,8 @@ class Gossip:
         self.on_broken: Callable[[BaseException], None] = ignore
         self.refusals: dict[str, JoinRefused] = {}  # by address: the newest refusal of a join
         self.unreachable: dict[str, str] = {}  # by address: why there was no response
+        self.rejection = ""  # why peers reject this node's credentials; empty once a peer responds
+        self._lock_out = lock_out or LockOut()
         self._config = figures or MembershipConfig()
         self._unix_ms = unix_ms
         self._draw: Draw = draw or random.Random(secrets.randbits(64))  # noqa: S311  jitter, not secrets
@@ -137,7 +141,7 @@ class Gossip:
         self._adopt = adopt
         self._core: MembershipCore | None = None
         self._early: list[Event] = []  # events before `start`
-        self._poster = Poster(node=node, token=token, tls=tls)
+        self._poster = Poster(node=node, token=token, tls=tls, lock_out=self._lock_out)
         self._capabilities = Capabilities(self._poster, self.member, self._draw)
         self._tasks: set[asyncio.Task[None]] = set()
         self._tickets: dict[int, asyncio.Future[Message]] = {}
@@ -323,6 +327,7 @@ class Gossip:
         except MalformedMessage as error:
             self._step(Garbled(str(error)))
             raise
+        self._check_sender(message)
         if len(self._tickets) >= MAX_REQUESTS:
             raise GossipBusy("this node has too many peer requests in progress")
         self._ticket += 1
@@ -338,6 +343,11 @@ class Gossip:
             raise GossipBusy("the request timed out") from None
         finally:
             del self._tickets[ticket]
+
+    def _check_sender(self, message: Message) -> Message:
+        if message.sender in self._lock_out.nodes:
+            raise MalformedMessage(f"{message.sender} was removed from the cluster")
+        return message
 
     def _version_refusal(self, core: MembershipCore, detail: str) -> Message:
         body = Refuse("version", detail, f"run a version that speaks gossip {VERSION} on both nodes")
@@ -459,10 +469,14 @@ class Gossip:
         event: Event
         try:
             body = await self._poster.post(send.to_address, encode(send.message), send.timeout_seconds, hedged=hedged)
-            event = Answered(send.id, decode(body))
+            event = Answered(send.id, self._check_sender(decode(body)))
+            self.rejection = ""
         except ExchangeFailed as error:
             event = Failed(send.id, str(error), refused=error.refused)
-            if error.status in (401, 403):
+            if error.problem.get("field") == REMOVED:
+                self.rejection = str(error.problem.get("detail"))
+                self._warn(("rejected",), "%s rejects this node: %s", send.to_address, self.rejection)
+            elif error.status in (401, 403):
                 self._wrong_token(send.to_address, error.status, joining=joining)
             elif error.status is not None:
                 self._warn((send.to_address, error.status), "%s responds to gossip with %s", send.to_address, error)

@@ -6,6 +6,7 @@ Pings are hedged on a second connection after 300 ms, since one lost packet woul
 from __future__ import annotations
 
 import asyncio
+import json
 import ssl
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
@@ -14,6 +15,7 @@ from typing import Any
 import aiohttp
 
 from coordination.http.endpoint import bearer
+from p2p.cluster.lock_out import LockOut
 from p2p.cluster.membership.config import MAX_MESSAGE_BYTES
 from p2p.cluster.refused_nodes import ASKER
 from p2p.tasks import cancel_all
@@ -29,17 +31,26 @@ CHUNK_BYTES = 64 << 10
 
 
 class ExchangeFailed(Exception):
-    """No usable response. `status` is the HTTP status, if any. `refused` means that the connection was refused."""
+    """No usable response. `status` is the HTTP status, if any. `refused` means that the connection was refused.
+    `problem` is the body of a 401 or 403."""
 
-    def __init__(self, describe_error: str, status: int | None = None, *, refused: bool = False) -> None:
+    def __init__(
+        self,
+        describe_error: str,
+        status: int | None = None,
+        *,
+        refused: bool = False,
+        problem: Mapping[str, Any] | None = None,
+    ) -> None:
         super().__init__(describe_error)
-        self.status, self.refused = status, refused
+        self.status, self.refused, self.problem = status, refused, problem or {}
 
 
 class Poster:
     """Every request carries the cluster's token, which is never logged."""
 
-    def __init__(self, *, node: str, token: str | None, tls: ssl.SSLContext | None) -> None:
+    def __init__(self, *, node: str, token: str | None, tls: ssl.SSLContext | None, lock_out: LockOut) -> None:
+        self._lock_out = lock_out
         self._headers = {"Content-Type": CONTENT_TYPE, ASKER: node, **bearer(token)}
         self._scheme = "https" if tls else "http"
         self._tls = tls
@@ -53,7 +64,11 @@ class Poster:
             ssl=self._tls if self._tls else True,
         )
         self._session = aiohttp.ClientSession(
-            connector=connector, headers=self._headers, timeout=aiohttp.ClientTimeout(total=None), trust_env=False
+            connector=connector,
+            headers=self._headers,
+            timeout=aiohttp.ClientTimeout(total=None),
+            trust_env=False,
+            middlewares=(self._lock_out.guard,),
         )
 
     async def close(self) -> None:
@@ -97,13 +112,21 @@ class Poster:
         url = f"{self._scheme}://{address}{path}"
         async with self._session.request(method, url, params=query, data=body, allow_redirects=False) as answer:
             if answer.status != 200:
-                raise ExchangeFailed(f"HTTP {answer.status}", answer.status)
+                problem = _problem(await _read(answer)) if answer.status in (401, 403) else None
+                raise ExchangeFailed(f"HTTP {answer.status}", answer.status, problem=problem)
             return await _read(answer)
 
 
 def _failed(error: Exception) -> ExchangeFailed:
     refused = isinstance(getattr(error, "os_error", error), ConnectionRefusedError)
     return ExchangeFailed(describe_error(error)[:200], refused=refused)
+
+
+def _problem(body: bytes) -> dict[str, Any] | None:
+    try:
+        return dict(json.loads(body))
+    except (ValueError, TypeError):
+        return None
 
 
 async def _read(answer: aiohttp.ClientResponse) -> bytes:

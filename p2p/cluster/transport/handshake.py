@@ -8,7 +8,7 @@ import socket
 import ssl
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Container, Coroutine
 from functools import partial
 from typing import Any
 
@@ -64,6 +64,7 @@ class Handshake:
     ) -> None:
         self.cluster, self.voter, self._boot = cluster, voter, boot
         self.refused: Counter[str] = Counter()  # by `HelloRefused.kind`
+        self.removed: Container[str] = ()  # the nodes that are locked out
         self._headers = bearer(token)
         self._tls = tls
         self._timing = timing
@@ -197,6 +198,8 @@ class Handshake:
         except HelloRefused:
             self._on_clone(peer.sender)
             raise
+        if peer.node in self.removed:
+            raise HelloRefused("removed", f"{peer.node} was removed from the cluster")
 
     async def _refuse(self, ws: Socket, refused: HelloRefused, who: str) -> None:
         self.refused[refused.kind] += 1

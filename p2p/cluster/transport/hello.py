@@ -39,7 +39,7 @@ class Hello(NamedTuple):
 
 
 class HelloRefused(TransportError):
-    """A rejected hello. `kind` is one of ``hello version cluster node disk clone channel self``."""
+    """A rejected hello. `kind` is one of ``hello version cluster node disk clone channel self removed``."""
 
     def __init__(self, kind: str, text: str) -> None:
         super().__init__(text)

@@ -141,6 +141,13 @@ class Links:
         for link in self._table.links:
             link.shut(REFUSED, "cluster: this node has joined another")
 
+    def lock_out(self, nodes: Collection[str]) -> None:
+        """Cuts all links with exactly these nodes, and accepts no new ones."""
+        self._handshake.removed = nodes
+        for link in self._table.links:
+            if link.node in nodes:
+                link.disown()
+
     def carry(self, channel: str, consumer: Consumer) -> None:
         """Adds a channel with its receiver. To be called before `start`."""
         self._consumers[channel] = consumer

@@ -1,0 +1,92 @@
+"""Endpoints that remove a node from the cluster, list the removed nodes, and readmit one."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from aiohttp import web
+from pydantic import Field
+
+from coordination.errors import Refused
+from coordination.jobs.job import StrictModel
+from coordination.leader.departures import FOR_REMOVAL
+from coordination.queue.commands import TEAMS
+from coordination.removal import DONE
+from p2p.access.removal import Removals
+from p2p.api.responses.node import NodeReadmitted, NodeRemoved, RemovedNodes
+from p2p.api.routes.queue import Nothing
+from p2p.api.server.context import Context, answer, context
+from p2p.api.server.errors import Problem
+from p2p.api.server.operation import operation
+from p2p.cluster.lock_out import KIND
+
+routes = web.RouteTableDef()
+
+NODE = {"id": ("the node's id", {"type": "string", "minLength": 1})}
+OLDER_VOTERS = "the node is not locked out until every voter is upgraded"
+
+
+class ReadmitBody(StrictModel):
+    """The options of a readmission."""
+
+    new_certificate: bool = Field(False, description="free only the node's id, and keep its certificate locked out")
+
+
+@routes.post("/nodes/{id}/remove")
+@operation("removeNode", NodeRemoved, body=Nothing, path=NODE, problems=(404, 409))
+async def remove(request: web.Request, body: Nothing) -> web.Response:
+    """Removes a node and locks it out, even if it is running. It cannot hand over its jobs and files afterwards."""
+    node_context, node = context(request), request.match_info["id"]
+    check_known(node_context, node)
+    if node_context.dispatcher.level() < TEAMS:
+        raise Refused(409, "upgrade every voter first; nothing was done")
+    if node == node_context.settings.node_id:
+        if node_context.cluster.is_sole_voter():
+            raise Refused(409, f"{node} is the only voter; nothing was done", field="id")
+        await node_context.cluster.transfer(None)
+        raise Problem(503, f"{node} has handed its leadership over")  # the request is retried with the next leader
+    lock_out = await removals(node_context).lock_out(node)
+    await node_context.operations.mark_node(node, "drain", f"{FOR_REMOVAL}operator{DONE}", 0)
+    return answer(request, {"node": node, "lock_out": lock_out})
+
+
+@routes.post("/nodes/{id}/readmit")
+@operation("readmitNode", NodeReadmitted, body=ReadmitBody, path=NODE, problems=(404, 409))
+async def readmit(request: web.Request, body: ReadmitBody) -> web.Response:
+    """Lets a removed node join again, and cancels its drain for removal."""
+    node_context, node = context(request), request.match_info["id"]
+    check_known(node_context, node)
+    is_drained = bool(node_context.dispatcher.maintenance.removal_ms(node))
+    if is_drained:
+        await node_context.operations.mark_node(node, "undrain", "readmitted", None)
+    was_locked = await removals(node_context).readmit(node, new_certificate=body.new_certificate)
+    return answer(request, {"node": node, "was_removed": is_drained or was_locked})
+
+
+@routes.get("/admin/removed-nodes")
+@operation("listRemovedNodes", RemovedNodes)
+async def removed(request: web.Request) -> web.Response:
+    """Lists the nodes that are locked out."""
+    records = await context(request).access.stored(KIND)
+    shown = ("removed_at", "by", "certificate")
+    rows = {node: {key: record[key] for key in shown} for node, record in records.items() if record["locked"]}
+    return answer(request, {"removed": rows})
+
+
+def removals(node_context: Context) -> Removals:
+    return Removals(node_context.access, node_context.cluster, node_context.dispatcher)
+
+
+def check_known(node_context: Context, node: str) -> None:
+    """Raises Problem (404) unless this is or was a node of the cluster."""
+    dispatcher = node_context.dispatcher
+    known = (node_context.nodes(), dispatcher.capacities, dispatcher.maintenance.marks, node_context.access.all(KIND))
+    if not any(node in names for names in known):
+        raise Problem(404, f"there is no node {node[:80]!r}", field="id")
+
+
+async def lock_out_if_gone(node_context: Context, node: str) -> dict[str, Any]:
+    """Locks out a node that a drain has declared gone. Returns the field ``lock_out`` of the response."""
+    if node_context.dispatcher.level() < TEAMS:
+        return {"locked": False, "certificate": None, "warnings": [OLDER_VOTERS]}
+    return await removals(node_context).lock_out(node)

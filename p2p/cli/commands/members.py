@@ -1,0 +1,89 @@
+"""``nodes``, ``nodes remove|removed|readmit``."""
+
+from __future__ import annotations
+
+from typing import Annotated
+from urllib.parse import quote
+
+import typer
+
+from coordination import removal
+from coordination.wording import clock
+from p2p.cli.call import Answer, Call, command, listing
+from p2p.cli.commands.nodes import Node, drain
+from p2p.cli.output import queue as show_queue
+from p2p.cli.output.terminal import Table, plain
+from p2p.errors import Failed
+
+app = typer.Typer(help="List, remove and readmit nodes.")
+
+
+@listing(app)
+def nodes(call: Call) -> Answer:
+    """List nodes with their resources, running jobs, availability and number of active alerts."""
+    response = call.client().get("/nodes")
+    return Answer(response, show_queue.nodes(response))
+
+
+@command(app, "remove")
+def remove(
+    call: Call,
+    node: Node,
+    now: Annotated[
+        bool,
+        typer.Option("--now", help="Do not wait for a running node to hand over its jobs and files. May lose data."),
+    ] = False,
+) -> Answer:
+    """Remove a node from the cluster and lock it out.
+
+    A running node first hands over its vote, jobs and files, as with `p2pctl drain --remove`. For a node that is down,
+    the output names the files that were lost with it.
+
+    A host that kept the cluster token is still an admin until the token is rotated.
+    """
+    client = call.client()
+    row = client.get("/nodes")["nodes"].get(node)
+    is_gone = row is None or removal.is_down(row)
+    if is_gone or not now:
+        drained: Answer = drain(call, node, remove=True, gone=is_gone)
+        if is_gone or drained.code:
+            return drained
+    try:
+        response = client.post(f"/nodes/{quote(node, safe='')}/remove", {})
+    except Failed as error:
+        if error.status == 404 and error.field is None:
+            raise Failed("the leader runs an older release, which cannot lock a node out", "upgrade it first") from None
+        raise
+    unsafe = ["warning: it handed nothing over; for the files that only it had: p2pctl files missing"] if now else []
+    done = plain(f"{node} is removed from the cluster and locked out; stop it on its host: p2pctl node stop")
+    return Answer(response, [done, *unsafe, *removal.lock_out_lines(response)])
+
+
+@command(app, "removed")
+def removed(call: Call) -> Answer:
+    """List the nodes that are locked out."""
+    response = call.client().get("/admin/removed-nodes")
+    rows = [
+        [node, clock(row["removed_at"]), row["by"] or "-", row["certificate"] or "-"]
+        for node, row in sorted(response["removed"].items())
+    ]
+    return Answer(
+        response, [Table(("NODE", "REMOVED", "BY", "CERTIFICATE"), rows) if rows else "no node is locked out"]
+    )
+
+
+@command(app, "readmit")
+def readmit(
+    call: Call,
+    node: Node,
+    new_certificate: Annotated[
+        bool,
+        typer.Option("--new-certificate", help="Keep the old certificate locked out. Use it for another machine."),
+    ] = False,
+) -> Answer:
+    """Let a removed node, or another machine with its id, join the cluster again."""
+    response = call.client().post(f"/nodes/{quote(node, safe='')}/readmit", {"new_certificate": new_certificate})
+    done = f"{node} may join again" + (", but not with its old certificate" if new_certificate else "")
+    return Answer(
+        response, [plain(done if response["was_removed"] else f"{node} was not removed; nothing was changed")]
+    )

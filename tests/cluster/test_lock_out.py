@@ -1,0 +1,100 @@
+"""A removed node cannot return, and a rotated token stops working. The tests share one cluster with TLS."""
+
+from __future__ import annotations
+
+import shutil
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from coordination.http.endpoint import tls_context
+from tests.support.certificates import Authority
+from tests.support.cli import DONE, Said, p2pctl
+from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
+
+TOKEN = "the-first-token-of-these-tests"
+
+
+class Team(ClusterProcesses):
+    """The voters n1, n2 and n3 with their own certificates, and n4, which does not vote and uses that of n1."""
+
+    def __init__(self, folder: Path) -> None:
+        self.authority = Authority(folder / "tls")
+        self.certificates = {name: self.authority.flags(name) for name in ("n1", "n2", "n3")}
+        self.node_file, self.admin_file = folder / "token-of-nodes", folder / "token-of-admin"
+        for file in (self.node_file, self.admin_file):
+            file.touch(mode=0o600)
+            file.write_text(TOKEN)
+        flags = ["--no-populate", "--no-worker", "--host", "127.0.0.1", "--auth-token-file", str(self.node_file)]
+        each = self.certificates | {"n4": [*self.certificates["n1"], "--no-voter"]}
+        super().__init__(folder, 4, flags=flags, each=each)
+        self.token = TOKEN
+        for node in self.all:
+            node.token, node.tls = TOKEN, tls_context(self.authority.ca)
+
+    def admin(self, *words: object, via: str = "n1") -> Said:
+        return p2pctl(*words, "--token-file", self.admin_file, via=self[via], P2P_TLS_CA=str(self.authority.ca))
+
+    def as_node(self, name: str, target: str) -> NodeProcess:
+        """A client of `target` with the certificate of `name`."""
+        client = NodeProcess(self.folder)
+        client.port, client.token, client.tls = self[target].port, self.token, tls_context(self.authority.ca)
+        client.tls.load_cert_chain(self.certificates[name][1], self.certificates[name][3])
+        return client
+
+    def alert(self, name: str) -> str:
+        def message() -> str:
+            alerts = self.leader().request("GET", "/alerts")[1]["alerts"]
+            return next((alert["message"] for alert in alerts if alert["alert"] == name), "")
+
+        return str(wait_until(message))
+
+
+@pytest.fixture(scope="module")
+def team(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Team]:
+    with Team(tmp_path_factory.mktemp("team")) as made:
+        made.start(voters=3)
+        yield made
+
+
+def wait_rejected(node: NodeProcess, words: str) -> None:
+    wait_until(lambda: words in (node.status().get("not_ready") or ""))
+    wait_until(lambda: words in node.log_text)
+
+
+def test_running_leader_is_locked_out_by_id_and_certificate_until_it_is_readmitted(team: Team) -> None:
+    assert team.admin("transfer", "--to", "n3").code == DONE
+    removed = team.admin("nodes", "remove", "n3", "--now")
+    assert removed.code == DONE and "p2pctl token rotate" in removed.out and "only by its id" not in removed.out
+    assert "n3" not in team["n1"].voters()
+    for name in ("n1", "n2", "n4"):
+        wait_until(lambda: team.as_node("n3", name).request("GET", "/peer/hello")[0] == 403)  # noqa: B023
+        links = team.as_node("n1", name)
+        wait_until(lambda: "n3@" not in str(links.request("GET", "/peer/links")[1]["links"]))  # noqa: B023
+    wait_rejected(team["n3"], "p2pctl nodes readmit n3")
+    assert "was removed from the cluster" in team.alert("node_refused:n3")
+    assert team["n1"].request("POST", "/admin/voters/add", {"node": "n3"})[0] == 409
+
+    status, problem = team.as_node("n3", "n4").request("GET", "/peer/hello", headers={"X-P2P-Node": "other"})
+    assert status == 403 and "the certificate of the removed node n3" in problem["detail"]
+    assert team.admin("nodes", "removed", "--json").json["removed"]["n3"]["certificate"] == "locked"
+
+    assert team.admin("nodes", "readmit", "n3", "--new-certificate").code == DONE
+    assert team.as_node("n3", team.leader().node_id).request("GET", "/peer/hello")[0] == 403
+    assert team.admin("nodes", "readmit", "n3").code == DONE
+    team["n3"].wait_ready()
+
+
+def test_node_that_stops_after_a_drain_for_removal_is_locked_out_but_its_shared_certificate_is_not(team: Team) -> None:
+    assert team.admin("drain", "n4", "--remove").code == DONE
+    team["n4"].kill(signal.SIGTERM)
+    removed = wait_until(lambda: team["n1"].request("GET", "/admin/removed-nodes")[1].get("removed"))
+    assert removed["n4"]["certificate"] == "shared"
+    assert team.as_node("n1", "n2").request("GET", "/peer/hello")[0] == 200
+    shutil.rmtree(team["n4"].data)
+    team["n4"].start(wait=False)
+    wait_rejected(team["n4"], "p2pctl nodes readmit n4")
+    assert team.admin("undrain", "n4").code == DONE
+    team["n4"].wait_ready()
