@@ -23,7 +23,7 @@ from p2p.cli.follow import BRIEF_SECONDS, Contact
 from p2p.cli.output import terminal
 from p2p.cli.output.byte_bar import Bytes, counting
 from p2p.errors import CliError, Failed, Unreachable, Usage
-from p2p.files.download import Unavailable
+from p2p.files.download import Denied, Unavailable
 from p2p.files.landing import Landed, Wanted, land
 from p2p.files.sender import Sender
 from p2p.files.tree import BadTree
@@ -46,7 +46,7 @@ def _errors() -> Iterator[None]:
         yield
     except BadTree as error:
         raise Usage(str(error)) from None
-    except LinkRefused as error:
+    except (LinkRefused, Denied) as error:
         raise Failed(str(error), status=error.status) from None
     except (LinkBroken, Unavailable) as error:
         if reports_loss(str(error)):

@@ -31,6 +31,14 @@ class Unavailable(Exception):
     """No node can supply the missing data. The message has each node's error."""
 
 
+class Denied(Unavailable):
+    """Every node has rejected the token, or its role. `status` is 401 or 403."""
+
+    def __init__(self, refusal: LinkRefused) -> None:
+        super().__init__(str(refusal))
+        self.status = refusal.status
+
+
 class Stopped(Exception):
     """The download was cancelled."""
 
@@ -59,7 +67,7 @@ class Pace:
 
 def fetch_tree(root: str, sources: Sequence[Address], links: Links | None = None) -> Tree:
     """The list of files with this root. Raises Unavailable."""
-    said, links = [], links or Links()
+    said, denials, links = [], [], links or Links()
     for source in sources:
         try:
             with links.to(source) as link, link.get(f"/trees/{root}") as response:
@@ -69,6 +77,10 @@ def fetch_tree(root: str, sources: Sequence[Address], links: Links | None = None
             said.append(f"{source.node}: its list is damaged")
         except (LinkBroken, LinkRefused, BadTree) as error:
             said.append(_told(source, error))
+            if isinstance(error, LinkRefused) and error.status in (401, 403):
+                denials.append(error)
+    if denials and len(denials) == len(sources):
+        raise Denied(denials[0])
     raise Unavailable("; ".join(dict.fromkeys(said)) or f"no node that can be reached has the files {root[:12]}")
 
 

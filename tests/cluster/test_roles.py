@@ -9,6 +9,7 @@ import re
 import shlex
 import ssl
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -131,6 +132,18 @@ def test_commands_of_the_guide(team: Team) -> None:
         assert team.p2pctl(*words).code == DONE, words
     team.p2pctl("jobs", token=token).refused(REFUSED, "revoked", "p2pctl login")
     team.p2pctl("users", "add", "bob", "--expires", "soon").refused(USAGE, "--expires")
+
+
+def test_commands_report_a_missing_permission_and_do_the_rest(team: Team, tmp_path: Path) -> None:
+    kim, lee, viewer = team.add("kim", "member"), team.add("lee", "member"), team.add("val", "viewer")
+    later = {"command": ["true"], "name": "train", "not_before": "+1h"}
+    jobs = [with_token(team.leader, token).submit(**later) for token in (lee, kim, lee)]
+    said = team.p2pctl("scancel", "--name", "train", token=kim)
+    assert (said.code, "2 jobs not cancelled" in said.err, "belongs to lee" in said.err) == (DONE, True, True)
+    assert [team.leader.job(job)["state"] for job in jobs] == ["waiting", "cancelled", "waiting"]
+    (tmp_path / "words").write_text("one two")
+    assert team.p2pctl("files", "put", str(tmp_path / "words"), "words", token=kim).code == DONE
+    team.p2pctl("files", "get", "words", str(tmp_path / "got"), token=viewer).refused(REFUSED, "needs the role member")
 
 
 def test_responses_match_the_description(team: Team) -> None:

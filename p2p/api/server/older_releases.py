@@ -12,10 +12,11 @@ from typing import Any
 
 from aiohttp import web
 
+from coordination.access.callers import CALLER
 from coordination.errors import Refused
 from coordination.jobs import features
 from coordination.jobs.features import FEATURES
-from coordination.queue.commands import FILES, LEVEL
+from coordination.queue.commands import FILES, LEVEL, TEAMS
 from p2p.api.server.bodies import decode, is_msgpack, read_raw
 from p2p.api.server.context import Context
 from p2p.cluster.cluster import Cluster
@@ -23,10 +24,12 @@ from p2p.cluster.releases import is_below, voters_below
 
 
 async def check_request(context: Context, request: web.Request) -> None:
-    """Raises Refused (409) for an upload or a job that has to wait for an upgrade."""
-    if request.method != "POST":
+    """Raises Refused (409) for an upload, a job or a user's write that has to wait for an upgrade."""
+    if request.method not in ("POST", "DELETE"):
         return
     cluster, leader = context.cluster, context.leadership.leader.node
+    if CALLER.get().via == "token" and leader and is_below(cluster, leader, TEAMS):
+        raise Refused(409, f"the leader {leader} runs an older release, which does not check ownership; upgrade it")
     if request.path in ("/trees", "/files"):
         if voters := voters_below(cluster, FILES):
             raise Refused(409, features.upgrade_first("files", voters))

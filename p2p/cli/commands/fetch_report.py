@@ -111,7 +111,7 @@ class FetchReport:
                 )
             if differs:
                 say("to replace the files that were left alone, add --overwrite")
-            if self._problems:
+            if any(getattr(error, "status", None) not in (401, 403) for error in self._problems.values()):
                 say("run the same command again to fetch what is missing")
         there = sum(job not in self._new_files and not one.differing for job, (_, one) in self._fetched.items())
         codes = [error.code for error in self._problems.values()]

@@ -10,17 +10,19 @@ from urllib.parse import quote
 
 import typer
 
+from coordination.wording import count
 from p2p.cli import pages
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
 from p2p.cli.complete import a_group, a_job
 from p2p.cli.ids import full_id
+from p2p.cli.output import terminal
 from p2p.cli.slurm import queue_rows
 from p2p.errors import Failed, Usage
 
 app = typer.Typer()
 WITH_H = {"help_option_names": ["--help"]}  # in these commands -h is --noheader
-ENDED = 409
+FORBIDDEN, ENDED = 403, 409
 UNFINISHED = "PD,CF,R"
 People = list[str | None]  # users to filter by, where None is the caller; empty for all users
 _RANGE = re.compile(r"(.+)_\[([^\]]+)\]")
@@ -87,7 +89,8 @@ def scancel(
 ) -> Answer:
     """Cancel jobs, arrays or array members, by number or by filter.
 
-    Running jobs get SIGTERM, then SIGKILL after the grace period. Finished jobs are skipped.
+    Running jobs get SIGTERM, then SIGKILL after the grace period. Finished jobs are skipped. For a member, the
+    jobs of other users are skipped and reported.
     """
     if not jobs and not me and not any((user, name, partition, states)):
         raise Usage("there is no job to cancel", "name one, or give --me, --user, --name, --partition or --state")
@@ -97,7 +100,18 @@ def scancel(
         found = _jobs(client, _states(states or UNFINISHED), _people(user, me=me), _words(name), _words(partition))
         own = [id for row in found for id in (_each(row) if states else [row["id"].partition(".")[0]])]
         ids = [id for id in dict.fromkeys(own) if not ids or id in ids]
-    return Answer({"cancelled": [id for id in ids if _cancel(client, id)]})
+    cancelled, denied = [], []
+    for id in ids:
+        try:
+            if _cancel(client, id):
+                cancelled.append(id)
+        except Failed as error:
+            if (error.status, error.field) != (FORBIDDEN, "id"):
+                raise
+            denied.append(error.sentence)
+    if denied:
+        terminal.err(terminal.plain(f"p2pctl: {count(len(denied), 'job')} not cancelled: {denied[0]}"))
+    return Answer({"cancelled": cancelled}, code=Failed.code if denied and (jobs or user) else 0)
 
 
 @command(app, "sinfo", context_settings=WITH_H)
