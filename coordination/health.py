@@ -29,6 +29,7 @@ class QueueFigures:
     since_completion: float | None
     since_pending: float | None  # how long work has been pending continuously
     depth_over_for: float  # how long the depth has been over its limit
+    over_quota: int = 0  # pending jobs that their quotas hold back, which is no sign of trouble
     in_progress: int = 0
     workers: int = 0  # nodes that are requesting work
     join_at: str = ""  # an address that new nodes can join
@@ -108,12 +109,12 @@ def from_a_copy(health: dict[str, Any], age: float | None) -> dict[str, Any]:
 def judge(figures: QueueFigures, limits: HealthSettings, standing: Set[str] = frozenset()) -> HealthVerdict:
     """Finds every threshold that is exceeded. `standing` has the names of the queue's active alerts."""
     breaches: dict[alerts.AlertName, str] = {}
-    deep_for = figures.depth_over_for
-    if figures.pending > limits.queue_depth and deep_for >= limits.queue_depth_seconds:
+    deep_for, eligible = figures.depth_over_for, max(figures.pending - figures.over_quota, 0)
+    if eligible > limits.queue_depth and deep_for >= limits.queue_depth_seconds:
         breaches[alerts.QUEUE_DEPTH.name] = (
             f"{figures.pending} jobs pending, over {limits.queue_depth} for {span(deep_for)}: {_pace(figures)}"
         )
-    elif figures.pending > limits.queue_depth and alerts.QUEUE_DEPTH.name in standing:
+    elif eligible > limits.queue_depth and alerts.QUEUE_DEPTH.name in standing:
         breaches[alerts.QUEUE_DEPTH.name] = (
             f"{figures.pending} jobs pending, still over {limits.queue_depth}: {_pace(figures)}"
         )
@@ -128,9 +129,9 @@ def judge(figures: QueueFigures, limits: HealthSettings, standing: Set[str] = fr
         breaches[alerts.FAILURE_RATE.name] = f"{figures.failed_hour} of {finished} jobs failed in the last hour"
     stood = alerts.TIME_SINCE_COMPLETION.name in standing
     idle = _idle_for(figures, stood)
-    if figures.pending and idle > limits.idle_seconds:
+    if eligible and idle > limits.idle_seconds:
         breaches[alerts.TIME_SINCE_COMPLETION.name] = f"work is pending and nothing completed for {idle / 60:.0f} min"
-    elif figures.pending and stood and figures.since_completion is None:
+    elif eligible and stood and figures.since_completion is None:
         breaches[alerts.TIME_SINCE_COMPLETION.name] = "work is pending and nothing has ever completed"
     return HealthVerdict(breaches)
 

@@ -38,6 +38,7 @@ from coordination.reads.failed_attempts import FailedAttempt, NodeFailures, by_n
 from coordination.reads.job_list import FIRST, Place
 from coordination.reads.progress import Report, how_far, seconds_left
 from coordination.reads.reader import MAX_PAGE, NodeMark, QueueReader
+from coordination.scheduling.quotas import OVER_QUOTA
 from coordination.unified_queue_populator import Populator
 
 DEFAULT_STUCK_SECONDS = 3600.0
@@ -144,9 +145,11 @@ class Operations:
             hour[what] += n
         stuck = await self.stalls.now(int(DEFAULT_STUCK_SECONDS * 1000))
         active = self._active_workers(worker_rows, now)
-        deep_for, pending_for = self._depth.note(by_state["pending"], self._limits.queue_depth, now)
+        over_quota = min(dispatcher.rounds.planner.jobs_over_quota(), by_state["pending"])
+        deep_for, pending_for = self._depth.note(by_state["pending"] - over_quota, self._limits.queue_depth, now)
         figures = QueueFigures(
             pending=by_state["pending"],
+            over_quota=over_quota,
             stuck=len(stuck),
             completed_hour=hour["completed"],
             failed_hour=hour["failed"],
@@ -326,6 +329,10 @@ class Operations:
             raise Refused(404, f"there is no job {id[:80]!r}{hint}", field="id")
         if "counts" in record and _has_in_progress(record):
             record["warnings"] += snapshot_warnings.of_array(self._dispatcher.leases, record["id"])
+        if "counts" in record and record["counts"]["pending"] and self._dispatcher.rounds.planner.quotas:
+            member = await self._dispatcher.ask(lambda reader: reader.next_member(id))
+            if member is not None and (why := self._dispatcher.why_pending(member)).startswith(OVER_QUOTA):
+                record["why_pending"] = why
         return _hide_secrets(record)
 
     async def ids(self, prefix: str, limit: int, user: str | None = None) -> dict[str, Any]:
@@ -465,7 +472,9 @@ class Operations:
         bodies: AsyncIterable[Any] | Iterable[Any] = body if batch else [body]
         answer = cast(
             dict[str, Any],
-            await self._dispatcher.submit(bodies, batch=batch, key=key, digest=digest, env=env, user=user),
+            await self._dispatcher.submit(
+                bodies, batch=batch, key=key, digest=digest, env=env, user=user, check_quota=True
+            ),
         )
         if batch:
             return answer

@@ -2,7 +2,7 @@
 
 The queue stores each distinct text once (`shapes`) and does not interpret it. It contains the submitted requirements,
 the required `features`, the hints from failed attempts (`avoid`, `gpu_memory_above_mb`), and a `LaneKey` under
-``lane``.
+``lane``. The key's user is under ``user``, because earlier releases read ``lane`` as exactly four values.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from config import json_text
 
 HINTS = ("avoid", "gpu_memory_above_mb")
-_OWN = ("lane", "nodes", "prefer", "files", "features", *HINTS)  # keys that are not submitted requirements
+_OWN = ("lane", "user", "nodes", "prefer", "files", "features", *HINTS)  # keys that are not submitted requirements
 
 
 class LaneKey(NamedTuple):
@@ -25,6 +25,7 @@ class LaneKey(NamedTuple):
     kind: str = "command"
     bound_ms: int = 0
     preemptible: bool = True
+    user: str = ""  # empty if the job has none, or was submitted while a voter ran a release without quotas
 
 
 class Head(NamedTuple):
@@ -37,7 +38,9 @@ class Head(NamedTuple):
 
 def lane_text(requires: Mapping[str, Any], key: LaneKey, *, nodes: int = 1, prefer: str | None = None) -> str:
     """The canonical text of a lane."""
-    lane: dict[str, Any] = {**requires, "lane": list(key)}
+    lane: dict[str, Any] = {**requires, "lane": list(key[:4])}
+    if key.user:
+        lane["user"] = key.user
     if nodes > 1:
         lane["nodes"] = nodes
     if prefer is not None:
@@ -62,7 +65,8 @@ def with_features(text: str, features: Collection[str]) -> str:
 @lru_cache(maxsize=32_768)
 def lane_key(text: str) -> LaneKey:
     """The key that `lane_text` was given, or the defaults for a text from a version without lanes."""
-    return LaneKey(*json_text.read(text).get("lane", ()))
+    lane = json_text.read(text)
+    return LaneKey(*lane.get("lane", ()))._replace(user=lane.get("user", ""))
 
 
 def shown_requires(text: str) -> dict[str, Any]:

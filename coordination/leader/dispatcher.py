@@ -27,7 +27,7 @@ from coordination.jobs.fields import DEFAULTS, SENT
 from coordination.jobs.file_names import split_version
 from coordination.jobs.indexes import parse
 from coordination.jobs.kinds import Kinds
-from coordination.leader import job_secrets, older_voters
+from coordination.leader import job_secrets, older_voters, quota_rules
 from coordination.leader.another_try import decide_retries
 from coordination.leader.batches import MOST_ENDS, MOST_ITEMS, entry_slices, laid_out, parts_of
 from coordination.leader.endings import Ending
@@ -52,6 +52,7 @@ from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fair_share import FairShares
 from coordination.scheduling.pending_reasons import PendingReasons, nobody_asks
 from coordination.scheduling.planner import Planner, PlanPolicy
+from coordination.scheduling.quotas import Records
 from coordination.scheduling.scoring import RoomScoring
 
 T = TypeVar("T")
@@ -209,6 +210,17 @@ class Dispatcher:
         """Sets fair-share weights until the next call or leader change. Weights from the settings take precedence."""
         self.rounds.planner.shares.weights = {**weights, **self._group_weights}
 
+    def set_quotas(self, version: int, records: Records) -> None:
+        """Applies the quotas of this version of the access records. `begin_term` reads them from the queue."""
+        if self.rounds.set_quotas(version, records) and self.leads:
+            self.rounds.wake(everything=True)
+
+    @property
+    def lanes_by_user(self) -> bool:
+        """Whether every voter can read a lane that names a user. A stored quota proves that, even while the release of
+        some voter is unknown."""
+        return bool(self.rounds.planner.quotas) or self.level() >= c.TEAMS
+
     def nodes(self) -> Iterator[str]:
         """The nodes that a job may name."""
         yield from self.capacities
@@ -221,7 +233,8 @@ class Dispatcher:
         self._steady_offset = self._clock.now_ms() - self._clock.mono_ms()
         self._took_over_ms = self._state.now_ms
         self._unsubscribe = self._bus.subscribe(self.on_events, joined=True)
-        rows, marks = await self.ask(lambda reader: (reader.held(), reader.nodes()))
+        rows, marks, quotas = await self.ask(lambda reader: (reader.held(), reader.nodes(), quota_rules.stored(reader)))
+        self.set_quotas(*quotas)
         self._began_at = self._clock.mono_ms()
         for row in rows:
             self._restore(row)
@@ -256,7 +269,7 @@ class Dispatcher:
             seq=row.seq,
         )
         self.leases.grant(lease)
-        self.rounds.restore(row, self.steady_ms(), grace_ms)
+        self.rounds.restore(row, self.steady_ms(), grace_ms, job.get("user") or "")
 
     def end_term(self) -> None:
         """Stops leading, and discards all state that is not in the queue."""
@@ -333,12 +346,22 @@ class Dispatcher:
         digest: str,
         env: Mapping[str, str] | None = None,
         user: str | None = None,
+        check_quota: bool = False,
     ) -> Any:
-        """Validates and queues jobs, all or none: ``{"ids", "created"}``. Raises InvalidInput or Refused."""
+        """Validates and queues jobs, all or none: ``{"ids", "created"}``. Raises InvalidInput or Refused. With
+        `check_quota`, a job that could never start within its quota is rejected instead of queued."""
         self.check_leads()
         if self.disk_low:
             raise Refused(507, "the disk is nearly full: submissions are rejected, but running jobs continue")
-        submission = Submission(self.kinds, self._clock.now_ms(), batch=batch, env=env, nodes=self.nodes(), user=user)
+        submission = Submission(
+            self.kinds,
+            self._clock.now_ms(),
+            batch=batch,
+            env=env,
+            nodes=self.nodes(),
+            user=user,
+            lanes_by_user=self.lanes_by_user,
+        )
         submission.follow(self._precedent)
         n = 0
         if isinstance(bodies, AsyncIterable):
@@ -356,6 +379,8 @@ class Dispatcher:
         jobs, lists = submission.finish(lists=bounded, files=await self.versions_of(submission))
         if level < c.LEVEL:
             older_voters.check_jobs(jobs, level, self.voters_below)
+        if check_quota:
+            quota_rules.check_jobs(self.rounds.planner.quotas, jobs, batch=batch)
         if not bounded and any(":" in dep for job in jobs for dep in job.depends_on):
             raise Refused(
                 503, "a voter runs an earlier version that does not support :ended and :failed; upgrade it first"

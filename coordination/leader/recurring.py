@@ -88,6 +88,7 @@ class Scheduler:
             self._dispatcher.now_ms(),
             batch=False,
             nodes=self._dispatcher.nodes(),
+            lanes_by_user=self._dispatcher.lanes_by_user,
             user=f"schedule {name}",
         )
         submission.add(schedule.job.model_dump(exclude_unset=True))

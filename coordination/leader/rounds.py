@@ -31,6 +31,7 @@ from coordination.reads.reader import HeldRow
 from coordination.scheduling.fit import Need, Offer, need_of
 from coordination.scheduling.late_features import LateFeatures
 from coordination.scheduling.planner import Assignment, Lane, Plan, Planner, spared_until
+from coordination.scheduling.quotas import Records
 from coordination.scheduling.running_usage import NEVER, Running, StartedAttempt
 
 LEAST_HEADS, MOST_HEADS = 16, 1_000  # heads read per lane at a time; at least as many as one worker could take
@@ -102,6 +103,7 @@ class PlacementRounds:
         self._stale: set[str] = set()  # workers whose node must be updated in the planner
         self._wanted = self._all = True  # whether a round is requested, and whether a thorough one is
         self._lanes_upto = 0  # the last change of the lanes that has been read; 0 forces a full read
+        self._quotas_version = -1
         self.endings = Endings()
         self.late_features = LateFeatures()
         # Lanes, by number, in which jobs were skipped because their last attempt is still exiting.
@@ -192,8 +194,8 @@ class PlacementRounds:
 
     # -- running attempts ----------------------------------------------------------------------------------------------
 
-    def restore(self, row: HeldRow, steady_ms: int, grace_ms: int) -> None:
-        """An attempt that was in progress when the term began."""
+    def restore(self, row: HeldRow, steady_ms: int, grace_ms: int, user: str = "") -> None:
+        """An attempt that was in progress when the term began. `user` is its owner, which older lanes do not name."""
         key = lane_key(row.requires)
         limit = row.timeout_ms + grace_ms + ENDS_SLACK_MS
         ends = self._mono_ms() + max((row.started_ms or steady_ms) - steady_ms + limit, 0) if row.timeout_ms else NEVER
@@ -205,6 +207,8 @@ class PlacementRounds:
             need=need_of(row.requires),
             gpus=tuple(json.loads(row.gpus)) if row.gpus else (),
             group=key.group,
+            user=user,
+            seq=row.seq,
             kind=key.kind,
             priority=row.priority,
             preemptible=key.preemptible,
@@ -220,6 +224,17 @@ class PlacementRounds:
         self._stale.add(lease.worker)
         if self._parked:
             self.wake()
+
+    def set_quotas(self, version: int, records: Records) -> bool:
+        """Takes the quotas of this version of the access records, unless it has newer ones. Returns whether they have
+        changed, in which case a round is due."""
+        if version <= self._quotas_version:
+            return False
+        self._quotas_version = version
+        if records == self.planner.quotas.records:
+            return False
+        self.planner.set_quotas(records)
+        return True
 
     # -- rounds -----------------------------------------------------------------------------------------------------
 
@@ -312,6 +327,7 @@ class PlacementRounds:
                 number=lane.shape,
                 need=need_of(self.late_features.added_to(lane.requires)),
                 group=key.group,
+                user=key.user,
                 kind=key.kind,
                 bound_ms=key.bound_ms + ENDS_SLACK_MS if key.bound_ms else 0,
                 preemptible=key.preemptible,
@@ -558,7 +574,8 @@ def master_port(token: int) -> int:
 @lru_cache(maxsize=4_096)
 def _sent_requires(text: str) -> dict[str, Any]:
     """The requirements that are sent to a worker with a job."""
-    return {name: value for name, value in json_text.read(text).items() if name not in ("lane", "files", "features")}
+    unsent = ("lane", "user", "files", "features")
+    return {name: value for name, value in json_text.read(text).items() if name not in unsent}
 
 
 @lru_cache(maxsize=1)

@@ -38,7 +38,7 @@ class Precedent(NamedTuple):
     """A job that a later request may copy (see `alike`), and the other inputs from which it was built."""
 
     pattern: Pattern
-    given: tuple[Kinds, Mapping[str, str], str | None]
+    given: tuple[Kinds, Mapping[str, str], str | None, bool]
 
 
 class Submission:
@@ -53,9 +53,11 @@ class Submission:
         env: Mapping[str, str] | None = None,
         nodes: Iterable[str] = (),
         user: str | None = None,
+        lanes_by_user: bool = True,
     ) -> None:
-        """`env` and `user` are defaults for jobs that do not set them. `nodes` has the names of the known nodes."""
-        self._user = user
+        """`env` and `user` are defaults for jobs that do not set them. `nodes` has the names of the known nodes.
+        `lanes_by_user` is whether every voter can read a lane that names a user."""
+        self._user, self._lanes_by_user = user, lanes_by_user
         self._nodes = nodes
         self._kinds = kinds
         self._env = dict(env or {})
@@ -70,7 +72,7 @@ class Submission:
 
     def follow(self, precedent: Precedent | None) -> None:
         """Lets the first job be copied from the previous request, because a shell loop submits jobs one at a time."""
-        if precedent is not None and precedent.given == (self._kinds, self._env, self._user):
+        if precedent is not None and precedent.given == (self._kinds, self._env, self._user, self._lanes_by_user):
             self._pattern = precedent.pattern
 
     @property
@@ -78,7 +80,7 @@ class Submission:
         """For `follow`."""
         if self._pattern is None or not self._pattern.lasts:
             return None
-        return Precedent(self._pattern, (self._kinds, self._env, self._user))
+        return Precedent(self._pattern, (self._kinds, self._env, self._user, self._lanes_by_user))
 
     def _new_id(self) -> str:
         """Generates ids in growing batches. One system call per id would be a quarter of the leader's time per job."""
@@ -145,7 +147,8 @@ class Submission:
             carried["own_limit"] = True
         timeout_ms = max(round(timeout * 1000), 1) if timeout is not None else 0  # 0 means: none
         bound_ms = timeout_ms + round(carried["grace_seconds"] * 1000) if timeout_ms else 0
-        key = LaneKey(spec.group, name, bound_ms, values["preemptible"])
+        user = values["user"] if self._lanes_by_user else None
+        key = LaneKey(spec.group, name, bound_ms, values["preemptible"], user or "")
         features = needed_by({**values, "requires": vars(requires)})
         same = (*key, spec.nodes, features, *requires.amounts())
         shape = self._lanes.get(same)

@@ -14,6 +14,7 @@ from coordination.alert_catalogue import FITS_NOWHERE, NO_WORKER, NODE_LACKS, SI
 from coordination.leader.leases import Verdict
 from coordination.leader.stalls import GPUS_IDLE
 from coordination.scheduling.pending_reasons import NEVER_FITS
+from coordination.scheduling.quotas import OVER_QUOTA
 from coordination.scheduling.reasons import UPGRADE
 from coordination.scheduling.safety_net import OVERDUE_MS, SlowPlacements
 from coordination.wording import count
@@ -59,7 +60,8 @@ def work_alerts(
         lease, reason = stalled[0].lease, stalled[0].reason
         more = f", and {len(stalled) - 1} more (p2pctl stuck)" if len(stalled) > 1 else ""
         named = f"job {lease.job}{f' ({name[:MOST_NAME]})' if name else ''} on {lease.worker}"
-        wait = sum(row["jobs"] for row in pending if "GPU" in row["why"] and NEVER_FITS not in row["why"])
+        could_start = [row for row in pending if NEVER_FITS not in row["why"] and not row["why"].startswith(OVER_QUOTA)]
+        wait = sum(row["jobs"] for row in could_start if "GPU" in row["why"])
         others = f", while {_jobs_wait(wait)} for GPUs" if wait and reason.startswith(GPUS_IDLE) else ""
         found[SILENT_JOBS.name] = (
             f"{named} is inactive: {reason}{others}{more}. Look with p2pctl why {lease.job}; "

@@ -1,9 +1,12 @@
-"""Fair share between groups of jobs, and minimum shares (floors) for kinds. Pure.
+"""Fair share between groups of jobs and between the users of a group, and minimum shares (floors) for kinds. Pure.
 
 A group's usage is the fraction of the cluster that its running jobs hold (of their dominant resource; Ghodsi et al.,
 NSDI 2011), plus an exponential average of its past usage with half-life `half_life_ms`. Past usage matters when only
 one job can run at a time, because no group holds anything when that slot becomes free. The group with the lowest
 weighted usage goes first, so a group with no usage is never passed over.
+
+A user's usage is measured in the same way, separately in each group. It decides between jobs of equal priority. While a
+group has had only one user, the group's usage stands for that user's, so that a single user costs no extra work.
 
 A kind whose share of all usage is below its floor goes before the other kinds of its group, regardless of priority. An
 endless stream of urgent work therefore cannot starve it.
@@ -13,7 +16,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 HALF_LIFE_MS = 600_000
 FLOOR = 0.05
@@ -33,6 +36,11 @@ class _Use:
             self.at = now
         return self.now + self.lately
 
+    def seen_at(self, now: int, half_life_ms: float) -> float:
+        """Like `upto`, but changes nothing. Equal histories then give equal values, however often they are read."""
+        kept: float = 0.5 ** (max(now - self.at, 0) / half_life_ms)
+        return self.now + self.lately * kept + self.now * (1 - kept)
+
 
 class FairShares:
     """Usage by group and by kind, as fractions of the cluster. `weights` default to 1, and `floors` to FLOOR."""
@@ -47,14 +55,45 @@ class FairShares:
         self._groups: defaultdict[str, _Use] = defaultdict(_Use)
         self._kinds: defaultdict[str, _Use] = defaultdict(_Use)
         self._all = _Use()
+        self._only_user: dict[str, str] = {}  # of the groups that have had one user
+        self._users: dict[str, defaultdict[str, _Use]] = {}  # of the groups that have had several
 
-    def add(self, group: str, kind: str, part: float, now: int) -> None:
-        """Adds a job's fraction of the cluster to its group and kind. A negative `part` releases it."""
-        for use in (self._groups[group], self._kinds[kind], self._all):
+    def add(self, group: str, kind: str, part: float, now: int, user: str = "") -> None:
+        """Adds a job's fraction of the cluster to its group, kind and user. A negative `part` releases it."""
+        uses: tuple[_Use, ...] = (self._groups[group], self._kinds[kind], self._all)
+        if self._only_user.get(group) != user:
+            uses += self._own_use(group, user)
+        for use in uses:
             if now > use.at:
                 use.upto(now, self._half_life_ms)
             total = use.now + part
             use.now = total if total > 0.0 else 0.0
+
+    def _own_use(self, group: str, user: str) -> tuple[_Use, ...]:
+        """The user's record in a group with several users. There is none for the first user of a group."""
+        if group not in self._users:
+            first = self._only_user.pop(group, None)
+            if first is None:
+                self._only_user[group] = user
+                return ()
+            self._users[group] = defaultdict(_Use, {first: replace(self._groups[group])})
+        return (self._users[group][user],)
+
+    def of_user(self, group: str, user: str, now: int, of_group: float) -> float:
+        """The user's part of `of_group`, which is the result of that method."""
+        if self._only_user.get(group) == user:
+            return of_group
+        users = self._users.get(group)
+        if users is None or user not in users:
+            return 0.0
+        return users[user].seen_at(now, self._half_life_ms) / max(self.weights.get(group, 1.0), 1e-9)
+
+    def part_of_user(self, group: str, user: str, now: int) -> float | None:
+        """A user's fraction of the group's usage, for display. None if no other user has any usage there."""
+        total = self.of_group(group, now)
+        if total <= 0.0 or self._only_user.get(group) == user:
+            return None
+        return min(self.of_user(group, user, now, total) / total, 1.0)
 
     def of_group(self, group: str, now: int, less: float = 0.0) -> float:
         """The usage of a group, minus `less`, divided by its weight."""
@@ -88,7 +127,15 @@ class FairShares:
         return min(use.upto(now, self._half_life_ms) / total, 1.0) if use is not None else 0.0
 
     def forget_idle(self, now: int) -> None:
-        """Drops groups and kinds that have long been idle, because clients can create any number of names."""
+        """Drops groups, users and kinds that have long been idle, because clients can create any number of names."""
         for uses in (self._groups, self._kinds):
             for name in [name for name, use in uses.items() if use.upto(now, self._half_life_ms) < 1e-6]:
                 del uses[name]
+        self._only_user = {group: user for group, user in self._only_user.items() if group in self._groups}
+        for group, users in list(self._users.items()):
+            for user in [user for user, use in users.items() if use.seen_at(now, self._half_life_ms) < 1e-6]:
+                del users[user]
+            if len(users) <= 1 or group not in self._groups:
+                del self._users[group]
+                if users and group in self._groups:
+                    (self._only_user[group],) = users

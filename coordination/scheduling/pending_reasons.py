@@ -1,5 +1,5 @@
-"""Explains why a job is pending: which nodes it fits, which jobs are ahead of it, its group's usage, and its
-reservation. Only reads the leader's planner. `reasons` explains why a need does not fit."""
+"""Explains why a job is pending: which nodes it fits, which jobs are ahead of it, its group's usage, its quota
+and its reservation. Only reads the leader's planner. `reasons` explains why a need does not fit."""
 
 from __future__ import annotations
 
@@ -61,6 +61,8 @@ class PendingReasons(NamedTuple):
             fits = "none" if failed == total else f"{total - failed}"
             where = "no node" if failed == total == 1 else f"{fits} of {count(total, 'node')}"
             return f"{many}fits on {where}, {NEVER_FITS}: {words}{excluded}"
+        if over_quota := self.planner.quotas.why(record.get("user") or "", need):
+            return over_quota
         words, failed, total = cache[text][1]
         room = "fits now; jobs ahead of it are placed first"
         if total - failed < need.nodes:
@@ -88,7 +90,7 @@ class PendingReasons(NamedTuple):
         return text
 
     def _whose_turn(self, record: Mapping[str, Any], ahead: int | None) -> str:
-        """The job's position in the queue, and its group's share of the usage."""
+        """The job's position in the queue, and its group's and user's shares of the usage."""
         line = ""
         if ahead is not None:
             line = (
@@ -96,7 +98,10 @@ class PendingReasons(NamedTuple):
             )
         part = self.planner.shares.part_of(record["group"], self.now_ms)
         share = f"group {record['group']} has {part:.0%} of recent usage" if part is not None else ""
-        return "; ".join(filter(None, [line, share]))
+        user, own = record.get("user"), ""
+        if user and (part := self.planner.shares.part_of_user(record["group"], user, self.now_ms)) is not None:
+            own = f"{user} has {part:.0%} of the group's recent usage, and at equal priority users with less go first"
+        return "; ".join(filter(None, [line, share, own]))
 
     def _what_is_kept(self, record: Mapping[str, Any]) -> str:
         """The reservation for the job."""

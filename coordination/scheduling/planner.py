@@ -1,14 +1,17 @@
 """Decides which pending jobs go to which nodes: lanes x nodes -> assignments, reservations, preemptions. Pure.
 
-Jobs with the same requirements, group, kind and time limit share a *lane*. There may be as many lanes as jobs, so a
-round skips the lanes that cannot use the capacity that has changed (`shelves`). It takes the first jobs, or *heads*, of
-the other lanes in this order:
+Jobs with the same requirements, group, user, kind and time limit share a *lane*. There may be as many lanes as jobs, so
+a round skips the lanes that cannot use the capacity that has changed (`shelves`). It takes the first jobs, or *heads*,
+of the other lanes in this order:
 
 1. the group with the lowest weighted usage (`fair_share`)
 2. within the group, kinds that are below their floor
-3. higher priority, then earlier submission
+3. higher priority
+4. the user with the lowest usage in the group
+5. earlier submission
 
-Each head gets the best open node (`candidates`).
+Each head gets the best open node (`candidates`). A head that would exceed its user's quota (`quotas`) is skipped: it
+gets no node, no reservation and no preemption.
 
 If a head fits nowhere now and a later job is about to take a node that could serve it, capacity is reserved where the
 head will fit soonest. Other jobs may use that capacity only if they do not delay the head (`reservations`). A head
@@ -39,10 +42,11 @@ from coordination.jobs.lane import Head
 from coordination.scheduling.candidates import Candidate, Candidates
 from coordination.scheduling.fair_share import FairShares
 from coordination.scheduling.fit import MAX_KNOWN_NEEDS, WHOLE, Need, Node, Offer
+from coordination.scheduling.quotas import NO_LIMITS, Quotas, Records
 from coordination.scheduling.reservations import Reservation, Reservations
 from coordination.scheduling.running_usage import NEVER, Running, RunningUsage, StartedAttempt
 from coordination.scheduling.safety_net import SafetyNet
-from coordination.scheduling.shelves import START, Ask, Place, Shelf, Shelves
+from coordination.scheduling.shelves import ALL, START, Ask, Entry, Place, Shelf, Shelves
 
 MAX_RESERVATIONS = 8
 LOOK_AGAIN_MS = 1_000  # minimum interval between two full node scans for the same lane
@@ -67,12 +71,17 @@ class Lane:
     number: int
     need: Need
     group: str = "default"
+    user: str = ""
     kind: str = "command"
     bound_ms: int = 0
     preemptible: bool = True
     heads: Sequence[Head] = ()
     count: int = 0
     at: int = 0  # heads before this one have been decided; they come back only with another `set_lane`
+
+    @property
+    def undecided(self) -> int:
+        return self.count - self.at
 
 
 class Assignment(NamedTuple):
@@ -128,7 +137,8 @@ def spared_until(made_way: int, saves: bool, began_ms: int) -> int:
     return began_ms + (SPARED_MS if saves else SPARED_MS << times)
 
 
-Key = tuple[float, bool, int, int]
+# The place in the order: (group's usage, not below its floor, negated priority, user's usage, job number)
+Key = tuple[float, bool, int, float, int]
 
 
 class TurnKind(IntEnum):
@@ -208,6 +218,8 @@ class Planner:
         self._fresh: dict[int, None] = {}  # lanes that have been set since the last round
         self.shelves = Shelves()
         self.safety_net = SafetyNet()
+        self.quotas = Quotas()
+        self._quota_freed = False  # whether some user may start more than in the last round
         self._order: list[str] = []  # groups sorted by usage, as of the last thorough round
         self._moved: dict[str, None] = {}  # groups whose use has changed since, or that are new
         self._totals: tuple[int, int, int] = (0, 0, 0)
@@ -287,16 +299,22 @@ class Planner:
     def _add(self, attempt: Running, now: int) -> None:
         self.usage.add(attempt)
         attempt.part = self.part_of_all(attempt.need)
-        self.shares.add(attempt.group, attempt.kind, attempt.part, now)
+        self.shares.add(attempt.group, attempt.kind, attempt.part, now, attempt.user)
         self._moved[attempt.group] = None
+        if self.quotas.records:
+            self.quotas.add(attempt, 1)
+            self._drop_over_quota()
 
     def ended(self, job: str, node: str, now: int) -> None:
         """Removes a finished attempt. Its resources become free once the node reports them (`set_node`)."""
         attempt = self.usage.remove(job, node)
         if attempt is not None:
-            self.shares.add(attempt.group, attempt.kind, -attempt.part, now)
+            self.shares.add(attempt.group, attempt.kind, -attempt.part, now, attempt.user)
             self._moved[attempt.group] = None
             self.reserved.ended(attempt)
+            if self.quotas.records:
+                self.quotas.add(attempt, -1)
+                self._quota_freed |= self.quotas.limits(attempt.user) != NO_LIMITS
 
     def settled(self, decision: Assignment, began: Collection[StartedAttempt], now: int) -> None:
         """Resolves a decision that was committed or failed. `began` are the resulting attempts. If there are none, the
@@ -308,6 +326,32 @@ class Planner:
         if len(began) < len(decision.members):
             for node, _ in decision.members:
                 self.ended(placeholder, node, now)
+
+    # -- quotas ---------------------------------------------------------------------------------------------------
+
+    def set_quotas(self, records: Records) -> None:
+        """Replaces all quotas. Attempts in progress continue, even if they exceed the new limits."""
+        self.quotas, self._quota_freed = Quotas(records, self.usage), True
+        self._drop_over_quota()
+
+    def is_over_quota(self, lane: Lane) -> bool:
+        """Whether the lane's next job would exceed its user's quota."""
+        return bool(self.quotas.records) and not self.quotas.allows(lane.user, lane.need)
+
+    def jobs_over_quota(self) -> int:
+        """The number of pending jobs that their quotas hold back."""
+        return sum(lane.undecided for lane in self.lanes.values() if self.is_over_quota(lane)) if self.quotas else 0
+
+    def _drop_over_quota(self) -> None:
+        for number in [number for number in self.reservations if self.is_over_quota(self.lanes[number])]:
+            self.reserved.drop(number)
+
+    def _restart_waits(self, now: int) -> None:
+        """Time over quota does not count towards preemption. The job that frees the quota also frees a node, but the
+        node reports that a little later."""
+        for number in self._urgent_lanes():
+            if self.is_over_quota(self.lanes[number]):
+                self._waiting[number].since_ms = max(self._waiting[number].since_ms, now)
 
     # -- lanes ----------------------------------------------------------------------------------------------------
 
@@ -339,7 +383,9 @@ class Planner:
         had = self.shares.has_had(lane.group)
         if had and lane.group not in self.shelves.of:
             self._moved[lane.group] = None
-        return self.shelves.put(lane.number, head, lane.need, lane.bound_ms, lane.group, lane.kind, had=had)
+        return self.shelves.put(
+            lane.number, head, lane.need, lane.bound_ms, lane.group, lane.kind, had=had, user=lane.user
+        )
 
     def _head(self, lane: Lane) -> Head | None:
         heads, at = lane.heads, lane.at
@@ -349,7 +395,14 @@ class Planner:
         return heads[at] if at < len(heads) else None
 
     def _key(self, lane: Lane, head: Head, this: _Round) -> Key:
-        return (self._share(lane.group, this), lane.kind not in this.below, -head.priority, head.seq)
+        share = self._share(lane.group, this)
+        users = self.shares.of_user(lane.group, lane.user, this.now, share)
+        return (share, lane.kind not in this.below, -head.priority, users, head.seq)
+
+    def _key_on(self, shelf: Shelf, entry: Entry, this: _Round) -> Key:
+        share = self._share(shelf.group, this)
+        users = 0.0 if shelf.group is None else self.shares.of_user(shelf.group, shelf.user, this.now, share)
+        return (share, shelf.kind not in this.below, entry[0], users, entry[1])
 
     def _share(self, group: str | None, this: _Round) -> float:
         if group is None:
@@ -374,11 +427,16 @@ class Planner:
         this.may_preempt = thorough and not any(r.preempts for r in self.reservations.values())
         for number in self._fresh:
             self._note_waiting(self.lanes[number], now)
+        if thorough and self.quotas:
+            self._restart_waits(now)
         turns: list[Turn] = []
         if lanes is None:
             this.news, self.candidates.news = self.candidates.news, set()
             if thorough:  # time alone may have changed which jobs may use what is reserved
                 this.news.update(self.reserved.by_node)
+            if self._quota_freed:  # lanes that were skipped may fit nodes that have not changed
+                this.news |= self.candidates.open
+                self._quota_freed = False
             self._add_all_turns(turns, this)
         else:
             lanes = list(lanes)
@@ -419,7 +477,7 @@ class Planner:
 
         def fitting(number: int, suspected: bool) -> int | None:
             lane, names = self.lanes[number], with_places if suspected else self.candidates.open
-            head = self._head(lane)
+            head = None if self.is_over_quota(lane) else self._head(lane)
             return head.seq if head is not None and self._find_among(names, lane, head, this) else None
 
         self.safety_net.check(self.lanes, len(with_places), fitting, this.now)
@@ -469,34 +527,45 @@ class Planner:
         for n in range(at, len(self._order)):
             group = self._order[n]
             if group not in self._moved and group in self.shelves.of:
-                heapq.heappush(turns, Turn((self._share(group, this), False, *START), n, TurnKind.GROUP))
+                heapq.heappush(turns, Turn((self._share(group, this), False, -ALL, 0.0, 0), n, TurnKind.GROUP))
                 return
 
     def _add_urgent(self, turns: list[Turn], this: _Round) -> None:
         """Adds the lanes that have waited long enough and whose priority could preempt some running attempt."""
+        if this.may_preempt:
+            urgent = [number for number in self._urgent_lanes() if self._has_waited(number, this)]
+            self._add_turns(turns, urgent, TurnKind.URGENT, this)
+
+    def _urgent_lanes(self) -> list[int]:
         least = max(self.policy.preempt_gap, self.usage.least_priority() + self.policy.preempt_gap)
-        if this.may_preempt and least <= MOST_URGENT:
-            urgent = [entry[2] for shelf in self.shelves for entry in shelf.upto(-least)]
-            self._add_turns(turns, [n for n in urgent if self._has_waited(n, this)], TurnKind.URGENT, this)
+        return [entry[2] for shelf in self.shelves for entry in shelf.upto(-least)] if least <= MOST_URGENT else []
 
     def _add_again(self, turns: list[Turn], key: Key, this: _Round) -> None:
         """Requeues the lanes behind `key`, because they may fit capacity that was released during the round."""
         this.news |= self.candidates.news  # which stays for the next round, for the lanes that came before
         this.limits.clear()
         for shelf in [shelf for group in this.groups for shelf in self.shelves.of.get(group, {}).values()]:
-            its = (self._share(shelf.group, this), shelf.kind not in this.below)
-            if its >= key[:2]:
-                self._add_next_lane(turns, shelf, key[2:] if its == key[:2] else START, this)
+            its = self._key_on(shelf, shelf.first(), this)
+            if its[:2] > key[:2]:
+                self._add_next_lane(turns, shelf, START, this)
+            elif its[:2] == key[:2]:  # at equal priority, the users' usage decides before the job numbers do
+                seq = key[4] if its[3] == key[3] else -1 if its[3] > key[3] else ALL
+                self._add_next_lane(turns, shelf, (key[2], seq), this)
 
     def _add_next_lane(self, turns: list[Turn], shelf: Shelf, after: Place, this: _Round) -> None:
         """Adds the shelf's next lane that may fit a changed node. This replaces the shelf's previous turn."""
-        entry = shelf.following(after, self._limits(shelf.family, this), self.shelves.count_looked)
+        entry = self._following(shelf, after, self._limits(shelf.family, this))
         if entry is not None:
-            key = (self._share(shelf.group, this), shelf.kind not in this.below, entry[0], entry[1])
-            turn = this.turns[id(shelf)] = Turn(key, entry[2], TurnKind.SHELF, shelf)
+            turn = this.turns[id(shelf)] = Turn(self._key_on(shelf, entry, this), entry[2], TurnKind.SHELF, shelf)
             heapq.heappush(turns, turn)
         else:
             this.turns.pop(id(shelf), None)
+
+    def _following(self, shelf: Shelf, after: Place, limits: list[Ask]) -> Entry | None:
+        """The shelf's next lane that is within one of these limits, and may be within its user's quota."""
+        if self.quotas.records:
+            limits = self.quotas.capped(shelf.user, limits)
+        return shelf.following(after, limits, self.shelves.count_looked)
 
     def _limits(self, family: Need, this: _Round) -> list[Ask]:
         """Upper bounds on what a lane of this family can request and still fit a changed node. With many nodes, the
@@ -526,7 +595,7 @@ class Planner:
             return
         lane = self.lanes[number]
         head = self._head(lane)
-        undecided = head is not None and head.seq == key[3] and this.blocked.get(number) != head.seq
+        undecided = head is not None and head.seq == key[4] and this.blocked.get(number) != head.seq
         # A lane that has left this shelf has a turn from the one where it is now.
         if head is not None and undecided and (shelf is None or self.shelves.has(shelf, number)):
             fresh = self._key(lane, head, this)
@@ -539,9 +608,11 @@ class Planner:
             if shelf is None or self.shelves.fits(number, self._limits(shelf.family, this)):
                 self._decide(lane, head, fresh, kind, turns, this)
         if shelf is not None:
-            self._add_next_lane(turns, shelf, (key[2], key[3]), this)
+            self._add_next_lane(turns, shelf, (key[2], key[4]), this)
 
     def _decide(self, lane: Lane, head: Head, key: Key, kind: TurnKind, turns: list[Turn], this: _Round) -> None:
+        if self.is_over_quota(lane):
+            return
         members = self._find(lane, head, kind, this)
         if members is not None and self._reserve_for_earlier(lane, key, members, this):
             members = self._find(lane, head, kind, this)
@@ -582,16 +653,22 @@ class Planner:
             return  # the floor must be checked again after each job of this kind
         node, members, many = self.candidates.nodes[name], ((name, ()),), 0
         most, part = min(self.places[name], MAX_PLACED - len(placed)), self.part_of_all(need)
+        has_quotas = bool(self.quotas.records)
         while many < most and node.fitting(need) is not None and (head := self._head(lane)) is not None:
+            attempt = self._attempt(lane, head, name, (), this.now, part)
+            if has_quotas:
+                if self.is_over_quota(lane):
+                    break
+                self.quotas.add(attempt, 1)
             node.take(need, ())
-            self.usage.add(self._attempt(lane, head, name, (), this.now, part))
+            self.usage.add(attempt)
             self.in_flight.add(head.seq)
             placed.append(Assignment(head.seq, lane.number, members))
             many += 1
         if many:
             self.candidates.note_change(name)
             self._fill_places(name, many)
-            self.shares.add(lane.group, lane.kind, many * part, this.now)
+            self.shares.add(lane.group, lane.kind, many * part, this.now, lane.user)
 
     def _shelve_group(self, group: str) -> list[Shelf]:
         """Moves the lanes of a group that has now had some use to shelves of its own, and returns these."""
@@ -684,6 +761,8 @@ class Planner:
             need=lane.need,
             gpus=gpus,
             group=lane.group,
+            user=lane.user,
+            seq=head.seq,
             kind=lane.kind,
             priority=head.priority,
             preemptible=False,
@@ -732,7 +811,7 @@ class Planner:
             if other is lane or head is None or number in this.looked or number in self.reservations:
                 continue
             need = self.candidates.could(other.need)
-            if need is None or this.now < self._waiting[number].again_ms:
+            if need is None or this.now < self._waiting[number].again_ms or self.is_over_quota(other):
                 continue  # nothing can be done for it now
             if any(node.admits(need) is not None for node in nodes):
                 this.looked.add(number)
@@ -745,21 +824,20 @@ class Planner:
 
         def add_next(shelf: Shelf, after: Place) -> None:
             limits = [most for node in nodes if (most := _most_when_idle(node, shelf.family)) is not None]
-            entry = shelf.following(after, limits, self.shelves.count_looked)
+            entry = self._following(shelf, after, limits)
             if entry is not None:
-                its = (self._share(shelf.group, this), shelf.kind not in this.below, entry[0], entry[1])
+                its = self._key_on(shelf, entry, this)
                 if its < key:
                     heapq.heappush(turns, Turn(its, entry[2], TurnKind.SHELF, shelf))
 
         for shelf in self._shelves_upto(key[0], this):
-            first = shelf.first()
-            if (self._share(shelf.group, this), shelf.kind not in this.below, first[0], first[1]) < key:
+            if self._key_on(shelf, shelf.first(), this) < key:
                 add_next(shelf, START)
         while turns:
             turn = heapq.heappop(turns)
             yield turn.lane
             assert turn.shelf is not None
-            add_next(turn.shelf, (turn.key[2], turn.key[3]))
+            add_next(turn.shelf, (turn.key[2], turn.key[4]))
 
     def _shelves_upto(self, share: float, this: _Round) -> Iterator[Shelf]:
         """The shelves of all groups with usage up to `share`, and possibly of others."""
@@ -886,7 +964,7 @@ class Planner:
 
 
 def _are_alike(a: Lane, b: Lane) -> bool:
-    return (a.need, a.group, a.kind, a.bound_ms) == (b.need, b.group, b.kind, b.bound_ms)
+    return (a.need, a.group, a.user, a.kind, a.bound_ms) == (b.need, b.group, b.user, b.kind, b.bound_ms)
 
 
 def _most_when_idle(node: Node, family: Need) -> Ask | None:

@@ -7,7 +7,7 @@ assigned, and the record may include one that has just finished. Only resources 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -26,6 +26,8 @@ class Running:
     need: Need
     gpus: tuple[str, ...] = ()
     group: str = "default"
+    user: str = ""
+    seq: int = 0  # the number of its job
     kind: str = "command"
     priority: int = 0
     preemptible: bool = True
@@ -60,6 +62,9 @@ class RunningUsage:
 
     def attempts(self, node: str) -> Collection[Running]:
         return self.running.get(node, {}).values()
+
+    def __iter__(self) -> Iterator[Running]:
+        return (attempt for attempts in self.running.values() for attempt in attempts.values())
 
     def ending(self, node: str) -> list[Running]:
         """The attempts on a node, sorted by `ends_ms`."""

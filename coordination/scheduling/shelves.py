@@ -1,8 +1,8 @@
 """An index of pending lanes, for finding the next lane that could use free capacity. Pure.
 
 Jobs often differ slightly, so there may be as many lanes as jobs, and freed capacity must not cost a scan of them all.
-Lanes of one group and kind with similar requests (each amount within a factor of two) share a *shelf*, sorted by the
-priority and age of their first jobs. A shelf is divided into blocks, and each block records the minimum request for
+Lanes of one group, user and kind with similar requests (each amount within a factor of two) share a *shelf*, sorted by
+the priority and age of their first jobs. A shelf is divided into blocks, and each block records the minimum request for
 each resource. If less than that is free, the whole block is skipped.
 
 A skipped lane certainly fits nowhere, but a returned lane may not fit either. `planner` supplies the free capacity (as
@@ -23,7 +23,7 @@ from coordination.jobs.lane import Head
 from coordination.scheduling.fit import MAX_KNOWN_NEEDS, Need
 
 BLOCK = 128  # lanes, at most
-MANY = 256  # with more shelves than this, new ones differ by group and kind only, because each shelf costs a lookup
+MANY = 256  # with more shelves than this, new ones differ by group, user and kind only: each shelf costs a lookup
 ALL = 1 << 62  # larger than any request
 
 
@@ -92,10 +92,10 @@ def ask_of(need: Need, bound_ms: int, head: Head) -> Ask:
 class Shelf:
     """A sorted list of similar lanes. `group` is None for the shelves that all groups without usage share."""
 
-    __slots__ = ("_blocks", "_least", "family", "group", "key", "kind")
+    __slots__ = ("_blocks", "_least", "family", "group", "key", "kind", "user")
 
-    def __init__(self, group: str | None, kind: str, family: Need, key: Hashable) -> None:
-        self.group, self.kind, self.family, self.key = group, kind, family, key
+    def __init__(self, group: str | None, kind: str, family: Need, key: Hashable, user: str = "") -> None:
+        self.group, self.kind, self.family, self.key, self.user = group, kind, family, key, user
         self._blocks: list[list[Entry]] = []
         self._least: list[Ask | None] = []  # of each block; None: not computed yet
 
@@ -203,12 +203,14 @@ class Shelves:
     def __len__(self) -> int:
         return len(self._where)
 
-    def put(self, number: int, head: Head, need: Need, bound_ms: int, group: str, kind: str, *, had: bool) -> Shelf:
+    def put(
+        self, number: int, head: Head, need: Need, bound_ms: int, group: str, kind: str, *, had: bool, user: str = ""
+    ) -> Shelf:
         """Inserts or repositions a lane. `had` is whether its group has any usage."""
         known = self._where.get(number)
         if known is not None:
             its, entry, *same = known
-            if same == [group, need, bound_ms] and entry[0] == -head.priority and its.kind == kind:
+            if same == [group, need, bound_ms] and entry[0] == -head.priority and (its.kind, its.user) == (kind, user):
                 new = (entry[0], head.seq, number, entry[3])
                 if (its.group is not None) == had and its.move(entry, new):
                     self._where[number] = (its, new, group, need, bound_ms)
@@ -219,14 +221,14 @@ class Shelves:
         family = family_of(need)
         own = group if had else None
         mine = self.of.setdefault(own, {})
-        key: Hashable = (kind, family, tuple([amount.bit_length() for amount in ask[:6]]))
+        key: Hashable = (kind, user, family, tuple([amount.bit_length() for amount in ask[:6]]))
         shelf = mine.get(key)
         if shelf is None and self._many >= MANY:
             family = family_of(ANYTHING if need.gpus else NOTHING)
-            key = (kind, family)
+            key = (kind, user, family)
             shelf = mine.get(key)
         if shelf is None:
-            shelf = mine[key] = Shelf(own, kind, family, key)
+            shelf = mine[key] = Shelf(own, kind, family, key, user)
             self._many += 1
         shelf.put(entry)
         self._where[number] = (shelf, entry, group, need, bound_ms)

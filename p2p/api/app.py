@@ -33,6 +33,7 @@ from p2p.api.routes import (
     ports,
     processes,
     queue,
+    quotas,
     removal,
     reports,
     retention,
@@ -143,7 +144,7 @@ def routes() -> list[web.RouteDef]:
         node, history, gpus, gpu_times, events, jobs, curves, reports, logs, processes, ports, stacks, outputs, files,
         retention, removal, authority,
         worker, queue, alerts, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
-        job_space, users, dashboard,
+        job_space, quotas, users, dashboard,
     )  # fmt: skip
     return [route for part in parts for route in part.routes if isinstance(route, web.RouteDef)]
 

@@ -70,6 +70,7 @@ COMMANDS: dict[str, Place] = {
     "failures": Place(module=_QUEUE, panel=QUEUE, help="List recent failures and the nodes where they occurred."),
     "stuck": Place(module=_QUEUE, panel=QUEUE, help="List running jobs that show no activity."),
     "schedules": Place(module=_SCHEDULES, panel=QUEUE, help="Manage recurring jobs.", whole=True),
+    "quota": Place(module="p2p.cli.commands.quota", panel=QUEUE, help="Limit what each user may run.", whole=True),
     "populate": Place(module=_QUEUE, panel=QUEUE, help="Submit the jobs that config/jobs.yaml keeps in the queue."),
     "populator": Place(module=_QUEUE, panel=QUEUE, help="Show the status of the automatic queue filler."),
     "retry-failed": Place(module=_QUEUE, panel=QUEUE, help="Requeue failed jobs in bulk."),

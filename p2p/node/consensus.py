@@ -16,6 +16,7 @@ from coordination.leader.queue_stats import QueueStats
 from coordination.queue.commands import LEVEL
 from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader
+from coordination.scheduling import quotas
 from coordination.scheduling.planner import PlanPolicy
 from p2p.access.records import AccessRecords
 from p2p.access.secret_keys import DataKeys
@@ -58,6 +59,7 @@ async def open_queue(node: NodeParts) -> None:
     node.access = AccessRecords(
         settings.data_dir, node.dispatcher, node.leadership, node.peers, lambda: node.cluster.cluster or ""
     )
+    node.access.subscribe(lambda: node.dispatcher.set_quotas(node.access.copy.version, node.access.all(quotas.KIND)))
     await asyncio.to_thread(node.access.load)
     node.dispatcher.secrets = node.secrets = Secrets(node.access, DataKeys(node.token))
     node.leadership_change = LeadershipChange(

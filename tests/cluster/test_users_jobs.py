@@ -1,4 +1,4 @@
-"""Selecting one user's jobs from the command line."""
+"""Selecting one user's jobs, and limiting them with a quota, from the command line."""
 
 from __future__ import annotations
 
@@ -28,3 +28,26 @@ def test_jobs_are_listed_and_cleared_by_user(idle_node):
     assert p2pctl("clear", "--mine", "--yes", via=idle_node, P2P_USER="ann").out == "2001 jobs cancelled\n"
     assert [idle_node.job(id)["state"] for id in (single, array, other)] == ["cancelled", "cancelled", "pending"]
     assert idle_node.job(other)["to_come"] == 2
+
+
+def test_quota_holds_back_a_claim_until_it_is_cleared(idle_node):
+    def run(*words):
+        return p2pctl(*words, via=idle_node, P2P_USER="cy")
+
+    def claim():
+        body = {"worker": "w", "max_jobs": 9, "wait_seconds": 0, "resources": {"cpus": 8, "labels": {"own": "yes"}}}
+        status, response = idle_node.request("POST", "/worker/claim", body)
+        assert status == 200, response
+        return [job["id"] for job in response["jobs"]]
+
+    run("clear", "--yes")
+    assert run("quota", "set", "cy", "--cpus", 2).code == run("quota", "set", "cy", "--jobs", 5).code == 0
+    assert "--cpus: the job needs 3 CPUs, but the quota of cy is 2 CPUs" in run("submit", "--cpus", 3, "--", "true").err
+    array = idle_node.submit(command=["true"], user="cy", array="1-3")
+    assert claim() == [f"{array}.1", f"{array}.2"]
+    assert "the next member waits for quota: the quota of cy is 2 CPUs, with 2 in use" in run("why", array).out
+    assert run("quota", "list").out.splitlines()[1].split() == ["cy", "0", "2", "of", "2", "2", "of", "5", "1"]
+    assert run("quota", "clear", "cy").code == 0
+    assert claim() == [f"{array}.3"]
+    assert "no quota is set for 'cy'" in run("quota", "clear", "cy").err
+    run("quota", "set", "cy", "--gpus", "nan").refused(USAGE, "--gpus: must be a number")

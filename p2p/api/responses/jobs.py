@@ -296,7 +296,7 @@ class ArrayRow(TypedDict):
         says("estimated remaining time, from the run times of other members; null if unknown"),
     ]
     why_pending: NotRequired[
-        Annotated[str, says("in lists, if no member is running: why the next one has not started")]
+        Annotated[str, says("why the next member has not started: in lists if none is running, else only a quota")]
     ]
     as_of: NotRequired[AsOf]
 

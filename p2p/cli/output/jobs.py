@@ -276,7 +276,8 @@ def _why(record: JsonObject, now: float) -> str:
             since = age(now - record["started_at"])
             return f"{record['worker']} runs attempt {record['attempt']}, started {since}{whose}{quiet}"
     if "counts" in record:
-        return outcome.counts(record)
+        waits = f"; the next member {record['why_pending']}" if record.get("why_pending") else ""
+        return outcome.counts(record) + waits
     return str(record.get("why_pending") or record.get("reason") or "the reason is unknown")
 
 

@@ -109,6 +109,28 @@ def random_offer(dice: random.Random, name: str) -> Offer:
     )
 
 
+def random_quota(dice: random.Random) -> dict[str, Any]:
+    limits: dict[str, list[Any]] = {"gpus": [0, 0.5, 1, 2, 3], "cpus": [1, 2.5, 6], "jobs": [1, 2, 4]}
+    return {name: dice.choice([*values, "unlimited"]) for name, values in limits.items() if dice.random() < 0.4}
+
+
+def is_within_quota(
+    quotas: Mapping[str, Mapping[str, Any]], user: str, wanted: Mapping[str, Any], running: Sequence[Mapping[str, Any]]
+) -> bool:
+    """Whether a user may start a job beside the running ones. Each is given by its complete requirements."""
+
+    def takes(job: Mapping[str, Any], name: str) -> float:
+        on_each = {"gpus": job["gpus"] * job["gpu_share"], "cpus": job["cpus"]}
+        return float(on_each[name] * job.get("nodes", 1)) if name in on_each else 1
+
+    return not user or all(
+        limit == "unlimited"
+        or not takes(wanted, name)
+        or sum(takes(job, name) for job in (*running, wanted)) <= limit + 1e-9
+        for name, limit in {**quotas.get("*", {}), **quotas.get(user, {})}.items()
+    )
+
+
 def requires_of(need: Need) -> dict[str, Any]:
     """The requirements as they were written, without the hints that this variant of the need has dropped."""
     return {name: value for name, value in need.shape.items() if name not in HINTS or getattr(need, name)}

@@ -57,6 +57,9 @@ class History:
         # Every field has its seeds, in which it is combined with a hint, because hints depend on all other fields.
         own = sorted(FIELDS)[seed // 2 % len(FIELDS)]
         self.fields = [own, own, "avoid", *self.dice.sample(sorted(FIELDS), self.dice.choice([1, 3, 8]))]
+        self.users = self.dice.choice([["ann"], ["ann", "bob"], ["ann", "ann", "bob", "cy", ""]])
+        self.has_quotas = self.dice.random() < 0.5
+        self.quotas: dict[str, dict[str, Any]] = {}
         self.lanes = [self._random_lane(number) for number in range(self.dice.choice([1, 6, 12, 24]))]
         self.pending: defaultdict[int, list[Head]] = defaultdict(list)
         self.running: dict[int, Assignment] = {}
@@ -68,6 +71,7 @@ class History:
             number=number,
             need=need_of(json.dumps(random_requires(dice, self.fields), sort_keys=True)),
             group=dice.choice("aabc"),
+            user=dice.choice(self.users),
             kind=dice.choice("xxy"),
             bound_ms=dice.choice([0, 10, 60]) * SECOND,
         )
@@ -82,6 +86,7 @@ class History:
             self.remove_node: 1,
             self.change_node: 2,
             self.move_files: 1,
+            self.change_quota: 2 * self.has_quotas,
         }
         for event in self.dice.choices(list(events), list(events.values()), k=self.dice.randint(1, 3)):
             event()
@@ -120,6 +125,19 @@ class History:
                 for planner in self.planners:
                     planner.ended(str(decision.seq), name, self.now)
                 self._report(name)
+
+    def change_quota(self) -> None:
+        user = self.dice.choice(["ann", "bob", "*"])
+        self.quotas = {name: quota for name, quota in self.quotas.items() if name != user}
+        if quota := brute_force.random_quota(self.dice):
+            self.quotas[user] = quota
+        for planner in self.planners:
+            planner.set_quotas(self.quotas)
+
+    def _is_within_quota(self, lane: Lane) -> bool:
+        others = [self.lanes[decision.lane] for decision in self.running.values()]
+        running = [other.need.shape for other in others if other.user == lane.user]
+        return brute_force.is_within_quota(self.quotas, lane.user, lane.need.shape, running)
 
     # -- nodes --------------------------------------------------------------------------------------------------------
 
@@ -169,7 +187,11 @@ class History:
         assert _stopped(real.preemptions) == _stopped(reference.preemptions)
         assert _reserved(self.real) == _reserved(self.reference)
         for decision in real.assignments:
+            assert self._is_within_quota(self.lanes[decision.lane])
             self._commit(decision)
+        assert all(self._is_within_quota(self.lanes[number]) for number in self.real.reservations)
+        for lane in self.real.lanes.values():
+            assert self.real.is_over_quota(lane) != self._is_within_quota(lane)
 
     def _commit(self, decision: Assignment) -> None:
         began = []
@@ -222,7 +244,7 @@ def test_planner_decides_like_brute_force(seed: int, monkeypatch: pytest.MonkeyP
 
 def test_every_requirement_has_a_brute_force_rule() -> None:
     """If this fails, add the new field to `brute_force.FIELDS`, and what nodes offer of it to `random_offer`."""
-    assert set(FIELDS) == {*Requires.model_fields, *lanes._OWN} - {"lane"}
+    assert set(FIELDS) == {*Requires.model_fields, *lanes._OWN} - {"lane", "user"}
 
 
 def test_examples_vary_every_field_of_a_compiled_need() -> None:
