@@ -16,6 +16,7 @@ from config import documents
 from config.documents import Unreadable
 
 DEFAULT_PORT = 8770
+JOB_TOKEN_PREFIX = "p2pjob_"  # noqa: S105 - begins the credential of a job, which only the job's node accepts
 _HOME = re.compile(r"^\$(HOME\b|\{HOME\})")
 _VARIABLE = re.compile(r"\$(\w+|\{\w+\})")
 

@@ -106,6 +106,9 @@ class WorkerSettings(Section):
     """Limits and retention for the jobs that run on this node."""
 
     max_jobs: int = Field(256, ge=1, le=10_000, description="maximum number of concurrent jobs on this node")
+    job_user: str | None = Field(
+        None, pattern=r"^[^\s\x00]+$", description="Unix user that jobs run as, on a root node; null: the node's user"
+    )
     claim_wait_seconds: float = Field(20, gt=0, le=60, description="how long a request for work waits for a job")
     log_cap_mb: int = Field(16, ge=1, description="size limit of each job log; beyond it, the newest half is kept")
     drain_on_sigterm: bool = Field(
@@ -358,6 +361,7 @@ class Settings(Section):
     resources: OwnPath | None = Field(None, description="YAML file that overrides the detected resources")
     worker: bool = Field(True, description="whether this node runs jobs")
     auth_token: SecretStr | None = Field(None, repr=False)
+    auth_token_file: OwnPath | None = Field(None, description="file that contains the cluster token, with mode 600")
     local_reads: bool = Field(True, description="whether GETs from loopback may read jobs and logs without a token")
     tls_cert: OwnPath | None = Field(None, description="this node's certificate, with the chain up to the CA (PEM)")
     tls_key: OwnPath | None = Field(None, description="private key of `tls_cert` (PEM), with mode 600")
@@ -549,7 +553,9 @@ def _complete(values: dict[str, Any], env: Mapping[str, str], token_file: Path |
     """Adds values from other files, and defaults that depend on this machine. Raises SettingsError."""
     in_file = values.pop("auth_token_file", None)
     token = read_token(env, token_file)
+    values["auth_token_file"] = token_file or env.get("RINGRIFT_CLUSTER_AUTH_TOKEN_FILE")
     if token is None and in_file is not None:
+        values["auth_token_file"] = str(in_file)
         try:
             token = read_token({}, str(in_file))
         except SettingsError as error:

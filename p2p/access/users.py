@@ -17,6 +17,7 @@ from coordination.errors import Refused
 from p2p.access.records import AccessRecords, Change, Record
 
 USER, TOKEN = "user", "token"
+REMOVED = "removed_user"  # tells a removed user's jobs from those that the cluster token submitted under any name
 PREFIX = "p2p_"
 NAME = r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}"
 RESERVED = frozenset({"populator"})  # the `user` of jobs that the cluster itself submits
@@ -50,6 +51,13 @@ def role_of(access: AccessRecords, name: str) -> Role | None:
     return None if record is None else Role[record["role"].upper()]
 
 
+def role_of_job(access: AccessRecords, user: str | None) -> Role | None:
+    """The role of a job that was submitted as `user`, or None if that user was removed."""
+    if (role := role_of(access, user or "")) is not None:
+        return min(role, Role.MEMBER)
+    return Role.MEMBER if access.get(REMOVED, user or "") is None else None
+
+
 class Users:
     """Lists and changes users on the leader. All methods raise Refused, and the changes also OutcomeUnknown."""
 
@@ -70,7 +78,7 @@ class Users:
         user = {"role": role, "created_at": round(time.time(), 3)}
         issued, token = _new_token(name, role, expires_seconds)
         async with self._changing:
-            await self._access.change(Change(USER, name, user, expected=None), token)
+            await self._access.change(Change(USER, name, user, expected=None), token, Change(REMOVED, name, None))
         return issued
 
     async def set_role(self, name: str, role: str) -> dict[str, Any]:
@@ -84,7 +92,8 @@ class Users:
         """Deletes a user in one entry with `also`, and returns the ids of the tokens that this revoked."""
         async with self._changing:
             user, tokens = await self._find(name)
-            await self._access.change(Change(USER, name, None, expected=user), *_deletions(list(tokens)), *also)
+            removal = Change(USER, name, None, expected=user), Change(REMOVED, name, {"at": round(time.time(), 3)})
+            await self._access.change(*removal, *_deletions(list(tokens)), *also)
         return [digest[:ID_CHARS] for digest in tokens]
 
     async def issue(self, name: str, expires_seconds: float | None) -> dict[str, Any]:

@@ -65,7 +65,8 @@ def build(context: Context) -> web.Application:
     settings = context.settings
     forwarder = Forwarder(context)
     names = host_names(settings.advertise) | {settings.host}
-    gate = Gate(context.token, context.access, names, tls=settings.tls_ca is not None, local_reads=settings.local_reads)
+    tls, jobs = settings.tls_ca is not None, context.job_credentials
+    gate = Gate(context.token, context.access, names, tls=tls, local_reads=settings.local_reads, jobs=jobs)
 
     @web.middleware
     async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:

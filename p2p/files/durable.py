@@ -5,10 +5,11 @@ from __future__ import annotations
 import ctypes
 import os
 import shutil
+import stat
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import cache
-from itertools import chain
 from pathlib import Path
 
 from p2p import portable
@@ -43,11 +44,19 @@ def _sync_file_range() -> Callable[[int, int, int, int], int] | None:
 
 def open_up(folder: Path) -> None:
     """Makes a folder and its subfolders writable, where this user owns them."""
-    below = (Path(place, name) for place, folders, _ in os.walk(folder) for name in folders)
-    for path in chain([folder], below):  # each is opened before the walk enters it
-        with suppress(OSError):
-            if not path.is_symlink():
-                path.chmod(0o700)
+    if _open_if_own(folder):
+        for place, folders, _ in os.walk(folder):  # each is opened before the walk enters it
+            folders[:] = [name for name in folders if _open_if_own(Path(place, name))]
+
+
+def _open_if_own(folder: Path) -> bool:
+    """Another user's folder is not entered, because that user could replace what is in it with links meanwhile."""
+    with suppress(OSError):
+        status = folder.lstat()
+        if stat.S_ISDIR(status.st_mode) and (sys.platform == "win32" or status.st_uid == os.geteuid()):
+            folder.chmod(0o700)
+            return True
+    return False
 
 
 def delete(path: Path) -> None:

@@ -1,11 +1,13 @@
-"""Keeps the folders in which jobs work outside the project that contains the node's data folder. Blocks.
+"""Keeps the folders in which jobs work away from the node's project and from its credentials. Blocks.
 
 git, uv, pytest and many other tools search the parents of the current directory for their project. A job whose folder
 is inside the node's checkout would find that checkout, and could install packages into the node's environment. So if
 the data folder is inside a project, `FOLDERS` are stored in a *storage folder* elsewhere, and the data folder has
 symbolic links to them. The queue and everything else stay in the data folder.
 
-A storage folder belongs to one data folder: it is named after that folder's path, and its link `OWNER` leads back.
+A node with a token does the same, so that a job that packs or uploads its parent directories finds no credentials.
+
+A storage folder belongs to one data folder: it is named after that folder's path, which its file `OWNER` contains.
 """
 
 from __future__ import annotations
@@ -19,12 +21,13 @@ import re
 import shutil
 import stat
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from pathlib import Path
 
 from config.settings import ROOT
 from p2p.files.durable import delete
+from p2p.job_user import JobUser
 
 log = logging.getLogger(__name__)
 
@@ -37,40 +40,62 @@ PROJECT_FILES = (
     "conftest.py", "pytest.ini", "tox.ini",
 )  # fmt: skip
 LAST_RESORT = Path("/var/tmp")  # noqa: S108 - the owner of a storage folder is checked before it is used
+SYSTEM_STATE = Path("/var/lib")
+_REMEDY = "Set XDG_STATE_HOME to a folder on the disk of the data folder, or use another --data-dir"
 _NAME = re.compile(r"\.?p2p-jobs-([0-9a-f]{16})")
 _AT_FDCWD, _RENAME_EXCHANGE = -100, 2
 
 
-def prepare(data_dir: Path, node_id: str, env: Mapping[str, str]) -> None:
-    """Moves `FOLDERS` out of the project around `data_dir`, if there is one. Running jobs keep working, because their
-    paths lead through the links. A link that the user has made is left alone. Raises OSError."""
+def prepare(
+    data_dir: Path,
+    node_id: str,
+    env: Mapping[str, str],
+    *,
+    credentials: Collection[Path] = (),
+    user: JobUser | None = None,
+) -> Path | None:
+    """Moves `FOLDERS` out of the project around `data_dir`, away from the folders that hold `credentials`, and to where
+    `user` can enter them. Returns the storage folder, if there is one. Running jobs keep working, because their paths
+    lead through the links. A link that the user has made is left alone. Raises OSError."""
     key = hashlib.sha256(os.fsencode(f"{node_id}:{data_dir}")).hexdigest()[:16]
-    storage = None
-    for name in FOLDERS:
-        storage = _check_link(data_dir, name, key) or storage
-    project = project_around(data_dir, env)
-    missing = [name for name in FOLDERS if not (data_dir / name).is_symlink()]
-    if project is None or not missing:
-        return
-    storage = storage or _choose(data_dir, project, key, env)
+    linked = {name: found for name in FOLDERS if (found := _check_link(data_dir, name, key)) is not None}
+    storage, project = next(iter(linked.values()), None), project_around(data_dir, env)
+    private = _private_folders(data_dir, credentials, env) if credentials or user else []
+    if project is None and not private:
+        return storage
+    if storage is None or not _suits(storage, private, user):
+        around = min(filter(data_dir.is_relative_to, filter(None, [project, *private])), key=lambda one: len(one.parts))
+        places = [place for place in _places(around, key, env, user) if project_around(place.parent, env) is None]
+        if project is None and user is None:  # the disk that was chosen for the jobs matters more
+            places = [place for place in places if _device(place) == _device(data_dir)]
+        storage = _choose(data_dir, places, private, user) or storage
     if storage is None:
-        log.warning(
-            "job folders stay inside the project %s, where git and uv in a job will find it: no folder outside it is "
-            "writable. Set XDG_STATE_HOME to one, or use --data-dir",
-            project,
-        )
-        return
-    for name in missing:
-        _move_out(data_dir, name, storage)
-    if JOBS in missing:
-        log.info("job folders are stored in %s, outside the project %s", storage, project)
+        log.warning("job folders stay inside %s. %s", _drawback(data_dir, project), _REMEDY)
+        return None
+    if (storage / OWNER).is_symlink():  # as earlier releases made it
+        _write_owner(storage, data_dir)
+    moving = [name for name in FOLDERS if not (data_dir / name).is_symlink() or linked.get(name, storage) != storage]
+    for name in moving:
+        _move(data_dir, name, storage)
+    if JOBS in moving:
+        log.info("job folders are stored in %s, outside %s", storage, f"the project {project}" if project else data_dir)
         if not _same_mount(data_dir, storage):
-            log.warning(
-                "job folders in %s are on another file system than %s. To keep both on one disk, use a --data-dir "
-                "outside the project",
-                storage,
-                data_dir,
-            )
+            log.warning("job folders in %s are on another file system than %s. %s", storage, data_dir, _REMEDY)
+    return storage
+
+
+def _drawback(data_dir: Path, project: Path | None) -> str:
+    if project is not None:
+        return f"the project {project}, where git and uv in a job will find it: no folder outside it is writable"
+    return f"{data_dir}, beside the node's credentials: no folder outside it on the same disk can be used"
+
+
+def _private_folders(data_dir: Path, credentials: Collection[Path], env: Mapping[str, str]) -> list[Path]:
+    """The folders that hold credentials, and the installation that they share with the data folder. The home folder
+    and its parents do not count, because they hold everything."""
+    folders = [*map(_real, credentials)]
+    folders += [Path(os.path.commonpath([_real(data_dir), folder])) for folder in folders]
+    return [data_dir, *(folder for folder in folders if not _home(env).is_relative_to(folder))]
 
 
 def project_around(folder: Path, env: Mapping[str, str]) -> Path | None:
@@ -90,27 +115,47 @@ def project_around(folder: Path, env: Mapping[str, str]) -> Path | None:
 # -- choosing a storage folder -----------------------------------------------------------------------------------------
 
 
-def _choose(data_dir: Path, project: Path, key: str, env: Mapping[str, str]) -> Path | None:
+def _choose(data_dir: Path, places: list[Path], private: list[Path], user: JobUser | None) -> Path | None:
     """Makes the storage folder. Prefers the file system of the data folder, which the user has chosen for its size and
     on which files can be hard-linked."""
-    usable = [place for place in _places(project, key, env) if project_around(place.parent, env) is None]
     device = data_dir.stat().st_dev
-    for place in sorted(usable, key=lambda place: _device(place) != device):
+    for place in sorted(places, key=lambda place: _device(place) != device):
         with suppress(OSError):
+            if any(map(place.is_relative_to, private)):
+                continue
             place.mkdir(mode=0o700, parents=True, exist_ok=True)
             status = place.lstat()
             if stat.S_ISDIR(status.st_mode) and status.st_uid == os.geteuid():
-                (place / OWNER).unlink(missing_ok=True)
-                (place / OWNER).symlink_to(data_dir)
-                return place
+                if _suits(place, private, user):
+                    _write_owner(place, data_dir)
+                    return place
+                place.rmdir()
     return None
 
 
-def _places(project: Path, key: str, env: Mapping[str, str]) -> Iterator[Path]:
+def _suits(storage: Path, private: list[Path], user: JobUser | None) -> bool:
+    return not any(map(storage.is_relative_to, private)) and (user is None or user.can_reach(storage.parent))
+
+
+def _write_owner(storage: Path, data_dir: Path) -> None:
+    """Writes a file, because a link would lead from every job's folder to the node's credentials."""
+    (storage / OWNER).unlink(missing_ok=True)
+    (storage / OWNER).write_bytes(os.fsencode(data_dir))
+
+
+def _owner(storage: Path) -> Path:
+    with suppress(OSError):
+        return Path(os.fsdecode((storage / OWNER).read_bytes()))
+    return storage / OWNER
+
+
+def _places(around: Path, key: str, env: Mapping[str, str], user: JobUser | None) -> Iterator[Path]:
     name, home, state = f"p2p-jobs-{key}", _home(env), env.get("XDG_STATE_HOME", "")
     yield _real(state if state.startswith("/") else home / ".local/state") / name
-    if not home.is_relative_to(project) and project.parent != Path("/"):
-        yield project.parent / f".{name}"
+    if not home.is_relative_to(around) and around.parent != Path("/"):
+        yield around.parent / f".{name}"
+    if user is not None:
+        yield _real(SYSTEM_STATE) / name
     yield _real(LAST_RESORT) / name
 
 
@@ -153,7 +198,7 @@ def _check_link(data_dir: Path, name: str, key: str) -> Path | None:
         return None
     if found[1] == key and target.is_dir():
         return storage
-    was_moved = target.is_dir() and _real(storage / OWNER / name) != _real(target)
+    was_moved = target.is_dir() and _real(_owner(storage) / name) != _real(target)
     link.unlink()
     if was_moved:
         if name == JOBS:
@@ -174,8 +219,20 @@ def _take_back(target: Path, link: Path) -> None:
         )
 
 
-def _move_out(data_dir: Path, name: str, storage: Path) -> None:
-    source, target = data_dir / name, storage / Path(name).name
+def _move(data_dir: Path, name: str, storage: Path) -> None:
+    """Moves a folder from the data folder, or from an earlier storage folder, which keeps a link for running jobs."""
+    link = data_dir / name
+    source = link.readlink() if link.is_symlink() else link
+    if not source.is_symlink():
+        _move_out(source, name, storage)
+    if source != link and source.is_symlink():
+        delete(draft := link.with_name(f"{link.name}.new"))
+        draft.symlink_to(source.readlink())
+        draft.replace(link)
+
+
+def _move_out(source: Path, name: str, storage: Path) -> None:
+    target = storage / Path(name).name
     source.parent.mkdir(mode=0o700, exist_ok=True)
     same_mount = _same_mount(source.parent, storage)
     if not same_mount and (name == INPUTS or (name == UV_CACHE and source.exists())):

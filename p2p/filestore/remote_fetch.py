@@ -43,6 +43,12 @@ def shown(url: str) -> str:
     return parts._replace(netloc=parts.netloc.rpartition("@")[2], query="", fragment="").geturl()
 
 
+def is_remote(url: str) -> bool:
+    """Whether a URL certainly names no file of this machine. fsspec chains file systems with ``::``."""
+    scheme = urlsplit(url).scheme
+    return scheme in ("http", "https") or (scheme in _DRIVERS and "::" not in url)
+
+
 def fetch(url: str, target: Path, mark: str) -> str | None:
     """Creates `target` and returns its mark ("" for none), or None if `mark` is current. Raises CannotFetch."""
     return (_fetch_file if urlsplit(url).scheme in ("http", "https") else _fetch_by_driver)(url, target, mark)

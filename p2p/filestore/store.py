@@ -34,6 +34,7 @@ from p2p.files.incoming import BadPart, Incoming, Missing
 from p2p.files.tree import ROOT, BadTree, Entry, Tree, decode
 from p2p.filestore.flush import sync_files, sync_names
 from p2p.filestore.shared_folder import SharedFolders
+from p2p.job_user import as_node
 
 __all__ = ["BadPart", "Held", "Incoming", "Missing", "Store"]
 
@@ -222,17 +223,20 @@ class Store:
     # -- reading -------------------------------------------------------------------------------------------------------
 
     def copy_object(self, entry: Entry, target: Path) -> None:
-        """Writes a file to the new path `target`. Raises Missing, and drops its trees, if the object is lost."""
-        try:
-            source = os.open(self.object_path(entry.object), os.O_RDONLY | os.O_CLOEXEC) if entry.size else -1
-        except FileNotFoundError:
-            self.lose([entry.object])
-            raise Missing(f"the content {entry.object[:12]} is gone") from None
+        """Writes a file to the new path `target`, with the permissions of the user that the thread is acting for.
+        Raises Missing, and drops its trees, if the object is lost."""
+        with as_node():
+            try:
+                source = os.open(self.object_path(entry.object), os.O_RDONLY | os.O_CLOEXEC) if entry.size else -1
+            except FileNotFoundError:
+                self.lose([entry.object])
+                raise Missing(f"the content {entry.object[:12]} is gone") from None
         try:
             into = os.open(target, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
             try:
                 if entry.size and not _copy(source, into, entry, cloned=self._clone(source, into)):
-                    self.lose([entry.object])
+                    with as_node():
+                        self.lose([entry.object])
                     raise Missing(f"the content {entry.object[:12]} is damaged on this disk")
                 os.fchmod(into, entry.mode & 0o777)
             finally:
@@ -244,9 +248,11 @@ class Store:
     def clone_object(self, entry: Entry, target: Path) -> bool:
         """Creates `target` as a reflink of a file's content, without reading or verifying it. Returns False, and
         creates nothing, if that is not possible."""
-        if not self._clones or not self.has_object(entry.object, entry.size):
-            return False
-        with self.object_path(entry.object).open("rb") as source, target.open("xb") as into:
+        with as_node():
+            if not self._clones or not self.has_object(entry.object, entry.size):
+                return False
+            source = self.object_path(entry.object).open("rb")
+        with source, target.open("xb") as into:
             if self._clone(source.fileno(), into.fileno()):
                 os.fchmod(into.fileno(), entry.mode & 0o777)
                 return True

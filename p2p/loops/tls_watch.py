@@ -25,6 +25,7 @@ class TlsWatchLoop(Loop):
         super().__init__(INTERVAL_SECONDS)
         self._tls, self._alerts, self._now_ms = tls, alerts, now_ms
         self._problem = ""
+        self.on_reload: Callable[[], None] = lambda: None  # may block
 
     async def turn(self) -> None:
         try:
@@ -32,6 +33,7 @@ class TlsWatchLoop(Loop):
                 self._problem = ""
                 self.stats["renewed"] += 1
                 log.info("reloaded the certificate, which is valid until %s", _date(self._tls.expires_at))
+                await asyncio.to_thread(self.on_reload)
         except TlsError as error:
             self._problem = f"{error}; this node keeps using its previous certificate"
             log.error("%s", self._problem)

@@ -4,21 +4,21 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import os
 import socket
 import time
 from collections.abc import Callable
 from typing import TypeVar
 
-from p2p.filestore import job_storage
 from p2p.filestore.archive import Archive
 from p2p.filestore.bucket import open_bucket
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Store
+from p2p.job_user import Unusable
 from p2p.node.parts import NodeParts, StartError, log
 from p2p.node.shutdown import ShutdownRequested
 from p2p.raft.storage import lock
 from p2p.raft.storage.room import is_full
+from p2p.worker import job_site
 
 RETRY_SECONDS, LOG_EVERY_SECONDS = 0.2, 5.0
 T = TypeVar("T")
@@ -46,7 +46,9 @@ async def bind_port(node: NodeParts) -> socket.socket:
 async def open_files(node: NodeParts) -> None:
     settings, host = node.settings, node.settings.host_here
     try:
-        await asyncio.to_thread(job_storage.prepare, settings.data_dir, settings.node_id, os.environ)
+        node.job_site = await asyncio.to_thread(job_site.prepare, settings)
+    except Unusable as error:
+        raise StartError(f"work.job_user is {settings.work.job_user}, but {error}") from None
     except OSError as error:
         if is_full(error):
             raise

@@ -20,6 +20,7 @@ from coordination.leader.leader_events import LeaderEvents
 from coordination.leader.queue_stats import QueueStats
 from coordination.operations import Operations
 from p2p.access.cluster_token import ClusterToken
+from p2p.access.job_credentials import JobCredentials
 from p2p.access.records import AccessRecords
 from p2p.access.secrets import Secrets
 from p2p.alerting.delivery.notifier import AlertNotifier
@@ -40,6 +41,7 @@ from p2p.status.node_status import NodeStatus
 from p2p.tls import Tls
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.gpu.record import GpuRecord
+from p2p.worker.job_site import JobSite
 from p2p.worker.usage_history import UsageHistory
 
 log = logging.getLogger("p2p.node")
@@ -75,6 +77,8 @@ class NodeParts:
     secrets: Secrets
     leadership_change: LeadershipChange
     files: NodeFiles  # host
+    job_site: JobSite
+    job_credentials: JobCredentials | None = None  # worker; only with a token
     operations: Operations  # daemons
     departure: DepartureLoop
 

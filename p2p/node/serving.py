@@ -17,6 +17,7 @@ from p2p.loops.archive import ArchiveLoop
 from p2p.loops.job_reaper import JobReaperLoop
 from p2p.loops.process_watch import JobView, ProcessWatchLoop
 from p2p.metrics import Exposition
+from p2p.node import worker
 from p2p.node.parts import NodeParts
 from p2p.raft.driver import NotLeader
 from p2p.worker.allocations import attempt_folder
@@ -36,6 +37,7 @@ async def serve_http(node: NodeParts, listener: socket.socket) -> None:
     async def take_stack(job: str, attempt: int, why: str) -> str | None:
         return await loop.last_looks.take((job, attempt), why) if (loop := watch()) else None
 
+    await worker.start_job_credentials(node)
     metrics = Exposition(node.metrics)
     node.on_stop += [metrics.stop, lambda: asyncio.to_thread(node.gpu_record.close)]
     context = Context(
@@ -66,6 +68,7 @@ async def serve_http(node: NodeParts, listener: socket.socket) -> None:
         attempt_runs=node.status.attempt_runs,
         attempt_processes=processes,
         attempt_pids=pids,
+        job_credentials=node.job_credentials,
         take_stack=take_stack,
         make_room=lambda: _clean(node),
         shut_down=node.shutdown.request,
@@ -89,10 +92,10 @@ async def _read_index(node: NodeParts) -> int:
 
 async def _clean(node: NodeParts) -> dict[str, Any]:
     """Deletes the directories of finished jobs, for ``/clean``."""
-    worker, folder = node.info.worker(), node.settings.data_dir
+    loop, folder = node.info.worker(), node.settings.data_dir
     disk = await asyncio.to_thread(shutil.disk_usage, folder)
     wanted = max(disk.total // 10, 2 * node.settings.queue.min_free_disk_mb << 20)
-    deleted = await worker.make_room(wanted) if worker is not None else 0
+    deleted = await loop.make_room(wanted) if loop is not None else 0
     return {"folders": deleted, "free_mb": (await asyncio.to_thread(shutil.disk_usage, folder)).free >> 20}
 
 

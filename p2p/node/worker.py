@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from contextlib import suppress
+from typing import Any
 
 from coordination.daemon_types import DaemonType
+from coordination.errors import Refused
 from coordination.queue.commands import KEEPING
+from p2p.access.job_credentials import JobCredentials, load_key
 from p2p.cluster.releases import voters_below
 from p2p.loops.gpu_recorder import GpuRecorderLoop
 from p2p.loops.gpu_watch import GpuWatchLoop
 from p2p.loops.process_watch import ProcessWatchLoop
+from p2p.loops.tls_watch import TlsWatchLoop
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.node.parts import NodeParts, log
-from p2p.worker import job_environment
+from p2p.worker import job_site
 from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.agent.job_logs import JobLogs
 from p2p.worker.agent.job_setup import JobSetup
@@ -40,6 +43,18 @@ async def start_gpu_sampler(node: NodeParts) -> None:
         log.warning("no GPUs offered: %s", gpus.reading.error)
 
 
+async def start_job_credentials(node: NodeParts) -> None:
+    def running(job: str, attempt: int) -> dict[str, Any] | None:
+        worker = node.info.worker()
+        if worker is None or not worker.restored:
+            raise Refused(503, "this node has just started, and does not know its jobs yet; nothing was done")
+        local = worker.allocations.jobs.get((job, attempt))
+        return None if local is None or local.ended else local.description
+
+    if node.settings.worker and node.token.current is not None:
+        node.job_credentials = JobCredentials(await asyncio.to_thread(load_key, node.settings.data_dir), running)
+
+
 def build(node: NodeParts) -> None:
     settings, gpu_reading, leader = node.settings, node.info.gpu_reading, node.leader_client()
     assert node.info.resources is not None
@@ -50,9 +65,13 @@ def build(node: NodeParts) -> None:
         node.url,
         settings.work.max_jobs,
         gpus=gpu_reading,
-        commands=job_environment.make_commands(settings.data_dir / "bin", os.environ),
+        commands=node.job_site.commands,
+        user=node.job_site.user,
     )
-    allocations.tls_ca = str(settings.tls_ca) if settings.tls_ca is not None else None
+    allocations.tls_ca = str(node.job_site.tls_ca) if node.job_site.tls_ca is not None else None
+    if isinstance(tls_watch := node.loops.get(TlsWatchLoop.name), TlsWatchLoop):
+        tls_watch.on_reload = lambda: job_site.copy_ca(settings, node.job_site)
+    allocations.credential = node.job_credentials.issue if node.job_credentials is not None else None
     allocations.traces = settings.tracing.otlp_endpoint is not None
     worker = WorkerPullLoop(
         leader,
@@ -73,7 +92,9 @@ def build(node: NodeParts) -> None:
 
 def _make_job_files(node: NodeParts, allocations: Allocations) -> JobFiles:
     settings, files, name, work = node.settings, node.files, node.settings.node_id, node.settings.work
-    setup = JobSetup(files, (settings.data_dir / "setup").resolve(), lambda job: allocations.start_spec(job, work).env)
+    setup = JobSetup(
+        files, (settings.data_dir / "setup").resolve(), lambda job: allocations.environment_of(job, str(job.work))
+    )
     limit_bytes = settings.files.undeclared_outputs_mb << 20
     undeclared = UndeclaredFiles(node=name, limit_bytes=limit_bytes, keep_hours=work.keep_folders_hours)
     job_files = JobFiles(files, WorkFolders(files, setup, allocations), JobSnapshots(files, name), undeclared)

@@ -111,8 +111,8 @@ class Stream:
     def read_cut(self) -> Cut:
         """All numbers are zero if the stream was never cut by copying."""
         try:
-            with open(self._cut_path, encoding="ascii") as file:  # noqa: PTH123  (once per job: a Path costs more)
-                number, live_from, old_from = map(int, file.read().split())
+            with open(self._cut_path, encoding="ascii", opener=_open_unless_link) as file:
+                number, live_from, old_from = map(int, file.read(100).split())
         except (FileNotFoundError, NotADirectoryError, ValueError):
             return self._older_cut()
         return Cut(number, live_from, old_from)
@@ -120,7 +120,9 @@ class Stream:
     def write_cut(self, cut: Cut) -> None:
         """Atomic: readers see the old content or the new one."""
         draft = Path(self._cut_path + ".new")
-        draft.write_text(f"{cut.number} {cut.live_from} {cut.old_from}\n")
+        draft.unlink(missing_ok=True)  # the job may have put a link there
+        with draft.open("x", encoding="ascii") as file:
+            file.write(f"{cut.number} {cut.live_from} {cut.old_from}\n")
         draft.replace(self._cut_path)
 
     def _older_cut(self) -> Cut:
@@ -214,3 +216,12 @@ def data_from(fd: int, at: int) -> int:
         if error.errno != errno.ENXIO:
             return at  # this file system does not report holes, so the runner has made none
         return max(at, size)
+
+
+def _open_unless_link(path: str, _flags: int) -> int:
+    try:
+        return os.open(path, READ_NO_FOLLOW)
+    except OSError as error:
+        if error.errno == errno.ELOOP:
+            raise FileNotFoundError(path) from None
+        raise

@@ -20,11 +20,12 @@ from config.settings import WorkerSettings
 from coordination.jobs.validation import MAX_DEPTH, nested_deeper
 from coordination.reads import trace
 from coordination.scheduling.fit import Offer, Shape, take, with_defaults
+from p2p.job_user import JobUser, acting
 from p2p.portable import READ_NO_FOLLOW
 from p2p.raft.storage.room import is_full, take_room
 from p2p.runner.client import StartSpec
 from p2p.runner.environment import Environment
-from p2p.worker import experiment_trackers, job_environment, overlays
+from p2p.worker import experiment_trackers, job_environment, overlays, user_processes
 from p2p.worker.gpu.accounting import CpuWork, GpuGrant, ownership
 from p2p.worker.gpu.devices import Gpu, Reading, free_mb, unattributed_mb
 from p2p.worker.job_folders import JobFolders
@@ -51,6 +52,7 @@ class LocalJob:
     attempt: int
     description: dict[str, Any]
     directory: str  # a string, because building a Path costs a tenth of the node's work for a short job
+    user: JobUser | None = None  # that it runs as, unless that is the node's; its files are accessed as this user
     given_ms: int | None = None  # when it got its GPUs; None if it was adopted after a restart
     started_ms: int | None = None
     pid: int | None = None  # of its main process
@@ -97,6 +99,17 @@ class LocalJob:
     def folder(self) -> Path:
         return Path(self.directory)
 
+    def make_folder(self) -> None:
+        """Blocks. Raises OSError."""
+        self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if self.user is not None:
+            self.user.make_folder(self.folder)
+
+    @property
+    def home(self) -> str | None:
+        """The meaning of ``~``, or None for the home of the node's user."""
+        return None if self.user is None else self.user.home
+
     @property
     def work(self) -> Path:
         """The private working directory of a job with uploaded files."""
@@ -105,12 +118,12 @@ class LocalJob:
     @property
     def cwd(self) -> Path:
         """The directory in which the job's process starts. Its `output_paths` are relative to it."""
-        return Path(self.chosen_cwd() or (self.directory if self.gets_folder else job_environment.home()))
+        return Path(self.chosen_cwd() or (self.directory if self.gets_folder else self.home or job_environment.home()))
 
     def chosen_cwd(self) -> str | None:
         """`cwd` as text, or None if no field of the job determines it."""
         get = self.description.get
-        cwd = job_environment.folder(get("cwd"))
+        cwd = job_environment.folder(get("cwd"), self.home)
         if get("working_dir"):
             return str(self.work / (cwd or ""))
         if cwd is None and (get("inputs") or get("output_paths")):
@@ -153,6 +166,7 @@ class Allocations:
         max_jobs: int,
         gpus: Callable[[], Reading | None] = lambda: None,
         commands: Path | None = None,
+        user: JobUser | None = None,
     ) -> None:
         """`gpus` returns the latest GPU reading, or None to assume that only jobs use the GPUs of `total`."""
         self.node, self._total, self.folder, self.url, self.max_jobs = node, total, folder, url, max_jobs
@@ -165,10 +179,15 @@ class Allocations:
         self.disk_full = False  # as last measured
         self.tls_ca: str | None = None  # the certificate authority that a job must trust to talk to this node
         self.traces = False  # whether jobs get the trace context in their environment
+        self.credential: Callable[[Mapping[str, Any]], str] | None = None  # issues P2P_TOKEN for a description
+        self._user = user
         self._environment = job_environment.environment(os.environ, commands)
-        self._home = job_environment.home()
+        if user is not None:
+            self._environment = user_processes.environment(user, commands, self._environment)
+        self._home = job_environment.home() if user is None else user.home
         for name in ("PWD", "CUDA_VISIBLE_DEVICES"):  # each job has its own
             self._environment.pop(name, None)
+        self._disguised = user_processes.disguised(self._environment)
 
     @property
     def total(self) -> Offer:
@@ -254,7 +273,7 @@ class Allocations:
     def add(self, description: dict[str, Any]) -> LocalJob:
         job_id, attempt = description["id"], description["attempt"]
         directory = self.directory_of(job_id, attempt)
-        job = LocalJob(id=job_id, attempt=attempt, description=description, directory=directory)
+        job = LocalJob(id=job_id, attempt=attempt, description=description, directory=directory, user=self._user)
         job.given_ms = time.time_ns() // 1_000_000
         reading = self.read_gpus() if job.gpus else None
         if reading is not None:
@@ -274,6 +293,8 @@ class Allocations:
         job = self.add(description or {"id": job_id, "attempt": attempt, "requires": {"cpus": 0}})
         job.gpu_unattributed_mb = {}  # unattributed memory may be its own by now
         job.given_ms = None
+        if job.user is not None and _is_roots(job.directory):  # it was started before the setting was made
+            job.user = None
         return job
 
     def start_spec(self, job: LocalJob, settings: WorkerSettings) -> StartSpec:
@@ -282,12 +303,18 @@ class Allocations:
         cwd = job.chosen_cwd()
         if cwd is None and not job.gets_folder:
             cwd = self._home
-        argv = job_environment.command_line(description["command"], stdin=description.get("stdin") is not None)
+        has_stdin = description.get("stdin") is not None
+        argv = job_environment.command_line(description["command"], stdin=has_stdin, home=job.home)
+        env = self.environment_of(job, cwd or folder)
+        if job.user is not None:
+            folders = (folder, f"{folder}/{OUTPUTS}", f"{folder}/{CHECKPOINTS}")
+            argv, cwd = user_processes.command_line(job.user, folders, cwd or folder, argv), "/"
+            env = Environment(self._disguised, user_processes.disguised(env.own))
         return StartSpec(
             job=job.id,
             attempt=job.attempt,
             argv=overlays.command_line(job.mounts, cwd or folder, argv) if job.mounts else argv,
-            env=Environment(self._environment, self._own_environment(job, cwd or folder)),
+            env=env,
             directory=folder,
             cwd=None if job.mounts else cwd,
             timeout_seconds=description.get("timeout_seconds"),
@@ -301,13 +328,16 @@ class Allocations:
             bare=not job.gets_folder,
         )
 
+    def environment_of(self, job: LocalJob, cwd: str) -> Environment:
+        return Environment(self._environment, self._own_environment(job, cwd))
+
     def _own_environment(self, job: LocalJob, cwd: str) -> dict[str, str]:
         """The variables that extend or override the environment shared by all jobs."""
         description, folder = job.description, job.directory
         defaults = experiment_trackers.variables(description) | job.gang_interface
         env = {
             **{name: value for name, value in defaults.items() if name not in self._environment},
-            **job_environment.given_variables(description.get("env", {})),
+            **job_environment.given_variables(description.get("env", {}), job.home),
             **self._gpu_environment(job.gpus, by_index=description.get("cuda_devices") == "index"),
             **_gang_environment(job.gang),
             "PWD": cwd,
@@ -333,6 +363,8 @@ class Allocations:
             env |= job_environment.venv_variables(description["setup"], job.work, self._environment | env)
         if description.get("inputs"):
             env["P2P_INPUT_DIR"] = str(job.work)
+        if self.credential is not None:
+            env["P2P_TOKEN"] = self.credential(description)
         if self.tls_ca is not None:
             env["P2P_TLS_CA"] = self.tls_ca
         if self.traces:
@@ -366,6 +398,13 @@ class Allocations:
 
     def make_room(self, free_bytes: int) -> int:
         return self._folders.make_room({_folder_name(*key) for key in list(self.jobs)}, free_bytes)
+
+
+def _is_roots(directory: str) -> bool:
+    try:
+        return Path(directory).stat().st_uid == 0
+    except OSError:
+        return False
 
 
 def memory_limit_mb(shape: Shape, settings: WorkerSettings) -> int:
@@ -413,12 +452,13 @@ def write_input_files(jobs: list[LocalJob]) -> None:
 
 def _write_input(job: LocalJob, name: str, text: str) -> None:
     try:
-        job.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        job.make_folder()
         path, draft = job.folder / name, job.folder / f"{name}.new"
-        if path.exists():
-            return  # this attempt was started before, and may have written its own file since
-        draft.write_text(text, encoding="utf-8", newline="")
-        draft.rename(path)
+        with acting(job.user):
+            if path.exists():
+                return  # this attempt was started before, and may have written its own file since
+            draft.write_text(text, encoding="utf-8", newline="")
+            draft.rename(path)
     except OSError as error:
         log.warning("cannot write the %s of %s to its folder: %s", name, job.id, error)
 

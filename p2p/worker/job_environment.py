@@ -172,16 +172,17 @@ def _uv_scripts() -> dict[str, str]:
     return {"uv": f'exec {program} "$@"', "uvx": f'exec {program} tool uvx "$@"'}
 
 
-def command_line(command: Sequence[str], *, stdin: bool = False) -> list[str]:
+def command_line(command: Sequence[str], *, stdin: bool = False, home: str | None = None) -> list[str]:
     """The command that the runner starts. With `stdin` a shell first opens `STDIN_FILE` of the job's folder as standard
     input, and is then replaced by the command.
 
     The kinds of ``config/jobs.yaml`` run a program of this project, ``python -m examples.selfplay``, so the node's
-    Python runs it. A ``~`` at the start of the program is the home of the node's user; arguments stay as they are.
+    Python runs it. A ``~`` at the start of the program is `home`, by default that of the node's user.
+    Arguments stay as they are.
     """
     arguments = list(command)
     for at in programs(arguments):
-        arguments[at] = _with_home(arguments[at])
+        arguments[at] = _with_home(arguments[at], home)
     if arguments[:3] == ["python", "-m", OWN_PROGRAM]:
         arguments[0] = OWN_PYTHON
     if stdin:
@@ -189,12 +190,12 @@ def command_line(command: Sequence[str], *, stdin: bool = False) -> list[str]:
     return arguments
 
 
-def given_variables(given: Mapping[str, str]) -> dict[str, str]:
+def given_variables(given: Mapping[str, str], home: str | None = None) -> dict[str, str]:
     """A job's ``env``, with ``~`` expanded in the entries of search paths such as ``PATH``."""
     variables = dict(given)
     for name in _SEARCH_PATHS:
         if name in variables:
-            variables[name] = os.pathsep.join(map(_with_home, variables[name].split(os.pathsep)))
+            variables[name] = os.pathsep.join(_with_home(entry, home) for entry in variables[name].split(os.pathsep))
     return variables
 
 
@@ -215,12 +216,14 @@ def can_run(jobs_file: Path | None) -> bool:
     return not shipped or importlib.util.find_spec("pyspiel") is not None
 
 
-def folder(cwd: str | None) -> str | None:
-    """The working directory of a job. ``~`` is the home of the node's user, as in a shell."""
-    return _with_home(cwd) if cwd is not None else None
+def folder(cwd: str | None, home: str | None = None) -> str | None:
+    """The working directory of a job. ``~`` is `home`, by default that of the node's user."""
+    return _with_home(cwd, home) if cwd is not None else None
 
 
-def _with_home(path: str) -> str:
+def _with_home(path: str, home: str | None) -> str:
+    if home is not None and path.partition("/")[0] == "~":
+        return home + path[1:]
     return os.path.expanduser(path)  # noqa: PTH111 - a path is a text to the runner
 
 

@@ -15,6 +15,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from p2p.files.durable import open_up
+
 INPUT_COPIES = ".input-copies"  # not an attempt: see `p2p.worker.agent.input_copies`
 YOUNGEST_SECONDS = 60.0  # the job of a younger folder may be about to start
 PROTECTED_FAILURES = 20  # newest failed attempts, whose folders are deleted last when the disk is short
@@ -141,11 +143,7 @@ def _delete(folder: Path) -> None:
                 return
         shutil.rmtree(folder, ignore_errors=True)
         if folder.exists():  # overlayfs, and some jobs, make directories without permissions
-            for place, names, _ in os.walk(folder):
-                for path in (Path(place, name) for name in names):
-                    with suppress(OSError):
-                        if not path.is_symlink():
-                            path.chmod(0o700)
+            open_up(folder)
             shutil.rmtree(folder, ignore_errors=True)
 
 

@@ -56,7 +56,9 @@ def _thin_out(file: Path) -> None:
             kept.append(sample)
     draft = file.with_suffix(".new")
     lines = (json.dumps([round(sample.at * 1000), sample.numbers], separators=(",", ":")) for sample in kept)
-    draft.write_text("".join(f"{line}\n" for line in lines))
+    draft.unlink(missing_ok=True)  # the job may have put a link there
+    with draft.open("x", encoding="utf-8") as written:
+        written.writelines(f"{line}\n" for line in lines)
     draft.replace(file)
 
 

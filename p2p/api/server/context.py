@@ -24,6 +24,7 @@ from coordination.operations import Operations
 from coordination.queue.keys import new_key
 from coordination.reads.reader import ENTRIES_READ
 from p2p.access.cluster_token import ClusterToken
+from p2p.access.job_credentials import JobCredentials
 from p2p.access.records import AccessRecords
 from p2p.access.secrets import Secrets
 from p2p.api.server.bodies import is_msgpack
@@ -79,6 +80,7 @@ class Context:
     view: Callable[[], View]
     applied_index: Callable[[], int]
     gpu_record: GpuRecord | None = None
+    job_credentials: JobCredentials | None = None  # on a worker with a token
     archive_status: Callable[[], dict[str, Any]] = dict  # empty without an archive
     gpus: Callable[[], list[dict[str, Any]]] = list  # this node's GPUs with their jobs
     started_at: float = field(default_factory=time.time)

@@ -1,7 +1,8 @@
 """Authenticates every request before its handler runs, and checks the caller's role against `permissions`.
 
-On a cluster with a token, a request carries the cluster token or a user's token. A GET from loopback without any token
-is served as a viewer's, so local users can read the queue and logs, but not job files, which hold data and weights.
+On a cluster with a token, a request carries the cluster token, a user's token or a job's credential. A GET from
+loopback without any token is served as a viewer's, so local users can read the queue and logs, but not job files, which
+hold data and weights.
 
 Without a token, a node listens on loopback only, and accepts writes only from its own user or root. It identifies the
 user by the owner of the connecting socket, like PostgreSQL's ``peer`` method.
@@ -24,10 +25,12 @@ from urllib.parse import urlsplit
 from aiohttp import web
 
 from config import submitter
+from config.access import JOB_TOKEN_PREFIX
 from coordination.access.callers import Caller, Role, Via
 from coordination.wording import clock
 from p2p.access import users
 from p2p.access.cluster_token import ClusterToken
+from p2p.access.job_credentials import JobCredentials
 from p2p.access.records import AccessRecords
 from p2p.api.server import caller_header
 from p2p.api.server.bad_tokens import BadTokens
@@ -61,9 +64,10 @@ class Gate:
         *,
         tls: bool = False,
         local_reads: bool = True,
+        jobs: JobCredentials | None = None,
     ) -> None:
         self._tls, self._local_reads = tls, local_reads
-        self._token, self._access = token, access
+        self._token, self._access, self._jobs = token, access, jobs
         self._names = {name.lower() for name in names} | {"localhost"}
         self._owners: weakref.WeakKeyDictionary[Any, int | None] = weakref.WeakKeyDictionary()
         self._bad_tokens, self._open_reads = BadTokens(), OpenReads()
@@ -89,13 +93,15 @@ class Gate:
 
     def while_allowed(self, request: web.Request, caller: Caller, needed: Permission) -> AbstractContextManager[None]:
         """A context that closes the connection of a user's read if the token expires, is revoked or loses the role."""
-        if caller.via != "token" or request.method not in SAFE_METHODS or request.transport is None:
+        if caller.via not in ("token", "job") or request.method not in SAFE_METHODS or request.transport is None:
             return _UNWATCHED
         given = bearer_token(request) or ""
         if self._token.accepts(given):
             return _UNWATCHED  # a forwarded request, which the first node watches
 
         def is_allowed() -> bool:
+            if caller.via == "job":
+                return (users.role_of_job(self._access, caller.name) or 0) >= needed
             holder = users.identify(self._access, given)
             return holder is not None and not holder.is_expired and holder.role >= needed
 
@@ -105,6 +111,8 @@ class Gate:
         """Returns the holder of a token. Raises Problem (401), which is delayed after repeated failures."""
         if self._token.accepts(given):
             return _unrestricted(request, "cluster")
+        if given.startswith(JOB_TOKEN_PREFIX):
+            return self._job_caller(request, given)
         holder = users.identify(self._access, given)
         if holder is None and given.startswith(users.PREFIX):  # it may be newer than this node's copy
             await self._access.refresh()
@@ -117,6 +125,16 @@ class Gate:
         if given.startswith(users.PREFIX):
             raise _unauthorized("the token was revoked, or does not belong to this cluster")
         raise _unauthorized("the token is neither the cluster's token nor a user's")
+
+    def _job_caller(self, request: web.Request, given: str) -> Caller:
+        """Raises Problem (401), and Refused (503) just after a restart. Failures are not delayed, because a stray
+        process of a finished job would slow down every client on its machine, and a signature cannot be guessed."""
+        claim = self._jobs.verify(given) if self._jobs is not None else None
+        if claim is None:
+            raise _unauthorized("a job's credential is valid only on the job's node, and only while its attempt runs")
+        if (role := users.role_of_job(self._access, claim.user)) is None:
+            raise _unauthorized(f"this job was submitted by {claim.user}, who is no longer a user")
+        return Caller(claim.user, role, "job", request.remote or "")
 
     async def _local_caller(self, request: web.Request, *, reading: bool) -> Caller:
         """The caller on a cluster without a token. Raises Problem (401)."""

@@ -11,6 +11,7 @@ from typing import NamedTuple
 from coordination import job_warnings
 from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone
 from coordination.scheduling.cuda_oom import TAIL_BYTES, is_cuda_oom
+from p2p.job_user import acting
 from p2p.runner.client import AttemptReport, RunnerClient
 from p2p.worker import input_notes, progress_log
 from p2p.worker.agent import missing_files
@@ -190,7 +191,8 @@ def result_of(allocations: Allocations, report: AttemptReport, job: LocalJob) ->
     if not ok and cause in ("exit", "spawn_failed", SETUP_FAILED):
         warnings += missing_files.explain(job, report.error or "")
     if job.description.get("inputs"):
-        warnings += input_notes.warnings(job.folder, None if ok else report.error)
+        with acting(job.user):
+            warnings += input_notes.warnings(job.folder, None if ok else report.error)
     error = job_warnings.joined([error, *warnings, job.outputs_problem, job.logs_problem, job.saved_problem])
     if job.has_folder:
         note_end(job.directory, failed=not ok and cause not in NO_FAILURE)

@@ -90,7 +90,7 @@ def strays(job: LocalJob) -> Iterator[Change]:
     own = (job.work, job.outputs_folder, job.checkpoints_folder)
     beside = [path for path in job.folder.glob("*") if path not in own]
     for top in [*beside, *(job.work / path for path in job.description.get("inputs") or ())]:
-        for place, _, names in os.walk(os.fsencode(top)) if not top.is_symlink() else ():
+        for place, _, names in os.walk(os.fsencode(top)) if not os.path.islink(top) else ():  # noqa: PTH114
             for path in (place + b"/" + name for name in names):
                 status = _status(path)
                 if status and stat.S_ISREG(status.st_mode) and status.st_mtime_ns > job.started_ms * 1_000_000:
@@ -112,7 +112,7 @@ def _read_manifest(path: Path) -> dict[bytes, tuple[int, int]] | None:
 def _walk(job: LocalJob) -> Iterator[tuple[bytes, os.stat_result]]:
     """Every file, symbolic link and unreadable directory that could be a result."""
     top, excluded, start = os.fsencode(job.work) + b"/", _excluded(job), start_folder(job) + b"/"
-    waiting = [] if b"" in excluded or job.work.is_symlink() else [b""]
+    waiting = [] if b"" in excluded or os.path.islink(job.work) else [b""]  # noqa: PTH114 - Path raises EACCES
     while waiting:
         folder = waiting.pop()
         try:

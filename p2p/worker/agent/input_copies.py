@@ -35,6 +35,7 @@ from p2p.files.durable import delete
 from p2p.files.tree import Entry, Tree
 from p2p.filestore.keeper import NoRoom
 from p2p.filestore.store import Store
+from p2p.job_user import as_node
 from p2p.worker.job_folders import INPUT_COPIES
 
 BLOCK_BYTES = 4096
@@ -81,13 +82,14 @@ class InputCopies:
         finally:
             test.unlink(missing_ok=True)
 
-    def place(self, tree: Tree, target: Path, attempt: str, stop: threading.Event) -> int:
+    def place(self, tree: Tree, target: Path, attempt: str | None, stop: threading.Event) -> int:
         """Writes `tree` at `target`, where nothing may be in its way. Later jobs reuse the files once the `attempt` has
-        finished. Returns the bytes of disk that were written. Raises Missing, NoRoom, Stopped."""
+        finished; with None, no files are reused. Returns the bytes of disk that were written. Raises Missing, NoRoom,
+        Stopped."""
         top, size = os.fsencode(target), disk_bytes(tree)
         _make_skeleton(tree, top)
         stamps: dict[bytes, Stamp] = {}
-        if size >= REUSED_BYTES:
+        if attempt is not None and size >= REUSED_BYTES:
             with self._idle_copy(f"{tree.root}+") as copy:
                 stamps = _move(copy, top) if copy is not None else {}
         missing = [entry for entry in tree.entries if entry.is_file and entry.path not in stamps]
@@ -99,7 +101,7 @@ class InputCopies:
                     raise Stopped
                 stamps[entry.path] = self._write(entry, _at(top, entry.path), clone=clones)
                 wrote(max(entry.size, BLOCK_BYTES))
-        if size >= REUSED_BYTES and self._detects_writes:
+        if attempt is not None and size >= REUSED_BYTES and self._detects_writes:
             self._record(tree.root, secrets.token_hex(8), attempt, Copy(_boot(), top, size, stamps))
         return written
 
@@ -125,7 +127,9 @@ class InputCopies:
             others = self._promised_bytes
             self._promised_bytes += size
         try:
-            if size and (lacking := self.free(others + size + RESERVE_BYTES)):
+            with as_node():
+                lacking = self.free(others + size + RESERVE_BYTES) if size else 0
+            if lacking:
                 raise NoRoom(f"a private copy needs {size / 1e9:.1f} GB, and the disk is {lacking / 1e9:.1f} GB short")
             yield wrote
         finally:

@@ -22,6 +22,7 @@ from p2p.files.download import Unavailable
 from p2p.files.tree import BadTree
 from p2p.filestore.node_files import Copies, NodeFiles
 from p2p.filestore.store import BadPart, Missing
+from p2p.job_user import acting
 from p2p.runner.client import AttemptReport
 from p2p.tasks import cancel_all
 from p2p.worker.agent.job_outputs import outputs_of
@@ -90,9 +91,8 @@ class JobFiles:
 
     async def _make_folder(self, job: LocalJob) -> None:
         await self.work.make(job)
-        if links := job.description.get("links"):  # after the inputs, so that none is written through a link
-            may_exist = bool(job.description.get("setup"))  # which may have put something else in a link's place
-            await self._files.run(partial(outside_links.create, job.work, links, may_exist=may_exist))
+        if job.description.get("links"):  # after the inputs, so that none is written through a link
+            await self._files.run(_create_links, job)
         await self.snapshots.restore(job)
         await self._files.run(self.undeclared.mark_start, job)
 
@@ -192,6 +192,12 @@ class JobFiles:
         """Interrupted work is started again when the worker returns."""
         await cancel_all(self._tasks.values())
         await self.snapshots.stop()
+
+
+def _create_links(job: LocalJob) -> None:
+    may_exist = bool(job.description.get("setup"))  # which may have put something else in a link's place
+    with acting(job.user):
+        outside_links.create(job.work, job.description["links"], may_exist=may_exist)
 
 
 def _too_few_copies(copies: Copies) -> str:

@@ -25,7 +25,7 @@ def outputs_of(
     """Stores the outputs, and returns them with the warnings. `final` is None if the job has no snapshot files. Raises
     BadTree, BadPart if a file changes meanwhile, and OSError if the disk is full."""
     warnings = _unwritten(job, final) if completed else []
-    if os.path.lexists(job.outputs_folder) and not os.access(f"{job.outputs_folder}/.", os.R_OK):
+    if os.path.lexists(job.outputs_folder) and not _can_read_outputs(job):
         problem = "$P2P_OUTPUT_DIR is not a readable directory"
         if final is None or not final.outputs.entries:
             raise BadTree(problem)
@@ -45,6 +45,10 @@ def outputs_of(
     if tree.entries:
         store.add(tree, scanned.files if scanned is not None else {}, link=False)
     return summary(tree), [*warnings, *more]
+
+
+def _can_read_outputs(job: LocalJob) -> bool:
+    return os.access(f"{job.outputs_folder}/.", os.R_OK) and (not job.user or job.user.can_reach(job.outputs_folder))
 
 
 def _unwritten(job: LocalJob, final: Final | None) -> list[str]:

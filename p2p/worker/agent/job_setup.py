@@ -23,8 +23,9 @@ from p2p.files.durable import delete
 from p2p.filestore.flush import sync_file_system
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.shared_work import SharedWork
-from p2p.filestore.unpack import unpack
-from p2p.worker import side_process, uv_guard
+from p2p.filestore.unpack import fill, unpack
+from p2p.job_user import JobUser, acting
+from p2p.worker import side_process, user_processes, uv_guard
 from p2p.worker.allocations import LocalJob, read_end
 from p2p.worker.job_environment import VENV
 
@@ -34,8 +35,9 @@ YOUNG_SECONDS = 3_600.0  # jobs may still be copying a folder that was used this
 TAIL_BYTES = 2_000  # of the output, in the error of a job
 MOST_SHOWN = 200  # characters of the command in that error
 WORK, DONE, LOG = "work", "done", "log"  # without DONE, the setup is running or was interrupted
-# The other P2P_ variables are specific to an attempt, and a setup is shared.
-_OF_NODE = ("P2P_NODE_ID", "P2P_URL", "P2P_TLS_CA", uv_guard.VARIABLE)
+# The other P2P_ variables are specific to an attempt, and a setup is shared. Without the credential of the first job,
+# p2pctl would fall back on the login of the node's user.
+_OF_NODE = ("P2P_NODE_ID", "P2P_URL", "P2P_TLS_CA", "P2P_TOKEN", uv_guard.VARIABLE)
 _MAKE_VENV = f"unset VIRTUAL_ENV; uv venv --quiet --allow-existing {VENV} && . {VENV}/bin/activate || exit\n"
 
 
@@ -66,7 +68,8 @@ class JobSetup:
         has_venv = self._environment(job).get("VIRTUAL_ENV") == str(job.work / VENV)
         script = _MAKE_VENV + line if has_venv else line
         links = [word for link in sorted((job.description.get("links") or {}).items()) for word in link]
-        key = _key(root, script, str(self._folder), *links)  # the result may contain its own path
+        owner = [] if job.user is None else [str(job.user.uid)]
+        key = _key(root, script, str(self._folder), *links, *owner)  # the result may contain its own path
         folder = self._folder / key
         if not self._has_failed(key) and not await self._files.run(self._is_done, folder):
             await self._runs.result(key, partial(self._set_up, key, root, script, job))
@@ -82,10 +85,15 @@ class JobSetup:
     async def _set_up(self, key: str, root: str, script: str, job: LocalJob) -> None:
         folder, line = self._folder / key, job.description["setup"]
         links = job.description.get("links") or {}
-        await self._files.run(self._lay_out, folder, root)
-        await self._files.run(outside_links.create, folder / WORK, links)
+
+        def with_links(change: Callable[[Path, Mapping[str, str]], None]) -> None:
+            with acting(job.user):
+                change(folder / WORK, links)
+
+        await self._files.run(self._lay_out, folder, root, job.user)
+        await self._files.run(with_links, outside_links.create)
         problem = await self._run(["/bin/sh", "-c", script], folder, job)
-        await self._files.run(outside_links.remove, folder / WORK, links)  # each job gets them after its other files
+        await self._files.run(with_links, outside_links.remove)  # each job gets them after its other files
         if not problem:
             await self._files.run(sync_file_system, folder)  # or a power cut could leave DONE beside empty files
             await self._files.run((folder / DONE).touch)
@@ -101,20 +109,28 @@ class JobSetup:
         work, seconds = folder / WORK, job.description.get("timeout_seconds")
         given = self._environment(job).items()
         env = {name: value for name, value in given if not name.startswith("P2P_") or name in _OF_NODE}
+        env["PWD"], cwd = str(work), work
+        if job.user is not None:
+            command = user_processes.command_line(job.user, (), str(work), command)
+            env, cwd = user_processes.disguised(env), folder
         try:
-            code = await side_process.run(
-                command, env={**env, "PWD": str(work)}, cwd=work, log=folder / LOG, seconds=seconds
-            )
+            code = await side_process.run(command, env=env, cwd=cwd, log=folder / LOG, seconds=seconds)
         except TimeoutError:
             return f"was killed after {seconds:g} s, the time limit of the job"
         return f"failed with exit code {code}" if code else ""
 
-    def _lay_out(self, folder: Path, root: str) -> None:
+    def _lay_out(self, folder: Path, root: str, user: JobUser | None) -> None:
         with self._lock:
             delete(folder)  # of a run that was interrupted, or failed
         folder.mkdir(mode=0o700, parents=True)
         with self._files.store.using(root) as tree:
-            unpack(tree, folder / WORK, self._files.store.copy_object)
+            if user is None:
+                unpack(tree, folder / WORK, self._files.store.copy_object)
+                return
+            folder.chmod(0o711)
+            user.make_folder(folder / WORK)
+            with acting(user):
+                fill(tree, folder / WORK, self._files.store.copy_object)
 
     def _is_done(self, folder: Path) -> bool:
         """Whether the setup has succeeded. Also marks the folder as used. Blocks."""

@@ -18,6 +18,7 @@ from typing import Any
 from coordination.job_warnings import BROKEN_LINK, LFS_POINTER, MOST_NAMED, NOT_SENT
 from p2p.files.choose import OWN
 from p2p.files.omitted import ENVIRONMENT, LFS, as_line, covers, directory_of
+from p2p.job_user import acting
 from p2p.worker.allocations import LocalJob, read_end
 
 TAIL_BYTES, TAIL_LINES = 16_384, 40  # of each stream
@@ -60,8 +61,8 @@ def explain(job: LocalJob, error: str) -> list[str]:
     warnings: list[str] = []
 
     def look() -> None:
-        with suppress(OSError, ValueError):
-            streams = [read_end(job.folder / name, TAIL_BYTES) for name in ("stderr", "stdout")]
+        streams = [read_end(job.folder / name, TAIL_BYTES) for name in ("stderr", "stdout")]
+        with suppress(OSError, ValueError), acting(job.user):
             warnings.extend(Failure(job.description, job.work, [error, *streams]).warnings())
 
     # A link may lead to a network file system that hangs, which must not hold up the results of other jobs.

@@ -16,6 +16,7 @@ from p2p.files.download import Unavailable
 from p2p.files.tree import BadTree
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Missing
+from p2p.job_user import acting
 from p2p.worker.allocations import LocalJob
 from p2p.worker.snapshots.activity import Borrowed
 from p2p.worker.snapshots.places import Place, Places, user_path
@@ -67,9 +68,10 @@ async def restore(files: NodeFiles, job: LocalJob, others: Collection[LocalJob])
 
 
 def _make_folders(job: LocalJob) -> None:
-    job.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    job.make_folder()
     if job.cwd == job.work:
-        job.work.mkdir(exist_ok=True)
+        with acting(job.user):
+            job.work.mkdir(exist_ok=True)
 
 
 async def _is_held(files: NodeFiles, source: _Source) -> bool:
@@ -107,7 +109,8 @@ def _lay_out(
         )
         for place in places.all:
             is_shared = any(_overlap(place, other) for other in in_use)
-            writer.place(place, contents, only_missing=is_shared)
+            with acting(job.user):
+                writer.place(place, contents, only_missing=is_shared)
             if is_shared:
                 warnings.append(f"only where files were missing in {place.path}, which another job is using")
     warnings += [f"over other files, which were moved to {aside}" for aside in sorted(writer.moved_to)]
@@ -130,10 +133,11 @@ def _write_borrowed(job: LocalJob, contents: Contents) -> None:
     listing = {} if is_first else Places(job).list()
     borrowed = {path: (stamp.size, stamp.mtime_ns) for path, stamp in listing.items() if path not in contents.own}
     if borrowed:
-        (job.folder / BORROWED_FILE).write_bytes(msgpack.packb(borrowed))
+        with acting(job.user):
+            (job.folder / BORROWED_FILE).write_bytes(msgpack.packb(borrowed))
 
 
 def read_borrowed(job: LocalJob) -> Borrowed:
-    with suppress(OSError, ValueError, TypeError):
+    with suppress(OSError, ValueError, TypeError), acting(job.user):
         return dict(msgpack.unpackb((job.folder / BORROWED_FILE).read_bytes(), use_list=False))
     return {}

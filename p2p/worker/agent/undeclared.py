@@ -21,6 +21,7 @@ from coordination.job_warnings import FILES_NOT_KEPT, MOST_NAMED, SOME_OUTPUTS_D
 from p2p.files.scan import Scanned, scan
 from p2p.files.tree import MAX_ENTRIES, shown
 from p2p.filestore.sizes import size_text
+from p2p.job_user import acting, as_node
 from p2p.worker.agent.changes import Change, changes, record_start, start_folder, strays
 from p2p.worker.allocations import LocalJob
 from p2p.worker.job_folders import protect
@@ -51,14 +52,20 @@ class UndeclaredFiles:
 
     def mark_start(self, job: LocalJob) -> None:
         """Call when the job's directory is complete, before its process starts. Raises OSError."""
-        record_start(job)
+        with acting(job.user):
+            record_start(job)
 
     def has_any(self, job: LocalJob) -> bool:
         """Whether a finished attempt has files for `collect`. Stops at the first one."""
-        return may_fall_back(job) and (any(not one.is_link for one in changes(job)) or bool(self._strays(job)))
+        with acting(job.user):
+            return may_fall_back(job) and (any(not one.is_link for one in changes(job)) or bool(self._strays(job)))
 
     def collect(self, job: LocalJob) -> Collected:
         """The outputs of a finished attempt that has no others. Raises BadTree."""
+        with acting(job.user):
+            return self._collect(job)
+
+    def _collect(self, job: LocalJob) -> Collected:
         found = list(changes(job)) if may_fall_back(job) else []
         if all(change.is_link for change in found):
             return Collected(None, self._strays(job))
@@ -74,6 +81,10 @@ class UndeclaredFiles:
 
     def left_behind(self, job: LocalJob) -> list[str]:
         """The warnings for a finished attempt that has other outputs, so that its undeclared files are not kept."""
+        with acting(job.user):
+            return self._left_behind(job)
+
+    def _left_behind(self, job: LocalJob) -> list[str]:
         base, found = _relative(job, list(changes(job)))
         if not _matters(found):
             return self._strays(job)
@@ -92,7 +103,8 @@ class UndeclaredFiles:
 
     def unprotected(self, job: LocalJob) -> str:
         """The warning for a running attempt that has written large files outside its snapshots, or ""."""
-        base, found = _relative(job, list(changes(job)))
+        with acting(job.user):
+            base, found = _relative(job, list(changes(job)))
         if not _matters(found):
             return ""
         advice = f"To protect such files against a node failure, submit the job with {_flags(job, base, found)}"
@@ -106,7 +118,8 @@ class UndeclaredFiles:
         try:
             script = _write_keep_script(job, base, left)
         except OSError as error:
-            log.warning("job %s, attempt %d: cannot write %s: %s", *job.key, KEEP_SCRIPT, error)
+            with as_node():
+                log.warning("job %s, attempt %d: cannot write %s: %s", *job.key, KEEP_SCRIPT, error)
             return text
         submit = shlex.join(["p2pctl", "submit", "--node", self.node, "--no-cwd", "--", "sh", str(script)])
         return f"{text}. To fetch them now, run: p2pctl fetch --watch $({submit})"

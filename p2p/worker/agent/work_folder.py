@@ -22,9 +22,11 @@ from p2p.filestore.copy_folder import copy_folder
 from p2p.filestore.input_paths import PathBlocked, make_parents, remove_conflicts
 from p2p.filestore.keeper import NoRoom
 from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.remote_fetch import is_remote, shown
 from p2p.filestore.shared_folder import SINGLE
 from p2p.filestore.store import Missing
 from p2p.filestore.unpack import unpack
+from p2p.job_user import acting
 from p2p.worker import input_notes, overlays
 from p2p.worker.agent import input_copies
 from p2p.worker.agent.input_copies import InputCopies, disk_bytes
@@ -59,6 +61,8 @@ class WorkFolders:
     async def make(self, job: LocalJob) -> None:
         """Builds `job.work` if the job has a working directory or inputs, and sets `job.mounts`."""
         root = job.description.get("working_dir")
+        if job.user is not None:
+            _check_urls(job)
         brought = await self._remote.brought(job.description.get("inputs") or {})
         inputs = {path: one["root"] for path, one in sorted(brought.items())}  # a directory before what is inside it
         if root is None and not inputs:
@@ -68,7 +72,7 @@ class WorkFolders:
                 await self._files.ensure(needed)
             stop = threading.Event()
             try:
-                await self._files.run(self._lay_out, job.work, root, await self._setup.folder_for(job))
+                await self._files.run(self._lay_out, job, root, await self._setup.folder_for(job))
                 if inputs:
                     async with self._large if self._has_large(inputs) else nullcontext():
                         await self._files.run(self._place_inputs, job, inputs, stop)
@@ -83,17 +87,19 @@ class WorkFolders:
         roots = set(inputs.values())
         return any(held.size >= input_copies.LARGE_BYTES for held in self._files.store.held() if held.root in roots)
 
-    def _lay_out(self, work: Path, root: str | None, was_set_up: Path | None) -> None:
-        store = self._files.store
+    def _lay_out(self, job: LocalJob, root: str | None, was_set_up: Path | None) -> None:
+        store, work = self._files.store, job.work
         delete(work)  # of a start that was interrupted
-        work.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        if was_set_up is not None:
-            copy_folder(was_set_up, work)
-        elif root is not None:
-            with store.using(root) as tree:
+        job.make_folder()
+        if was_set_up is None and root is not None:
+            with store.using(root) as tree, acting(job.user):
                 unpack(tree, work, store.copy_object)
-        else:
-            work.mkdir()
+            return
+        with acting(job.user):
+            if was_set_up is not None:
+                copy_folder(was_set_up, work)
+            else:
+                work.mkdir()
 
     def _place_inputs(self, job: LocalJob, inputs: Mapping[str, str], stop: threading.Event) -> None:
         notes, job.mounts = InputNotes([], {}), []
@@ -106,11 +112,14 @@ class WorkFolders:
                 if isinstance(error, PathBlocked):
                     raise NotPrepared(str(error)) from None
                 raise
-        input_notes.write(job.folder, notes)
+        with acting(job.user):
+            input_notes.write(job.folder, notes)
 
     def _place(self, job: LocalJob, path: str, tree: Tree, notes: InputNotes, stop: threading.Event) -> None:
-        target = make_parents(job.work, path)
-        if replaced := [repr(f"{path}/{below}" if below else path) for below in remove_conflicts(tree, target)]:
+        with acting(job.user):
+            target = make_parents(job.work, path)
+            conflicts = remove_conflicts(tree, target)
+        if replaced := [repr(f"{path}/{below}" if below else path) for below in conflicts]:
             notes.warnings.append(f"{path!r} replaced {job_warnings.first_of(replaced)} in the job's directory")
         mode, obstacle = job.description.get("env", {}).get(INPUT_MODE, "auto"), ""
         large = disk_bytes(tree) >= input_copies.LARGE_BYTES
@@ -120,7 +129,8 @@ class WorkFolders:
                 notes.mounted[path] = tree.root
                 return
         try:
-            written = self.copies.place(tree, target, job.folder.name, stop)
+            with acting(job.user):  # root must not move files out of a folder that the job user controls
+                written = self.copies.place(tree, target, None if job.user else job.folder.name, stop)
         except NoRoom as error:
             why = f". It is not mounted because {obstacle}" if obstacle else ""
             raise NotPrepared(f"there is not enough disk space for the input {path!r}: {error}{why}") from None
@@ -149,7 +159,7 @@ class WorkFolders:
         self._setup.tidy()
         for job in self._running():
             if job.description.get("inputs"):
-                for root in input_notes.read(job.folder).mounted.values():
+                for root in input_notes.read(job.folder).mounted.values() if job.user is None else ():
                     self._files.store.touch(root)
         try:
             self.copies.tidy()
@@ -157,9 +167,21 @@ class WorkFolders:
             log.warning("cannot tidy the copies of inputs: %s", error)
 
 
+def _check_urls(job: LocalJob) -> None:
+    """The node downloads URLs with its own permissions, so it must not be asked for its own files."""
+    for one in (job.description.get("inputs") or {}).values():
+        if "url" in one and not is_remote(one["url"]):
+            raise NotPrepared(
+                f"{shown(one['url'])}: a node with work.job_user fetches only from HTTP servers and cloud storage; "
+                "read the file in the job, or upload it with p2pctl files put"
+            )
+
+
 def _obstacle_in_job(job: LocalJob, path: str, tree: Tree, mode: str) -> str:
     """Why this job's input cannot be an overlay on any host, or ""."""
     description = job.description
+    if job.user is not None:
+        return f"jobs on this node run as the user {job.user.name}"
     for other in description["inputs"]:
         if other != path and (path.startswith(f"{other}/") or _holds(tree, path, other)):
             return f"it overlaps the input {other!r}"

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from p2p.job_user import acting
 from p2p.worker.snapshots import half_saves, names
 from p2p.worker.snapshots.growth import Growth
 from p2p.worker.snapshots.half_saves import Sign
@@ -109,7 +110,8 @@ class Activity:
         if self.listing != before:
             now = min(self._clock(), latest)
             temporary = [path for path in before.keys() - self.listing.keys() if self._was_temporary(path, before)]
-            changes = list(self._changes(before, set(temporary), now))
+            with acting(self._places.user):
+                changes = list(self._changes(before, set(temporary), now))
             self.rhythm.note(changes, looked=self.looked, now=now, is_due=is_due)
             for path in temporary:
                 self.rhythm.forget(path)
@@ -191,7 +193,11 @@ class Activity:
         return ""
 
     def _signs(self, *, after_crash: bool) -> Iterator[Sign]:
-        yield from half_saves.signs(list(self.rhythm.paths()), self.listing, self._base, self._places.locate)
+        signs = half_saves.signs(list(self.rhythm.paths()), self.listing, self._base, self._places.locate)
+        if self._places.user is not None:
+            with acting(self._places.user):
+                signs = iter(list(signs))
+        yield from signs
         if (found := self.rhythm.missing_partner(after_crash=after_crash)) is not None:
             path = min(found[0].paths)
             yield Sign(path, f"{user_path(path)} was saved without {user_path(found[1])}")
@@ -263,4 +269,5 @@ class Activity:
     def _may_be_partial(self, path: bytes, stamp: Stamp | None) -> bool:
         if stamp is None or not stamp.is_file or names.is_draft(path) or half_saves.was_moved(path, self.listing):
             return False
-        return not half_saves.is_whole(self._places.locate(path))
+        with acting(self._places.user):
+            return not half_saves.is_whole(self._places.locate(path))

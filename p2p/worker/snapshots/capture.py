@@ -18,6 +18,7 @@ from p2p.files.durable import delete, write_behind
 from p2p.files.scan import scan
 from p2p.files.tree import BadTree, Entry, Tree, tree_of
 from p2p.filestore.store import Store
+from p2p.job_user import acting
 from p2p.portable import READ_NO_FOLLOW
 from p2p.syscalls import copy_range
 from p2p.worker.snapshots import manifest
@@ -118,7 +119,8 @@ class Capture:
         unknown = self._unknown(files)
         with ExitStack() as stack:
             pinned = {path: self._open(files, path, stack) for path in unknown[:PINNED]}
-            self._read_links(files)
+            with acting(self._places.user):
+                self._read_links(files)
             for path in unknown:
                 with ExitStack() as own:
                     handle = pinned[path] if path in pinned else self._open(files, path, own)
@@ -130,7 +132,8 @@ class Capture:
         Changed for a concurrent write other than an append to a log, OSError, and BadTree if there is no space for
         files that stay on the host anyway."""
         shared = [place for place in self._places.all if not self._places.is_private(place)]
-        self._read_links(files)
+        with acting(self._places.user):
+            self._read_links(files)
         unknown = self._unknown(files)
         others = [path for path in unknown if any(place.holds(path) for place in shared) or not self._link(files, path)]
         try:
@@ -145,7 +148,10 @@ class Capture:
                     self._copy(files, path, handle, b"" if is_log(path) else None)
 
     def _link(self, files: Files, path: bytes) -> bool:
-        """A file that has other hard links may be the user's own, which must stay writable."""
+        """A file that has other hard links may be the user's own, which must stay writable. A job user could
+        change a file of its own in the store."""
+        if self._places.user is not None:
+            return False
         location = self._places.locate(path)
         try:
             if os.lstat(location).st_nlink > 1 or not os.access(location, os.R_OK):
@@ -158,7 +164,8 @@ class Capture:
 
     def _open(self, files: Files, path: bytes, stack: ExitStack) -> int | None:
         try:
-            handle = os.open(self._places.locate(path), READ_NO_FOLLOW)
+            with acting(self._places.user):
+                handle = os.open(self._places.locate(path), READ_NO_FOLLOW)
         except PermissionError as error:
             files.skipped[path] = f"{_relative(path)} cannot be read: {error.strerror}"
             return None

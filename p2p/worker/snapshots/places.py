@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from coordination.jobs.output_paths import outermost
 from p2p.files.choose import MADE_ANEW, MARKS, OF_A_NODE
+from p2p.job_user import acting
 from p2p.worker.allocations import LocalJob
 
 OUTPUTS, CHECKPOINTS, DECLARED = b"outputs", b"checkpoints", b"declared"
@@ -62,7 +63,7 @@ class Place(NamedTuple):
 
 class Places:
     def __init__(self, job: LocalJob) -> None:
-        self._folder = job.folder
+        self._folder, self.user = job.folder, job.user
         given = (path for field in ("inputs", "links") for path in job.description.get(field) or ())
         others = [job.folder.parent, *(job.work / path for path in given)]
         paths = outermost(job.description.get("output_paths") or ())  # a placeholder may have nested them
@@ -85,8 +86,9 @@ class Places:
 
     def list(self) -> Listing:
         listing: Listing = {}
-        for place in self.all:
-            listing |= list_place(place)
+        with acting(self.user):
+            for place in self.all:
+                listing |= list_place(place)
         return listing
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import shutil
 import sys
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -123,3 +124,45 @@ def test_link_made_by_the_user_is_kept(data: Path, home: Path) -> None:
     (data / "jobs").rename(home / "scratch")
     (data / "jobs").symlink_to(home / "scratch")
     assert prepare(data, home) == home / "scratch"
+
+
+def prepare_with_token(installation: Path, home: Path, **more: object) -> Path | None:
+    data = installation / "data/n1"
+    (data / "jobs").mkdir(parents=True, exist_ok=True)
+    return job_storage.prepare(data, "n1", {"HOME": str(home)}, credentials=[data, installation / "config"], **more)
+
+
+def test_jobs_leave_an_installation_that_holds_credentials(home: Path) -> None:
+    (attempt := home / "p2p-fleet/data/n1/jobs/a.1").mkdir(parents=True)
+    storage = prepare_with_token(home / "p2p-fleet", home)
+    assert storage.parent == home / ".local/state" and attempt.resolve() == storage / "jobs/a.1"
+    assert not [path for path in storage.iterdir() if path.is_symlink()]
+
+
+def test_jobs_do_not_leave_their_disk_because_of_credentials(
+    home: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    monkeypatch.setattr(job_storage, "_device", lambda path: "volume" in path.parts)
+    assert prepare_with_token(home / "volume", home) is None
+    assert "beside the node's credentials" in caplog.text
+
+
+def test_link_from_the_storage_of_an_earlier_release_to_the_data_folder_is_replaced(data: Path, home: Path) -> None:
+    owner = prepare(data, home).parent / job_storage.OWNER
+    owner.unlink()
+    owner.symlink_to(data)
+    assert (prepare(data, home) / "a.1/stdout").read_text() == "hello" and not owner.is_symlink()
+
+
+@pytest.mark.parametrize("same_mount", [True, False])
+def test_storage_moves_to_where_the_job_user_can_enter_it(
+    data: Path, home: Path, monkeypatch: pytest.MonkeyPatch, same_mount: bool
+) -> None:
+    monkeypatch.setattr(job_storage, "SYSTEM_STATE", home.parent / "var/lib")
+    before = prepare(data, home)
+    monkeypatch.setattr(job_storage, "_same_mount", lambda *_: same_mount)
+    user = SimpleNamespace(can_reach=lambda path: not path.is_relative_to(home))
+    for _ in range(2):
+        assert prepare_with_token(home / "checkout", home, user=user).parent == job_storage.SYSTEM_STATE
+        assert (data / "jobs").readlink().is_relative_to(job_storage.SYSTEM_STATE)
+        assert (data / "jobs/a.1/stdout").read_text() == (before / "a.1/stdout").read_text() == "hello"

@@ -1,0 +1,80 @@
+"""The credentials that jobs get in ``P2P_TOKEN``, with which they act as their submitters.
+
+A credential names an attempt and its submitter, and is signed (HMAC-SHA256) with a key that only this node has. It is
+valid on this node while the attempt runs here. Nothing but the key is stored, so issuing a credential needs no write,
+and a credential survives a restart of the node and a rotation of the cluster token.
+"""
+
+from __future__ import annotations
+
+import base64
+import hmac
+import json
+import logging
+import secrets
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from config.access import JOB_TOKEN_PREFIX
+from p2p.access.private_file import write_private
+
+log = logging.getLogger(__name__)
+
+KEY_FILE, KEY_BYTES = "job-credentials.key", 32
+
+
+class Claim(NamedTuple):
+    """What a credential states. The fencing token tells apart two jobs that had the same id."""
+
+    job: str
+    attempt: int
+    fence: int
+    user: str | None
+
+    @classmethod
+    def of(cls, description: Mapping[str, Any]) -> Claim:
+        return cls(description["id"], description["attempt"], description.get("token", 0), description.get("user"))
+
+
+class JobCredentials:
+    """`running` returns the description of an attempt that runs on this node, or None. It raises Refused (503) while
+    the node does not know its attempts yet."""
+
+    def __init__(self, key: bytes, running: Callable[[str, int], Mapping[str, Any] | None]) -> None:
+        self._key, self._running = key, running
+
+    def issue(self, description: Mapping[str, Any]) -> str:
+        return self._signed(_encoded(json.dumps(Claim.of(description), separators=(",", ":")).encode()))
+
+    def verify(self, credential: str) -> Claim | None:
+        """The claim of a valid credential, or None."""
+        body = credential.removeprefix(JOB_TOKEN_PREFIX).partition(".")[0]
+        if not credential.isascii() or not hmac.compare_digest(credential, self._signed(body)):
+            return None
+        claim = Claim(*json.loads(base64.urlsafe_b64decode(body + "==")))
+        description = self._running(claim.job, claim.attempt)
+        return claim if description is not None and Claim.of(description) == claim else None
+
+    def _signed(self, body: str) -> str:
+        return f"{JOB_TOKEN_PREFIX}{body}.{_encoded(hmac.digest(self._key, body.encode(), 'sha256'))}"
+
+
+def _encoded(data: bytes) -> str:
+    return base64.urlsafe_b64encode(data).decode().rstrip("=")
+
+
+def load_key(data_dir: Path) -> bytes:
+    """Reads this node's key, or creates it. A node with a full disk must still start. Blocks."""
+    path = data_dir / KEY_FILE
+    with suppress(FileNotFoundError):
+        if len(key := path.read_bytes()) == KEY_BYTES:
+            return key
+        log.warning("%s is corrupt and is replaced; the credentials of running jobs are invalid", path)
+    key = secrets.token_bytes(KEY_BYTES)
+    try:
+        write_private(path, key)
+    except OSError as error:
+        log.warning("cannot write %s (%s); the credentials of jobs will not survive a restart", path, error.strerror)
+    return key

@@ -1,0 +1,72 @@
+"""On a cluster with a token, a job acts as its submitter with a credential of its own, and is given no other."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.support.nodes import NodeProcess, wait_until
+from tests.support.secured import log_of, secured_node
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+    with secured_node(tmp_path_factory.mktemp("installation")) as node:
+        yield node
+
+
+def waiting_job(node: NodeProcess, **fields: object) -> tuple[str, dict[str, str]]:
+    """Starts a job that runs until it is cancelled. Returns its id, and headers with its credential."""
+    job = node.submit(command=["sh", "-c", "echo $P2P_TOKEN; exec sleep 600"], requires={"cpus": 0.1}, **fields)
+    node.wait_for(job, "running")
+    return job, {"Authorization": f"Bearer {wait_until(lambda: log_of(node, job).strip())}"}
+
+
+def role(node: NodeProcess, headers: dict[str, str]) -> str | int:
+    status, caller = node._led("GET", "/whoami", headers=headers)
+    return caller["role"] if status == 200 else status
+
+
+def test_sdk_and_sbatch_submit_as_the_owner_and_each_child_has_its_own_credential(node: NodeProcess) -> None:
+    sdk = "import os; from p2p import Client; print(Client().connection.get('/whoami')['via'], os.environ['P2P_TOKEN'])"
+    script = f"{sys.executable} -c \"$0\" && p2pctl sbatch --job-name child --wrap 'echo $P2P_TOKEN'"
+    parent = node.submit(command=["sh", "-c", script, sdk], user="zoe", max_attempts=1)
+    assert node.wait_for(parent, "completed", "failed")["state"] == "completed", log_of(node, parent, "stderr")
+    via, credential, *_ = log_of(node, parent).split()
+    (listed,) = [job for job in node.request("GET", "/jobs")[1]["jobs"] if job["name"] == "child"]
+    child = node.wait_for(listed["id"], "completed")
+    assert (via, child["user"]) == ("job", "zoe")
+    own = log_of(node, child["id"]).strip()
+    assert own.startswith("p2pjob_") and own != credential
+    assert role(node, {"Authorization": f"Bearer {credential}"}) == 401, "its attempt has finished"
+    databases = [path for path in node.data.rglob("*.db*") if path.is_file()]
+    assert databases and not [path for path in databases if credential.encode() in path.read_bytes()]
+
+
+def test_credential_survives_a_restart_and_follows_the_role_of_its_user(node: NodeProcess) -> None:
+    assert node.request("POST", "/users", {"name": "ann", "role": "admin"})[0] == 201
+    job, headers = waiting_job(node, user="ann")
+    assert role(node, headers) == "member"
+    node.kill()
+    node.start()
+    assert role(node, headers) == "member"
+    node.request("POST", "/users/ann", {"role": "viewer"})
+    assert role(node, headers) == "viewer"
+    node.request("DELETE", "/users/ann")
+    assert role(node, headers) == 401
+    node.request("POST", "/users", {"name": "ann"})
+    assert role(node, headers) == "member"
+    node.request("POST", f"/jobs/{job}/cancel")
+
+
+def test_no_folder_or_variable_of_a_job_leads_to_credentials(node: NodeProcess) -> None:
+    job = node.submit(command=["sh", "-c", "pwd -P; env"])
+    node.wait_for(job, "completed")
+    folder, *variables = log_of(node, job).splitlines()
+    storage = Path(folder).parents[1]
+    assert not storage.is_relative_to(node.folder)
+    assert not [path for path in storage.iterdir() if path.resolve().is_relative_to(node.folder)]
+    assert not [line for line in variables if str(node.folder) in line or str(node.token) in line]

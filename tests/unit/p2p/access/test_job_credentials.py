@@ -1,0 +1,44 @@
+"""A job's credential is valid for exactly one attempt on one node."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from p2p.access.job_credentials import KEY_FILE, JobCredentials, load_key
+
+JOB = {"id": "a.b/ü", "attempt": 2, "token": 71, "user": "ann"}
+KEY = bytes(32)
+
+
+def node_running(description: dict | None, key: bytes = KEY) -> JobCredentials:
+    return JobCredentials(key, lambda job, attempt: description)
+
+
+def test_credential_names_its_attempt_and_submitter() -> None:
+    assert node_running(JOB).verify(node_running(None).issue(JOB)) == ("a.b/ü", 2, 71, "ann")
+
+
+@pytest.mark.parametrize(
+    "node",
+    [node_running(None), node_running(JOB | {"token": 90}), node_running(JOB, b"x" * 32)],
+    ids=["finished", "another job with the same id", "another node"],
+)
+def test_credential_is_invalid_elsewhere(node: JobCredentials) -> None:
+    assert node.verify(node_running(JOB).issue(JOB)) is None
+
+
+def test_altered_credential_is_rejected() -> None:
+    credential = (node := node_running(JOB)).issue(JOB)
+    altered = [
+        credential[:at] + wrong + credential[at + 1 :] for at in range(len(credential)) for wrong in ("", "ü", "!")
+    ]
+    assert not any(map(node.verify, [*altered, credential + "=", ""]))
+
+
+def test_key_is_private_and_is_replaced_only_if_corrupt(tmp_path: Path) -> None:
+    key = load_key(tmp_path)
+    assert load_key(tmp_path) == key and (tmp_path / KEY_FILE).stat().st_mode & 0o077 == 0
+    (tmp_path / KEY_FILE).write_bytes(b"")
+    assert len(load_key(tmp_path)) == len(key)
