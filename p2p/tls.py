@@ -7,9 +7,7 @@ removed node (docs/decisions/0022). Clients check the node's certificate as usua
 
 from __future__ import annotations
 
-import hashlib
 import os
-import re
 import ssl
 from collections.abc import Container, Iterable, Mapping
 from pathlib import Path
@@ -136,12 +134,6 @@ class Tls:
         server.verify_mode = ssl.CERT_OPTIONAL  # clients have no certificate
         _reject_locked_out(client, self)
         return server, client, certificate
-
-
-def fingerprint(ca: Path) -> str:
-    """``sha256:`` and the digest of the first certificate in a PEM file, in its DER form. Blocks."""
-    first = re.findall(f"{ssl.PEM_HEADER}.+?{ssl.PEM_FOOTER}", ca.read_text(errors="replace"), re.DOTALL)[0]
-    return f"sha256:{hashlib.sha256(ssl.PEM_cert_to_DER_cert(first)).hexdigest()}"
 
 
 def describe_error(error: BaseException) -> str:

@@ -60,7 +60,10 @@ class IssuedToken(TypedDict):
     id: Annotated[str, says("public id, with which the token can be revoked")]
     expires_at: Expiry
     urls: Annotated[list[str], says("live nodes that accept connections, voters first")]
-    ca_fingerprint: Annotated[str | None, says("`sha256:` and the digest of the CA's certificate; null without TLS")]
+    ca_fingerprint: Annotated[
+        str | None,
+        says("`sha256:` and the digest of the CA's certificate, with commas if there are several; null without TLS"),
+    ]
 
 
 class RevokedTokens(TypedDict):

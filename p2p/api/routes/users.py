@@ -10,8 +10,8 @@ from pydantic import Field
 
 from coordination.access.callers import CALLER
 from coordination.errors import Refused
+from coordination.http import authority
 from coordination.jobs.job import Number, StrictModel
-from p2p import tls
 from p2p.access import users
 from p2p.api.responses.users import IssuedToken, RemovedUser, RevokedTokens, RoleName, UserList, UserRecord, WhoAmI
 from p2p.api.routes.queue import Nothing
@@ -138,7 +138,8 @@ async def _login(node_context: Context) -> dict[str, Any]:
     settings = node_context.settings
     live = [row for row in node_context.nodes().values() if row.get("address") and row["state"] == "alive"]
     live.sort(key=lambda row: (row["leaving"], row["role"] == "worker", row["spot"]))
+    ca = await asyncio.to_thread(settings.tls_ca.read_bytes) if settings.tls_ca else b""
     return {
         "urls": [f"{settings.scheme}://{row['address']}" for row in live[:MOST_URLS]],
-        "ca_fingerprint": await asyncio.to_thread(tls.fingerprint, settings.tls_ca) if settings.tls_ca else None,
+        "ca_fingerprint": ",".join(authority.certificates(ca)) or None,
     }
