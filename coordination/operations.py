@@ -13,8 +13,6 @@ from collections.abc import AsyncIterable, Awaitable, Callable, Collection, Iter
 from typing import Any, cast
 
 from config.settings import HealthSettings
-from config.urls import without_passwords
-from coordination.access.callers import CALLER, Role
 from coordination.alert_catalogue import FAILURE_RATE
 from coordination.alerts import AlertBook
 from coordination.causes import in_words
@@ -36,6 +34,7 @@ from coordination.reads.ended_jobs import Mark
 from coordination.reads.error_groups import MOST_NAMED, ErrorGroup, error_groups
 from coordination.reads.failed_attempts import FailedAttempt, NodeFailures, by_node
 from coordination.reads.job_list import FIRST, Place
+from coordination.reads.masking import masked
 from coordination.reads.progress import Report, how_far, seconds_left
 from coordination.reads.reader import MAX_PAGE, NodeMark, QueueReader
 from coordination.scheduling.quotas import OVER_QUOTA
@@ -46,8 +45,6 @@ FAILURES_LOOKED_AT, SHAPES_LOOKED_AT, MOST_REASONS = 2_000, 10, 20
 FAILURES_NAMED = 200  # recent failures that are searched for the most common error
 USER_SCANS = 10
 SHARE_SECONDS = 0.5  # how long an alert command waits for the other voters to get the change
-# Environment variables whose values are masked, so that readers of the queue do not see credentials.
-_SECRET = re.compile(r"KEY|TOKEN|SECRET|PASSW|CREDENTIAL|AUTH", re.IGNORECASE)
 
 
 class Depth:
@@ -333,7 +330,7 @@ class Operations:
             member = await self._dispatcher.ask(lambda reader: reader.next_member(id))
             if member is not None and (why := self._dispatcher.why_pending(member)).startswith(OVER_QUOTA):
                 record["why_pending"] = why
-        return _hide_secrets(record)
+        return masked(record)
 
     async def ids(self, prefix: str, limit: int, user: str | None = None) -> dict[str, Any]:
         """``{"ids": [{id, name, kind, state}], "more"}``: the jobs and arrays with this id prefix, newest first."""
@@ -418,7 +415,7 @@ class Operations:
         await self._annotate_all([row for row in found if "counts" not in row] + list(heads.values()))
         for row in found:
             if "counts" in row:
-                _hide_secrets(row)
+                masked(row)
             if row["id"] in heads:
                 row["why_pending"] = heads[row["id"]]["why_pending"]
         return {"jobs": found, "cursor": str(next_) if next_ else None}
@@ -435,7 +432,7 @@ class Operations:
         self, record: dict[str, Any], ahead: int | None = None, known_reasons: dict[str, list[Any]] | None = None
     ) -> dict[str, Any]:
         """Adds the fields that only the leader's memory has: pending reason, progress and last activity."""
-        _hide_secrets(record)
+        masked(record)
         for step in record.get("history", ()):
             step["says"] = in_words(step["reason"]) if step["reason"] else None
         state = record["state"]
@@ -668,29 +665,10 @@ def _how_far(lease: Lease, progress: Any, now: int) -> dict[str, Any] | None:
     return {**far._asdict(), "seconds_left": left}
 
 
-def _hide_secrets(job: dict[str, Any]) -> dict[str, Any]:
-    """Masks the credentials in a job's environment and input URLs, and returns the job. A user sees no values of
-    another user's environment, where any name may hold a credential. Nested values are replaced, not modified, because
-    several records may share them."""
-    if "env" in job:
-        caller = CALLER.get()
-        is_foreign = caller.via in ("token", "job") and caller.role < Role.ADMIN and job.get("user") != caller.name
-        job["env"] = {name: "***" if is_foreign or _SECRET.search(name) else text for name, text in job["env"].items()}
-    if job.get("inputs"):
-        job["inputs"] = _without_passwords(job["inputs"])
-    return job
-
-
-def _without_passwords(value: Any) -> Any:
-    if isinstance(value, dict):
-        return {name: _without_passwords(item) for name, item in value.items()}
-    return without_passwords(value) if isinstance(value, str) else value
-
-
 def _shown_schedule(row: dict[str, Any]) -> dict[str, Any]:
     """The schedule, with the credentials of its job masked."""
     body = row["schedule"]
-    return {**row, "schedule": {**body, "job": _hide_secrets({**body["job"]})}}
+    return {**row, "schedule": {**body, "job": masked({**body["job"]})}}
 
 
 def _nest(totals: dict[tuple[str, str], int]) -> dict[str, dict[str, int]]:

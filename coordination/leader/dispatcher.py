@@ -46,6 +46,7 @@ from coordination.queue.file_table import Outputs, Saved
 from coordination.queue.parts import is_blind
 from coordination.queue.state_machine import ChangedLanes, GivenUp, QueueState
 from coordination.reads.files import Version
+from coordination.reads.masking import masked_text
 from coordination.reads.reader import HeldRow, QueueReader
 from coordination.scheduling.absent_nodes import AbsentNode
 from coordination.scheduling.candidates import Candidates
@@ -60,6 +61,7 @@ T = TypeVar("T")
 LAY_TRIES = 3  # for a large batch whose unique keys keep changing; after that, its entry does all the work
 TOGETHER = 2  # large entries per write; the apply thread does nothing else between them
 FEW = 16  # pending jobs
+HAND_OVER_SECONDS = 0.02  # how long the response to a submission lets the job's start go first
 VALIDATE_SLICE = 100  # jobs validated between two turns of the event loop
 MAX_WORKERS = 10_000
 # A claimed job that its worker does not list counts as lost after this fraction of a lease, up to this limit.
@@ -433,7 +435,7 @@ class Dispatcher:
             raise
         handed_over = placed.settle(self._proposals.answer(claimed))
         result = await self._proposals.answer(submitted)
-        await asyncio.wait([handed_over])  # the worker goes first: a process takes longer to start than a response
+        await asyncio.wait([handed_over], timeout=HAND_OVER_SECONDS)
         return result
 
     async def _submit_large(self, command: c.Submit) -> Any:
@@ -705,7 +707,7 @@ class Dispatcher:
             await self.finish(tuple(item for item in items if not older_voters.has_files(item)))
             self._show_held(held)
             raise OutcomeUnknown("results with files are recorded once every voter is upgraded")
-        items = tuple(map(self._warn_of_no_outputs, items))
+        items = tuple(_without_passwords(self._warn_of_no_outputs(item)) for item in items)
         refusals = await self._record_ends(items)
         if any(refusals) and (late := await self._resume_late(items, refusals)):
             for n, refusal in zip(late, await self._record_ends(tuple(items[n] for n in late)), strict=True):
@@ -993,6 +995,11 @@ class Dispatcher:
 
 async def _raise(error: Exception) -> None:
     raise error
+
+
+def _without_passwords(item: c.AttemptDone) -> c.AttemptDone:
+    """An error ends with the job's output, and is repeated in events and alerts."""
+    return item._replace(error=masked_text(item.error)) if item.error and "@" in item.error else item
 
 
 def _lapse(verdict: Verdict) -> c.Lapse:

@@ -258,3 +258,10 @@ async def test_no_worker_ever_gets_a_job_that_was_meant_for_another(leader: Lead
     for task in workers:
         task.cancel()
     leader.holds = False
+
+
+async def test_the_worker_has_the_job_before_the_submitter_has_the_response(leader: Leader) -> None:
+    claiming = leader.claim("w")
+    await leader.settled(parked=1)
+    await leader.submit({})
+    assert claiming.done()

@@ -1,0 +1,44 @@
+"""Masks the credentials in a job's record before the API returns it. The queue stores them as given."""
+
+from __future__ import annotations
+
+import re
+from typing import Any
+
+from config.urls import without_passwords
+from coordination.access.callers import CALLER, Role
+
+_SECRET = re.compile(r"KEY|TOKEN|SECRET|PASSW|CREDENTIAL|AUTH", re.IGNORECASE)
+_WITH_URLS = ("command", "setup", "params", "env", "error")
+
+
+def masked(job: dict[str, Any]) -> dict[str, Any]:
+    """Masks variables whose name suggests a secret and passwords in URLs, and returns the job. A user sees no values of
+    another user's environment, where any name may hold a credential. Nested values are replaced, not modified, because
+    several records may share them."""
+    for field in _WITH_URLS:
+        if job.get(field):
+            job[field] = _masked_value(job[field], is_url=False)
+    if job.get("inputs"):
+        job["inputs"] = _masked_value(job["inputs"], is_url=True)
+    if job.get("env"):
+        caller = CALLER.get()
+        is_foreign = caller.via in ("token", "job") and caller.role < Role.ADMIN and job.get("user") != caller.name
+        job["env"] = {name: "***" if is_foreign or _SECRET.search(name) else text for name, text in job["env"].items()}
+    return job
+
+
+def _masked_value(value: Any, *, is_url: bool) -> Any:
+    """Unless a text `is_url` as a whole, its URLs end at white space."""
+    if isinstance(value, dict):
+        return {name: _masked_value(item, is_url=is_url) for name, item in value.items()}
+    if isinstance(value, list):
+        return [_masked_value(item, is_url=is_url) for item in value]
+    if not isinstance(value, str) or "@" not in value:
+        return value
+    return without_passwords(value) if is_url else masked_text(value)
+
+
+def masked_text(text: str) -> str:
+    """The text without the passwords of its URLs."""
+    return re.sub(r"\S+", lambda word: without_passwords(word[0]), text)
