@@ -23,6 +23,7 @@ from config.settings import ROOT, Settings, load, log_file
 from coordination.http.endpoint import Endpoint, tls_context
 from p2p.startup.import_path import isolated_command
 from p2p.startup.other_data import new_cluster_warning
+from p2p.startup.unencrypted import unencrypted_warning
 
 START_SECONDS = 60.0
 READY_SECONDS = 5.0  # the longest that a node without peers needs, apart from replaying its journal
@@ -51,7 +52,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print(f"{who} already responds on {host}:{settings.port}; stop it before starting it again")  # noqa: T201
         return 0 if health[0] == 200 else 1
     log = log_file(settings, flags)
-    if warning := new_cluster_warning(settings.data_dir, settings.peers):
+    for warning in filter(
+        None, (new_cluster_warning(settings.data_dir, settings.peers), unencrypted_warning(settings))
+    ):
         print(f"{warning}.", file=sys.stderr)  # noqa: T201
     try:
         node = _start(flags, log)

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from typing import TextIO
 
 from config.access import SettingsError
-from config.settings import Settings, is_loopback, load
+from config.settings import Settings, load
 from coordination.errors import CoordinationError
 from p2p.node import Node, StartError, version
 from p2p.patient_loop import PatientLoop
@@ -22,6 +22,7 @@ from p2p.raft.storage import StorageError
 from p2p.raft.storage.room import is_full
 from p2p.startup import allocator
 from p2p.startup.other_data import new_cluster_warning
+from p2p.startup.unencrypted import unencrypted_warning
 from p2p.worker.resources import ResourcesError
 
 log = logging.getLogger("p2p")
@@ -80,12 +81,8 @@ async def _run(settings: Settings) -> None:
 
     for sentence in settings.without_effect():
         log.warning("%s", sentence)
-    if settings.tls_ca is None and not is_loopback(settings.host):
-        log.warning(
-            "this node listens on %s without TLS, so tokens and the data of jobs cross the network unencrypted; "
-            "see docs/how-to/tls.md",
-            settings.host,
-        )
+    if warning := unencrypted_warning(settings):
+        log.warning("%s", warning)
     if warning := new_cluster_warning(settings.data_dir, settings.peers):
         log.warning("%s", warning)
     reported = False

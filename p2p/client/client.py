@@ -62,11 +62,10 @@ class Client:
     `url` names a node, or several for failover (default: ``P2P_URL``, the current context of ``p2pctl login``, or this
     machine's node). `context` selects another context, with its URLs, token and CA.
 
-    Jobs run in a copy of
-    `working_dir`; with None nothing is uploaded. The copy is made at the first submission and used for all later ones,
-    unless `pin_working_dir` is False. `python` runs functions: a path that is the same on all nodes, or a command such
-    as ``["uv", "run", "python"]``. `progress` shows a bar while waiting for many calls (default: in notebooks).
-    `fields` apply to all jobs of this client."""
+    Jobs run in a copy of `working_dir`; with None nothing is uploaded. The copy is made at the first submission and
+    used for all later ones, unless `pin_working_dir` is False. `python` runs functions: a path that is the same on
+    all nodes, or a command such as ``["uv", "run", "python"]``. `progress` shows a bar while waiting for many calls
+    (default: in notebooks). `fields` apply to all jobs of this client."""
 
     def __init__(
         self,

@@ -15,6 +15,7 @@ from typing import IO
 import psutil
 import pytest
 
+from config import contexts
 from p2p import background
 from tests.support import forked
 from tests.support.cli import environment
@@ -169,3 +170,15 @@ def test_start_of_the_last_node_returns_once_all_three_vote(
         assert inside.status()["voters"] == ["n1", "n2", "n3"]
     printed = capsys.readouterr().out
     assert "node n1 is ready" in printed and "cannot survive" not in printed
+
+
+@pytest.mark.parametrize("host", ["0.0.0.0", "127.0.0.1"])
+def test_start_warns_once_without_tls_and_names_the_current_context(inside: NodeProcess, capsys, host: str) -> None:
+    token = inside.folder / "token"
+    token.write_text("a-token-that-only-tests-have")
+    token.chmod(0o600)
+    contexts.save("lab", ["https://127.0.0.1:1"], None, None)
+    assert background.main([*flags(inside), "--auth-token-file", str(token), "--host", host]) == 0
+    said, log = capsys.readouterr(), "".join(path.read_text() for path in inside.folder.glob("logs/*.log"))
+    assert said.err.count("without TLS") == log.count("without TLS") == (host == "0.0.0.0")
+    assert "p2pctl uses the context 'lab'" in said.out

@@ -183,6 +183,12 @@ def test_new_ca_is_added_without_typing_the_token_again(team, run):
     assert "either the URLs or the CA" in run("login", "127.0.0.1:1", "--keep-token", "--ca", team.next.ca, code=2)
 
 
+def test_context_follows_its_cluster_from_plain_http_to_tls(team, run):
+    contexts.save("lab", [f"http://{team.node.address}"], team.token, None)
+    run("login", "--keep-token", "--ca-fingerprint", team.pin)
+    assert contexts.load("lab") == contexts.Context("lab", (team.node.url,), team.token, team.ours.ca.read_text())
+
+
 def test_rejected_token_is_traced_to_its_context(team, run):
     contexts.save("lab", [team.node.url], "p2p_revoked", team.ours.ca.read_text())
     assert "the token is from the context 'lab'" in run("jobs", code=1)

@@ -31,7 +31,7 @@ class Made:
     def __init__(self, folder: Path) -> None:
         needs("openssl")
         with Page("docs/how-to/tls.md") as page:
-            make, self.use = page.take("bash")
+            make, self.login, self.use = page.take("bash")
             fleet, settings = map(yaml.safe_load, page.take("yaml"))
         assert fleet == {"tls": True}  # tests/cluster/test_fleet.py covers the rest
         self.token_file = folder / "token"
@@ -89,6 +89,12 @@ def test_clients_connect_as_described_in_the_guide(made: Made, theirs: Authority
         text=True,
     )
     assert told.returncode == 0 and told.stdout.strip().isdigit(), told.stderr
+
+
+def test_login_as_described_in_the_guide(made: Made) -> None:
+    script = made.login.replace("127.0.0.1:8770", made.node.address).replace("config/token", str(made.token_file))
+    shown = run(script, made.node.folder)
+    assert "logged in as admin" in shown and "gpu-01" in shown
 
 
 def test_job_gets_the_url_and_ca_of_its_node(made: Made) -> None:

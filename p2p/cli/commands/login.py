@@ -80,13 +80,15 @@ def login(
         pins = [authority.parse_fingerprint(part) for part in _parts(fingerprints or ())]
         old = _context_to_renew(name) if keep_token else None
         ca = _read_ca(ca_file, pins) if ca_file else old.ca if old and not pins else None
-        addresses = [*(addresses or ()), *filter(None, [call.url])] or list(old.urls if old else ())
+        addresses = [*(addresses or ()), *filter(None, [call.url])]
+        if old and not addresses:  # with a CA, the cluster may have switched to TLS since the last login
+            addresses = _addresses(old.urls) if pins or ca else list(old.urls)
         urls = _urls(addresses, tls=bool(pins or ca))
         name = old.name if old else name or _default_name(urls)
         replaces = contexts.path_of(name).exists()
         token = old.token if old else read_token({}, token_file) or _token(token)
         ca = ca or (verify_login.fetch_ca(call, urls, pins) if pins else None)
-        if old and not (set(urls) <= set(old.urls) or (ca and ca == old.ca)):
+        if old and not (set(_addresses(urls)) <= set(_addresses(old.urls)) or (ca and ca == old.ca)):
             raise Usage(f"--keep-token: change either the URLs or the CA of the context {name!r}, or give the token")
         identity = verify_login.identity(call, urls, token, ca)
         contexts.save(name, urls, token, ca)
@@ -144,6 +146,10 @@ def _urls(addresses: Sequence[str], *, tls: bool) -> list[str]:
     return list(dict.fromkeys(urls))
 
 
+def _addresses(urls: Sequence[str]) -> list[str]:
+    return [url.rpartition("//")[2] for url in urls]
+
+
 def _read_ca(path: Path, pins: Sequence[str]) -> str:
     """The certificates in the file, or only those with the given fingerprints."""
     try:
@@ -180,6 +186,6 @@ def _default_name(urls: Sequence[str]) -> str:
     first = Endpoint.parse(urls[0])
     name = contexts.name_from(first.host)
     with suppress(SettingsError):
-        if not {url.partition("//")[2] for url in urls} & {url.partition("//")[2] for url in contexts.load(name).urls}:
+        if not set(_addresses(urls)) & set(_addresses(contexts.load(name).urls)):
             return contexts.name_from(first.address)
     return name

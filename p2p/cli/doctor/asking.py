@@ -117,6 +117,10 @@ def ask_cluster(
     asker = Asker(target, begun + WHOLE_SECONDS, scheme)
     say(f"querying {address}")
     visit, first = visit_node(asker, address)
+    if visit.token is False and visit.report is None and target.token:  # reads from its machine may need no token
+        asker = replace(asker, target=replace(target, token=None))
+        visit, first = visit_node(asker, address)
+        visit = replace(visit, token=False)
     if visit.report is None:
         return visit
     pages = (
