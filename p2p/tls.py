@@ -7,6 +7,7 @@ removed node (docs/decisions/0022). Clients check the node's certificate as usua
 
 from __future__ import annotations
 
+import hashlib
 import os
 import ssl
 from collections.abc import Container, Iterable, Mapping
