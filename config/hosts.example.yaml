@@ -3,13 +3,13 @@
 # A test checks this file against the code.
 
 token_file: token                 # relative to this file; `up` creates it with mode 0600. Do not commit it
-tls: false                        # true: nodes use TLS with a private CA; for machines on the internet
+# tls: true                       # TLS with a private CA; default: true for a new cluster, unchanged for an existing one
 tls_dir: tls                      # that CA, relative to this file; `up` creates it. Do not commit it; ca.key stays here
 known_hosts: ~/.ssh/known_hosts   # this value includes ssh's other default files. Unknown hosts are rejected
 # ssh_config: ~/.ssh/config       # your HostName, Port, User, IdentityFile, ProxyJump and so on apply too
 
 # The config/cluster.yaml of every host (see config/cluster.example.yaml). Fleet sets these itself: node_id, port,
-# advertise, peers, the directories, the token and, with `tls: true`, the TLS files.
+# advertise, peers, the directories, the token and, unless you name your own, the TLS files.
 settings:
   cluster:
     voter_target: 3               # five survive the loss of two

@@ -2,14 +2,16 @@
 
     orders.py ── inventory.py     the hosts in config/hosts.yaml
        │    ├─── package.py       this project as a wheel
+       │    ├─── credentials.py   chooses the token, the CA and whether to use TLS
        │    └─── certificates.py  the cluster's CA and certificate renewal
+       ├── login.py               the user's context ── addresses.py (where this machine reaches the nodes)
        ├── rolling.py             which node restarts next; a pure function
        ├── tunnel.py              a local port that leads to a live node
        ├── host_pool.py           runs an action on all hosts, with limited concurrency
     host.py ── remote.py ══ SSH ══> onhost/ ── respawn.py (restarts the node without systemd)
 
 - A host needs only sshd and Python 3.11. `onhost` is sent with each command and exchanges JSON on stdin and stdout.
-- Secrets are sent only on stdin, into private files. They never appear in arguments, variables, logs or responses.
+- Secrets are sent only on stdin and stdout, into private files. They never appear in arguments, variables or logs.
 - The connection may break at any time. A sequence that stops a node is therefore one request, which the host completes
   on its own. The lock against concurrent commands is released with the connection.
 - `up` compares hashes and changes only what differs, so it is idempotent and can be repeated after an interruption.

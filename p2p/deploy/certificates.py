@@ -66,7 +66,7 @@ class Authority:
         if self.key is None:
             raise Usage(
                 f"{self.folder}/ca.key is missing, and is needed to issue certificates",
-                "put the key of the first CA in ca.pem there for this command",
+                "copy it from the machine that created the cluster; it is the key of the first CA in ca.pem",
             )
         if self.certificate.not_valid_after_utc <= _now():
             raise Usage(f"{self.folder}/ca.pem: this CA has expired", "rotate the CA: docs/how-to/tls.md")
@@ -110,8 +110,8 @@ def names_of(plan: HostPlan) -> frozenset[str]:
 
 
 def authority_of(inventory: Inventory) -> Authority | None:
-    """Loads or creates the CA of an inventory with ``tls: true``. Blocks. Raises Usage."""
-    if not inventory.tls:
+    """Loads or creates the CA of an inventory, unless it has ``tls: false``. Blocks. Raises Usage."""
+    if inventory.tls is False:
         return None
     folder = inventory.tls_dir
     key_file, ca_file = folder / "ca.key", folder / "ca.pem"

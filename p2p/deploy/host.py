@@ -29,7 +29,7 @@ SLACK_SECONDS = 20.0
 _PROGRAM = onhost_archive.pack()
 _KEEPER = Path(__file__).with_name("respawn.py").read_bytes()
 # A rolling restart polls these read-only operations, so one long-lived process per host serves them all.
-READ_ONLY = frozenset({"look", "pulse", "wait_ready", "log"})
+READ_ONLY = frozenset({"credentials", "look", "pulse", "wait_ready", "log"})
 
 Say = Callable[[str, str], None]  # (host, progress message)
 
@@ -146,9 +146,11 @@ class Host:
                     return self._conversation.ended()
             return Done(0, "", "")
 
-    async def ask(self, method: str, path: str, body: Any = None, *, seconds: float = 30.0) -> JsonObject:
+    async def ask(
+        self, method: str, path: str, body: Any = None, *, seconds: float = 30.0, token: str | None = None
+    ) -> JsonObject:
         """Sends an HTTP request to the host's node. Raises Failed with the node's message unless the status is 2xx."""
-        response = await self.order("ask", method=method, path=path, body=body, within=seconds)
+        response = await self.order("ask", method=method, path=path, body=body, within=seconds, token=token)
         if not 200 <= response["status"] < 300:
             detail = response["body"].get("detail") if isinstance(response["body"], dict) else None
             raise Failed(f"{self.name}: {detail or response['status']}", status=response["status"])

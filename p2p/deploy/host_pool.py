@@ -21,6 +21,7 @@ T = TypeVar("T")
 K = TypeVar("K")
 DEFAULT_PARALLEL = 16
 FIRST_HOST_SECONDS = 5.0
+OTHER_HOST_SECONDS = 15.0
 THESE = "\0"  # placeholder for host names in a hint
 
 
@@ -101,6 +102,20 @@ class HostPool:
             except (CliError, TimeoutError):
                 continue
         raise AssertionError("at least one host was chosen")
+
+    async def others(self, act: Callable[[Host], Awaitable[T]]) -> tuple[dict[str, T], list[str]]:
+        """The results of a read-only `act` on the hosts that were not chosen, and the names of those that failed."""
+
+        async def one(plan: HostPlan) -> T:
+            try:
+                async with asyncio.timeout(OTHER_HOST_SECONDS):
+                    return await act(await self._connect(plan))
+            except TimeoutError:
+                raise Failed(f"{plan.name}: no response") from None
+
+        plans = {plan.name: plan for plan in self.inventory.hosts if plan not in self._plans}
+        results, errors = await spread(plans, one, self._parallel)
+        return results, sorted(errors)
 
     async def each(
         self, act: Callable[[Host], Awaitable[T]], names: Iterable[str] | None = None

@@ -131,7 +131,7 @@ class _File(BaseModel):
     model_config = ConfigDict(extra="forbid", strict=True)
 
     token_file: str = Field("token", description="Token file, relative to the inventory; `up` creates it")
-    tls: bool = Field(False, description="Create a cluster CA and a certificate for each node")
+    tls: bool | None = Field(None, description="Use a cluster CA (default: true, or as in an existing cluster)")
     tls_dir: str = Field("tls", description="CA directory, relative to the inventory; `up` creates it")
     known_hosts: str = Field("~/.ssh/known_hosts", validate_default=True)
     ssh_config: str | None = Field(None, description="default: ~/.ssh/config if there is one")
@@ -165,7 +165,7 @@ class Inventory(BaseModel):
 
     path: Path
     token_file: Path
-    tls: bool
+    tls: bool | None = Field(description="Whether fleet manages certificates; with None, `credentials` decides")
     tls_dir: Path
     known_hosts: Path
     ssh_config: Path | None
@@ -248,10 +248,12 @@ def load(path: Path) -> Inventory:
 def _inventory(path: Path, file: _File, document: Document) -> Inventory:
     folder = path.resolve().parent
     hosts = tuple(_host(name, own, file.defaults) for name, own in file.hosts.items())
+    every_settings = (file.settings, *(host.settings for host in hosts))
+    has_own_certificates = any(settings.get(key) for settings in every_settings for key in DECIDED_BY_TLS)
     inventory = Inventory(
         path=path,
         token_file=folder / file.token_file,
-        tls=file.tls,
+        tls=False if file.tls is None and has_own_certificates else file.tls,
         tls_dir=folder / file.tls_dir,
         known_hosts=folder / file.known_hosts,
         ssh_config=folder / file.ssh_config if file.ssh_config else _users_ssh_config(),
@@ -305,7 +307,7 @@ def _host(name: str, own: _Fields, defaults: _Fields) -> HostPlan:
         hint = "; set the user with `user`" if "@" in fields["address"] else ""
         raise InvalidField(("hosts", name, "address"), f"{fields['address']!r} is not a host name or address{hint}")
     fields["advertise"] = (
-        fields.get("advertise") or f"{_bracketed(fields['address'])}:{fields.get('p2p_port', DEFAULT_PORT)}"
+        fields.get("advertise") or f"{bracketed(fields['address'])}:{fields.get('p2p_port', DEFAULT_PORT)}"
     )
     try:
         return typed.fit(HostPlan, {"name": name, **fields})
@@ -329,7 +331,7 @@ def _is_host(address: str) -> bool:
     return False
 
 
-def _bracketed(address: str) -> str:
+def bracketed(address: str) -> str:
     return f"[{address}]" if ":" in address else address
 
 

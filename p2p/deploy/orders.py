@@ -16,12 +16,12 @@ from pathlib import Path
 
 from coordination import removal
 from coordination.leader.departures import FOR_REMOVAL
-from p2p.deploy import hand_over
+from p2p.deploy import hand_over, login
 from p2p.deploy import package as packages
-from p2p.deploy.certificates import authority_of
+from p2p.deploy.credentials import secrets_of
 from p2p.deploy.host import Host, Say, Secrets
 from p2p.deploy.host_pool import HostPool, raise_all, spread
-from p2p.deploy.inventory import HostPlan, Inventory, token_of
+from p2p.deploy.inventory import HostPlan, Inventory
 from p2p.deploy.onhost.installation import disk_full_error
 from p2p.deploy.onhost.node_client import ALL_AT_ONCE
 from p2p.deploy.onhost.protocol import JsonObject
@@ -65,25 +65,26 @@ class Fleet:
 
 
 async def up(fleet: Fleet, package: Package, wheelhouse: Path | None) -> JsonObject:
-    """``{"hosts": {name: [what was changed]}, "changed", "notes"}`` and the keys of `status`."""
-    secrets = await asyncio.to_thread(_secrets_of, fleet.inventory)
+    """``{"hosts": {name: [what was changed]}, "changed", "notes", "login"}`` and the keys of `status`."""
     async with fleet.pool(changing="up") as pool:
+        secrets, notes = await secrets_of(pool)
         looks = await pool.all(lambda host: host.look(secrets))
         _check_same_cluster(fleet, pool, looks, secrets)
         _check_ports(pool, looks)
         changes: dict[str, list[str]] = {name: [] for name in pool.hosts}
-        notes: list[str] = []
         await _install_where_missing(pool, looks, package, wheelhouse, changes, notes)
         await pool.all(lambda host: _write_files(host, looks[host.name], secrets, changes[host.name], notes))
         await pool.all(lambda host: _start(host, looks[host.name], changes[host.name], notes))
         await pool.all(lambda host: host.order("wait_ready", not_pid=None, within=fleet.wait_seconds))
-        nodes = (await next(iter(pool.hosts.values())).ask("GET", "/nodes"))["nodes"]
+        via = next(iter(pool.hosts.values()))
+        nodes = (await via.ask("GET", "/nodes"))["nodes"]
         await _cancel_drains(pool, nodes, changes)
         notes += _version_notes({host.plan.node_id for host in pool.hosts.values()}, nodes)
         await _wait_for_voters(fleet, pool)
+        logged_in = await login.log_in(via, fleet.inventory, nodes)
         table = await _status_table(pool)
     changed = {name: what for name, what in changes.items() if what}
-    return {"hosts": changes, "changed": bool(changed), "notes": notes, **table}
+    return {"hosts": changes, "changed": bool(changed), "notes": notes, "login": logged_in, **table}
 
 
 async def _install_where_missing(
@@ -154,11 +155,6 @@ def _cannot_install(host: Host, look: JsonObject) -> Failed | None:
         return Failed(sentence, host.machine.lacks_venv)
     error = disk_full_error(Path(host.dir), look["free_mb"], reuse=reuses)
     return Failed(f"{host.name}: {error.sentence}", error.hint) if error else None
-
-
-def _secrets_of(inventory: Inventory) -> Secrets:
-    """Loads or creates the token and the CA. Blocks. Raises Usage."""
-    return Secrets(token=token_of(inventory), authority=authority_of(inventory))
 
 
 async def _write_files(host: Host, look: JsonObject, secrets: Secrets, changes: list[str], notes: list[str]) -> None:
@@ -279,7 +275,7 @@ async def _status_table(pool: HostPool) -> JsonObject:
     rows = []
     for name in sorted({*looks, *errors}):
         if name in looks:
-            rows.append(_row(pool.hosts[name], looks[name]))
+            rows.append(_row(pool, pool.hosts[name], looks[name]))
         else:
             rows.append({"host": name, "ssh": str(errors[name]), "hint": errors[name].hint})
     leaders = {row["leader"] for row in rows if row.get("leader")}
@@ -300,7 +296,7 @@ async def _fault_tolerance(hosts: Iterable[Host]) -> JsonObject | None:
         return None
 
 
-def _row(host: Host, look: JsonObject) -> JsonObject:
+def _row(pool: HostPool, host: Host, look: JsonObject) -> JsonObject:
     node, ready = look["node"] or {}, look["ready"] or {}
     running = [job for job in look["jobs"] if job["state"] != "exited"]
     member = _member(host, look)
@@ -323,7 +319,7 @@ def _row(host: Host, look: JsonObject) -> JsonObject:
         "free_mb": look["free_mb"],
         "restart_needed": bool(look["settings_newer"] or look["runs"] not in (None, look["release"])),
         "speaks": look["speaks"],
-        "other_scheme": _other_scheme(host, look),
+        "other_scheme": _other_scheme(pool.inventory, host, look),
         "leader": node.get("leader_id"),
     }
 
@@ -343,15 +339,15 @@ async def log(fleet: Fleet, lines: int) -> JsonObject:
 
 async def restart(fleet: Fleet, *, accept_pause: bool) -> JsonObject:
     """Writes outdated files, then restarts one node at a time."""
-    secrets = await asyncio.to_thread(_secrets_of, fleet.inventory)
     async with fleet.pool(changing="restart") as pool:
+        secrets, notes = await secrets_of(pool)
         looks = await pool.all(lambda host: host.look(secrets))
         _check_installed(looks)
         _check_same_cluster(fleet, pool, looks, secrets)
         await pool.all(lambda host: _prepare_restart(host, looks[host.name], secrets))
         roll = Roll(pool=pool, todo=frozenset(pool.hosts), wait_seconds=fleet.wait_seconds, accept_pause=accept_pause)
         await roll.run()
-        return {"done": roll.done, **await _status_table(pool)}
+        return {"done": roll.done, "notes": notes, **await _status_table(pool)}
 
 
 async def upgrade(fleet: Fleet, package: Package, wheelhouse: Path | None, *, accept_pause: bool) -> JsonObject:
@@ -359,15 +355,15 @@ async def upgrade(fleet: Fleet, package: Package, wheelhouse: Path | None, *, ac
 
     If a node does not come back, its old release is restored and the upgrade stops.
     """
-    secrets = await asyncio.to_thread(_secrets_of, fleet.inventory)
     async with fleet.pool(changing="upgrade") as pool:
+        secrets, notes = await secrets_of(pool)
         looks = await pool.all(lambda host: host.look(secrets))
         _check_installed(looks)
         _check_same_cluster(fleet, pool, looks, secrets)
         await pool.all(lambda host: _write_live_files(host, looks[host.name], secrets))
         todo = sorted(name for name, look in looks.items() if _differs(look, package))
         if not todo:
-            return {"done": [], "release": package.release, **await _status_table(pool)}
+            return {"done": [], "release": package.release, "notes": notes, **await _status_table(pool)}
         lacking = [name for name in todo if package.release not in looks[name]["releases"]]
         await _install(pool, looks, lacking, package, wheelhouse)
         await pool.all(lambda host: _prepare_restart(host, looks[host.name], secrets), todo)
@@ -384,7 +380,7 @@ async def upgrade(fleet: Fleet, package: Package, wheelhouse: Path | None, *, ac
         )
         await roll.run()
         await pool.all(lambda host: host.order("prune", keep=KEPT_RELEASES), todo)
-        return {"done": roll.done, "release": package.release, **await _status_table(pool)}
+        return {"done": roll.done, "release": package.release, "notes": notes, **await _status_table(pool)}
 
 
 def _differs(look: JsonObject, package: Package) -> bool:
@@ -404,7 +400,7 @@ def _check_same_cluster(fleet: Fleet, pool: HostPool, looks: dict[str, JsonObjec
     The nodes may belong to another cluster, or this machine may have generated its own secrets. These settings cannot
     change one node at a time, because the first changed node could not reach the others, so no file is written.
     """
-    other = sorted(name for name, look in looks.items() if _other_scheme(pool.hosts[name], look))
+    other = sorted(name for name, look in looks.items() if _other_scheme(pool.inventory, pool.hosts[name], look))
     if other:
         scheme = looks[other[0]]["speaks"]
         raise Failed(
@@ -443,8 +439,8 @@ def _check_ports(pool: HostPool, looks: dict[str, JsonObject]) -> None:
     )
 
 
-def _other_scheme(host: Host, look: JsonObject) -> bool:
-    return look["speaks"] not in (None, host.settings.scheme)
+def _other_scheme(inventory: Inventory, host: Host, look: JsonObject) -> bool:
+    return inventory.tls is not None and look["speaks"] not in (None, host.settings.scheme)
 
 
 async def _prepare_restart(host: Host, look: JsonObject, secrets: Secrets) -> None:
@@ -550,6 +546,7 @@ async def remove(
         await pool.all(lambda host: host.order("forget_vote"), reached)
         await hand_over.mark_removed(via, nodes.values())
         voters = await _wait_for_new_voters(via, wanted_voters(fleet.inventory, leaving), fleet.say)
+        await login.forget_hosts(via, fleet.inventory, leaving)
     return {"removed": sorted(leaving), "gone": gone, "voters": voters, "unsafe": unsafe, "lost": lost}
 
 

@@ -9,13 +9,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import shlex
 from collections.abc import Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from typing import Any
 
+from p2p.deploy.credentials import copy_missing
 from p2p.deploy.host import LOOPBACK, Host
 from p2p.deploy.inventory import HostPlan
+from p2p.deploy.login import is_in_current_context
 from p2p.deploy.onhost.node_client import NO_RESPONSE
 from p2p.deploy.openssh import asyncssh
 from p2p.deploy.orders import Fleet
@@ -100,18 +103,27 @@ class Tunnel:
         with contextlib.closing(server):
             route = await self._first_route(self._fleet.chosen)
             address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
-            self._announce(route, f"{route.scheme}://{address}")
+            await self._announce(route, f"{route.scheme}://{address}")
             while True:
                 await self._use(route)
                 route = await self._next_route(route.host.plan)
                 self._fleet.say(route.host.name, f"now serves {route.scheme}://{address}")
 
-    def _announce(self, route: Route, url: str) -> None:
-        fleet = self._fleet
-        fleet.say(route.host.name, f"is at {url}/dashboard; press Ctrl-C to stop")
+    async def _announce(self, route: Route, url: str) -> None:
+        """Names the variables for p2pctl unless the current context has this URL."""
+        inventory, say = self._fleet.inventory, self._fleet.say
+        lines, variables = [], {"P2P_URL": url, "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE": inventory.token_file}
+        with contextlib.suppress(CliError):  # the tunnel works without the files
+            lines += await copy_missing(route.host, inventory)
         if route.scheme == "https":
-            ca = fleet.inventory.tls_dir / "ca.pem" if fleet.inventory.tls else "the file of your CA"
-            fleet.say("", f"for p2pctl: P2P_URL={url} P2P_TLS_CA={ca}; for a browser, import that file as a CA")
+            variables["P2P_TLS_CA"] = ca = "YOUR_CA.pem" if inventory.tls is False else inventory.tls_dir / "ca.pem"
+            lines.append(f"for the dashboard, import {ca} into your browser as a certificate authority")
+        if not await asyncio.to_thread(is_in_current_context, url):
+            words = (f"{name}={shlex.quote(str(value))}" for name, value in variables.items())
+            lines.append(f"for p2pctl: export {' '.join(words)}")
+        say(route.host.name, f"is at {url}/dashboard; press Ctrl-C to stop")
+        for line in lines:
+            say("", line)
 
     async def _use(self, route: Route) -> None:
         self._route = route

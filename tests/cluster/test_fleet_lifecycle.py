@@ -30,8 +30,9 @@ NODE = "scripts.p2p_orchestrator"
 
 @pytest.fixture(scope="module")
 def fleet(tmp_path_factory: pytest.TempPathFactory) -> Iterator[FleetOfHosts]:
-    """A running cluster of three hosts."""
+    """A running cluster of three hosts, without TLS until `turned`."""
     with FleetOfHosts(tmp_path_factory.mktemp("fleet")) as made:
+        made.body["tls"] = False
         made("up")
         yield made
 

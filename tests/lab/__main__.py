@@ -45,7 +45,6 @@ def main() -> int:
         if not options.no_up:
             print("Running `p2pctl fleet up`.", file=sys.stderr)
             lab.up()
-        lab.use(lab["box-1"])
         print(
             f"Ready after {time.monotonic() - started:.0f} s. Try `p2pctl status`, `ssh box-2` and `lab --help`.\n"
             f"For a second terminal on the laptop: {lab.write_login_script()}",

@@ -131,7 +131,7 @@ class Lab:
         wheel = packages.build_wheel(self._folder / "dist")
         self.laptop.write({f"dist/{wheel.name}": wheel.read_bytes()})
         self.laptop.run(f"uv venv --seed venv && uv pip install --python venv dist/{wheel.name}")
-        self.laptop.write({".profile": ". ~/venv/bin/activate\n[ ! -e ~/.cluster ] || . ~/.cluster\n"})
+        self.laptop.write({".profile": ". ~/venv/bin/activate\n"})
 
     def write_inventory(self) -> None:
         self.laptop.write({INVENTORY: yaml.safe_dump(self.inventory, sort_keys=False)})
@@ -148,16 +148,17 @@ class Lab:
         return script
 
     def up(self, options: str = "") -> str:
-        """Run ``p2pctl fleet up`` on the laptop, point its shells at the first host, and return the output."""
+        """Run ``p2pctl fleet up`` on the laptop, which also logs in, and return the output."""
         self.write_inventory()
-        output = self.laptop.run(f"p2pctl fleet up {options} 2>&1")
-        self.use(next(host for host in self.hosts.values() if host.is_on))
-        return output
+        return self.laptop.run(f"p2pctl fleet up {options} 2>&1")
 
     def use(self, host: Machine) -> None:
-        """Send the laptop's commands to this host's node."""
-        variables = f"P2P_URL={host.address}:8770 RINGRIFT_CLUSTER_AUTH_TOKEN_FILE=~/config/token"
-        self.laptop.write({".cluster": f"export {variables}\n"})
+        """Make the laptop try this host's node first, which saves the timeout of a host that will lose power."""
+        name = self.laptop.path(".config/p2p/current-context").read_text().strip()
+        file = self.laptop.path(f".config/p2p/context-{name}.json")
+        context = json.loads(file.read_text())
+        context["urls"].sort(key=lambda url: f"//{host.address}:" not in url)
+        file.write_text(json.dumps(context))
 
     def json(self, arguments: str) -> Any:
         """Return the output of ``p2pctl ARGUMENTS --json``."""

@@ -51,7 +51,9 @@ def download_dependencies() -> None:
 
 def build_wheel(folder: Path, source: Path = ROOT) -> Path:
     """Build a wheel of a checkout into `folder`."""
-    _run(sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", str(folder), cwd=source)
+    backend = tomllib.loads((source / "pyproject.toml").read_text())["build-system"]["build-backend"]
+    folder.mkdir(parents=True, exist_ok=True)
+    _run(sys.executable, "-c", f"import sys, {backend}; {backend}.build_wheel(sys.argv[1])", str(folder), cwd=source)
     return next(folder.glob("*.whl"))
 
 

@@ -5,6 +5,7 @@ that was acknowledged, and prints a JSON report. It imports nothing from this pr
 """
 
 import json
+import ssl
 import subprocess
 import threading
 import time
@@ -14,6 +15,7 @@ from itertools import chain, count, pairwise
 from pathlib import Path
 
 TOKEN = Path("~/config/token").expanduser().read_text().strip()
+TLS = ssl.create_default_context(cafile=Path("~/config/tls/ca.pem").expanduser())
 JOB = 'echo "log of $1"; sleep "$2"; if [ "$3" ]; then echo "output of $1" > "$P2P_OUTPUT_DIR/result"; fi'
 REQUEST_SECONDS, PATIENCE_SECONDS = 2, 120
 jobs, names, acknowledged_at = {}, [], []
@@ -31,9 +33,9 @@ def request(path, body=None, key="", seconds=REQUEST_SECONDS, patience=PATIENCE_
     deadline, failure = time.monotonic() + patience, None
     while time.monotonic() < deadline:
         for address in addresses():
-            call = urllib.request.Request(f"http://{address}{path}", body and json.dumps(body).encode(), headers)
+            call = urllib.request.Request(f"https://{address}{path}", body and json.dumps(body).encode(), headers)
             try:
-                with urllib.request.urlopen(call, timeout=seconds) as response:
+                with urllib.request.urlopen(call, timeout=seconds, context=TLS) as response:
                     preferred[0] = address
                     return response.read().decode()
             except OSError as error:

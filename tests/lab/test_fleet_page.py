@@ -1,4 +1,4 @@
-"""The pages that need a checkout on the laptop, on five new hosts: fleet.md, then training.md, then tls.md."""
+"""The pages that need a checkout on the laptop, on five new hosts: fleet.md, then training.md."""
 
 from __future__ import annotations
 
@@ -22,7 +22,6 @@ RENTED = (
     Spec(name="gpu-2", number=15, ssh_port=40022, mapped_ports={40770: 8770}),
 )
 SHELL = "cd checkout; . .venv/bin/activate"
-TOKEN = "export RINGRIFT_CLUSTER_AUTH_TOKEN_FILE=config/token"
 
 
 @pytest.fixture(scope="module")
@@ -36,7 +35,7 @@ def rented() -> Iterator[Lab]:
         yield lab
 
 
-def test_fleet_page_then_training_page_then_tls(rented):
+def test_fleet_page_then_training_page(rented):
     def run(script):
         return rented.laptop.run(f"{SHELL}\n{script}")
 
@@ -52,19 +51,10 @@ def test_fleet_page_then_training_page_then_tls(rented):
     pid = run(f"{tunnel.partition('#')[0]} > ~/tunnel.log 2>&1 & echo $!").strip()
     eventually(lambda: "/dashboard" in rented.laptop.path("tunnel.log").read_text())
     assert "GPU 0: NVIDIA H100" in run(use)
-    assert run(f"{TOKEN}; p2pctl submit --wait --no-cwd --node gpu-2 -- hostname") == "gpu-2\n"
+    assert run("p2pctl --url 127.0.0.1:8770 submit --wait --no-cwd --node gpu-2 -- hostname") == "gpu-2\n"
 
     training, option = Page("docs/how-to/training.md"), "--token-file '~/p2p-fleet/config/token'"
     assert f"`{option}`" in training.text
-    trained = run("\n".join([TOKEN, *training.take("bash")]).replace("learner plan", f"learner plan {option}"))
+    trained = run("\n".join(training.take("bash")).replace("learner plan", f"learner plan {option}"))
     assert "network.npz" in trained and "newest_against_first" in trained
-
-    rented["gpu-1"].run("mkfifo gate")
-    job = run(f"{TOKEN}; p2pctl submit --no-cwd --max-attempts 1 --node gpu-1 -- sh -c 'cat ~/gate'").strip()
-    eventually(lambda: rented["gpu-1"].attempt("pgrep -x cat").returncode == 0)
     run(f"kill {pid}")
-    rented.laptop.write({"checkout/config/hosts.yaml": Page("docs/how-to/tls.md").take("yaml")[0] + hosts})
-    run("p2pctl fleet down --keep-jobs; p2pctl fleet up")
-    rented["gpu-1"].run("echo survived > gate")
-    secure = f"{TOKEN} P2P_URL=https://203.0.113.12:8770 P2P_TLS_CA=config/tls/ca.pem"
-    assert run(f"{secure}; p2pctl wait {job} >&2; p2pctl logs {job}") == "survived\n"

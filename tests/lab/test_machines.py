@@ -24,7 +24,8 @@ def test_machines_share_no_namespace_user_or_disk(lab):
 
 
 def test_the_cluster_requires_its_token(lab):
-    status = f"curl -s -o /dev/null -w '%{{http_code}}' -X POST -d '{{}}' http://{lab['box-2'].address}:8770/jobs"
+    curl = "curl -s --cacert config/tls/ca.pem"
+    status = f"{curl} -o /dev/null -w '%{{http_code}}' -X POST -d '{{}}' https://{lab['box-2'].address}:8770/jobs"
     assert lab.laptop.run(f"{status} -H 'Content-Type: application/json'") == "401"
 
 

@@ -1,27 +1,62 @@
-"""``p2pctl fleet upgrade`` from the first release that has it, while a job runs."""
+"""A cluster that each release has created with its own ``p2pctl`` is upgraded in place, and then switched to TLS."""
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
+
 from tests.lab import packages
 from tests.lab.lab import Lab
+from tests.lab.machine import Folder
 from tests.lab.spec import HOSTS
-from tests.support.builds import unpack
+from tests.support.builds import FIRST_RELEASE, SECOND_RELEASE, unpack
+from tests.support.documents import Page
+
+PROGRAM = (
+    "from coordination.work_queue import get_work_queue; print(get_work_queue().get_queue_status()['total_items'])"
+)
 
 
-def test_jobs_survive_and_new_jobs_beside_them_keep_their_outputs(tmp_path):
-    old = packages.build_wheel(tmp_path / "dist", source=unpack("cbc1c88c", tmp_path / "source"))
-    with Lab(HOSTS[:1]) as lab:
-        host, laptop = lab["box-1"], lab.laptop
+def test_each_release_upgrades_in_place_and_keeps_its_jobs_token_and_programs(tmp_path):
+    """Each release has one host, and both are upgraded concurrently to save time."""
+    sources = [unpack(commit, tmp_path / commit) for commit in (FIRST_RELEASE, SECOND_RELEASE)]
+    with Lab(HOSTS[:2]) as lab, ThreadPoolExecutor() as pool:
+        wheels = pool.map(lambda source: packages.build_wheel(source / "dist", source), sources)
         lab.install()
-        laptop.write({f"old/{old.name}": old.read_bytes(), "work/leave.sh": "hostname > $P2P_OUTPUT_DIR/host"})
-        lab.up(f"--package old/{old.name}")
-        host.run("mkfifo gate")
-        running = laptop.run("p2pctl submit --no-cwd --max-attempts 1 -- sh -c 'cat ~/gate'").strip()
-        lab.wait_for(running, "running")
+        list(pool.map(lambda host, wheel: upgrade(lab.laptop, host, wheel), lab.hosts.values(), wheels))
 
-        laptop.run("p2pctl fleet upgrade --accept-pause")
-        new = laptop.run("p2pctl submit --working-dir work -- sh leave.sh").strip()
-        assert laptop.run(f"p2pctl wait {new} >&2; p2pctl fetch {new} out >&2; cat out/host") == "box-1\n"
-        host.run("echo survived > gate")
-        assert lab.wait_for(running, "completed")["attempt"] == 1
-        assert laptop.run(f"p2pctl logs {running}") == "survived\n"
+
+def upgrade(laptop, host, wheel):
+    folder = Folder(laptop, host.name)
+    inventory = f"hosts:\n  {host.name}: {{address: {host.address}, user: {host.spec.user}}}\n"
+    leave = "hostname > $P2P_OUTPUT_DIR/host"
+    folder.write({wheel.name: wheel.read_bytes(), "config/hosts.yaml": inventory, "work/leave.sh": leave})
+
+    def new(script):
+        return folder.run(f"export XDG_CONFIG_HOME=$PWD/.config\n{script}")
+
+    def old(script):
+        variables = f"P2P_URL=http://{host.address}:8770 RINGRIFT_CLUSTER_AUTH_TOKEN_FILE=config/token"
+        return folder.run(f". old/bin/activate; export {variables}\n{script}")
+
+    folder.run(f"uv venv old && uv pip install --python old {wheel.name}")
+    old(f"p2pctl fleet up --package {wheel.name}")
+    token = folder.path("config/token").read_text()
+    host.run("mkfifo started gate")
+    running = old("cd /; RINGRIFT_CLUSTER_AUTH_TOKEN_FILE=$OLDPWD/config/token p2pctl submit --max-attempts 1 -- "
+                  "sh -c 'echo > ~/started; cat ~/gate'").strip()  # fmt: skip
+    host.run("cat started")
+
+    output = new("p2pctl fleet up")
+    assert "logged in with the cluster token" in output and "set `tls: true`" in output
+    new("p2pctl fleet upgrade --accept-pause")
+    assert old(f'python -c "{PROGRAM}"') == "1\n" and running in old(f"p2pctl job {running}")
+    job = new("p2pctl submit --working-dir work -- sh leave.sh").strip()
+    assert new(f"p2pctl wait {job} >&2; p2pctl fetch {job} out >&2; cat out/host") == f"{host.name}\n"
+
+    folder.write({"config/hosts.yaml": Page("docs/how-to/tls.md").take("yaml")[0] + inventory})
+    output = new("p2pctl fleet down --keep-jobs && p2pctl fleet up")
+    assert "created the admin user dev" in output and "warning: the cluster does not use TLS" not in output
+    host.run("echo survived > gate")
+    assert new(f"p2pctl wait {running} >&2; p2pctl logs {running}") == "survived\n"
+    secure = f"P2P_URL=https://{host.address}:8770 P2P_TLS_CA=config/tls/ca.pem"
+    assert "completed" in old(f"{secure} p2pctl job {running}") and folder.path("config/token").read_text() == token

@@ -149,7 +149,7 @@ class FleetOfHosts:
             return response.status, json.loads(response.read())
 
     def connected(self, port: int) -> http.client.HTTPConnection:
-        if not self.body.get("tls"):
+        if self.body.get("tls") is False:
             return http.client.HTTPConnection("127.0.0.1", port, timeout=HUNG)
         trust = ssl.create_default_context(cafile=str(self.ca))
         trust.verify_flags |= ssl.VERIFY_X509_STRICT  # the default since Python 3.13

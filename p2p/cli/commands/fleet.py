@@ -24,6 +24,7 @@ import typer
 from coordination import removal
 from p2p.cli.call import Answer, Call, command
 from p2p.cli.output import cluster as show
+from p2p.cli.output import fleet as access
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
 from p2p.deploy import orders, package
@@ -127,9 +128,9 @@ def fleet() -> None:
 
 @fleet_command()
 def up(hosts: Hosts, package_: PackageName = None, wheelhouse: Wheelhouse = None, wait: Wait = WAIT_SECONDS) -> Answer:
-    """Create a cluster: install the package, write the settings and token, and start the nodes. Safe to repeat.
+    """Create a cluster: install the package, write the settings, start the nodes and log in. Safe to repeat.
 
-    Running nodes are not restarted. Changes that need a restart are reported.
+    A new cluster uses TLS. Running nodes are not restarted. Changes that need a restart are reported.
     """
     inventory, what = hosts.inventory, package.find(package_)
     result = hosts.run(lambda fleet: orders.up(fleet, what, wheelhouse), wait=wait)
@@ -137,7 +138,9 @@ def up(hosts: Hosts, package_: PackageName = None, wheelhouse: Wheelhouse = None
     if not result["changed"] and not result["notes"]:
         lines.append("nothing to do: every host is up to date")
     lines += result["notes"]
-    return Answer(result, [*lines, _table(result), *show.fault_tolerance(result), *_next_steps(inventory)])
+    warnings = [*show.fault_tolerance(result), *access.tls_warning(inventory, result)]
+    steps = [*access.login(result["login"]), *access.next_steps(inventory, result)]
+    return Answer(result, [*lines, _table(result), *warnings, *steps])
 
 
 @fleet_command()
@@ -148,7 +151,8 @@ def status(hosts: Hosts) -> Answer:
     failed = [row for row in result["nodes"] if row["ssh"] != "ok"]
     reasons = [*(row["ssh"] for row in failed), *dict.fromkeys(f"  {row['hint']}" for row in failed if row["hint"])]
     leads = f"{result['leader']} leads" if result["leader"] else "the nodes do not agree on a leader"
-    return Answer(result, [_table(result), *reasons, leads, *show.fault_tolerance(result)], 0 if well else 1)
+    warnings = [*show.fault_tolerance(result), *access.tls_warning(hosts.inventory, result)]
+    return Answer(result, [_table(result), *reasons, leads, *warnings], 0 if well else 1)
 
 
 @fleet_command()
@@ -159,7 +163,7 @@ def restart(hosts: Hosts, wait: Wait = WAIT_SECONDS, accept_pause: AcceptPause =
     nodes that replicate the queue).
     """
     result = hosts.run(lambda fleet: orders.restart(fleet, accept_pause=accept_pause), wait=wait)
-    return Answer(result, [f"restarted: {', '.join(result['done'])}", _table(result)])
+    return Answer(result, [*result["notes"], f"restarted: {', '.join(result['done'])}", _table(result)])
 
 
 @fleet_command()
@@ -181,7 +185,7 @@ def upgrade(
         if result["done"]
         else f"all have {result['release']}"
     )
-    return Answer(result, [done, _table(result)])
+    return Answer(result, [*result["notes"], done, _table(result)])
 
 
 @fleet_command()
@@ -373,26 +377,4 @@ def _cells(row: JsonObject) -> list[str]:
         str(row["jobs"]),
         row["version"] or "-",
         row["release"] or "-",
-    ]
-
-
-def _next_steps(inventory: Inventory) -> list[str]:
-    """Commands to paste that show how to reach the new cluster."""
-    first = inventory.hosts[0]
-    port = first.p2p_port
-    where = shlex.quote(f"{first.user}@{first.address}" if first.user else first.address)
-    path, token = shlex.quote(str(inventory.path)), shlex.quote(str(inventory.token_file))
-    option = f" -p {first.port}" if first.port else ""
-    settings = inventory.checked(first)
-    url, ca_variable, ca_option = f"{settings.scheme}://127.0.0.1:{port}", "", ""
-    if settings.tls_ca is not None:
-        ours = inventory.tls  # else fleet did not make the certificates, and only the user knows where their CA is
-        ca = "config/ca.pem" if ours else settings.tls_ca
-        ca_variable = f"P2P_TLS_CA={shlex.quote(str(inventory.tls_dir / 'ca.pem') if ours else 'CA.pem')} "
-        ca_option = f" --cacert {shlex.quote(str(Path(first.dir.removeprefix('~/')) / ca))}"
-    return [
-        f"the token is in {inventory.token_file}; from here:",
-        f"  p2pctl fleet tunnel --inventory {path} --port {port}      # then {url}/dashboard",
-        f"  {ca_variable}p2pctl --url {url} --token-file {token} status",
-        f"  ssh{option} {where} curl -s{ca_option} {url}/status      # reads are open on the host itself",
     ]

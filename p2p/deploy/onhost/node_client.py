@@ -26,11 +26,13 @@ class TlsError(OSError):
         self.speaks_http = speaks_http
 
 
-def request(host: LocalHost, method: str, path: str, body: Any = None, seconds: float = 10.0) -> tuple[int, Any]:
-    """The status and the JSON of the node's response. Raises OSError, TlsError."""
+def request(
+    host: LocalHost, method: str, path: str, body: Any = None, seconds: float = 10.0, token: str | None = None
+) -> tuple[int, Any]:
+    """The status and the JSON of the node's response. `token` defaults to the cluster's. Raises OSError, TlsError."""
     headers = {"Accept": "application/json"}
     with contextlib.suppress(OSError):
-        headers["Authorization"] = "Bearer " + (host.dir / "config/token").read_text().strip()
+        headers["Authorization"] = "Bearer " + (token or (host.dir / "config/token").read_text().strip())
     raw = None
     if method != "GET":
         headers["Content-Type"] = "application/json"
@@ -100,12 +102,12 @@ def actual_scheme(host: LocalHost, ready: JsonObject) -> str:
     return "https" if status == 400 else configured  # a TLS port responds to plain HTTP with 400
 
 
-def ask(host: LocalHost, method: str, path: str, body: Any, within: float) -> JsonObject:
+def ask(host: LocalHost, method: str, path: str, body: Any, within: float, token: str | None = None) -> JsonObject:
     """Forwards a request to the node, but only if it runs: another program on the port must not get the token."""
     if processes.lock_holder(host.data / "node.lock") is None:
         raise OrderError("its node is not running")
     try:
-        status, response = request(host, method, path, body, within)
+        status, response = request(host, method, path, body, within, token=token)
     except OSError as error:
         raise OrderError(f"its node does not respond: {error.strerror or error}") from None
     return {"status": status, "body": response}

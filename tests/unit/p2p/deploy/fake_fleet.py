@@ -25,7 +25,7 @@ import yaml
 
 from coordination.leader.departures import FOR_REMOVAL, Remaining
 from p2p.cli.main import main
-from p2p.deploy import host_pool, onhost_archive, orders, package, rolling
+from p2p.deploy import addresses, host_pool, onhost_archive, orders, package, rolling
 from p2p.deploy.onhost import inspection, installation, lifecycle, node_client, processes, program, protocol
 from p2p.deploy.onhost import service_managers as managers
 from p2p.deploy.onhost.local_host import LocalHost
@@ -97,6 +97,7 @@ class FakeFleet:
         self.leader: str | None = None
         self.tolerance = TOLERANT
         self.missing: list[Json] = []
+        self.users: dict[str, str] | None = {}  # token: user; None for a release without users
         self.did: list[tuple[str, str]] = []  # (host, operation), excluding read-only operations
         self.commands: list[str] = []  # command lines, which any user of a host can see
         self.during: Callable[[str, str], Any] = lambda host, op: None
@@ -112,6 +113,9 @@ class FakeFleet:
         return package.of_tree(tree).release
 
     def _patch(self, patch: pytest.MonkeyPatch) -> None:
+        patch.setenv("XDG_CONFIG_HOME", str(self.folder / "laptop"))
+        patch.setenv("P2P_USER", "dev")
+        patch.setattr(addresses, "accepts", self._accepts)
         patch.setattr(package, "ROOT", self.folder / "checkout")
         patch.setattr(package, "_build", lambda root: root / "built.whl")
         patch.setattr(rolling, "SETTLE_SECONDS", 0.0)  # fake nodes never recover on their own
@@ -124,9 +128,7 @@ class FakeFleet:
         patch.setattr(processes, "lock_holder", lambda lock: self._pid(lock))
         patch.setattr(processes, "port_user", lambda host: self._at(host.dir).port_taken)
         patch.setattr(processes, "runner_pid", lambda host: self._at(host.dir).runner)
-        patch.setattr(
-            node_client, "request", lambda host, *what, **_: self._respond(self._at(host.dir), host, *what[:3])
-        )
+        patch.setattr(node_client, "request", self._respond)
         patch.setattr(inspection, "jobs", lambda host: self._jobs(self._at(host.dir)))
         patch.setattr(inspection, "settings_newer", self._settings_newer)
 
@@ -186,7 +188,7 @@ class FakeFleet:
 
     def carry_out(self, machine: FakeMachine, order: Json) -> Iterator[str]:
         """Runs an operation and yields its output lines."""
-        if order["op"] not in ("look", "pulse", "wait_ready", "ask"):
+        if order["op"] not in ("credentials", "look", "pulse", "wait_ready", "ask"):
             self.did.append((machine.name, order["op"]))
         lines: list[str] = []
         with pytest.MonkeyPatch.context() as patch:
@@ -256,9 +258,12 @@ class FakeFleet:
     # -- node endpoints ------------------------------------------------------------------------------------------------
 
     def _respond(
-        self, machine: FakeMachine, host: LocalHost, method: str, path: str, body: Any = None
+        self, host: LocalHost, method: str, path: str, body: Any = None, seconds: float = 0, token: str | None = None
     ) -> tuple[int, Any]:
+        machine = self._at(host.dir)
         node, path = machine.node, path.partition("?")[0]
+        if path in ("/users", "/whoami"):
+            return self._respond_about_users(method, path, body, token)
         assert any(method == of and route.fullmatch(path) for of, route in routes()), f"no node has {method} {path}"
         if node is None:
             raise ConnectionRefusedError(111, "Connection refused")
@@ -297,6 +302,22 @@ class FakeFleet:
                 raise AssertionError(f"{method} {path}")
         return 200, {}
 
+    def _respond_about_users(self, method: str, path: str, body: Any, token: str | None) -> tuple[int, Any]:
+        if token not in (None, self.token, *(self.users or ())):
+            return 401, {}
+        if self.users is None:
+            return 404, {}
+        if path == "/whoami":
+            return 200, {"user": self.users.get(token), "role": "admin", "via": "token" if token in self.users else ""}
+        if method == "GET":
+            return 200, {"users": [{"name": name} for name in self.users.values()]}
+        self.users[token := f"p2p_{next(self._numbers)}"] = body["name"]
+        return 201, {"token": token}
+
+    async def _accepts(self, address: str, ca: str | None) -> bool:
+        machine = self.machines[f"h{int(address.rpartition(':')[2]) - 20_000}"]
+        return machine.node is not None
+
     def _member(self, name: str) -> Json:
         machine = self.machines[name]
         remaining = Remaining(tuple(filter(None, [*machine.jobs, machine.obstacle])), blocked=bool(machine.obstacle))
@@ -314,6 +335,7 @@ class FakeFleet:
             "version": node.release.partition("-")[0],
             "role": "leader" if machine.name == self.leader else "follower",
             "leader_id": self.leader,
+            "cluster_id": "0123456789abcdef",
             "journal": {"lag": 0},
             "peers": {name: self._member(name) for name in self.machines},
         }

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime
 import json
+import shutil
 import stat
 
 import pytest
@@ -16,35 +17,118 @@ from tests.unit.p2p.deploy.fake_fleet import FakeFleet
 
 @pytest.fixture
 def secure(bare: FakeFleet) -> FakeFleet:
-    bare.body["tls"] = True
     bare("up")
     return bare
 
 
+@pytest.fixture
+def plain(bare: FakeFleet) -> FakeFleet:
+    """A cluster without TLS whose inventory does not mention it, as earlier releases create."""
+    bare.body["tls"] = False
+    bare("up")
+    del bare.body["tls"]
+    return bare
+
+
+def schemes(fleet: FakeFleet) -> list[str | None]:
+    return [row.get("speaks") for row in fleet.rows().values()]
+
+
+def move_to_another_laptop(fleet: FakeFleet) -> None:
+    fleet.token_file.unlink()
+    shutil.rmtree(fleet.ca.parent, ignore_errors=True)
+
+
+def test_new_cluster_uses_tls_by_default(bare: FakeFleet) -> None:
+    output = bare("up") + bare("status")
+    assert schemes(bare) == ["https"] * 3 and "warning" not in output
+
+
+def test_tls_false_is_respected_with_a_warning(bare: FakeFleet) -> None:
+    bare.body["tls"] = False
+    assert "warning: the cluster does not use TLS (`tls: false`)" in bare("up")
+    assert schemes(bare) == ["http"] * 3 and not bare.ca.parent.exists()
+
+
+def test_own_certificates_need_no_ca(bare: FakeFleet) -> None:
+    bare.body["defaults"]["settings"] = {"tls_cert": "c.pem", "tls_key": "c.key", "tls_ca": "ca.pem"}
+    assert "warning" not in bare("up") and not bare.ca.parent.exists()
+
+
+def test_existing_cluster_stays_without_tls_on_any_laptop(plain: FakeFleet) -> None:
+    token, files = plain.token, plain.written()
+    plain.checkout("0.2.0")
+    for orders in (["up"], ["restart"], ["upgrade"], ["down", "up"]):
+        move_to_another_laptop(plain)
+        for order in orders:
+            plain(order)
+        assert (schemes(plain), plain.token, plain.written()) == (["http"] * 3, token, files)
+    assert not plain.ca.parent.exists()
+    for order in ("up", "status"):
+        assert f"set `tls: true` in {plain.file}, then run: p2pctl fleet down --keep-jobs" in plain(order)
+
+
+@pytest.mark.parametrize("options", [("--limit", "h3"), ("--skip", "h1")], ids=" ".join)
+def test_added_host_follows_the_hosts_that_can_be_reached(plain: FakeFleet, options: tuple[str, str]) -> None:
+    plain("down", "--limit", "h3")
+    shutil.rmtree(plain.machines["h3"].folder)
+    plain.machines["h1"].off = True
+    plain("up", *options)
+    assert schemes(plain) == [None, "http", "http"] and not plain.ca.parent.exists()
+
+
+def test_scheme_is_not_guessed_when_no_installed_host_can_be_reached(plain: FakeFleet) -> None:
+    plain("down", "--limit", "h3")
+    shutil.rmtree(plain.machines["h3"].folder)
+    plain.machines["h1"].off = plain.machines["h2"].off = True
+    assert "cannot tell whether the cluster uses TLS: h1, h2" in plain("up", "--limit", "h3", code=1)
+    assert not plain.ca.parent.exists() and plain.did == []
+
+
+def test_scheme_is_not_guessed_when_stopped_hosts_disagree(plain: FakeFleet) -> None:
+    plain("down")
+    settings = plain.machines["h1"].folder / "config/cluster.yaml"
+    settings.write_text(settings.read_text() + "tls_ca: config/ca.pem\n")
+    assert "h2, h3: does not use TLS, but the other hosts do" in plain("up", code=1)
+
+
+@pytest.mark.parametrize("tls", [{}, {"tls": True}], ids=["default", "explicit"])
+@pytest.mark.parametrize("before", ["status", "down"])
+def test_second_laptop_never_creates_a_second_ca(secure: FakeFleet, before: str, tls: dict[str, bool]) -> None:
+    secure.body |= tls
+    ca, files = secure.ca.read_bytes(), secure.written()
+    secure(before)
+    move_to_another_laptop(secure)
+    assert f"copied {secure.ca} from h1" in secure("up")
+    assert (list(secure.ca.parent.iterdir()), secure.ca.read_bytes(), secure.written()) == ([secure.ca], ca, files)
+    secure("down", "--limit", "h3")
+    shutil.rmtree(secure.machines["h3"].folder)
+    assert "ca.key is missing" in secure("up", "--limit", "h3", code=2) and secure.did == []
+
+
 @pytest.mark.parametrize("order", ["up", "restart", "upgrade"])
-def test_tls_cannot_be_enabled_on_running_nodes(fleet: FakeFleet, order: str) -> None:
+def test_tls_cannot_be_enabled_on_running_nodes(plain: FakeFleet, order: str) -> None:
     """Nodes switched one at a time could not reach each other. No file is written, because a node would read it at its
     next restart."""
-    pids, files = fleet.pids(), fleet.written()
-    fleet.body["tls"] = True
-    output = fleet(order, code=1)
-    assert f"h1, h2, h3: serves http, but {fleet.file} specifies https; nothing was changed" in output
+    pids, files = plain.pids(), plain.written()
+    plain.body["tls"] = True
+    output = plain(order, code=1)
+    assert f"h1, h2, h3: serves http, but {plain.file} specifies https; nothing was changed" in output
     assert "p2pctl fleet down --keep-jobs, then p2pctl fleet up" in output
-    rows = fleet.rows().values()
+    rows = plain.rows().values()
     assert all(row["ready"] and row["other_scheme"] and row["speaks"] == "http" for row in rows)
-    assert (fleet.pids(), fleet.written()) == (pids, files)
+    assert (plain.pids(), plain.written()) == (pids, files)
 
 
-def test_stopped_fleet_can_enable_and_disable_tls(fleet: FakeFleet) -> None:
+def test_stopped_fleet_can_enable_and_disable_tls(plain: FakeFleet) -> None:
     for tls, speaks in ((True, "https"), (False, "http")):
-        fleet("down")
-        fleet.body["tls"] = tls
-        rows = fleet.rows(fleet.json("up")).values()
+        plain("down")
+        plain.body["tls"] = tls
+        rows = plain.rows(plain.json("up")).values()
         assert all(row["ready"] and row["speaks"] == speaks and not row["other_scheme"] for row in rows)
 
 
 def test_each_key_is_in_one_file_and_nowhere_else(bare: FakeFleet) -> None:
-    bare.body["tls"] = True
     result = bare.json("up")
     places = [bare.ca.with_name("ca.key")]
     for machine in bare.machines.values():
@@ -84,6 +168,8 @@ def expiry_of(pem: str) -> datetime.datetime:
 def test_running_nodes_cannot_change_ca_or_disable_tls(secure: FakeFleet) -> None:
     files = secure.written()
     secure.body["tls_dir"] = "other"
+    secure("status")
+    authority_of(inventory.load(secure.file))
     other = f"h1, h2, h3: does not trust {secure.file.parent}/other/ca.pem; nothing was changed"
     assert other in secure("up", code=1)
     del secure.body["tls_dir"]

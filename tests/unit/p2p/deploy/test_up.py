@@ -81,9 +81,8 @@ def test_changed_settings_are_written_and_flagged_as_needing_a_restart(fleet: Fa
 
 @pytest.mark.parametrize("order", ["up", "restart", "upgrade"])
 def test_token_of_running_nodes_is_not_replaced(fleet: FakeFleet, order: str) -> None:
-    """A laptop that has the inventory but not the token generates a new token."""
     files, pids = fleet.written(), fleet.pids()
-    fleet.token_file.unlink()
+    fleet.token_file.write_text("the token of another cluster")
     output = fleet(order, code=1)
     assert "h1, h2, h3: its token differs" in output and "fleet down, then up" in output
     assert (fleet.written(), fleet.pids()) == (files, pids)

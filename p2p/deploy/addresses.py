@@ -1,0 +1,58 @@
+"""Finds the URLs at which this machine reaches a fleet's nodes. The inventory says only how hosts reach each other."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+
+from p2p.deploy.inventory import HostPlan, Inventory, bracketed
+
+MOST_URLS = 5
+MOST_HOSTS = 32  # the number of hosts that are tried
+CONNECT_SECONDS = 3.0
+LOOPBACK = ("127.0.0.1", "localhost", "::1")
+
+
+async def urls_of(inventory: Inventory, ca: str | None) -> list[str]:
+    """The URLs of nodes that accept a connection from here, and that of ``p2pctl fleet tunnel``.
+
+    Without TLS the tunnel comes first, so that a token is sent unencrypted only while no tunnel is open.
+    """
+    scheme = "http" if ca is None else "https"
+    hosts = sorted((host for host in inventory.hosts if host.dialable), key=lambda host: bool(host.spot))[:MOST_HOSTS]
+    found = await asyncio.gather(*(_address_of(host, ca) for host in hosts))
+    direct = [f"{scheme}://{address}" for address in found if address][:MOST_URLS]
+    if direct and all(host.address in LOOPBACK for host in hosts):
+        return direct
+    tunnel = f"{scheme}://127.0.0.1:{tunnel_port(inventory)}"
+    return [tunnel, *direct] if ca is None else [*direct, tunnel]
+
+
+def tunnel_port(inventory: Inventory) -> int:
+    return inventory.hosts[0].p2p_port
+
+
+async def _address_of(host: HostPlan, ca: str | None) -> str | None:
+    """An advertised address may be private, and belong to another machine here. Only TLS can tell."""
+    candidates = [host.advertise]
+    if host.advertise.rpartition(":")[0] != bracketed(host.address):
+        candidates = [f"{bracketed(host.address)}:{host.p2p_port}", host.advertise] if ca is not None else []
+    accepted = await asyncio.gather(*(accepts(address, ca) for address in candidates))
+    return next((address for address, ok in zip(candidates, accepted, strict=True) if ok), None)
+
+
+async def accepts(address: str, ca: str | None) -> bool:
+    """Whether a connection succeeds, with a certificate of `ca` under any name (decision 0022). Sends no request."""
+    name, _, port = address.rpartition(":")
+    try:
+        context = None
+        if ca is not None:
+            context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+            context.check_hostname = False
+            context.load_verify_locations(cadata=ca)
+        async with asyncio.timeout(CONNECT_SECONDS):
+            _, writer = await asyncio.open_connection(name.strip("[]"), int(port), ssl=context)
+    except OSError:
+        return False
+    writer.transport.abort()
+    return True

@@ -1,0 +1,101 @@
+"""Chooses the token, the scheme and the CA for a command that writes to hosts.
+
+The hosts are asked first, because this machine may not be the one that created the cluster. A cluster keeps its scheme
+unless the inventory sets ``tls``, and only a new cluster gets a new token and CA. Files that are missing here are copied
+from the hosts, except for ``ca.key``, which no host has.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+from p2p.deploy.certificates import authority_of
+from p2p.deploy.host import Host, Secrets
+from p2p.deploy.host_pool import HostPool
+from p2p.deploy.inventory import Inventory, make_once, token_of
+from p2p.deploy.onhost.node_client import ALL_AT_ONCE
+from p2p.deploy.onhost.protocol import JsonObject
+from p2p.errors import Failed, Usage
+
+Reports = dict[str, JsonObject]  # the results of `p2p.deploy.onhost.credentials.credentials`, by host
+
+
+async def secrets_of(pool: HostPool) -> tuple[Secrets, list[str]]:
+    """Returns the cluster's secrets, and a note for each file that was copied to this machine. Raises CliError."""
+    reports, unreachable = await _survey(pool)
+    return await asyncio.to_thread(_choose, pool.inventory, reports, unreachable)
+
+
+async def copy_missing(host: Host, inventory: Inventory) -> list[str]:
+    """Copies the token and the CA's certificate from `host` unless this machine has them. Returns a note for each."""
+    reports = {host.name: await host.order("credentials")}
+    tls = inventory.tls is not False and reports[host.name]["scheme"] == "https"
+    return await asyncio.to_thread(_copy_missing, inventory, reports, tls=tls)
+
+
+async def _survey(pool: HostPool) -> tuple[Reports, list[str]]:
+    """The reports of the running nodes, or else of the installed ones, and the hosts that could not be asked.
+
+    Hosts that were not chosen are asked only if no chosen host runs a node, as in ``up --limit NEW``.
+    """
+
+    async def report(host: Host) -> JsonObject:
+        return await host.order("credentials")
+
+    reports, unreachable = await pool.all(report), list[str]()
+    if not any(one["running"] for one in reports.values()):
+        others, unreachable = await pool.others(report)
+        reports |= others
+    running = {name: one for name, one in reports.items() if one["running"]}
+    return running or {name: one for name, one in reports.items() if one["scheme"]}, unreachable
+
+
+def _choose(inventory: Inventory, reports: Reports, unreachable: list[str]) -> tuple[Secrets, list[str]]:
+    tls = _uses_tls(inventory, reports, unreachable) if inventory.tls is None else inventory.tls
+    notes = _copy_missing(inventory, reports, tls=tls)
+    authority = authority_of(inventory) if tls else None
+    return Secrets(token=token_of(inventory), authority=authority), notes
+
+
+def _uses_tls(inventory: Inventory, reports: Reports, unreachable: list[str]) -> bool:
+    """Decides for an inventory without ``tls``. Raises Failed instead of guessing."""
+    plain = sorted(name for name, one in reports.items() if one["scheme"] == "http")
+    if plain and len(plain) < len(reports):
+        raise Failed(
+            f"{', '.join(plain)}: does not use TLS, but the other hosts do; nothing was changed on any host",
+            f"set `tls: true` or `tls: false` in {inventory.path}; {ALL_AT_ONCE}",
+        )
+    if not reports and unreachable and inventory.token_file.exists() and not (inventory.tls_dir / "ca.pem").exists():
+        raise Failed(
+            f"cannot tell whether the cluster uses TLS: {', '.join(unreachable)} cannot be reached, and no other host "
+            "has a node; nothing was changed on any host",
+            f"set `tls` in {inventory.path}: true for a new cluster, false for an existing cluster without TLS; "
+            f"for an existing cluster with TLS, copy its ca.pem and ca.key to {inventory.tls_dir}",
+        )
+    return not plain
+
+
+def _copy_missing(inventory: Inventory, reports: Reports, *, tls: bool) -> list[str]:
+    notes = _copy_if_missing(inventory.token_file, reports, "token", mode=0o600)
+    return notes + (_copy_if_missing(inventory.tls_dir / "ca.pem", reports, "ca", mode=0o644) if tls else [])
+
+
+def _copy_if_missing(path: Path, reports: Reports, key: str, *, mode: int) -> list[str]:
+    """Creates `path` with the hosts' value of `key`, if they have one. Raises CliError."""
+    holders = {one[key]: name for name, one in reversed(reports.items()) if one[key]}
+    if not holders or path.exists():
+        return []
+    if len(holders) > 1:
+        raise Failed(
+            f"{path} is missing, and {' and '.join(sorted(holders.values()))} have different versions of it; "
+            "nothing was changed on any host",
+            "copy it from the machine that created the cluster",
+        )
+    ((text, host),) = holders.items()
+    try:
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_once(path, f"{text.strip()}\n".encode(), mode=mode)
+    except OSError as error:
+        raise Usage(f"cannot create {path}: {error.strerror}") from None
+    return [f"copied {path} from {host}"]
