@@ -12,7 +12,7 @@ from tests.support.builds import FIRST_RELEASE, SECOND_RELEASE, unpack
 from tests.support.documents import Page
 
 PROGRAM = (
-    "from coordination.work_queue import get_work_queue; print(get_work_queue().get_queue_status()['total_items'])"
+    "from coordination.work_queue import get_work_queue; print(get_work_queue().get_stats()['running'])"
 )
 
 
