@@ -5,6 +5,7 @@
        │    ├─── credentials.py   chooses the token, the CA and whether to use TLS
        │    └─── certificates.py  the cluster's CA and certificate renewal
        ├── login.py               the user's context ── addresses.py (where this machine reaches the nodes)
+       ├── hand_over.py           saves the data of a host that leaves ── lock_out.py (keeps that host out)
        ├── rolling.py             which node restarts next; a pure function
        ├── tunnel.py              a local port that leads to a live node
        ├── host_pool.py           runs an action on all hosts, with limited concurrency

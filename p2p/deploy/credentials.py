@@ -8,6 +8,7 @@ from the hosts, except for ``ca.key``, which no host has.
 from __future__ import annotations
 
 import asyncio
+from dataclasses import dataclass
 from pathlib import Path
 
 from p2p.deploy.certificates import authority_of
@@ -21,10 +22,44 @@ from p2p.errors import Failed, Usage
 Reports = dict[str, JsonObject]  # the results of `p2p.deploy.onhost.credentials.credentials`, by host
 
 
-async def secrets_of(pool: HostPool) -> tuple[Secrets, list[str]]:
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Survey:
+    """What the hosts know about the cluster.
+
+    `reports` come from the running nodes, or else from the installed ones, but never from a removed node. `removed` has
+    node ids, and `serving` is a host whose node takes requests.
+    """
+
+    reports: Reports
+    unreachable: list[str]
+    removed: frozenset[str]
+    serving: Host | None
+
+
+async def survey_of(pool: HostPool) -> Survey:
+    """Asks the chosen hosts. The others are asked only if no chosen node is serving, as in ``up --limit NEW``."""
+
+    async def report(host: Host) -> tuple[Host, JsonObject]:
+        return host, await host.order("credentials")
+
+    asked, unreachable = await pool.all(report), list[str]()
+    if not any(one["serving"] for _, one in asked.values()):
+        others, unreachable = await pool.others(report)
+        asked |= others
+    newest = max((one for _, one in asked.values()), key=lambda one: (one["serving"], one["version"]))
+    members = {name: one for name, (host, one) in sorted(asked.items()) if host.plan.node_id not in newest["removed"]}
+    running = {name: one for name, one in members.items() if one["running"]}
+    return Survey(
+        reports=running or {name: one for name, one in members.items() if one["scheme"]},
+        unreachable=unreachable,
+        removed=frozenset(newest["removed"]),
+        serving=next((asked[name][0] for name, one in running.items() if one["serving"]), None),
+    )
+
+
+async def secrets_of(inventory: Inventory, survey: Survey) -> tuple[Secrets, list[str]]:
     """Returns the cluster's secrets, and a note for each file that was copied to this machine. Raises CliError."""
-    reports, unreachable = await _survey(pool)
-    return await asyncio.to_thread(_choose, pool.inventory, reports, unreachable)
+    return await asyncio.to_thread(_choose, inventory, survey.reports, survey.unreachable)
 
 
 async def copy_missing(host: Host, inventory: Inventory) -> list[str]:
@@ -32,23 +67,6 @@ async def copy_missing(host: Host, inventory: Inventory) -> list[str]:
     reports = {host.name: await host.order("credentials")}
     tls = inventory.tls is not False and reports[host.name]["scheme"] == "https"
     return await asyncio.to_thread(_copy_missing, inventory, reports, tls=tls)
-
-
-async def _survey(pool: HostPool) -> tuple[Reports, list[str]]:
-    """The reports of the running nodes, or else of the installed ones, and the hosts that could not be asked.
-
-    Hosts that were not chosen are asked only if no chosen host runs a node, as in ``up --limit NEW``.
-    """
-
-    async def report(host: Host) -> JsonObject:
-        return await host.order("credentials")
-
-    reports, unreachable = await pool.all(report), list[str]()
-    if not any(one["running"] for one in reports.values()):
-        others, unreachable = await pool.others(report)
-        reports |= others
-    running = {name: one for name, one in reports.items() if one["running"]}
-    return running or {name: one for name, one in reports.items() if one["scheme"]}, unreachable
 
 
 def _choose(inventory: Inventory, reports: Reports, unreachable: list[str]) -> tuple[Secrets, list[str]]:

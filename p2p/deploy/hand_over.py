@@ -96,14 +96,18 @@ def check_stopped(lost: list[JsonObject], nodes: Collection[str]) -> None:
         )
 
 
-async def mark_removed(via: Host, nodes: Collection[str]) -> None:
-    """Records that these nodes, which are not running, are gone on purpose. `up` reverts it for its hosts."""
+async def mark_removed(via: Host, nodes: Collection[str]) -> list[str]:
+    """Records that these nodes, which are not running, are gone on purpose. Returns those that are now locked out."""
+    locked = []
     for node in sorted(nodes):
         try:
-            await _ask(via, "POST", f"/nodes/{node}/drain", {"reason": REASON + removal.DONE, "remove": True})
+            row = await _ask(via, "POST", f"/nodes/{node}/drain", {"reason": REASON + removal.DONE, "remove": True})
         except Failed as error:
             if error.status not in (404, 422):  # the cluster has forgotten the node, or runs an older release
                 raise
+        else:
+            locked += [node] if row.get("lock_out", {}).get("locked") else []
+    return locked
 
 
 async def _ask(via: Host, method: str, path: str, body: JsonObject | None = None) -> JsonObject:

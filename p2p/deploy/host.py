@@ -202,7 +202,7 @@ class Host:
             files[path] = (service.unit(self.dir, self.machine).encode(), 0o644)
         return files
 
-    async def look(self, secrets: Secrets | None = None) -> JsonObject:
+    async def look(self, secrets: Secrets | None = None, *, was_removed: bool = False) -> JsonObject:
         """Inspects the host (`p2p.deploy.onhost.inspection.look`).
 
         With `secrets`, adds `differing` (outdated files), `renew` (the reason to renew the certificate), and
@@ -222,6 +222,7 @@ class Host:
             if secrets.authority is not None:
                 look["other_ca"] = look["trusts"] is not None and not secrets.authority.is_trusted_by(look["trusts"])
                 look["renew"] = secrets.authority.why_due(look["certificate"], names_of(self.plan))
+                look["renew"] = "the node was removed" if was_removed else look["renew"]
             if look["renew"]:
                 look["differing"].append(self.certificate)
         return look

@@ -181,14 +181,15 @@ class Inventory(BaseModel):
 
     def chosen(self, limit: str | None, skip: str | None = None) -> tuple[HostPlan, ...]:
         """The hosts of ``--limit a,b``, or all without it, except those of ``--skip c,d``. Raises Usage."""
-        wanted = self._named("--limit", limit) if limit is not None else {host.name for host in self.hosts}
-        unwanted = self._named("--skip", skip) if skip is not None else set()
+        wanted = self.named("--limit", limit) if limit is not None else {host.name for host in self.hosts}
+        unwanted = self.named("--skip", skip) if skip is not None else set()
         left = tuple(host for host in self.hosts if host.name in wanted - unwanted)
         if not left:
             raise Usage("--skip: leaves no host")
         return left
 
-    def _named(self, flag: str, names: str) -> set[str]:
+    def named(self, flag: str, names: str) -> set[str]:
+        """The hosts in the comma-separated value of `flag`. Raises Usage."""
         found = {name for name in (part.strip() for part in names.split(",")) if name}
         known = {host.name for host in self.hosts}
         by_node_id = {host.node_id: host.name for host in self.hosts if host.node_id not in known}  # as in alerts

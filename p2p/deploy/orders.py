@@ -16,9 +16,9 @@ from pathlib import Path
 
 from coordination import removal
 from coordination.leader.departures import FOR_REMOVAL
-from p2p.deploy import hand_over, login
+from p2p.deploy import hand_over, lock_out, login
 from p2p.deploy import package as packages
-from p2p.deploy.credentials import secrets_of
+from p2p.deploy.credentials import secrets_of, survey_of
 from p2p.deploy.host import Host, Say, Secrets
 from p2p.deploy.host_pool import HostPool, raise_all, spread
 from p2p.deploy.inventory import HostPlan, Inventory
@@ -64,16 +64,22 @@ class Fleet:
 # -- up --------------------------------------------------------------------------------------------------------------
 
 
-async def up(fleet: Fleet, package: Package, wheelhouse: Path | None) -> JsonObject:
+async def up(fleet: Fleet, package: Package, wheelhouse: Path | None, readmit: Set[str] = frozenset()) -> JsonObject:
     """``{"hosts": {name: [what was changed]}, "changed", "notes", "login"}`` and the keys of `status`."""
     async with fleet.pool(changing="up") as pool:
-        secrets, notes = await secrets_of(pool)
-        looks = await pool.all(lambda host: host.look(secrets))
+        survey = await survey_of(pool)
+        secrets, notes = await secrets_of(fleet.inventory, survey)
+        looks = await pool.all(lambda host: host.look(secrets, was_removed=host.plan.node_id in survey.removed))
+        returning = lock_out.returning(pool, survey, looks, readmit)
+        # A removed node may still run, with outdated credentials. It is stopped below.
+        looks |= {name: looks[name] | {"node_pid": None, "speaks": None} for name in returning}
         _check_same_cluster(fleet, pool, looks, secrets)
         _check_ports(pool, looks)
-        changes: dict[str, list[str]] = {name: [] for name in pool.hosts}
+        changes: dict[str, list[str]] = {name: ["readmitted"] * (name in returning) for name in pool.hosts}
+        await pool.all(lambda host: host.order("stop", seconds=240.0), returning)
         await _install_where_missing(pool, looks, package, wheelhouse, changes, notes)
         await pool.all(lambda host: _write_files(host, looks[host.name], secrets, changes[host.name], notes))
+        await lock_out.readmit(pool, survey, returning, new_certificate=secrets.authority is not None)
         await pool.all(lambda host: _start(host, looks[host.name], changes[host.name], notes))
         await pool.all(lambda host: host.order("wait_ready", not_pid=None, within=fleet.wait_seconds))
         via = next(iter(pool.hosts.values()))
@@ -340,10 +346,7 @@ async def log(fleet: Fleet, lines: int) -> JsonObject:
 async def restart(fleet: Fleet, *, accept_pause: bool) -> JsonObject:
     """Writes outdated files, then restarts one node at a time."""
     async with fleet.pool(changing="restart") as pool:
-        secrets, notes = await secrets_of(pool)
-        looks = await pool.all(lambda host: host.look(secrets))
-        _check_installed(looks)
-        _check_same_cluster(fleet, pool, looks, secrets)
+        secrets, looks, notes = await _look_at_installed(fleet, pool)
         await pool.all(lambda host: _prepare_restart(host, looks[host.name], secrets))
         roll = Roll(pool=pool, todo=frozenset(pool.hosts), wait_seconds=fleet.wait_seconds, accept_pause=accept_pause)
         await roll.run()
@@ -356,10 +359,7 @@ async def upgrade(fleet: Fleet, package: Package, wheelhouse: Path | None, *, ac
     If a node does not come back, its old release is restored and the upgrade stops.
     """
     async with fleet.pool(changing="upgrade") as pool:
-        secrets, notes = await secrets_of(pool)
-        looks = await pool.all(lambda host: host.look(secrets))
-        _check_installed(looks)
-        _check_same_cluster(fleet, pool, looks, secrets)
+        secrets, looks, notes = await _look_at_installed(fleet, pool)
         await pool.all(lambda host: _write_live_files(host, looks[host.name], secrets))
         todo = sorted(name for name, look in looks.items() if _differs(look, package))
         if not todo:
@@ -388,10 +388,21 @@ def _differs(look: JsonObject, package: Package) -> bool:
     return look["release"] != package.release or look["runs"] not in (None, package.release)
 
 
-def _check_installed(looks: dict[str, JsonObject]) -> None:
-    missing = sorted(name for name, look in looks.items() if look["release"] is None)
+async def _look_at_installed(fleet: Fleet, pool: HostPool) -> tuple[Secrets, dict[str, JsonObject], list[str]]:
+    """The secrets, the state of each host, and notes. Raises CliError unless all hosts are nodes of this cluster."""
+    survey = await survey_of(pool)
+    lock_out.returning(pool, survey, {})
+    secrets, notes = await secrets_of(fleet.inventory, survey)
+    looks = await pool.all(lambda host: host.look(secrets))
+    missing = sorted(
+        name
+        for name, look in looks.items()
+        if look["release"] is None or look["files"][f"{pool.hosts[name].dir}/config/cluster.yaml"] is None
+    )
     if missing:
         raise Failed(f"{', '.join(missing)}: there is no node yet; nothing was changed", "first: p2pctl fleet up")
+    _check_same_cluster(fleet, pool, looks, secrets)
+    return secrets, looks, notes
 
 
 def _check_same_cluster(fleet: Fleet, pool: HostPool, looks: dict[str, JsonObject], secrets: Secrets) -> None:
@@ -507,7 +518,10 @@ def _check_no_jobs(running: dict[str, int], or_else: str = "") -> None:
 async def remove(
     fleet: Fleet, leaving: frozenset[str], *, drain: bool, kill_jobs: bool, drain_seconds: float, force: bool
 ) -> JsonObject:
-    """Removes hosts permanently, even unreachable ones. Running nodes first hand over their votes and files."""
+    """Removes hosts permanently, even unreachable ones. Running nodes first hand over their votes and files.
+
+    ``not_erased`` has the reason for each host that still has the cluster's credentials.
+    """
     async with fleet.pool() as pool:
         looks, errors = await pool.each(lambda host: host.order("look", files=[]))
         staying = [host for name, host in pool.hosts.items() if name not in leaving and name in looks]
@@ -530,7 +544,11 @@ async def remove(
         reached = {name: looks[name] for name in leaving if name in looks}
         if not drain and not kill_jobs:
             _check_no_jobs({name: count for name, look in reached.items() if (count := _running(look))})
-        via, running = serving[0], sorted(nodes[name] for name, look in reached.items() if look["node_pid"])
+        via = serving[0]
+        locked = (await via.order("credentials"))["removed"]  # such a node may run, but can hand nothing over
+        running = sorted(
+            nodes[name] for name, look in reached.items() if look["node_pid"] and nodes[name] not in locked
+        )
         down = set(nodes.values()).difference(running)
         if down:
             fleet.say("", removal.checking_line(down))
@@ -543,11 +561,13 @@ async def remove(
         )
         await _remove_votes(via, set(running), fleet.say)
         await pool.all(lambda host: _stop(host, kill_jobs or force), reached)
-        await pool.all(lambda host: host.order("forget_vote"), reached)
-        await hand_over.mark_removed(via, nodes.values())
+        locked = await hand_over.mark_removed(via, nodes.values())
+        kept = dict.fromkeys(gone, "it cannot be reached")
+        kept |= await lock_out.erase(pool, reached, looks[via.name]["node"]["cluster_id"])
         voters = await _wait_for_new_voters(via, wanted_voters(fleet.inventory, leaving), fleet.say)
         await login.forget_hosts(via, fleet.inventory, leaving)
-    return {"removed": sorted(leaving), "gone": gone, "voters": voters, "unsafe": unsafe, "lost": lost}
+    access = {"locked_out": sorted(name for name in leaving if nodes[name] in locked), "not_erased": kept}
+    return {"removed": sorted(leaving), "gone": gone, "voters": voters, "unsafe": unsafe, "lost": lost, **access}
 
 
 async def _remove_votes(host: Host, nodes: set[str], say: Say) -> None:

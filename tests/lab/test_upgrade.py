@@ -11,9 +11,7 @@ from tests.lab.spec import HOSTS
 from tests.support.builds import FIRST_RELEASE, SECOND_RELEASE, unpack
 from tests.support.documents import Page
 
-PROGRAM = (
-    "from coordination.work_queue import get_work_queue; print(get_work_queue().get_stats()['running'])"
-)
+PROGRAM = "from coordination.work_queue import get_work_queue; print(get_work_queue().get_stats()['running'])"
 
 
 def test_each_release_upgrades_in_place_and_keeps_its_jobs_token_and_programs(tmp_path):

@@ -127,13 +127,24 @@ def fleet() -> None:
 
 
 @fleet_command()
-def up(hosts: Hosts, package_: PackageName = None, wheelhouse: Wheelhouse = None, wait: Wait = WAIT_SECONDS) -> Answer:
+def up(
+    hosts: Hosts,
+    package_: PackageName = None,
+    wheelhouse: Wheelhouse = None,
+    wait: Wait = WAIT_SECONDS,
+    readmit: Annotated[
+        str | None, typer.Option("--readmit", metavar="HOST,HOST", help="Removed hosts that may join again.")
+    ] = None,
+) -> Answer:
     """Create a cluster: install the package, write the settings, start the nodes and log in. Safe to repeat.
 
     A new cluster uses TLS. Running nodes are not restarted. Changes that need a restart are reported.
     """
     inventory, what = hosts.inventory, package.find(package_)
-    result = hosts.run(lambda fleet: orders.up(fleet, what, wheelhouse), wait=wait)
+    wanted = inventory.named("--readmit", readmit) if readmit is not None else set()
+    if left_out := wanted - {host.name for host in inventory.chosen(hosts.limit, hosts.skip)}:
+        raise Usage(f"--readmit: {', '.join(sorted(left_out))} is left out by --limit or --skip")
+    result = hosts.run(lambda fleet: orders.up(fleet, what, wheelhouse, wanted), wait=wait)
     lines = [f"{name}: {', '.join(did)}" for name, did in sorted(result["hosts"].items()) if did]
     if not result["changed"] and not result["notes"]:
         lines.append("nothing to do: every host is up to date")
@@ -233,7 +244,8 @@ def remove(
 
     A running node first moves its files and its replica of the queue to other nodes. If it is not safe to stop within
     --drain-seconds, or cannot become so, nothing is stopped. For a host that is gone, the output names what was lost.
-    Delete the hosts' lines in the inventory afterwards.
+    The nodes are locked out. On reachable hosts, the token, the key and the queue are deleted, and jobs' files are
+    kept. Delete the hosts' lines in the inventory afterwards.
     """
     known = hosts.inventory
     leaving = frozenset(host.name for host in known.chosen(names))
@@ -246,7 +258,9 @@ def remove(
     warnings = [f"warning: stopped by --force: {line}" for line in result["unsafe"]]
     # Nodes that were stopped by force may have had the only copy of a file, which is not known yet.
     losses = removal.loss_lines(None if result["unsafe"] and not result["lost"] else result["lost"])
-    return Answer(result, [out, *warnings, *losses, f"now take out of {known.path}: {where}", voters])
+    return Answer(
+        result, [out, *warnings, *losses, *access.removal(result), f"now take out of {known.path}: {where}", voters]
+    )
 
 
 @fleet_command(context_settings={"ignore_unknown_options": True})

@@ -1,4 +1,4 @@
-"""What ``p2pctl fleet`` prints about access to the cluster: the login, the use of TLS, and commands to try."""
+"""What ``p2pctl fleet`` prints about access to the cluster: the login, TLS, removed hosts, and commands to try."""
 
 from __future__ import annotations
 
@@ -39,6 +39,25 @@ def login(result: JsonObject) -> list[str]:
         line = f"logged in as {result['user']}, role {result['role']} {where}"
     variables = " ".join(name for name in OVERRIDES if os.environ.get(name))
     return [line, *([f"  variables take precedence over the context; to use it: unset {variables}"] * bool(variables))]
+
+
+def removal(result: JsonObject) -> list[str]:
+    """Says which access the removed hosts have lost, and which they keep."""
+    kept, locked = result["not_erased"], result["locked_out"]
+    erased = ", ".join(name for name in result["removed"] if name not in kept)
+    unlocked = ", ".join(name for name in result["removed"] if name not in locked)
+    lines = [f"locked out: {', '.join(locked)}"] if locked else []
+    if erased:
+        lines.append(f"{erased}: deleted the token, the key and the queue; jobs' folders and stored files were kept")
+    if unlocked:
+        lines.append(
+            f"warning: {unlocked}: not locked out, because a voter runs an older release or the node is unknown"
+        )
+    for name, reason in sorted(kept.items()):
+        lines.append(f"warning: {name} still has the cluster token, its key and any copy of the queue: {reason}")
+    if kept:
+        lines.append("  whoever reads that disk is an admin until you change the token: p2pctl token rotate")
+    return lines
 
 
 def next_steps(inventory: Inventory, result: JsonObject) -> list[str]:

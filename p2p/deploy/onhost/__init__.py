@@ -6,6 +6,7 @@ requests as JSON lines, ``{"op": …, "host": {…}, …}``. For each it prints 
 
     program.py ──> inspection.py     the host's current state
               ├──> credentials.py    the cluster's token and CA on this host
+              ├──> erasure.py        deletes them and the queue after a removal
               ├──> installation.py   a virtual environment per release
               ├──> lifecycle.py      starts, stops and restarts the node ──> service_managers.py
               ├──> node_client.py    HTTP requests to the host's node

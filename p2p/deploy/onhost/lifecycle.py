@@ -58,12 +58,6 @@ def disable(host: LocalHost) -> JsonObject:
     return {}
 
 
-def forget_vote(host: LocalHost) -> JsonObject:
-    """Deletes the non-voter flag that removal set, so that the node can vote if it rejoins."""
-    (host.data / "voter.wish").unlink(missing_ok=True)
-    return {}
-
-
 def wait_ready(host: LocalHost, within: float, not_pid: int | None) -> JsonObject:
     """Waits for a node other than `not_pid` to be ready. Raises OrderError on timeout or after MAX_ENDS exits."""
     until, manager = time.monotonic() + within, manager_of(host)

@@ -8,7 +8,7 @@ import signal
 import sys
 from collections.abc import Callable
 
-from p2p.deploy.onhost import credentials, inspection, installation, lifecycle, node_client, order_lock
+from p2p.deploy.onhost import credentials, erasure, inspection, installation, lifecycle, node_client, order_lock
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.protocol import SILENCE_SECONDS, JsonObject, OrderError, send
 
@@ -16,6 +16,7 @@ ORDERS: dict[str, Callable[..., JsonObject]] = {
     order.__name__: order
     for order in (
         credentials.credentials,
+        erasure.erase,
         inspection.look,
         inspection.pulse,
         installation.install,
@@ -26,7 +27,6 @@ ORDERS: dict[str, Callable[..., JsonObject]] = {
         lifecycle.stop,
         lifecycle.restart,
         lifecycle.disable,
-        lifecycle.forget_vote,
         lifecycle.wait_ready,
         lifecycle.end_runner,
         lifecycle.log,

@@ -24,6 +24,7 @@ import pytest
 import yaml
 
 from coordination.leader.departures import FOR_REMOVAL, Remaining
+from coordination.removal import DONE
 from p2p.cli.main import main
 from p2p.deploy import addresses, host_pool, onhost_archive, orders, package, rolling
 from p2p.deploy.onhost import inspection, installation, lifecycle, node_client, processes, program, protocol
@@ -97,6 +98,7 @@ class FakeFleet:
         self.leader: str | None = None
         self.tolerance = TOLERANT
         self.missing: list[Json] = []
+        self.access: Json = {"version": 0, "records": {}}
         self.users: dict[str, str] | None = {}  # token: user; None for a release without users
         self.did: list[tuple[str, str]] = []  # (host, operation), excluding read-only operations
         self.commands: list[str] = []  # command lines, which any user of a host can see
@@ -183,6 +185,15 @@ class FakeFleet:
         """Sets the jobs that are running on a host."""
         machine = self.machines[name]
         machine.jobs, machine.runner = list(jobs), next(self._numbers)
+
+    def record(self, kind: str, name: str, body: Json) -> None:
+        """Changes an access record, and the copies of the running nodes."""
+        self.access["records"].setdefault(kind, {})[name] = body
+        self.access["version"] += 1
+        for machine in self.machines.values():
+            if machine.node is not None:
+                (data := machine.folder / "data" / machine.name).mkdir(parents=True, exist_ok=True)
+                (data / "access.json").write_text(json.dumps(self.access))
 
     # -- host operations -----------------------------------------------------------------------------------------------
 
@@ -296,6 +307,12 @@ class FakeFleet:
                 self.machines[name].draining = prefix + body["reason"] if mark == "drain" else None
                 if body.get("deadline_seconds") == 0:
                     self.machines[name].jobs = []
+                if body.get("reason", "").endswith(DONE) and self.users is not None:
+                    self.record("removed_node", name, {"locked": True})
+                    return 200, {"lock_out": {"locked": True}}
+            case "POST", ["nodes", name, "readmit"]:
+                self.machines[name].draining = None
+                self.record("removed_node", name, {"locked": False, **body})
             case "POST", ["admin", "shutdown"]:
                 self.stop(machine)
             case _:
@@ -320,10 +337,11 @@ class FakeFleet:
 
     def _member(self, name: str) -> Json:
         machine = self.machines[name]
+        removed = self.access["records"].get("removed_node", {}).get(name, {})
         remaining = Remaining(tuple(filter(None, [*machine.jobs, machine.obstacle])), blocked=bool(machine.obstacle))
         return {
             "departure": remaining.as_json() if (machine.draining or "").startswith(FOR_REMOVAL) else None,
-            "state": "alive" if machine.node else "dead",
+            "state": "alive" if machine.node and not removed.get("locked") else "dead",
             "version": machine.node.release.partition("-")[0] if machine.node else None,
             "draining": machine.draining is not None,
             "mark_reason": machine.draining,

@@ -45,7 +45,11 @@ def test_down_with_drain_waits_for_jobs_and_up_undrains(fleet: FakeFleet) -> Non
 def test_removed_host_votes_again_when_it_returns(fleet: FakeFleet) -> None:
     assert "voters: h1, h2" in fleet("remove", "h3")
     assert fleet.pids()["h3"] is None
-    assert all(row["ready"] for row in fleet.json("up")["nodes"]) and fleet.voters == {"h1", "h2", "h3"}
+    assert all(row["ready"] for row in fleet.json("up", "--readmit", "h3")["nodes"]) and fleet.voters == {
+        "h1",
+        "h2",
+        "h3",
+    }
 
 
 def test_remove_rejects_a_node_that_is_not_safe_to_stop_unless_forced(fleet: FakeFleet) -> None:
@@ -57,7 +61,7 @@ def test_remove_rejects_a_node_that_is_not_safe_to_stop_unless_forced(fleet: Fak
     assert not fleet.machines["h3"].draining
     assert "stopped by --force: h3 is not safe to stop" in fleet("remove", "h3", "--force")
     assert fleet.pids()["h3"] is None
-    fleet("up")
+    fleet("up", "--readmit", "h3")
     assert not fleet.machines["h3"].draining
 
 

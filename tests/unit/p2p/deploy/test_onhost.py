@@ -23,7 +23,7 @@ import pytest
 
 from p2p.cluster.cluster import WISH
 from p2p.deploy import onhost_archive, respawn
-from p2p.deploy.onhost import inspection, installation, lifecycle, node_client, processes, service_managers
+from p2p.deploy.onhost import erasure, inspection, installation, lifecycle, node_client, processes, service_managers
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.protocol import OrderError
 from p2p.deploy.service import UNIT_FILE
@@ -144,12 +144,12 @@ def test_failed_restart_starts_the_node_again(host: LocalHost, monkeypatch: pyte
     assert did == ["stop", "start"]
 
 
-def test_forget_vote_is_idempotent(host: LocalHost) -> None:
+def test_erase_forgets_the_vote_and_is_idempotent(host: LocalHost) -> None:
     wish = host.data / WISH
     host.data.mkdir(parents=True)
     wish.write_text("no vote")
     for _ in range(2):
-        lifecycle.forget_vote(host)
+        erasure.erase(host, "cluster")
         assert not wish.exists()
 
 

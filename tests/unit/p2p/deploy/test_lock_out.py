@@ -1,0 +1,85 @@
+"""A removed host loses its credentials, and gets new ones only on request."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import sqlite3
+from pathlib import Path
+
+from tests.unit.p2p.deploy.fake_fleet import FakeFleet
+
+QUEUE = ("state.db", "state.db-wal", "state.db.damaged-1", "snapshots/state-1-1.db", "raft.db-wal", "access.json")
+RESULTS = ("files/objects/ab", "jobs/j.1/outputs/weights", "runner/runner.db")
+
+
+def fill(fleet: FakeFleet, name: str, cluster: str = "0123456789abcdef") -> Path:
+    data = fleet.machines[name].folder / "data" / name
+    data.mkdir(parents=True, exist_ok=True)
+    with contextlib.closing(sqlite3.connect(data / "raft.db")) as journal:
+        journal.executescript(f"CREATE TABLE meta AS SELECT 'cluster' AS key, '{cluster}' AS value")
+    for file in (*QUEUE, *RESULTS):
+        (data / file).parent.mkdir(parents=True, exist_ok=True)
+        (data / file).touch()
+    return data
+
+
+def files_in(folder: Path) -> list[str]:
+    return sorted(str(path.relative_to(folder)) for path in folder.rglob("*") if path.is_file())
+
+
+def test_remove_deletes_credentials_and_the_queue_but_no_results(fleet: FakeFleet) -> None:
+    data = fill(fleet, "h3")
+    output = fleet("remove", "h3")
+    assert "locked out: h3" in output and "h3: deleted the token" in output and "warning" not in output
+    assert (files_in(data), files_in(fleet.machines["h3"].folder / "config")) == (list(RESULTS), ["peers"])
+
+
+def test_queue_of_another_cluster_is_not_deleted(fleet: FakeFleet) -> None:
+    data = fill(fleet, "h3", cluster="another")
+    assert "belongs to another cluster" in fleet("remove", "h3") and (data / "state.db").exists()
+
+
+def test_unreachable_host_is_reported_and_can_be_erased_when_it_returns(fleet: FakeFleet) -> None:
+    host = fleet.machines["h3"]
+    fleet.stop(host)
+    host.off = True
+    output = fleet("remove", "h3")
+    assert "warning: h3 still has the cluster token" in output and "p2pctl token rotate" in output
+    host.off, host.obstacle = False, "it is locked out"
+    fleet.start(host)
+    assert "h3: deleted the token" in fleet("remove", "h3") and not (host.folder / "config/token").exists()
+
+
+def test_older_cluster_warns_that_the_node_is_not_locked_out(fleet: FakeFleet) -> None:
+    fleet.users = None
+    assert "warning: h3: not locked out" in fleet("remove", "h3")
+    assert "h3: there is no node yet" in fleet("restart", code=1)
+    assert fleet.rows(fleet.json("up"))["h3"]["ready"]
+
+
+def test_forgotten_inventory_line_does_not_readmit_a_host(fleet: FakeFleet) -> None:
+    fleet("remove", "h3")
+    for words in (["up"], ["up", "--limit", "h3"], ["restart"], ["upgrade"]):
+        assert "p2pctl fleet up --readmit h3" in fleet(*words, code=1) and fleet.did == []
+    fleet("down")
+    assert "h3: was removed from the cluster" in fleet("up", code=1) and fleet.did == []
+    assert "first: p2pctl fleet up --skip h3" in fleet("up", "--readmit", "h3", code=1)
+    assert "left out by --limit or --skip" in fleet("up", "--readmit", "h3", "--skip", "h3", code=2)
+
+
+def test_readmitted_host_is_restarted_with_a_new_certificate(fleet: FakeFleet) -> None:
+    host = fleet.machines["h3"]
+    before = fleet.pids()["h3"], (host.folder / "config/node.pem").read_bytes()
+    fleet.record("removed_node", "h3", {"locked": True})
+    (host.folder / "config/token").write_text("the token from before a rotation")
+    did = fleet.json("up", "--limit", "h3", "--readmit", "h3")["hosts"]["h3"]
+    assert did == ["readmitted", "issued a certificate (the node was removed)", "wrote token", "started"]
+    assert fleet.pids()["h3"] != before[0] and (host.folder / "config/node.pem").read_bytes() != before[1]
+    assert fleet.access["records"]["removed_node"]["h3"] == {"locked": False, "new_certificate": True}
+
+
+def test_new_machine_may_have_the_name_of_a_removed_one(fleet: FakeFleet) -> None:
+    fleet("remove", "h3")
+    shutil.rmtree(fleet.machines["h3"].folder)
+    assert fleet.json("up")["hosts"]["h3"][0] == "readmitted"
