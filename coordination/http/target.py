@@ -19,7 +19,7 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 
-from config import contexts
+from config import contexts, fleet_host
 from config.access import DEFAULT_PORT, SettingsError, read_token
 from config.contexts import Context
 from coordination.errors import InvalidInput, NodeUnreachable, Refused
@@ -156,7 +156,7 @@ def resolve(
 
     Arguments come first. A context that is named, by `context` or ``P2P_CONTEXT``, replaces the variables for the URL
     and the token. The current context only supplies what they leave out. A context applies to its own URLs only, and
-    inside a job only the argument selects one."""
+    inside a job only the argument selects one. A fleet host's own node is its default context."""
     given = split_urls(urls)
     token = token or read_token({}, token_file)
     in_job = bool(env.get("P2P_JOB_ID") and env.get("P2P_URL"))
@@ -169,13 +169,13 @@ def resolve(
     if stored is None:
         given = given or split_urls(env.get("P2P_URL"))
         token = token or read_token(env, None) or env.get("P2P_TOKEN") or None
-        stored = None if named or in_job else _current(env)
+        stored = None if named or in_job else _current(env) or fleet_host.own_node()
     plain = Target.of(given, token, env)
     if stored is None or not _covers(stored, given):
         return plain
     ca, uses_tls = stored.ca or plain.ca, stored.urls[0].startswith("https:")
     given = tuple(f"https://{url}" if uses_tls and "//" not in url else url for url in given)
-    return Target(given or stored.urls, token or stored.token, ca, stored.name, stored_token=not token)
+    return Target(given or stored.urls, token or stored.token, ca, stored.name or None, stored_token=not token)
 
 
 def split_urls(urls: Urls) -> tuple[str, ...]:

@@ -1,8 +1,8 @@
 """Chooses the token, the scheme and the CA for a command that writes to hosts.
 
 The hosts are asked first, because this machine may not be the one that created the cluster. A cluster keeps its scheme
-unless the inventory sets ``tls``, and only a new cluster gets a new token and CA. Files that are missing here are copied
-from the hosts, except for ``ca.key``, which no host has.
+unless the inventory sets ``tls``, and only a new cluster gets a new token and CA. Files that are missing here are
+copied from the hosts, except for ``ca.key``, which no host has.
 """
 
 from __future__ import annotations

@@ -33,7 +33,7 @@ def returning(
         )
     if names and survey.serving is None:
         raise Failed(
-            f"{','.join(names)}: was removed, and only a running cluster can readmit it; nothing was changed on any host",
+            f"{','.join(names)}: was removed, and only a running cluster can readmit it; nothing was changed",
             f"first: p2pctl fleet up --skip {','.join(names)}",
         )
     return names

@@ -30,7 +30,7 @@ async def log_in(via: Host, inventory: Inventory, nodes: JsonObject) -> JsonObje
     Without a `user`, `reason` says why the context has the cluster token. Without a `context`, it says what failed: the
     cluster is running, so a failed login is no reason for the command to fail.
     """
-    result = {"context": None, "urls": [], "user": None, "role": None, "created": False, "reason": None}
+    result: JsonObject = {"context": None, "urls": [], "user": None, "role": None, "created": False, "reason": None}
     try:
         return result | await _log_in(via, inventory, nodes)
     except (CliError, SettingsError) as error:

@@ -98,6 +98,11 @@ def test_the_runbooks_work_on_a_fleet_host(fleet: FleetOfHosts) -> None:
     run(f"curl --cacert config/ca.pem -fsS --retry 120 --retry-delay 1 --retry-all-errors {url}/ready", folder)
 
 
+def test_p2pctl_on_a_host_finds_its_node_without_variables(fleet: FleetOfHosts, tmp_path: Path) -> None:
+    script = "current/bin/p2pctl --token-file config/token whoami"
+    assert "the cluster token" in run(script, fleet.servers["h1"].folder, XDG_CONFIG_HOME=str(tmp_path))
+
+
 def test_wheel_contains_what_a_node_needs_and_no_more(fleet: FleetOfHosts) -> None:
     (wheel,) = (fleet.servers["h1"].folder / "wheels").iterdir()
     names = {name.removeprefix("p2porchestrator/") for name in zipfile.ZipFile(wheel).namelist()}

@@ -34,7 +34,7 @@ def _cluster_of(journal: Path) -> str:
         import sqlite3  # a Python may have been built without it
     except ImportError:
         return ""
-    with contextlib.suppress(sqlite3.Error):
-        with contextlib.closing(sqlite3.connect(f"{journal.as_uri()}?mode=ro", uri=True)) as database:
-            return str((database.execute("SELECT value FROM meta WHERE key = 'cluster'").fetchone() or [""])[0])
+    uri = f"{journal.as_uri()}?mode=ro"
+    with contextlib.suppress(sqlite3.Error), contextlib.closing(sqlite3.connect(uri, uri=True)) as database:
+        return str((database.execute("SELECT value FROM meta WHERE key = 'cluster'").fetchone() or [""])[0])
     return ""

@@ -1,0 +1,28 @@
+"""Lets the clients that ``p2pctl fleet`` installs on a host reach the host's node over TLS, without any settings."""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from pathlib import Path
+
+from config.contexts import Context
+
+LOOPBACK = {"null": "127.0.0.1", "0.0.0.0": "127.0.0.1", "::": "::1"}  # noqa: S104 - where a node listens
+
+
+def own_node() -> Context | None:
+    """The URL and the CA of the node that this Python was installed for, if that node uses TLS. It has no token."""
+    prefix = Path(sys.prefix)  # DIR/releases/NAME, or DIR/current
+    folder = prefix.parent.parent if prefix.parent.name == "releases" else prefix.parent
+    with suppress(OSError, KeyError, UnicodeError):
+        if not (folder / "fleet/run").exists():
+            return None
+        # Fleet writes one line for each of these settings, and importing a YAML parser would slow every command down.
+        lines = (line.partition(": ") for line in (folder / "config/cluster.yaml").read_text("utf-8").splitlines())
+        settings = {key: value.strip("'\"") for key, _, value in lines}
+        listens = settings.get("host", "null")
+        host = LOOPBACK.get(listens, listens)
+        url = f"https://{f'[{host}]' if ':' in host else host}:{settings['port']}"
+        return Context("", (url,), ca=(folder / settings["tls_ca"]).read_text("utf-8"))
+    return None
