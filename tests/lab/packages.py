@@ -14,6 +14,8 @@ from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 
+import uv
+
 from tests.support.nodes import ROOT
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "p2p-lab"
@@ -50,10 +52,9 @@ def download_dependencies() -> None:
 
 
 def build_wheel(folder: Path, source: Path = ROOT) -> Path:
-    """Build a wheel of a checkout into `folder`."""
-    backend = tomllib.loads((source / "pyproject.toml").read_text())["build-system"]["build-backend"]
-    folder.mkdir(parents=True, exist_ok=True)
-    _run(sys.executable, "-c", f"import sys, {backend}; {backend}.build_wheel(sys.argv[1])", str(folder), cwd=source)
+    """Build a wheel of a checkout into `folder`, with the build backends that `download_dependencies` provides."""
+    offline = ("--no-config", "--no-index", "--find-links", str(WHEELS), "--python", sys.executable)
+    _run(uv.find_uv_bin(), "build", "--wheel", *offline, "--out-dir", str(folder), cwd=source)
     return next(folder.glob("*.whl"))
 
 
