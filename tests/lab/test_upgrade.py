@@ -11,7 +11,11 @@ from tests.lab.spec import HOSTS
 from tests.support.builds import FIRST_RELEASE, SECOND_RELEASE, unpack
 from tests.support.documents import Page
 
-PROGRAM = "from coordination.work_queue import get_work_queue; print(get_work_queue().get_stats()['running'])"
+PROGRAM = """
+from coordination.work_queue import get_work_queue
+queue = get_work_queue()
+print(queue.get_job(queue.add_job(command=["true"]))["command"])
+"""
 
 
 def test_each_release_upgrades_in_place_and_keeps_its_jobs_token_and_programs(tmp_path):
@@ -28,6 +32,7 @@ def upgrade(laptop, host, wheel):
     inventory = f"hosts:\n  {host.name}: {{address: {host.address}, user: {host.spec.user}}}\n"
     leave = "hostname > $P2P_OUTPUT_DIR/host"
     folder.write({wheel.name: wheel.read_bytes(), "config/hosts.yaml": inventory, "work/leave.sh": leave})
+    folder.write({"work/program.py": PROGRAM})
 
     def new(script):
         return folder.run(f"export XDG_CONFIG_HOME=$PWD/.config\n{script}")
@@ -47,7 +52,7 @@ def upgrade(laptop, host, wheel):
     output = new("p2pctl fleet up")
     assert "logged in with the cluster token" in output and "set `tls: true`" in output
     new("p2pctl fleet upgrade --accept-pause")
-    assert old(f'python -c "{PROGRAM}"') == "1\n" and running in old(f"p2pctl job {running}")
+    assert old("python work/program.py") == "['true']\n" and running in old(f"p2pctl job {running}")
     job = new("p2pctl submit --working-dir work -- sh leave.sh").strip()
     assert new(f"p2pctl wait {job} >&2; p2pctl fetch {job} out >&2; cat out/host") == f"{host.name}\n"
 
