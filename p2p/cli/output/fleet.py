@@ -56,7 +56,7 @@ def removal(result: JsonObject) -> list[str]:
     for name, reason in sorted(kept.items()):
         lines.append(f"warning: {name} still has the cluster token, its key and any copy of the queue: {reason}")
     if kept:
-        lines.append("  whoever reads that disk is an admin until you change the token: p2pctl token rotate")
+        lines.append("  anyone who reads that disk is an admin until you change the token: p2pctl token rotate")
     return lines
 
 
