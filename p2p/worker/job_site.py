@@ -37,13 +37,13 @@ def prepare(settings: Settings) -> JobSite:
         return JobSite(commands, settings.tls_ca)
     if (data_dir / COMMANDS).exists():  # running jobs may have it in their PATH
         job_environment.make_commands(data_dir / COMMANDS, os.environ)
+    env = dict(os.environ)
     if user is not None:
+        env["PATH"] = os.pathsep.join(filter(user.can_reach, os.get_exec_path()))  # where `python` is looked for
         shared = [storage / COMMANDS, storage / job_environment.GUARDS]
         folders = [storage, *shared, data_dir / job_storage.JOBS, data_dir / job_storage.SETUP]
         user = user_processes.settle(user, storage, folders)
-    site = JobSite(
-        job_environment.make_commands(storage / COMMANDS, os.environ), settings.tls_ca and storage / CA_FILE, user
-    )
+    site = JobSite(job_environment.make_commands(storage / COMMANDS, env), settings.tls_ca and storage / CA_FILE, user)
     copy_ca(settings, site)
     return site
 

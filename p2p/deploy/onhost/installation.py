@@ -75,6 +75,17 @@ def install(
     return {"changed": True}
 
 
+def open_to_job_user(host: LocalHost) -> None:
+    """Lets other users run the current release, as jobs do for ``p2pctl``. The rest of the folder stays private."""
+    host.logs.mkdir(exist_ok=True)
+    for path in host.dir.iterdir():
+        if path != host.releases and not path.is_symlink():
+            path.chmod(path.stat().st_mode & 0o700)
+    _run(["chmod", "-R", "a+rX", f"{host.current}/"])
+    for folder in (host.releases, host.dir):
+        folder.chmod(folder.stat().st_mode | 0o011)
+
+
 def _flush(folder: Path) -> None:
     """pip does not flush its files, so a power cut could leave a release that is marked complete with empty files."""
     with contextlib.suppress(OSError):

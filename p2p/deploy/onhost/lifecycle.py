@@ -6,7 +6,7 @@ import signal
 import time
 
 from p2p.deploy.onhost import node_client, processes
-from p2p.deploy.onhost.installation import switch
+from p2p.deploy.onhost.installation import open_to_job_user, switch
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.protocol import JsonObject, OrderError, report_progress
 from p2p.deploy.onhost.service_managers import Systemd, manager_of
@@ -21,6 +21,8 @@ def install_service(host: LocalHost) -> JsonObject:
 def start(host: LocalHost) -> JsonObject:
     """``was_running`` is the node's pid if it was already running, or None."""
     pid = processes.lock_holder(host.data / "node.lock")
+    if host.has_job_user:
+        open_to_job_user(host)
     manager_of(host).start()
     return {"was_running": pid}
 

@@ -26,6 +26,14 @@ class LocalHost:
             return None
 
     @property
+    def has_job_user(self) -> bool:
+        """Whether the settings that `p2pctl fleet` wrote have ``work.job_user``."""
+        with contextlib.suppress(OSError):
+            lines = (self.dir / "config/cluster.yaml").read_text(encoding="utf-8").splitlines()
+            return any(line.startswith("  job_user: ") and line != "  job_user: null" for line in lines)
+        return False
+
+    @property
     def ca(self) -> Path | None:
         """The CA file in the settings that `p2pctl fleet` wrote, or None without TLS."""
         with contextlib.suppress(OSError):

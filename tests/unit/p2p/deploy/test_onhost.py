@@ -51,6 +51,21 @@ def release(host: LocalHost, name: str, *, age: float = 0.0) -> Path:
     return folder
 
 
+@pytest.mark.parametrize(("job_user", "modes"), [("null", [0, 0, 0, 5]), ("jobs", [1, 1, 4, 0])])
+def test_job_user_can_read_only_the_release(
+    host: LocalHost, monkeypatch: pytest.MonkeyPatch, job_user: str, modes: list[int]
+) -> None:
+    (program := release(host, "1") / "program").touch(mode=0o600)
+    installation.switch(host, "1")
+    (config := host.dir / "config").mkdir()
+    (config / "cluster.yaml").write_text(f"work:\n  job_user: {job_user}\n")
+    for folder, mode in ((host.dir, 0o700), (host.releases, 0o700), (config, 0o755)):
+        folder.chmod(mode)
+    monkeypatch.setattr(type(service_managers.manager_of(host)), "start", lambda _: None)
+    lifecycle.start(host)
+    assert [path.stat().st_mode & 0o7 for path in (host.dir, host.releases, program, config)] == modes
+
+
 def test_current_link_switches_only_to_a_complete_release(host: LocalHost) -> None:
     release(host, "1")
     assert installation.switch(host, "1") == {"before": None} and host.release == "1"
