@@ -130,8 +130,9 @@ def _print_state(settings: Settings, host: str, log: Path, pid: int) -> None:
             break  # it is waiting for other nodes, which may take long
         time.sleep(LOOK_SECONDS)
         ready = _ask(settings, "/ready")
-    # A cluster with a token opens only /health to other machines, but all reads to this one.
     state = "is ready" if ready and ready[0] == 200 else f"runs: {ready[1].get('reason', '') if ready else ''}"
+    if ready and ready[0] == 401:  # `local_reads` is off, and no token is sent to a port that anyone could hold
+        state = "runs; to see whether it is ready: p2pctl status"
     print(f"node {settings.node_id} {state}")  # noqa: T201
     print(f"  {settings.scheme}://{host}:{settings.port}/  log {log}  process {pid}; to stop it: kill {pid}")  # noqa: T201
     with suppress(SettingsError):
