@@ -81,8 +81,9 @@ def run(capsys, monkeypatch):
 
 def test_printed_line_is_all_that_every_client_needs(team, run, tmp_path):
     said = run(*shlex.split(team.line)[1:], "--name", "lab")
-    assert "logged in as ann (member)" in said and "further CA" in said
-    assert contexts.load("lab") == contexts.Context("lab", (team.node.url,), team.token, team.ours.ca.read_text())
+    assert "logged in as ann (member)" in said and "warning" not in said
+    both = team.ours.ca.read_text() + team.next.ca.read_text()
+    assert contexts.load("lab") == contexts.Context("lab", (team.node.url,), team.token, both)
     (tmp_path / "data.txt").write_text("uploaded")
     assert "uploaded" in p2pctl("submit", "--wait", "--working-dir", ".", "--", "cat", "data.txt", cwd=tmp_path).out
     assert "ann" in run("jobs") and "n1" in run("top", "--once")
@@ -176,7 +177,8 @@ def test_token_is_checked_on_an_earlier_release_that_trusts_reads_from_loopback(
 
 
 def test_new_ca_is_added_without_typing_the_token_again(team, run):
-    run(*shlex.split(team.line)[1:])
+    assert "further CA" in run("login", team.node.url, "--ca-fingerprint", team.pin, "--token", team.token)
+    assert contexts.load("127.0.0.1").ca == team.ours.ca.read_text()
     said = run("login", "--keep-token", "--ca-fingerprint", f"{team.pin},{fingerprint(team.next)}")
     assert "replaced" in said and "warning" not in said
     assert contexts.load("127.0.0.1").ca == team.ours.ca.read_text() + team.next.ca.read_text()
