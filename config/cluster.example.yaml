@@ -18,6 +18,7 @@ log_dir: logs
 # resources: config/resources.yaml   # overrides detection: cpus, memory_mb, disk_mb, gpus, fixture, labels
 worker: true
 # auth_token_file: /etc/p2p/token    # mode 0600, at least 16 characters
+local_reads: true                 # false: a GET from this machine needs a token too
 # tls_cert: /etc/p2p/node.pem       # mutual TLS between nodes: all three or none (docs/how-to/tls.md)
 # tls_key: /etc/p2p/node.key        # mode 0600
 # tls_ca: /etc/p2p/ca.pem           # a CA that signs only this cluster's nodes
@@ -46,6 +47,7 @@ queue:
 
 work:
   max_jobs: 256                   # limit on concurrent jobs on this node
+  job_user: null                  # on a root node, the Unix user that jobs run as
   claim_wait_seconds: 20
   log_cap_mb: 16                  # size limit of each job log; beyond it, the newest half is kept
   drain_on_sigterm: false         # treat SIGTERM as a machine shutdown: finish or requeue jobs first
