@@ -29,6 +29,7 @@ class DaemonType(StrEnum):
     DEPARTURE = "departure"
     ACCESS_SYNC = "access_sync"
     LOCK_OUT = "lock_out"
+    TOKEN_WATCH = "token_watch"  # noqa: S105 - a name
 
 
 class DaemonState(StrEnum):

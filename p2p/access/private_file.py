@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 import tempfile
 from pathlib import Path
 
@@ -18,6 +19,8 @@ def write_private(path: Path, content: bytes) -> None:
         Path(draft).replace(path)
     finally:
         Path(draft).unlink(missing_ok=True)
+    if sys.platform == "win32":
+        return  # a directory cannot be opened there
     folder = os.open(path.parent, os.O_RDONLY)
     try:
         os.fsync(folder)

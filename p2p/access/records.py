@@ -126,14 +126,14 @@ class AccessRecords:
         up to `wait_seconds` if nothing has changed. Raises UNREACHED."""
         if self._dispatcher.leads:
             if (found := await self._dispatcher.ask(self._read_if_changed)) is not None:
-                await self._take(found)
+                await self.take(found)
             return True
         if (address := self._leadership.leader.address) is None:
             return False
         path = f"/peer/access?version={self.copy.tag}&wait={wait_seconds}"
         request = self._peers.call("GET", address, path, seconds=wait_seconds + REQUEST_SECONDS)
         if answer := await self._leadership.unless_deposed(request):
-            await self._take(Copy(**answer))
+            await self.take(Copy(**answer))
         return True
 
     async def change(self, *changes: Change) -> None:
@@ -165,7 +165,8 @@ class AccessRecords:
         }
         return Copy(self._cluster(), version, records)
 
-    async def _take(self, found: Copy) -> None:
+    async def take(self, found: Copy) -> None:
+        """Replaces the copy with another node's, if that is newer."""
         before = self.copy
         if found.cluster == before.cluster and found.version <= before.version:
             return  # a late response, or a deposed leader's

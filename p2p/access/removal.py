@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import logging
+import secrets
 from typing import Any
 
 from coordination.access.callers import CALLER
 from coordination.leader.dispatcher import Dispatcher
 from coordination.removal import DONE
-from p2p.access.records import AccessRecords, Change, Record
+from p2p.access.records import REQUEST_SECONDS, AccessRecords, Change, Copy, Record
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.lock_out import KIND
 from p2p.ids import NodeId, node_of
@@ -48,6 +49,19 @@ class Removals:
             await self._access.change(Change(KIND, node, kept, record))
         log.warning("%s is readmitted", node)
         return True
+
+    async def catch_up(self) -> None:
+        """On any node: takes the records of another member if the leader is locked out here. The leader may have been
+        readmitted while this node was down, and this node does not communicate with it. Raises UNREACHED."""
+        cluster = self._cluster
+        if cluster.leadership.leader.node not in cluster.lock_out.nodes:
+            return
+        others = [m for m in cluster.members() if m.state.here and m.node not in cluster.lock_out.nodes]
+        if addresses := [m.address for m in others if m.address not in (None, cluster.address)]:
+            address = str(secrets.choice(addresses))
+            found = Copy(**await cluster.peers.call("GET", address, "/peer/access?own=1", seconds=REQUEST_SECONDS))
+            if found.cluster == cluster.cluster:
+                await self._access.take(found)
 
     def _has_departed(self, node: str) -> bool:
         """The leader's version of `coordination.removal.is_removed`."""

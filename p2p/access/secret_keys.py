@@ -66,7 +66,9 @@ class DataKeys:
     async def open(self, id: str, record: Record) -> bytes | None:
         """The data key, or None if it is wrapped for another token or key file."""
         if id not in self._opened:
-            passwords = self._tokens() if record["by"] == "token" else await asyncio.to_thread(self._read_key_file)
+            # During a rotation and after a recovery, the key may be wrapped for another of this node's tokens.
+            tokens = [*self._tokens(), *reversed(self._token.known)]
+            passwords = tokens if record["by"] == "token" else await asyncio.to_thread(self._read_key_file)
             if (key := await self._unwrap(id, record, passwords)) is not None:
                 self._opened[id] = key
         return self._opened.get(id)

@@ -15,6 +15,7 @@ from p2p.api.routes import (
     alerts,
     authority,
     backup,
+    cluster_token,
     curves,
     description,
     disk,
@@ -54,7 +55,7 @@ from p2p.api.server.relay import DIRECT
 from p2p.api.server.removed_nodes import check_not_removed
 from p2p.api.server.security import PEER_PATHS, SAFE_METHODS, Gate, host_names
 from p2p.api.server.traffic import counting
-from p2p.cluster.refused_nodes import ASKER, STRANGER
+from p2p.cluster.refused_nodes import ASKER, NEEDS_NEW, ROTATED, STRANGER
 
 COMPRESS_BYTES = 32 << 10
 SKIPPED_BYTES = 64 << 10
@@ -94,7 +95,10 @@ def build(context: Context) -> web.Application:
         except Problem as problem:
             wrong_token = problem.status == 401 and context.token.current and request.path.startswith(PEER_PATHS)
             if wrong_token and ASKER in request.headers:
-                context.cluster.refused.note(request.headers[ASKER], STRANGER)
+                if problem.field != ROTATED:
+                    context.cluster.refused.note(request.headers[ASKER], STRANGER)
+                elif settings.tls_ca is None:  # with TLS, the node fetches the new token next
+                    context.cluster.refused.note(request.headers[ASKER], NEEDS_NEW)
             raise
 
     app = web.Application(middlewares=[counting(context.traffic), guard], client_max_size=MAX_REQUEST_BYTES)
@@ -143,7 +147,7 @@ async def _compressed(request: web.Request, response: web.StreamResponse) -> web
 def routes() -> list[web.RouteDef]:
     parts = (
         node, history, gpus, gpu_times, events, jobs, curves, reports, logs, processes, ports, stacks, outputs, files,
-        retention, removal, authority,
+        retention, removal, cluster_token, authority,
         worker, queue, alerts, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
         job_space, quotas, users, dashboard,
     )  # fmt: skip

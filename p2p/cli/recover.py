@@ -145,6 +145,7 @@ def lines(report: JsonObject) -> list[str]:
     return [
         *found,
         f"Done: {node} is the only voter of the new cluster {report['cluster']}. Start it as usual.",
+        f"If the cluster token was rotated while {node} was down, put the new token in its token file first.",
         f"Never start {others} with the old journal: on each move raft.db*, state.db* and snapshots aside, then "
         f"start it with --peers and {node}'s address. It joins, and becomes a voter again.",
     ]

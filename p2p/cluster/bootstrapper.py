@@ -9,8 +9,9 @@ from collections.abc import Callable, Sequence
 
 from p2p.cluster import bootstrap
 from p2p.cluster.bootstrap import Hello
+from p2p.cluster.lock_out import REMOVED
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
-from p2p.cluster.refused_nodes import CLOCK, SPEAKS
+from p2p.cluster.refused_nodes import CLOCK, ROTATED, SPEAKS
 from p2p.ids import ClusterId, DiskId, NodeId, voter_id
 from p2p.raft.driver import Driver
 from p2p.raft.effects import Config
@@ -43,6 +44,7 @@ class Bootstrapper:
         self.waiting_for: str | None = None if hello().cluster else "querying its peers"  # why it is in no cluster yet
         self._agreed_at = float("-inf")  # monotonic
         self._founding = False
+        self._rejection = ""  # why a peer rejected this node's credentials in the current attempt
         self.founders: tuple[NodeId, ...] = ()  # if this process founded the cluster: this node and those that agreed
 
     async def run(self) -> None:
@@ -63,9 +65,10 @@ class Bootstrapper:
 
     async def attempt(self) -> str:
         """Tries once to found or join a cluster. Returns the reason for a failure, or ""."""
+        self._rejection = ""
         match bootstrap.decide(self._hello(), await self._ask_everybody()):
             case bootstrap.Wait(why) | bootstrap.Refuse(why):
-                return why
+                return self._rejection or why
             case bootstrap.Join(cluster, through):
                 return await self._join(cluster, through)
             case bootstrap.Found(members, others):
@@ -146,6 +149,9 @@ class Bootstrapper:
             answer = await self._peers.call("GET", address, "/peer/hello", seconds=REQUEST_SECONDS, headers=about)
             hello = Hello.from_wire(answer)
         except PeerRefused as error:
+            if error.field in (REMOVED, ROTATED):
+                self._rejection = error.detail
+                return error.detail
             if error.status == 401:
                 return "it rejects this node's token: give all nodes the same --auth-token-file"
             return f"it responds with {error}"

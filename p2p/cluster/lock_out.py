@@ -42,11 +42,11 @@ class LockOut:
         self.certificates = {one: node for node, record in records.items() for one in record["certificates"]}
         self._addresses = frozenset(filter(None, (records[node]["address"] for node in self.nodes)))
 
-    def why_rejected(self, node: str | None, certificate: str | None) -> str | None:
+    def why_rejected(self, node: str, certificate: str) -> str | None:
         """The reason and the remedy, as a clause that can follow the node's name. None if it is not locked out."""
         if node in self.nodes:
             return f"it was removed from the cluster. Stop it, or to let it back in: p2pctl nodes readmit {node}"
-        if (owner := self.certificates.get(certificate or "")) is not None:
+        if (owner := self.certificates.get(certificate)) is not None:
             return f"it has the certificate of the removed node {owner}. Stop it, or give it a new certificate"
         return None
 

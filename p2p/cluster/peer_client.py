@@ -6,7 +6,7 @@ import asyncio
 import json
 import ssl
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
 
 import aiohttp
@@ -14,7 +14,7 @@ import msgpack
 
 from coordination.http.endpoint import bearer
 from p2p.cluster.lock_out import LockOut
-from p2p.cluster.refused_nodes import ASKER, CLOCK
+from p2p.cluster.refused_nodes import ASKER, CLOCK, ROTATED
 from p2p.tls import describe_error
 
 PACKED = "application/msgpack"
@@ -50,6 +50,7 @@ class PeerClient:
         self._headers = {"Accept-Encoding": "identity", ASKER: node, **bearer(token)}
         self._session: aiohttp.ClientSession | None = None
         self.lock_out = LockOut()
+        self.on_rotated: Callable[[str], None] = lambda address: None  # that peer rejected the token as rotated
         self.requests = 0
         self.failures = dict.fromkeys(FAILURES, 0)
 
@@ -68,6 +69,11 @@ class PeerClient:
     async def stop(self) -> None:
         if self._session is not None:
             await self._session.close()
+
+    def use_token(self, token: str | None) -> None:
+        self._headers |= bearer(token)
+        if self._session is not None:
+            self._session.headers.update(bearer(token))
 
     @property
     def session(self) -> aiohttp.ClientSession:
@@ -123,6 +129,8 @@ class PeerClient:
                 if answer.status >= 300:
                     self.failures["refused"] += 1
                     problem = unpacked if isinstance(unpacked, dict) else {}
+                    if problem.get("field") == ROTATED:
+                        self.on_rotated(address)
                     raise PeerRefused(answer.status, str(problem.get("detail", answer.reason)), problem.get("field"))
                 return unpacked
         except (

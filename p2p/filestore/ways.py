@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 from urllib.parse import quote
 
+from coordination.http.endpoint import bearer
 from coordination.http.link import DIRECT, Address, address
 from coordination.queue.commands import FILES
 from p2p.cluster.cluster import Cluster
@@ -24,7 +25,14 @@ class Ways:
     def __init__(
         self, cluster: Cluster, *, node: str, here: str, token: str | None, tls: ssl.SSLContext | None
     ) -> None:
-        self._cluster, self._node, self._here, self._token, self._tls = cluster, node, here, token, tls
+        self._cluster, self._node, self._here, self._tls = cluster, node, here, tls
+        # All addresses share these, so that a long transfer follows a rotation of the token.
+        self._own_headers = {ASKER: node, **bearer(token)}
+        self._headers = {**self._own_headers, DIRECT: "1"}
+
+    def use_token(self, token: str | None) -> None:
+        self._own_headers |= bearer(token)
+        self._headers |= bearer(token)
 
     def others(self) -> list[str]:
         """The other nodes that are alive, and whose release stores files."""
@@ -48,8 +56,7 @@ class Ways:
 
     def own(self) -> Address:
         """This node's client-facing address, which relays to other nodes and falls back to the archive."""
-        way = self._address(self._node, self._here)
-        return replace(way, headers={name: value for name, value in way.headers.items() if name != DIRECT})
+        return replace(self._address(self._node, self._here), headers=self._own_headers)
 
     def _to(self, node: str) -> list[Address]:
         direct, anchors = self._cluster.route_to(NodeId(node))
@@ -60,5 +67,5 @@ class Ways:
         return [self._address(node, anchor, f"/peer/tunnel/{quote(node, safe='')}") for anchor in anchors]
 
     def _address(self, node: str, host_and_port: str, prefix: str = "") -> Address:
-        way = address(node, host_and_port, token=self._token, tls=self._tls, prefix=prefix)
-        return replace(way, headers={**way.headers, ASKER: self._node})
+        way = address(node, host_and_port, token=None, tls=self._tls, prefix=prefix)
+        return replace(way, headers=self._headers)

@@ -1,10 +1,13 @@
-"""Locks a node out once it has stopped after a drain for removal. Only the leader does this."""
+"""On the leader, locks a node out once it has stopped after a drain for removal. See also `Removals.catch_up`."""
 
 from __future__ import annotations
+
+from contextlib import suppress
 
 from coordination.events import Event, EventType
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue.commands import TEAMS
+from p2p.access.records import UNREACHED
 from p2p.access.removal import Removals
 from p2p.loops.base import Loop
 
@@ -26,3 +29,5 @@ class LockOutLoop(Loop):
     async def turn(self) -> None:
         if self._dispatcher.leads and self._dispatcher.level() >= TEAMS:
             await self._removals.lock_out_departed()
+        with suppress(*UNREACHED):
+            await self._removals.catch_up()

@@ -1,9 +1,12 @@
-"""Connects the access records to the parts of a node that communicate with other nodes."""
+"""Connects the access records and the cluster token to the parts of a node that communicate with other nodes."""
 
 from __future__ import annotations
 
+import asyncio
+
+from p2p.access import cluster_token, sealed_tokens
 from p2p.cluster import lock_out
-from p2p.node.parts import NodeParts
+from p2p.node.parts import NodeParts, log
 
 
 def enforce_lock_out(node: NodeParts) -> None:
@@ -18,3 +21,24 @@ def enforce_lock_out(node: NodeParts) -> None:
     apply()
     node.info.tls = node.tls
     node.cluster.refresh()
+
+
+async def follow_rotations(node: NodeParts) -> None:
+    """Makes every part that sends the cluster token use the current one, starting with that of the last run."""
+    token, configured = node.token, node.token.current
+    if configured is None:
+        return
+
+    def use() -> None:
+        for part in (node.peers, node.cluster.gossip, node.cluster.links, node.cluster.tunnel, node.files.ways):
+            part.use_token(token.current)
+
+    def follow() -> None:
+        token.follow(node.access.get(cluster_token.KIND, cluster_token.NAME))
+
+    token.on_change.append(use)
+    token.restore(await asyncio.to_thread(sealed_tokens.read, node.settings.data_dir, configured))
+    follow()
+    node.access.subscribe(follow)
+    if token.current != configured:
+        log.info("the token that this node was started with has been rotated; it uses the new one")

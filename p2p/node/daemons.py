@@ -10,6 +10,7 @@ from coordination.leader.recurring import Scheduler
 from coordination.operations import Operations
 from coordination.unified_queue_populator import Populator
 from p2p.access.removal import Removals
+from p2p.access.rotation import Rotation
 from p2p.alerting.detectors.archive_leader import LeaderCheck
 from p2p.alerting.detectors.dead_nodes import DeadNodes
 from p2p.alerting.detectors.last_signs import LastSigns
@@ -34,6 +35,7 @@ from p2p.loops.queue_populator import QueuePopulatorLoop
 from p2p.loops.scheduler import SchedulerLoop
 from p2p.loops.spot_notices import SpotNoticeLoop
 from p2p.loops.tls_watch import TlsWatchLoop
+from p2p.loops.token_watch import TokenWatchLoop
 from p2p.node.parts import NodeParts, log
 from p2p.raft.recovery import state_path
 from p2p.worker import job_environment
@@ -59,6 +61,8 @@ def build(node: NodeParts) -> None:
         node.add_daemon(DaemonType.SPOT_NOTICES, notices)
     if node.files.archive is not None:
         _add_archive(node, node.files.archive)
+    if node.token.current is not None:
+        _add_token_watch(node)
     if node.tls is not None:
         node.add_daemon(DaemonType.TLS_WATCH, TlsWatchLoop(node.tls, node.alerts, node.clock.now_ms))
 
@@ -141,6 +145,13 @@ def _add_alert_watch(node: NodeParts, repair: RepairLines) -> None:
         long_pause=lambda: node.metrics.lag.long_pause(),  # noqa: PLW0108 - the metrics are created later
     )
     node.add_daemon(DaemonType.ALERT_WATCH, watch)
+
+
+def _add_token_watch(node: NodeParts) -> None:
+    rotation = Rotation(node.token, node.access, node.cluster, node.secrets)
+    watch = TokenWatchLoop(node.token, node.access, node.cluster, rotation, node.alerts, lambda: node.dispatcher.leads)
+    node.peers.on_rotated = node.cluster.gossip.on_rotated = watch.on_rotated
+    node.add_daemon(DaemonType.TOKEN_WATCH, watch)
 
 
 def _add_file_loops(node: NodeParts) -> None:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import shutil
 import signal
+import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -18,7 +20,7 @@ TOKEN = "the-first-token-of-these-tests"
 
 
 class Team(ClusterProcesses):
-    """The voters n1, n2 and n3 with their own certificates, and n4, which does not vote and uses that of n1."""
+    """The voters n1, n2 and n3 with their own certificates, and n4, an outbound-only worker with that of n1."""
 
     def __init__(self, folder: Path) -> None:
         self.authority = Authority(folder / "tls")
@@ -28,14 +30,15 @@ class Team(ClusterProcesses):
             file.touch(mode=0o600)
             file.write_text(TOKEN)
         flags = ["--no-populate", "--no-worker", "--host", "127.0.0.1", "--auth-token-file", str(self.node_file)]
-        each = self.certificates | {"n4": [*self.certificates["n1"], "--no-voter"]}
+        each = self.certificates | {"n4": [*self.certificates["n1"], "--no-voter", "--advertise", "none"]}
         super().__init__(folder, 4, flags=flags, each=each)
         self.token = TOKEN
         for node in self.all:
             node.token, node.tls = TOKEN, tls_context(self.authority.ca)
 
     def admin(self, *words: object, via: str = "n1") -> Said:
-        return p2pctl(*words, "--token-file", self.admin_file, via=self[via], P2P_TLS_CA=str(self.authority.ca))
+        ca = str(self.authority.ca)
+        return p2pctl(*words, "--token-file", self.admin_file, via=self[via], P2P_TLS_CA=ca)
 
     def as_node(self, name: str, target: str) -> NodeProcess:
         """A client of `target` with the certificate of `name`."""
@@ -43,6 +46,11 @@ class Team(ClusterProcesses):
         client.port, client.token, client.tls = self[target].port, self.token, tls_context(self.authority.ca)
         client.tls.load_cert_chain(self.certificates[name][1], self.certificates[name][3])
         return client
+
+    def use(self, token: str) -> None:
+        self.token = token
+        for node in self.all:
+            node.token = token
 
     def alert(self, name: str) -> str:
         def message() -> str:
@@ -60,8 +68,10 @@ def team(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Team]:
 
 
 def wait_rejected(node: NodeProcess, words: str) -> None:
-    wait_until(lambda: words in (node.status().get("not_ready") or ""))
     wait_until(lambda: words in node.log_text)
+    local = NodeProcess(node.folder)  # without a token, since this node may not know the current one
+    local.port, local.tls = node.port, node.tls
+    wait_until(lambda: words in local.request("GET", "/ready")[1].get("reason", ""))
 
 
 def test_running_leader_is_locked_out_by_id_and_certificate_until_it_is_readmitted(team: Team) -> None:
@@ -87,6 +97,56 @@ def test_running_leader_is_locked_out_by_id_and_certificate_until_it_is_readmitt
     team["n3"].wait_ready()
 
 
+def test_rotation_under_load_fails_no_request_and_a_node_that_was_down_rejoins(team: Team) -> None:
+    team.restore()
+    old, running = team.token, [team["n1"], team["n3"], team["n4"]]
+    assert team.admin("transfer", "--to", "n1").code == DONE
+    ann = {"Authorization": f"Bearer {team['n1'].request('POST', '/users', {'name': 'ann'})[1]['token']}"}
+    assert team["n1"]._led("POST", "/secrets/KEY", {"value": "the value of a secret"}, headers=ann)[0] == 200
+    team["n2"].kill(signal.SIGTERM)
+    done = threading.Event()
+
+    def submit(node: NodeProcess) -> set[int]:
+        statuses = set()
+        while not done.wait(0.03):
+            statuses.add(node.request("POST", "/jobs", {"command": ["true"]}, headers=ann)[0])
+        return statuses
+
+    with ThreadPoolExecutor() as pool:
+        load = [pool.submit(submit, node) for node in running]
+        try:
+            rotated = team.admin("token", "rotate", "--grace", "0", via="n4")
+            assert rotated.code == DONE and "these nodes are down: n2" in rotated.err, rotated.err
+            wait_until(lambda: all(node.request("GET", "/jobs?limit=1")[0] == 401 for node in running))
+        finally:
+            done.set()
+    # A starved machine can lose its leader, which is 503 or 504. A rotation can only cause 401.
+    assert [one.result() - {503, 504} for one in load] == [{201}] * 3
+    assert "was rotated" in team["n4"].request("GET", "/jobs")[1]["detail"]
+
+    team.use(new := team.admin_file.read_text().strip())
+    assert team.node_file.read_text() == old != new
+    team["n2"].start()
+    for file in team.folder.glob("n?/**/*"):
+        assert not file.is_file() or new.encode() not in file.read_bytes(), file
+    assert team.admin("transfer", "--to", "n2").code == DONE
+    assert [secret["readable"] for secret in team["n2"]._led("GET", "/secrets", headers=ann)[1]["secrets"]] == [True]
+
+
+def test_rotation_survives_a_change_of_leader_and_a_restart_with_the_first_token(team: Team) -> None:
+    body = {"token": "0123456789abcdef" * 4}
+    assert team["n1"]._led("POST", "/admin/token/prepare", body)[0] == 200
+    leader = team.leader()
+    leader.kill()
+    leader.start()
+    assert team["n1"]._led("POST", "/admin/token/activate", body)[0] == 200
+    assert team["n4"]._led("GET", "/jobs?limit=1")[0] == 200, "the old token is in its grace time"
+    team.use(body["token"])
+    team.admin_file.write_text(body["token"])
+    assert [node._led("GET", "/jobs?limit=1")[0] for node in team.all] == [200] * 4
+    assert team["n1"]._led("POST", "/admin/token/prepare", body)[0] == 409
+
+
 def test_node_that_stops_after_a_drain_for_removal_is_locked_out_but_its_shared_certificate_is_not(team: Team) -> None:
     assert team.admin("drain", "n4", "--remove").code == DONE
     team["n4"].kill(signal.SIGTERM)
@@ -96,5 +156,8 @@ def test_node_that_stops_after_a_drain_for_removal_is_locked_out_but_its_shared_
     shutil.rmtree(team["n4"].data)
     team["n4"].start(wait=False)
     wait_rejected(team["n4"], "p2pctl nodes readmit n4")
+    outdated = team.as_node("n1", team.leader().node_id)
+    outdated.token = TOKEN
+    assert outdated.request("POST", "/peer/token/fetch", headers={"X-P2P-Node": "n5"})[0] == 403
     assert team.admin("undrain", "n4").code == DONE
     team["n4"].wait_ready()

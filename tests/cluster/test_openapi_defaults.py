@@ -25,6 +25,7 @@ BODIES: dict[str, list[dict[str, Any]]] = {
     "/alerts": [{"name": "backup"}],
     "/alerts/clear": [{"name": "backup"}],
     "/schedules": [{"name": "yearly", "cron": "@yearly", "job": JOB}],
+    "/admin/token/activate": [{"token": "ab" * 32}],
     "/admin/voters/add": [{"node": "n9"}],
     "/admin/voters/remove": [{"node": "n9"}],
 }

@@ -161,6 +161,15 @@ class RemovedNodes(TypedDict):
     removed: Annotated[dict[str, RemovedNode], says("the nodes that are locked out, by id")]
 
 
+class PreparedToken(TypedDict):
+    nodes: Annotated[list[str], says("the nodes that have the new token")]
+    missed: Annotated[list[str], says("the nodes that are down")]
+
+
+class ActivatedToken(PreparedToken):
+    old_valid_until: At
+
+
 class Mark(TypedDict, total=False):
     """A node's cordon and drain state after a change. The other fields are present only for a member."""
 

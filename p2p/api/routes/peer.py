@@ -100,9 +100,11 @@ async def alerts(request: web.Request) -> web.Response:
 @routes.get("/peer/access")
 async def access(request: web.Request) -> web.Response:
     """Returns the leader's access records. If the caller has that ?version= already, waits up to ?wait= seconds for a
-    change, and returns an empty object if there is none."""
-    check_query(request, "version", "wait")
+    change, and returns an empty object if there is none. With ?own=1, any node returns its own copy."""
+    check_query(request, "version", "wait", "own")
     node_context = context(request)
+    if "own" in request.query:
+        return answer(request, node_context.access.copy._asdict())
     version = request.query.get("version")
     node_context.dispatcher.check_leads()
     await node_context.access.refresh()

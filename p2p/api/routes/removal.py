@@ -35,7 +35,7 @@ class ReadmitBody(StrictModel):
 @routes.post("/nodes/{id}/remove")
 @operation("removeNode", NodeRemoved, body=Nothing, path=NODE, problems=(404, 409))
 async def remove(request: web.Request, body: Nothing) -> web.Response:
-    """Removes a node and locks it out, even if it is running. It cannot hand over its jobs and files afterwards."""
+    """Removes a node and locks it out, even if it is running. It hands nothing over. Idempotent."""
     node_context, node = context(request), request.match_info["id"]
     check_known(node_context, node)
     if node_context.dispatcher.level() < TEAMS:

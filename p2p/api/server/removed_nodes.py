@@ -18,10 +18,9 @@ def check_not_removed(request: web.Request, context: Context) -> None:
     lock_out = context.peers.lock_out
     if not lock_out.nodes and not lock_out.certificates:
         return
-    node, presented = request.headers.get(ASKER), certificate_of(request)
-    certificate = certificate_id(presented) if presented else None
+    certificate = certificate_id(presented) if (presented := certificate_of(request)) else ""
+    node = request.headers.get(ASKER) or lock_out.certificates.get(certificate, "")  # a link names its node later
     if why := lock_out.why_rejected(node, certificate):
-        node = node or lock_out.certificates[certificate or ""]
         context.cluster.refused.note(node, why)
         raise Problem(403, f"node {node[:80]} is locked out: {why}", field=REMOVED)
 

@@ -32,12 +32,14 @@ from p2p.access import users
 from p2p.access.cluster_token import ClusterToken
 from p2p.access.job_credentials import JobCredentials
 from p2p.access.records import AccessRecords
+from p2p.access.token_delivery import FETCH_PATH
 from p2p.api.server import caller_header
 from p2p.api.server.bad_tokens import BadTokens
 from p2p.api.server.errors import Problem
 from p2p.api.server.open_reads import OpenReads
 from p2p.api.server.permissions import NODE, OPEN, VIEWER, Permission
 from p2p.api.server.socket_owner import socket_owner
+from p2p.cluster.refused_nodes import ROTATED
 
 PEER_PATHS = "/peer/"
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
@@ -111,6 +113,8 @@ class Gate:
         """Returns the holder of a token. Raises Problem (401), which is delayed after repeated failures."""
         if self._token.accepts(given):
             return _unrestricted(request, "cluster")
+        if (expired_at := self._token.expiry_of(given)) is not None:
+            return self._with_former_token(request, expired_at)
         if given.startswith(JOB_TOKEN_PREFIX):
             return self._job_caller(request, given)
         holder = users.identify(self._access, given)
@@ -135,6 +139,17 @@ class Gate:
         if (role := users.role_of_job(self._access, claim.user)) is None:
             raise _unauthorized(f"this job was submitted by {claim.user}, who is no longer a user")
         return Caller(claim.user, role, "job", request.remote or "")
+
+    def _with_former_token(self, request: web.Request, expired_at: float) -> Caller:
+        """An expired cluster token only lets a node with a certificate request the new one. Raises Problem (401)."""
+        if not request.path.startswith(PEER_PATHS):
+            when = f" at {clock(expired_at)}" if expired_at else ""
+            raise _unauthorized(f"the cluster token was rotated, and this one expired{when}; use the new token")
+        if self._tls and request.path == FETCH_PATH:
+            return _unrestricted(request, "cluster")
+        advice = "It fetches the new one. If this message persists, put" if self._tls else "Put"
+        detail = f"this node's cluster token was rotated. {advice} the new token in its token file and restart it"
+        raise Problem(401, detail, field=ROTATED, headers={"WWW-Authenticate": "Bearer"})
 
     async def _local_caller(self, request: web.Request, *, reading: bool) -> Caller:
         """The caller on a cluster without a token. Raises Problem (401)."""

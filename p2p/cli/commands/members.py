@@ -10,6 +10,7 @@ import typer
 from coordination import removal
 from coordination.wording import clock
 from p2p.cli.call import Answer, Call, command, listing
+from p2p.cli.client import ask_until
 from p2p.cli.commands.nodes import Node, drain
 from p2p.cli.output import queue as show_queue
 from p2p.cli.output.terminal import Table, plain
@@ -39,7 +40,7 @@ def remove(
     A running node first hands over its vote, jobs and files, as with `p2pctl drain --remove`. For a node that is down,
     the output names the files that were lost with it.
 
-    A host that kept the cluster token is still an admin until the token is rotated.
+    A host that kept the cluster token is still an admin until you run `p2pctl token rotate`.
     """
     client = call.client()
     row = client.get("/nodes")["nodes"].get(node)
@@ -49,9 +50,9 @@ def remove(
         if is_gone or drained.code:
             return drained
     try:
-        response = client.post(f"/nodes/{quote(node, safe='')}/remove", {})
+        response = ask_until(lambda: client.post(f"/nodes/{quote(node, safe='')}/remove", {}), bool)
     except Failed as error:
-        if error.status == 404 and error.field is None:
+        if error.status == 404 and not error.field:
             raise Failed("the leader runs an older release, which cannot lock a node out", "upgrade it first") from None
         raise
     unsafe = ["warning: it handed nothing over; for the files that only it had: p2pctl files missing"] if now else []

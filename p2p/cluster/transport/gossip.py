@@ -58,6 +58,7 @@ from p2p.cluster.membership.hint import LeaderHint
 from p2p.cluster.membership.member import MalformedMessage, Member, MembershipError, Meta, first_record
 from p2p.cluster.membership.message import VERSION, Join, Message, Ping, Refuse, WrongVersion, decode, encode
 from p2p.cluster.membership.probe_order import Draw
+from p2p.cluster.refused_nodes import ROTATED
 from p2p.cluster.transport.gossip_capabilities import Capabilities
 from p2p.cluster.transport.gossip_http import ExchangeFailed, Poster
 from p2p.cluster.transport.gossip_join import JoinRefused, JoinRound, NotJoined, rounds
@@ -128,6 +129,7 @@ class Gossip:
         self.on_refused: Callable[[JoinRefused], None] = ignore
         self.on_turned_away: Callable[[ExchangeRefused], None] = ignore
         self.on_joined: Callable[[Joined], None] = ignore
+        self.on_rotated: Callable[[str], None] = ignore  # the peer at this address rejected the token as rotated
         self.on_broken: Callable[[BaseException], None] = ignore
         self.refusals: dict[str, JoinRefused] = {}  # by address: the newest refusal of a join
         self.unreachable: dict[str, str] = {}  # by address: why there was no response
@@ -193,6 +195,9 @@ class Gossip:
                 future.set_exception(GossipStopped("this node's gossip has stopped"))
         await cancel_all(self._tasks - {asyncio.current_task()})
         await self._poster.close()
+
+    def use_token(self, token: str | None) -> None:
+        self._poster.use_token(token)
 
     # --- what is known --------------------------------------------------------------------------------------------
 
@@ -473,7 +478,9 @@ class Gossip:
             self.rejection = ""
         except ExchangeFailed as error:
             event = Failed(send.id, str(error), refused=error.refused)
-            if error.problem.get("field") == REMOVED:
+            if error.problem.get("field") == ROTATED:
+                self.on_rotated(send.to_address)
+            if error.problem.get("field") in (REMOVED, ROTATED):
                 self.rejection = str(error.problem.get("detail"))
                 self._warn(("rejected",), "%s rejects this node: %s", send.to_address, self.rejection)
             elif error.status in (401, 403):

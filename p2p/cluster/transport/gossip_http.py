@@ -75,6 +75,11 @@ class Poster:
         if self._session is not None:
             await self._session.close()
 
+    def use_token(self, token: str | None) -> None:
+        self._headers |= bearer(token)
+        if self._session is not None:
+            self._session.headers.update(bearer(token))
+
     async def post(self, address: str, body: bytes, seconds: float, *, hedged: bool) -> bytes:
         """Returns the response body, or raises ExchangeFailed. `hedged` adds a second connection if the first is
         slow."""

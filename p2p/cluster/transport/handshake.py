@@ -93,6 +93,11 @@ class Handshake:
         if self._session is not None:
             await self._session.close()
 
+    def use_token(self, token: str | None) -> None:
+        self._headers |= bearer(token)
+        if self._session is not None:
+            self._session.headers.update(bearer(token))
+
     def hello(self, to: str) -> Hello:
         return Hello(WIRE_VERSION, self.cluster, self.voter, to, self._boot, time.time_ns() // 1_000_000)
 

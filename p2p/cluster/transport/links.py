@@ -141,6 +141,10 @@ class Links:
         for link in self._table.links:
             link.shut(REFUSED, "cluster: this node has joined another")
 
+    def use_token(self, token: str | None) -> None:
+        """Sets the token for new links. Open links are not affected."""
+        self._handshake.use_token(token)
+
     def lock_out(self, nodes: Collection[str]) -> None:
         """Cuts all links with exactly these nodes, and accepts no new ones."""
         self._handshake.removed = nodes

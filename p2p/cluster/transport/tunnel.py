@@ -153,6 +153,9 @@ class Tunnel:
         if self._session is not None:
             await self._session.close()
 
+    def use_token(self, token: str | None) -> None:
+        self._token = token
+
     def hold(self, anchors: Collection[NodeId]) -> None:
         """Keeps a tunnel open to exactly these nodes, for a node that cannot be dialled."""
         self._links.hold(anchors, channels=(CHANNEL,))

@@ -24,6 +24,7 @@ from p2p.cluster import formation, voter_admin
 from p2p.cluster.address_book import AddressBook
 from p2p.cluster.cluster import OWN_CONFLICT_SECONDS, Cluster, ClusterCallbacks
 from p2p.cluster.leader_tracker import Leader, LeaderTracker
+from p2p.cluster.lock_out import LockOut
 from p2p.cluster.membership.events import Joined
 from p2p.cluster.membership.hint import LeaderHint
 from p2p.cluster.membership.member import MembershipError, State
@@ -138,6 +139,7 @@ class LocalNode(Cluster):
         self._tasks, self._leadership_change, self._leads = set(), None, False
         self._refused_since: dict[str, float] = {}
         self._leaderless = 0
+        self.lock_out = LockOut()
         self._durations = StateDurations()
         self.leads: list[bool] = []
         self.alerts: list[tuple[str, ...]] = []
