@@ -1,4 +1,4 @@
-"""Incremental rounds never leave a job pending that fits a waiting worker by the rules of `brute_force`.
+"""Incremental rounds never leave a job pending that fits a waiting worker and its quota by the rules of `brute_force`.
 
 This covers the way from a submission to the planner: changed lanes, rounds for a few lanes, and the short path of a
 lone job. The leader never ticks here, so neither a periodic round nor the safety net can hide a missed update.
@@ -40,6 +40,9 @@ class Cluster(Workers):
         self.running: dict[str, dict[str, dict[str, Any]]] = {name: {} for name in NAMES}
         self.claims: dict[str, asyncio.Task[Any]] = {}
         self.cordoned: set[str] = set()
+        self.users: dict[str, str] = {}  # by job
+        self.quotas: dict[str, dict[str, Any]] = {}
+        self.has_quotas, self.quota_changes = bool(seed % 2), 0
 
     def free(self, name: str) -> Offer:
         free = self.offers[name]
@@ -53,13 +56,25 @@ class Cluster(Workers):
         has_place = name not in self.cordoned and len(self.running[name]) < PLACES
         return has_place and brute_force.fitting(with_defaults(requires), node) is not None
 
+    def is_within_quota(self, id: str) -> bool:
+        user = self.users[id]
+        running = [
+            with_defaults(job["requires"])
+            for jobs in self.running.values()
+            for job in jobs.values()
+            if self.users[job["id"]] == user
+        ]
+        return brute_force.is_within_quota(self.quotas, user, with_defaults(self.pending[id]), running)
+
     async def step(self) -> None:
         dice, name = self.dice, self.dice.choice(NAMES)
-        event = dice.choices(["submit", "finish", "cancel", "cordon"], [4, 6, 3, 1])[0]
+        event = dice.choices(["submit", "finish", "cancel", "cordon", "quota"], [4, 6, 3, 1, self.has_quotas])[0]
         if event == "submit":
             shapes = dice.choices(self.shapes, k=dice.choice([1, 1, 3]))
             bodies = [{"command": ["true"], "requires": shape, "group": dice.choice("ab")} for shape in shapes]
-            answer = await self.dispatcher.submit(bodies, batch=True, key="", digest="")
+            user = dice.choice(["ann", "bob"])
+            answer = await self.dispatcher.submit(bodies, batch=True, key="", digest="", user=user)
+            self.users.update(dict.fromkeys(answer["ids"], user))
             self.pending.update(zip(answer["ids"], shapes, strict=True))
         elif event == "finish" and self.running[name]:
             job = self.running[name].pop(next(iter(self.running[name])))
@@ -73,6 +88,10 @@ class Cluster(Workers):
         elif event == "cordon":
             self.cordoned ^= {name}
             await self.dispatcher.maintenance.mark(name, cordoned=name in self.cordoned, reason="test")
+        elif event == "quota":
+            self.quotas = {**self.quotas, dice.choice(["ann", "*"]): brute_force.random_quota(dice)}
+            self.quota_changes += 1
+            self.dispatcher.set_quotas(self.quota_changes, self.quotas)
 
     async def settle(self) -> None:
         """Returns when every worker waits and has received all of its jobs."""
@@ -84,6 +103,7 @@ class Cluster(Workers):
                 return
             for name in idle:
                 for job in self.claims.pop(name).result()[0] if name in self.claims else ():
+                    assert self.is_within_quota(job["id"])
                     assert self.fits(self.pending.pop(job["id"]), name)
                     self.running[name][job["id"]] = job
                 places = PLACES - len(self.running[name])
@@ -97,9 +117,8 @@ async def test_no_pending_job_fits_a_waiting_worker(seed: int, tmp_path: Path) -
         for _ in range(STEPS):
             await cluster.step()
             await cluster.settle()
-            missed = [
-                (shape, name) for shape in cluster.pending.values() for name in NAMES if cluster.fits(shape, name)
-            ]
+            allowed = [shape for id, shape in cluster.pending.items() if cluster.is_within_quota(id)]
+            missed = [(shape, name) for shape in allowed for name in NAMES if cluster.fits(shape, name)]
             assert not missed
         for claim in cluster.claims.values():
             claim.cancel()
