@@ -218,6 +218,8 @@ class Planner:
         self._fresh: dict[int, None] = {}  # lanes that have been set since the last round
         self.shelves = Shelves()
         self.safety_net = SafetyNet()
+        self._first_user: str | None = None
+        self._has_users = False  # whether there has been a second user; until then their usage cannot affect the order
         self.quotas = Quotas()
         self._quota_freed = False  # whether some user may start more than in the last round
         self._order: list[str] = []  # groups sorted by usage, as of the last thorough round
@@ -293,8 +295,14 @@ class Planner:
     def began(self, attempt: Running, now: int) -> None:
         """An attempt was given to a node."""
         self.ended(attempt.job, attempt.node, now)
+        self._note_user(attempt.user)
         self._add(attempt, now)
         self._shelve_group(attempt.group)
+
+    def _note_user(self, user: str) -> None:
+        if self._first_user is None:
+            self._first_user = user
+        self._has_users |= user != self._first_user
 
     def _add(self, attempt: Running, now: int) -> None:
         self.usage.add(attempt)
@@ -361,6 +369,8 @@ class Planner:
         if not lane.heads or (known is not None and not _are_alike(known, lane)):  # the number may be reused
             self.drop_lane(lane.number)
         if lane.heads:
+            if lane.user != self._first_user:
+                self._note_user(lane.user)
             self.lanes[lane.number] = lane
             self._fresh[lane.number] = None
             self._shelve(lane)
@@ -396,12 +406,14 @@ class Planner:
 
     def _key(self, lane: Lane, head: Head, this: _Round) -> Key:
         share = self._share(lane.group, this)
-        users = self.shares.of_user(lane.group, lane.user, this.now, share)
+        users = self.shares.of_user(lane.group, lane.user, this.now, share) if self._has_users else 0.0
         return (share, lane.kind not in this.below, -head.priority, users, head.seq)
 
     def _key_on(self, shelf: Shelf, entry: Entry, this: _Round) -> Key:
         share = self._share(shelf.group, this)
-        users = 0.0 if shelf.group is None else self.shares.of_user(shelf.group, shelf.user, this.now, share)
+        users = 0.0
+        if self._has_users and shelf.group is not None:
+            users = self.shares.of_user(shelf.group, shelf.user, this.now, share)
         return (share, shelf.kind not in this.below, entry[0], users, entry[1])
 
     def _share(self, group: str | None, this: _Round) -> float:
@@ -611,7 +623,7 @@ class Planner:
             self._add_next_lane(turns, shelf, (key[2], key[4]), this)
 
     def _decide(self, lane: Lane, head: Head, key: Key, kind: TurnKind, turns: list[Turn], this: _Round) -> None:
-        if self.is_over_quota(lane):
+        if self.quotas.records and self.is_over_quota(lane):
             return
         members = self._find(lane, head, kind, this)
         if members is not None and self._reserve_for_earlier(lane, key, members, this):
