@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -12,6 +13,7 @@ from coordination.events import EVENTS, EventType
 from tests.cluster.streams import streaming
 from tests.support.described import Described
 from tests.support.nodes import node_offering, wait_until
+from tests.support.secured import secured_node
 
 RESOURCES = {
     "cpus": 16,
@@ -26,11 +28,6 @@ NOT_ASKED_HERE = {
     ("POST", "/admin/voters/remove"): "likewise",
     ("POST", "/admin/leadership/transfer"): "likewise",
     ("POST", "/admin/election/start"): "likewise",
-    ("POST", "/nodes/{id}/remove"): "it needs more than one node: test_lock_out",
-    ("POST", "/nodes/{id}/readmit"): "likewise",
-    ("GET", "/admin/removed-nodes"): "likewise",
-    ("POST", "/admin/token/prepare"): "it needs a cluster with a token: test_lock_out",
-    ("POST", "/admin/token/activate"): "likewise",
     ("GET", "/whoami"): "it needs a cluster with a token: test_roles",
     ("GET", "/users"): "likewise",
     ("POST", "/users"): "likewise",
@@ -234,6 +231,13 @@ def test_backup(api: Described) -> None:
     assert api.ask("GET", "/admin/archive")["url"] is None
 
 
+def test_quotas(api: Described) -> None:
+    assert api.ask("POST", "/quotas", {"user": "ann", "gpus": 0.5, "jobs": "unlimited"})["users"]
+    api.ask("GET", "/quotas")
+    api.ask("DELETE", "/quotas/ann")
+    api.ask("DELETE", "/quotas/ann", status=404)
+
+
 def test_schedules(api: Described) -> None:
     api.ask("POST", "/schedules", {"name": "s", "cron": "* * * * *", "job": sh("true", env={"A_TOKEN": "x"})})
     assert api.ask("GET", "/schedules/s")["schedule"]["job"]["env"] == {"A_TOKEN": "***"}
@@ -290,6 +294,28 @@ def test_external_worker(api: Described) -> None:
     api.ask("POST", "/worker/complete", {"items": [{"id": "x", "attempt": 1, "worker": "w1"}]})
     api.ask("POST", "/worker/fail", {"items": [{"id": "x", "attempt": 1, "worker": "w1", "error": "no"}]})
     api.ask("POST", "/nodes/n1/uncordon")
+
+
+def test_removal_and_readmission(api: Described) -> None:
+    api.ask("POST", "/worker/claim", {"worker": "w2", "resources": {"cpus": 0.001}, "wait_seconds": 0})
+    assert api.ask("POST", "/nodes/w2/remove")["lock_out"]["locked"]
+    assert list(api.ask("GET", "/admin/removed-nodes")["removed"]) == ["w2"]
+    assert api.ask("POST", "/nodes/w2/readmit", {"new_certificate": False})["was_removed"]
+    api.ask("POST", "/nodes/n1/remove", status=409)
+    api.ask("POST", "/nodes/n9/readmit", status=404)
+
+
+def test_ca_and_token_rotation(api: Described, tmp_path: Path) -> None:
+    new = {"token": "0123456789abcdef" * 4}
+    api.ask("GET", "/ca.pem", status=404)
+    api.ask("POST", "/admin/token/prepare", new, status=409)
+    with secured_node(tmp_path) as node:
+        secured = Described(node)
+        assert secured.ask("GET", "/ca.pem").startswith("-----BEGIN CERTIFICATE-----")
+        secured.ask("POST", "/admin/token/activate", new, status=409)
+        secured.ask("POST", "/admin/token/prepare", new)
+        secured.ask("POST", "/admin/token/activate", {**new, "grace_seconds": 600})
+    api.asked |= secured.asked
 
 
 def test_every_operation_was_called(api: Described) -> None:
