@@ -28,6 +28,7 @@ class DaemonType(StrEnum):
     ARCHIVE = "archive"
     DEPARTURE = "departure"
     ACCESS_SYNC = "access_sync"
+    AUDIT_LOG = "audit_log"
     LOCK_OUT = "lock_out"
     TOKEN_WATCH = "token_watch"  # noqa: S105 - a name
 

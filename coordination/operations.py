@@ -13,6 +13,7 @@ from collections.abc import AsyncIterable, Awaitable, Callable, Collection, Iter
 from typing import Any, cast
 
 from config.settings import HealthSettings
+from coordination.access.callers import CALLER
 from coordination.alert_catalogue import FAILURE_RATE
 from coordination.alerts import AlertBook
 from coordination.causes import in_words
@@ -479,11 +480,11 @@ class Operations:
         return {**result, "count": answer["counts"][0]} if "counts" in answer else result
 
     async def cancel(self, id: str, reason: Any = "operator", *, key: str = "") -> dict[str, Any]:
-        await self._dispatcher.cancel([id], check_text("reason", reason), key=key)
+        await self._dispatcher.cancel([id], CALLER.get().signed(check_text("reason", reason)), key=key)
         return await self.job(id)
 
     async def release(self, id: str, reason: Any = "operator", *, key: str = "") -> dict[str, Any]:
-        await self._dispatcher.release([id], check_text("reason", reason), key=key)
+        await self._dispatcher.release([id], CALLER.get().signed(check_text("reason", reason)), key=key)
         return await self.job(id)
 
     async def retry(self, id: str, *, key: str = "") -> dict[str, Any]:

@@ -32,6 +32,21 @@ class Caller(NamedTuple):
     via: Via
     address: str = ""
 
+    @property
+    def signature(self) -> str:
+        """The caller as a job's history names it. Empty on a cluster without a token, or without a name."""
+        forms = {"token": "{}", "job": "a job of {}", "cluster": "{} with the cluster token"}
+        return forms.get(self.via, "").format(self.name) if self.name else ""
+
+    def signed(self, reason: str) -> str:
+        """The reason for a job's history, with the caller's name. With the cluster token, a reason other than the
+        default stays unchanged, because programs written for earlier releases read it back."""
+        if not self.signature:
+            return reason
+        if reason == "operator":
+            return f"by {self.signature}"
+        return reason if self.via == "cluster" else f"{reason} (by {self.signature})"
+
 
 NODE = Caller(None, Role.ADMIN, "local")  # the node's own loops, and the operators' API inside its process
 CALLER: ContextVar[Caller] = ContextVar("caller", default=NODE)

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
+from coordination.access.callers import CALLER
 from coordination.errors import Refused
 from coordination.jobs.job import IN_PROGRESS, NOT_STARTED
 from coordination.leader.batches import entry_slices
@@ -129,7 +130,7 @@ class OperatorOrders:
             return await self._clear_user(user, upto, include_running=include_running)
         total = 0
         while True:
-            command = c.Clear(self._dispatcher.now_ms(), upto, include_running, CLEAR_SLICE)
+            command = c.Clear(self._dispatcher.now_ms(), upto, include_running, CLEAR_SLICE, by=CALLER.get().signature)
             n: int = await self._dispatcher.propose(command)
             total += n
             if n == 0:
@@ -143,7 +144,8 @@ class OperatorOrders:
 
         async def clear(numbers: list[int]) -> int:
             slices = (tuple(numbers[at : at + CLEAR_SLICE]) for at in range(0, len(numbers), CLEAR_SLICE))
-            commands = (c.Clear(dispatcher.now_ms(), upto, include_running, CLEAR_SLICE, only) for only in slices)
+            by = CALLER.get().signature
+            commands = (c.Clear(dispatcher.now_ms(), upto, include_running, CLEAR_SLICE, only, by) for only in slices)
             return sum([await dispatcher.propose(command) for command in commands])
 
         total = await clear(await dispatcher.ask(lambda reader: reader.by_owner.open_arrays(user, upto)))

@@ -41,7 +41,7 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
     "Cancel": {"ask": 2, "asked_ms": 3},
     "Retry": {"ask": 2, "asked_ms": 3, "lost": KEEPING, "rerun": KEEPING},
     "Prune": {"made_before_ms": 2, "only": KEEPING, "only_until_ms": KEEPING},
-    "Clear": {"only": TEAMS},
+    "Clear": {"only": TEAMS, "by": TEAMS},
     "Begin": {"back": 2, "claims": UNCONFIRMED},
     "Lapse": {"may_return": 2, "may_have_started": UNCONFIRMED},
     "Began": {"checkpoint": 2, "saved": FILES},
@@ -353,6 +353,7 @@ class Clear:
     include_running: bool
     limit: int
     only: tuple[int, ...] = ()  # if set, the numbers of the jobs and arrays to clear
+    by: str = ""  # who asked for it, for the jobs' histories
 
 
 @dataclass(frozen=True, slots=True)
@@ -514,15 +515,37 @@ class ChangeAccess:
     changes: tuple[AccessChange, ...]
 
 
+class AuditRecord(NamedTuple):
+    """One write of a user. `id` is random, and identifies a record that is delivered twice."""
+
+    id: str
+    at_ms: int
+    user: str | None
+    via: str
+    address: str
+    node: str
+    action: str
+    target: str
+    status: int
+
+
+@dataclass(frozen=True, slots=True)
+class Audit:
+    """Appends records to the audit log (`audit_table`)."""
+
+    at_ms: int
+    records: tuple[AuditRecord, ...]
+
+
 _COMMANDS = (
     Submit, Claim, Begin, Finish, Expire, Release, Cancel, Retry, Wake, Clear, Prune, ForgetWorkers,
     ClaimGang, MarkNode, RetryMany, PutSchedule, DropSchedule, RunSchedule, Lay, PutFiles, DropFiles, KeepSnapshots,
-    KeepLogs, MarkJobs, DeleteFiles, ChangeAccess,
+    KeepLogs, MarkJobs, DeleteFiles, ChangeAccess, Audit,
 )  # fmt: skip
 Command = (
     Submit | Claim | Begin | Finish | Expire | Release | Cancel | Retry | Wake | Clear | Prune | ForgetWorkers
     | ClaimGang | MarkNode | RetryMany | PutSchedule | DropSchedule | RunSchedule | Lay | PutFiles | DropFiles
-    | KeepSnapshots | KeepLogs | MarkJobs | DeleteFiles | ChangeAccess
+    | KeepSnapshots | KeepLogs | MarkJobs | DeleteFiles | ChangeAccess | Audit
 )  # fmt: skip
 _TYPES: dict[str, type[Any]] = {kind.__name__: kind for kind in _COMMANDS}
 _ITEMS: dict[str, tuple[int, type[Any]]] = {
@@ -536,6 +559,7 @@ _ITEMS: dict[str, tuple[int, type[Any]]] = {
     "KeepLogs": (1, AttemptLog),
     "RunSchedule": (4, NewJob),
     "ChangeAccess": (1, AccessChange),
+    "Audit": (1, AuditRecord),
 }
 _DEFAULTS: dict[str, list[tuple[str, Any]]] = {  # command or item -> its fields, each with its default
     **{name: [(field.name, field.default) for field in fields(kind)] for name, kind in _TYPES.items()},

@@ -237,7 +237,7 @@ WHERE state = 'pending' AND (priority > ?1 OR (priority = ?1 AND seq < ?2))
 SELECT seq FROM jobs INDEXED BY jobs_by_state WHERE state = ? AND seq <= ? ORDER BY seq LIMIT ?
 
 -- name: in_state_among | the jobs in one state among these numbers (a JSON list)
-SELECT j.seq FROM json_each(?) e CROSS JOIN jobs j ON j.seq = e.value WHERE j.state = ? ORDER BY j.seq
+SELECT j.seq FROM json_each(?) e CROSS JOIN jobs j ON j.seq = e.value WHERE j.state = ?
 
 -- name: held_by | a worker's jobs, except gangs (see gangs_of)
 SELECT id FROM jobs j INDEXED BY jobs_held WHERE worker = ? AND state IN ('claimed', 'running')

@@ -28,7 +28,7 @@ from coordination.events import Event
 from coordination.events import EventType as E
 from coordination.jobs.job import FINISHED, IN_PROGRESS, NOT_STARTED, JobState, is_exit_code_of
 from coordination.jobs.lane import Head
-from coordination.queue import access_table, deleted_files, kept_jobs, log_table
+from coordination.queue import access_table, audit_table, deleted_files, kept_jobs, log_table
 from coordination.queue import commands as c
 from coordination.queue.arrays import MOST_AT_ONCE, UNFINISHED, Array, ArrayTable
 from coordination.queue.bulk import Bulk, are_alike
@@ -205,6 +205,7 @@ class QueueState:
             c.DropFiles: lambda _, command: self._files.drop(command),
             c.KeepSnapshots: self._on_keep_snapshots,
             c.KeepLogs: lambda index, command: log_table.add(self._run, command),
+            c.Audit: lambda _, command: audit_table.add(self._run, command),
             c.ChangeAccess: lambda _, command: access_table.change(self._run, command),
             c.DeleteFiles: lambda _, command: deleted_files.delete(self._run, self._arrays, command, self.now_ms),
         }
@@ -1470,21 +1471,21 @@ class QueueState:
 
     def _on_clear(self, index: int, command: c.Clear) -> int:
         n, unfinished = 0, self.unfinished_total + self._arrays.to_come
-        only = set(command.only)
+        only, reason = set(command.only), f"cleared by {command.by or 'an operator'}"
         for (array_seq,) in self._run(self._q["open_arrays"], (command.upto_seq,)).fetchall():
             array = self._arrays.at(cast(int, array_seq))
             if not array.closed and (not only or array.seq in only):
-                self._arrays.close(array, cancel=False, reason="cleared by an operator")
+                self._arrays.close(array, cancel=False, reason=reason)
         states = [*NOT_STARTED, *(IN_PROGRESS if command.include_running else ())]
         for state in states:
             if only:
                 found = self._run(self._q["in_state_among"], (json.dumps(command.only), state.value))
             else:
                 found = self._run(self._q["unstarted_slice"], (state.value, command.upto_seq, command.limit - n))
-            for (seq,) in found.fetchall():
+            for (seq,) in sorted(found.fetchall()):
                 row = self._row_by_seq(cast(int, seq))
                 if row.state == state:  # otherwise it was just cancelled with its dependency
-                    self._cancel(row, "cleared by an operator")
+                    self._cancel(row, reason)
                     n += 1
             if n >= command.limit:
                 break

@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar
+from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar, cast
 
@@ -23,6 +24,7 @@ from coordination import job_warnings
 from coordination.jobs.fields import with_defaults
 from coordination.jobs.indexes import PLACEHOLDER, parse
 from coordination.jobs.lane import shown_hints, shown_requires
+from coordination.queue import audit_table
 from coordination.queue.access_table import AccessReads
 from coordination.queue.arrays import STATES, standing
 from coordination.queue.commands import NewJob
@@ -131,6 +133,7 @@ class QueueReader:
         self._q = statements()
         self._open()
         self.files = FileReads(self._execute)
+        self.audit = partial(audit_table.newest, self._execute)
         self.access = AccessReads(self._execute)
         self.by_owner = OwnedJobs(self._execute)
         self.retention = RetentionReads(self._execute)

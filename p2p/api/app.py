@@ -13,6 +13,7 @@ from p2p.api import dashboard
 from p2p.api.routes import (
     admin,
     alerts,
+    audit,
     authority,
     backup,
     cluster_token,
@@ -46,6 +47,7 @@ from p2p.api.routes import (
     worker,
 )
 from p2p.api.server import held_open
+from p2p.api.server.audit import record_write
 from p2p.api.server.bodies import JSON_TYPE, MAX_REQUEST_BYTES, check_content_type
 from p2p.api.server.context import CONTEXT, Context
 from p2p.api.server.errors import Problem, problem_of
@@ -82,11 +84,21 @@ def build(context: Context) -> web.Application:
             if request.method not in SAFE_METHODS and not _is_not_allowed(request):
                 check_content_type(request)
             with gate.while_allowed(request, caller, needed):
-                return _announced(request, await _compressed(request, await forwarder.answer(request, handler)))
+                response = await _respond(request, handler)
+                await record_write(context, request, caller, needed, response)
+                return _announced(request, await _compressed(request, response))
         except ConnectionResetError:
             raise  # the client has disconnected
         except Exception as error:
             return _announced(request, problem_of(error).response())
+
+    async def _respond(request: web.Request, handler: Handler) -> web.StreamResponse:
+        try:
+            return await forwarder.answer(request, handler)
+        except ConnectionResetError:
+            raise
+        except Exception as error:
+            return problem_of(error).response()
 
     async def _check_access(request: web.Request, needed: Permission) -> Caller:
         """Runs `Gate.check`, and records the name of a node that has the wrong token."""
@@ -149,7 +161,7 @@ def routes() -> list[web.RouteDef]:
         node, history, gpus, gpu_times, events, jobs, curves, reports, logs, processes, ports, stacks, outputs, files,
         retention, removal, cluster_token, authority,
         worker, queue, alerts, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
-        job_space, quotas, users, dashboard,
+        job_space, audit, quotas, users, dashboard,
     )  # fmt: skip
     return [route for part in parts for route in part.routes if isinstance(route, web.RouteDef)]
 

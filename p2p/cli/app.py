@@ -94,6 +94,7 @@ COMMANDS: dict[str, Place] = {
         module="p2p.cli.commands.users", panel=CLUSTER, help="Manage users, their roles and their tokens.", whole=True
     ),
     "token": Place(module="p2p.cli.commands.token", panel=CLUSTER, help="Rotate the cluster token.", whole=True),
+    "audit": Place(module="p2p.cli.commands.audit", panel=CLUSTER, help="List who changed what."),
     "whoami": Place(module="p2p.cli.commands.whoami", panel=CLUSTER, help="Show your user name and role."),
     "leader": Place(module=_STATUS, panel=CLUSTER, help="Show the current leader and its term."),
     "transfer": Place(module=_STATUS, panel=CLUSTER, help="Make another node the leader."),

@@ -21,6 +21,7 @@ from p2p.filestore.archive import Archive
 from p2p.loops.access_sync import AccessSyncLoop
 from p2p.loops.alert_watch import AlertWatchLoop
 from p2p.loops.archive import ArchiveLoop
+from p2p.loops.audit_log import AuditLogLoop
 from p2p.loops.departure import DepartureLoop
 from p2p.loops.file_alerts import FileAlertsLoop
 from p2p.loops.file_copies import FileCopiesLoop
@@ -50,6 +51,9 @@ def build(node: NodeParts) -> None:
     node.add_daemon(DaemonType.NODE_HISTORY, history)
     _add_alert_watch(node, repair)
     _add_file_loops(node)
+    node.audit = AuditLogLoop(node.dispatcher, node.leadership, node.peers)
+    node.add_daemon(DaemonType.AUDIT_LOG, node.audit)
+    node.on_stop.append(node.audit.close)
     node.add_daemon(DaemonType.ACCESS_SYNC, AccessSyncLoop(node.access, node.leadership, lambda: node.dispatcher.leads))
     lock_out = LockOutLoop(Removals(node.access, node.cluster, node.dispatcher), node.dispatcher)
     node.add_daemon(DaemonType.LOCK_OUT, lock_out)
@@ -79,7 +83,7 @@ def start(node: NodeParts) -> None:
     for entry in (DAEMON_FAILED, VOTES_LOST, *(() if node.settings.worker else (GPU_ERROR,))):
         for name in node.alerts.names(entry.source):
             node.alerts.clear_alert(name, node.clock.now_ms())
-    node.on_stop.append(node.supervisor.stop_all)
+    node.on_stop += [node.audit.flush, node.supervisor.stop_all]
 
 
 def _add_queue_loops(node: NodeParts) -> None:

@@ -28,6 +28,7 @@ from p2p.cluster.cluster import Cluster
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient
 from p2p.filestore.node_files import NodeFiles
+from p2p.loops.audit_log import AuditLogLoop
 from p2p.loops.base import Loop
 from p2p.loops.departure import DepartureLoop
 from p2p.metrics import Parts
@@ -81,6 +82,7 @@ class NodeParts:
     job_credentials: JobCredentials | None = None  # worker; only with a token
     operations: Operations  # daemons
     departure: DepartureLoop
+    audit: AuditLogLoop
 
     def __init__(self, settings: Settings) -> None:
         self.settings, self.port = settings, settings.port

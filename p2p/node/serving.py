@@ -51,6 +51,7 @@ async def serve_http(node: NodeParts, listener: socket.socket) -> None:
         files=node.files,
         token=node.token,
         access=node.access,
+        audit=node.audit,
         secrets=node.secrets,
         read_index=lambda: _read_index(node),
         view=lambda: node.driver.view,

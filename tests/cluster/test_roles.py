@@ -118,7 +118,7 @@ def test_worker_behind_nat_follows_changes_of_tokens(team: Team) -> None:
 
 def test_commands_of_the_guide(team: Team) -> None:
     with Page("docs/how-to/team.md") as page:
-        blocks = [block for block in page.take("bash") if block.startswith("p2pctl users ")]
+        blocks = [block for block in page.take("bash") if block.startswith(("p2pctl users ", "p2pctl audit "))]
     add, *changes = [shlex.split(line, comments=True)[1:] for block in blocks for line in block.splitlines()]
     added = team.p2pctl(*add)
     token = added.out.removesuffix("\n")
@@ -130,6 +130,7 @@ def test_commands_of_the_guide(team: Team) -> None:
     team.p2pctl("users", token=token).refused(REFUSED, "needs the role admin", "ann has the role member", "whoami")
     for words in changes:
         assert team.p2pctl(*words).code == DONE, words
+    assert re.search(r"127.0.0.1 to n1 +POST /users/ann +role=admin", team.p2pctl("audit", "/users/ann").out)
     team.p2pctl("jobs", token=token).refused(REFUSED, "revoked", "p2pctl login")
     team.p2pctl("users", "add", "bob", "--expires", "soon").refused(USAGE, "--expires")
 
@@ -152,6 +153,7 @@ def test_responses_match_the_description(team: Team) -> None:
     issued: dict[str, Any] = api.ask("POST", "/users/dan/tokens", {"expires_seconds": 60}, status=201)
     api.ask("GET", "/whoami", headers={"Authorization": f"Bearer {issued['token']}"})
     api.ask("GET", "/users")
+    assert api.ask("GET", "/audit")["records"][0]["action"] == "POST /users/dan/tokens"
     api.ask("POST", "/users/dan", {"role": "viewer"})
     for path in (f"/users/dan/tokens/{issued['id']}", "/users/dan/tokens", "/users/dan"):
         api.ask("DELETE", path)

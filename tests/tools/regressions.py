@@ -120,7 +120,7 @@ FAULTS: dict[str, Fault] = {
     "any client can read the credentials of a recurring job": Fault(
         "903a1be",
         "coordination/operations.py",
-        '_hide_secrets({**body["job"]})',
+        'masked({**body["job"]})',
         'body["job"]',
         "tests/unit/coordination/reads/test_page_costs.py::test_the_credentials_of_a_recurring_job_are_not_shown",
     ),

@@ -23,6 +23,7 @@ from p2p.cluster.refused_nodes import ASKER, NEEDS_NEW
 routes = web.RouteTableDef()
 
 LONGEST_GRACE_SECONDS = 30 * 86_400
+EXAMPLE = {"token": "replace-this-with-64-random-hex-digits"}
 PREFIX = {"token": f"it does not start with {users.PREFIX}"}
 
 
@@ -46,7 +47,7 @@ class Delivery(NewClusterToken):
 
 
 @routes.post("/admin/token/prepare")
-@operation("prepareClusterToken", PreparedToken, body=NewClusterToken, problems=(409,), beyond=PREFIX)
+@operation("prepareClusterToken", PreparedToken, body=NewClusterToken, example=EXAMPLE, problems=(409,), beyond=PREFIX)
 async def prepare(request: web.Request, body: NewClusterToken) -> web.Response:
     """Makes every running node accept a new cluster token in addition to the current one. Idempotent."""
     if body.token.startswith(users.PREFIX):
@@ -55,7 +56,7 @@ async def prepare(request: web.Request, body: NewClusterToken) -> web.Response:
 
 
 @routes.post("/admin/token/activate")
-@operation("activateClusterToken", ActivatedToken, body=Activation, problems=(409,))
+@operation("activateClusterToken", ActivatedToken, body=Activation, example=EXAMPLE, problems=(409,))
 async def activate(request: web.Request, body: Activation) -> web.Response:
     """Makes a prepared token the cluster token. All earlier ones expire after the grace time. Idempotent."""
     return answer(request, await _rotation(request).activate(body.token, body.grace_seconds))

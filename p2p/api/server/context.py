@@ -35,6 +35,7 @@ from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.filestore.node_files import NodeFiles
 from p2p.histograms import Traffic
+from p2p.loops.audit_log import AuditLogLoop
 from p2p.loops.process_watch import JobView
 from p2p.raft.driver import View
 from p2p.worker.gpu.record import GpuRecord
@@ -75,6 +76,7 @@ class Context:
     files: NodeFiles
     token: ClusterToken
     access: AccessRecords
+    audit: AuditLogLoop
     secrets: Secrets
     read_index: Callable[[], Awaitable[int]]
     view: Callable[[], View]

@@ -48,6 +48,7 @@ from p2p.cluster.peer_client import PeerClient
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Store
 from p2p.ids import DiskId, NodeId, Term, voter_id
+from p2p.loops.audit_log import AuditLogLoop
 from p2p.loops.process_watch import JobView
 from p2p.raft.effects import Config
 from p2p.worker.inspection import python_stack
@@ -205,6 +206,7 @@ class Box:
         secrets = self.dispatcher.secrets = Secrets(access, DataKeys(cluster_token, lambda: folder / "secrets.key"))
         self.context = Context(
             files=self.files,
+            audit=AuditLogLoop(self.dispatcher, self.leadership, self.peers),
             token=cluster_token,
             access=access,
             secrets=secrets,

@@ -1,0 +1,90 @@
+"""Decides which requests go into the audit log, and describes them.
+
+A record quotes only the fields in `_NAMED`, so that no token, secret or variable can end up in it.
+"""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Mapping
+from typing import Any
+
+from aiohttp import web
+
+from coordination.access.callers import Caller
+from coordination.jobs.names import shortened_list
+from coordination.queue.audit_table import SUBMIT
+from coordination.queue.commands import AuditRecord
+from p2p.api.server import caller_header
+from p2p.api.server.bodies import SMALL_BYTES, decode, is_msgpack, read_raw
+from p2p.api.server.context import Context
+from p2p.api.server.errors import Problem
+from p2p.api.server.permissions import NODE, Permission
+from p2p.api.server.relay import DIRECT
+from p2p.api.server.security import SAFE_METHODS, bearer_token
+from p2p.cluster.refused_nodes import ASKER
+
+MAX_CHARS = 300
+OUTCOME_UNKNOWN = 504
+_OF_NODES = (caller_header.HEADER, DIRECT, ASKER)  # a request with one of these was recorded by the first node
+_NAMED = (
+    "id", "ids", "jobs", "name", "user", "role", "node", "to", "alert", "kind", "group", "array", "root", "version",
+    "gpus", "cpus", "shared", "include_running",
+)  # fmt: skip
+
+
+async def record_write(
+    context: Context, request: web.Request, caller: Caller, needed: Permission, response: web.StreamResponse
+) -> None:
+    """Records a write that was or may have been done, and waits until the record is stored. A submission does not wait:
+    its jobs name their user and time in any case."""
+    if request.method in SAFE_METHODS or caller.via == "local" or needed is NODE or _is_data(request.path):
+        return
+    if response.status >= 300 and response.status != OUTCOME_UNKNOWN:
+        return
+    if any(name in request.headers for name in _OF_NODES) and context.token.accepts(bearer_token(request) or ""):
+        return
+    action = f"{request.method} {request.path}"
+    context.audit.add(
+        AuditRecord(
+            id=secrets.token_hex(8),
+            at_ms=time.time_ns() // 1_000_000,
+            user=caller.name,
+            via=caller.via,
+            address=caller.address,
+            node=context.settings.node_id,
+            action=_printable(action),
+            target=_printable(await _target(request, response, is_in_response=action in (SUBMIT, "POST /trees"))),
+            status=response.status,
+        )
+    )
+    if action != SUBMIT:
+        await context.audit.flush()
+
+
+def _is_data(path: str) -> bool:
+    """Whether a write is one of the many steps of an upload or a port forward."""
+    return path.startswith("/ports/") or (path.startswith("/trees/") and path.endswith(("/parts", "/keep", "/verify")))
+
+
+async def _target(request: web.Request, response: web.StreamResponse, *, is_in_response: bool) -> str:
+    """What the path does not say: the new ids, or the objects that the request's body and query name."""
+    try:
+        raw = getattr(response, "body", None) if is_in_response else await read_raw(request)
+        if not isinstance(raw, bytes) or (len(raw) > SMALL_BYTES and not is_in_response):
+            return ""
+        packed = response.content_type.endswith("msgpack") if is_in_response else is_msgpack(request)
+        body = decode(raw, packed=packed)
+    except (Problem, ConnectionError):
+        return ""
+    fields: Mapping[str, Any] = {**request.query, **body} if isinstance(body, dict) else request.query
+    return " ".join(f"{name}={_text(fields[name])}" for name in _NAMED if fields.get(name) is not None)
+
+
+def _text(value: Any) -> str:
+    return shortened_list(map(str, value)) if isinstance(value, list) else str(value)
+
+
+def _printable(text: str) -> str:
+    return "".join(char if char.isprintable() else "\ufffd" for char in text[:MAX_CHARS])
