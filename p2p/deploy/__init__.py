@@ -2,7 +2,7 @@
 
     orders.py ── inventory.py     the hosts in config/hosts.yaml
        │    ├─── package.py       this project as a wheel
-       │    ├─── credentials.py   chooses the token, the CA and whether to use TLS
+       │    ├─── credentials.py   chooses the CA and whether to use TLS ── token_file.py (chooses the token)
        │    └─── certificates.py  the cluster's CA and certificate renewal
        ├── login.py               the user's context ── addresses.py (where this machine reaches the nodes)
        ├── hand_over.py           saves the data of a host that leaves ── lock_out.py (keeps that host out)

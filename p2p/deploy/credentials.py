@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass
-from pathlib import Path
 
+from p2p.deploy import token_file
 from p2p.deploy.certificates import authority_of
 from p2p.deploy.host import Host, Secrets
 from p2p.deploy.host_pool import HostPool
-from p2p.deploy.inventory import Inventory, make_once, token_of
+from p2p.deploy.inventory import Inventory, make_once
 from p2p.deploy.onhost.node_client import ALL_AT_ONCE
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.errors import Failed, Usage
@@ -63,17 +63,20 @@ async def secrets_of(inventory: Inventory, survey: Survey) -> tuple[Secrets, lis
 
 
 async def copy_missing(host: Host, inventory: Inventory) -> list[str]:
-    """Copies the token and the CA's certificate from `host` unless this machine has them. Returns a note for each."""
-    reports = {host.name: await host.order("credentials")}
-    tls = inventory.tls is not False and reports[host.name]["scheme"] == "https"
-    return await asyncio.to_thread(_copy_missing, inventory, reports, tls=tls)
+    """Copies the token and the CA's certificate from `host` if this machine lacks them. Returns a note for each."""
+    report = await host.order("credentials")
+    reports, notes = {host.name: report}, list[str]()
+    if inventory.tls is not False and report["scheme"] == "https":
+        notes += await asyncio.to_thread(_copy_ca, inventory, reports)
+    return [*notes, *(await asyncio.to_thread(token_file.choose, inventory, reports)).notes]
 
 
 def _choose(inventory: Inventory, reports: Reports, unreachable: list[str]) -> tuple[Secrets, list[str]]:
     tls = _uses_tls(inventory, reports, unreachable) if inventory.tls is None else inventory.tls
-    notes = _copy_missing(inventory, reports, tls=tls)
+    notes = _copy_ca(inventory, reports) if tls else []
     authority = authority_of(inventory) if tls else None
-    return Secrets(token=token_of(inventory), authority=authority), notes
+    choice = token_file.choose(inventory, reports)
+    return Secrets(token=choice.token, other_tokens=choice.other, authority=authority), [*notes, *choice.notes]
 
 
 def _uses_tls(inventory: Inventory, reports: Reports, unreachable: list[str]) -> bool:
@@ -94,14 +97,10 @@ def _uses_tls(inventory: Inventory, reports: Reports, unreachable: list[str]) ->
     return not plain
 
 
-def _copy_missing(inventory: Inventory, reports: Reports, *, tls: bool) -> list[str]:
-    notes = _copy_if_missing(inventory.token_file, reports, "token", mode=0o600)
-    return notes + (_copy_if_missing(inventory.tls_dir / "ca.pem", reports, "ca", mode=0o644) if tls else [])
-
-
-def _copy_if_missing(path: Path, reports: Reports, key: str, *, mode: int) -> list[str]:
-    """Creates `path` with the hosts' value of `key`, if they have one. Raises CliError."""
-    holders = {one[key]: name for name, one in reversed(reports.items()) if one[key]}
+def _copy_ca(inventory: Inventory, reports: Reports) -> list[str]:
+    """Creates a missing ``ca.pem`` from the hosts' copy, if they have one. Raises CliError."""
+    path = inventory.tls_dir / "ca.pem"
+    holders = {one["ca"]: name for name, one in reversed(reports.items()) if one["ca"]}
     if not holders or path.exists():
         return []
     if len(holders) > 1:
@@ -113,7 +112,7 @@ def _copy_if_missing(path: Path, reports: Reports, key: str, *, mode: int) -> li
     ((text, host),) = holders.items()
     try:
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-        make_once(path, f"{text.strip()}\n".encode(), mode=mode)
+        make_once(path, text.encode(), mode=0o644)
     except OSError as error:
-        raise Usage(f"cannot create {path}: {error.strerror}") from None
+        raise Usage(f"tls_dir: cannot create {path}: {error.strerror}") from None
     return [f"copied {path} from {host}"]

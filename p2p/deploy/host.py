@@ -17,6 +17,7 @@ from p2p.deploy import onhost_archive, service
 from p2p.deploy.certificates import Authority, names_of
 from p2p.deploy.inventory import HostPlan, Inventory
 from p2p.deploy.onhost.protocol import JsonObject
+from p2p.deploy.onhost.token import digest
 from p2p.deploy.probe import machine_of
 from p2p.deploy.remote import Conversation, Done, Remote
 from p2p.deploy.service import Machine
@@ -36,9 +37,13 @@ Say = Callable[[str, str], None]  # (host, progress message)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Secrets:
-    """`authority` is None if nodes use no TLS, or use certificates that fleet does not manage."""
+    """`authority` is None if nodes use no TLS, or use certificates that fleet does not manage.
+
+    `other_tokens` are the digests of the same cluster's rotated tokens.
+    """
 
     token: str = field(repr=False)
+    other_tokens: frozenset[str] = frozenset()
     authority: Authority | None = None
 
 
@@ -164,6 +169,10 @@ class Host:
         return f"{self.dir}/config/peers"
 
     @property
+    def token(self) -> str:
+        return f"{self.dir}/config/token"
+
+    @property
     def ca(self) -> str:
         return f"{self.dir}/config/ca.pem"
 
@@ -177,11 +186,11 @@ class Host:
         settings = self._inventory.settings_of(self.plan) | {
             "data_dir": self.data,
             "log_dir": f"{self.dir}/logs",
-            "auth_token_file": f"{self.dir}/config/token",
+            "auth_token_file": self.token,
         }
         peers = settings.pop("peers")
         files = {
-            f"{self.dir}/config/token": (f"{secrets.token}\n".encode(), 0o600),
+            self.token: (f"{secrets.token}\n".encode(), 0o600),
             self.peers: (f"--peers {','.join(peers)}\n".encode() if peers else b"", 0o600),
             f"{self.dir}/config/env": (service.environment(self.plan.env).encode(), 0o600),
             f"{self.dir}/fleet/run": (service.run_script(self.dir).encode(), 0o700),
@@ -205,11 +214,10 @@ class Host:
     async def look(self, secrets: Secrets | None = None, *, was_removed: bool = False) -> JsonObject:
         """Inspects the host (`p2p.deploy.onhost.inspection.look`).
 
-        With `secrets`, adds `differing` (outdated files), `renew` (the reason to renew the certificate), and
-        `other_token` and `other_ca` (whether the host has a different token or CA).
+        With `secrets`, adds `differing` (outdated files), `renew` (the reason to renew the certificate), `has_token`
+        (whether the node has the current token), and `other_token` and `other_ca` (whether it has another cluster's).
         """
-        token = f"{self.dir}/config/token"
-        files = self.files(secrets) if secrets is not None else {token: (b"", 0o600)}
+        files = self.files(secrets) if secrets is not None else {self.token: (b"", 0o600)}
         look = await self.order("look", files=list(files))
         if secrets is not None:
             look["differing"] = [
@@ -217,7 +225,8 @@ class Host:
                 for path, (content, mode) in files.items()
                 if look["files"][path] != hashlib.sha256(content).hexdigest() or look["modes"][path] != mode
             ]
-            look["other_token"] = look["files"][token] not in (None, hashlib.sha256(files[token][0]).hexdigest())
+            look["has_token"] = look["token_digest"] == digest(secrets.token)
+            look["other_token"] = not look["has_token"] and look["token_digest"] not in (None, *secrets.other_tokens)
             look["other_ca"], look["renew"] = False, None
             if secrets.authority is not None:
                 look["other_ca"] = look["trusts"] is not None and not secrets.authority.is_trusted_by(look["trusts"])

@@ -71,12 +71,12 @@ async def up(fleet: Fleet, package: Package, wheelhouse: Path | None, readmit: S
         secrets, notes = await secrets_of(fleet.inventory, survey)
         looks = await pool.all(lambda host: host.look(secrets, was_removed=host.plan.node_id in survey.removed))
         returning = lock_out.returning(pool, survey, looks, readmit)
-        # A removed node may still run, with outdated credentials. It is stopped below.
-        looks |= {name: looks[name] | {"node_pid": None, "speaks": None} for name in returning}
+        shut_out = {*returning, *(name for name, look in looks.items() if _missed_a_rotation(look))}
+        looks |= {name: looks[name] | {"node_pid": None, "speaks": None} for name in shut_out}  # they are stopped below
         _check_same_cluster(fleet, pool, looks, secrets)
         _check_ports(pool, looks)
         changes: dict[str, list[str]] = {name: ["readmitted"] * (name in returning) for name in pool.hosts}
-        await pool.all(lambda host: host.order("stop", seconds=240.0), returning)
+        await pool.all(lambda host: host.order("stop", seconds=240.0), shut_out)
         await _install_where_missing(pool, looks, package, wheelhouse, changes, notes)
         await pool.all(lambda host: _write_files(host, looks[host.name], secrets, changes[host.name], notes))
         await lock_out.readmit(pool, survey, returning, new_certificate=secrets.authority is not None)
@@ -91,6 +91,11 @@ async def up(fleet: Fleet, package: Package, wheelhouse: Path | None, readmit: S
         table = await _status_table(pool)
     changed = {name: what for name, what in changes.items() if what}
     return {"hosts": changes, "changed": bool(changed), "notes": notes, "login": logged_in, **table}
+
+
+def _missed_a_rotation(look: JsonObject) -> bool:
+    """Whether a running node cannot rejoin because its token is outdated."""
+    return bool(look["node_pid"]) and not (look["ready"]["ready"] or look["has_token"] or look["other_token"])
 
 
 async def _install_where_missing(
@@ -175,8 +180,9 @@ async def _write_files(host: Host, look: JsonObject, secrets: Secrets, changes: 
 
 
 async def _write_live_files(host: Host, look: JsonObject, secrets: Secrets) -> list[str]:
-    """Writes the CA, certificate and peers, which need no restart, and removes them from `look`. Returns changes."""
-    live = [path for path in look["differing"] if path in (host.ca, host.certificate, host.peers)]
+    """Writes the files that need no restart, and removes them from `look`. Returns the changes."""
+    paths = {host.ca, host.certificate, host.peers} | ({host.token} if look["has_token"] else set())
+    live = [path for path in look["differing"] if path in paths]
     await host.put_files(secrets, live)
     look["differing"] = [path for path in look["differing"] if path not in live]
     changes = [f"wrote {Path(path).name}" for path in live if path != host.certificate]
@@ -276,7 +282,7 @@ async def status(fleet: Fleet) -> JsonObject:
 
 
 async def _status_table(pool: HostPool) -> JsonObject:
-    looks, errors = await pool.each(lambda host: host.order("look", files=[f"{host.dir}/config/token"]))
+    looks, errors = await pool.each(lambda host: host.order("look", files=[host.token]))
     errors = {**pool.absent, **errors}
     rows = []
     for name in sorted({*looks, *errors}):
@@ -325,6 +331,7 @@ def _row(pool: HostPool, host: Host, look: JsonObject) -> JsonObject:
         "free_mb": look["free_mb"],
         "restart_needed": bool(look["settings_newer"] or look["runs"] not in (None, look["release"])),
         "speaks": look["speaks"],
+        "token_rotated": look["token_rotated"],
         "other_scheme": _other_scheme(pool.inventory, host, look),
         "leader": node.get("leader_id"),
     }
@@ -423,7 +430,7 @@ def _check_same_cluster(fleet: Fleet, pool: HostPool, looks: dict[str, JsonObjec
     if other:
         raise Failed(
             f"{', '.join(other)}: its token differs from {fleet.inventory.token_file}; nothing was changed there",
-            "copy config/token from a host to that file, with mode 0600; to change the token: p2pctl "
+            "delete that file to get the hosts' token; to change the token: p2pctl token rotate, or p2pctl "
             "fleet down, then up",
         )
     other = sorted(name for name, look in looks.items() if look["node_pid"] and look["other_ca"])

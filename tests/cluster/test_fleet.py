@@ -126,3 +126,12 @@ def test_a_restart_leaves_a_running_job_alone(fleet: FleetOfHosts, tmp_path: Pat
     assert told["done"] == ["h1"] and row["pid"] != before["h1"] and row["ready"] and row["jobs"] == 1
     assert fleet.json("status")["nodes"][0]["pid"] == row["pid"]
     assert job.end()["attempt"] == 1
+
+
+def test_up_finds_a_rotated_token_that_is_in_no_token_file(fleet: FleetOfHosts) -> None:
+    new, before = "a-new-token-" * 4, fleet.pids()
+    assert fleet.ask("POST", "/admin/token/prepare", {"token": new})[0] == 200
+    assert fleet.ask("POST", "/admin/token/activate", {"token": new, "grace_seconds": 0})[0] == 200
+    (row,) = fleet.json("up")["nodes"]
+    assert (fleet.token, (fleet.servers["h1"].folder / "config/token").read_text().strip()) == (new, new)
+    assert (row["pid"], row["restart_needed"]) == (before["h1"], False)

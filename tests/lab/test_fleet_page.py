@@ -53,8 +53,6 @@ def test_fleet_page_then_training_page(rented):
     assert "GPU 0: NVIDIA H100" in run(use)
     assert run("p2pctl --url 127.0.0.1:8770 submit --wait --no-cwd --node gpu-2 -- hostname") == "gpu-2\n"
 
-    training, option = Page("docs/how-to/training.md"), "--token-file '~/p2p-fleet/config/token'"
-    assert f"`{option}`" in training.text
-    trained = run("\n".join(training.take("bash")).replace("learner plan", f"learner plan {option}"))
+    trained = run("\n".join(Page("docs/how-to/training.md").take("bash")))
     assert "network.npz" in trained and "newest_against_first" in trained
     run(f"kill {pid}")

@@ -38,15 +38,14 @@ def upgrade(laptop, host, wheel):
         return folder.run(f"export XDG_CONFIG_HOME=$PWD/.config\n{script}")
 
     def old(script):
-        variables = f"P2P_URL=http://{host.address}:8770 RINGRIFT_CLUSTER_AUTH_TOKEN_FILE=config/token"
+        variables = f"P2P_URL=http://{host.address}:8770 RINGRIFT_CLUSTER_AUTH_TOKEN_FILE=$PWD/config/token"
         return folder.run(f". old/bin/activate; export {variables}\n{script}")
 
     folder.run(f"uv venv old && uv pip install --python old {wheel.name}")
     old(f"p2pctl fleet up --package {wheel.name}")
     token = folder.path("config/token").read_text()
     host.run("mkfifo started gate")
-    running = old("cd /; RINGRIFT_CLUSTER_AUTH_TOKEN_FILE=$OLDPWD/config/token p2pctl submit --max-attempts 1 -- "
-                  "sh -c 'echo > ~/started; cat ~/gate'").strip()  # fmt: skip
+    running = old("cd /; p2pctl submit --max-attempts 1 -- sh -c 'echo > ~/started; cat ~/gate'").strip()
     host.run("cat started")
 
     output = new("p2pctl fleet up")

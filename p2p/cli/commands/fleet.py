@@ -163,6 +163,8 @@ def status(hosts: Hosts) -> Answer:
     reasons = [*(row["ssh"] for row in failed), *dict.fromkeys(f"  {row['hint']}" for row in failed if row["hint"])]
     leads = f"{result['leader']} leads" if result["leader"] else "the nodes do not agree on a leader"
     warnings = [*show.fault_tolerance(result), *access.tls_warning(hosts.inventory, result)]
+    if any(row.get("token_rotated") for row in result["nodes"]):
+        warnings.append("the token was rotated; to update the token files here and on the hosts: p2pctl fleet up")
     return Answer(result, [_table(result), *reasons, leads, *warnings], 0 if well else 1)
 
 

@@ -5,7 +5,7 @@ requests as JSON lines, ``{"op": …, "host": {…}, …}``. For each it prints 
 ``{"done": …}`` or ``{"failed": message, "hint": …}``.
 
     program.py ──> inspection.py     the host's current state
-              ├──> credentials.py    the cluster's token and CA on this host
+              ├──> credentials.py    the cluster's CA and token on this host ──> token.py
               ├──> erasure.py        deletes them and the queue after a removal
               ├──> installation.py   a virtual environment per release
               ├──> lifecycle.py      starts, stops and restarts the node ──> service_managers.py

@@ -12,7 +12,17 @@ from p2p.deploy.onhost.protocol import JsonObject, OrderError
 
 CREDENTIALS = ("token", "node.pem", "ca.pem", "env", "cluster.yaml")
 # Job folders, stored files and the runner's results are not listed, because this host may have the only copy.
-QUEUE = ("state.*", "snapshots", "raft.db*", "access.*", "members.json", "voter_levels.json", "voter.wish")
+DATA = (
+    "state.*",
+    "snapshots",
+    "raft.db*",
+    "access.*",
+    "cluster_token.*",
+    "*.key",
+    "members.json",
+    "voter_levels.json",
+    "voter.wish",
+)
 
 
 def erase(host: LocalHost, cluster: str) -> JsonObject:
@@ -23,7 +33,7 @@ def erase(host: LocalHost, cluster: str) -> JsonObject:
         raise OrderError(f"{host.data} belongs to another cluster, and was left as it is")
     for name in CREDENTIALS:
         (host.dir / "config" / name).unlink(missing_ok=True)
-    for path in (path for pattern in QUEUE for path in sorted(host.data.glob(pattern))):
+    for path in (path for pattern in DATA for path in sorted(host.data.glob(pattern))):
         shutil.rmtree(path) if path.is_dir() else path.unlink()
     return {}
 

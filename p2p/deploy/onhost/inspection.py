@@ -9,7 +9,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from p2p.deploy.onhost import installation, node_client, processes, service_managers
+from p2p.deploy.onhost import installation, node_client, processes, service_managers, token
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.protocol import JsonObject
 
@@ -19,6 +19,7 @@ CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----\n.+?\n-----END CERTIFICAT
 def look(host: LocalHost, files: list[str]) -> JsonObject:
     node_pid = processes.lock_holder(host.data / "node.lock")
     ready = node_client.readiness(host) if node_pid else None
+    in_use = token.in_use(host)
     return {
         "python": list(sys.version_info[:3]),
         "free_mb": installation.free_mb(host.dir),
@@ -36,6 +37,8 @@ def look(host: LocalHost, files: list[str]) -> JsonObject:
         "speaks": node_client.actual_scheme(host, ready) if ready else None,
         "trusts": certificates(host.ca) if node_pid and host.ca else None,
         "certificate": node_certificate(host.dir / "config/node.pem"),
+        "token_digest": token.digest(in_use) if in_use else None,
+        "token_rotated": in_use != token.in_file(host),
         "runner_pid": processes.runner_pid(host),
         "jobs": jobs(host),
         "settings_newer": settings_newer(host, node_pid),
@@ -104,5 +107,7 @@ def settings_newer(host: LocalHost, node_pid: int | None) -> bool:
         began = processes.start_time(node_pid)
     except OSError:
         return False
-    files = [host.dir / "config" / name for name in ("cluster.yaml", "token", "env", "resources.yaml")]
+    files = [host.dir / "config" / name for name in ("cluster.yaml", "env", "resources.yaml")]
+    if not (host.data / token.SEALED).exists():  # a node that follows rotations has had the token before its file
+        files.append(host.dir / "config/token")
     return any(file.exists() and file.stat().st_mtime > began + 1 for file in files)

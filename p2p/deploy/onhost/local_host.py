@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 from pathlib import Path
 
 from p2p.deploy.onhost.protocol import JsonObject
@@ -41,3 +42,11 @@ class LocalHost:
                 if line.startswith("tls_ca: ") and (name := line.removeprefix("tls_ca: ").strip(" '\"")) != "null":
                     return self.dir / name
         return None
+
+    def access_records(self) -> JsonObject:
+        """``{"version", "records"}``: the node's copy of `p2p.access.records`. The node need not be running."""
+        with contextlib.suppress(OSError, ValueError):
+            match json.loads((self.data / "access.json").read_bytes()):
+                case {"version": int(), "records": dict()} as copy:
+                    return dict(copy)
+        return {"version": 0, "records": {}}

@@ -13,6 +13,7 @@ from typing import Any
 from p2p.deploy.onhost import processes
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.protocol import JsonObject, OrderError
+from p2p.deploy.onhost.token import in_use
 
 NO_RESPONSE = "it does not respond"
 ALL_AT_ONCE = "TLS must be switched on all nodes together: p2pctl fleet down --keep-jobs, then p2pctl fleet up"
@@ -31,8 +32,8 @@ def request(
 ) -> tuple[int, Any]:
     """The status and the JSON of the node's response. `token` defaults to the cluster's. Raises OSError, TlsError."""
     headers = {"Accept": "application/json"}
-    with contextlib.suppress(OSError):
-        headers["Authorization"] = "Bearer " + (token or (host.dir / "config/token").read_text().strip())
+    if token := token or in_use(host):
+        headers["Authorization"] = f"Bearer {token}"
     raw = None
     if method != "GET":
         headers["Content-Type"] = "application/json"

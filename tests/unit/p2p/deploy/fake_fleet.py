@@ -29,6 +29,7 @@ from p2p.cli.main import main
 from p2p.deploy import addresses, host_pool, onhost_archive, orders, package, rolling
 from p2p.deploy.onhost import inspection, installation, lifecycle, node_client, processes, program, protocol
 from p2p.deploy.onhost import service_managers as managers
+from p2p.deploy.onhost import token as tokens
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.remote import Done
 from p2p.errors import Unreachable
@@ -68,6 +69,7 @@ class FakeMachine:
     ends: int = 0
     jobs: list[str] = field(default_factory=list)  # running jobs
     runner: int | None = None
+    tokens: list[str] = field(default_factory=list)  # those that rotations have given it
     off: bool = False
     port_taken: str | None = None
     lacks_venv: bool = False
@@ -131,6 +133,7 @@ class FakeFleet:
         patch.setattr(processes, "port_user", lambda host: self._at(host.dir).port_taken)
         patch.setattr(processes, "runner_pid", lambda host: self._at(host.dir).runner)
         patch.setattr(node_client, "request", self._respond)
+        patch.setattr(tokens, "stored", lambda host, configured: self._at(host.dir).tokens)
         patch.setattr(inspection, "jobs", lambda host: self._jobs(self._at(host.dir)))
         patch.setattr(inspection, "settings_newer", self._settings_newer)
 
@@ -264,7 +267,10 @@ class FakeFleet:
         return {name: file.read_bytes() for name, file in files.items() if file.exists()}
 
     def _settings_newer(self, host: LocalHost, pid: int | None) -> bool:
-        return pid is not None and self._node(host).settings != self._settings(self._at(host.dir))
+        machine, now = self._at(host.dir), self._settings(self._at(host.dir))
+        if pid is not None and now["token"].decode().strip() in machine.tokens:
+            now["token"] = self._node(host).settings["token"]
+        return pid is not None and self._node(host).settings != now
 
     # -- node endpoints ------------------------------------------------------------------------------------------------
 
@@ -284,7 +290,9 @@ class FakeFleet:
             return 400, {"detail": "ask for https://"}
         match method, path.split("/")[1:]:
             case "GET", ["health" | "ready"]:
-                return 200, {"ready": True}
+                record = self.access["records"].get("cluster_token", {}).get("digests", {"former": []})
+                is_expired = tokens.digest(tokens.in_use(host)) in dict(record["former"])
+                return (401, {"detail": "its token was rotated"}) if is_expired else (200, {"ready": True})
             case "GET", ["status"]:
                 return 200, self._status(machine, node)
             case "GET", ["nodes"]:

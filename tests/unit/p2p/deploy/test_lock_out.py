@@ -9,7 +9,14 @@ from pathlib import Path
 
 from tests.unit.p2p.deploy.fake_fleet import FakeFleet
 
-QUEUE = ("state.db", "state.db-wal", "state.db.damaged-1", "snapshots/state-1-1.db", "raft.db-wal", "access.json")
+QUEUE = (
+    "state.db",
+    "state.db-wal",
+    "state.db.damaged-1",
+    "snapshots/state-1-1.db",
+    "raft.db-wal",
+    "cluster_token.sealed",
+)
 RESULTS = ("files/objects/ab", "jobs/j.1/outputs/weights", "runner/runner.db")
 
 
