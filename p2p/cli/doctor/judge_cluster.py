@@ -223,9 +223,10 @@ def token(c: ClusterFacts) -> list[Finding] | None:
 
 
 def tls(c: ClusterFacts) -> list[Finding] | None:
-    """Whether traffic between machines is encrypted. A member without an address counts as another machine."""
+    """Whether traffic between machines is encrypted. This machine counts, and so does a member without an address."""
     hosts = {(m.address or "").rpartition(":")[0] for m in c.members if m.state != "left"}
-    if c.tls is not False or len(hosts) < 2 or all(map(_LOOPBACK.fullmatch, hosts - {""})):
+    is_one_machine = c.on_member and (len(hosts) < 2 or all(map(_LOOPBACK.fullmatch, hosts - {""})))
+    if c.tls is not False or is_one_machine:
         return [] if c.tls else None
     says = "the nodes do not use TLS, so tokens and the data of jobs cross the network unencrypted"
     fix = (

@@ -572,6 +572,11 @@ def test_cluster_of_several_machines_is_told_to_enable_tls(addresses, tls, level
     assert [finding.level for finding in judged(machine(), facts) if finding.check == "tls"] == levels
 
 
+def test_cluster_of_one_machine_is_told_to_enable_tls_if_the_client_is_on_another() -> None:
+    facts = cluster(*(member(node, address="a:1") for node in NODES), tls=False, on_member=False)
+    assert [finding.level for finding in judged(machine(), facts) if finding.check == "tls"] == [WARNING]
+
+
 def test_check_without_data_is_not_reported_as_ok() -> None:
     facts = cluster(voters=None, pending=None, elections=None, term_later=None, token=None)
     told = {finding.check for finding in judged(machine(), facts)}
