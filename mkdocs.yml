@@ -28,6 +28,7 @@ nav:
       - Inputs: how-to/inputs.md
       - Outputs and checkpoints: how-to/outputs.md
       - Fetching results: how-to/fetch.md
+      - Secrets: how-to/secrets.md
   - Clients:
       - The Python client: how-to/python.md
       - Hydra: how-to/hydra.md

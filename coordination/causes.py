@@ -24,6 +24,7 @@ CAUSES = {
     "drained": "its node was drained",
     "files_missing": "its files were unavailable",
     "outputs_not_stored": "its outputs could not be stored",
+    "secret_missing": "one of its secrets was unavailable",
     "setup_failed": "its setup failed",
 }
 

@@ -24,6 +24,7 @@ from pydantic import (
     model_validator,
 )
 
+from config import secret_names
 from config.submitter import MAX_CHARS as MAX_USER_CHARS
 from config.units import LATEST, listed, mib, moment, seconds
 from config.urls import check_http_url
@@ -240,6 +241,17 @@ def _by_path(value: Any) -> Any:
     return value
 
 
+def _by_variable(value: Any) -> Any:
+    """Turns a list of ``NAME`` and ``VARIABLE=NAME`` into a mapping."""
+    return secret_names.by_variable(map(str, listed(value))) if isinstance(value, str | list) else value
+
+
+def _secret_name(text: str) -> str:
+    if not secret_names.NAME.fullmatch(text):
+        raise ValueError(f"must name a secret, not give its value; {secret_names.NAME_RULE}")
+    return text
+
+
 def _short(paths_by_rule: dict[str, list[str]]) -> dict[str, list[str]]:
     if sum(len(text) + 1 for rule, paths in paths_by_rule.items() for text in (rule, *paths)) > MAX_NOT_SENT_CHARS:
         raise ValueError(f"must have at most {MAX_NOT_SENT_CHARS:,} characters in all")
@@ -254,6 +266,7 @@ def _one_or_many(value: Any) -> Any:
 Root = Annotated[str, Field(pattern=r"^[0-9a-f]{64}$")]
 InputPath = Annotated[str, Field(min_length=1, max_length=1_000), AfterValidator(_plain), AfterValidator(_path_inside)]
 InputName = Annotated[str, Field(min_length=1, max_length=2_000), AfterValidator(_plain), AfterValidator(_input_name)]
+SecretName = Annotated[str, AfterValidator(_secret_name)]
 LinkTarget = Annotated[Text, Field(max_length=4_095, pattern="^/")]
 OutputPath = Annotated[Argument, AfterValidator(output_paths.normalize)]
 ExitCodes = Annotated[
@@ -420,6 +433,16 @@ class JobSpec(StrictModel):
         route=Route.WORKER_ALWAYS,
         checked="it has no variable that the node sets itself",
     )
+    secrets: Annotated[dict[str, SecretName], BeforeValidator(_by_variable)] = job_field(
+        "names of secrets (`p2pctl secrets`), by the environment variable that gets the value; a list has `NAME` or "
+        "`VARIABLE=NAME`",
+        dict,
+        max_length=secret_names.MAX_PER_JOB,
+        json_schema_extra={"x-or": [{"type": "array", "items": {"type": "string"}}, {"type": "string"}]},
+        feature=Feature("secrets", "secrets", level=10, when=bool, runner_field="secrets"),
+        per_request=True,
+        checked="each secret exists, for the job's user or shared; no variable is in `env` or is set by the node",
+    )
     cwd: Annotated[Text, Field(min_length=1, max_length=4096)] | None = job_field(
         "where the job starts: an absolute path, ~/… in the home of the node's user, or with `working_dir` a path "
         "inside that directory; by default `working_dir`, or else the attempt's own folder",
@@ -556,6 +579,13 @@ class JobSpec(StrictModel):
                     raise ValueError(f"env: {INPUT_MODE} must be auto, copy or overlay")
             elif RESERVED_ENV.match(name):
                 raise ValueError(f"env: {name[:40]!r} is set by the node and cannot be given")
+        for name in self.secrets:
+            if not ENV_NAME.fullmatch(name):
+                raise ValueError(f"secrets: {name[:40]!r} is not an environment variable's name; give VARIABLE=NAME")
+            if RESERVED_ENV.match(name) or name in self.env:
+                raise ValueError(
+                    f"secrets: {name[:40]!r} is already set by {'env' if name in self.env else 'the node'}"
+                )
         if self.working_dir is not None and self.cwd is not None:
             if self.cwd.startswith("/") or ".." in self.cwd.split("/"):
                 raise ValueError("cwd: with working_dir it is a path inside that folder")

@@ -381,6 +381,8 @@ class Dispatcher:
         jobs, lists = submission.finish(lists=bounded, files=await self.versions_of(submission))
         if level < c.LEVEL:
             older_voters.check_jobs(jobs, level, self.voters_below)
+        if submission.secrets:
+            await self.secrets.check(submission.secrets)
         if check_quota:
             quota_rules.check_jobs(self.rounds.planner.quotas, jobs, batch=batch)
         if not bounded and any(":" in dep for job in jobs for dep in job.depends_on):

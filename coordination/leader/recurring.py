@@ -13,6 +13,7 @@ from typing import Any
 
 from pydantic import ValidationError
 
+from coordination.access.callers import CALLER
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs.schedules import Schedule
 from coordination.jobs.validation import first_problem, join
@@ -53,9 +54,13 @@ class Scheduler:
     async def put(self, name: str, body: Any, *, origin: str = API, field: str = "") -> dict[str, Any]:
         """Adds a schedule, or replaces the one of this name. Raises InvalidInput or Refused."""
         schedule = self._validate(body, field)
+        if origin == API and schedule.job.secrets and schedule.job.user is None and (user := CALLER.get().name):
+            # The runs must find the secrets of the user who sets the schedule.
+            schedule = schedule.model_copy(update={"job": schedule.job.model_copy(update={"user": user})})
         if origin == API and schedule.enabled:  # any voter may be the leader when the schedule is due
-            jobs, _ = self._submission(name, schedule).finish()
-            older_voters.check_jobs(jobs, self._dispatcher.level(), self._dispatcher.voters_below)
+            submission = self._submission(name, schedule)
+            older_voters.check_jobs(submission.finish()[0], self._dispatcher.level(), self._dispatcher.voters_below)
+            await self._dispatcher.secrets.check({key: join("job", at) for key, at in submission.secrets.items()})
         now = self._dispatcher.now_ms()
         text = json.dumps(schedule.model_dump(mode="json", exclude_unset=True), sort_keys=True)
         await self._dispatcher.propose(c.PutSchedule(now, name, text, origin, schedule.due_after(now)))

@@ -67,6 +67,7 @@ class Submission:
         self._named: dict[tuple[str, ...], tuple[str, ...]] = {}  # one shared copy of each list of dependencies
         self._ids_ahead: list[str] = []
         self._inputs: dict[int, dict[str, str]] = {}  # position of a job -> its inputs, by path
+        self.secrets: dict[tuple[str | None, str], str] = {}  # see `job_secrets.Wanted`
         self._pattern: Pattern | None = None  # the job before this one
         self._lanes: dict[tuple[Any, ...], str] = {}  # texts of lanes: most jobs of a batch have one in common
 
@@ -135,6 +136,8 @@ class Submission:
         values["command"] = kinds.command(spec, name)
         values["user"] = spec.user or self._user or None
         values["env"] = {**self._env, **kind.env, **spec.env}
+        for variable, secret in spec.secrets.items():
+            self.secrets.setdefault((values["user"], secret), join(self._prefix(len(self._jobs)), "secrets", variable))
         if spec.outputs:
             values["outputs"] = self._output_paths(spec, name)
         if spec.links:

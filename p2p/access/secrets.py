@@ -107,8 +107,9 @@ class Secrets:
                     command = f"p2pctl secrets set {'' if owner else '--shared '}{name}"
                     raise Refused(404, f"the secret {name} {UNREADABLE}; set it again with `{command}`")
                 return value, record["value"]
-        whose = f"of {user} nor a shared one" if user else "that is shared, and the job has no user"
-        raise Refused(404, f"there is no secret {name} {whose}; set it with `p2pctl secrets set {name}`")
+        if user is None:
+            raise Refused(404, f"the job has no user, and there is no shared secret {name}")
+        raise Refused(404, f"{user} has no secret {name}, and none is shared; set it with `p2pctl secrets set {name}`")
 
     async def _decrypt(self, path: str, record: Record, keys: Mapping[str, Record]) -> str | None:
         id = record["key"]

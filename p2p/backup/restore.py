@@ -18,6 +18,7 @@ from typing import cast
 import apsw
 
 from coordination.queue.state_machine import QueueState
+from coordination.reads.reader import QueueReader
 from p2p.backup.save import PARALLEL_TREES, STATE, named_trees
 from p2p.files.content import digests_of
 from p2p.files.durable import delete
@@ -47,6 +48,7 @@ class Restored:
     trees: dict[str, str]
     skipped: list[str]
     cluster: str = ""
+    secrets: int = 0
     failed: dict[str, str] = field(default_factory=dict)
 
 
@@ -70,6 +72,8 @@ def restore(
     work = folder / UNFINISHED
     restored = _restore_queue(archive, work, number)
     restored.cluster = _found_cluster(work, NodeId(node), ClusterId(restored.manifest.cluster))
+    with closing(QueueReader(str(work / STATE))) as reader:
+        restored.secrets = reader.access.count("secret")
     store = Store(work / "files")
 
     def restore_tree(root: str) -> tuple[str, str]:

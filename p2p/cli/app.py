@@ -44,6 +44,12 @@ COMMANDS: dict[str, Place] = {
         help="Manage named files that jobs use as inputs.",
         whole=True,
     ),
+    "secrets": Place(
+        module="p2p.cli.commands.secrets",
+        panel=JOBS,
+        help="Manage the secrets that jobs get with --secret.",
+        whole=True,
+    ),
     "rm": Place(module="p2p.cli.commands.space", panel=JOBS, help="Delete the files and logs of finished jobs."),
     "port-forward": Place(
         module="p2p.cli.commands.ports", panel=JOBS, help="Forward a local port to a port of a running job."

@@ -8,6 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import IO, Any
 
+from config import secret_names
 from config.documents import Unreadable, decode
 from p2p import portable
 from p2p.cli.output import terminal
@@ -46,6 +47,15 @@ def under_engine(command: Sequence[str], *, cluster: str | None, torchrun: bool,
     check_not_quoted(command)
     many = [] if per_node is None else ["--nproc-per-node", str(per_node)]
     return ["p2p-engine", cluster or "torchrun", *many, "--", *command]
+
+
+def hint_at_secrets(jobs: Iterable[Mapping[str, Any]], *, in_file: bool = False) -> None:
+    """Prints one line if a job that was accepted has a credential in its `env`."""
+    variables = (item for job in jobs for item in (job.get("env") or {}).items())
+    if name := next((name for name, value in variables if secret_names.is_credential(str(name), str(value))), None):
+        use = f"`secrets: [{name}]`" if in_file else f"--secret {name}"
+        hint = f"{name} looks like a credential and is stored in clear; use `p2pctl secrets set {name}` and {use}"
+        terminal.err(terminal.plain(f"p2pctl: {hint}"))
 
 
 def warn_about_open_ports(jobs: Iterable[Mapping[str, Any]]) -> None:

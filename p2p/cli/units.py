@@ -6,6 +6,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Mapping
 
+from config import secret_names
 from config.documents import plain
 from config.units import InvalidValue, listed, mib, moment, seconds
 from config.urls import without_passwords
@@ -54,6 +55,14 @@ def environment(words: Iterable[str], variables: Mapping[str, str] | None = None
             raise InvalidValue(f"{name[:40]!r} is not set here; give it as {name[:40]}=VALUE")
         found[name] = value if sign else variables[name]
     return found
+
+
+def secrets(words: Iterable[str]) -> dict[str, str]:
+    """``NAME`` and ``VARIABLE=NAME``, perhaps separated by commas, as variable -> name."""
+    try:
+        return secret_names.by_variable(word for several in words for word in several.split(","))
+    except ValueError as error:
+        raise InvalidValue(str(error)) from None
 
 
 def scalars(words: Iterable[str]) -> dict[str, str | bool | int | float]:

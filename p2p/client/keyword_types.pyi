@@ -26,6 +26,7 @@ class Fields(TypedDict, total=False):
     not_before: float | str
     nodes: int
     env: Mapping[str, str | float | bool]
+    secrets: Mapping[str, str] | Sequence[str] | str
     grace_seconds: float | str
     lost_after_seconds: float | str
     fence: str

@@ -217,11 +217,21 @@ class _Calls:
         summary = "".join(traceback.format_exception_only(type(error), error)).strip()
         try:
             pickled = self._cloudpickle.dumps(error)
+            for secret in _secrets():  # the node cannot mask a pickle; with the same length it stays valid
+                pickled = pickled.replace(secret.encode(), b"*" * len(secret.encode()))
             pickle.loads(pickled)  # some exceptions can be pickled but not unpickled
         except Exception:
             pickled = b""
+        for secret in _secrets():  # the outcome may be saved in a pickle too
+            summary, text = summary.replace(secret, "***"), text.replace(secret, "***")
         lacks_module = isinstance(error, ModuleNotFoundError)
         return {"raised": summary, "traceback": text, "pickled": pickled, "lacks_module": lacks_module}
+
+
+def _secrets() -> list[str]:
+    """The values of the job's secrets that are long enough to mask."""
+    values = (ENV.get(name, "").strip() for name in ENV.get("P2P_SECRETS", "").split(","))
+    return sorted((value for value in values if len(value) >= 4), key=len, reverse=True)
 
 
 def _load(piece: bytes | str) -> tuple[Any, dict[str, Any]]:

@@ -11,6 +11,7 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any, NamedTuple, TypeVar
 
 from coordination.errors import Refused
@@ -104,6 +105,7 @@ class ProcessWatchLoop(Loop):
         grant = next((grant for grant in grants if grant.key == key), None)
         use = utilization(grant, reading, ownership(grants)) if grant is not None else None
         found, left_out = await self._read(lambda: self._describe(self._sample(roots), before, reading))
+        found = [replace(process, command=job.mask.text(process.command, cut=True)) for process in found]
         return JobView(found, left_out, len(job.gpus), use)
 
     async def pids(self, key: Key) -> list[int]:

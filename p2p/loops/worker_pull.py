@@ -34,6 +34,7 @@ from p2p.worker.agent.gang_ports import GangPorts
 from p2p.worker.agent.heartbeats import Heartbeats
 from p2p.worker.agent.job_files import JobFiles, has_files
 from p2p.worker.agent.job_logs import JobLogs
+from p2p.worker.agent.job_secrets import JobSecrets
 from p2p.worker.agent.job_snapshots import TURN_SECONDS
 from p2p.worker.allocations import Allocations, Key, LocalJob, write_input_files
 
@@ -88,7 +89,9 @@ class WorkerPullLoop(Loop):
         self._ports = GangPorts()
         self._capacity = CapacityReporter(dispatcher, allocations, self._ports)
         self._files, self._logs = files, logs
+        self._secrets = JobSecrets(allocations.node, dispatcher, self.runner, self._until_answered)
         if files is not None:
+            files.fetch_secrets = self._secrets.fetch
             files.snapshots.runner_pid = lambda: self.runner.runner_pid
         self._folders = asyncio.Lock()  # one thread at a time deletes job folders
         self._outbox = ResultOutbox(dispatcher, allocations, self.stats, files, logs)
@@ -233,10 +236,13 @@ class WorkerPullLoop(Loop):
         for job in self.allocations.jobs.values():
             job.stop_requested = False  # a request over the lost connection may not have arrived
         known = {report.key for report in reports}
-        described = await self._describe([r.key for r in reports if r.key not in self.allocations.jobs])
+        unknown = [report.key for report in reports if report.key not in self.allocations.jobs]
+        described = await self._describe(unknown)
+        # Other loops read from a job as soon as it is adopted, so its mask must be ready by then.
+        masks = {key: await self._secrets.recall(key, described.get(key)) for key in unknown}
         for report in reports:
             job = self.allocations.adopt(report.job, report.attempt, described.get(report.key))
-            job.start_reported = False
+            job.start_reported, job.mask = False, masks.get(report.key, job.mask)
         self.restored = True
         # The runner reports an exit only once, so reports that arrived before their job was adopted were buffered.
         early, self._early = self._early or {}, None

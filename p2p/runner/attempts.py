@@ -125,7 +125,7 @@ class Attempt:
             memory_kill=spec.memory_kill,
             signal_group=spec.signal_group,
             spec=spec,
-            secrets=spec.secrets and [spec.env.get(name, "") for name in spec.secrets],
+            secrets=spec.secrets,
         )
 
     @classmethod

@@ -1,7 +1,7 @@
 """Replaces the values of secrets with ``***`` in text, in JSON, and in streams that arrive in pieces.
 
 This file also runs as a script, so it imports only the standard library. With file descriptors as arguments it is a
-job's masking process (`p2p.runner.masker`). Without arguments it is a filter for use inside a job.
+job's masking process (`p2p.runner.masker`). Without arguments it is ``p2p-mask``, a filter for use inside a job.
 """
 
 from __future__ import annotations
@@ -65,7 +65,11 @@ class Mask:
 
     def json(self, data: bytes) -> bytes:
         """Masks the strings and keys in JSON or JSON Lines, and leaves the syntax as it is."""
-        return _JSON_STRING.sub(lambda found: self._json_string(found[0]), data) if self._patterns else data
+        if not self._patterns or not (b"\\" in data or any(pattern in data for pattern in self._patterns)):
+            return data
+        if len(lines := data.splitlines(keepends=True)) > 1:  # most lines need no parsing
+            return b"".join(map(self.json, lines))
+        return _JSON_STRING.sub(lambda found: self._json_string(found[0]), data)
 
     def _json_string(self, literal: bytes) -> bytes:
         try:

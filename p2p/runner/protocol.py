@@ -74,7 +74,7 @@ class StartSpec(NamedTuple):
     signal_group: bool = False  # send SIGTERM to all processes together, not to the main process first
     folders: Sequence[str] = ()  # subdirectories to create
     bare: bool = False  # do not create the directory, and discard the output
-    secrets: Sequence[str] = ()  # variables of `env` whose values are masked in the logs and in the error
+    secrets: Sequence[str] = ()  # values to mask in the logs and in the error
 
     @property
     def key(self) -> Key:
@@ -104,7 +104,7 @@ class StartSpec(NamedTuple):
         are_texts = type(folders) in (list, tuple) and {*map(type, folders)} <= _TEXT
         _check(are_texts and all(folders) and "/" not in "".join(folders), "folders: names")
         _check({type(bare), *map(type, flags)} == {bool}, "memory_kill, memory_group, signal_group, bare: booleans")
-        _check(type(secrets) in (list, tuple) and {*map(type, secrets)} <= _TEXT, "secrets: names")
+        _check(type(secrets) in (list, tuple) and {*map(type, secrets)} <= _TEXT, "secrets: strings")
         return cls._make((*own, cwd, timeout, grace, cap, limit, *flags, tuple(folders), bare, tuple(secrets)))
 
 

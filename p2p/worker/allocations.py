@@ -15,9 +15,10 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from config import submitter
+from config import secret_names, submitter
 from config.settings import WorkerSettings
 from coordination.jobs.validation import MAX_DEPTH, nested_deeper
+from coordination.leader.job_secrets import SecretValues
 from coordination.reads import trace
 from coordination.scheduling.fit import Offer, Shape, take, with_defaults
 from p2p.job_user import JobUser, acting
@@ -25,6 +26,7 @@ from p2p.portable import READ_NO_FOLLOW
 from p2p.raft.storage.room import is_full, take_room
 from p2p.runner.client import StartSpec
 from p2p.runner.environment import Environment
+from p2p.runner.masking import Mask
 from p2p.worker import experiment_trackers, job_environment, overlays, user_processes
 from p2p.worker.gpu.accounting import CpuWork, GpuGrant, ownership
 from p2p.worker.gpu.devices import Gpu, Reading, free_mb, unattributed_mb
@@ -42,6 +44,7 @@ SCARCE_MB = 256  # below this, a test write checks whether a job still fits
 JOB_BYTES = 1 << 20
 MAX_GAVE_BACK = 10_000
 Key = tuple[str, int]
+NO_MASK = Mask()
 
 
 @dataclass(slots=True, kw_only=True)
@@ -83,6 +86,8 @@ class LocalJob:
     saved: bytes | None = None  # its last $P2P_CHECKPOINT_DIR, while some voter predates snapshots
     saved_problem: str = ""  # warnings from the restoration of its snapshot
     gang_interface: dict[str, str] = field(default_factory=dict)  # see `p2p.worker.gang_interface`
+    secrets: SecretValues | None = None  # once the leader has sent them
+    mask: Mask = NO_MASK  # of its secrets, for everything that the node reads from the job
     # Cached, because they are read whenever any job starts or finishes.
     key: Key = field(init=False)
     shape: Shape = field(init=False)
@@ -326,6 +331,7 @@ class Allocations:
             signal_group=description.get("signal") == "group",
             folders=(OUTPUTS, CHECKPOINTS),
             bare=not job.gets_folder,
+            secrets=() if job.secrets is None else tuple(job.secrets.values.values()),
         )
 
     def environment_of(self, job: LocalJob, cwd: str) -> Environment:
@@ -353,6 +359,8 @@ class Allocations:
             "P2P_CHECKPOINT_DIR": f"{folder}/{CHECKPOINTS}",
             "P2P_URL": self.url,
         }
+        if job.secrets is not None:
+            env |= {**job.secrets.values, secret_names.VARIABLE: ",".join(job.secrets.values)}
         if description.get("name"):
             env["P2P_JOB_NAME"] = description["name"]
         if description.get("user"):

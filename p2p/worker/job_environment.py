@@ -36,7 +36,8 @@ _ENVIRONMENT_VARIABLES = ("VIRTUAL_ENV", "VIRTUAL_ENV_PROMPT")
 OWN_PYTHON = "p2p-python"
 CALLS = "p2p-call"  # runs function calls in the Python that follows it (`p2p.client`)
 ENGINE = "p2p-engine"  # starts Dask, Ray or torchrun for the command that follows it (`p2p.engines`)
-COMMANDS = ("p2pctl", OWN_PYTHON, CALLS, ENGINE, "python", "uv", "uvx")
+MASK = "p2p-mask"  # copies stdin to stdout with the job's secrets masked (`p2p.runner.masking`)
+COMMANDS = ("p2pctl", OWN_PYTHON, CALLS, ENGINE, MASK, "python", "uv", "uvx")
 UV_CACHE = "uv-cache"  # in the node's data folder
 UV_LOCK_SECONDS = "3600"  # while one job downloads PyTorch the others wait; by default uv gives up after 300
 OWN_PROGRAM = "examples.selfplay"
@@ -128,6 +129,7 @@ def make_commands(folder: Path, node: Mapping[str, str]) -> Path | None:
         OWN_PYTHON: f'PYTHONPATH={root}${{PYTHONPATH:+:$PYTHONPATH}} exec {own} "$@"',
         CALLS: f'{_FIND_CALLERS_PYTHON}P2P_CLOUDPICKLE={_cloudpickle()} exec "$@" {run_calls}',
         ENGINE: f'exec {shlex.join(import_path.isolated_command("p2p.engines.main"))} "$@"',
+        MASK: f"exec {own} -I -S {shlex.quote(str(ROOT / 'p2p/runner/masking.py'))}",
         "python": f'exec {shlex.quote(system_python)} "$@"',  # for machines that have python3 alone
         **_uv_scripts(),
     }

@@ -26,6 +26,7 @@ import msgpack
 from p2p.files.content import CHUNK_BYTES, digest_of, read_fully
 from p2p.files.tree import BadTree, Entry, Tree, tree_of
 from p2p.filestore.store import Missing, Store
+from p2p.runner.masking import Mask
 from p2p.runner.stream import KeptRange, Stream
 from p2p.worker import progress_log, report_file
 from p2p.worker.allocations import MAX_PROGRESS_BYTES
@@ -86,13 +87,16 @@ class TreeWriter:
         if self._spool is not None:
             self._spool.close()
 
-    def add(self, job: str, attempt: int, folder: str, files: list[Written]) -> int:
-        """Reads these files as they are now, and returns the number of bytes. Raises OSError."""
+    def add(self, job: str, attempt: int, folder: str, files: list[Written], mask: Mask | None = None) -> int:
+        """Reads these files as they are now, and returns the number of bytes. `mask` applies to the curves, which the
+        job writes itself. Raises OSError."""
         key, total = f"{job}.{attempt}", 0
         stored = self._attempts[key] = {}
         for file in files:
+            found = _pieces(f"{folder}/{file.name}", file)
             try:
-                pieces = [self._piece(f"{key}/{file.name}", *piece) for piece in _pieces(f"{folder}/{file.name}", file)]
+                found = _masked(found, mask) if mask and file.name in CURVES else found
+                pieces = [self._piece(f"{key}/{file.name}", *piece) for piece in found]
             except PermissionError:
                 continue  # the job has locked it, and its own node cannot show it either
             if pieces:
@@ -152,6 +156,14 @@ def _pieces(path: str, file: Written) -> Iterator[tuple[int, bytes]]:
             return
         yield at, data
         offset = at + len(data)
+
+
+def _masked(pieces: Iterator[tuple[int, bytes]], mask: Mask) -> Iterator[tuple[int, bytes]]:
+    """The pieces of a JSON file after masking, which may shorten it."""
+    found = list(pieces)
+    data = mask.json(b"".join(piece for _, piece in found))
+    for at in range(0, len(data), SEGMENT_BYTES):
+        yield found[0][0] + at, data[at : at + SEGMENT_BYTES]
 
 
 class StoredStream(Stream):

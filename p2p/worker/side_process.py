@@ -12,18 +12,42 @@ import subprocess
 import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from typing import BinaryIO
 
 from p2p.runner import processes
+from p2p.runner.masker import Masker
 from p2p.startup import import_path
 from p2p.syscalls import ProcessHandle, first_ready
 
 NOT_FOUND, NOT_RUNNABLE = 127, 126  # as in shells
 
 
-async def run(command: Sequence[str], *, env: Mapping[str, str], cwd: Path, log: Path, seconds: float | None) -> int:
-    """Returns the command's exit code (128 + signal if it was killed), with its output in `log`. Raises TimeoutError
-    after `seconds`. The program is gone by the time this returns or raises."""
-    with log.open("ab") as output:
+async def run(
+    command: Sequence[str],
+    *,
+    env: Mapping[str, str],
+    cwd: Path,
+    log: Path,
+    seconds: float | None,
+    secrets: Sequence[str] = (),
+) -> int:
+    """Returns the command's exit code (128 + signal if it was killed), with its output in `log` and `secrets` masked.
+    Raises TimeoutError after `seconds`. The program is gone by the time this returns or raises."""
+    if not secrets:
+        return await _run(command, env, cwd, log.open("ab"), seconds)
+    masker, copied, loop = Masker(secrets), asyncio.Event(), asyncio.get_running_loop()
+    try:
+        (pipe,) = masker.start([str(log)])
+        return await _run(command, env, cwd, os.fdopen(pipe, "wb"), seconds)
+    finally:
+        masker.finish(lambda: loop.call_soon_threadsafe(copied.set))
+        await copied.wait()
+
+
+async def _run(
+    command: Sequence[str], env: Mapping[str, str], cwd: Path, output: BinaryIO, seconds: float | None
+) -> int:
+    with output:
         process = await asyncio.create_subprocess_exec(
             *import_path.isolated_command(__name__),
             *command,

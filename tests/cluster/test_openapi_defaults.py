@@ -11,7 +11,8 @@ from tests.support.nodes import NodeProcess
 
 JOB = {"command": ["true"], "requires": {}}
 ATTEMPT = {"id": "none", "attempt": 1, "worker": "w1"}
-# Request bodies without optional fields, by path. A path that is not listed takes ``{}``.
+NAMES = {"nodes": "n1", "secrets": "KEY"}  # path parameters, by the path's first segment; the default is a job id
+# Bodies of POST requests without optional fields, by path. A path that is not listed takes ``{}``.
 BODIES: dict[str, list[dict[str, Any]]] = {
     "/jobs": [JOB, {"jobs": [JOB]}],
     "/files": [{"name": "data", "root": "ab" * 32, "size": 1, "files": 1}],
@@ -25,6 +26,7 @@ BODIES: dict[str, list[dict[str, Any]]] = {
     "/alerts": [{"name": "backup"}],
     "/alerts/clear": [{"name": "backup"}],
     "/schedules": [{"name": "yearly", "cron": "@yearly", "job": JOB}],
+    "/secrets/{name}": [{"value": "a value"}],
     "/admin/token/activate": [{"token": "ab" * 32}],
     "/admin/voters/add": [{"node": "n9"}],
     "/admin/voters/remove": [{"node": "n9"}],
@@ -51,7 +53,7 @@ def test_every_documented_default_is_accepted(tmp_path: Path) -> None:
         description, job = node.request("GET", "/openapi.json")[1], node.submit(**JOB)
         requests = []
         for template, operations in description["paths"].items():
-            path = re.sub(r"\{\w+\}", "n1" if template.startswith("/nodes") else job, template)
+            path = re.sub(r"\{\w+\}", NAMES.get(template.split("/")[1], job), template)
             for method, operation in operations.items():
                 query = urlencode(
                     {
@@ -62,7 +64,7 @@ def test_every_documented_default_is_accepted(tmp_path: Path) -> None:
                 )
                 if "requestBody" in operation:
                     schema = operation["requestBody"]["content"]["application/json"]["schema"]
-                    for body in BODIES.get(template, [{}]):
+                    for body in BODIES.get(template, [{}]) if method == "post" else [{}]:
                         filled = with_defaults(body, schema, description["components"]["schemas"])
                         if query or filled != body:
                             requests.append((method.upper(), f"{path}?{query}", filled))

@@ -86,7 +86,7 @@ class ClaimBody(StrictModel):
     features: list[ShortWord] = Field(
         sorted(SECOND_RELEASE),
         max_length=256,
-        description="supported features; the worker gets no job that needs another",
+        description="supported features; the worker gets no job that needs another, and none that has secrets",
     )
 
 
@@ -219,7 +219,7 @@ def _ms(seconds: float | None) -> int:
 async def claim(request: web.Request, body: ClaimBody) -> web.Response:
     """Claims jobs for a worker. Responds as soon as there is a job to run or cancel, or after `wait_seconds`."""
     dispatcher = context(request).dispatcher
-    free = replace(body.resources.offer(body.worker), features=frozenset(body.features))
+    free = replace(body.resources.offer(body.worker), features=frozenset(body.features) - {"secrets"})
     total = body.capacity.offer(body.worker) if body.capacity else None
     dispatcher.update_capacity(WorkerCapacity(free, total, body.max_jobs))
     transport = request.transport

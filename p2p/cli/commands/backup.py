@@ -201,6 +201,11 @@ def restore(
         f"{node} is the only voter of the new cluster {done.cluster}. Start it with:",
         f"  p2pctl node start --node-id {node} --data-dir {shlex.quote(str(data_dir))}",
     ]
+    if done.secrets:
+        lines.append(
+            "the backup has secrets: start the node with the cluster token of that time (or, without a token, the same "
+            "key file), or set them again; `p2pctl secrets list` shows whether they are readable"
+        )
     data = {
         "node": node,
         "cluster": done.cluster,

@@ -9,6 +9,7 @@ from urllib.parse import quote
 
 import typer
 
+from p2p.cli import submission
 from p2p.cli.call import Answer, Call, command, listing
 from p2p.cli.client import Client
 from p2p.cli.commands.submit import job_of
@@ -53,6 +54,10 @@ def put(
         str | None,
         typer.Option("--kind", metavar="KIND", help="Job template from config/jobs.yaml.", autocompletion=a_kind),
     ] = None,
+    secret: Annotated[
+        list[str] | None,
+        typer.Option("--secret", metavar="[VARIABLE=]NAME", help="Secret to pass in the environment. Repeatable."),
+    ] = None,
     file: Annotated[
         Path | None, typer.Option("--file", metavar="FILE", help="YAML or JSON file that defines the job.")
     ] = None,
@@ -75,22 +80,25 @@ def put(
     if cron is None:
         raise Usage("--cron is missing", "for example, --cron '30 3 * * *' runs every night at 03:30")
     client = call.client()
-    job = _job(client, command or [], kind, file, yes=yes)
+    job = _job(client, command or [], kind, secret, file, yes=yes)
     body = {"name": name, "cron": cron, "timezone": timezone, "job": job}
     switches = {"overlap": overlap, "catch_up": catch_up, "enabled": enabled}
     response = client.post("/schedules", {**body, **switches})
+    submission.hint_at_secrets([job], in_file=True)
     return Answer(response, show_queue.schedules({"schedules": [response]}, time.time()))
 
 
-def _job(client: Client, command: list[str], kind: str | None, file: Path | None, *, yes: bool) -> dict[str, Any]:
+def _job(
+    client: Client, command: list[str], kind: str | None, secret: list[str] | None, file: Path | None, *, yes: bool
+) -> dict[str, Any]:
     if file is None:
         if not command and kind is None:
             raise Usage("there is no command to schedule", "specify one after --, or use --kind or --file")
-        return job_of({"kind": kind}, command)
+        return job_of({"kind": kind, "secret": secret}, command)
     from p2p.cli import jobs_file, jobs_folders
 
-    if command or kind:
-        raise Usage("--file: cannot be combined with a command or --kind")
+    if command or kind or secret:
+        raise Usage("--file: cannot be combined with a command, --kind or --secret")
     found = jobs_file.read(file)
     if len(found) != 1:
         raise Usage(f"--file: a schedule has one job; there are {len(found)} in {file}")

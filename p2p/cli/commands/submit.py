@@ -51,6 +51,7 @@ FIELDS: dict[str, tuple[str, Callable[[Any], Any] | None]] = {
     "depends-on": ("depends_on", units.listed),
     "not-before": ("not_before", lambda word: units.moment(word, time.time())),
     "env": ("env", units.environment),
+    "secret": ("secrets", units.secrets),
     "input": ("inputs", units.inputs),
     "output": ("outputs", None),
     "no-folder": ("folder", operator.not_),
@@ -230,6 +231,15 @@ def submit(
         list[str] | None,
         _flag("env", "NAME[=VALUE]", "Environment variable. NAME alone copies your value. Repeatable.", PLACE),
     ] = None,
+    secret: Annotated[
+        list[str] | None,
+        _flag(
+            "secret",
+            "[VARIABLE=]NAME",
+            "Secret (see `p2pctl secrets`) to pass in the environment and mask in the logs. Repeatable.",
+            PLACE,
+        ),
+    ] = None,
     cwd: Annotated[
         str | None, _flag("cwd", "DIR", "Directory in which the job starts (default: the current directory).", PLACE)
     ] = None,
@@ -406,6 +416,7 @@ def _submit_one(client: Client, body: dict[str, Any], flags: Iterable[str], key:
     except Failed as error:
         raise _in_flags(error, flags) from None
     submission.warn_about_open_ports([body])
+    submission.hint_at_secrets([body])
     return [response["id"]], response
 
 
@@ -417,6 +428,7 @@ def _submit_file(client: Client, file: Path, *, yes: bool) -> tuple[list[str], A
     with terminal.progress("submitting", total=len(jobs)) as bar:
         response = jobs_file.submit(client, jobs, file, bar.done)
     submission.warn_about_open_ports(job.body for job in jobs)
+    submission.hint_at_secrets((job.body for job in jobs), in_file=True)
     return response["ids"], response, any(job.body.get("array") for job in jobs)
 
 

@@ -176,6 +176,7 @@ def _facts(record: JsonObject, now: float) -> list[str]:
         ("avoids", _named(record.get("placement_hints"))),
         ("params", _named(record.get("params"))),
         ("env", _named(record.get("env"))),
+        ("secrets", " ".join(to if to == name else f"{to}={name}" for to, name in record.get("secrets", {}).items())),
         ("cwd", record.get("cwd")),
         ("working dir", (record.get("working_dir") or "")[:12]),
         ("links", ", ".join(f"{path} -> {target}" for path, target in (record.get("links") or {}).items())),

@@ -14,7 +14,8 @@ number() {
 # copy FILE: copies standard input to standard output and to FILE. Exits only at the end of its input.
 copy() {
     trap '' HUP INT QUIT TERM USR1 USR2
-    exec tee -a -- "$1"
+    [ -n "${P2P_SECRETS:-}" ] || exec tee -a -- "$1"
+    p2p-mask | tee -a -- "$1"
 }
 
 # of_node FILE: the file name to use on a node other than the first.

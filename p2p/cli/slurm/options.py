@@ -18,7 +18,8 @@ TAKEN = {
     "cpus-per-task": "c", "dependency": "d", "error": "e", "export": "", "gpus": "G", "gpus-per-node": "",
     "gpus-per-task": "", "gres": "", "input": "i", "job-name": "J", "mem": "", "mem-per-cpu": "", "mem-per-gpu": "",
     "nodelist": "w", "nodes": "N", "ntasks": "n", "ntasks-per-node": "", "open-mode": "", "output": "o",
-    "outputs": "", "partition": "p", "signal": "", "time": "t", "tmp": "", "working-dir": "", "wrap": "",
+    "outputs": "", "partition": "p", "secret": "", "signal": "", "time": "t", "tmp": "", "working-dir": "",
+    "wrap": "",
 }  # fmt: skip
 SWITCHES = {"no-requeue": "", "parsable": "", "requeue": "", "wait": "W", "yes": ""}
 EITHER = {"exclusive": ""}
@@ -58,7 +59,8 @@ class Given:
     where: str
     values: dict[str, str] = field(default_factory=dict)
     ignored: list[str] = field(default_factory=list)
-    outputs: list[str] = field(default_factory=list)  # the only option that may be repeated
+    outputs: list[str] = field(default_factory=list)  # this option and the next may be repeated
+    secrets: list[str] = field(default_factory=list)
 
     def wrong(self, name: str, sentence: str, hint: str = "") -> Usage:
         """Build an error about one of these options."""
@@ -125,6 +127,8 @@ def _note(given: Given, name: str, value: str | None) -> None:
         given.ignored.append(f"--{name}")
     elif name == "outputs":
         given.outputs.append(value or "")
+    elif name == "secret":
+        given.secrets.append(value or "")
     elif name not in QUIET or name == "json":
         given.values.pop(name, None)  # keep the dict in order of last occurrence
         given.values[name] = value or ""

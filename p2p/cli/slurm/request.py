@@ -96,6 +96,7 @@ def request_of(given: Sequence[Given], name: str, now: datetime) -> Request:
     _say_array(request, options)
     request.flags["name"] = request.variables["SLURM_JOB_NAME"] = options.text("job-name") or name
     request.flags["output"] = [_output_path(one, path, request.flags["name"]) for one, path in options.outputs()]
+    request.flags["secret"] = [word for one in given for word in one.secrets]
     if comment := options.text("comment"):
         request.variables["SLURM_JOB_COMMENT"] = comment
     return request

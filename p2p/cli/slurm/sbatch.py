@@ -21,7 +21,7 @@ from p2p.cli.slurm import options, prologue, script
 from p2p.cli.slurm.options import Given
 from p2p.cli.slurm.request import Options, request_of
 from p2p.cli.slurm.submit import Source, body_of, say, submit
-from p2p.cli.submission import MAX_STDIN_BYTES
+from p2p.cli.submission import MAX_STDIN_BYTES, hint_at_secrets
 from p2p.engines import exposure
 from p2p.errors import Usage
 
@@ -54,6 +54,8 @@ def sbatch(
 
     --output is the log file, as in Slurm. --outputs PATH keeps a file or directory that the script writes, like
     --output of `p2pctl submit`. It may be repeated, and PATH may contain %a and %x.
+
+    --secret NAME passes a secret, as with `p2pctl submit`. It may be repeated.
     """
     line, rest = options.parse(words or [])
     _share(call, line)
@@ -97,7 +99,9 @@ def _submit(client: Client, given: Sequence[Given], source: Source, arguments: S
     body = body_of(client, Options(given), request, source, arguments)
     if warning := exposure.warning([body]):
         say(warning)
-    return submit(client, body)
+    response = submit(client, body)
+    hint_at_secrets([body])
+    return response
 
 
 def _share(call: Call, line: Given) -> None:

@@ -25,7 +25,7 @@ OPTIONS_OF_FIELDS = {
     "array": "array", "cwd": "chdir", "depends_on": "dependency", "group": "partition", "name": "job-name",
     "nodes": "nodes", "not_before": "begin", "requires.cpus": "cpus-per-task", "requires.gpu_model": "gres",
     "requires.gpus": "gres", "requires.labels": "constraint", "requires.memory_mb": "mem", "requires.node": "nodelist",
-    "outputs": "outputs", "timeout_seconds": "time",
+    "outputs": "outputs", "secrets": "secret", "timeout_seconds": "time",
 }  # fmt: skip
 
 
@@ -48,7 +48,9 @@ def body_of(
 ) -> dict[str, Any]:
     """Upload the working directory, if any, and return the body of the job. Raises CliError."""
     flags, found = request.flags, source.script
-    flags["env"] = exported(job.text("export"), found.variables, os.environ)
+    # A variable that holds a secret is not also copied from the submitter's environment.
+    secret = {word.partition("=")[0] for several in flags["secret"] for word in several.split(",")}
+    flags["env"] = exported(job.text("export"), found.variables - secret, os.environ)
     flags["depends-on"] = _dependencies(client, job, str(flags["name"]))
     upload = job.text("working-dir")
     here = submission.folder_of(None, no_cwd=False, has_command=True)

@@ -69,6 +69,7 @@ def changed_progress(jobs: list[LocalJob], samples: dict[Key, ActivitySample]) -
                 job.progress_bad_mtime_ms = sample.progress_mtime_ms
                 continue
             body = json.dumps({"error": str(problem)}).encode()
+        body = body and job.mask.json(body)
         if body is not None and sample.progress_mtime_ms > job.progress_mtime_ms:
             progress_log.add(job.folder, sample.progress_mtime_ms, body)
         if body is not None or problem_changed:

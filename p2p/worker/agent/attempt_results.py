@@ -18,6 +18,7 @@ from p2p.worker.agent import missing_files
 from p2p.worker.agent.dispatcher_client import LeaderDispatcher
 from p2p.worker.agent.job_files import JobFiles, completed
 from p2p.worker.agent.job_logs import JobLogs, is_long
+from p2p.worker.agent.job_secrets import SECRET_MISSING, mask_report_files
 from p2p.worker.agent.pending_logs import LogSource
 from p2p.worker.allocations import (
     CHECKPOINT_FILE,
@@ -101,6 +102,8 @@ class ResultOutbox:
         files = self._files
         for _, job in ended:
             job.has_folder = job.gets_folder or os.access(job.directory, os.F_OK)
+            if job.has_folder and job.mask:
+                mask_report_files(job)
         with_folder = [(job, report) for report, job in ended if job.has_folder]
         left = {job.key: report for job, report in with_folder if files is not None and files.has_left(job, report)}
         unseen = [(job, report) for job, report in with_folder if job.key not in self._logs_seen]
@@ -202,14 +205,14 @@ def result_of(allocations: Allocations, report: AttemptReport, job: LocalJob) ->
         attempt=report.attempt,
         worker=allocations.node,
         ok=ok,
-        result=result,
-        error=error,
+        result=result and job.mask.json(result),
+        error=error and job.mask.text(error),
         exit_code=code,
-        retryable=True,
+        retryable=cause != SECRET_MISSING,
         started_ms=report.started_ms or 0,
         cause=cause,
         gpu_memory_mb=allocations.smallest_gpu_mb(job),
-        checkpoint=checkpoint,
+        checkpoint=checkpoint and job.mask.json(checkpoint),
         outputs=job.outputs or None,
         saved=job.saved or None,
     )

@@ -84,7 +84,7 @@ class Checkpoints:
             return None
         if body is None or _stamp(path) != stamp:
             return None  # being written
-        job.checkpoint_problem = ""
+        job.checkpoint_problem, body = "", job.mask.json(body)
         if body == sent.body:
             sent.seen = stamp
             return None

@@ -17,6 +17,7 @@ from coordination.leader.departures import DepartureOrder, Remaining
 from coordination.leader.dispatcher import Beat, Dispatcher, WorkerCapacity
 from coordination.leader.file_holders import FilesReport
 from coordination.leader.file_reports import surplus_on
+from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import ActivityReport, AttemptId, Notice
 from coordination.leader.log_keeper import keep_logs
 from coordination.leader.lost_files import Absence
@@ -43,6 +44,7 @@ class LeaderDispatcher(Protocol):
     def keep(self, worker: str, saved: tuple[Began, ...]) -> Awaitable[None]: ...
     def offer_snapshots(self, offers: Sequence[SnapshotOffer]) -> Awaitable[SnapshotReceipt]: ...
     def describe(self, keys: list[Key]) -> Awaitable[dict[Key, dict[str, Any]]]: ...
+    def secrets_of(self, job: str, attempt: int, worker: str) -> Awaitable[SecretValues]: ...
     def finish(self, items: tuple[AttemptDone, ...]) -> Awaitable[list[Refused | None]]: ...
     def mono_ms(self) -> int: ...
     def leave(self, worker: str, seconds: float) -> Awaitable[None]: ...
@@ -142,6 +144,14 @@ class DispatcherClient:
             return await self._local.describe(keys)
         response = await self._call("describe", {"keys": keys}, CALL_SECONDS, "jobs")
         return {(job["id"], job["attempt"]): job for job in response["jobs"]}
+
+    async def secrets_of(self, job: str, attempt: int, worker: str) -> SecretValues:
+        """See `job_secrets.for_worker`."""
+        if self._local.leads:
+            return await self._local.secrets_of(job, attempt, worker)
+        body = {"job": job, "attempt": attempt, "worker": worker}
+        response = await self._call("secrets", body, FINISH_SECONDS, "values")
+        return SecretValues(dict(response["values"]), response["version"])
 
     async def leave(self, worker: str, seconds: float) -> None:
         """Announces that this machine is reclaimed in `seconds`. It gets no new jobs, and the rest are moved."""
@@ -344,6 +354,11 @@ async def _describe(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, A
     return {"jobs": list(found.values())}
 
 
+async def _secrets(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
+    found = await dispatcher.secrets_of(str(body["job"]), int(body["attempt"]), str(body["worker"]))
+    return {"values": list(found.values.items()), "version": found.version}
+
+
 async def _finish(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
     answers = await dispatcher.finish(tuple(AttemptDone(*item) for item in body["items"]))
     return {"answers": [None if answer is None else [answer.status, answer.detail, answer.field] for answer in answers]}
@@ -404,6 +419,7 @@ _HANDLERS: dict[str, Handler] = {
     "snapshots": _snapshots,
     "logs": _logs,
     "describe": _describe,
+    "secrets": _secrets,
     "finish": _finish,
     "leave": _leave,
     "departure": _departure,

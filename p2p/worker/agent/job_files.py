@@ -36,6 +36,8 @@ from p2p.worker.snapshots.watcher import Final
 
 log = logging.getLogger(__name__)
 
+_IN_FOLDER = ("working_dir", "inputs", *RESTORED)
+_PREPARED = (*_IN_FOLDER, "secrets")
 AGAIN_SECONDS = 5.0  # between retries to store outputs on a full disk
 TRIES_WITHOUT_ROOM = 7
 UPGRADE_CHECK_SECONDS = 0.5
@@ -51,11 +53,12 @@ class JobFiles:
         self.undeclared = undeclared or UndeclaredFiles()
         self._files, self.snapshots, self.work = files, snapshots, work
         self._tasks: dict[Key, asyncio.Task[None]] = {}
+        self.fetch_secrets: Callable[[LocalJob], Awaitable[str]]  # set by the worker; see `JobSecrets.fetch`
 
     # -- before a job starts -----------------------------------------------------------------------------------------
 
     def prepare(self, job: LocalJob, ready: Callable[[LocalJob, str], Awaitable[None]]) -> None:
-        """Prepares the job's folder in the background, then calls `ready` with an error message or ""."""
+        """Gets the job's secrets and builds its folder in the background, then calls `ready` with an error or ""."""
         if job.key not in self._tasks:
             self._begin(job, self._prepare(job, ready))
 
@@ -75,8 +78,11 @@ class JobFiles:
     async def _prepare(self, job: LocalJob, ready: Callable[[LocalJob, str], Awaitable[None]]) -> None:
         problem = ""
         try:
-            await self._make_folder(job)
-            job.prepared = True
+            if job.description.get("secrets"):  # first, because the job's setup needs them
+                problem = await self.fetch_secrets(job)
+            if not problem and any(map(job.description.get, _IN_FOLDER)):
+                await self._make_folder(job)
+            job.prepared = not problem
         except SetupFailed as error:
             job.unprepared_cause, problem = SETUP_FAILED, str(error)
         except (NotPrepared, Unavailable, Missing, OSError) as error:
@@ -208,8 +214,8 @@ def _too_few_copies(copies: Copies) -> str:
 
 
 def has_files(job: LocalJob) -> bool:
-    """Whether its folder must be prepared before it starts."""
-    return not job.prepared and any(map(job.description.get, ("working_dir", "inputs", *RESTORED)))
+    """Whether its folder must be prepared, or its secrets fetched, before it starts."""
+    return not job.prepared and any(map(job.description.get, _PREPARED))
 
 
 def completed(report: AttemptReport) -> bool:

@@ -264,7 +264,7 @@ class JobLogs:
                 # After a power cut, the files may be older than their last periodic copy, which must then stay.
                 is_running = (local := self._allocations.jobs.get((job, attempt))) is not None and not local.ended
                 at_ns = now_ns if final or is_running else min(max(file.mtime_ns for file in files), now_ns)
-                size = writer.add(job, attempt, folder, files)
+                size = writer.add(job, attempt, folder, files, local.mask if local is not None else None)
                 items.append(AttemptLog(job, attempt, rank, size, max(at_ns, 0) // 1_000_000, final))
             return writer.finish(now_ns, self._files.make_room), items
 

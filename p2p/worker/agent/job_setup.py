@@ -1,4 +1,4 @@
-"""Runs a job's `setup` shell command, once per node and uploaded folder.
+"""Runs a job's `setup` shell command, once per node, uploaded folder and set of secrets.
 
 The command runs in a copy of the folder with the first job's environment, and each job gets a copy of the result.
 Concurrent jobs wait for the same run. It is killed when the last waiting job is cancelled, the first job's timeout
@@ -37,7 +37,7 @@ MOST_SHOWN = 200  # characters of the command in that error
 WORK, DONE, LOG = "work", "done", "log"  # without DONE, the setup is running or was interrupted
 # The other P2P_ variables are specific to an attempt, and a setup is shared. Without the credential of the first job,
 # p2pctl would fall back on the login of the node's user.
-_OF_NODE = ("P2P_NODE_ID", "P2P_URL", "P2P_TLS_CA", "P2P_TOKEN", uv_guard.VARIABLE)
+_OF_NODE = ("P2P_NODE_ID", "P2P_URL", "P2P_TLS_CA", "P2P_TOKEN", "P2P_SECRETS", uv_guard.VARIABLE)
 _MAKE_VENV = f"unset VIRTUAL_ENV; uv venv --quiet --allow-existing {VENV} && . {VENV}/bin/activate || exit\n"
 
 
@@ -69,6 +69,7 @@ class JobSetup:
         script = _MAKE_VENV + line if has_venv else line
         links = [word for link in sorted((job.description.get("links") or {}).items()) for word in link]
         owner = [] if job.user is None else [str(job.user.uid)]
+        owner += [] if job.secrets is None else [job.secrets.version]  # the result may contain the secrets
         key = _key(root, script, str(self._folder), *links, *owner)  # the result may contain its own path
         folder = self._folder / key
         if not self._has_failed(key) and not await self._files.run(self._is_done, folder):
@@ -113,8 +114,9 @@ class JobSetup:
         if job.user is not None:
             command = user_processes.command_line(job.user, (), str(work), command)
             env, cwd = user_processes.disguised(env), folder
+        secrets = [] if job.secrets is None else list(job.secrets.values.values())
         try:
-            code = await side_process.run(command, env=env, cwd=cwd, log=folder / LOG, seconds=seconds)
+            code = await side_process.run(command, env=env, cwd=cwd, log=folder / LOG, seconds=seconds, secrets=secrets)
         except TimeoutError:
             return f"was killed after {seconds:g} s, the time limit of the job"
         return f"failed with exit code {code}" if code else ""

@@ -32,7 +32,7 @@ class LastLooks:
         job = self._allocations.jobs.get(key)
         if job is None or job.ended or not (pids := await self._pids(key)):
             return None
-        text = await python_stack.stacks(pids)
+        text = job.mask.text(await python_stack.stacks(pids))  # it has the command lines
         if text == python_stack.NO_PYTHON:
             return text
         return await asyncio.to_thread(python_stack.keep, job.folder, why, text)

@@ -16,6 +16,7 @@ from coordination.jobs.declaration import Feature, declarations
 from coordination.jobs.features import FEATURES, FIRST_RELEASE, SECOND_RELEASE
 from coordination.jobs.job import JobSpec, Requires
 from coordination.leader.dispatcher import WorkerCapacity
+from coordination.leader.job_secrets import NoSecrets, Wanted
 from coordination.leader.work_alerts import work_alerts
 from coordination.queue import commands as c
 from coordination.queue.file_table import Outputs
@@ -34,6 +35,7 @@ EXAMPLES: dict[str, dict[str, Any]] = {  # a job that needs each feature
     "home_cwd": {"cwd": "~/project"},
     "job_commands": {"command": ["p2p-engine", "dask"]},
     "home_program": {"command": ["~/venv/bin/python", "train.py"]},
+    "secrets": {"secrets": ["HF_TOKEN"]},
     "snapshots": {"outputs": "out"},
     "links": {"working_dir": ROOT, "links": {"data": "/mnt/data"}},
 }
@@ -48,6 +50,11 @@ WITHOUT_FEATURE = {
     "requires.min_compute_capability", "requires.memory_mb", "requires.disk_mb", "requires.labels", "requires.node",
     "requires.not_labels", "requires.anti_affinity",
 }  # fmt: skip
+
+
+class AcceptsAnySecret(NoSecrets):
+    async def check(self, wanted: Wanted) -> None:
+        pass
 
 
 class Leader(LeaderWithWorkers):
@@ -76,6 +83,7 @@ class Leader(LeaderWithWorkers):
 @pytest.fixture
 async def leader(tmp_path: Path) -> AsyncIterator[Leader]:
     async with leading(Leader(str(tmp_path / "state.db"))) as made:
+        made.dispatcher.secrets = AcceptsAnySecret()
         yield made
 
 

@@ -3,7 +3,9 @@
 import pytest
 
 from coordination.errors import Refused
+from coordination.leader.dispatcher import WorkerCapacity
 from coordination.queue import commands as c
+from coordination.scheduling.fit import Offer
 from p2p.access import secret_keys
 from p2p.access.cluster_token import ClusterToken
 from p2p.access.secret_keys import DataKeys
@@ -12,6 +14,7 @@ from tests.unit.p2p.api.boxes import TOKEN, boxes
 
 VALUE, OTHER_TOKEN = "hf_Zq81kT0ps3cr3t", "other-other-other-other"
 ADMIN = {"Authorization": f"Bearer {TOKEN}"}
+JOB = {"command": ["true"], "secrets": ["KEY"]}
 
 
 @pytest.fixture(autouse=True)
@@ -116,3 +119,50 @@ async def test_cluster_that_gains_a_token_stops_needing_the_key_file(led):
     await restarted(led, TOKEN).maintain()
     key_file.unlink()
     assert await value_of(restarted(led, TOKEN)) == VALUE
+
+
+async def test_values_go_only_to_the_worker_that_holds_the_attempt(led):
+    dispatcher = led.a.dispatcher
+    await led.a.context.secrets.put("ann", "KEY", VALUE)
+    job = (await led.a.ask("POST", "/jobs", JOB, headers=await member(led, "ann"))).body["id"]
+    claim = {"worker": "external", "resources": {"cpus": 1}, "features": ["secrets"]}
+    assert (await led.a.ask("POST", "/worker/claim", claim, headers=ADMIN)).body["jobs"] == []
+    offer = Offer(node="w", cpus=1, features=frozenset({"secrets"}))
+    dispatcher.update_capacity(WorkerCapacity(offer, offer, 1))
+    claimed, _ = await dispatcher.claim("w", wait_seconds=0)
+    assert VALUE not in repr(claimed)
+    assert (await dispatcher.secrets_of(job, 1, "w")).values == {"KEY": VALUE}
+    for attempt, worker in ((1, "external"), (2, "w")):
+        with pytest.raises(Refused):
+            await dispatcher.secrets_of(job, attempt, worker)
+    await dispatcher.cancel([job], "", key="")
+    with pytest.raises(Refused):
+        await dispatcher.secrets_of(job, 1, "w")
+
+
+async def test_member_cannot_submit_a_job_with_the_secret_of_another(led):
+    await led.a.context.secrets.put("ann", "KEY", VALUE)
+    ann, bob = await member(led, "ann"), await member(led, "bob")
+    assert (await led.a.ask("POST", "/jobs", JOB, headers=ann)).status == 201
+    assert (await led.a.ask("POST", "/jobs", JOB, headers=bob)).status == 422
+    assert (await led.a.ask("POST", "/jobs", {**JOB, "user": "ann"}, headers=bob)).status == 403
+    await led.a.context.secrets.delete("ann", "KEY")
+    assert (await led.a.ask("POST", "/jobs", JOB, headers=ann)).status == 422
+
+
+async def test_schedule_uses_the_secrets_of_its_author(led):
+    schedule, ann = {"name": "nightly", "cron": "0 3 * * *", "job": JOB}, {**ADMIN, "P2P-User": "ann"}
+    assert (await led.a.ask("POST", "/schedules", schedule, headers=ann)).body["field"] == "job.secrets.KEY"
+    await led.a.context.secrets.put("ann", "KEY", VALUE)
+    assert (await led.a.ask("POST", "/schedules", schedule, headers=ann)).body["schedule"]["job"]["user"] == "ann"
+
+
+@pytest.mark.parametrize(
+    "more",
+    [{"secrets": ["P2P_URL=KEY"]}, {"secrets": ["my-key"]}, {"secrets": ["A=KEY", "A=B"]}, {"env": {"KEY": "x"}}],
+    ids=["reserved", "no variable", "twice", "also in env"],
+)
+async def test_conflicting_variable_is_rejected(led, more):
+    await led.a.context.secrets.put(None, "KEY", VALUE)
+    answer = await led.a.ask("POST", "/jobs", JOB | more, headers=ADMIN)
+    assert (answer.status, answer.body["field"]) == (422, "secrets")

@@ -12,6 +12,7 @@ from p2p.files.download import Unavailable
 from p2p.filestore.store import Store
 from p2p.filestore.tree_reader import TreeReader
 from p2p.runner.logs import StreamCap
+from p2p.runner.masking import Mask
 from p2p.runner.stream import Stream
 from p2p.worker import log_trees
 from p2p.worker.log_trees import StoredAttempt, TreeWriter, written_in
@@ -30,9 +31,9 @@ def append(path: Path, size: int, rng: Random) -> None:
         file.write(bytes(rng.choices(b"abcdefg\n", k=size)))
 
 
-def stored(store: Store, folder: Path, asked: list[int] | None = None) -> StoredAttempt:
+def stored(store: Store, folder: Path, asked: list[int] | None = None, mask: Mask | None = None) -> StoredAttempt:
     with TreeWriter(store) as writer:
-        writer.add("j", 1, str(folder), written_in(str(folder)))
+        writer.add("j", 1, str(folder), written_in(str(folder)), mask)
         reader = TreeReader(writer.finish(0, ([] if asked is None else asked).append), store, [])
     return StoredAttempt(reader.tree, "j", 1, reader.content)
 
@@ -63,6 +64,12 @@ def test_the_next_copy_of_a_growing_log_adds_only_its_end(store, tmp_path):
         stored(store, tmp_path, asked)
     assert asked[0] > 20 * SEGMENT
     assert store.used_bytes - asked[0] == asked[1] < 2 * SEGMENT
+
+
+def test_secrets_are_masked_in_the_copy_of_a_running_jobs_reports(store, tmp_path):
+    (tmp_path / "reports.jsonl").write_text('{"loss": 1, "url": "x?key=hf_value"}\n' * 1_000)
+    copy = stored(store, tmp_path, mask=Mask(["hf_value"])).stream("reports.jsonl")
+    assert text(copy, *copy.look()) == b'{"loss": 1, "url": "x?key=***"}\n' * 1_000
 
 
 def test_empty_files_links_and_pipes_are_not_stored(tmp_path):

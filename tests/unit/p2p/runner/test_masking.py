@@ -68,7 +68,7 @@ def test_json_stays_valid():
 
 async def start(node, script, **more):
     await node.connect()
-    spec = node.spec("j", script, secrets=["S"], **more)
+    spec = node.spec("j", script, secrets=[VALUE], **more)
     spec = spec._replace(env={**spec.env, "S": VALUE})
     await node.client.start([spec])
     return spec

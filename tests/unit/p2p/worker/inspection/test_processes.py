@@ -18,6 +18,7 @@ from coordination.errors import Refused
 from p2p.loops import process_watch
 from p2p.loops.process_watch import ProcessWatchLoop
 from p2p.runner import processes
+from p2p.worker.allocations import NO_MASK
 from p2p.worker.gpu.devices import Reading
 from p2p.worker.inspection.processes import ENDED, STOPPED, WAITS, WORKS, Idle, Process, as_tree
 from p2p.worker.inspection.summary import story
@@ -105,7 +106,7 @@ def test_file_that_blocks_a_process_is_identified(tmp_path: Path) -> None:
 
 
 def watch_of(pid: int, **more: Any) -> ProcessWatchLoop:
-    job = SimpleNamespace(pid=pid, ended=False, key=("j", 1), gpus=(), description={})
+    job = SimpleNamespace(pid=pid, ended=False, key=("j", 1), gpus=(), description={}, mask=NO_MASK)
     jobs = SimpleNamespace(jobs={("j", 1): job}, gpu_grants=list, node="n1")
     worker: Any = SimpleNamespace(allocations=jobs, runner=SimpleNamespace(runner_pid=None))
     return ProcessWatchLoop(worker, Reading, **more)

@@ -1,0 +1,129 @@
+"""``secrets``: values that jobs get in their environment, and that the cluster never shows."""
+
+from __future__ import annotations
+
+import codecs
+import getpass
+import sys
+from typing import Annotated
+from urllib.parse import urlencode
+
+import typer
+
+from config import secret_names
+from coordination.wording import clock
+from p2p.cli.call import Answer, Call, JsonObject, command, listing
+from p2p.cli.output import terminal
+from p2p.cli.output.terminal import Table
+from p2p.errors import Usage
+
+app = typer.Typer(help="Manage the secrets that jobs get with --secret.")
+
+SHORTEST_MASKED = 4  # bytes, as in `p2p.runner.masking`
+Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the secret.")]
+Shared = Annotated[bool, typer.Option("--shared", help="The secret that every member's jobs may use (admins only).")]
+User = Annotated[str | None, typer.Option("--user", metavar="USER", help="Owner, if that is not you (admins only).")]
+
+
+@listing(app)
+def secrets(call: Call) -> Answer:
+    """List your secrets and the shared ones, without their values. Admins see those of all users."""
+    return _list(call)
+
+
+@command(app, "list")
+def list_them(call: Call) -> Answer:
+    """List your secrets and the shared ones, without their values. Admins see those of all users."""
+    return _list(call)
+
+
+def _list(call: Call) -> Answer:
+    response = call.client().get("/secrets")
+    found = response["secrets"]
+    if not found:
+        return Answer(response, ["there are no secrets; add one with: p2pctl secrets set NAME"])
+    rows = [
+        (one["name"], one["user"] or "(shared)", clock(one["updated_at"]), "ok" if one["readable"] else "unreadable")
+        for one in found
+    ]
+    lines: list[str | Table] = [Table(("NAME", "USER", "UPDATED", "STATE"), rows)]
+    if not all(one["readable"] for one in found):
+        lines.append(
+            "unreadable secrets were stored under another cluster token or key file; "
+            "start the cluster with that one, or set them again"
+        )
+    return Answer(response, lines)
+
+
+@command(app, "set")
+def set_it(call: Call, name: Name, shared: Shared = False, user: User = None) -> Answer:
+    """Create or replace a secret. Its value is read from standard input, or from a hidden prompt.
+
+    The value is text of at most 64 KiB, and may have several lines. A byte order mark is removed, Windows line endings
+    are converted, and a value of one line loses its line ending. Attempts that start later get the new value.
+    """
+    path = _path(name, shared=shared, user=user)
+    client = call.client()
+    if terminal.is_terminal(sys.stdin):
+        client.check_listens()  # before the user types anything
+        value = _prompt(name)
+    else:
+        value = _text_of(sys.stdin.buffer.read(4 * secret_names.MAX_VALUE_BYTES))
+    try:
+        secret_names.check_value(value)
+    except ValueError as error:
+        raise Usage(f"the value {error}", f"for example: p2pctl secrets set {name} < FILE") from None
+    response = client.post(path, {"value": value})
+    if len(value.encode()) < SHORTEST_MASKED:
+        terminal.err(f"p2pctl: a value of fewer than {SHORTEST_MASKED} characters is not masked in logs")
+    elif value != value.strip() and "\n" not in value:
+        terminal.err("p2pctl: the value starts or ends with white space, which was kept")
+    return Answer(response, [f"set {_shown(name, response)}"])
+
+
+@command(app, "delete")
+def delete(call: Call, name: Name, shared: Shared = False, user: User = None) -> Answer:
+    """Delete a secret. Running attempts keep its value, and jobs that need it later fail."""
+    path = _path(name, shared=shared, user=user)
+    response = call.client().delete(path)
+    return Answer(response, [f"deleted {_shown(name, response)}"])
+
+
+def _path(name: str, *, shared: bool, user: str | None) -> str:
+    """The errors do not quote `name`, which may be ``NAME=VALUE`` or a value."""
+    if "=" in name:
+        raise Usage("NAME cannot include a value", "the value is read from standard input or a prompt")
+    if not secret_names.NAME.fullmatch(name):
+        raise Usage(f"NAME: {secret_names.NAME_RULE}")
+    if shared and user is not None:
+        raise Usage("--user: cannot be combined with --shared")
+    query = {"shared": "1"} if shared else {} if user is None else {"user": user}
+    return f"/secrets/{name}?{urlencode(query)}".removesuffix("?")
+
+
+def _shown(name: str, response: JsonObject) -> str:
+    return terminal.plain(
+        f"the secret {name} of {response['user']}" if response["user"] else f"the shared secret {name}"
+    )
+
+
+def _prompt(name: str) -> str:
+    try:
+        value = getpass.getpass(f"Value of {name} (hidden): ")
+    except EOFError:
+        return ""
+    if value.startswith("-----BEGIN") or value.rstrip() == "{":
+        raise Usage("the prompt reads only one line", f"for a value of several lines: p2pctl secrets set {name} < FILE")
+    return value
+
+
+def _text_of(data: bytes) -> str:
+    """Decodes standard input. Windows PowerShell writes UTF-16. A value of several lines keeps its last line ending,
+    because OpenSSH rejects a private key without it."""
+    is_wide = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    try:
+        text = data.decode("utf-16" if is_wide else "utf-8-sig").replace("\r\n", "\n")
+    except UnicodeDecodeError:
+        return data.decode("ascii", "surrogateescape")  # `check_value` rejects it
+    line = text.rstrip("\r\n")
+    return text if "\n" in line else line
