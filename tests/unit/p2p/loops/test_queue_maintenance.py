@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from config.settings import QueueSettings
+from coordination.leader.job_secrets import NoSecrets
 from p2p.loops.queue_maintenance import IDLE_SECONDS, WAITING_SECONDS, QueueMaintenanceLoop
 
 
@@ -14,7 +15,7 @@ class FakeDispatcher:
 
     def __init__(self) -> None:
         self.looks = self.ticks = 0
-        self.retention = self
+        self.retention, self.secrets = self, NoSecrets()
 
     async def wake_due(self) -> int:
         self.looks += 1

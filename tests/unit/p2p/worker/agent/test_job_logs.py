@@ -76,6 +76,7 @@ class Worker:
 
     @asynccontextmanager
     async def running(self) -> AsyncIterator[None]:
+        await self.logs.load()  # or it could find the pending logs of this test, and store them a second time
         task = asyncio.create_task(self.logs.run())
         yield
         task.cancel()
