@@ -6,6 +6,8 @@ Both builds run side by side and take turns at the same work, so that other load
 Each measure has an allowance: the slowdown that was accepted in exchange for simpler code. After the allowance, the
 ratio of the medians must be at least `NOISE_MARGIN`. A measure that fails is repeated, up to `TRIES` times in all,
 because noise passes and a slow build stays slow.
+
+The cost of authentication is measured the same way: this build with tokens against itself without.
 """
 
 from __future__ import annotations
@@ -17,6 +19,8 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable
+from contextlib import AbstractContextManager
+from functools import partial
 from itertools import product
 from pathlib import Path
 from statistics import median
@@ -24,7 +28,7 @@ from typing import NamedTuple
 
 import psutil
 
-from bench.harness import ROOT, BenchNode, node
+from bench.harness import ROOT, BenchNode, node, team_node
 from bench.latency import submit_to_start
 from bench.throughput import noop, real
 from tests.support.builds import SECOND_RELEASE, unpacked
@@ -38,16 +42,16 @@ PACKAGES = ("p2p", "coordination", "config")
 
 
 def noops(one: BenchNode) -> float:
-    return asyncio.run(noop(one.url, 5 * BATCH, BATCH))
+    return asyncio.run(noop(one.url, 5 * BATCH, BATCH, one.cluster_token))  # a member cannot claim jobs
 
 
 def processes(one: BenchNode) -> float:
-    return asyncio.run(real(one.url, BATCH, BATCH))
+    return asyncio.run(real(one.url, BATCH, BATCH, one.member_token))
 
 
 def starts(one: BenchNode) -> float:
     """Starts per second of single jobs that are submitted one after another."""
-    return 1_000 / median(submit_to_start(one.port, STARTS))
+    return 1_000 / median(submit_to_start(one.port, STARTS, one.member_token))
 
 
 def _pids(one: BenchNode) -> list[int]:
@@ -89,12 +93,19 @@ MEASURES = {
     "the start of a single job": Measure(starts, rounds=START_ROUNDS, allowed_seconds=0.0015),
     "idle nodes, by CPU time": Measure(rest, allowed_fraction=0.15),
 }
+WITH_TOKENS = {
+    name: measure._replace(allowed_fraction=0.05, allowed_seconds=0.0)
+    for name, measure in MEASURES.items()
+    if measure.rate is not rest
+}
+
+Starter = Callable[..., AbstractContextManager[BenchNode]]
 
 
-def compare(measure: Measure, other: Path) -> tuple[float, float]:
-    """How many times as fast this build is, and the lowest ratio that passes: of the first try that passes, or of
-    the last."""
-    with node(*measure.flags) as ours, node(*measure.flags, tree=other) as theirs:
+def compare(measure: Measure, tested: Starter, reference: Starter) -> tuple[float, float]:
+    """How many times as fast the tested node is, and the lowest ratio that passes: of the first try that passes, or
+    of the last."""
+    with tested(*measure.flags) as ours, reference(*measure.flags) as theirs:
         for one in (ours, theirs):
             measure.rate(one)  # warm up
         for _ in range(TRIES):
@@ -117,9 +128,12 @@ def main() -> int:
         for tree, package in product((ROOT, Path(folder)), PACKAGES):
             compileall.compile_dir(tree / package, quiet=2)  # a node that compiles at startup uses 15 MB more
         mine, its = resident_mb(ROOT), resident_mb(Path(folder))
-        found = {name: compare(measure, Path(folder)) for name, measure in MEASURES.items()}
-    for name, (times, least) in found.items():
-        print(f"{name}: {times:.2f} times as fast as {commit} (minimum: {least:.2f})")
+        release = partial(node, tree=Path(folder))
+        found = {(name, commit): compare(measure, node, release) for name, measure in MEASURES.items()}
+    for name, measure in WITH_TOKENS.items():
+        found[f"{name}, with tokens", "without"] = compare(measure, team_node, node)
+    for (name, other), (times, least) in found.items():
+        print(f"{name}: {times:.2f} times as fast as {other} (minimum: {least:.2f})")
     print(f"a node with its runner takes {mine:.1f} MB of memory, that of {commit} {its:.1f} MB")
     return int(any(times < least for times, least in found.values()))
 

@@ -7,6 +7,7 @@ import contextlib
 import json
 import os
 import platform
+import secrets
 import shutil
 import signal
 import subprocess
@@ -15,7 +16,7 @@ import tempfile
 import time
 import urllib.request
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -31,12 +32,14 @@ KEEP_SECONDS = 600.0
 
 @dataclass(frozen=True, slots=True)
 class BenchNode:
-    """A running node. `pid` is the orchestrator's."""
+    """A running node. `pid` is the orchestrator's. The tokens are None on a node without authentication."""
 
     url: str
     port: int
     pid: int
     folder: Path
+    cluster_token: str | None = None
+    member_token: str | None = None
 
     def runner_pid(self) -> int | None:
         """The node's runner, found by its environment."""
@@ -78,6 +81,25 @@ def node(*flags: str, settings: dict[str, Any] | None = None, tree: Path = ROOT)
         if runner is not None:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(runner, signal.SIGTERM)
+
+
+@contextlib.contextmanager
+def team_node(*flags: str) -> Iterator[BenchNode]:
+    """Like `node`, with a cluster token and one member."""
+    token, token_file = secrets.token_hex(32), new_folder() / "token"
+    token_file.touch(mode=0o600)
+    token_file.write_text(token)
+    with node(*flags, "--auth-token-file", str(token_file), "--host", "127.0.0.1") as one:
+        body = json.dumps({"name": "ann", "role": "member"}).encode()
+        request = urllib.request.Request(f"{one.url}/users", body, bearer(token) | {"Content-Type": "application/json"})
+        with urllib.request.urlopen(request, timeout=START_SECONDS) as response:
+            member_token = json.load(response)["token"]
+        yield replace(one, cluster_token=token, member_token=member_token)
+
+
+def bearer(token: str | None) -> dict[str, str]:
+    """The headers that authenticate a request."""
+    return {} if token is None else {"Authorization": f"Bearer {token}"}
 
 
 def new_folder() -> Path:

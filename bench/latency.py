@@ -17,21 +17,21 @@ import subprocess
 import sys
 import time
 
-from bench.harness import node, quantile, report
+from bench.harness import bearer, node, quantile, report
 from bench.throughput import noop
 
 PING_SECONDS = 0.02
 CUT_OFF_MS = 0.5  # the mean error from truncating start times to whole milliseconds
 
 
-def submit_to_start(port: int, jobs: int) -> list[float]:
+def submit_to_start(port: int, jobs: int, token: str | None = None) -> list[float]:
     """Milliseconds for each job."""
     connection = http.client.HTTPConnection("127.0.0.1", port)
     headers = {"Content-Type": "application/json"}
     body = json.dumps({"command": ["/bin/true"]})
 
     def ask(method: str, path: str, sent: str | None = None) -> dict[str, object]:
-        connection.request(method, path, body=sent, headers=headers if sent else {})
+        connection.request(method, path, body=sent, headers=bearer(token) | (headers if sent else {}))
         answer: dict[str, object] = json.loads(connection.getresponse().read())
         return answer
 

@@ -20,7 +20,7 @@ from typing import Any
 import aiohttp
 import orjson
 
-from bench.harness import new_folder, node, report
+from bench.harness import bearer, new_folder, node, report
 from p2p.runner.protocol import StartSpec
 from p2p.runner.spawn import Start
 from p2p.runner.starts import THREADS
@@ -40,10 +40,10 @@ async def _post(session: aiohttp.ClientSession, path: str, body: Any) -> Any:
         return told
 
 
-async def noop(url: str, jobs: int, batch: int) -> float:
+async def noop(url: str, jobs: int, batch: int, token: str | None = None) -> float:
     """Jobs a second from the first submit to the last acknowledged completion."""
     done, ended = 0, 0.0
-    async with aiohttp.ClientSession(url) as session:
+    async with aiohttp.ClientSession(url, headers=bearer(token)) as session:
         body = {"jobs": [{"command": ["true"], "requires": {"cpus": 0}} for _ in range(batch)]}
         began = time.perf_counter()
 
@@ -96,10 +96,10 @@ def kernel_alone(count: int) -> float:
         return count / (time.perf_counter() - began)
 
 
-async def real(url: str, jobs: int, batch: int, *, folder: bool = True) -> float:
+async def real(url: str, jobs: int, batch: int, token: str | None = None, *, folder: bool = True) -> float:
     """Processes per second from the first submission to the last recorded finish time. Polling often enough to observe
     that moment would take CPU time from the node."""
-    async with aiohttp.ClientSession(url) as session:
+    async with aiohttp.ClientSession(url, headers=bearer(token)) as session:
         job = {"command": ["/bin/true"], "requires": {"cpus": 0.001}} | ({} if folder else {"folder": False})
         body = {"jobs": [job] * batch}
         before = await _completed(session)
