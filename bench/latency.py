@@ -27,11 +27,11 @@ CUT_OFF_MS = 0.5  # the mean error from truncating start times to whole millisec
 def submit_to_start(port: int, jobs: int, token: str | None = None) -> list[float]:
     """Milliseconds for each job."""
     connection = http.client.HTTPConnection("127.0.0.1", port)
-    headers = {"Content-Type": "application/json"}
+    headers = {"Content-Type": "application/json"} | bearer(token)
     body = json.dumps({"command": ["/bin/true"]})
 
     def ask(method: str, path: str, sent: str | None = None) -> dict[str, object]:
-        connection.request(method, path, body=sent, headers=bearer(token) | (headers if sent else {}))
+        connection.request(method, path, body=sent, headers=headers if sent else bearer(token))
         answer: dict[str, object] = json.loads(connection.getresponse().read())
         return answer
 

@@ -140,7 +140,9 @@ def test_every_command_in_the_http_reference_is_valid(tmp_path: Path) -> None:
         node.request("POST", "/schedules", {"name": "nightly", "cron": "30 3 * * *", "job": {"command": ["true"]}})
         commands = sorted((block.removeprefix("$ ") for block in page.take("console")), key=_ends_something)
         assert len(commands) > 50
-        commands = [one for one in commands if not re.search(r"/users/|/ca\.pem", one)]  # test_roles has a token and TLS
+        commands = [
+            one for one in commands if not re.search(r"/users/|/ca\.pem", one)
+        ]  # test_roles has a token and TLS
         node.request("POST", "/quotas", {"user": "nightly", "gpus": 1})
         lines = []
         for command in commands:

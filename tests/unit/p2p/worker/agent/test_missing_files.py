@@ -25,6 +25,7 @@ NOT_SENT = {
     "": [".env"],
     "environment": [".venv/"],
     "git-lfs": ["model.bin"],
+    "credential": ["test.key"],
 }
 
 
@@ -105,6 +106,8 @@ def test_hint_names_the_file_the_rule_and_the_remedy(work: Path) -> None:
     ]
     assert explained(work, "No module named sub._version")[0].endswith("at the end of sub/.p2pignore")
     assert explained(work, "sh: 1: .venv/bin/python: not found")[0].endswith("Create it on the node with --setup")
+    (warning,) = explained(work, "cat: test.key: No such file or directory")
+    assert "it contains credentials. To send it, add the line '!/test.key' at the end of .p2pignore" in warning
 
 
 def test_paths_that_the_job_has_created_or_gets_as_inputs_are_not_blamed(work: Path) -> None:
