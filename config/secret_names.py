@@ -8,8 +8,9 @@ from collections.abc import Iterable
 NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_.-]{0,63}")
 NAME_RULE = "a secret's name has 1 to 64 letters, digits and _ . -, and starts with a letter or _"
 MAX_VALUE_BYTES = 64 << 10
+SHORTEST_MASKED = 4  # bytes, as in `p2p.runner.masking`
 MAX_PER_JOB = 16  # the kernel limits the size of a whole environment
-VARIABLE = "P2P_SECRETS"  # in a job: the names of the variables that hold secrets, separated by commas
+VARIABLE = "P2P_SECRETS"  # in a job: its secrets as VARIABLE=NAME, separated by commas
 # Whole words only, because TOKENIZERS_PARALLELISM and MAX_TOKENS are not credentials.
 _CREDENTIAL = re.compile(
     r"(^|_)(TOKEN|SECRET|PASSWD|PASS|CREDENTIALS?|(API|ACCESS|SECRET|PRIVATE|OPENAI|WANDB)_?KEY)$|PASSWORD$",

@@ -49,6 +49,17 @@ def under_engine(command: Sequence[str], *, cluster: str | None, torchrun: bool,
     return ["p2p-engine", cluster or "torchrun", *many, "--", *command]
 
 
+def pass_own_secrets_by_name(body: dict[str, Any]) -> None:
+    """Inside a job, moves copies of that job's secrets from `env`, which is stored in clear, to `secrets`. A short
+    value under another variable stays, because it may be equal by chance."""
+    own = secret_names.by_variable(filter(None, os.environ.get(secret_names.VARIABLE, "").split(",")))
+    for variable, value in list(body.get("env", {}).items()):
+        sources = [variable, *own] if len(value) >= secret_names.SHORTEST_MASKED else [variable]
+        if name := next((own[one] for one in sources if one in own and os.environ.get(one) == value), None):
+            del body["env"][variable]
+            body.setdefault("secrets", {}).setdefault(variable, name)
+
+
 def hint_at_secrets(jobs: Iterable[Mapping[str, Any]], *, in_file: bool = False) -> None:
     """Prints one line if a job that was accepted has a credential in its `env`."""
     variables = (item for job in jobs for item in (job.get("env") or {}).items())

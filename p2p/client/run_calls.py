@@ -230,7 +230,7 @@ class _Calls:
 
 def _secrets() -> list[str]:
     """The values of the job's secrets that are long enough to mask."""
-    values = (ENV.get(name, "").strip() for name in ENV.get("P2P_SECRETS", "").split(","))
+    values = (ENV.get(word.partition("=")[0], "").strip() for word in ENV.get("P2P_SECRETS", "").split(","))
     return sorted((value for value in values if len(value) >= 4), key=len, reverse=True)
 
 

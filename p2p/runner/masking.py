@@ -183,7 +183,8 @@ def main(arguments: Sequence[str]) -> None:
     for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2):
         signal.signal(number, signal.SIG_IGN)  # the job's last words must still be copied
     if not arguments:
-        pump(Mask(os.environ.get(name, "") for name in os.environ.get("P2P_SECRETS", "").split(",")), [(0, 1)])
+        variables = (word.partition("=")[0] for word in os.environ.get("P2P_SECRETS", "").split(","))
+        pump(Mask(os.environ.get(variable, "") for variable in variables), [(0, 1)])
         return
     control, *handles = map(int, arguments)
     pump(Mask(json.load(sys.stdin)), list(zip(handles[::2], handles[1::2], strict=True)), control)

@@ -360,7 +360,8 @@ class Allocations:
             "P2P_URL": self.url,
         }
         if job.secrets is not None:
-            env |= {**job.secrets.values, secret_names.VARIABLE: ",".join(job.secrets.values)}
+            names = ",".join(map("=".join, description["secrets"].items()))
+            env |= {**job.secrets.values, secret_names.VARIABLE: names}
         if description.get("name"):
             env["P2P_JOB_NAME"] = description["name"]
         if description.get("user"):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 from collections.abc import Iterator
@@ -124,10 +125,16 @@ def test_missing_secret_is_rejected_at_submission_and_fails_a_queued_job(pair: P
     assert "p2pctl secrets set SOON" in record["error"]
 
 
-def test_log_file_of_sbatch_is_masked_and_the_local_value_is_not_sent(pair: Pair, tmp_path: Path) -> None:
-    script = f'#!/bin/sh\n#SBATCH --secret=KEY\n#SBATCH -o out\n{HAS_VALUE} && echo "$KEY"\n'
+def test_sbatch_masks_its_log_file_and_never_sends_the_value(pair: Pair, tmp_path: Path) -> None:
+    script = f"""#!/bin/sh
+#SBATCH --secret=KEY -o out
+{HAS_VALUE} && echo "$KEY"
+sbatch --parsable --begin=now+1hour --wrap 'echo $KEY' > child"""
     assert pair.p2pctl("sbatch", "--wait", stdin=script, cwd=tmp_path, KEY="local").code == 0
     assert (tmp_path / "out").read_text() == "***\n"
+    child = pair.p2pctl("job", "--json", (tmp_path / "child").read_text().strip()).out
+    assert json.loads(child)["secrets"] == {"KEY": "KEY"}
+    assert pair.files_with_value() == []
 
 
 def test_exception_of_a_function_call_is_masked(pair: Pair) -> None:

@@ -19,7 +19,7 @@ from p2p.errors import Usage
 
 app = typer.Typer(help="Manage the secrets that jobs get with --secret.")
 
-SHORTEST_MASKED = 4  # bytes, as in `p2p.runner.masking`
+MOST_READ = 4 * secret_names.MAX_VALUE_BYTES  # enough for the largest value in UTF-16 with Windows line endings
 Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the secret.")]
 Shared = Annotated[bool, typer.Option("--shared", help="The secret that every member's jobs may use (admins only).")]
 User = Annotated[str | None, typer.Option("--user", metavar="USER", help="Owner, if that is not you (admins only).")]
@@ -68,14 +68,14 @@ def set_it(call: Call, name: Name, shared: Shared = False, user: User = None) ->
         client.check_listens()  # before the user types anything
         value = _prompt(name)
     else:
-        value = _text_of(sys.stdin.buffer.read(4 * secret_names.MAX_VALUE_BYTES))
+        value = _text_of(sys.stdin.buffer.read(MOST_READ))
     try:
         secret_names.check_value(value)
     except ValueError as error:
         raise Usage(f"the value {error}", f"for example: p2pctl secrets set {name} < FILE") from None
     response = client.post(path, {"value": value})
-    if len(value.encode()) < SHORTEST_MASKED:
-        terminal.err(f"p2pctl: a value of fewer than {SHORTEST_MASKED} characters is not masked in logs")
+    if len(value.encode()) < secret_names.SHORTEST_MASKED:
+        terminal.err(f"p2pctl: a value of fewer than {secret_names.SHORTEST_MASKED} characters is not masked in logs")
     elif value != value.strip() and "\n" not in value:
         terminal.err("p2pctl: the value starts or ends with white space, which was kept")
     return Answer(response, [f"set {_shown(name, response)}"])
@@ -124,6 +124,7 @@ def _text_of(data: bytes) -> str:
     try:
         text = data.decode("utf-16" if is_wide else "utf-8-sig").replace("\r\n", "\n")
     except UnicodeDecodeError:
-        return data.decode("ascii", "surrogateescape")  # `check_value` rejects it
+        # `check_value` rejects either result. Input that was too long may have been cut within a character.
+        return data.decode("ascii", "replace" if len(data) == MOST_READ else "surrogateescape")
     line = text.rstrip("\r\n")
     return text if "\n" in line else line

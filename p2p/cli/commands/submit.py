@@ -359,6 +359,7 @@ def job_of(flags: Mapping[str, Any], command: Sequence[str], *, uploaded: Path |
         for name in outer:
             into = into.setdefault(name, {})
         into[last] = value
+    submission.pass_own_secrets_by_name(body)
     if command:
         submission.check_not_quoted(command)
         body["command"] = list(command)

@@ -75,7 +75,8 @@ def is_terminal(stream: TextIO) -> bool:
 def open_closed() -> None:
     """Replaces streams that were closed (``p2pctl jobs >&-``), for which Python has None, by /dev/null. Characters that
     a stream cannot encode (on a latin-1 terminal) are written as ``\\u2026``."""
-    sys.stdout = sys.stdout or open(os.devnull, "w", encoding="utf-8")  # noqa: PTH123, SIM115 - as long as we run
+    sys.stdin = sys.stdin or open(os.devnull, encoding="utf-8")  # noqa: PTH123, SIM115 - as long as we run
+    sys.stdout = sys.stdout or open(os.devnull, "w", encoding="utf-8")  # noqa: PTH123, SIM115
     sys.stderr = sys.stderr or open(os.devnull, "w", encoding="utf-8")  # noqa: PTH123, SIM115
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):

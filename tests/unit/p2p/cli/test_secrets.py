@@ -1,9 +1,10 @@
-"""How `p2pctl secrets set` reads a value, and which variables get the hint to use a secret."""
+"""How `p2pctl secrets set` reads a value, and which variables are passed as secrets or get the hint to use one."""
 
 import pytest
 
 from config.secret_names import check_value, is_credential
-from p2p.cli.commands.secrets import _text_of
+from p2p.cli.commands.secrets import MOST_READ, _text_of
+from p2p.cli.commands.submit import job_of
 
 
 @pytest.mark.parametrize(
@@ -20,9 +21,23 @@ def test_value_is_read_as_people_write_it(data, value):
     assert _text_of(data) == value
 
 
-def test_binary_value_is_rejected():
-    with pytest.raises(ValueError, match="base64"):
-        check_value(_text_of(b"\x80\x81"))
+@pytest.mark.parametrize(
+    ("data", "message"),
+    [(b"\x80\x81", "base64"), (("€" * MOST_READ).encode()[:MOST_READ], "larger than 64 KiB")],
+    ids=["binary", "cut within a character"],
+)
+def test_invalid_value_is_rejected(data, message):
+    with pytest.raises(ValueError, match=message):
+        check_value(_text_of(data))
+
+
+def test_job_passes_its_secrets_on_by_name(monkeypatch):
+    for variable, value in {"P2P_SECRETS": "KEY=prod,PIN=PIN", "KEY": "hf_value", "PIN": "1"}.items():
+        monkeypatch.setenv(variable, value)
+    body = job_of({"env": ["KEY", "COPY=hf_value", "PIN", "SEED=1"], "secret": ["OTHER"]}, ["true"])
+    assert body["env"] == {"SEED": "1"}
+    assert body["secrets"] == {"KEY": "prod", "COPY": "prod", "PIN": "PIN", "OTHER": "OTHER"}
+    assert job_of({"env": ["KEY=another"]}, ["true"]) == {"env": {"KEY": "another"}, "command": ["true"]}
 
 
 def test_only_credentials_get_the_hint():
