@@ -85,6 +85,7 @@ COMMANDS: dict[str, Place] = {
     "clear": Place(module=_QUEUE, panel=QUEUE, help="Cancel all jobs that have not started."),
     "node": Place(module=_NODE, panel=NODES, help="Start, inspect and stop the local node.", whole=True, needs="Linux"),
     "top": Place(module=_LIVE, panel=NODES, help="Monitor nodes, GPUs and jobs live, like htop."),
+    "dashboard": Place(module="p2p.cli.commands.dashboard", panel=NODES, help="Open the web dashboard as yourself."),
     "status": Place(module=_STATUS, panel=NODES, help="Show each node's role, state and replication lag."),
     "nodes": Place(module="p2p.cli.commands.members", panel=NODES, help="List, remove and readmit nodes.", whole=True),
     "gpus": Place(module="p2p.cli.commands.gpus", panel=NODES, help="Show GPU allocations and usage."),

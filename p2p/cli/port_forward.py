@@ -13,8 +13,9 @@ from urllib.parse import quote
 from coordination.http.endpoint import NETWORK_ERRORS
 from coordination.http.link import NOT_NOW, Link, LinkBroken, LinkRefused
 from p2p.cli.client import Client
-from p2p.errors import CliError
+from p2p.errors import CliError, Usage
 
+HERE = "127.0.0.1"
 CHUNK_BYTES = 64 << 10
 PASSING = (502, NOT_NOW, 504)  # a relaying node is down, or the job is not reading
 
@@ -29,6 +30,16 @@ class Target(NamedTuple):
 
     def path(self, connection: str) -> str:
         return f"/ports/{quote(self.node, safe='')}/{self.job}/{self.attempt}/{self.port}/{connection}"
+
+
+def listen(port: int | None, preferred: int) -> socket.socket:
+    """Listen on loopback: on `port` if given, else on `preferred` if it is free, else on any port. Raises Usage."""
+    try:
+        return socket.create_server((HERE, port or preferred))
+    except OSError as error:
+        if port is not None:
+            raise Usage(f"port {port} here: {error.strerror}") from None
+        return socket.create_server((HERE, 0))
 
 
 def serve(client: Client, listener: socket.socket, find: Callable[[], Target], say: Callable[[str], None]) -> None:

@@ -60,7 +60,7 @@ def _report_differences(offered: Sequence[str], pins: Sequence[str]) -> None:
 def identity(call: Call, urls: Sequence[str], token: str | None, ca: str | None) -> dict[str, Any]:
     """The response of ``/whoami``, which is empty for a node of an earlier release. Raises CliError."""
     try:
-        found = _whoami(call.client(Target(tuple(urls), token, ca, guessed=True, warn=warn)))
+        found = whoami(call.client(Target(tuple(urls), token, ca, guessed=True, warn=warn)))
     except Unreachable as error:
         hint = _NETWORK
         if UNTRUSTED in error.sentence:
@@ -77,7 +77,8 @@ def identity(call: Call, urls: Sequence[str], token: str | None, ca: str | None)
     return found
 
 
-def _whoami(client: Client) -> dict[str, Any]:
+def whoami(client: Client) -> dict[str, Any]:
+    """Like `identity`, for an existing client."""
     try:
         return client.get("/whoami")
     except Failed as error:

@@ -13,7 +13,7 @@ import pytest
 from playwright.sync_api import Page, expect
 
 from bench.crowd import capabilities
-from tests.browser.conftest import SIZE, Watched, serious
+from tests.browser.conftest import REFUSED, SIZE, Watched, serious
 from tests.support.nodes import ROOT, NodeProcess, wait_until
 
 MEMBERS = 120
@@ -38,6 +38,17 @@ def answered(page: Page, path: str, body: dict[str, Any]) -> None:
 
 def focused(page: Page) -> str:
     return str(page.evaluate("document.activeElement.getAttribute('href')"))
+
+
+def test_removed_node_is_not_shown_as_a_failure(tab: Watched, node: NodeProcess) -> None:
+    leaving = {"state": "dead", "draining": True, "departure": {"safe_to_stop": False, "remaining": ["it is down"]}}
+    made_up(tab.page, node, 0, gone=leaving | {"mark_reason": "leaves the cluster: old; removed"}, failed=leaving)
+    tab.ask_again()
+    page = tab.go("#/")
+    expect(page.locator(".totals")).to_have_text("1 alive, 1 removed, 1 dead")
+    tab.go("#/nodes/gone", allowed=REFUSED)  # the real node does not know it
+    expect(page.locator(".badges")).to_contain_text("removed")
+    expect(page.locator("main")).not_to_contain_text("not safe to stop")
 
 
 def test_many_nodes_are_compact_tiles_with_full_details_and_one_tab_stop(tab: Watched, node: NodeProcess) -> None:

@@ -5,19 +5,22 @@ from __future__ import annotations
 import copy
 import hashlib
 import http.client
+import json
 import re
 import shlex
 import ssl
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
+from urllib.parse import urlsplit
 
 import pytest
 
 from p2p.api.server.permissions import ADMIN, MEMBER, NODE, OPEN, ROLES, VIEWER
 from tests.cluster.streams import streaming
 from tests.support.certificates import Authority
-from tests.support.cli import DONE, REFUSED, USAGE, Said, p2pctl
+from tests.support.cli import DONE, REFUSED, USAGE, Said, begin, p2pctl
 from tests.support.described import Described
 from tests.support.documents import Page
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
@@ -145,6 +148,35 @@ def test_commands_report_a_missing_permission_and_do_the_rest(team: Team, tmp_pa
     (tmp_path / "words").write_text("one two")
     assert team.p2pctl("files", "put", str(tmp_path / "words"), "words", token=kim).code == DONE
     team.p2pctl("files", "get", "words", str(tmp_path / "got"), token=viewer).refused(REFUSED, "needs the role member")
+
+
+def test_port_forward_fails_immediately_without_permission(team: Team) -> None:
+    job = with_token(team.leader, team.add("pat", "member")).submit(command=["true"], not_before="+1h")
+    team.p2pctl("port-forward", job, token=team.add("max", "member")).refused(REFUSED, "belongs to pat")
+    team.p2pctl("port-forward", job, token=team.add("vic", "viewer")).refused(REFUSED, "needs the role member")
+
+
+def test_dashboard_command_lends_the_token_only_to_requests_with_its_key(team: Team) -> None:
+    login = {"P2P_TLS_CA": str(team.authority.ca), "RINGRIFT_CLUSTER_AUTH_TOKEN": team.add("uma", "member")}
+    with begin("dashboard", via=team.leader, more=login) as relay:
+        try:
+            link = urlsplit(relay.stdout.readline().decode().strip())
+
+            def get(path: str, **headers: str) -> tuple[int, str]:
+                with closing(http.client.HTTPConnection(link.netloc)) as connection:
+                    connection.request("GET", path, headers=headers)
+                    response = connection.getresponse()
+                    return response.status, response.read().decode()
+
+            key = f"Bearer {link.fragment}"
+            assert (link.scheme, link.hostname, get(link.path)[0]) == ("http", "127.0.0.1", 200)
+            assert json.loads(get("/whoami", Authorization=key)[1])["user"] == "uma"
+            assert get("/whoami")[0] == 401  # although the node serves reads from loopback
+            assert "earlier run" in get("/whoami", Authorization=f"{key}0")[1]
+            assert get("/whoami", Authorization=key, Origin="http://other.example")[0] == 403
+            assert get("/whoami", Authorization=key, Host="other.example")[0] == 403
+        finally:
+            relay.kill()
 
 
 def test_responses_match_the_description(team: Team) -> None:

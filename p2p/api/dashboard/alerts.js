@@ -1,5 +1,6 @@
 // The active alerts. The most serious one is the page's headline, and the others get one line each.
 
+import { needs } from "./account.js";
 import { post } from "./api.js";
 import { parts, withCommands } from "./commands.js";
 import { attempt } from "./dialog.js";
@@ -56,7 +57,7 @@ export function alertRow(first) {
   const ours = first.source === "operator"; // raised manually, so it must be cleared manually
   const link = h("a", { class: "button" });
   const clear = h("button", { type: "button", "aria-label": `Clear ${first.alert}`, onclick: () => clearAlert(first.alert, clear) }, "Clear");
-  const node = h("li", {}, icon("suspect"), h("span", { class: "what" }, what, " ", fix, " ", about), ours ? clear : link);
+  const node = h("li", {}, icon("suspect"), h("span", { class: "what" }, what, " ", fix, " ", about), ours ? needs(clear, "admin") : link);
   return {
     node,
     update(alert) {

@@ -2,7 +2,7 @@
 
 const TOKEN = "p2p-token";
 const PATIENCE_MS = 12_000;
-let askForToken = null; // set by app.js: async (why) => token or null
+let askForToken = null; // set by app.js: async (why) => whether a token was entered
 let asking = null;
 let declined = false; // the user dismissed the prompt, so only their own actions prompt again
 
@@ -11,7 +11,7 @@ export class Problem extends Error {
   constructor(status, detail, body = {}) {
     super(detail);
     this.status = status;
-    this.field = typeof body.field === "string" && !body.field.startsWith("(") ? body.field : null;
+    this.field = typeof body.field === "string" && !body.field.startsWith("(") && status !== 401 && status !== 403 ? body.field : null;
     this.reason = body.reason ?? null;
   }
 
@@ -72,14 +72,19 @@ async function ask(method, path, { headers = {}, body, signal, patience = PATIEN
     const response = await once(method, path, { headers: withToken(headers, used), body, signal, patience, endless });
     if (response.ok) return response;
     const problem = await told(response);
-    if (response.status !== 401 || !askForToken || !(asks ?? (method !== "GET" || !declined))) throw problem;
-    if (token() !== used) continue; // another request has prompted for it meanwhile
-    asking ??= askForToken(used ? "That token was rejected. " + problem.message : problem.message).finally(() => (asking = null));
-    if (!(await asking)) {
-      declined = true;
-      throw problem;
-    }
+    if (response.status !== 401) throw problem;
+    if (token() !== used) continue; // another request has changed it meanwhile
+    if (used) keepToken(null); // it is wrong, expired or revoked, and a node delays addresses that repeat such tokens
+    else if (!(asks ?? (method !== "GET" || !declined))) throw problem;
+    if (!(await signIn(used ? `That token was rejected: ${problem.message}.` : "This needs a token."))) throw problem;
   }
+}
+
+/** Prompts for a token, unless the prompt is open already. Returns whether the user entered one. */
+export async function signIn(why) {
+  asking ??= askForToken(why).finally(() => (asking = null));
+  declined = !(await asking);
+  return !declined;
 }
 
 function withToken(headers, used) {

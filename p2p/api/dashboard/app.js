@@ -1,11 +1,11 @@
-// The entry point: routing, the header and keyboard shortcuts. Every page exports `mount(root, {id, query})`, which returns {update, turn, stop}.
+// The entry point: routing, the header and keyboard shortcuts. Every page exports `mount(root, {page, id, query})`, which returns {update, turn, stop}.
 // `update` is called on new data, `turn` when the query changes, and `stop` when the user leaves the page.
 
-import { onTokenNeeded, token } from "./api.js";
+import { keepAccount } from "./account.js";
 import * as automation from "./automation.js";
 import * as cluster from "./cluster.js";
 import * as compare from "./compare.js";
-import { askToken, manageToken, showKeys } from "./dialog.js";
+import { showKeys } from "./dialog.js";
 import { attr, h, place, say } from "./dom.js";
 import * as events from "./events.js";
 import { facts, keepBanners } from "./freshness.js";
@@ -15,12 +15,12 @@ import * as job from "./job.js";
 import * as jobs from "./jobs.js";
 import * as node from "./node.js";
 import * as queue from "./queue.js";
-import { refresh, start, subscribe } from "./store.js";
+import { start, state, subscribe } from "./store.js";
 
 const main = document.getElementById("main");
-const PAGES = { "": cluster, queue, jobs, gpus, compare, files, events, automation };
-const TITLES = { "": "Cluster", queue: "Queue", jobs: "Jobs", gpus: "GPUs", compare: "Compare", files: "Files", events: "Events", automation: "Automation" };
-const GO = { c: "#/", q: "#/queue", j: "#/jobs", g: "#/gpus", f: "#/files", e: "#/events", a: "#/automation" };
+const PAGES = { "": cluster, mine: jobs, queue, jobs, gpus, compare, files, events, automation };
+const TITLES = { "": "Cluster", mine: "My jobs", queue: "Queue", jobs: "Jobs", gpus: "GPUs", compare: "Compare", files: "Files", events: "Events", automation: "Automation" };
+const GO = { c: "#/", m: "#/mine", q: "#/queue", j: "#/jobs", g: "#/gpus", f: "#/files", e: "#/events", a: "#/automation" };
 
 let shown = { name: null, view: null };
 
@@ -49,7 +49,7 @@ function turn() {
   const first = shown.name === null;
   shown.view?.stop?.();
   const part = id ? { jobs: job, nodes: node, files }[page] : PAGES[page];
-  const view = part ? part.mount(main, { id, query }) : lost();
+  const view = part ? part.mount(main, { page, id, query }) : lost();
   shown = { name, view };
   document.title = `${id ?? TITLES[page] ?? "Page not found"} · P2P orchestrator`;
   for (const link of document.querySelectorAll("nav [data-page]")) {
@@ -69,19 +69,13 @@ function lost() {
 function keepHeader() {
   const line = document.getElementById("facts");
   const banners = keepBanners(document.getElementById("banners"));
-  const key = document.getElementById("token");
-  const draw = () => {
+  const account = keepAccount(document.getElementById("token"));
+  return () => {
     facts(line);
     banners();
-    say(key, token() === null ? "Token" : "Token ✓");
-    attr(key, "aria-label", token() === null ? "Enter a token" : "A token is in use");
+    account();
+    main.hidden = state.problems.peer?.status === 401; // a user who is signed out does not see old data
   };
-  key.addEventListener("click", async () => {
-    await manageToken();
-    draw();
-    refresh();
-  });
-  return draw;
 }
 
 function keepTheme() {
@@ -131,10 +125,10 @@ function keepKeys() {
 }
 
 const header = keepHeader();
-onTokenNeeded(askToken);
 keepTheme();
 keepKeys();
 subscribe(() => {
+  if (!location.hash && state.me?.role === "member") location.replace(GO.m);
   header();
   shown.view?.update?.();
 });

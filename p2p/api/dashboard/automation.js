@@ -1,6 +1,7 @@
 // The Automation page: the populator, schedules and a node's daemons, with their actions. The first two come from the leader. Daemons are per node,
 // and this node relays the requests.
 
+import { needs } from "./account.js";
 import { post, remove } from "./api.js";
 import { meter } from "./charts.js";
 import { ask, attempt } from "./dialog.js";
@@ -65,8 +66,8 @@ function card(id, title, ...beside) {
   return { node, trouble, add: (...nodes) => node.append(...nodes) };
 }
 
-function pressed(text, label, act, kind = null) {
-  return h("button", { type: "button", class: kind, "aria-label": label, onclick: (event) => act(event.currentTarget) }, text);
+function pressed(text, label, act, kind = null, [role, owner] = ["admin"]) {
+  return needs(h("button", { type: "button", class: kind, "aria-label": label, onclick: (event) => act(event.currentTarget) }, text), role, owner);
 }
 
 // -- the populator ----------------------------------------------------------------------------------------------------
@@ -183,12 +184,12 @@ function scheduleRow(first) {
       say(runs, `${count(one.runs)}${one.skipped ? `, ${count(one.skipped)} skipped` : ""}`);
       const words = jobOf(one);
       say(job, words.length > 160 ? `${words.slice(0, 160)}…` : words);
-      if (changed(acts, one.origin, paused)) place(acts, one.origin === "file" ? [h("span", { class: "dim" }, "from jobs.yaml")] : orders(one, paused));
+      if (changed(acts, one.origin, paused, schedule.job.user)) place(acts, one.origin === "file" ? [h("span", { class: "dim" }, "from jobs.yaml")] : orders(one, paused));
     },
   };
 }
 
-function orders({ name, again }, paused) {
+function orders({ name, schedule, again }, paused) {
   const path = `/schedules/${encodeURIComponent(name)}`;
   const verb = paused ? "resume" : "pause";
   const [word, text, done] = paused ? ["Resume", "The schedule runs again from its next due time.", "is resumed"] : ["Pause", "The schedule submits no jobs until it is resumed. Its existing jobs continue.", "is paused"];
@@ -203,7 +204,8 @@ function orders({ name, again }, paused) {
     await attempt(button, () => remove(path), `${name} is dropped.`);
     again();
   };
-  return [pressed(word, `${word} ${name}`, turn), pressed("Drop…", `Drop ${name}`, drop, "danger")];
+  const rule = ["member", schedule.job.user ?? null];
+  return [pressed(word, `${word} ${name}`, turn, null, rule), pressed("Drop…", `Drop ${name}`, drop, "danger", rule)];
 }
 
 // -- daemons ----------------------------------------------------------------------------------------------------------

@@ -18,9 +18,15 @@ const TROUBLE = { dead: 0, suspect: 1, cordoned: 2, draining: 3 };
 
 /** A node's health as one word, for its most serious condition. */
 export function healthOf(node) {
+  if (isRemoved(node)) return "removed";
   if (node.state !== "alive") return node.state;
   if (node.draining) return node.drained ? "drained" : "draining";
   return node.cordoned ? "cordoned" : "alive";
+}
+
+/** The same rule as `coordination.removal.is_removed`. */
+function isRemoved({ state: how, role, departure, mark_reason: reason }) {
+  return ["dead", "left"].includes(how) && role === "worker" && departure && (departure.safe_to_stop || reason?.endsWith("; removed"));
 }
 
 function matches(name, node, words) {

@@ -1,7 +1,8 @@
-// Dialogs for confirmations, the token and keyboard shortcuts, and toasts for the results of actions.
+// Dialogs for confirmations and keyboard shortcuts, and toasts for the results of actions.
 
-import { Problem, keepToken, token } from "./api.js";
+import { Problem } from "./api.js";
 import { h } from "./dom.js";
+import { refresh } from "./store.js";
 
 const TOAST_MS = 6_000;
 
@@ -66,39 +67,13 @@ function field({ name, label, type = "text", value = "", hint = null, required =
   };
 }
 
-/** Prompts for the cluster token, and returns it or null. */
-export async function askToken(why) {
-  const told = await ask({
-    title: "The cluster's token",
-    text: why,
-    fields: [{ name: "token", label: "Token", type: "password", hint: "It stays in this tab until you close it.", required: true }],
-    confirm: "Use token",
-    tied: false,
-  });
-  if (told === null) return null;
-  keepToken(told.token);
-  return told.token;
-}
-
-/** The header's button, which sets or forgets the token. */
-export async function manageToken() {
-  if (token() === null) {
-    if ((await askToken("If the cluster has a token, it is needed for every change, and for all access from another machine.")) !== null) toast("This tab uses the token from now on.");
-    return;
-  }
-  const gone = await ask({ title: "The cluster's token", text: "This tab has a token. Forget it?", confirm: "Forget token" });
-  if (gone !== null) {
-    keepToken(null);
-    toast("The token is forgotten.");
-  }
-}
-
 export function showKeys() {
   const keys = [
     ["/", "search"],
     ["g c", "the cluster"],
     ["g q", "the queue"],
     ["g j", "the jobs"],
+    ...(document.body.matches(".team") ? [["g m", "my jobs"]] : []),
     ["g g", "the GPUs"],
     ["g f", "the files"],
     ["g e", "the events"],
@@ -131,7 +106,8 @@ export async function attempt(button, act, done) {
     return told ?? true;
   } catch (problem) {
     if (!(problem instanceof Problem)) throw problem;
-    toast(problem.unknown ? `It may have been done, so check before you retry: ${problem.sentence}` : `Not done: ${problem.sentence}`, { bad: true });
+    if (problem.status === 403) refresh("me"); // the user's role may have changed
+    toast(problem.unknown ? `It may have been done, so check before you retry: ${problem.sentence}` : `Not ${problem.status === 403 ? "allowed" : "done"}: ${problem.sentence}`, { bad: true });
     return null;
   } finally {
     if (button) button.disabled = false;

@@ -1,5 +1,6 @@
 // The card with a running job's processes and stack traces, for diagnosing a job that seems to hang.
 
+import { needs } from "./account.js";
 import { get, post } from "./api.js";
 import { attempt } from "./dialog.js";
 import { changed, h, place, say, table } from "./dom.js";
@@ -35,8 +36,9 @@ export function doing(job, signal) {
 
   return {
     node,
-    update({ state, history = [] }) {
+    update({ state, user = null, history = [] }) {
       runs = state === "running";
+      needs(button, ...(runs ? ["member", user] : ["viewer"]));
       node.hidden = !runs && !history.some(({ reason }) => /no_sign_of_life|timeout/.test(reason));
       if (runs) asks.look();
       else if (!node.hidden) draw({ says: "the job is not running. Its stack trace is kept if it was terminated for its time limit or for inactivity.", processes: [] });

@@ -11,7 +11,7 @@ export function facts(node) {
   const { peer, queue, lost } = state;
   if (!peer) {
     const refused = state.problems.peer?.status === 401;
-    return say(node, lost ? "This node is not responding." : refused ? "This node requires the token." : "Loading…");
+    return say(node, lost ? "This node is not responding." : refused ? "You are not signed in." : "Loading…");
   }
   const asOf = queue?.as_of ?? peer.as_of;
   const old = Math.max(age("peer"), age(queue ? "queue" : "peer"));
@@ -35,7 +35,7 @@ export function due() {
   const old = Math.max(age("peer"), queue ? age("queue") : 0);
   const refused = Object.values(state.problems).find((problem) => problem.status === 401);
   if (refused) {
-    found.push({ id: "token", kind: "warn", text: "This node requires the cluster's token. Click Token at the top to enter it." });
+    found.push({ id: "token", kind: "warn", text: "This node requires a token. Click Sign in at the top to enter yours." });
   }
   if (lost) {
     found.push({

@@ -14,6 +14,7 @@ const SHAPES = {
   draining: "M6.8 2h2.4v7l2.6-2.6L13.4 8 8 13.6 2.6 8l1.6-1.6L6.8 9Z",
 };
 Object.assign(SHAPES, {
+  removed: SHAPES.left,
   drained: SHAPES.draining,
   completed: SHAPES.alive,
   failed: SHAPES.dead,

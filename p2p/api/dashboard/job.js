@@ -1,5 +1,6 @@
 // The page of one job: its details, state, history, outputs, log and actions.
 
+import { needs } from "./account.js";
 import { post } from "./api.js";
 import { curvesOf } from "./curves.js";
 import { ask, attempt } from "./dialog.js";
@@ -151,7 +152,7 @@ export function mount(root, { id }) {
   function buttons(job) {
     const fit = Object.keys(ORDERS).filter((verb) => ORDERS[verb].fits(job));
     if (!changed(actions, fit)) return;
-    place(actions, fit.map((verb) => h("button", { type: "button", "data-verb": verb, class: ORDERS[verb].danger ? "danger" : null, onclick: (event) => order(verb, event.currentTarget) }, ORDERS[verb].name)));
+    place(actions, fit.map((verb) => needs(h("button", { type: "button", "data-verb": verb, class: ORDERS[verb].danger ? "danger" : null, onclick: (event) => order(verb, event.currentTarget) }, ORDERS[verb].name), "member", job.user ?? null)));
   }
 
   async function order(verb, button) {
@@ -281,7 +282,7 @@ function howFar({ parts, words }) {
 }
 
 function factsOf(job) {
-  const needs = Object.entries(job.requires ?? {}).map(([key, value]) => `${key} ${typeof value === "object" ? JSON.stringify(value) : value}`);
+  const required = Object.entries(job.requires ?? {}).map(([key, value]) => `${key} ${typeof value === "object" ? JSON.stringify(value) : value}`);
   const hints = Object.entries(job.placement_hints ?? {}).filter(([, value]) => value && (!Array.isArray(value) || value.length)).map(([key, value]) => `${key} ${JSON.stringify(value)}`);
   const link = (kind, name, words = name) => (name ? h("a", { href: `#/${kind}/${encodeURIComponent(name)}` }, words) : NONE);
   const gpus = (job.gpus ?? []).map((gpu) => (typeof gpu === "string" ? gpu : `${gpu.uuid ?? ""}${gpu.memory_mb ? ` (${megabytes(gpu.memory_mb)})` : ""}`));
@@ -292,7 +293,7 @@ function factsOf(job) {
     ...(job.counts
       ? [["Attempts per member", `at most ${job.max_attempts ?? NONE}`]]
       : [["Worker", link("nodes", job.worker)], ["Attempt", `${job.attempt ?? 0} of ${job.max_attempts ?? NONE}${job.failed_attempts ? `, ${job.failed_attempts} failed` : ""}`]]),
-    ["Requires", needs.join(", ") || "defaults"],
+    ["Requires", required.join(", ") || "defaults"],
     ["GPUs", gpus.join(", ")],
     ["Placement", hints.join(", ")],
     ["Submitted", `${clock(job.created_at)} (${ago(job.created_at, now())})${job.user ? ` by ${job.user}` : ""}`],

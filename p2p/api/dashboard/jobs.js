@@ -1,5 +1,5 @@
 // The job list: running, waiting and finished jobs, with each array as one row. Filtering by node, array or text lists individual members instead.
-// The filters are in the URL, and paging uses the server's cursor.
+// The filters are in the URL, and paging uses the server's cursor. My jobs is the same list, limited to the signed-in user.
 
 import { changed, h, list, place, say, svg, table } from "./dom.js";
 import { NONE, ago, copyOf, count, duration, exact, inBrief, middle, plural, ranFor, shell } from "./format.js";
@@ -11,7 +11,7 @@ const PAGE = 50;
 const EVERY_MS = 3_000;
 const LONGEST_MS = 30_000;
 const STATES = ["waiting", "pending", "claimed", "running", "completed", "failed", "cancelled"];
-const FILTERS = ["q", "state", "kind", "group", "worker", "array"];
+const FILTERS = ["q", "state", "kind", "user", "group", "worker", "array"];
 const SINGLE = ["q", "worker", "array"]; // filters that list individual jobs
 const ORDER = ["running", "claimed", "pending", "waiting", "failed", "cancelled", "completed"];
 const PARTS = { running: "In progress", claimed: "In progress", pending: "Waiting", waiting: "Waiting" };
@@ -19,6 +19,7 @@ const PARTS = { running: "In progress", claimed: "In progress", pending: "Waitin
 export const JOB_COLUMNS = [
   ["Job", null],
   ["State", null],
+  ["User", "extra user"],
   ["Kind", "extra less"],
   ["Group", "extra less"],
   ["Worker", "extra"],
@@ -68,6 +69,7 @@ export function jobRow({ part }) {
   const link = h("a");
   const name = h("span", { class: "dim id" });
   const at = h("td");
+  const user = h("a");
   const kind = h("td", { class: "extra less" });
   const group = h("td", { class: "extra less" });
   const worker = h("a");
@@ -77,7 +79,7 @@ export function jobRow({ part }) {
   const bar = farBar();
   const text = h("span");
   const what = h("td", { class: "what" }, bar.node, text);
-  const node = h("tr", {}, h("th", { scope: "row" }, link, name), at, kind, group, h("td", { class: "extra" }, worker), attempt, took, when, what);
+  const node = h("tr", {}, h("th", { scope: "row" }, link, name), at, h("td", { class: "extra user" }, user), kind, group, h("td", { class: "extra" }, worker), attempt, took, when, what);
   return {
     node,
     update(job) {
@@ -87,6 +89,8 @@ export function jobRow({ part }) {
       link.title = called?.length > 40 ? called : "";
       say(name, called ? job.id : "");
       if (changed(at, job.state)) place(at, [pill(job.state)]);
+      say(user, job.user).setAttribute("href", `#/jobs?${new URLSearchParams({ user: job.user })}`);
+      user.hidden = !job.user;
       say(kind, job.kind);
       say(group, job.group);
       if (job.worker) worker.setAttribute("href", `#/nodes/${encodeURIComponent(job.worker)}`);
@@ -107,7 +111,9 @@ export function jobRow({ part }) {
   };
 }
 
-export function mount(root, { query }) {
+export function mount(root, { page: path, query }) {
+  const isMine = path === "mine";
+  const here = `#/${path}`;
   const ending = new AbortController();
   const search = h("input", { type: "search", name: "q", placeholder: "Search id, name, command, error…", "aria-label": "Search the jobs", "data-search": true, autocomplete: "off", spellcheck: "false" });
   const at = h("select", { name: "state", "aria-label": "State" }, [["", "any state"], ...STATES.map((one) => [one, one])].map(([value, text]) => h("option", { value }, text)));
@@ -117,6 +123,7 @@ export function mount(root, { query }) {
   const inputs = {
     q: search,
     state: at,
+    user: input("user", null),
     kind: input("kind", "kinds"),
     group: input("group", "groups"),
     worker: input("worker", "workers"),
@@ -134,29 +141,31 @@ export function mount(root, { query }) {
     { class: "filters", role: "search", onsubmit: (event) => (event.preventDefault(), go()) },
     h("div", { class: "searching" }, search),
     at,
+    isMine ? null : inputs.user,
     inputs.kind,
     inputs.group,
     inputs.worker,
     inputs.array,
     h("button", { type: "submit" }, "Find"),
-    h("a", { href: "#/jobs", class: "button quiet" }, "Reset"),
+    h("a", { href: here, class: "button quiet" }, "Reset"),
     kinds,
     groups,
     workers,
   );
   at.addEventListener("change", go);
   const pages = h("nav", { class: "row", "aria-label": "Pages of jobs" }, first, older);
-  place(root, [h("div", { class: "row" }, h("h1", { tabindex: "-1" }, "Jobs"), sums, told), form, trouble, h("section", { class: "card flush", "aria-label": "Jobs" }, rows.node), pages]);
+  place(root, [h("div", { class: "row" }, h("h1", { tabindex: "-1" }, isMine ? "My jobs" : "Jobs"), isMine ? null : sums, told), form, trouble, h("section", { class: "card flush", "aria-label": "Jobs" }, rows.node), pages]);
 
   let wanted = query;
   let due = 0;
   let began = 0;
   let asking = null;
   let found = [];
+  let owner = null; // whose jobs My jobs shows
   adopt(query);
 
   function input(name, from) {
-    return h("input", { name, list: from, placeholder: name, "aria-label": name[0].toUpperCase() + name.slice(1), autocomplete: "off", spellcheck: "false" });
+    return h("input", { name, class: name === "user" ? name : null, list: from, placeholder: name, "aria-label": name[0].toUpperCase() + name.slice(1), autocomplete: "off", spellcheck: "false" });
   }
 
   function adopt(next) {
@@ -173,12 +182,22 @@ export function mount(root, { query }) {
   function go() {
     const next = new URLSearchParams();
     for (const name of FILTERS) if (inputs[name].value.trim()) next.set(name, inputs[name].value.trim());
-    const hash = `#/jobs${next.size ? `?${next}` : ""}`;
+    const hash = `${here}${next.size ? `?${next}` : ""}`;
     if (location.hash === hash) adopt(next);
     else location.hash = hash;
   }
 
   async function look() {
+    if (isMine && owner !== (state.me?.user ?? null)) {
+      owner = state.me?.user ?? null;
+      show([]);
+      adopt(wanted);
+      return;
+    }
+    if (isMine && !owner) {
+      say(told, state.me ? "Sign in with your own token to see your jobs." : "Asking…");
+      return;
+    }
     if (asking || !isDue(due, began) || state.lost || document.hidden) return;
     const mine = (asking = new AbortController());
     const stop = () => mine.abort();
@@ -205,6 +224,7 @@ export function mount(root, { query }) {
   async function fetchPage(signal) {
     const asked = new URLSearchParams({ limit: PAGE });
     for (const name of [...FILTERS, "cursor"]) if (wanted.get(name)) asked.set(name, wanted.get(name));
+    if (isMine) asked.set("user", owner);
     const page = SINGLE.some((name) => wanted.get(name)) ? "/jobs" : "/job_list";
     return (await answered([`${page}?${asked}`, `${page}?${asked}&consistency=stale`], signal)).body;
   }
@@ -220,11 +240,11 @@ export function mount(root, { query }) {
     say(told, page.jobs.length ? "" : page.cursor ? "no matches on this page; older jobs may match" : "No jobs found.");
     const plain = new URLSearchParams([...wanted].filter(([name]) => name !== "cursor"));
     first.hidden = !wanted.get("cursor");
-    first.setAttribute("href", `#/jobs${plain.size ? `?${plain}` : ""}`);
+    first.setAttribute("href", `${here}${plain.size ? `?${plain}` : ""}`);
     older.hidden = !page.cursor;
     if (page.cursor) {
       plain.set("cursor", page.cursor);
-      older.setAttribute("href", `#/jobs?${plain}`);
+      older.setAttribute("href", `${here}?${plain}`);
     }
     offer(kinds, Object.keys(queue?.by_kind ?? {}));
     offer(groups, Object.keys(queue?.by_group ?? {}));

@@ -1,5 +1,6 @@
 // The page of one node: its resources, GPU history, jobs and maintenance actions.
 
+import { needs } from "./account.js";
 import { get, post } from "./api.js";
 import { chart, lately, meter } from "./charts.js";
 import { gpuWords, healthOf } from "./cluster.js";
@@ -76,7 +77,7 @@ export function mount(root, { id }) {
       return;
     }
     place(badges, [h("span", { class: "pill plain" }, icon(member.role), member.role), pill(healthOf(member))]);
-    const marks = [member.cordoned ? "cordoned" : null, drainOf(member)].filter(Boolean);
+    const marks = [member.cordoned ? "cordoned" : null, healthOf(member) === "removed" ? "removed" : drainOf(member)].filter(Boolean);
     say(marked, marks.length ? `${marks.join(" and ")}${member.mark_reason ? `: “${member.mark_reason}”` : ""}${member.marked_at ? `, since ${clock(member.marked_at)}` : ""}${member.drain_deadline ? `; until ${clock(member.drain_deadline)}` : ""}${Number.isFinite(member.jobs_left) && member.draining ? `; ${plural(member.jobs_left, "job")} left` : ""}.` : "");
     marked.hidden = !marks.length;
     buttons(member);
@@ -107,7 +108,7 @@ export function mount(root, { id }) {
   function buttons(member) {
     const verbs = [member.draining ? "undrain" : "drain", member.cordoned ? "uncordon" : "cordon"];
     if (!changed(actions, verbs)) return;
-    place(actions, verbs.map((verb) => h("button", { type: "button", "data-verb": verb, onclick: (event) => mark(verb, event.currentTarget) }, MARKS[verb][0])));
+    place(actions, verbs.map((verb) => needs(h("button", { type: "button", "data-verb": verb, onclick: (event) => mark(verb, event.currentTarget) }, MARKS[verb][0]), "admin")));
   }
 
   async function mark(verb, button) {

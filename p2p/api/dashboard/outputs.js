@@ -1,6 +1,7 @@
 // A job's files by attempt, published or in its latest snapshot: where they are, and each as a download. The node may require the token
 // even for their names. The page prompts for it only when the user clicks a button.
 
+import { needs } from "./account.js";
 import { Problem, get, open } from "./api.js";
 import { attempt } from "./dialog.js";
 import { changed, h, list, place, say, table } from "./dom.js";
@@ -28,7 +29,7 @@ export function outputs(job, signal) {
   });
   const rows = table("Output files", [["File", null], ["Size", "n"], ["Permissions", "n extra"], ["Download", "acts"]]);
   const more = h("p", { class: "dim" });
-  const give = h("button", { type: "button", onclick: () => look(true) }, "Show files");
+  const give = needs(h("button", { type: "button", onclick: () => look(true) }, "Show files"), "member");
   const node = h("section", { class: "card", "aria-labelledby": "left-title", hidden: true }, h("div", { class: "row" }, h("h2", { id: "left-title" }, "Files"), told, h("span", { class: "push" }), whose, give), rows.node, more);
 
   async function look(asks = false) {
@@ -42,7 +43,7 @@ export function outputs(job, signal) {
       if (signal.aborted) return;
       rows.node.hidden = true;
       give.hidden = false;
-      say(more, problem.status === 401 ? "Listing the files requires the cluster's token." : `The files cannot be shown now: ${problem.sentence ?? problem.message}`);
+      say(more, problem.status === 401 ? "Listing the files requires a token." : `The files cannot be shown${problem.status === 403 ? "" : " now"}: ${problem.sentence ?? problem.message}`);
     }
   }
 

@@ -1,5 +1,6 @@
 // The Queue page: the last hour's history, job counts by kind, group and state, and bulk actions.
 
+import { needs, whoseJobs } from "./account.js";
 import { post } from "./api.js";
 import { chart, lately, sparkbars } from "./charts.js";
 import { ask, attempt } from "./dialog.js";
@@ -35,6 +36,7 @@ const ORDERS = [
   },
   {
     name: "Retry failed",
+    role: "member",
     title: "Retry failed jobs",
     text: "The jobs are restarted with a full set of attempts, newest first.",
     fields: [
@@ -47,6 +49,7 @@ const ORDERS = [
   },
   {
     name: "Clear…",
+    role: "member",
     danger: true,
     title: "Clear the queue",
     text: "Every job that has not started is cancelled. This cannot be undone; cancelled jobs can be retried one by one.",
@@ -69,7 +72,7 @@ function given({ kind, group, max_age_hours }) {
 
 /** Asks for confirmation, runs the action and reports the outcome. */
 export async function order(one, button) {
-  const told = await ask({ title: one.title, text: one.text, fields: one.fields, confirm: one.name.replace("…", ""), danger: one.danger });
+  const told = await ask({ title: one.title, text: one.text + whoseJobs(), fields: one.fields, confirm: one.name.replace("…", ""), danger: one.danger });
   if (!told) return;
   await attempt(button, () => one.act(told), one.told);
   refresh("queue", "history");
@@ -137,7 +140,7 @@ export function mount(root) {
   const { signal } = ending;
   const glance = summary({ signal, most: 10 });
   const facts = h("p", { class: "dim" });
-  const actions = h("div", { class: "row actions" }, ORDERS.map((one) => h("button", { type: "button", class: one.danger ? "danger" : null, onclick: (event) => order(one, event.currentTarget) }, one.name)));
+  const actions = h("div", { class: "row actions" }, ORDERS.map((one) => needs(h("button", { type: "button", class: one.danger ? "danger" : null, onclick: (event) => order(one, event.currentTarget) }, one.name), one.role ?? "admin")));
   const kinds = sumsTable("Kind by state", "kind", { past: true });
   const groups = sumsTable("Group by state", "group");
   const span = h("h2", { id: "hour-title" }, "The last hour");

@@ -1,5 +1,6 @@
 // Failed and pending jobs grouped by reason, with counts, times and actions.
 
+import { needs, whoseJobs } from "./account.js";
 import { post } from "./api.js";
 import { ask, attempt } from "./dialog.js";
 import { h, list, say } from "./dom.js";
@@ -89,7 +90,7 @@ function reason(kind, ...acts) {
 function causeRow(asked) {
   const look = h("a", { class: "button" }, "Show");
   const again = h("button", { type: "button", onclick: () => retry(newest, again, asked) }, "Retry…");
-  const row = reason("bad", look, again);
+  const row = reason("bad", look, needs(again, "member"));
   let newest = null;
   return {
     node: row.node,
@@ -112,7 +113,7 @@ function causeRow(asked) {
 async function retry({ error, jobs }, button, asked) {
   const told = await ask({
     title: jobs === 1 ? "Retry this job?" : `Retry these ${count(jobs)} jobs?`,
-    text: `Jobs that failed with “${error}” in the last hour are restarted with a full set of attempts.`,
+    text: `Jobs that failed with “${error}” in the last hour are restarted with a full set of attempts.${whoseJobs()}`,
     confirm: "Retry",
   });
   if (!told) return;

@@ -14,6 +14,7 @@ const MAX_EVENTS = 500;
 
 export const state = {
   peer: null, // /status?brief=1 of the node that serves this page
+  me: null, // /whoami
   nodes: null,
   queue: null,
   alerts: null,
@@ -30,6 +31,7 @@ export const state = {
 
 const topics = [
   { name: "peer", path: "/status?brief=1", every: BEAT_MS },
+  { name: "me", path: "/whoami", every: 30_000 },
   { name: "queue", path: "/work_queue_status", every: BEAT_MS },
   { name: "nodes", path: "/nodes", every: 3_000 },
   { name: "alerts", path: "/alerts", every: 5_000 },

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import socket
 import time
 from contextlib import suppress
 from typing import Annotated
@@ -11,16 +10,17 @@ from urllib.parse import quote
 
 import typer
 
+from coordination.errors import Refused, not_owner
 from p2p.cli.call import Call, JsonObject, command
-from p2p.cli.client import Client
+from p2p.cli.client import Client, cli_error
 from p2p.cli.commands.jobs import Id
 from p2p.cli.ids import full_id
 from p2p.cli.output import terminal
-from p2p.cli.port_forward import Target, serve
+from p2p.cli.port_forward import HERE, Target, listen, serve
+from p2p.cli.verify_login import whoami
 from p2p.errors import CliError, Failed, Usage
 
 app = typer.Typer()
-HERE = "127.0.0.1"
 PORTS = range(1, 1 << 16)
 LOOK_SECONDS = 0.5
 NOT_YET = (409, 503)  # the job has not started, or its node is unavailable
@@ -51,6 +51,7 @@ def port_forward(
     ours, theirs = _ports(port)
     client = call.client()
     id = full_id(client, id)
+    _check_owner(client, id)
     path = f"/jobs/{quote(id, safe='')}/ports{f'?rank={member}' if member is not None else ''}"
 
     def now() -> Target:
@@ -61,13 +62,25 @@ def port_forward(
 
     with suppress(KeyboardInterrupt):
         found = _when_it_listens(client, id, path, theirs)
-        with _listener(ours, found.port) as listener:
+        with listen(ours, found.port) as listener:
             here = listener.getsockname()[1]
             if call.as_json:
                 terminal.out(json.dumps({"url": f"http://{HERE}:{here}", **found._asdict()}))
             else:
                 terminal.out(f"http://{HERE}:{here} is port {found.port} of job {id} on {found.node}, until Ctrl-C")
             serve(client, listener, now, terminal.err)
+
+
+def _check_owner(client: Client, id: str) -> None:
+    """Raises CliError now if the node would reject every connection."""
+    me = whoami(client)
+    if me.get("via") not in ("token", "job") or me["role"] == "admin":
+        return
+    if me["role"] == "viewer":
+        detail = f"this needs the role member, and {me['user']} has the role viewer"
+        raise cli_error(Refused(403, detail, field="Authorization"))
+    if (owner := client.read(f"/jobs/{quote(id, safe='')}").get("user")) != me["user"]:
+        raise cli_error(not_owner(f"job {id}", owner, field="id"))
 
 
 def _when_it_listens(client: Client, id: str, path: str, port: int | None) -> Target:
@@ -109,13 +122,3 @@ def _target(told: JsonObject, port: int | None) -> Target:
         what = f"port {port}{f', but on {known}' if ports else ''}" if port else "any port"
         raise NotYet(f"job {told['job']} does not listen on {what}")
     return Target(told["node"], told["job"], told["attempt"], wanted)
-
-
-def _listener(port: int | None, preferred: int) -> socket.socket:
-    """Listen on loopback: on `port` if given, else on `preferred` if it is free, else on any port. Raises Usage."""
-    try:
-        return socket.create_server((HERE, port or preferred))
-    except OSError as error:
-        if port is not None:
-            raise Usage(f"port {port} here: {error.strerror}") from None
-        return socket.create_server((HERE, 0))

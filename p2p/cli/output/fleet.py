@@ -68,12 +68,14 @@ def next_steps(inventory: Inventory, result: JsonObject) -> list[str]:
     is_tunnel_needed = urls in ([], [tunnel_url]) and inventory.hosts[0].address != "127.0.0.1"
     url = next((url for url in urls if url != tunnel_url), tunnel_url)
     ca = inventory.tls_dir / "ca.pem" if scheme == "https" and inventory.tls is not False else None
-    tunnel = f"  p2pctl fleet tunnel{_inventory_option(inventory)} --port {port}      # then {tunnel_url}/dashboard"
-    commands = ["  p2pctl status"] if result["login"]["context"] else []
+    tunnel = f"  p2pctl fleet tunnel{_inventory_option(inventory)} --port {port}"
+    if scheme == "http" or not result["login"]["context"]:  # a browser does not know the CA
+        tunnel += f"      # then {tunnel_url}/dashboard"
+    commands = ["  p2pctl status", "  p2pctl dashboard"] if result["login"]["context"] else []
     if ca is not None or scheme == "http":  # otherwise only the user knows where the CA is on this machine
         commands.append(f"  curl{f' --cacert {_quoted(ca)}' if ca else ''} {url}/health")
     lines = [f"the cluster token is in {inventory.token_file}"]
-    if ca is not None:
+    if ca is not None and not result["login"]["context"]:
         lines.append(f"for the dashboard, import {ca} into your browser as a certificate authority")
     if is_tunnel_needed:
         return [
