@@ -99,7 +99,7 @@ tests:
               description: 'Check the newest errors, which usually have a single cause.'
               runbook: 'docs/runbooks/WORK_QUEUE_STALLS.md#pattern-3-every-job-fails'
 
-  # P2PNothingCompletes: pending for 30 minutes without one completion. Neither an idle queue nor newly submitted work fires.
+  # P2PNothingCompletes: pending for 30 minutes without one completion. An idle queue, new work and jobs over quota do not fire.
   - interval: 1m
     input_series:
       - {series: 'p2p_is_leader{cluster="bad", instance="bad-1"}', values: '1x200'}
@@ -108,6 +108,10 @@ tests:
       - {series: 'p2p_job_events_total{cluster="bad", instance="bad-1", kind="selfplay", event="completed"}', values: '0+1x10 10x90'}
       - {series: 'p2p_jobs{cluster="good", instance="good-1", state="pending", kind="selfplay"}', values: '0x80 3x20'}
       - {series: 'p2p_job_events_total{cluster="good", instance="good-1", kind="selfplay", event="completed"}', values: '0+1x10 10x90'}
+      - {series: 'p2p_jobs_over_quota{cluster="bad", instance="bad-1"}', values: '2x100'}
+      - {series: 'p2p_jobs{cluster="quota", instance="quota-1", state="pending", kind="selfplay"}', values: '2000x100'}
+      - {series: 'p2p_jobs_over_quota{cluster="quota", instance="quota-1"}', values: '2000x100'}
+      - {series: 'p2p_job_events_total{cluster="quota", instance="quota-1", kind="selfplay", event="completed"}', values: '9x100'}
       - {series: 'p2p_jobs{cluster="idle", instance="idle-1", state="pending", kind="selfplay"}', values: '0x100'}
       - {series: 'p2p_job_events_total{cluster="idle", instance="idle-1", kind="selfplay", event="completed"}', values: '9x100'}
     promql_expr_test:

@@ -10,6 +10,8 @@ groups:
         expr: |
           max by (cluster, state) (sum by (cluster, instance, state) (p2p_jobs) and on (cluster, instance) (p2p_is_leader == 1))
           or max by (cluster, state) (sum by (cluster, instance, state) (p2p_jobs))
+      - record: p2p:jobs_within_quota
+        expr: max by (cluster) (p2p:jobs{state="pending"}) - max by (cluster) (p2p_jobs_over_quota)
       - record: p2p:job_events:increase1h
         expr: |
           max by (cluster, event) (
@@ -21,7 +23,7 @@ groups:
   - name: p2p-queue
     rules:
       - alert: P2PQueueDeep
-        expr: p2p:jobs{state="pending"} > 1000
+        expr: p2p:jobs{state="pending"} > 1000 unless on (cluster) p2p:jobs_within_quota <= 1000
         for: 1h
         labels: {severity: warning}
         annotations:
@@ -55,6 +57,7 @@ groups:
           min_over_time(p2p:jobs{state="pending"}[30m]) > 0
           and on (cluster) p2p:jobs{state="pending"} offset 30m >= 0
           and on (cluster) p2p:jobs_completed:increase30m == 0
+          unless on (cluster) min_over_time(p2p:jobs_within_quota[30m]) <= 0
         for: 1m
         labels: {severity: critical}
         annotations:

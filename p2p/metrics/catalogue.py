@@ -79,6 +79,7 @@ FAMILIES: tuple[Family, ...] = (
             by="voter"),
     # -- the dispatcher
     _family("p2p_leases", "gauge", "Attempts in progress, each under a lease", by="leader"),
+    _family("p2p_jobs_over_quota", "gauge", "Pending jobs that wait for their user's quota", by="leader"),
     _family("p2p_parked_claims", "gauge", "Claims waiting for a job", by="leader"),
     _family("p2p_stuck_jobs", "gauge", "Attempts that count as stuck, such as those inactive for an hour", by="leader"),
     _family("p2p_workers", "gauge", "Workers that were in contact within one lease (heard), or not (silent)", "state",

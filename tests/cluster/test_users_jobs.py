@@ -47,6 +47,7 @@ def test_quota_holds_back_a_claim_until_it_is_cleared(idle_node):
     assert claim() == [f"{array}.1", f"{array}.2"]
     assert "the next member waits for quota: the quota of cy is 2 CPUs, with 2 in use" in run("why", array).out
     assert run("quota", "list").out.splitlines()[1].split() == ["cy", "0", "2", "of", "2", "2", "of", "5", "1"]
+    assert "\np2p_jobs_over_quota 1.0\n" in idle_node.request("GET", "/metrics")[1]
     assert run("quota", "clear", "cy").code == 0
     assert claim() == [f"{array}.3"]
     assert "no quota is set for 'cy'" in run("quota", "clear", "cy").err
