@@ -38,6 +38,7 @@ nav:
       - macOS and Windows: how-to/platforms.md
   - Operating:
       - Install a cluster over ssh: how-to/fleet.md
+      - Add a machine without ssh: how-to/join.md
       - Sharing a cluster with a team: how-to/team.md
       - Mixed versions during an upgrade: how-to/upgrade.md
       - Spot instances: how-to/spot.md

@@ -26,6 +26,7 @@ from p2p.api.routes import (
     gpu_times,
     gpus,
     history,
+    invites,
     job_space,
     jobs,
     logs,
@@ -118,6 +119,7 @@ def build(context: Context) -> web.Application:
     events.prepare(app, context)
     held_open.prepare(app, context)
     users.prepare(app, context)
+    invites.prepare(app)
     dashboard.assets()
 
     async def stop(app: web.Application) -> None:
@@ -161,7 +163,7 @@ def routes() -> list[web.RouteDef]:
         node, history, gpus, gpu_times, events, jobs, curves, reports, logs, processes, ports, stacks, outputs, files,
         retention, removal, cluster_token, authority,
         worker, queue, alerts, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
-        job_space, audit, quotas, users, dashboard,
+        job_space, audit, quotas, users, invites, dashboard,
     )  # fmt: skip
     return [route for part in parts for route in part.routes if isinstance(route, web.RouteDef)]
 

@@ -10,6 +10,8 @@
        ├── tunnel.py              a local port that leads to a live node
        ├── host_pool.py           runs an action on all hosts, with limited concurrency
     host.py ── remote.py ══ SSH ══> onhost/ ── respawn.py (restarts the node without systemd)
+       └── layout.py              the files that a host should have
+    invite.py ══ the cluster's API ══> join.py ── onhost/     a machine that joins without SSH
 
 - A host needs only sshd and Python 3.11. `onhost` is sent with each command and exchanges JSON on stdin and stdout.
 - Secrets are sent only on stdin and stdout, into private files. They never appear in arguments, variables or logs.

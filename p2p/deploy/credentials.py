@@ -12,9 +12,10 @@ from dataclasses import dataclass
 
 from p2p.deploy import token_file
 from p2p.deploy.certificates import authority_of
-from p2p.deploy.host import Host, Secrets
+from p2p.deploy.host import Host
 from p2p.deploy.host_pool import HostPool
 from p2p.deploy.inventory import Inventory, make_once
+from p2p.deploy.layout import Secrets
 from p2p.deploy.onhost.node_client import ALL_AT_ONCE
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.errors import Failed, Usage

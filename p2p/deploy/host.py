@@ -1,4 +1,4 @@
-"""A connected host: the files it should have, how its state differs, and requests to its `onhost` program."""
+"""A connected host: how its state differs from its `Layout`, and requests to its `onhost` program."""
 
 from __future__ import annotations
 
@@ -7,15 +7,12 @@ import hashlib
 import json
 import shlex
 from collections.abc import Callable
-from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any
 
-import yaml
-
-from p2p.deploy import onhost_archive, service
-from p2p.deploy.certificates import Authority, names_of
+from p2p.deploy import onhost_archive
+from p2p.deploy.certificates import names_of
 from p2p.deploy.inventory import HostPlan, Inventory
+from p2p.deploy.layout import Layout, Secrets
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.onhost.token import digest
 from p2p.deploy.probe import machine_of
@@ -23,40 +20,22 @@ from p2p.deploy.remote import Conversation, Done, Remote
 from p2p.deploy.service import Machine
 from p2p.errors import Failed
 
-LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1", None: "127.0.0.1"}  # noqa: S104 - where a node listens, seen from inside
 ORDER_SECONDS = 60.0
 SLACK_SECONDS = 20.0
 
 _PROGRAM = onhost_archive.pack()
-_KEEPER = Path(__file__).with_name("respawn.py").read_bytes()
 # A rolling restart polls these read-only operations, so one long-lived process per host serves them all.
 READ_ONLY = frozenset({"credentials", "look", "pulse", "wait_ready", "log"})
 
 Say = Callable[[str, str], None]  # (host, progress message)
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Secrets:
-    """`authority` is None if nodes use no TLS, or use certificates that fleet does not manage.
-
-    `other_tokens` are the digests of the same cluster's rotated tokens.
-    """
-
-    token: str = field(repr=False)
-    other_tokens: frozenset[str] = frozenset()
-    authority: Authority | None = None
-
-
-class Host:
+class Host(Layout):
     """Created by `met`. Methods raise CliError with a message that names the host."""
 
     def __init__(self, plan: HostPlan, inventory: Inventory, remote: Remote, machine: Machine, say: Say) -> None:
-        self.plan, self.machine, self.remote = plan, machine, remote
-        self._inventory, self._say = inventory, say
-        self.dir = _absolute(plan.dir, machine.home)
-        self.data = _absolute(plan.data_dir, machine.home) if plan.data_dir else f"{self.dir}/data/{plan.node_id}"
-        self.service = service.kind(plan.service, machine)
-        self.settings = inventory.checked(plan)
+        super().__init__(plan, inventory, machine)
+        self.remote, self._say = remote, say
         self._conversation: Conversation | None = None
         self._conversation_lock = asyncio.Lock()
 
@@ -93,16 +72,7 @@ class Host:
         """
         if seconds is not None:
             seconds = max(seconds, arguments.get("within", 0.0)) + SLACK_SECONDS
-        spec = {
-            "dir": self.dir,
-            "node_id": self.plan.node_id,
-            "data_dir": self.data,
-            "address": LOOPBACK.get(self.settings.host, self.settings.host),
-            "port": self.plan.p2p_port,
-            "service": self.service,
-            "unit": self.plan.unit,
-        }
-        line = json.dumps({"op": op, "host": spec, **arguments}) + "\n"
+        line = json.dumps({"op": op, "host": self.spec, **arguments}) + "\n"
         responses: list[JsonObject] = []
 
         def on_line(text: str) -> bool:
@@ -163,54 +133,6 @@ class Host:
 
     # -- Desired state -------------------------------------------------------------------------------------------------
 
-    @property
-    def peers(self) -> str:
-        """The peer list, kept apart from the settings so that adding or removing a host restarts no other node."""
-        return f"{self.dir}/config/peers"
-
-    @property
-    def token(self) -> str:
-        return f"{self.dir}/config/token"
-
-    @property
-    def ca(self) -> str:
-        return f"{self.dir}/config/ca.pem"
-
-    @property
-    def certificate(self) -> str:
-        """The path of the node's certificate and key. `files` omits it because it is generated only when due."""
-        return f"{self.dir}/config/node.pem"
-
-    def files(self, secrets: Secrets) -> dict[str, tuple[bytes, int]]:
-        """The content and mode of each file that the host should have, by path, without the release."""
-        settings = self._inventory.settings_of(self.plan) | {
-            "data_dir": self.data,
-            "log_dir": f"{self.dir}/logs",
-            "auth_token_file": self.token,
-        }
-        peers = settings.pop("peers")
-        files = {
-            self.token: (f"{secrets.token}\n".encode(), 0o600),
-            self.peers: (f"--peers {','.join(peers)}\n".encode() if peers else b"", 0o600),
-            f"{self.dir}/config/env": (service.environment(self.plan.env).encode(), 0o600),
-            f"{self.dir}/fleet/run": (service.run_script(self.dir).encode(), 0o700),
-            f"{self.dir}/fleet/keeper.py": (_KEEPER, 0o600),
-        }
-        offered = dict(self.plan.resources)
-        if self.plan.labels:
-            offered["labels"] = {**offered.get("labels", {}), **self.plan.labels}
-        if offered:
-            settings["resources"] = f"{self.dir}/config/resources.yaml"
-            files[settings["resources"]] = (_yaml(offered), 0o600)
-        if secrets.authority is not None:
-            settings |= {"tls_cert": self.certificate, "tls_key": self.certificate, "tls_ca": self.ca}
-            files[self.ca] = (secrets.authority.ca, 0o600)
-        files[f"{self.dir}/config/cluster.yaml"] = (_yaml(settings), 0o600)
-        if self.service == "systemd":
-            path = service.unit_path(self.plan.unit, self.machine)
-            files[path] = (service.unit(self.dir, self.machine).encode(), 0o644)
-        return files
-
     async def look(self, secrets: Secrets | None = None, *, was_removed: bool = False) -> JsonObject:
         """Inspects the host (`p2p.deploy.onhost.inspection.look`).
 
@@ -247,13 +169,3 @@ class Host:
         for path in sorted(differing, key=lambda path: path.endswith(".service")):
             content, mode = files[path]
             await self.remote.put(path, content, mode=mode)
-
-
-def _yaml(value: Any) -> bytes:
-    return b"# Written by `p2pctl fleet`.\n" + yaml.safe_dump(value, sort_keys=True).encode()
-
-
-def _absolute(folder: str, home: str) -> str:
-    if folder == "~" or folder.startswith("~/"):
-        folder = folder[2:]
-    return folder.rstrip("/") if folder.startswith("/") else f"{home}/{folder}".rstrip("/")

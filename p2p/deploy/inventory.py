@@ -231,8 +231,29 @@ class Inventory(BaseModel):
 
 def load(path: Path) -> Inventory:
     """Reads and validates an inventory. Raises Usage with the line number."""
+    return _checked(path, *_read(path))
+
+
+def load_with(path: Path, name: str, keys: dict[str, Any]) -> tuple[Inventory, HostPlan]:
+    """The inventory with these further `keys` for a host, and that host. A host that is not listed is added, by default
+    as one that accepts no connections. Raises Usage."""
+    file, document = _read(path)
+    _checked(path, file, document)  # so that a mistake in the file is reported with its line
+    if name in file.hosts:
+        own = file.hosts[name].model_dump(exclude_unset=True)
+    else:
+        own = {"address": name if NODE_ID.fullmatch(name) and _is_host(name) else "localhost", "advertise": "none"}
     try:
-        file, document = typed.read(path, _File)
+        hosts = {**file.hosts, name: typed.fit(_Fields, _merged(own, keys))}
+        inventory = _inventory(path, file.model_copy(update={"hosts": hosts}), document)
+    except InvalidField as error:
+        raise Usage(f"{'NAME or --set' if keys else 'NAME'}: {error}") from None
+    return inventory, next(host for host in inventory.hosts if host.name == name)
+
+
+def _read(path: Path) -> tuple[_File, Document]:
+    try:
+        return typed.read(path, _File)
     except FileNotFoundError:
         hint = "run this where the fleet was installed from, or pass --inventory; for a new fleet, copy"
         raise Usage(f"there is no inventory {path}", f"{hint} config/hosts.example.yaml") from None
@@ -240,6 +261,9 @@ def load(path: Path) -> Inventory:
         raise Usage(f"{path}: {error.strerror}") from None
     except Unreadable as error:
         raise Usage(error.at(path), "config/hosts.example.yaml explains every key") from None
+
+
+def _checked(path: Path, file: _File, document: Document) -> Inventory:
     try:
         return _inventory(path, file, document)
     except InvalidField as error:

@@ -19,10 +19,11 @@ from coordination.leader.departures import FOR_REMOVAL
 from p2p.deploy import hand_over, lock_out, login
 from p2p.deploy import package as packages
 from p2p.deploy.credentials import secrets_of, survey_of
-from p2p.deploy.host import Host, Say, Secrets
+from p2p.deploy.host import Host, Say
 from p2p.deploy.host_pool import HostPool, raise_all, spread
 from p2p.deploy.inventory import HostPlan, Inventory
-from p2p.deploy.onhost.installation import disk_full_error
+from p2p.deploy.layout import Secrets
+from p2p.deploy.onhost.installation import KEPT_RELEASES, disk_full_error
 from p2p.deploy.onhost.node_client import ALL_AT_ONCE
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.package import Package
@@ -35,7 +36,6 @@ INSTALL_SECONDS = 1_800.0
 VOTERS_SECONDS = 60.0
 REPLACED_SECONDS = 30.0
 DRAIN_POLL_SECONDS = 10.0
-KEPT_RELEASES = 2
 DOWN_REASON = "fleet down"  # `up` cancels drains with this reason
 
 

@@ -16,8 +16,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from p2p.deploy.credentials import copy_missing
-from p2p.deploy.host import LOOPBACK, Host
+from p2p.deploy.host import Host
 from p2p.deploy.inventory import HostPlan
+from p2p.deploy.layout import LOOPBACK
 from p2p.deploy.login import is_in_current_context
 from p2p.deploy.onhost.node_client import NO_RESPONSE
 from p2p.deploy.openssh import asyncssh

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 import subprocess
 from collections.abc import Iterator
@@ -56,3 +57,13 @@ def test_fleet_page_then_training_page(rented):
     trained = run("\n".join(Page("docs/how-to/training.md").take("bash")))
     assert "network.npz" in trained and "newest_against_first" in trained
     run(f"kill {pid}")
+
+
+def test_machine_joins_with_one_pasted_line(rented):
+    """docs/how-to/join.md, on the cluster of the previous test."""
+    guest = rented.add_host(Spec(name="gpu-7", number=17, user="ann"))
+    line = rented.laptop.run(f"{SHELL}\np2pctl fleet invite gpu-7")
+    assert "gpu-7 is ready" in guest.run(line)
+    assert rented.laptop.run(f"{SHELL}\np2pctl submit --wait --no-cwd --node gpu-7 -- whoami") == "ann\n"
+    (invite,) = json.loads(rented.laptop.run(f"{SHELL}\np2pctl fleet invites --json"))["invites"]
+    assert (invite["state"], invite["by"], invite["used_from"]) == ("used", "dev", "203.0.113.17")

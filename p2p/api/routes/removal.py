@@ -56,11 +56,16 @@ async def readmit(request: web.Request, body: ReadmitBody) -> web.Response:
     """Lets a removed node join again, and cancels its drain for removal."""
     node_context, node = context(request), request.match_info["id"]
     check_known(node_context, node)
+    was_removed = await let_back_in(node_context, node, new_certificate=body.new_certificate)
+    return answer(request, {"node": node, "was_removed": was_removed})
+
+
+async def let_back_in(node_context: Context, node: str, *, new_certificate: bool) -> bool:
+    """Returns whether the node was removed."""
     is_drained = bool(node_context.dispatcher.maintenance.removal_ms(node))
     if is_drained:
         await node_context.operations.mark_node(node, "undrain", "readmitted", None)
-    was_locked = await removals(node_context).readmit(node, new_certificate=body.new_certificate)
-    return answer(request, {"node": node, "was_removed": is_drained or was_locked})
+    return await removals(node_context).readmit(node, new_certificate=new_certificate) or is_drained
 
 
 @routes.get("/admin/removed-nodes")

@@ -28,6 +28,7 @@ from p2p.cluster.refused_nodes import ASKER
 MAX_CHARS = 300
 OUTCOME_UNKNOWN = 504
 _OF_NODES = (caller_header.HEADER, DIRECT, ASKER)  # a request with one of these was recorded by the first node
+_NAMED_IN_RESPONSE = (SUBMIT, "POST /trees", "POST /join")
 _NAMED = (
     "id", "ids", "jobs", "name", "user", "role", "node", "to", "alert", "kind", "group", "array", "root", "version",
     "gpus", "cpus", "shared", "include_running",
@@ -55,7 +56,7 @@ async def record_write(
             address=caller.address,
             node=context.settings.node_id,
             action=_printable(action),
-            target=_printable(await _target(request, response, is_in_response=action in (SUBMIT, "POST /trees"))),
+            target=_printable(await _target(request, response, is_in_response=action in _NAMED_IN_RESPONSE)),
             status=response.status,
         )
     )

@@ -45,6 +45,7 @@ PEER_PATHS = "/peer/"
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
 # Headers that proxies add (RFC 7239). With one of these, a loopback connection says nothing about the real client.
 PROXY_HEADERS, PROXY_HEADER_PREFIX = frozenset({"forwarded", "via", "x-real-ip"}), "x-forwarded-"
+OPEN_BODY_BYTES = 1_024
 _UNWATCHED = nullcontext()
 
 
@@ -75,10 +76,11 @@ class Gate:
         self._bad_tokens, self._open_reads = BadTokens(), OpenReads()
 
     async def check(self, request: web.Request, needed: Permission) -> Caller:
-        """Returns who makes the request. Raises Problem (400, 401, 403 or 429) if the request is not allowed."""
+        """Returns who makes the request. Raises Problem (400, 401, 403, 413, 429) if the request is not allowed."""
         self._check_host(request)
         self._check_origin(request)
         if needed is OPEN:
+            _check_small(request)
             return Caller(None, Role.VIEWER, "anonymous", request.remote or "")
         if self._tls and request.path.startswith(PEER_PATHS):
             self._check_certificate(request)
@@ -215,6 +217,12 @@ class Gate:
                 f"without a token, writes are accepted only from the node's own user (uid {os.getuid()}) "
                 "or root; start the node with --auth-token-file to write as another user"
             )
+
+
+def _check_small(request: web.Request) -> None:
+    """Keeps a caller without credentials from making the node buffer a large body."""
+    if request.body_exists and (request.content_length is None or request.content_length > OPEN_BODY_BYTES):
+        raise Problem(413, f"needs a Content-Length of at most {OPEN_BODY_BYTES}", field="(body)")
 
 
 def _check_role(caller: Caller, needed: Permission) -> None:

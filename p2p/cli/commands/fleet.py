@@ -23,6 +23,7 @@ import typer
 
 from coordination import removal
 from p2p.cli.call import Answer, Call, command
+from p2p.cli.commands import fleet_invites
 from p2p.cli.output import cluster as show
 from p2p.cli.output import fleet as access
 from p2p.cli.output import terminal
@@ -314,6 +315,11 @@ def tunnel(
     If the host or its node fails, the tunnel moves to another of the chosen hosts and keeps the local port.
     """
     hosts.run(lambda fleet: Tunnel(fleet).run(port), quiet=True)
+
+
+command(app, "invite")(fleet_invites.invite)
+app.add_typer(fleet_invites.app, name="invites")
+command(app, "leave", remote=False)(fleet_invites.leave)
 
 
 class _Progress:

@@ -19,6 +19,7 @@ from p2p.deploy.onhost.protocol import JsonObject, OrderError, report_progress
 
 NEEDED_MB, NEEDED_MB_REUSING = 600, 40  # with dependencies; without
 PIP_SECONDS = 900
+KEPT_RELEASES = 2  # besides the current one
 
 
 def free_mb(path: Path) -> int:

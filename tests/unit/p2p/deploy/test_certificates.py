@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
 from p2p.deploy import inventory
 from p2p.deploy.certificates import DAY, Authority, authority_of, names_of
-from p2p.deploy.host import Secrets
+from p2p.deploy.layout import Secrets
 from p2p.deploy.onhost.inspection import certificates, node_certificate
 from p2p.errors import Usage
 from p2p.tls import Tls, TlsError

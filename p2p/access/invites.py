@@ -1,0 +1,160 @@
+"""Invites, which let one machine join without SSH (docs/how-to/join.md). They are kept on the leader.
+
+An ``invite`` record is named by the SHA-256 of its join token. Its `box` holds the node's key and settings, encrypted
+with a key that is derived from the token. Using or revoking an invite deletes the box, and the rest of the record
+remains for a week so that a late attempt gets a clear error. The release is a named file until then.
+
+An invite yields the cluster token, so it lapses with whatever would have locked its creator or its node out.
+"""
+
+from __future__ import annotations
+
+import json
+import secrets
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+from coordination.access.callers import CALLER, Role
+from coordination.errors import OutcomeUnknown, Refused
+from coordination.leader.dispatcher import Dispatcher
+from coordination.queue import commands as c
+from p2p.access import users
+from p2p.access.cluster_token import ClusterToken, digest
+from p2p.access.records import AccessRecords, Change, Record
+from p2p.access.secret_keys import KEY_BYTES, decrypt, encrypt
+from p2p.cluster import lock_out
+
+KIND = "invite"
+PREFIX = "p2pjoin_"
+FILES = "p2p-invites/"  # the prefix of the releases' names
+OPEN = "open"
+KEPT_SECONDS = 7 * 86_400
+AGAIN = "ask an admin for a new line: p2pctl fleet invite {node}"
+_WHY = {
+    "used": "was already used",
+    "revoked": "was revoked, or replaced by a newer one",
+    "expired": "has expired",
+    "lapsed": "has lapsed, because the cluster token was changed, the node was removed, or its creator is not an admin",
+}
+
+
+class Invite(NamedTuple):
+    """An open invite: the name of its record, the record, and the decrypted box."""
+
+    name: str
+    record: Record
+    content: dict[str, Any]
+
+
+class Invites:
+    """All methods raise Refused, and the changes also OutcomeUnknown."""
+
+    def __init__(self, access: AccessRecords, dispatcher: Dispatcher, token: ClusterToken) -> None:
+        self._access, self._dispatcher, self._token = access, dispatcher, token
+
+    async def listing(self) -> list[dict[str, Any]]:
+        records = sorted((await self._access.stored(KIND)).values(), key=lambda record: record["created_at"])
+        return [self._shown(record) for record in records]
+
+    async def create(self, node: str, seconds: float, release: Record, content: Record) -> dict[str, Any]:
+        """Replaces the node's open invite. `release` has the `root` and `size` of a tree. Returns the join token."""
+        token, now, caller = PREFIX + secrets.token_urlsafe(32), self._now(), CALLER.get()
+        record = {
+            "node": node,
+            "state": OPEN,
+            "by": caller.name,
+            "by_user": caller.via == "token",
+            "rotation": self._rotation(),
+            "created_at": now,
+            "expires_at": now + seconds,
+            "closed_at": None,
+            "used_from": None,
+            "root": release["root"],
+            "box": encrypt(_key(token), json.dumps(content).encode(), self._label()),
+        }
+        await self._tidy(replaced=node)
+        await self._access.change(Change(KIND, digest(token), record, None))
+        name, now_ms = _file_name(digest(token)), self._dispatcher.now_ms()
+        await self._dispatcher.propose(c.PutFiles(now_ms, name, release["root"], release["size"], 1, KIND, (), 0, 1))
+        return {**self._shown(record), "token": token}
+
+    async def revoke(self, node: str) -> dict[str, Any]:
+        for name, record in (await self._access.stored(KIND)).items():
+            if record["node"] == node and record["state"] == OPEN:
+                return self._shown(await self._close(name, record, "revoked"))
+        raise Refused(404, f"there is no unused invite for {node[:80]!r}", field="node")
+
+    async def find(self, token: str) -> Invite:
+        """Raises Refused (401) unless the token belongs to an open invite."""
+        name = digest(token)
+        record = (await self._access.stored(KIND, name)).get(name)
+        if record is None:
+            raise Refused(401, "this cluster has no such join token; copy the whole line again, or ask for a new one")
+        state = self._state(record)
+        if state == OPEN and (clear := decrypt(_key(token), record["box"], self._label())) is not None:
+            return Invite(name, record, json.loads(clear))
+        why = _WHY["lapsed" if state == OPEN else state] + (f" from {at}" if (at := record["used_from"]) else "")
+        raise Refused(401, f"the invite for {record['node']} {why}; {AGAIN.format(node=record['node'])}")
+
+    async def use(self, invite: Invite, address: str) -> None:
+        """Of concurrent calls, one succeeds and the others raise Refused (409)."""
+        await self._close(invite.name, invite.record, "used", address)
+
+    async def _close(self, name: str, record: Record, state: str, address: str | None = None) -> Record:
+        closed = {**record, "state": state, "closed_at": self._now(), "used_from": address, "box": None}
+        try:
+            await self._access.change(Change(KIND, name, closed, record))
+        except Refused as error:
+            if error.field != "name":
+                raise
+            raise Refused(409, f"the invite for {record['node']} was used or revoked just now") from None
+        with suppress(Refused, OutcomeUnknown):  # the invite is closed, so this failure must not fail the request
+            await self._dispatcher.propose(c.DropFiles(self._dispatcher.now_ms(), _file_name(name), 0))
+        return closed
+
+    async def _tidy(self, replaced: str) -> None:
+        """Closes the invites that cannot be used and that of the node `replaced`, and deletes old records."""
+        for name, record in (await self._access.stored(KIND)).items():
+            state = self._state(record)
+            if record["state"] == OPEN and (state != OPEN or record["node"] == replaced):
+                await self._close(name, record, "revoked" if state == OPEN else state)
+            elif record["state"] != OPEN and record["closed_at"] + KEPT_SECONDS < self._now():
+                await self._access.change(Change(KIND, name, None))
+
+    def _state(self, record: Record) -> str:
+        if record["state"] != OPEN:
+            return str(record["state"])
+        if record["expires_at"] <= self._now():
+            return "expired"
+        removal = self._access.get(lock_out.KIND, record["node"])
+        has_lapsed = (
+            record["rotation"] != self._rotation()
+            or (record["by_user"] and users.role_of(self._access, record["by"]) is not Role.ADMIN)
+            or (removal is not None and removal["removed_at"] > record["created_at"])
+        )
+        return "lapsed" if has_lapsed else OPEN
+
+    def _shown(self, record: Record) -> dict[str, Any]:
+        keys = ("node", "by", "created_at", "expires_at", "used_from")
+        return {"state": self._state(record), **{key: record[key] for key in keys}}
+
+    def _rotation(self) -> str | None:
+        return None if self._token.digests is None else str(self._token.digests["current"])
+
+    def _label(self) -> str:
+        """Binds a box to the cluster token, which can also be changed without a rotation while all nodes are down."""
+        return digest(self._token.current or "")
+
+    def _now(self) -> float:
+        return self._dispatcher.now_ms() / 1000
+
+
+def _file_name(name: str) -> str:
+    return FILES + name[:12]
+
+
+def _key(token: str) -> bytes:
+    from cryptography.hazmat.primitives.hashes import SHA256  # most nodes never need its memory
+    from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
+    return HKDF(SHA256(), KEY_BYTES, salt=None, info=KIND.encode()).derive(token.encode("utf-8", "surrogateescape"))

@@ -1,0 +1,183 @@
+"""``/invites``, where admins invite machines, and ``/join``, where a machine presents its join token."""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import json
+import logging
+from pathlib import Path
+from typing import Annotated, Any
+
+from aiohttp import web
+from pydantic import Field
+
+from config.settings import NODE_ID
+from coordination.errors import Refused
+from coordination.http import authority
+from coordination.http.link import BYTES
+from coordination.jobs.job import Number, Root, StrictModel, Whole
+from p2p.access import join_script
+from p2p.access.invites import AGAIN, Invite, Invites
+from p2p.api.responses.invites import InviteList, InviteRecord, IssuedInvite, JoinCredentials, JoinPlan
+from p2p.api.routes.downloads import download
+from p2p.api.routes.queue import Nothing
+from p2p.api.routes.removal import let_back_in
+from p2p.api.routes.users import NO_STORE
+from p2p.api.server import caller_header
+from p2p.api.server.bad_tokens import BadTokens
+from p2p.api.server.context import Context, answer, context
+from p2p.api.server.errors import Problem
+from p2p.api.server.operation import TEXT, DeclaredAnswer, Header, fresh, operation
+from p2p.api.server.security import bearer_token
+
+log = logging.getLogger(__name__)
+routes = web.RouteTableDef()
+
+NODE = {"node": ("the invited node's id", {"type": "string", "minLength": 1})}
+TOKEN = Header(name="P2P-Join-Token", about="the invite's token", schema={"type": "string"})
+LONGEST_SECONDS = 7 * 86_400
+MOST_ADDRESSES = 3
+MOST_BYTES = 256 << 10
+BAD_TOKENS = web.AppKey("bad_join_tokens", BadTokens)
+SCRIPT = web.AppKey("join_script", bytes)
+EXAMPLE = {"node": "gpu-7", "root": "5f" * 32, "size": 1_500_000, "install": {}, "files": {}}
+
+
+class NewInvite(StrictModel):
+    """An invite, as `p2pctl fleet invite` prepares it."""
+
+    node: Annotated[str, Field(pattern=NODE_ID.pattern)] = Field(description="the id of the node")
+    expires_seconds: Number = Field(3_600, gt=0, le=LONGEST_SECONDS, description="lifetime of the join token")
+    root: Root = Field(description="an uploaded folder with the release's wheel")
+    size: Whole = Field(ge=0, le=1 << 30, description="size of the wheel in bytes")
+    install: dict[str, Any] = Field(description="the options of the installation; `wheel` is the file's name")
+    files: dict[str, Any] = Field(description="the node's key and settings, which are handed out once")
+
+
+def prepare(app: web.Application) -> None:
+    app[BAD_TOKENS], app[SCRIPT] = BadTokens(), Path(join_script.__file__).read_bytes()
+
+
+@routes.get("/invites")
+@operation("listInvites", fresh(InviteList))
+async def listing(request: web.Request) -> web.Response:
+    """Lists the invites for new machines."""
+    node_context = context(request)
+    as_of, path = await node_context.read_point(request), node_context.settings.tls_ca
+    fingerprints = list(authority.certificates(await asyncio.to_thread(path.read_bytes))) if path else []
+    body = {"invites": await _invites(node_context).listing(), "ca_fingerprints": fingerprints, "as_of": as_of}
+    return answer(request, body, as_of=as_of)
+
+
+@routes.post("/invites")
+@operation("addInvite", {201: IssuedInvite}, body=NewInvite, example=EXAMPLE, problems=(409,))
+async def add(request: web.Request, body: NewInvite) -> web.Response:
+    """Creates an invite, and returns its join token. It replaces the node's earlier invite. The cluster needs TLS."""
+    node_context, content = context(request), {"install": body.install, "files": body.files}
+    if node_context.settings.tls_ca is None or node_context.token.current is None:
+        raise Refused(409, "invites need a cluster with TLS and a token")
+    if len(json.dumps(content)) > MOST_BYTES:
+        raise Refused(413, f"the node's settings exceed {MOST_BYTES >> 10} KiB", field="files")
+    if not (addresses := _addresses(node_context)):
+        raise Refused(409, "no node with the leader's release accepts connections; finish the upgrade first")
+    release = {"root": body.root, "size": body.size}
+    issued = await _invites(node_context).create(body.node, body.expires_seconds, release, content)
+    issued |= {
+        "is_member": _is_member(node_context, body.node),
+        "was_removed": body.node in node_context.cluster.lock_out.nodes,
+        "addresses": addresses,
+        "script_sha256": hashlib.sha256(request.app[SCRIPT]).hexdigest(),
+    }
+    return answer(request, issued, status=201, headers=NO_STORE)
+
+
+@routes.delete("/invites/{node}")
+@operation("revokeInvite", InviteRecord, body=Nothing, path=NODE, problems=(404, 409))
+async def revoke(request: web.Request, body: Nothing) -> web.Response:
+    """Revokes a node's unused invite."""
+    return answer(request, await _invites(context(request)).revoke(request.match_info["node"]))
+
+
+@routes.get("/join.py")
+@operation("getJoinScript", DeclaredAnswer(media=TEXT, about="a Python script"))
+async def script(request: web.Request) -> web.Response:
+    """Returns the script with which a machine joins. Needs no token. Check its SHA-256 before you run it."""
+    return web.Response(body=request.app[SCRIPT], content_type="text/plain")
+
+
+@routes.get("/join")
+@operation("getJoinPlan", JoinPlan, headers=(TOKEN,), problems=(401, 429))
+async def plan(request: web.Request) -> web.Response:
+    """Returns the installation options of an invite. The invite stays open."""
+    invite = await _presented(request)
+    node = invite.record["node"]
+    body = {"node": node, "is_member": _is_member(context(request), node), "install": invite.content["install"]}
+    return answer(request, body, headers=NO_STORE)
+
+
+@routes.get("/join/release")
+@operation("getJoinRelease", DeclaredAnswer(media=BYTES, about="a wheel"), headers=(TOKEN,), problems=(401, 404, 429))
+async def release(request: web.Request) -> web.StreamResponse:
+    """Downloads the release of an invite. The invite stays open."""
+    invite = await _presented(request)
+    try:
+        return await download(request, invite.record["root"], str(invite.content["install"].get("wheel")).encode())
+    except Problem as problem:
+        if problem.status != 404:
+            raise
+        advice = AGAIN.format(node=invite.record["node"])
+        raise Problem(404, f"no live node has the release of this invite; {advice}") from None
+
+
+@routes.post("/join")
+@operation("join", JoinCredentials, body=Nothing, headers=(TOKEN,), problems=(401, 409))
+async def join(request: web.Request, body: Nothing) -> web.Response:
+    """Uses an invite up, and returns the node's credentials. A removed node is readmitted with its new certificate."""
+    node_context, invite = context(request), await _presented(request)
+    node, address = invite.record["node"], _address(request)
+    if node in node_context.cluster.lock_out.nodes:  # first, because a failure here must leave the invite open
+        await let_back_in(node_context, node, new_certificate=True)
+    await _invites(node_context).use(invite, address)
+    log.warning("the invite for %s was used from %s", node, address)
+    cluster = {"cluster_id": node_context.cluster.cluster, "cluster_token": node_context.token.current}
+    return answer(request, {"node": node, **cluster, "files": invite.content["files"]}, headers=NO_STORE)
+
+
+def _invites(node_context: Context) -> Invites:
+    return Invites(node_context.access, node_context.dispatcher, node_context.token)
+
+
+async def _presented(request: web.Request) -> Invite:
+    """The open invite of the request's token. Raises Problem (401), which is delayed after repeated failures."""
+    node_context = context(request)
+    await node_context.access.refresh()  # a new leader's copy may lack a removal that makes the invite lapse
+    try:
+        return await _invites(node_context).find(request.headers.get(TOKEN.name, ""))
+    except Refused as error:
+        if error.status != 401:
+            raise
+        await request.app[BAD_TOKENS].delay(_address(request), from_peer=False)
+        raise Problem(401, str(error), field=TOKEN.name, headers={"WWW-Authenticate": TOKEN.name}) from None
+
+
+def _address(request: web.Request) -> str:
+    """The machine's address, even if another node forwarded its request."""
+    forwarded = request.headers.get(caller_header.HEADER)
+    if forwarded is not None and context(request).token.accepts(bearer_token(request) or ""):
+        return caller_header.decode(forwarded).address
+    return request.remote or ""
+
+
+def _is_member(node_context: Context, node: str) -> bool:
+    return node in node_context.nodes() and node not in node_context.cluster.lock_out.nodes
+
+
+def _addresses(node_context: Context) -> list[str]:
+    """Long-lived nodes that run this node's code, and therefore serve the same script."""
+    nodes = node_context.nodes()
+    own = nodes[node_context.settings.node_id]
+    same = [row for row in nodes.values() if (row["version"], row.get("code")) == (own["version"], own.get("code"))]
+    live = [row for row in same if row.get("address") and row["state"] == "alive"]
+    live.sort(key=lambda row: (row["leaving"], row["role"] == "worker", row["spot"]))
+    return [row["address"] for row in live[:MOST_ADDRESSES]]

@@ -1,0 +1,159 @@
+"""The ``p2pctl fleet`` commands for machines that join without SSH. They use the API, and `fleet` registers them."""
+
+from __future__ import annotations
+
+import shutil
+import sys
+import tempfile
+from pathlib import Path
+from typing import Annotated, Any
+from urllib.parse import quote
+
+import typer
+import yaml
+
+from coordination.wording import clock
+from p2p.cli import transfers, units
+from p2p.cli.call import Answer, Call, JsonObject, command, listing
+from p2p.cli.output import terminal
+from p2p.cli.output.terminal import Table
+from p2p.deploy import inventory as inventories
+from p2p.deploy import invite as invitation
+from p2p.deploy import join, package
+from p2p.deploy.onhost.protocol import OrderError
+from p2p.errors import Failed, Usage
+
+app = typer.Typer(help="List and revoke the invites for new machines.")
+
+LONGEST_SECONDS = 7 * 86_400
+Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the node.")]
+
+
+def invite(
+    call: Call,
+    name: Name,
+    expires: Annotated[str, typer.Option("--expires", metavar="TIME", help="Lifetime of the invite, up to 7d.")] = "1h",
+    keys: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--set", metavar="KEY=VALUE", help="Host key as in the inventory, such as advertise=HOST:PORT. Repeatable."
+        ),
+    ] = None,
+    package_: Annotated[
+        str | None,
+        typer.Option("--package", metavar="WHAT", help="Wheel or checkout to install (default: the running p2pctl)."),
+    ] = None,
+    file: Annotated[
+        Path, typer.Option("--inventory", metavar="FILE", help="File with the hosts' defaults and settings.")
+    ] = inventories.DEFAULT_FILE,
+) -> Answer:
+    """Print a command that makes a machine a node, without SSH. The command works once, and must be kept secret.
+
+    The machine needs curl, Python 3.11 or newer, and access to a node's port. Its node accepts no connections unless
+    you set `advertise`, so it works behind NAT. On the machine of an existing node, the command upgrades that node.
+    """
+    seconds, what = _lifetime(expires), package.find(package_)
+    if what.requirement is not None:
+        raise Usage("--package: an invite needs a wheel or a checkout")
+    inventory, plan = inventories.load_with(file, name, _host_keys(keys or []))
+    client = call.client()
+    ca = invitation.issuer(inventory, _invites(call)["ca_fingerprints"])
+    nodes = client.get("/nodes")["nodes"]
+    versions = {row["version"] for row in nodes.values() if row["state"] == "alive" and row["version"]}
+    wheel = what.wheel()
+    with transfers.sending(client) as sender, tempfile.TemporaryDirectory() as folder:
+        shutil.copy(wheel, folder)  # a tree of a single file has no path to download it by
+        tree = sender.send(Path(folder)).tree
+    body = {"node": plan.node_id, "expires_seconds": seconds, "root": tree.root, "size": tree.size}
+    body |= invitation.contents(
+        inventory, plan, ca, peers=invitation.peers_among(nodes), release=what.release, wheel=wheel
+    )
+    issued = client.post("/invites", body)
+    if what.version not in versions:
+        terminal.err(f"warning: this installs {what.version}, and the cluster runs {', '.join(sorted(versions))}")
+    for note in _notes(issued):
+        terminal.err(terminal.plain(note))
+    line = invitation.line(issued, plan, ca)
+    return Answer({**issued, "release": what.release, "command": line}, [line])
+
+
+def leave(
+    call: Call,
+    force: Annotated[
+        bool, typer.Option("--force", help="Proceed even if the node is still a member. May lose files.")
+    ] = False,
+) -> Answer:
+    """Stop this machine's node and jobs, and delete its credentials and its copy of the queue.
+
+    Run it on a machine that joined with an invite, as p2p-fleet/current/bin/p2pctl, after `p2pctl nodes remove`.
+    """
+    folder = Path(sys.prefix).resolve().parent.parent  # the environment is DIR/releases/NAME
+    try:
+        node = join.leave(folder, force=force)
+    except OrderError as error:
+        raise Failed(error.sentence, error.hint) from None
+    done = f"{node}: stopped; deleted the token, the key and the queue; jobs' folders and stored files were kept"
+    return Answer({"node": node, "dir": str(folder)}, [done])
+
+
+@listing(app)
+def invites(call: Call) -> Answer:
+    """List and revoke the invites for new machines."""
+    response = _invites(call)
+    rows = [
+        (one["node"], one["state"], one["by"] or "-", clock(one["expires_at"]), one["used_from"] or "-")
+        for one in response["invites"]
+    ]
+    table = Table(("NODE", "STATE", "BY", "EXPIRES", "USED FROM"), rows)
+    return Answer(response, [table if rows else "there are no invites; create one with: p2pctl fleet invite NAME"])
+
+
+@command(app, "revoke")
+def revoke(call: Call, name: Name) -> Answer:
+    """Revoke a node's unused invite."""
+    if not name:
+        raise Usage("NAME is empty")
+    response = call.client().delete(f"/invites/{quote(name, safe='')}")
+    return Answer(response, [f"the invite for {name} is revoked"])
+
+
+def _invites(call: Call) -> JsonObject:
+    try:
+        return call.client().get("/invites")
+    except Failed as error:
+        if error.status != 404:
+            raise
+        raise Failed("the cluster runs a release without invites", "first: p2pctl fleet upgrade") from None
+
+
+def _notes(issued: JsonObject) -> list[str]:
+    node, notes = issued["node"], []
+    if issued["is_member"]:
+        notes.append(f"{node} is a member, so the line works only on its machine, where it upgrades and restarts it")
+    if issued["was_removed"]:
+        notes.append(f"{node} was removed; the line readmits it with a new certificate")
+    until = clock(issued["expires_at"])
+    return [*notes, f"Run this line on {node}. It works once, until {until}, and reveals the cluster token:"]
+
+
+def _lifetime(text: str) -> float:
+    try:
+        seconds = units.seconds(text)
+    except units.InvalidValue as error:
+        raise Usage(f"--expires: {error}") from None
+    if not 0 < seconds <= LONGEST_SECONDS:
+        raise Usage("--expires: must be greater than 0 and at most 7d")
+    return seconds
+
+
+def _host_keys(pairs: list[str]) -> dict[str, Any]:
+    keys = {}
+    for pair in pairs:
+        key, equals, value = pair.partition("=")
+        if not equals:
+            raise Usage(f"--set: {pair!r} is not KEY=VALUE")
+        try:
+            keys[key] = value if key == "advertise" else yaml.safe_load(value)  # an IPv6 address looks like a list
+        except yaml.YAMLError:
+            raise Usage(f"--set: the value of {key} is not valid YAML") from None
+    return keys

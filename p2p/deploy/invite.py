@@ -1,0 +1,83 @@
+"""Prepares an invite on the admin's machine, which has the CA's key, and formats the line to paste."""
+
+from __future__ import annotations
+
+import hashlib
+import shlex
+from collections.abc import Collection
+from pathlib import Path
+
+from coordination.http import authority
+from p2p.deploy.certificates import Authority, authority_of, names_of
+from p2p.deploy.inventory import NAMED_OF_MANY, HostPlan, Inventory
+from p2p.deploy.join import HOME
+from p2p.deploy.layout import Layout, Secrets
+from p2p.deploy.onhost.protocol import JsonObject
+from p2p.deploy.service import Machine
+from p2p.errors import Failed, Usage
+
+_RUN_VERIFIED = (
+    "import hashlib,sys; s=sys.stdin.buffer.read(); "
+    'exec(s) if hashlib.sha256(s).hexdigest()=="{digest}" else sys.exit("error: no node sent the expected join.py")'
+)
+
+
+def issuer(inventory: Inventory, trusted: Collection[str]) -> Authority:
+    """The inventory's CA. Raises CliError unless it can issue a certificate for a cluster with these `trusted` CAs."""
+    if not trusted:
+        raise Failed(
+            "the cluster does not use TLS, so a new machine could not verify it or receive its token safely",
+            "turn TLS on (docs/how-to/fleet.md), or add the machine over ssh with p2pctl fleet up",
+        )
+    found = authority_of(inventory) if (inventory.tls_dir / "ca.pem").exists() else None
+    if found is None:
+        raise Usage(
+            f"an invite needs the CA that `fleet up` created, and {inventory.path} has none",
+            f"copy ca.pem and ca.key to {inventory.tls_dir} from the machine that created the cluster",
+        )
+    if next(iter(authority.certificates(found.ca))) not in trusted:
+        raise Failed(
+            f"the cluster that you are logged in to does not trust {inventory.tls_dir}/ca.pem",
+            "choose the inventory's cluster with --context, or the cluster's inventory with --inventory",
+        )
+    found.check()
+    return found
+
+
+def peers_among(nodes: JsonObject) -> list[str]:
+    """The addresses of live members. The inventory's may be out of date, and a new node sends its token to each."""
+    live = [row for row in nodes.values() if row["state"] == "alive" and row.get("address")]
+    live.sort(key=lambda row: (row["leaving"], row["role"] == "worker", row["spot"]))
+    return [row["address"] for row in live[:NAMED_OF_MANY]]
+
+
+def contents(
+    inventory: Inventory, plan: HostPlan, ca: Authority, *, peers: list[str], release: str, wheel: Path
+) -> JsonObject:
+    """The fields `install` and `files` of an invite, for `p2p.deploy.join`. That module fills in what is not known yet:
+    the home directory, the service manager and the cluster token."""
+    unknown = Machine(home=HOME, user="", uid=-1, python="", systemd=None)
+    layout = Layout(plan.model_copy(update={"service": "nohup"}), inventory, unknown)
+    files = layout.files(Secrets(token="", authority=ca))
+    del files[layout.token]
+    files[layout.peers] = (f"--peers {','.join(peers)}\n".encode(), 0o600)
+    files[layout.certificate] = (ca.issue(plan.node_id, names_of(plan)), 0o600)
+    install = {
+        "host": {**layout.spec, "service": plan.service},
+        "release": release,
+        "wheel": wheel.name,
+        "sha256": hashlib.sha256(wheel.read_bytes()).hexdigest(),
+        "extras": plan.extras,
+        "reuse": plan.reuse_packages,
+    }
+    return {"install": install, "files": {path: [text.decode(), mode] for path, (text, mode) in files.items()}}
+
+
+def line(issued: JsonObject, plan: HostPlan, ca: Authority) -> str:
+    """The command for the new machine. curl verifies nothing and sends no secret. Python checks the script's digest."""
+    addresses, python = issued["addresses"], plan.python or "python3"
+    download = "curl -fsSkg -m 20 --noproxy '*' \"https://$a/join.py\""
+    interpreter = f"~/{shlex.quote(python[2:])}" if python.startswith("~/") else shlex.quote(python)
+    program = _RUN_VERIFIED.format(digest=issued["script_sha256"])
+    words = ["-I", "-c", program, ",".join(addresses), ",".join(authority.certificates(ca.ca)), issued["token"]]
+    return f"for a in {shlex.join(addresses)}; do {download} && break; done | {interpreter} {shlex.join(words)}"
