@@ -13,8 +13,8 @@ import socket
 import sys
 import time
 import uuid
-from collections.abc import Iterable
-from contextlib import suppress
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager, suppress
 from typing import Any
 
 OTHER_NODE_SECONDS = 5.0
@@ -73,9 +73,21 @@ def _store_on(listener: socket.socket, store_type: Any) -> Any:
     """None if this release cannot use an existing socket. In some releases only the backend without libuv can."""
     shared = {"is_master": True, "wait_for_workers": False, "multi_tenant": True}
     for backend in ({}, {"use_libuv": False}):
-        with suppress(TypeError, RuntimeError):
+        with suppress(TypeError, RuntimeError), _without_stderr():  # PyTorch also logs the error that it raises
             return store_type(*listener.getsockname(), master_listen_fd=listener.fileno(), **shared, **backend)
     return None
+
+
+@contextmanager
+def _without_stderr() -> Iterator[None]:
+    stderr, null = os.dup(2), os.open(os.devnull, os.O_WRONLY)
+    os.dup2(null, 2)
+    try:
+        yield
+    finally:
+        os.dup2(stderr, 2)
+        os.close(stderr)
+        os.close(null)
 
 
 def main() -> int:

@@ -43,6 +43,19 @@ url = f"http://{ray.init().dashboard_url}/nodes?view=summary"
 with urllib.request.urlopen(urllib.request.Request(url, headers={"Authorization": "Bearer a-word"})) as answer:
     assert b"Node summary" in answer.read()
 """
+CONNECT = {
+    "dask": "from distributed import Client; client = Client(); assert client.scheduler.address.startswith('tls://')",
+    "ray": "import ray; ray.init(); ray.get(ray.remote(lambda: 1).remote())",
+}
+ONLY_LOOPBACK = """
+import contextlib, os, psutil
+hosts = set()
+for process in psutil.process_iter():
+    with contextlib.suppress(psutil.Error, OSError):
+        if os.getsid(process.pid) == os.getsid(0):
+            hosts |= {one.laddr.ip for one in process.net_connections("tcp") if one.status == "LISTEN"}
+assert {host.removeprefix("::ffff:") for host in hosts} == {"127.0.0.1"}, hosts
+"""
 SECONDS = 10 * NEVER  # an engine starts many processes, and each one imports it
 PACKAGES = {"dask": "dask[distributed]", "ray": "ray"}
 
@@ -94,6 +107,18 @@ def test_engine_leaves_no_processes_when_its_job_stops_midway(tmp_path: Path, no
     member.kill()
     assert node.wait_for(other, "failed", seconds=SECONDS)["reason"]
     wait_until(lambda: not left(other), seconds=SECONDS)
+
+
+@pytest.mark.parametrize("engine", CONNECT)
+def test_engine_on_one_node_listens_only_on_loopback(node: NodeProcess, engine: str) -> None:
+    python = ["uv", "run", "--with", PACKAGES[engine], "--with", "psutil", "python"]
+    job = node.submit(
+        command=["p2p-engine", engine, "--", *python, "-c", CONNECT[engine] + ONLY_LOOPBACK],
+        requires={"cpus": 1, "memory_mb": 1000},
+        max_attempts=1,
+    )
+    record = node.wait_for(job, "completed", "failed", seconds=SECONDS)
+    assert record["state"] == "completed", record["error"]
 
 
 def test_ray_dashboard_works_without_outside_connections(tmp_path: Path, node: NodeProcess) -> None:
