@@ -56,6 +56,11 @@ for process in psutil.process_iter():
             hosts |= {one.laddr.ip for one in process.net_connections("tcp") if one.status == "LISTEN"}
 assert {host.removeprefix("::ffff:") for host in hosts} == {"127.0.0.1"}, hosts
 """
+SLOW_AGENTS = """
+import sys, time
+if any(word.endswith(("/dashboard/agent.py", "/agent/main.py")) for word in sys.orig_argv):
+    time.sleep(16)  # longer than the raylet waits for an agent's port
+"""
 SECONDS = 10 * NEVER  # an engine starts many processes, and each one imports it
 PACKAGES = {"dask": "dask[distributed]", "ray": "ray"}
 
@@ -66,7 +71,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
     folder = tmp_path_factory.mktemp("engines")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("UV_CACHE_DIR", str(folder / "cache"))
-        for package in (*PACKAGES.values(), "ray[default]"):
+        for package in (*PACKAGES.values(), "ray[default]", "psutil"):
             needs_packages(package)
         (folder / "resources.yaml").write_text(yaml.safe_dump({"cpus": 4, "memory_mb": 8000}))
         flags = ("--no-populate", "--resources", str(folder / "resources.yaml"))
@@ -96,7 +101,8 @@ def test_engine_leaves_no_processes_when_its_job_stops_midway(tmp_path: Path, no
             command=["p2p-engine", *command],
             **{"nodes": 2, "max_attempts": 1, "requires": {"cpus": 1, "memory_mb": 1000}},
         )
-        wait_until((tmp_path / name).exists, seconds=SECONDS)
+        wait_until(lambda: (tmp_path / name).exists() or node.job(job)["state"] == "failed", seconds=SECONDS)
+        assert (tmp_path / name).exists(), node.job(job)["error"]
         return job
 
     cancelled, other = begun("first"), begun("second")  # two clusters on the same machines
@@ -121,10 +127,22 @@ def test_engine_on_one_node_listens_only_on_loopback(node: NodeProcess, engine: 
     assert record["state"] == "completed", record["error"]
 
 
+def test_ray_starts_although_its_agents_are_slow(tmp_path: Path, node: NodeProcess) -> None:
+    (tmp_path / "sitecustomize.py").write_text(SLOW_AGENTS)
+    job = node.submit(
+        command=["p2p-engine", "ray", "--", "uv", "run", "--with", "ray", "python", "-c", CONNECT["ray"]],
+        env={"PYTHONPATH": str(tmp_path)},
+        requires={"cpus": 1, "memory_mb": 1000},
+        max_attempts=1,
+    )
+    record = node.wait_for(job, "completed", "failed", seconds=SECONDS)
+    assert record["state"] == "completed", record["error"]
+
+
 def test_ray_dashboard_works_without_outside_connections(tmp_path: Path, node: NodeProcess) -> None:
     """Runs in an isolated network namespace, because the full dashboard would query cloud metadata services."""
-    (tmp_path / "look.py").write_text(LOOK)
-    command = ["uv", "run", "--offline", "--with", "ray[default]", str(tmp_path / "look.py")]
+    (tmp_path / "look.py").write_text(LOOK + ONLY_LOOPBACK)
+    command = ["uv", "run", "--offline", "--with", "ray[default]", "--with", "psutil", str(tmp_path / "look.py")]
     line = "ip link set lo up && exec p2p-engine ray -- " + shlex.join(command)
     job = node.submit(
         command=["unshare", "-rn", "sh", "-c", line],
