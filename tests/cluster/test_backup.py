@@ -160,8 +160,7 @@ def test_restore_onto_a_fleet_host_as_in_the_guide(original: Original, tmp_path:
         block = block.replace("scp ", f"scp -O {options} ")  # the test's sshd has no sftp subsystem
         run(block.replace("box-7", "h1").replace("p2p-fleet", str(host.folder)), tmp_path)
         assert fleet.ask("GET", f"/jobs/{original.finished}")[1]["state"] == "completed"
-        url, token = f"http://127.0.0.1:{fleet.ports['h1']}", fleet.token_file
-        run(f"p2pctl --token-file {token} fetch {original.finished} out", tmp_path, P2P_URL=url)
+        run(f"p2pctl fetch {original.finished} out", tmp_path)  # `fleet up` has logged in
     assert (tmp_path / "out/model").read_text() == "model\n"
 
 
