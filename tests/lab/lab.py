@@ -75,7 +75,7 @@ class Lab:
         self.inventory: dict[str, Any] = {"hosts": {}}  # `up` writes it to the laptop
         self._machines: list[Machine] = []
         self._folder = Path(tempfile.mkdtemp(prefix="p2p-lab-"))
-        self._switch = Switch()
+        self.switch = Switch()
         try:
             self._key = keygen(self._folder / "id_ed25519")
             self.laptop = self._boot(LAPTOP)
@@ -100,7 +100,7 @@ class Lab:
     def close(self) -> None:
         for machine in self._machines:
             machine.destroy()
-        self._switch.close()
+        self.switch.close()
         shutil.rmtree(self._folder)
 
     def add_host(self, spec: Spec, **entry: Any) -> Machine:
@@ -177,7 +177,7 @@ class Lab:
     def _boot(self, spec: Spec) -> Machine:
         folder = self._folder / spec.name
         folder.mkdir()
-        machine = Machine(spec, folder, self._switch, Path(f"{self._key}.pub").read_text())
+        machine = Machine(spec, folder, self.switch, Path(f"{self._key}.pub").read_text())
         self._machines.append(machine)
         machine.power_on()
         return machine

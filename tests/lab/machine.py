@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 import signal
+import socket
 import subprocess
 import tempfile
 from collections.abc import Mapping
@@ -14,7 +15,7 @@ from typing import Any
 import psutil
 
 from tests.lab import disk, packages
-from tests.lab.network import Switch
+from tests.lab.network import Switch, socket_beside
 from tests.lab.spec import Spec
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
@@ -80,6 +81,17 @@ class Machine:
 
     def reconnect(self) -> None:
         self._switch.set_connected(self.spec, True)
+
+    def connect(self, address: str, port: int) -> socket.socket:
+        """Open a TCP connection from this machine, for a test to use."""
+        connection = socket_beside(self._init)
+        try:
+            connection.settimeout(HUNG)
+            connection.connect((address, port))
+        except OSError:
+            connection.close()
+            raise
+        return connection
 
     def destroy(self) -> None:
         """Kill every process of the machine."""

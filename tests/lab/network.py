@@ -6,10 +6,17 @@ the kernel's bridge.
 
 from __future__ import annotations
 
+import ctypes
+import os
+import socket
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from tests.lab.spec import Spec
 from tests.support.patience import HUNG
+
+_CLONE_NEWNET = 0x40000000
 
 
 class Switch:
@@ -48,8 +55,25 @@ class Switch:
         """Pass or drop the machine's packets. Its own interface stays up, as when a router fails."""
         _ip(self._holder.pid, f"link set {_port(spec)} {'master switch' if connected else 'nomaster'}")
 
+    def socket(self, *arguments: int) -> socket.socket:
+        """Create a socket on the switch itself."""
+        return socket_beside(self._holder.pid, *arguments)
+
     def close(self) -> None:
         self._holder.communicate(timeout=HUNG)
+
+
+def socket_beside(pid: int, *arguments: int) -> socket.socket:
+    """Create a socket in the network namespace of process `pid`. Only a temporary thread enters that namespace."""
+
+    def create() -> socket.socket:
+        with Path(f"/proc/{pid}/ns/net").open("rb") as namespace:
+            if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), _CLONE_NEWNET):
+                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+        return socket.socket(*arguments)
+
+    with ThreadPoolExecutor(1) as thread:
+        return thread.submit(create).result()
 
 
 def _port(spec: Spec) -> str:
