@@ -7,10 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 from tests.lab import packages
 from tests.lab.lab import Lab
 from tests.lab.machine import Folder
-from tests.lab.spec import HOSTS
 from tests.support.builds import FIRST_RELEASE, SECOND_RELEASE, unpack
 from tests.support.documents import Page
 
+SWITCH = "p2pctl fleet down --keep-jobs && p2pctl fleet up"
 PROGRAM = """
 from coordination.work_queue import get_work_queue
 queue = get_work_queue()
@@ -19,17 +19,20 @@ print(queue.get_job(queue.add_job(command=["true"]))["command"])
 
 
 def test_each_release_upgrades_in_place_and_keeps_its_jobs_token_and_programs(tmp_path):
-    """Each release has one host, and both are upgraded concurrently to save time."""
+    """The first release has one host and the second has two. Both clusters are upgraded concurrently to save time."""
     sources = [unpack(commit, tmp_path / commit) for commit in (FIRST_RELEASE, SECOND_RELEASE)]
-    with Lab(HOSTS[:2]) as lab, ThreadPoolExecutor() as pool:
+    with Lab() as lab, ThreadPoolExecutor() as pool:
         wheels = pool.map(lambda source: packages.build_wheel(source / "dist", source), sources)
         lab.install()
-        list(pool.map(lambda host, wheel: upgrade(lab.laptop, host, wheel), lab.hosts.values(), wheels))
+        first, *others = lab.hosts.values()
+        list(pool.map(lambda hosts, wheel: upgrade(lab.laptop, hosts, wheel), ([first], others), wheels))
 
 
-def upgrade(laptop, host, wheel):
+def upgrade(laptop, hosts, wheel):
+    host = hosts[-1]
     folder = Folder(laptop, host.name)
-    inventory = f"hosts:\n  {host.name}: {{address: {host.address}, user: {host.spec.user}}}\n"
+    entries = (f"  {one.name}: {{address: {one.address}, user: {one.spec.user}}}\n" for one in hosts)
+    inventory = f"hosts:\n{''.join(entries)}"
     leave = "hostname > $P2P_OUTPUT_DIR/host"
     folder.write({wheel.name: wheel.read_bytes(), "config/hosts.yaml": inventory, "work/leave.sh": leave})
     folder.write({"work/program.py": PROGRAM})
@@ -45,19 +48,24 @@ def upgrade(laptop, host, wheel):
     old(f"p2pctl fleet up --package {wheel.name}")
     token = folder.path("config/token").read_text()
     host.run("mkfifo started gate")
-    running = old("cd /; p2pctl submit --max-attempts 1 -- sh -c 'echo > ~/started; cat ~/gate'").strip()
+    submit = f"p2pctl submit --node {host.name} --max-attempts 1"
+    running = old(f"cd /; {submit} -- sh -c 'echo > ~/started; cat ~/gate'").strip()
     host.run("cat started")
 
     output = new("p2pctl fleet up")
     assert "logged in with the cluster token" in output and "set `tls: true`" in output
     new("p2pctl fleet upgrade --accept-pause")
     assert old("python work/program.py") == "['true']\n" and running in old(f"p2pctl job {running}")
-    job = new("p2pctl submit --working-dir work -- sh leave.sh").strip()
+    job = new(f"{submit} --working-dir work -- sh leave.sh").strip()
     assert new(f"p2pctl wait {job} >&2; p2pctl fetch {job} out >&2; cat out/host") == f"{host.name}\n"
 
+    assert "set `tls: true` in config/hosts.yaml" in (status := new("p2pctl fleet status")) and SWITCH in status
+    doctor = " ".join(new("p2pctl doctor || true").split())
+    assert all(words in doctor for words in ("set `tls: true` in config/hosts.yaml", *SWITCH.split(" && "))), doctor
     folder.write({"config/hosts.yaml": Page("docs/how-to/tls.md").take("yaml")[0] + inventory})
-    output = new("p2pctl fleet down --keep-jobs && p2pctl fleet up")
+    output = new(SWITCH)
     assert "created the admin user dev" in output and "warning: the cluster does not use TLS" not in output
+    assert "TLS" not in new("p2pctl fleet status") and "not use TLS" not in new("p2pctl doctor || true")
     host.run("echo survived > gate")
     assert new(f"p2pctl wait {running} >&2; p2pctl logs {running}") == "survived\n"
     secure = f"P2P_URL=https://{host.address}:8770 P2P_TLS_CA=config/tls/ca.pem"
