@@ -29,6 +29,11 @@ settings.register_profile("new", PATIENT, derandomize=False)
 settings.register_profile("same", PATIENT, derandomize=True)
 
 BROWSER, LAB = "tests/browser/", "tests/lab/"
+# The lab's files for each of three workers, chosen to take equally long. The third worker gets all other files.
+LAB_GROUPS = (
+    ("test_churn.py", "test_fleet_page.py", "test_team.py", "test_upgrade.py"),  # each has a lab of its own
+    ("test_power_cuts.py", "test_torchrun.py", "test_s3.py"),  # PyTorch is installed only once
+)
 NodeProcess.fork = True
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # inherited from a shell that started pytest with &
     signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -52,12 +57,14 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 class TogetherByFile(LoadFileScheduling):
-    """Gives each worker whole files. All tests with a browser go to one worker, and so do all tests in the lab, because
-    starting either costs more than the tests of a file."""
+    """Gives each worker whole files. All tests with a browser go to one worker, and those in the lab to three, because
+    starting a browser or a lab costs more than the tests of a file."""
 
     def _split_scope(self, nodeid: str) -> str:
         file: str = super()._split_scope(nodeid)
-        return next((folder for folder in (BROWSER, LAB) if file.startswith(folder)), file)
+        if file.startswith(LAB):
+            return LAB + next((group[0] for group in LAB_GROUPS if file.removeprefix(LAB) in group), "")
+        return BROWSER if file.startswith(BROWSER) else file
 
 
 @pytest.hookimpl(optionalhook=True)

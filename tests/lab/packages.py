@@ -9,6 +9,7 @@ import os
 import shutil
 import subprocess
 import sys
+import tempfile
 import tomllib
 from collections.abc import Iterator
 from functools import cache
@@ -26,13 +27,21 @@ PYTORCH = ("torch==2.13.0", "numpy")
 
 
 def download(*requirements: str) -> None:
-    """Make these packages and their dependencies installable on every machine, including running ones."""
+    """Make these packages and their dependencies installable on every machine, including running ones.
+
+    A wheel appears only when it is complete, because another lab may be installing from the same folder.
+    """
     key = hashlib.sha256(" ".join([python_version(), *requirements]).encode()).hexdigest()[:16]
     done = WHEELS / f".downloaded-{key}"
-    with _locked():
+    with _locked(key), tempfile.TemporaryDirectory(dir=CACHE) as folder:
         if not done.exists():
+            for wheel in WHEELS.glob("*.whl"):  # so that pip does not download them again
+                Path(folder, wheel.name).hardlink_to(wheel)
             pip = [sys.executable, "-m", "pip", "--python", SYSTEM_PYTHON, "--disable-pip-version-check"]
-            _run(*pip, "wheel", "--wheel-dir", str(WHEELS), *requirements)
+            _run(*pip, "wheel", "--wheel-dir", folder, *requirements)
+            for wheel in Path(folder).glob("*.whl"):
+                with contextlib.suppress(FileExistsError):
+                    (WHEELS / wheel.name).hardlink_to(wheel)
             done.touch()
 
 
@@ -62,7 +71,7 @@ def conda() -> Path:
     """Return conda-forge's Python, to be mounted at `CONDA_PREFIX`. It has the system's minor version, so the same
     wheels and pickles work on every machine."""
     folder = CACHE / f"conda-{python_version()}"
-    with _locked():
+    with _locked(folder.name):
         if not (folder / ".complete").exists():
             shutil.rmtree(folder, ignore_errors=True)
             _run(
@@ -76,7 +85,7 @@ def conda() -> Path:
 def seaweedfs() -> Path:
     """Return the `weed` program from conda-forge."""
     folder = CACHE / "seaweedfs"
-    with _locked():
+    with _locked(folder.name):
         if not (folder / ".complete").exists():
             shutil.rmtree(folder, ignore_errors=True)
             channel = ("--override-channels", "--channel", "conda-forge")
@@ -88,7 +97,7 @@ def seaweedfs() -> Path:
 def s3_driver() -> Path:
     """Return a folder with s3fs for this interpreter's PYTHONPATH. The project does not depend on it."""
     folder = CACHE / f"s3fs-{sys.implementation.cache_tag}"
-    with _locked():
+    with _locked(folder.name):
         if not (folder / ".complete").exists():
             shutil.rmtree(folder, ignore_errors=True)
             _run(sys.executable, "-m", "pip", "install", "--target", str(folder), "s3fs")
@@ -102,10 +111,10 @@ def python_version() -> str:
 
 
 @contextlib.contextmanager
-def _locked() -> Iterator[None]:
+def _locked(name: str) -> Iterator[None]:
     WHEELS.mkdir(parents=True, exist_ok=True)
     WHEELS.chmod(0o755)
-    with (CACHE / "lock").open("w") as lock:
+    with (CACHE / f"{name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield
 
