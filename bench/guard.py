@@ -87,10 +87,11 @@ class Measure(NamedTuple):
         return NOISE_MARGIN * (1 - self.allowed_fraction) / (1 + self.allowed_seconds * other_rate)
 
 
+# Starts come first: ext4 creates files slowly for a while after thousands were deleted.
 MEASURES = {
+    "the start of a single job": Measure(starts, rounds=START_ROUNDS, allowed_seconds=0.0015),
     "no-op jobs": Measure(noops, ("--no-worker",), allowed_fraction=0.15),
     "jobs that run /bin/true": Measure(processes, allowed_fraction=0.15),
-    "the start of a single job": Measure(starts, rounds=START_ROUNDS, allowed_seconds=0.0015),
     "idle nodes, by CPU time": Measure(rest, allowed_fraction=0.15),
 }
 WITH_TOKENS = {
