@@ -36,6 +36,7 @@ NOT_ASKED_HERE = {
     ("GET", "/join/release"): "likewise",
     ("POST", "/join"): "likewise",
     ("GET", "/whoami"): "it needs a cluster with a token: test_roles",
+    ("GET", "/audit"): "likewise",
     ("GET", "/users"): "likewise",
     ("POST", "/users"): "likewise",
     ("POST", "/users/{name}"): "likewise",

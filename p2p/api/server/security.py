@@ -135,6 +135,8 @@ class Gate:
     def _job_caller(self, request: web.Request, given: str) -> Caller:
         """Raises Problem (401), and Refused (503) just after a restart. Failures are not delayed, because a stray
         process of a finished job would slow down every client on its machine, and a signature cannot be guessed."""
+        if not self._from_this_machine(request):  # a job that prints its environment shows the credential to viewers
+            raise _unauthorized("a job's credential is valid only in requests from the node's own machine")
         claim = self._jobs.verify(given) if self._jobs is not None else None
         if claim is None:
             raise _unauthorized("a job's credential is valid only on the job's node, and only while its attempt runs")
@@ -198,6 +200,12 @@ class Gate:
         address = ipaddress.ip_address(str(peer[0]).partition("%")[0])
         mapped = getattr(address, "ipv4_mapped", None)
         return bool((mapped or address).is_loopback)
+
+    def _from_this_machine(self, request: web.Request) -> bool:
+        if request.transport is None or _came_through_proxy(request):
+            return False
+        peer, own = (request.transport.get_extra_info(end) for end in ("peername", "sockname"))
+        return self._from_loopback(request) or bool(peer and own and peer[0] == own[0])
 
     @staticmethod
     def _check_certificate(request: web.Request) -> None:

@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
+from aiohttp.test_utils import make_mocked_request
 
+from p2p.access.cluster_token import ClusterToken
 from p2p.access.job_credentials import KEY_FILE, JobCredentials, load_key
+from p2p.api.server.errors import Problem
+from p2p.api.server.permissions import MEMBER
+from p2p.api.server.security import Gate
 
 JOB = {"id": "a.b/ü", "attempt": 2, "token": 71, "user": "ann"}
 KEY = bytes(32)
@@ -42,3 +49,21 @@ def test_key_is_private_and_is_replaced_only_if_corrupt(tmp_path: Path) -> None:
     assert load_key(tmp_path) == key and (tmp_path / KEY_FILE).stat().st_mode & 0o077 == 0
     (tmp_path / KEY_FILE).write_bytes(b"")
     assert len(load_key(tmp_path)) == len(key)
+
+
+@pytest.mark.parametrize(
+    ("peer", "headers", "is_valid"),
+    [
+        ("127.0.0.1", {}, True),
+        ("203.0.113.11", {}, True),
+        ("203.0.113.12", {}, False),
+        ("127.0.0.1", {"X-Forwarded-For": "203.0.113.12"}, False),
+    ],
+)
+async def test_credential_from_a_log_is_useless_on_another_machine(peer: str, headers: dict, is_valid: bool) -> None:
+    jobs = node_running(JOB)
+    gate = Gate(ClusterToken("a-token-of-the-cluster"), Mock(get=lambda *_: None), set(), jobs=jobs)
+    transport = Mock(get_extra_info={"peername": (peer, 40_000), "sockname": ("203.0.113.11", 8770)}.get)
+    sent = {"Host": "localhost", "Authorization": f"Bearer {jobs.issue(JOB)}", **headers}
+    with nullcontext() if is_valid else pytest.raises(Problem, match="own machine"):
+        assert (await gate.check(make_mocked_request("POST", "/jobs", sent, transport=transport), MEMBER)).name == "ann"
