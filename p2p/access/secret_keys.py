@@ -2,7 +2,7 @@
 
 A data key is random. Its record (kind ``secret_key``) holds it encrypted with a *wrapping key*, which scrypt derives
 from the cluster token. A cluster without a token uses the content of a key file instead. Neither is in the journal, so
-the journal, snapshots and backups reveal nothing by themselves.
+the journal, snapshots and backups alone reveal nothing.
 """
 
 from __future__ import annotations

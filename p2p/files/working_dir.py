@@ -30,11 +30,7 @@ class WorkingDir:
     def withhold_credentials(self, token: str | None) -> None:
         """Removes the credentials that ``.p2pignore`` does not include. `token` is the one that the client uses."""
         chosen = self.chosen
-        found = sorted(
-            path
-            for path, size in chosen.sizes.items()
-            if path not in chosen.included and credentials.is_credential(self.top, path, size, token)
-        )
+        found = [path for path in credentials.find(self.top, chosen.sizes, token) if path not in chosen.included]
         for path in found:
             del chosen.sizes[path]
         names = [os.fsdecode(path) for path in found]
@@ -87,7 +83,8 @@ class WorkingDir:
             if size and credentials.is_dotenv(path) and path not in self.chosen.included
         ):
             lines.append(
-                f"sent, and readable by every member of the cluster: {_named(dotenv)} (for keys, use --secret)"
+                f"sent, and readable by every member of the cluster: {_named(dotenv)} "
+                "(for keys, use --secret; `p2pctl rm --inputs JOB` deletes the upload)"
             )
         if self.links:
             named = first_of([f"{path} -> {target}" for path, target in self.links.items()])

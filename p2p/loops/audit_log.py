@@ -24,7 +24,7 @@ from p2p.loops.base import Loop
 log = logging.getLogger(__name__)
 
 MAX_WAITING, MAX_BATCH = 10_000, 500
-GATHER_SECONDS = 0.25  # records that nobody waits for share a journal entry
+GATHER_SECONDS = 0.25  # records that no request waits for share a journal entry
 DELIVER_SECONDS, RETRY_SECONDS, IDLE_SECONDS = 2.0, 1.0, 60.0
 _UNDELIVERED = (*TRANSIENT_ERRORS, PeerRefused, PeerUnreachable, TimeoutError)
 

@@ -5,10 +5,11 @@ from pathlib import Path
 
 import pytest
 
+from p2p.files import credentials
 from p2p.files.working_dir import WorkingDir
 
 ROOT = Path(__file__).parents[4]
-TOKEN = "0f3a9c1e5b7d24680f3a9c1e"
+TOKEN = "0f3a9c1e5b7d2468" * 2
 
 
 def pem(kind):
@@ -37,6 +38,10 @@ def prepared(top, files):
         ("mine", f"# the lab\n{TOKEN}\n".encode()),
         ("Token.txt", TOKEN.encode("utf-16")),
         ("ann.token", b"p2p_" + b"a" * 43 + b"\n"),
+        ("keys/ann@example.org", pem("OPENSSH PRIVATE KEY")),
+        ("notes/login.txt", b"p2pctl login gpu-01 --token p2p_" + b"a" * 64),
+        ("login.sh", f"export P2P_TOKEN={TOKEN}".encode()),
+        (".env", f"P2P_TOKEN={TOKEN}".encode()),
     ],
 )
 def test_credential_is_withheld_and_named(tmp_path, path, content):
@@ -67,11 +72,18 @@ def test_only_a_line_for_the_file_includes_it(tmp_path):
     assert set(directory.paths) == {b".p2pignore", b"certs/test.key", b"only"}
 
 
-def test_dotenv_is_sent_with_a_notice_until_it_is_included(tmp_path):
-    directory = prepared(tmp_path, {".env": b"HF_TOKEN=x"})
+def test_large_directory_is_searched_only_at_the_top_and_by_name(tmp_path, monkeypatch):
+    monkeypatch.setattr(credentials, "MAX_SEARCHED", 2)
+    directory = prepared(tmp_path, dict.fromkeys(("a.org", "data/a.org", "data/a.key"), pem("PRIVATE KEY")))
+    assert directory.paths == [b"data/a.org"]
+
+
+@pytest.mark.parametrize("name", [".env", ".envrc", "prod.env"])
+def test_dotenv_is_sent_with_a_notice_until_it_is_included(tmp_path, name):
+    directory = prepared(tmp_path, {name: b'KEY="\n' + pem("PRIVATE KEY") + b'"'})
     (notice,) = directory.notices()
-    assert directory.paths == [b".env"] and ".env" in notice and "--secret" in notice
-    assert prepared(tmp_path, {".p2pignore": b"!.env"}).notices() == []
+    assert directory.paths == [name.encode()] and name in notice and "--secret" in notice
+    assert prepared(tmp_path, {".p2pignore": f"!{name}".encode()}).notices() == []
 
 
 def test_checkout_ignores_the_credential_files_of_the_docs(tmp_path):
