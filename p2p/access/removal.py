@@ -77,6 +77,8 @@ class Removals:
     async def _lock_out(self, node: str) -> Record:
         before = (await self._access.stored(KIND, node)).get(node)
         if before is not None and before["locked"]:
+            if before["by"] is None and (by := CALLER.get().name):  # `lock_out_departed` was faster than the request
+                await self._access.change(Change(KIND, node, {**before, "by": by}, before))
             return before
         if any(node_of(voter) == node for voter in self._cluster.view().config.everyone):
             await self._cluster.release_voter(node)

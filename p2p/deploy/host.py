@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import json
+import os
 import shlex
 from collections.abc import Callable
 from typing import Any
 
+from config import submitter
 from p2p.deploy import onhost_archive
 from p2p.deploy.certificates import names_of
 from p2p.deploy.inventory import HostPlan, Inventory
@@ -72,7 +74,8 @@ class Host(Layout):
         """
         if seconds is not None:
             seconds = max(seconds, arguments.get("within", 0.0)) + SLACK_SECONDS
-        line = json.dumps({"op": op, "host": self.spec, **arguments}) + "\n"
+        host = self.spec | {"headers": submitter.header_of(os.environ)}
+        line = json.dumps({"op": op, "host": host, **arguments}) + "\n"
         responses: list[JsonObject] = []
 
         def on_line(text: str) -> bool:

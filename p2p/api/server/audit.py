@@ -31,7 +31,7 @@ _OF_NODES = (caller_header.HEADER, DIRECT, ASKER)  # a request with one of these
 _NAMED_IN_RESPONSE = (SUBMIT, "POST /trees", "POST /join")
 _NAMED = (
     "id", "ids", "jobs", "name", "user", "role", "node", "to", "alert", "kind", "group", "array", "root", "version",
-    "gpus", "cpus", "shared", "include_running",
+    "gpus", "cpus", "shared", "include_running", "remove",
 )  # fmt: skip
 
 

@@ -17,6 +17,7 @@ class LocalHost:
         self.service, self.unit, self.umask = spec["service"], spec["unit"], umask
         self.releases, self.current = self.dir / "releases", self.dir / "current"
         self.logs = self.dir / "logs"
+        self.headers: dict[str, str] = spec.get("headers", {})  # name the operator in the node's audit log
 
     @property
     def release(self) -> str | None:

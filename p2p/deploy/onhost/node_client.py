@@ -31,7 +31,7 @@ def request(
     host: LocalHost, method: str, path: str, body: Any = None, seconds: float = 10.0, token: str | None = None
 ) -> tuple[int, Any]:
     """The status and the JSON of the node's response. `token` defaults to the cluster's. Raises OSError, TlsError."""
-    headers = {"Accept": "application/json"}
+    headers = {"Accept": "application/json", **host.headers}
     if token := token or in_use(host):
         headers["Authorization"] = f"Bearer {token}"
     raw = None

@@ -89,3 +89,10 @@ async def test_history_names_who_cancelled(team):
         job = await team.submit("ann")
         await team.do(who, "POST", path.format(job), body, P2P_User="dev")
         assert (await team.job(job))["history"][-1]["reason"] == reason
+
+
+async def test_drain_for_removal_is_distinguished_from_a_plain_drain(team, monkeypatch):
+    monkeypatch.setattr("p2p.api.routes.node.check_known", lambda *_: None)
+    await team.do("ada", "POST", "/nodes/b/drain")
+    await team.do("ada", "POST", "/nodes/b/drain", {"remove": True})
+    assert [target for _, _, target in await audited(team)] == ["", "remove=True"]
