@@ -832,13 +832,13 @@ class Dispatcher:
                 len(self.capacities),
                 any(map(self._is_present, self.capacities)),
             )
-        excluded = len(self.maintenance.marked(self.capacities))
+        excluded = sum(not self.maintenance.removal_ms(mark.node) for mark in self.maintenance.marked(self.capacities))
         reasons = PendingReasons(planner, present, excluded, self.mono_ms(), self.rounds.late_features, self._absent)
         return reasons.why(record, ahead, {} if cache is None else cache)
 
     def _absent(self) -> Iterator[AbsentNode]:
-        """The known nodes that are currently excluded from placement."""
-        for name in sorted(set(self.nodes())):
+        """The known nodes that are currently excluded from placement, except those that are drained for removal."""
+        for name in sorted(name for name in set(self.nodes()) if not self.maintenance.removal_ms(name)):
             present, capacity = self._is_present(name), self.capacities.get(name)
             if not present or name not in self.rounds.planner.candidates.nodes:
                 total = (capacity.total or capacity.free) if capacity is not None else None

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from coordination.leader.departures import FOR_REMOVAL
 from coordination.leader.dispatcher import WorkerCapacity
 from coordination.leader.work_alerts import work_alerts
 from coordination.operations import Operations
@@ -176,6 +177,19 @@ async def test_job_pinned_to_a_marked_node_waits_for_it(leader: LeaderWithWorker
     await wait_for_planner(leader)
     leader.submit("job", requires='{"node":"w"}')
     assert why(leader, "job") == f"waits for node w, which is {mark}"
+
+
+async def test_job_does_not_wait_for_a_node_that_is_removed(leader: LeaderWithWorkers) -> None:
+    leader.add_workers("big", cpus=16)
+    leader.add_workers("small")
+    await leader.dispatcher.maintenance.mark("big", reason=f"{FOR_REMOVAL}x", draining=True)
+    await wait_for_planner(leader)
+    leader.submit("job", requires='{"cpus":8.0}')
+    for silent_ms in (0, LEASE + 15_000):
+        leader.clock.advance(silent_ms)
+        leader.add_workers("small")
+        assert "even when idle" in why(leader, "job") and "draining" not in why(leader, "job")
+        assert await alerts(leader) == {"fits_nowhere"}
 
 
 async def test_new_leader_distinguishes_an_unseen_member_from_a_typo(leader: LeaderWithWorkers) -> None:
