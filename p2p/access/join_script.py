@@ -107,10 +107,11 @@ def main() -> Any:
     if sys.version_info < OLDEST_PYTHON:
         version = sys.version.split()[0]
         return f"error: this is Python {version}; install 3.11 or newer with venv, and put its name in the line"
-    if len(sys.argv) != 4:
+    arguments = [word.strip() for word in sys.argv[1:] if word.strip()]  # a pasted line may end in a carriage return
+    if len(arguments) != 3:
         return "error: the line is incomplete; copy the whole line again"
     try:
-        return join(*sys.argv[1:])
+        return join(*arguments)
     except (JoinError, OSError) as error:
         return f"error: {error}"
     except KeyboardInterrupt:

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from coordination.http import authority
+from p2p.access import join_script
 from p2p.deploy import certificates, inventory, invite, join
 from p2p.deploy.layout import Layout, Secrets
 from p2p.deploy.service import Machine
@@ -97,3 +98,10 @@ def test_machine_that_cannot_join_leaves_the_invite_unused(file: Path, tmp_path:
 def test_joining_needs_only_the_standard_library() -> None:
     program = "import p2p.access.join_script, p2p.deploy.join"
     subprocess.run([sys.executable, "-S", "-c", program], cwd=Path(join.__file__).parents[2], check=True)
+
+
+@pytest.mark.parametrize("end", [["token", "\r"], ["token\r"], ["token", "", "\u00a0"]])
+def test_whitespace_after_a_pasted_line_is_ignored(monkeypatch: pytest.MonkeyPatch, end: list[str]) -> None:
+    monkeypatch.setattr(join_script, "join", lambda *arguments: arguments)
+    monkeypatch.setattr(sys, "argv", ["-c", "addresses", "fingerprints", *end])
+    assert join_script.main() == ("addresses", "fingerprints", "token")
