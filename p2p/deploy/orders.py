@@ -512,12 +512,16 @@ def _check_majority(facts: Facts, leaving: Set[str]) -> None:
         )
 
 
+def jobs_are(number: int) -> str:
+    return "1 job is" if number == 1 else f"{number} jobs are"
+
+
 def _check_no_jobs(running: dict[str, int], or_else: str = "") -> None:
     """`running` counts the jobs of each host that has any."""
     if running:
         where = ", ".join(f"{count} on {name}" for name, count in sorted(running.items()))
         raise Failed(
-            f"{sum(running.values())} jobs are running ({where}); nothing was stopped",
+            f"{jobs_are(sum(running.values()))} running ({where}); nothing was stopped",
             f"wait for them: --drain; kill them: --kill-jobs{or_else}",
         )
 
@@ -622,11 +626,11 @@ async def _drain(fleet: Fleet, pool: HostPool, looks: dict[str, JsonObject], sec
             return
         if left != reported:
             reported = left
-            fleet.say("", f"{left} jobs are still running")
+            fleet.say("", f"{jobs_are(left)} still running")
         passed = time.monotonic() - began
         if passed > seconds:
             raise Failed(
-                f"{left} jobs are still running after {seconds:g} s; nothing was stopped, and the nodes stay drained",
+                f"{jobs_are(left)} still running after {seconds:g} s; nothing was stopped, and the nodes stay drained",
                 "wait longer: --drain-seconds; kill them: --kill-jobs; or cancel the drain: p2pctl fleet up",
             )
         # Back off, since jobs may take hours.

@@ -155,8 +155,8 @@ def test_losing_the_laptop_during_a_restart_leaves_no_node_stopped(fleet: FleetO
 def turned(fleet: FleetOfHosts, release: str, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Any]:
     """Switch the cluster to TLS while a job runs, and return the output of `up`."""
     job = LongJob(fleet.ask, tmp_path_factory.mktemp("turned"))
-    assert "1 jobs are running (1 on h" in fleet("down", code=1)
-    assert "1 jobs are still running without their nodes" in fleet("down", "--keep-jobs")
+    assert "1 job is running (1 on h" in fleet("down", code=1)
+    assert "1 job is still running without a node" in fleet("down", "--keep-jobs")
     assert job.process.is_running() and not [p for p in fleet.processes() if NODE in p.cmdline()]
     fleet.body["tls"] = True
     told = fleet.json("up", "--package", release)
@@ -216,7 +216,7 @@ def test_down_waits_for_jobs_and_rejects_concurrent_commands(
 ) -> None:
     job = LongJob(fleet.ask, tmp_path)
     with fleet.start("down", "--drain") as draining:
-        draining.says("1 jobs are still running")
+        draining.says("1 job is still running")
         assert "another command is running there: down, by" in fleet("up", "--limit", "h2", code=1)
         assert draining.process.poll() is None and job.process.is_running()
         job.end()

@@ -117,6 +117,7 @@ def test_rotation_under_load_fails_no_request_and_a_node_that_was_down_rejoins(t
         try:
             rotated = team.admin("token", "rotate", "--grace", "0", via="n4")
             assert rotated.code == DONE and "these nodes are down: n2" in rotated.err, rotated.err
+            assert "p2pctl fleet up" in rotated.err
             wait_until(lambda: all(node.request("GET", "/jobs?limit=1")[0] == 401 for node in running))
         finally:
             done.set()

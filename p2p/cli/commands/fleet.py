@@ -224,7 +224,7 @@ def down(
     jobs = {"drain": drain, "kill_jobs": kill_jobs, "keep_jobs": keep_jobs}
     result = hosts.run(lambda fleet: orders.down(fleet, **jobs, accept_pause=accept_pause, drain_seconds=drain_seconds))
     left = result["jobs_running"]
-    notes = [f"{left} jobs are still running without their nodes; p2pctl fleet up adopts them again"] if left else []
+    notes = [f"{orders.jobs_are(left)} still running without a node, until: p2pctl fleet up"] if left else []
     return Answer(result, [f"stopped: {', '.join(result['stopped']) or 'none was running'}", *notes])
 
 
@@ -251,7 +251,7 @@ def remove(
     kept. Delete the hosts' lines in the inventory afterwards.
     """
     known = hosts.inventory
-    leaving = frozenset(host.name for host in known.chosen(names))
+    leaving = frozenset(known.named("HOST", names))
     result = hosts.run(
         lambda f: orders.remove(f, leaving, drain=drain, kill_jobs=kill_jobs, drain_seconds=drain_seconds, force=force)
     )

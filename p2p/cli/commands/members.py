@@ -56,8 +56,13 @@ def remove(
             raise Failed("the leader runs an older release, which cannot lock a node out", "upgrade it first") from None
         raise
     unsafe = ["warning: it handed nothing over; for the files that only it had: p2pctl files missing"] if now else []
-    done = plain(f"{node} is removed from the cluster and locked out; stop it on its host: p2pctl node stop")
-    return Answer(response, [done, *unsafe, *removal.lock_out_lines(response)])
+    done = [
+        f"{node} is removed from the cluster and locked out, but still runs. To stop it:",
+        f"  a host in a fleet's inventory: p2pctl fleet remove {node}",
+        "  a machine that joined with an invite, on that machine: p2p-fleet/current/bin/p2pctl fleet leave",
+        "  any other node, on its host: p2pctl node stop",
+    ]
+    return Answer(response, [*map(plain, done), *unsafe, *removal.lock_out_lines(response)])
 
 
 @command(app, "removed")

@@ -49,7 +49,8 @@ def rotate(
     """Replace the cluster token without downtime.
 
     The new token is saved before the cluster depends on it. It replaces the old one in the token file that this command
-    uses, and in your contexts. If neither holds the cluster token, the new one is printed.
+    uses, and in your contexts. If neither holds the cluster token, the new one is printed. In a fleet, run
+    `p2pctl fleet up` afterwards, which updates config/token.
 
     Nodes need no restart, and users' tokens are not affected. Remove untrusted nodes first, because every running node
     gets the new token.
@@ -138,6 +139,7 @@ def _report(response: JsonObject, *, uses_tls: bool) -> list[str]:
     lines = [
         f"these nodes use the new token: {', '.join(response['nodes'])}",
         f"the old token is valid until {clock(response['old_valid_until'])}; replace any other copies of it",
+        "in a fleet, now run `p2pctl fleet up`, which writes the new token to config/token here and on the hosts",
     ]
     if missed := ", ".join(response["missed"]):
         by_hand = "put the new token in their token files before they start"

@@ -10,13 +10,11 @@ def test_down_fails_while_jobs_run_unless_keep_jobs_is_given(fleet: FakeFleet) -
     pids = fleet.pids()
     output = fleet("down", code=1)
     assert (
-        "1 jobs are running (1 on h2); nothing was stopped" in output
-        and "--drain" in output
-        and "--keep-jobs" in output
+        "1 job is running (1 on h2); nothing was stopped" in output and "--drain" in output and "--keep-jobs" in output
     )
     assert fleet.pids() == pids
     output = fleet("down", "--keep-jobs")
-    assert "stopped: h1, h2, h3" in output and "1 jobs are still running without their nodes" in output
+    assert "stopped: h1, h2, h3" in output and "1 job is still running without a node" in output
     assert not any(fleet.pids().values()) and fleet.machines["h2"].jobs
     assert fleet.rows(fleet.json("up"))["h2"]["jobs"] == 1
 
@@ -67,7 +65,7 @@ def test_remove_rejects_a_node_that_is_not_safe_to_stop_unless_forced(fleet: Fak
 
 def test_remove_waits_for_jobs_or_moves_them_as_asked(fleet: FakeFleet) -> None:
     fleet.work("h3", "a job")
-    assert "1 jobs are running" in fleet("remove", "h3", code=1) and not fleet.machines["h3"].draining
+    assert "1 job is running" in fleet("remove", "h3", code=1) and not fleet.machines["h3"].draining
     assert "h3 is not safe to stop: a job" in fleet("remove", "h3", "--drain", "--drain-seconds", "1", code=1)
     assert fleet.json("remove", "h3", "--kill-jobs")["unsafe"] == []
 

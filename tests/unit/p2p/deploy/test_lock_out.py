@@ -7,6 +7,9 @@ import shutil
 import sqlite3
 from pathlib import Path
 
+import pytest
+
+from p2p.deploy.onhost import node_client
 from tests.unit.p2p.deploy.fake_fleet import FakeFleet
 
 QUEUE = (
@@ -90,3 +93,17 @@ def test_new_machine_may_have_the_name_of_a_removed_one(fleet: FakeFleet) -> Non
     fleet("remove", "h3")
     shutil.rmtree(fleet.machines["h3"].folder)
     assert fleet.json("up")["hosts"]["h3"][0] == "readmitted"
+
+
+def test_requests_on_hosts_carry_the_name_of_the_operator(fleet: FakeFleet, monkeypatch: pytest.MonkeyPatch) -> None:
+    sent, respond = [], node_client.request
+    monkeypatch.setattr(
+        node_client, "request", lambda host, *a, **k: sent.append(host.headers) or respond(host, *a, **k)
+    )
+    fleet("remove", "h3")
+    assert sent and all(headers == {"P2P-User": "dev"} for headers in sent)
+
+
+def test_unknown_host_is_not_blamed_on_an_option(fleet: FakeFleet) -> None:
+    output = fleet("remove", "h-3", code=2)
+    assert "has no host 'h-3'" in output and "--limit" not in output
