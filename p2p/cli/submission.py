@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import os
 import re
 from collections.abc import Iterable, Mapping, Sequence
@@ -19,6 +20,10 @@ MAX_STDIN_BYTES = 256 << 10
 SHELLS = ("sh", "bash", "dash", "ksh", "zsh", "fish")
 CLUSTERS = ("dask", "ray")
 INTERPRETERS = re.compile(r"python[0-9.]*|perl|ruby|node|R|Rscript|julia")
+_PRIVATE = "belongs to this job, exists only on this node and is deleted later"
+_NOT_INHERITED = (
+    f"the new job starts in an empty folder, because the current directory {_PRIVATE}; add --working-dir . to upload it"
+)
 
 
 def declared_outputs(paths: Sequence[str], cwd: str | None, command: Sequence[str], uploaded: Path | None) -> list[str]:
@@ -107,8 +112,9 @@ def check_not_quoted(command: Sequence[str]) -> None:
 
 def folder_of(cwd: str | None, *, no_cwd: bool, has_command: bool) -> str | None:
     """Where a job's process starts: the current folder, as with HyperQueue and Slurm, because ``python train.py`` is
-    not found elsewhere. None means the job's own folder on its node: with --no-cwd, and for a job whose command comes
-    from its kind. No node has the folders of a client on macOS or Windows, so there `cwd` is a path on the node."""
+    not found elsewhere. None means the job's own folder on its node: with --no-cwd, for a job whose command comes from
+    its kind, and in the folder of a job that submits another. No node has the folders of a client on macOS or Windows,
+    so there `cwd` is a path on the node."""
     if no_cwd and cwd is not None:
         raise Usage("--no-cwd: cannot be combined with --cwd")
     if no_cwd or (cwd is None and not has_command):
@@ -118,9 +124,25 @@ def folder_of(cwd: str | None, *, no_cwd: bool, has_command: bool) -> str | None
     try:
         if cwd is not None and (cwd == "~" or cwd.startswith("~/")):
             return cwd  # quoted in the shell: it means the home of the node's user
-        return str(Path.cwd() / cwd) if cwd else str(Path.cwd())
+        start = Path.cwd() / (cwd or "")
     except FileNotFoundError:
         raise Usage("--cwd: the current folder is gone", "change to another directory, or use --no-cwd") from None
+    if is_in_job_folder(start):
+        _notify_once(f"{start} {_PRIVATE}; to upload it, use --working-dir instead" if cwd else _NOT_INHERITED)
+        if not cwd:
+            return None
+    return str(start)
+
+
+def is_in_job_folder(path: str | Path) -> bool:
+    """Whether this process is part of a job, and `path` is in that job's own folder."""
+    folder = os.environ.get("P2P_JOB_DIR")
+    return bool(folder and Path(os.path.realpath(path)).is_relative_to(os.path.realpath(folder)))
+
+
+@functools.cache
+def _notify_once(text: str) -> None:
+    terminal.err(terminal.plain(f"p2pctl: {text}"))
 
 
 def note_on_inputs(body: Mapping[str, Any]) -> str | None:

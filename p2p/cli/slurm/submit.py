@@ -53,7 +53,11 @@ def body_of(
     flags["env"] = exported(job.text("export"), found.variables - secret, os.environ)
     flags["depends-on"] = _dependencies(client, job, str(flags["name"]))
     upload = job.text("working-dir")
-    here = submission.folder_of(None, no_cwd=False, has_command=True)
+    is_elsewhere = upload is not None or job.text("chdir")
+    if is_elsewhere and submission.is_in_job_folder("."):
+        here = None  # without the notice, which does not apply to this job
+    else:
+        here = submission.folder_of(None, no_cwd=False, has_command=True)
     text = prologue.text_of(
         found.text,
         request.variables | {"SLURM_SUBMIT_HOST": socket.gethostname()},
