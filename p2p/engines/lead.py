@@ -63,10 +63,12 @@ def _guard(member: Member, cluster: Cluster, driver: ProcessHandle, writing: int
     try:
         with Door(member) as door, Processes() as processes:
             try:
-                welcome = _start(member, cluster, door, processes, driver)
+                welcome, worker = _start(member, cluster, door, processes, driver)
                 print(f"p2p-engine: {cluster.described(welcome)}", file=sys.stderr, flush=True)
                 _say(writing, {"environment": cluster.driver(welcome)})
                 _watch(cluster, processes, driver)
+                if worker is not None:  # Dask's workers log errors if the scheduler stops before them
+                    processes.stop_workers(worker, door.dismiss())
             except DriverEnded:
                 pass
     except (Failed, OSError) as error:
@@ -79,8 +81,10 @@ def _guard(member: Member, cluster: Cluster, driver: ProcessHandle, writing: int
         os._exit(0)
 
 
-def _start(member: Member, cluster: Cluster, door: Door, processes: Processes, driver: ProcessHandle) -> dict[str, Any]:
-    """Starts the engine, and returns the welcome once all members have joined."""
+def _start(
+    member: Member, cluster: Cluster, door: Door, processes: Processes, driver: ProcessHandle
+) -> tuple[dict[str, Any], subprocess.Popen[bytes] | None]:
+    """Starts the engine. Once all members have joined, returns the welcome, and the worker unless the head is one."""
 
     def wait(*others: int, seconds: float | None = None, expected: subprocess.Popen[bytes] | None = None) -> None:
         ended = processes.wait(driver, *others, seconds=seconds)
@@ -96,10 +100,10 @@ def _start(member: Member, cluster: Cluster, door: Door, processes: Processes, d
     while inside < member.size and door.listener is not None:
         wait(door.listener.fileno())
         inside += door.admit({**welcome, "paths": paths})
-    if worker := cluster.worker(welcome, door.host):
-        processes.start(worker, cluster.environment(welcome))
+    command = cluster.worker(welcome, door.host)
+    worker = processes.start(command, cluster.environment(welcome)) if command else None
     wait(expected=processes.start(cluster.all_there(welcome), cluster.environment(welcome)))
-    return welcome
+    return welcome, worker
 
 
 def _watch(cluster: Cluster, processes: Processes, driver: ProcessHandle) -> None:

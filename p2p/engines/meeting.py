@@ -34,6 +34,7 @@ class Door:
     def __init__(self, member: Member) -> None:
         self._greeting = _greeting(member)
         self._inside: list[socket.socket] = []
+        self._dismissed = False
         self.listener: socket.socket | None = None
         self.host = member.address
         self._tls = meeting_context(member.key, server=True) if member.key and member.size > 1 else None
@@ -45,13 +46,21 @@ class Door:
         return self
 
     def __exit__(self, *_: object) -> None:
-        """Notifies all members that the driver has exited."""
+        self.dismiss()
         for connection in self._inside:
-            with contextlib.suppress(OSError):
-                connection.sendall(OVER)
             connection.close()
         if self.listener is not None:
             self.listener.close()
+
+    def dismiss(self) -> list[int]:
+        """Notifies all members, once, that the driver has exited. Returns a file descriptor for each, which becomes
+        readable when that member has stopped its worker."""
+        if not self._dismissed:
+            self._dismissed = True
+            for connection in self._inside:
+                with contextlib.suppress(OSError):
+                    connection.sendall(OVER)
+        return [connection.fileno() for connection in self._inside]
 
     def admit(self, welcome: dict[str, Any]) -> bool:
         """Accepts one connection, and returns whether it is a member of this attempt."""

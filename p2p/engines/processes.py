@@ -13,6 +13,7 @@ from p2p.syscalls import ProcessHandle, first_ready
 
 LAST_WORD_SECONDS = 5.0  # an engine failure is ignored if the driver exits within this time
 STOP_SECONDS = 3.0  # the runner kills the remaining processes 5 s after the main process exits
+WORKERS_SECONDS = 1.5  # how long the head outlives workers that are slow to stop, before its own STOP_SECONDS
 
 
 class Processes:
@@ -34,6 +35,16 @@ class Processes:
         for process in self._running.values():
             os.killpg(process.pid, signal.SIGKILL)
             process.wait()
+
+    def stop_workers(self, own: subprocess.Popen[bytes], others: Sequence[int]) -> None:
+        """Sends SIGTERM to this member's worker. Waits up to `WORKERS_SECONDS` until it has exited and the file
+        descriptors of the other members are readable."""
+        own.terminate()
+        until, left = time.monotonic() + WORKERS_SECONDS, list(others)
+        while left or own.returncode is None:
+            if (ended := self.wait(*left, seconds=max(until - time.monotonic(), 0.0))) is None:
+                return
+            left = [other for other in left if other != ended]
 
     def start(self, command: Sequence[str], environment: Mapping[str, str]) -> subprocess.Popen[bytes]:
         """Starts a process with these additional variables. It gets its own process group, so that it is not signalled

@@ -20,6 +20,7 @@ from tests.support.patience import HUNG
 ENGINE = """
 import os, sys
 sys.path.insert(0, {root!r})
+from p2p.engines import processes
 from p2p.engines.job import member_of
 from p2p.engines.join import join
 from p2p.engines.lead import lead
@@ -37,6 +38,7 @@ class Shells:
     def described(self, welcome): return "it is up"
     def clean_up(self): open(f"cleaned.{{self.member.rank}}", "w").close()
 
+processes.WORKERS_SECONDS = float(os.environ.get("WORKERS_SECONDS", processes.WORKERS_SECONDS))
 member = member_of(os.environ)
 sys.exit(lead(member, Shells(member), sys.argv[1:]) if member.rank == 0 else join(member, Shells(member)))
 """
@@ -154,3 +156,18 @@ def test_connection_from_another_job_is_rejected(gang: Gang) -> None:
             pass  # closed before our message was read
     gang.start("exit 0", ranks=[1, 2])
     assert gang.codes() == [0, 0, 0]
+
+
+def test_workers_are_stopped_before_the_head(gang: Gang) -> None:
+    def on_sigterm(action: str, ready: str) -> str:
+        return f"trap '{action}; exit' TERM; touch {ready}; while :; {LOOK}"
+
+    gang.prefix = ["env", f"WORKERS_SECONDS={HUNG}"]
+    gang.start(
+        f"until [ -e r -a -e r0 -a -e r1 -a -e r2 ]; {LOOK}",
+        head=on_sigterm("echo stopped.* > seen", "r"),
+        worker=on_sigterm("sleep 0.2; touch stopped.$RANK", "r$RANK"),
+    )
+    assert gang.codes() == [0, 0, 0]
+    wait_until(lambda: not gang.left())
+    assert (gang.folder / "seen").read_text().split() == ["stopped.0", "stopped.1", "stopped.2"]
