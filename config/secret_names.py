@@ -20,6 +20,7 @@ _NOT_CREDENTIAL = re.compile(
     r"(^|_)(BOS|EOS|PAD|UNK|SEP|CLS|MASK|FIRST|SECOND|SINGLE|PER)_(TOKEN|PASS)$", re.IGNORECASE
 )
 _URL_WITH_PASSWORD = re.compile(r"://[^/@\s:]*:[^/@\s]+@")
+_RANDOM = re.compile(r"[A-Za-z0-9]{16}|\d.*\d.*\d")
 
 
 def by_variable(words: Iterable[str]) -> dict[str, str]:
@@ -54,3 +55,8 @@ def is_credential(variable: str, value: str) -> bool:
         return True
     is_named = _CREDENTIAL.search(variable) and not _NOT_CREDENTIAL.search(variable)
     return bool(is_named) and value.lower() not in ("", "0", "1", "true", "false") and not value.startswith(("/", "~/"))
+
+
+def may_be_value(variable: str, name: str) -> bool:
+    """Whether the NAME of ``VARIABLE=NAME`` may be a credential that was typed there, and must not be repeated."""
+    return is_credential(variable, name) or bool(_RANDOM.search(name))

@@ -64,7 +64,7 @@ class PendingReasons(NamedTuple):
         if over_quota := self.planner.quotas.why(record.get("user") or "", need):
             return over_quota
         words, failed, total = cache[text][1]
-        room = "fits now; jobs ahead of it are placed first"
+        room = "fits now" if ahead == 0 else "fits now; jobs ahead of it are placed first"
         if total - failed < need.nodes:
             many = f"needs {need.nodes} nodes simultaneously, {total - failed} fit now; " if need.nodes > 1 else ""
             room = f"waits for resources: {many}{words}{excluded}{self._what_stays(record)}"

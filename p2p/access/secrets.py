@@ -13,6 +13,7 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
+from config import secret_names
 from coordination.errors import InvalidInput, Refused
 from coordination.leader.job_secrets import SecretValues, Wanted
 from p2p.access import secret_keys
@@ -86,7 +87,7 @@ class Secrets:
         """Raises InvalidInput unless each of these secrets exists and is readable."""
         for (user, name), field in wanted.items():
             try:
-                await self._read(user, name)
+                await self._read(user, name, field.rpartition(".")[2])
             except Refused as error:
                 if error.status != 404:
                     raise
@@ -98,8 +99,8 @@ class Secrets:
         version = hashlib.sha256(repr([(variable, one[1]) for variable, one in sorted(found.items())]).encode())
         return SecretValues({variable: one[0] for variable, one in found.items()}, version.hexdigest())
 
-    async def _read(self, user: str | None, name: str) -> tuple[str, str]:
-        """A value in clear and encrypted."""
+    async def _read(self, user: str | None, name: str, variable: str | None = None) -> tuple[str, str]:
+        """A value in clear and encrypted. `variable` is given at submission, when `name` may be a mistyped value."""
         for owner in dict.fromkeys((user, None)):
             for path, record in (await self._access.stored(KIND, _path(owner, name))).items():
                 value = await self._decrypt(path, record, await self._access.stored(secret_keys.KIND, record["key"]))
@@ -107,15 +108,29 @@ class Secrets:
                     command = f"p2pctl secrets set {'' if owner else '--shared '}{name}"
                     raise Refused(404, f"the secret {name} {UNREADABLE}; set it again with `{command}`")
                 return value, record["value"]
-        if user is None:
-            raise Refused(404, f"the job has no user, and there is no shared secret {name}")
-        raise Refused(404, f"{user} has no secret {name}, and none is shared; set it with `p2pctl secrets set {name}`")
+        raise Refused(404, _missing(user, name, variable or name))
 
     async def _decrypt(self, path: str, record: Record, keys: Mapping[str, Record]) -> str | None:
         id = record["key"]
         key = await self._keys.open(id, keys[id]) if id in keys else None
         value = decrypt(key, record["value"], path) if key is not None else None
         return None if value is None else value.decode()
+
+
+def _missing(user: str | None, name: str, variable: str) -> str:
+    """The error for a secret that does not exist. In ``VARIABLE=NAME``, users may have typed the value as the name."""
+    is_hidden = name != variable and secret_names.may_be_value(variable, name)
+    secret = "secret of that name" if is_hidden else f"secret {name}"
+    if user is None:
+        problem, command = f"the job has no user, and there is no shared {secret}", "p2pctl secrets set --shared"
+    else:
+        problem, command = f"{user} has no {secret}, and none is shared", "p2pctl secrets set"
+    if name == variable:
+        return f"{problem}; set it with `{command} {name}`"
+    return (
+        f"{problem}. The part after = is a secret's name, not its value; "
+        f"store the value with `{command} {variable}`, and give only {variable}"
+    )
 
 
 def _path(owner: str | None, name: str) -> str:

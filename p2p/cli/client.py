@@ -50,6 +50,7 @@ OTHER_CONTEXT = (
 )
 _OTHER_CA = "if the cluster's CA was replaced, run `p2pctl login` with the new --ca-fingerprint and --keep-token"
 _NO_NODE = (
+    "to use your team's cluster, run the `p2pctl login` line from its admin. Otherwise "
     "set --url or P2P_URL to another node; `p2pctl fleet tunnel` finds a live one. To start a node here, run "
     "`p2pctl node start`, or in a checkout: nohup python scripts/p2p_orchestrator.py &"
 )

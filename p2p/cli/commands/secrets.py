@@ -77,7 +77,10 @@ def set_it(call: Call, name: Name, shared: Shared = False, user: User = None) ->
     if len(value.encode()) < secret_names.SHORTEST_MASKED:
         terminal.err(f"p2pctl: a value of fewer than {secret_names.SHORTEST_MASKED} characters is not masked in logs")
     elif value != value.strip() and "\n" not in value:
-        terminal.err("p2pctl: the value starts or ends with white space, which was kept")
+        terminal.err(
+            "p2pctl: the value starts or ends with white space, which was kept; if that is a mistake, run this command "
+            "again with the value alone (cmd.exe's echo includes a space before the |)"
+        )
     return Answer(response, [f"set {_shown(name, response)}"])
 
 

@@ -20,6 +20,7 @@ from p2p.errors import Usage
 app = typer.Typer(help="Manage users, their roles and their tokens.")
 
 MOST_URLS = 5
+UNFINISHED = ("waiting", "pending", "claimed", "running")
 ROLE_HELP = "Role of the user: viewer (reads jobs and logs), member (also runs own jobs) or admin (does everything)."
 RoleName = Literal["viewer", "member", "admin"]
 Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the user.")]
@@ -79,9 +80,14 @@ def set_role(
 @command(app, "remove")
 def remove(call: Call, name: Name) -> Answer:
     """Delete a user with the user's tokens and secrets. The user's jobs, files and schedules remain."""
-    response = call.client().delete(_path(name))
+    client, path = call.client(), _path(name)
+    # Requested first, because admins can remove themselves.
+    pages = (client.get(f"/jobs?user={quote(name, safe='')}&state={state}&limit=1") for state in UNFINISHED)
+    has_jobs = any(page["jobs"] for page in pages)
+    response = client.delete(path)
     lines = [f"{name} is removed, with {count(len(response['revoked']), 'token')}"]
-    lines.append(f"unfinished jobs continue; to cancel them: p2pctl scancel --user {name}")
+    if has_jobs:
+        lines.append(f"unfinished jobs continue; to cancel them: p2pctl scancel --user {name}")
     lines += [f"a schedule still runs; to delete it: p2pctl schedules drop {one}" for one in response["schedules"]]
     return Answer(response, lines)
 

@@ -55,7 +55,7 @@ async def test_new_worker_is_not_reported_as_silent(leader: LeaderWithWorkers) -
     leader.add_workers("w")
     assert why(leader) == "no worker has asked for work yet", "the planner has not seen its capacity yet"
     await wait_for_planner(leader)
-    assert why(leader).startswith("fits now; jobs ahead of it are placed first; first in line")
+    assert why(leader).startswith("fits now; first in line")
 
 
 async def test_jobs_with_the_same_reason_are_grouped_under_the_oldest(leader: LeaderWithWorkers) -> None:
