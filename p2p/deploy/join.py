@@ -28,6 +28,7 @@ from p2p.deploy.onhost.protocol import JsonObject, OrderError, report_progress
 HOME = "/@home@"  # stands for the home directory in an invite
 READY_SECONDS = 120.0
 RECORD = "fleet/joined.json"  # what `leave` needs to know
+ROTATE = "if this machine keeps the cluster token, an admin must change it: p2pctl token rotate"
 _PLAIN = re.compile(r"[A-Za-z0-9_./+@-]+")  # needs no quoting in YAML, a shell script or a systemd unit
 
 
@@ -62,8 +63,12 @@ def join(invite: JsonObject, wheel: bytes, ca: str, use: Callable[[], JsonObject
     return None
 
 
-def leave(folder: Path, *, force: bool) -> str:
-    """Stops the node and its jobs, and deletes its credentials and its queue. Returns its id. Raises OrderError."""
+def leave(folder: Path, *, force: bool) -> JsonObject:
+    """Stops the node and its jobs, and deletes its credentials and its queue. Raises OrderError.
+
+    Returns ``node`` and the result of `erasure.erase`. Users' files are kept, because a node that is locked out cannot
+    ask the cluster whether its hand-over was complete.
+    """
     try:
         record = json.loads((folder / RECORD).read_bytes())
     except FileNotFoundError:
@@ -82,8 +87,12 @@ def leave(folder: Path, *, force: bool) -> str:
     lifecycle.stop(host)
     lifecycle.disable(host)
     lifecycle.end_runner(host, 120.0)
-    erasure.erase(host, record["cluster"])
-    return str(host.node_id)
+    try:
+        return {"node": host.node_id, **erasure.erase(host, record["cluster"])}
+    except OSError as error:
+        raise OrderError(f"cannot delete {error.filename}: {error.strerror}", ROTATE) from None
+    except OrderError as error:
+        raise OrderError(error.sentence, ROTATE) from None
 
 
 def _machine() -> service.Machine:

@@ -9,11 +9,20 @@ from p2p.deploy.host_pool import HostPool
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.errors import Failed
 
+ERASE_SECONDS = 3_600.0
 
-async def erase(pool: HostPool, names: Iterable[str], cluster: str) -> dict[str, str]:
-    """Deletes the credentials and the queue on these stopped hosts. Returns the reason for each that still has them."""
-    _, errors = await pool.each(lambda host: host.order("erase", cluster=cluster), names)
-    return {name: str(error).removeprefix(f"{name}: ") for name, error in errors.items()}
+
+async def erase(
+    pool: HostPool, names: Iterable[str], cluster: str, *, files: bool
+) -> tuple[dict[str, JsonObject], dict[str, str]]:
+    """Deletes the credentials and the queue on these stopped hosts, and with `files` the users' files.
+
+    Returns the results of `p2p.deploy.onhost.erasure.erase`, and the reason for each host on which it failed.
+    """
+    results, errors = await pool.each(
+        lambda host: host.order("erase", cluster=cluster, files=files, seconds=ERASE_SECONDS), names
+    )
+    return results, {name: str(error).removeprefix(f"{name}: ") for name, error in errors.items()}
 
 
 def returning(

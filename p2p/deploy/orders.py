@@ -527,11 +527,19 @@ def _check_no_jobs(running: dict[str, int], or_else: str = "") -> None:
 
 
 async def remove(
-    fleet: Fleet, leaving: frozenset[str], *, drain: bool, kill_jobs: bool, drain_seconds: float, force: bool
+    fleet: Fleet,
+    leaving: frozenset[str],
+    *,
+    drain: bool,
+    kill_jobs: bool,
+    drain_seconds: float,
+    force: bool,
+    erase: bool,
 ) -> JsonObject:
     """Removes hosts permanently, even unreachable ones. Running nodes first hand over their votes and files.
 
-    ``not_erased`` has the reason for each host that still has the cluster's credentials.
+    ``not_erased`` has the reason for each host that still has the cluster's credentials, and ``files`` says what
+    remains of users' files on the others. `erase` deletes those files, unless the hand-over may be incomplete.
     """
     async with fleet.pool() as pool:
         looks, errors = await pool.each(lambda host: host.order("look", files=[]))
@@ -571,13 +579,15 @@ async def remove(
             via, running, fleet.say, move_jobs=kill_jobs and not drain, seconds=drain_seconds, force=force
         )
         await _remove_votes(via, set(running), fleet.say)
-        await pool.all(lambda host: _stop(host, kill_jobs or force), reached)
+        erase = erase and not unsafe and lost == []
+        await pool.all(lambda host: _stop(host, kill_jobs or force or erase), reached)
         locked = await hand_over.mark_removed(via, nodes.values())
-        kept = dict.fromkeys(gone, "it cannot be reached")
-        kept |= await lock_out.erase(pool, reached, looks[via.name]["node"]["cluster_id"])
+        files, kept = await lock_out.erase(pool, reached, looks[via.name]["node"]["cluster_id"], files=erase)
+        kept |= dict.fromkeys(gone, "it cannot be reached")
         voters = await _wait_for_new_voters(via, wanted_voters(fleet.inventory, leaving), fleet.say)
         await login.forget_hosts(via, fleet.inventory, leaving)
-    access = {"locked_out": sorted(name for name in leaving if nodes[name] in locked), "not_erased": kept}
+    access: JsonObject = {"locked_out": sorted(name for name in leaving if nodes[name] in locked), "not_erased": kept}
+    access |= {"files": files, "erased_files": erase}
     return {"removed": sorted(leaving), "gone": gone, "voters": voters, "unsafe": unsafe, "lost": lost, **access}
 
 

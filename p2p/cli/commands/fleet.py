@@ -242,28 +242,31 @@ def remove(
             help="Stop the nodes even if moving their files and queue replicas to other nodes fails. May lose data.",
         ),
     ] = False,
+    erase: Annotated[
+        bool,
+        typer.Option("--erase", help="Also delete stored files, job folders and logs, if the hand-over is complete."),
+    ] = False,
 ) -> Answer:
     """Remove hosts from the cluster permanently, including hosts that are already gone.
 
     A running node first moves its files and its replica of the queue to other nodes. If it is not safe to stop within
     --drain-seconds, or cannot become so, nothing is stopped. For a host that is gone, the output names what was lost.
     The nodes are locked out. On reachable hosts, the token, the key and the queue are deleted, and jobs' files are
-    kept. Delete the hosts' lines in the inventory afterwards.
+    kept unless you pass --erase. Delete the hosts' lines in the inventory afterwards.
     """
     known = hosts.inventory
     leaving = frozenset(known.named("HOST", names))
-    result = hosts.run(
-        lambda f: orders.remove(f, leaving, drain=drain, kill_jobs=kill_jobs, drain_seconds=drain_seconds, force=force)
-    )
+    options = {"drain": drain, "kill_jobs": kill_jobs, "force": force, "erase": erase}
+    result = hosts.run(lambda fleet: orders.remove(fleet, leaving, drain_seconds=drain_seconds, **options))
     where = ", ".join(f"{name} (line {known.lines[name]})" for name in result["removed"])
     voters = f"voters: {', '.join(result['voters'])}"
     out = f"out of the cluster: {', '.join(result['removed'])}"
     warnings = [f"warning: stopped by --force: {line}" for line in result["unsafe"]]
     # Nodes that were stopped by force may have had the only copy of a file, which is not known yet.
     losses = removal.loss_lines(None if result["unsafe"] and not result["lost"] else result["lost"])
-    return Answer(
-        result, [out, *warnings, *losses, *access.removal(result), f"now take out of {known.path}: {where}", voters]
-    )
+    lines = [out, *warnings, *losses, *access.removal(result), *access.user_files(known, result, erase=erase)]
+    remains = result["not_erased"] or any(one["command"] or one["linked"] for one in result["files"].values())
+    return Answer(result, [*lines, f"now take out of {known.path}: {where}", voters], 1 if erase and remains else 0)
 
 
 @fleet_command(context_settings={"ignore_unknown_options": True})

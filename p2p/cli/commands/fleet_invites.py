@@ -16,6 +16,7 @@ from coordination.wording import clock
 from p2p.cli import transfers, units
 from p2p.cli.call import Answer, Call, JsonObject, command, listing
 from p2p.cli.output import terminal
+from p2p.cli.output.fleet import KEPT, linked_folders
 from p2p.cli.output.terminal import Table
 from p2p.deploy import inventory as inventories
 from p2p.deploy import invite as invitation
@@ -86,14 +87,20 @@ def leave(
     """Stop this machine's node and jobs, and delete its credentials and its copy of the queue.
 
     Run it on a machine that joined with an invite, as p2p-fleet/current/bin/p2pctl, after `p2pctl nodes remove`.
+    Stored files, job folders and logs are kept, and the output has the command that deletes them.
     """
     folder = Path(sys.prefix).resolve().parent.parent  # the environment is DIR/releases/NAME
     try:
-        node = join.leave(folder, force=force)
+        left = join.leave(folder, force=force)
     except OrderError as error:
         raise Failed(error.sentence, error.hint) from None
-    done = f"{node}: stopped; deleted the token, the key and the queue; jobs' folders and stored files were kept"
-    return Answer({"node": node, "dir": str(folder)}, [done])
+    lines = [f"{left['node']}: stopped; deleted the token, the key and the queue"]
+    if left["command"]:
+        lines += [
+            f"{KEPT}. If `p2pctl files missing` on an admin's machine lists nothing, delete them:",
+            f"  {left['command']}",
+        ]
+    return Answer({**left, "dir": str(folder)}, [*lines, *linked_folders(left["node"], left)])
 
 
 @listing(app)

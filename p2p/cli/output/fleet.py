@@ -11,6 +11,7 @@ from p2p.deploy.inventory import DEFAULT_FILE, Inventory
 from p2p.deploy.onhost.protocol import JsonObject
 
 OVERRIDES = ("P2P_URL", "P2P_CONTEXT", "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE", "RINGRIFT_CLUSTER_AUTH_TOKEN", "P2P_TOKEN")
+KEPT = "users' stored files, job folders and logs were kept"
 
 
 def tls_warning(inventory: Inventory, result: JsonObject) -> list[str]:
@@ -48,7 +49,7 @@ def removal(result: JsonObject) -> list[str]:
     unlocked = ", ".join(name for name in result["removed"] if name not in locked)
     lines = [f"locked out: {', '.join(locked)}"] if locked else []
     if erased:
-        lines.append(f"{erased}: deleted the token, the key and the queue; jobs' folders and stored files were kept")
+        lines.append(f"{erased}: deleted the token, the key and the queue")
     if unlocked:
         lines.append(
             f"warning: {unlocked}: not locked out, because a voter runs an older release or the node is unknown"
@@ -58,6 +59,29 @@ def removal(result: JsonObject) -> list[str]:
     if kept:
         lines.append("  anyone who reads that disk is an admin until you change the token: p2pctl token rotate")
     return lines
+
+
+def user_files(inventory: Inventory, result: JsonObject, *, erase: bool) -> list[str]:
+    """Says what remains of users' files on the removed hosts. `erase` is whether the user asked to delete them."""
+    if not erase:
+        names = ",".join(sorted(result["files"]))
+        again = f"p2pctl fleet remove {names} --erase{_inventory_option(inventory)}"
+        return [f"{names}: {KEPT}; to delete them: {again}"] if names else []
+    why = "some could not be deleted" if result["erased_files"] else "the cluster may lack a copy of some"
+    lines = [f"warning: {name}: {KEPT}" for name in sorted(result["not_erased"])]
+    for name, left in sorted(result["files"].items()):
+        if left["command"]:
+            lines += [f"warning: {name}: {KEPT}, because {why}. To delete them, run there:", f"  {left['command']}"]
+        else:
+            lines.append(f"{name}: deleted the stored files, job folders and logs")
+        lines += linked_folders(name, left)
+    return lines
+
+
+def linked_folders(name: str, left: JsonObject) -> list[str]:
+    return [
+        f"warning: {name}: its data folder links to {path}; check and delete that by hand" for path in left["linked"]
+    ]
 
 
 def next_steps(inventory: Inventory, result: JsonObject) -> list[str]:

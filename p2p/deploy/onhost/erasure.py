@@ -1,9 +1,12 @@
-"""Deletes the cluster's credentials and its queue from a host that was removed."""
+"""Deletes the cluster's credentials and its queue from a host that was removed, and on request its users' files."""
 
 from __future__ import annotations
 
 import contextlib
+import os
+import shlex
 import shutil
+import subprocess
 from pathlib import Path
 
 from p2p.deploy.onhost import processes
@@ -23,10 +26,18 @@ DATA = (
     "voter_levels.json",
     "voter.wish",
 )
+# Both folders may be shared with other programs, so only these names are deleted.
+USER_DATA = ("files", "jobs", "jobs.earlier*", "setup", "uv-cache", "runner", "gpus.db*", "alerts.json")
+LOGS = ("p2p.log*", "coordination.log*", "work_queue.log*")
+LINKS = ("jobs", "setup", "uv-cache", "files/folders")  # may lead to a storage folder of `p2p.filestore.job_storage`
 
 
-def erase(host: LocalHost, cluster: str) -> JsonObject:
-    """Raises OrderError, and deletes nothing, if the node runs or its data belongs to another cluster."""
+def erase(host: LocalHost, cluster: str, files: bool = False) -> JsonObject:
+    """Raises OrderError, and deletes nothing, if the node runs or its data belongs to another cluster.
+
+    With `files`, also deletes stored files, job folders and logs. ``command`` is a shell command that deletes those
+    that remain, and ``linked`` lists the folders that links made by hand lead to, which are never deleted.
+    """
     if processes.lock_holder(host.data / "node.lock") is not None:
         raise OrderError("its node is running again")
     if _cluster_of(host.data / "raft.db") not in ("", cluster):
@@ -35,7 +46,35 @@ def erase(host: LocalHost, cluster: str) -> JsonObject:
         (host.dir / "config" / name).unlink(missing_ok=True)
     for path in (path for pattern in DATA for path in sorted(host.data.glob(pattern))):
         shutil.rmtree(path) if path.is_dir() else path.unlink()
-    return {}
+    paths, linked = _user_files(host)
+    if files and paths:
+        subprocess.run(_delete_command(paths), shell=True, capture_output=True, check=False)  # noqa: S602 - quoted
+        paths = [path for path in paths if os.path.lexists(path)]
+    return {"command": _delete_command(paths) if paths else None, "linked": linked}
+
+
+def _user_files(host: LocalHost) -> tuple[list[Path], list[str]]:
+    """The node's own files and folders that hold users' data, and the targets of other links among them."""
+    paths = [path for pattern in USER_DATA for path in sorted(host.data.glob(pattern))]
+    paths += [path for pattern in LOGS for path in sorted(host.logs.glob(pattern))]
+    targets = [path.resolve() for path in {*paths, *(host.data / name for name in LINKS)} if path.is_symlink()]
+    storage = {target.parent for target in targets if _is_storage_of(target.parent, host.data)}
+    linked = sorted(str(target) for target in targets if target.parent not in storage and target.exists())
+    return [*sorted(storage), *(path for path in paths if not path.is_symlink())], linked
+
+
+def _is_storage_of(folder: Path, data: Path) -> bool:
+    """A storage folder names its data folder in a file. A copy of a data folder has links to that of its original."""
+    with contextlib.suppress(OSError, ValueError):
+        if folder.name.lstrip(".").startswith("p2p-jobs-"):
+            return Path(os.fsdecode((folder / "data").read_bytes())).samefile(data)
+    return False
+
+
+def _delete_command(paths: list[Path]) -> str:
+    """Jobs leave read-only folders. Files keep their mode, since they may be hard links to files elsewhere."""
+    names = shlex.join(map(str, paths))
+    return f'(set -- {names}; find "$@" -type d ! -perm -700 -exec chmod u+rwx {{}} \\; ; rm -rf "$@")'
 
 
 def _cluster_of(journal: Path) -> str:

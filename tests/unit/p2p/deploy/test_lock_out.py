@@ -3,13 +3,17 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import shutil
 import sqlite3
+import subprocess
 from pathlib import Path
 
 import pytest
 
+from p2p.deploy import join
 from p2p.deploy.onhost import node_client
+from p2p.filestore import job_storage
 from tests.unit.p2p.deploy.fake_fleet import FakeFleet
 
 QUEUE = (
@@ -107,3 +111,50 @@ def test_requests_on_hosts_carry_the_name_of_the_operator(fleet: FakeFleet, monk
 def test_unknown_host_is_not_blamed_on_an_option(fleet: FakeFleet) -> None:
     output = fleet("remove", "h-3", code=2)
     assert "has no host 'h-3'" in output and "--limit" not in output
+
+
+def with_storage(fleet: FakeFleet, name: str) -> tuple[Path, Path]:
+    """The data folder, and the job folders outside it, as a node with a token has them."""
+    data = fill(fleet, name)
+    storage = job_storage.prepare(data, name, {"HOME": str(fleet.folder)}, credentials=[data.parents[1] / "config"])
+    assert storage is not None and storage.is_relative_to(fleet.folder) and not storage.is_relative_to(data)
+    (storage / "jobs/j.1/outputs").chmod(0o500)
+    return data, storage
+
+
+def test_erase_deletes_only_the_files_of_the_node(fleet: FakeFleet) -> None:
+    data, storage = with_storage(fleet, "h3")
+    (logs := data.parents[1] / "logs").mkdir(exist_ok=True)
+    for file in (data / "notes", logs / "other.log", logs / "p2p.log.1"):
+        file.touch()
+    (storage / "jobs/j.1/link").symlink_to(logs)
+    assert "p2pctl fleet remove h3 --erase" in fleet("remove", "h3") and storage.exists()
+    assert "h3: deleted the stored files" in fleet("remove", "h3", "--erase")
+    assert (files_in(data), files_in(logs), storage.exists()) == (["notes"], ["other.log"], False)
+
+
+def test_erase_keeps_files_after_an_incomplete_hand_over(fleet: FakeFleet) -> None:
+    data, storage = with_storage(fleet, "h3")
+    fleet.machines["h3"].obstacle = "no other node has space"
+    fleet("remove", "h3", "--erase", code=1)
+    output = fleet("remove", "h3", "--erase", "--force", code=1)
+    assert "may lack a copy" in output and all((data / file).exists() for file in RESULTS)
+    subprocess.run(["sh", "-c", next(line for line in output.splitlines() if "rm -rf" in line)], check=True)
+    assert files_in(data) == [] and not storage.exists()
+
+
+def test_erase_does_not_follow_a_link_to_the_folders_of_another_node(fleet: FakeFleet) -> None:
+    _, storage = with_storage(fleet, "h2")
+    data = fill(fleet, "h3")
+    (data / "setup").symlink_to(storage / "jobs")
+    assert f"links to {storage}/jobs" in fleet("remove", "h3", "--erase", code=1)
+    assert files_in(data) == [] and (storage / "jobs/j.1/outputs/weights").exists()
+
+
+def test_leave_reports_the_command_that_deletes_the_files(fleet: FakeFleet) -> None:
+    data, storage = with_storage(fleet, "h3")
+    folder = fleet.machines["h3"].folder
+    host = {"dir": str(folder), "node_id": "h3", "data_dir": str(data), "address": "", "port": 0}
+    record = {"host": host | {"service": "nohup", "unit": ""}, "cluster": "0123456789abcdef"}
+    (folder / join.RECORD).write_text(json.dumps(record))
+    assert str(storage) in join.leave(folder, force=True)["command"] and storage.exists()
