@@ -218,7 +218,8 @@ def _bodies(description: dict[str, Any]) -> set[str]:
 
 def _curl(method: str, path: str, operation: dict[str, Any]) -> str:
     url = f"localhost:8770{path}".replace("{id}", "$ID").replace("{name}", "$NAME").replace("{path}", "$FILE")
-    url = url.replace("{user}", "$NAME").replace("{type}", "queue_populator").replace("{asset}", "app.css")
+    url = url.replace("{user}", "$NAME").replace("{node}", "$NAME")
+    url = url.replace("{type}", "queue_populator").replace("{asset}", "app.css")
     asked = [one["name"] for one in operation.get("parameters", ()) if one["in"] == "query" and one["required"]]
     url += "".join(f"?{name}=$ID" for name in asked)
     quoted = f'"{url}"' if "$" in url else url

@@ -128,6 +128,9 @@ def scraped(port: int, query: str) -> list[str]:
         return []
 
 
+WITH_TOKEN_AND_TLS = r"/users/|/ca\.pem|/invites/|/join\b"  # test_roles and test_fleet_join call these
+
+
 def test_every_command_in_the_http_reference_is_valid(tmp_path: Path) -> None:
     """No command is malformed or refers to something missing. They share one job, schedule, node and output file, so
     some are rejected because of its state. The last command stops the node."""
@@ -140,9 +143,7 @@ def test_every_command_in_the_http_reference_is_valid(tmp_path: Path) -> None:
         node.request("POST", "/schedules", {"name": "nightly", "cron": "30 3 * * *", "job": {"command": ["true"]}})
         commands = sorted((block.removeprefix("$ ") for block in page.take("console")), key=_ends_something)
         assert len(commands) > 50
-        commands = [
-            one for one in commands if not re.search(r"/users/|/ca\.pem", one)
-        ]  # test_roles has a token and TLS
+        commands = [one for one in commands if not re.search(WITH_TOKEN_AND_TLS, one)]  # test_roles has a token and TLS
         node.request("POST", "/quotas", {"user": "nightly", "gpus": 1})
         lines = []
         for command in commands:

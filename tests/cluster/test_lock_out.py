@@ -71,7 +71,14 @@ def wait_rejected(node: NodeProcess, words: str) -> None:
     wait_until(lambda: words in node.log_text)
     local = NodeProcess(node.folder)  # without a token, since this node may not know the current one
     local.port, local.tls = node.port, node.tls
-    wait_until(lambda: words in local.request("GET", "/ready")[1].get("reason", ""))
+
+    def reason() -> str:
+        try:
+            return local.request("GET", "/ready")[1].get("reason", "")
+        except OSError:  # the log line was from before a restart
+            return ""
+
+    wait_until(lambda: words in reason())
 
 
 def test_running_leader_is_locked_out_by_id_and_certificate_until_it_is_readmitted(team: Team) -> None:

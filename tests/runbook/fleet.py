@@ -191,10 +191,12 @@ class Fleet:
             self.settle(*VOTERS)
         return done
 
-    def events(self) -> str:
-        """Return the coordination.log of all hosts, concatenated."""
-        logs = [box.project / "logs/coordination.log" for box in self.boxes.values()]
-        return "".join(log.read_text() for log in logs if log.exists())
+    def wait_election_logged(self) -> None:
+        """Wait until this host's coordination.log, which is written in batches, has the current leader."""
+        log = self.here.project / "logs/coordination.log"
+        wait_until(
+            lambda: f"LEADER_ELECTED node={self.leader.name} term={self.leader.status()['term']}" in log.read_text()
+        )
 
     def destroy(self) -> None:
         for box in self.boxes.values():

@@ -24,6 +24,7 @@ def scene(section: str) -> Callable[[Callable[[Fleet], Steps]], Callable[[Fleet]
 
 @scene("Find the leader")
 def who_leads(f: Fleet) -> Steps:
+    f.wait_election_logged()
     done = yield
     lines = done.output.splitlines()
     assert lines[0].startswith(f"{f.leader.name} leads term {f.leader.status()['term']}, since ")

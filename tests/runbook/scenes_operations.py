@@ -398,6 +398,7 @@ def memory_limits(f: Fleet) -> Steps:
     requires = {"node": "box-1", "cpus": 0.1, "memory_mb": 50}
     job = f.here.submit("python", "-c", hog, requires=requires, max_attempts=1)
     assert f.here.wait_for(job, "failed")["reason"] == "memory_limit"
+    wait_until(lambda: job in (f.here.project / "logs/work_queue.log").read_text())
     done = yield
     assert "killed: used more than its memory limit of 50 MB" in done.output
     done = yield
@@ -417,6 +418,7 @@ def settings_that_matter(f: Fleet) -> Steps:
 @scene("Reading the log")
 def reading_the_log(f: Fleet) -> Steps:
     f.lead("box-1" if f.leader.name != "box-1" else "box-2")
+    f.wait_election_logged()
     done = yield
     assert " LEADER_ELECTED node=" in done.output
     assert " NODE_JOINED node=" in done.output

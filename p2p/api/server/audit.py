@@ -38,8 +38,8 @@ _NAMED = (
 async def record_write(
     context: Context, request: web.Request, caller: Caller, needed: Permission, response: web.StreamResponse
 ) -> None:
-    """Records a write that was or may have been done, and waits until the record is stored. A submission does not wait:
-    its jobs name their user and time in any case."""
+    """Records a write that was or may have been done, and waits until the record is stored. A submission does not wait,
+    because its jobs name their user in any case. Nor does a write whose deadline has passed."""
     if request.method in SAFE_METHODS or caller.via == "local" or needed is NODE or _is_data(request.path):
         return
     if response.status >= 300 and response.status != OUTCOME_UNKNOWN:
@@ -60,7 +60,7 @@ async def record_write(
             status=response.status,
         )
     )
-    if action != SUBMIT:
+    if action != SUBMIT and response.status != OUTCOME_UNKNOWN:
         await context.audit.flush()
 
 

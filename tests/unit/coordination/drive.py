@@ -27,6 +27,7 @@ TABLES = (
     "keys",
     "file_users",
     "access",
+    "audit",
     "counts",
     "shape_counts",
     "minutes",

@@ -294,7 +294,7 @@ class Box:
                     await self.before(request)
                 return await handler(request)
             finally:
-                self.answered += 1
+                self.answered += request.path != "/peer/audit"  # which arrives in the background
 
         app.middlewares.insert(0, watch)
         listener = socket.create_server(("127.0.0.1", 0))

@@ -95,7 +95,14 @@ def test_node_continues_without_uv(
 
     monkeypatch.setattr(uv, "find_uv_bin", gone)
     assert job_environment.make_commands(tmp_path / "bin", {"PATH": "/bin"}) == tools
-    assert sorted(path.name for path in tools.iterdir()) == ["p2p-call", "p2p-engine", "p2p-python", "p2pctl", "python"]
+    assert {path.name for path in tools.iterdir()} == {
+        "p2p-call",
+        "p2p-engine",
+        "p2p-mask",
+        "p2p-python",
+        "p2pctl",
+        "python",
+    }
     assert "jobs will not have uv: Could not find the uv binary" in caplog.text
 
 
