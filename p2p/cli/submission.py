@@ -20,9 +20,9 @@ MAX_STDIN_BYTES = 256 << 10
 SHELLS = ("sh", "bash", "dash", "ksh", "zsh", "fish")
 CLUSTERS = ("dask", "ray")
 INTERPRETERS = re.compile(r"python[0-9.]*|perl|ruby|node|R|Rscript|julia")
-_PRIVATE = "belongs to this job, exists only on this node and is deleted later"
-_NOT_INHERITED = (
-    f"the new job starts in an empty folder, because the current directory {_PRIVATE}; add --working-dir . to upload it"
+_IN_JOB_FOLDER = (
+    "the new job starts in this job's folder, which exists only on this node and is deleted later; "
+    "add --working-dir . to upload it, or use `p2pctl submit --no-cwd`"
 )
 
 
@@ -112,9 +112,8 @@ def check_not_quoted(command: Sequence[str]) -> None:
 
 def folder_of(cwd: str | None, *, no_cwd: bool, has_command: bool) -> str | None:
     """Where a job's process starts: the current folder, as with HyperQueue and Slurm, because ``python train.py`` is
-    not found elsewhere. None means the job's own folder on its node: with --no-cwd, for a job whose command comes from
-    its kind, and in the folder of a job that submits another. No node has the folders of a client on macOS or Windows,
-    so there `cwd` is a path on the node."""
+    not found elsewhere. None means the job's own folder on its node: with --no-cwd, and for a job whose command comes
+    from its kind. No node has the folders of a client on macOS or Windows, so there `cwd` is a path on the node."""
     if no_cwd and cwd is not None:
         raise Usage("--no-cwd: cannot be combined with --cwd")
     if no_cwd or (cwd is None and not has_command):
@@ -127,14 +126,12 @@ def folder_of(cwd: str | None, *, no_cwd: bool, has_command: bool) -> str | None
         start = Path.cwd() / (cwd or "")
     except FileNotFoundError:
         raise Usage("--cwd: the current folder is gone", "change to another directory, or use --no-cwd") from None
-    if is_in_job_folder(start):
-        _notify_once(f"{start} {_PRIVATE}; to upload it, use --working-dir instead" if cwd else _NOT_INHERITED)
-        if not cwd:
-            return None
+    if _is_in_job_folder(start):
+        _notify_once(_IN_JOB_FOLDER)
     return str(start)
 
 
-def is_in_job_folder(path: str | Path) -> bool:
+def _is_in_job_folder(path: str | Path) -> bool:
     """Whether this process is part of a job, and `path` is in that job's own folder."""
     folder = os.environ.get("P2P_JOB_DIR")
     return bool(folder and Path(os.path.realpath(path)).is_relative_to(os.path.realpath(folder)))

@@ -53,16 +53,12 @@ def body_of(
     flags["env"] = exported(job.text("export"), found.variables - secret, os.environ)
     flags["depends-on"] = _dependencies(client, job, str(flags["name"]))
     upload = job.text("working-dir")
-    is_elsewhere = upload is not None or job.text("chdir")
-    if is_elsewhere and submission.is_in_job_folder("."):
-        here = None  # without the notice, which does not apply to this job
-    else:
-        here = submission.folder_of(None, no_cwd=False, has_command=True)
+    here = submission.folder_of(None, no_cwd=False, has_command=True) if upload is None else None
     text = prologue.text_of(
         found.text,
         request.variables | {"SLURM_SUBMIT_HOST": socket.gethostname()},
         _files(job, uploaded=upload is not None or not (here or job.text("chdir"))),
-        submitted_from=here if upload is None else None,
+        submitted_from=here,
         submitted=source.path,
         warning=_warning(job),
         in_bash=found.is_login_shell or found.loads_modules,

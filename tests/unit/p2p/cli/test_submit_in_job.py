@@ -1,4 +1,4 @@
-"""A job's own folder does not become the start directory of the jobs that it submits."""
+"""A job that submits another from its own folder is told that other nodes lack that folder."""
 
 import pytest
 
@@ -20,8 +20,8 @@ def start(cwd=None):
     return submission.folder_of(cwd, no_cwd=False, has_command=True)
 
 
-def test_job_folder_is_not_inherited(work, capsys):
-    assert [start(), start()] == [None, None]
+def test_job_folder_is_inherited_with_one_notice(work, capsys):
+    assert [start(), start()] == [str(work)] * 2
     assert capsys.readouterr().err.count("--working-dir .") == 1
 
 
