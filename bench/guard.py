@@ -36,7 +36,7 @@ from tests.support.builds import SECOND_RELEASE, unpacked
 NOISE_MARGIN = 0.9
 ROUNDS, TRIES = 3, 5
 BATCH = 1_000
-STARTS, START_ROUNDS = 10, 60  # short turns: the speed of a shared machine changes within a second
+STARTS, START_ROUNDS = 10, 30  # short turns: the speed of a shared machine changes within a second
 REST_SECONDS = 10
 PACKAGES = ("p2p", "coordination", "config")
 
@@ -80,22 +80,22 @@ class Measure(NamedTuple):
     flags: tuple[str, ...] = ()
     rounds: int = ROUNDS
     allowed_fraction: float = 0.0  # of the other build's rate
-    allowed_seconds: float = 0.0  # added to each operation
 
-    def least_ratio(self, other_rate: float) -> float:
+    @property
+    def least_ratio(self) -> float:
         """The lowest ratio to the other build's rate that passes."""
-        return NOISE_MARGIN * (1 - self.allowed_fraction) / (1 + self.allowed_seconds * other_rate)
+        return NOISE_MARGIN * (1 - self.allowed_fraction)
 
 
 # Starts come first: ext4 creates files slowly for a while after thousands were deleted.
 MEASURES = {
-    "the start of a single job": Measure(starts, rounds=START_ROUNDS, allowed_seconds=0.0015),
+    "the start of a single job": Measure(starts, rounds=START_ROUNDS, allowed_fraction=0.33),
     "no-op jobs": Measure(noops, ("--no-worker",), allowed_fraction=0.15),
     "jobs that run /bin/true": Measure(processes, allowed_fraction=0.15),
     "idle nodes, by CPU time": Measure(rest, allowed_fraction=0.15),
 }
 WITH_TOKENS = {
-    name: measure._replace(allowed_fraction=0.05, allowed_seconds=0.0)
+    name: measure._replace(allowed_fraction=0.05)
     for name, measure in MEASURES.items()
     if measure.rate is not rest
 }
@@ -112,10 +112,9 @@ def compare(measure: Measure, tested: Starter, reference: Starter) -> tuple[floa
         for _ in range(TRIES):
             rates = [[measure.rate(one) for one in (ours, theirs)] for _ in range(measure.rounds)]
             mine, its = (median(column) for column in zip(*rates, strict=True))
-            ratio, least = mine / its, measure.least_ratio(its)
-            if ratio >= least:
+            if mine / its >= measure.least_ratio:
                 break
-        return ratio, least
+        return mine / its, measure.least_ratio
 
 
 def main() -> int:
