@@ -43,13 +43,14 @@ class Objects(Protocol):
 class Incoming:
     """`missing`, `missing_bytes` and `touched_at` never wait for the disk."""
 
-    def __init__(self, store: Objects, tree: Tree, folder: Path) -> None:
+    def __init__(self, store: Objects, tree: Tree, folder: Path, *, in_place: bool = False) -> None:
+        """With `in_place`, the store keeps its complete objects in `folder` too."""
         self.tree, self.parts, self.folder = tree, Parts(tree), folder
         self.sizes = self.parts.sizes()  # of the objects
         self.missing_bytes = 0
         self.touched_at = time.time()  # the last activity
         self.written_at = 0.0  # the last write of data
-        self._store = store
+        self._store, self._in_place = store, in_place
         self._lock = threading.Lock()  # guards `_missing`; never held during I/O
         self._whole = threading.Lock()  # serializes `prepare` and `finish`
         self._missing: dict[int, None] | None = None  # parts, in order
@@ -71,6 +72,9 @@ class Incoming:
             draft.replace(self.folder / "tree")
             gone = [id for id, size in self.sizes.items() if not self._store.has_object(id, size)]
             begun = {entry.name for entry in os.scandir(self.folder)}
+            if not self._in_place:
+                for id in begun.intersection(self.sizes).difference(gone):
+                    (self.folder / id).unlink()  # it may be partial, and would replace the store's complete object
             come = {number for id in gone if id in begun for number in self._come(id)}
             self._set_missing(number for number in self.parts.of_objects(gone) if number not in come)
             self.touched_at = time.time()

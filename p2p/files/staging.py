@@ -61,7 +61,7 @@ class Staging:
     def download(self, tree: Tree, way: Address, local: Chunks, begin: Begin) -> None:
         """`begin` is called with the number of bytes to download, and returns a callback for the progress. Raises
         Unavailable and OSError."""
-        arrival = Incoming(self, tree, self._folder)
+        arrival = Incoming(self, tree, self._folder, in_place=True)
         arrival.prepare()
         for number in arrival.missing() if local else ():
             part = arrival.parts[number]

@@ -100,3 +100,15 @@ def test_kill_9_at_any_moment_leaves_complete_trees_and_resumable_transfers(tmp_
             error.add_note(f"seed {SEED}, round {round}")
             raise
     print(f"{rounds} kills, seed {SEED}: {memory.completed} trees were complete in between")
+
+
+def test_partial_file_from_before_a_restart_does_not_replace_a_complete_one(tmp_path: Path) -> None:
+    """Two trees share a file. One receives only its last part, and the other one completes it."""
+    first, second = (written(tmp_path / name, {name: LARGE}) for name in ("first", "second"))
+    arrival = Store(tmp_path / "store").receive(first.tree)
+    last = arrival.missing()[-1]
+    arrival.write(last, LARGE[arrival.parts[last].offset :])
+    store = Store(tmp_path / "store")
+    store.add(second.tree, second.files, link=False)
+    store.receive(first.tree).finish()
+    assert store.verify(first.tree.root) and store.verify(second.tree.root)
