@@ -95,9 +95,7 @@ MEASURES = {
     "idle nodes, by CPU time": Measure(rest, allowed_fraction=0.15),
 }
 WITH_TOKENS = {
-    name: measure._replace(allowed_fraction=0.05)
-    for name, measure in MEASURES.items()
-    if measure.rate is not rest
+    name: measure._replace(allowed_fraction=0.05) for name, measure in MEASURES.items() if measure.rate is not rest
 }
 
 Starter = Callable[..., AbstractContextManager[BenchNode]]

@@ -74,7 +74,7 @@ def _is_storage_of(folder: Path, data: Path) -> bool:
 def _delete_command(paths: list[Path]) -> str:
     """Jobs leave read-only folders. Files keep their mode, since they may be hard links to files elsewhere."""
     names = shlex.join(map(str, paths))
-    return f'(set -- {names}; find "$@" -type d ! -perm -700 -exec chmod u+rwx {{}} \\; ; rm -rf "$@")'
+    return f'(set -- {names}; find "$@" -type d -not -perm -700 -exec chmod u+rwx {{}} ";"; rm -rf "$@")'
 
 
 def _cluster_of(journal: Path) -> str:
