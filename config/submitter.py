@@ -28,5 +28,9 @@ def header_of(environ: Mapping[str, str]) -> dict[str, str]:
 def name_in(header: str | None) -> str | None:
     """Decodes the name in a header (percent-encoded UTF-8). Unprintable characters are replaced, so that a name never
     causes a job to be rejected."""
-    text = unquote(header or "", errors="replace").strip()[:MAX_CHARS]
-    return "".join(char if char.isprintable() else "\ufffd" for char in text) or None
+    return printable(unquote(header or "", errors="replace").strip()[:MAX_CHARS]) or None
+
+
+def printable(text: str) -> str:
+    """Replaces each unprintable character with U+FFFD."""
+    return "".join(char if char.isprintable() else "\ufffd" for char in text)

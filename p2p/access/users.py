@@ -7,13 +7,13 @@ time. Tokens are 256 random bits, so a slow password hash would add nothing.
 from __future__ import annotations
 
 import asyncio
-import hashlib
 import secrets
 import time
 from typing import Any, NamedTuple
 
 from coordination.access.callers import Role
 from coordination.errors import Refused
+from p2p.access import cluster_token
 from p2p.access.records import AccessRecords, Change, Record
 
 USER, TOKEN = "user", "token"
@@ -39,7 +39,7 @@ class Identity(NamedTuple):
 
 def identify(access: AccessRecords, token: str) -> Identity | None:
     """The holder of a token, even an expired one, according to this node's copy."""
-    record = access.get(TOKEN, _digest(token))
+    record = access.get(TOKEN, cluster_token.digest(token))
     if record is None or (role := role_of(access, record["user"])) is None:
         return None
     return Identity(record["user"], role, record["expires_at"])
@@ -135,7 +135,7 @@ class Users:
 def _new_token(name: str, role: str, expires_seconds: float | None) -> tuple[dict[str, Any], Change]:
     """Returns the description of a new token for its holder, and the change that stores its hash."""
     token, now = PREFIX + secrets.token_hex(32), round(time.time(), 3)
-    digest, expires_at = _digest(token), None if expires_seconds is None else now + expires_seconds
+    digest, expires_at = cluster_token.digest(token), None if expires_seconds is None else now + expires_seconds
     issued = {"user": name, "role": role, "token": token, "id": digest[:ID_CHARS], "expires_at": expires_at}
     return issued, Change(TOKEN, digest, {"user": name, "created_at": now, "expires_at": expires_at})
 
@@ -150,10 +150,6 @@ def _shown(name: str, user: Record, tokens: dict[str, Record]) -> dict[str, Any]
         for digest, token in sorted(tokens.items(), key=lambda item: item[1]["created_at"])
     ]
     return {"name": name, "role": user["role"], "created_at": user["created_at"], "tokens": rows}
-
-
-def _digest(token: str) -> str:
-    return hashlib.sha256(token.encode("utf-8", "surrogateescape")).hexdigest()
 
 
 def _is_past(moment: float | None) -> bool:

@@ -12,6 +12,7 @@ from typing import Any
 
 from aiohttp import web
 
+from config.submitter import printable
 from coordination.access.callers import Caller
 from coordination.jobs.names import shortened_list
 from coordination.queue.audit_table import SUBMIT
@@ -47,16 +48,18 @@ async def record_write(
     if any(name in request.headers for name in _OF_NODES) and context.token.accepts(bearer_token(request) or ""):
         return
     action = f"{request.method} {request.path}"
+    at_ms = time.time_ns() // 1_000_000
+    target = await _target(request, response, is_in_response=action in _NAMED_IN_RESPONSE)
     context.audit.add(
         AuditRecord(
             id=secrets.token_hex(8),
-            at_ms=time.time_ns() // 1_000_000,
+            at_ms=at_ms,
             user=caller.name,
             via=caller.via,
             address=caller.address,
             node=context.settings.node_id,
-            action=_printable(action),
-            target=_printable(await _target(request, response, is_in_response=action in _NAMED_IN_RESPONSE)),
+            action=printable(action[:MAX_CHARS]),
+            target=printable(target[:MAX_CHARS]),
             status=response.status,
         )
     )
@@ -85,7 +88,3 @@ async def _target(request: web.Request, response: web.StreamResponse, *, is_in_r
 
 def _text(value: Any) -> str:
     return shortened_list(map(str, value)) if isinstance(value, list) else str(value)
-
-
-def _printable(text: str) -> str:
-    return "".join(char if char.isprintable() else "\ufffd" for char in text[:MAX_CHARS])

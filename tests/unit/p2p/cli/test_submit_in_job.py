@@ -1,4 +1,4 @@
-"""A job that submits another from its own folder is told that other nodes lack that folder."""
+"""A job that submits another from its own folder gets a notice that other nodes lack that folder."""
 
 import pytest
 
