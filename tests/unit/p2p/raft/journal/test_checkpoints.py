@@ -156,14 +156,18 @@ def test_checkpoint_reports_only_the_durable_index(path: Path) -> None:
     queue.state.close()
 
 
-def test_settle_restarts_the_wal_before_a_long_read(writing: Writing, path: Path) -> None:
+def test_settle_restarts_the_wal_before_a_long_read(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise the WAL would grow with every snapshot, which could fill a small disk."""
+    monkeypatch.setattr(checkpoints, "LOG_BYTES", 1 << 30)  # a background checkpoint would postpone that of `settle`
+    writing = Writing(QueueState(str(path)))
     writing.submit()
     before = log_of(path)
     for _ in range(5):
         assert writing.applier._checkpointer.settle(lambda: False) == writing.machine.applied_index
         writing.submit()
     assert log_of(path) == before
+    writing.applier.stop()
+    assert not writing.fatal
 
 
 def test_state_is_not_replaced_during_a_checkpoint() -> None:
