@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from p2p.cli.slurm import file_names
-from p2p.cli.slurm.values import Signal
+from p2p.slurm.values import Signal
 
 PLACEHOLDER, KEPT = "{array_index}", "{array_index\\}"  # arrays substitute PLACEHOLDER everywhere
 _RESTORE = r"s/\({array_index\)\\}/\1}/g"

@@ -13,9 +13,9 @@ from datetime import datetime
 from typing import Any, TypeVar
 
 from config.units import InvalidValue, mib
-from p2p.cli.slurm import values
 from p2p.cli.slurm.options import Given
 from p2p.errors import Usage
+from p2p.slurm import values
 
 Value = TypeVar("Value")
 ANY_CODE = ["1-128", "129-255"]  # Slurm requeues a job after a node failure, never after a job failure

@@ -14,11 +14,12 @@ from p2p.cli.commands.submit import job_of, with_folder
 from p2p.cli.ids import full_id
 from p2p.cli.output import terminal
 from p2p.cli.output_options import InvalidOutput
-from p2p.cli.slurm import file_names, prologue, values
+from p2p.cli.slurm import file_names, prologue
 from p2p.cli.slurm.exports import exported
 from p2p.cli.slurm.request import Options, Request
 from p2p.cli.slurm.script import Script
 from p2p.errors import CliError, Failed, Usage
+from p2p.slurm import values
 
 MOST_NAMED = 1_000  # unfinished jobs of one name that --dependency=singleton waits for
 OPTIONS_OF_FIELDS = {

@@ -11,8 +11,8 @@ import pytest
 from config.units import InvalidValue
 from coordination.jobs.ids import id_time_ms, new_ids
 from p2p.cli.job_numbers import id_of, number_of
-from p2p.cli.slurm import values
 from p2p.cli.slurm.file_names import as_shell_word
+from p2p.slurm import values
 
 NOW = datetime(2026, 1, 31, 12, 0, 30, tzinfo=UTC)
 

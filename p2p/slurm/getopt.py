@@ -1,0 +1,67 @@
+"""Splits a command line as GNU ``getopt_long`` does for Slurm's programs: ``--x=y``, ``--x y``, ``-xy``, ``-x y``,
+``-abc`` and abbreviated long options. The standard library's `getopt` has no optional values before Python 3.14."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from enum import Enum
+from typing import NamedTuple
+
+
+class Value(Enum):
+    """Whether an option has a value. An optional one must be attached: ``--x=y`` or ``-xy``."""
+
+    NONE, REQUIRED, OPTIONAL = range(3)
+
+
+class Option(NamedTuple):
+    letter: str = ""
+    value: Value = Value.REQUIRED
+    abbreviated: bool = True  # False for options that Slurm lacks, so that abbreviations mean the same as there
+
+
+class InvalidOption(ValueError):
+    """The message names the option."""
+
+
+def split(words: Sequence[str], table: Mapping[str, Option]) -> tuple[list[tuple[str, str | None]], list[str]]:
+    """Returns the long names and values of the leading options, and the remaining words. Raises InvalidOption."""
+    found: list[tuple[str, str | None]] = []
+    left = list(reversed(words))
+    while left and left[-1].startswith("-") and left[-1] != "-":
+        word = left.pop()
+        if word == "--":
+            break
+        for name, value in [_long(word[2:], table)] if word.startswith("--") else _short(word[1:], table):
+            needs_next = value is None and table[name].value is Value.REQUIRED
+            if needs_next and not left:
+                raise InvalidOption(f"--{name}: needs a value")
+            found.append((name, left.pop() if needs_next else value))
+    return found, left[::-1]
+
+
+def _long(word: str, table: Mapping[str, Option]) -> tuple[str, str | None]:
+    written, equals, value = word.partition("=")
+    begun = [name for name, option in table.items() if written and name.startswith(written) and option.abbreviated]
+    names = [written] if written in table else begun
+    if len(names) != 1:
+        import difflib
+
+        near = names or difflib.get_close_matches(written[:40], table, 1)
+        guess = f"; did you mean --{' or --'.join(near[:3])}?" if near else ""
+        raise InvalidOption(f"there is no option --{written[:40]}{guess}")
+    if equals and table[names[0]].value is Value.NONE:
+        raise InvalidOption(f"--{names[0]}: takes no value")
+    return names[0], value if equals else None
+
+
+def _short(letters: str, table: Mapping[str, Option]) -> Iterator[tuple[str, str | None]]:
+    by_letter = {option.letter: name for name, option in table.items()}
+    for at, letter in enumerate(letters):
+        name = by_letter.get(letter)
+        if name is None:
+            raise InvalidOption(f"there is no option -{letter}")
+        if table[name].value is not Value.NONE:
+            yield name, letters[at + 1 :].removeprefix("=") or None
+            return
+        yield name, None

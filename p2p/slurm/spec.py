@@ -1,0 +1,31 @@
+"""What ``sbatch`` tells the nodes about a batch job."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+PROGRAM = "p2p-batch"  # the job's command is ``p2p-batch NAME ARGUMENTS``
+FILE = "slurm.json"  # in the job's folder on each node: the fields of `Batch`
+NOWHERE = "/dev/null"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Batch:
+    """A script and its options. The field names are stored with jobs, so new fields need defaults."""
+
+    script: str
+    path: str = ""  # of the submitted file, if there is one
+    # Slurm's variables that are known at submission. SLURM_TASKS_PER_NODE and SLURM_JOB_CPUS_PER_NODE are required, and
+    # define the allocation. SLURM_SUBMIT_DIR defaults to the directory in which the job starts.
+    variables: dict[str, str] = field(default_factory=dict)
+    # The submitter's variables, which replace the node's. PATH is merged with the node's instead.
+    environment: dict[str, str] = field(default_factory=dict)
+    output: str = NOWHERE  # this and the next two are file name patterns
+    error: str = ""  # empty: the same file as `output`
+    input: str = NOWHERE
+    open_mode: str = ""  # "append" or "truncate"; by default only the first attempt truncates
+    into_outputs: bool = False  # relative names of output files refer to $P2P_OUTPUT_DIR
+    time_limit: int = 0  # seconds; 0: none
+    signal: int = 0  # sent `signal_seconds` before the time limit; 0: none
+    signal_seconds: int = 0
+    signal_script: bool = False  # the signal goes to the script instead of the tasks of its steps
