@@ -68,7 +68,7 @@ COMMANDS: dict[str, Place] = {
     ),
     "srun": Place(module=_SBATCH, panel=SLURM, help="Run a command as a job and return its output and exit code."),
     "squeue": Place(module=_SQUEUE, panel=SLURM, help="List unfinished jobs in Slurm's format."),
-    "scancel": Place(module=_SQUEUE, panel=SLURM, help="Cancel jobs by number, user, name or state."),
+    "scancel": Place(module="p2p.cli.slurm.scancel", panel=SLURM, help="Cancel jobs by number, user, name or state."),
     "sinfo": Place(module=_SQUEUE, panel=SLURM, help="List nodes by state in Slurm's format."),
     "stats": Place(module=_QUEUE, panel=QUEUE, help="Show job counts and the health of the queue."),
     "events": Place(module=_EVENTS, panel=QUEUE, help="Print or follow cluster events."),

@@ -1,31 +1,25 @@
-"""``squeue``, ``scancel`` and ``sinfo``: list and cancel jobs and list nodes, like the Slurm programs."""
+"""``squeue`` and ``sinfo``: list jobs and nodes, like the Slurm programs."""
 
 from __future__ import annotations
 
-import re
 import time
 from collections.abc import Iterable, Iterator
 from typing import Annotated, Any
-from urllib.parse import quote
 
 import typer
 
-from coordination.wording import count
 from p2p.cli import pages
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
 from p2p.cli.complete import a_group, a_job
 from p2p.cli.ids import full_id
-from p2p.cli.output import terminal
 from p2p.cli.slurm import queue_rows
-from p2p.errors import Failed, Usage
+from p2p.errors import Usage
 
 app = typer.Typer()
 WITH_H = {"help_option_names": ["--help"]}  # in these commands -h is --noheader
-FORBIDDEN, ENDED = 403, 409
 UNFINISHED = "PD,CF,R"
 People = list[str | None]  # users to filter by, where None is the caller; empty for all users
-_RANGE = re.compile(r"(.+)_\[([^\]]+)\]")
 
 
 def _option(names: str, metavar: str, help: str, complete: Any = None) -> Any:
@@ -72,46 +66,6 @@ def squeue(
         rows = [row for row in rows if row["id"] in ids or row["id"].partition(".")[0] in ids]
     format = format or (queue_rows.LONG if long else queue_rows.JOBS)
     return Answer({"jobs": rows}, queue_rows.jobs(format, rows, time.time(), headed=not noheader))
-
-
-@command(app, "scancel", context_settings=WITH_H)
-def scancel(
-    call: Call,
-    jobs: Annotated[
-        list[str] | None,
-        typer.Argument(metavar="JOB…", help="Job numbers or ids; 12_3 is an array member.", autocompletion=a_job),
-    ] = None,
-    user: User = None,
-    me: Me = False,
-    name: Names = None,
-    partition: Partitions = None,
-    states: States = None,
-) -> Answer:
-    """Cancel jobs, arrays or array members, by number or by filter.
-
-    Running jobs get SIGTERM, then SIGKILL after the grace period. Finished jobs are skipped. For a member, the
-    jobs of other users are skipped and reported.
-    """
-    if not jobs and not me and not any((user, name, partition, states)):
-        raise Usage("there is no job to cancel", "name one, or give --me, --user, --name, --partition or --state")
-    client = call.client()
-    ids = [full_id(client, one) for text in jobs or () for one in _members(text)]
-    if me or any((user, name, partition, states)):
-        found = _jobs(client, _states(states or UNFINISHED), _people(user, me=me), _words(name), _words(partition))
-        own = [id for row in found for id in (_each(row) if states else [row["id"].partition(".")[0]])]
-        ids = [id for id in dict.fromkeys(own) if not ids or id in ids]
-    cancelled, denied = [], []
-    for id in ids:
-        try:
-            if _cancel(client, id):
-                cancelled.append(id)
-        except Failed as error:
-            if (error.status, error.field) != (FORBIDDEN, "id"):
-                raise
-            denied.append(error.sentence)
-    if denied:
-        terminal.err(terminal.plain(f"p2pctl: {count(len(denied), 'job')} not cancelled: {denied[0]}"))
-    return Answer({"cancelled": cancelled}, code=Failed.code if denied and (jobs or user) else 0)
 
 
 @command(app, "sinfo", context_settings=WITH_H)
@@ -165,33 +119,3 @@ def _listed(client: Client, states: Iterable[str], users: People, path: str) -> 
         else:
             for page, _ in pages.pages(client.read, {"state": state}, 0, path=path):
                 yield from page
-
-
-def _members(text: str) -> list[str]:
-    """``12_[1-3]`` -> ``["12_1", "12_2", "12_3"]``; any other text is one job."""
-    match = _RANGE.fullmatch(text)
-    if match is None:
-        return [text]
-    from coordination.jobs.indexes import parse
-
-    try:
-        return [f"{match[1]}_{index}" for span in parse(match[2]).spans for index in span]
-    except ValueError as error:
-        raise Usage(f"{text[:40]!r}: {error}") from None
-
-
-def _each(row: JsonObject) -> list[str]:
-    """The ids of the jobs that share a row."""
-    array = row["id"].partition(".")[0]
-    return [f"{array}.{index}" for index in row["indexes"]] if "indexes" in row else [row["id"]]
-
-
-def _cancel(client: Client, id: str) -> bool:
-    """Cancel a job. Return False if it had already finished."""
-    try:
-        client.post_once(f"/jobs/{quote(id, safe='')}/cancel", {"reason": "scancel"})
-    except Failed as error:
-        if error.status != ENDED:
-            raise
-        return False
-    return True
