@@ -21,7 +21,7 @@ DATA = (
     "raft.db*",
     "access.*",
     "cluster_token.*",
-    "*.key",
+    "job-credentials.key",
     "members.json",
     "voter_levels.json",
     "voter.wish",

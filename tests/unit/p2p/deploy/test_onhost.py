@@ -21,6 +21,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from p2p.access import job_credentials
 from p2p.cluster.cluster import WISH
 from p2p.deploy import onhost_archive, respawn
 from p2p.deploy.onhost import erasure, inspection, installation, lifecycle, node_client, processes, service_managers
@@ -423,3 +424,11 @@ def test_node_log_is_rotated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     kept_logs = sorted(path.name for path in (tmp_path / "logs").iterdir())
     assert kept_logs == ["p2p.log", "p2p.log.1", "p2p.log.2", "p2p.log.3", "p2p.log.4"]
     assert (tmp_path / "logs/p2p.log.1").read_text() == "line 7 of the node\n"
+
+
+def test_erase_deletes_only_the_key_that_the_node_wrote(host: LocalHost) -> None:
+    host.data.mkdir(parents=True)
+    job_credentials.load_key(host.data)
+    (host.data / "server.key").write_text("another program's")
+    erasure.erase(host, "cluster")
+    assert [path.name for path in host.data.iterdir()] == ["server.key"]
