@@ -1,36 +1,71 @@
-"""Numeric job ids for Slurm scripts, which derive ports from them or parse the digits that ``sbatch`` prints.
+"""Job numbers in Slurm's notation: ``123`` for a job or an array, and ``123_4`` for an array's member.
 
-An id has nine characters for the submission time in milliseconds, and twelve random ones. The job number is the first
-ten as a decimal: 14 digits until 2068. An array member has five more digits for its index, which still fits the shell's
-64-bit arithmetic. A number thus converts back to an id prefix without any stored state. One in 32 pairs of jobs from
-the same millisecond share a number, which commands report as ambiguous. ``injob.sh`` computes the same number.
+The queue numbers jobs in the order of submission. An array has a number of its own, and its members have the following
+ones. `p2p.cli.ids.full_id` converts a number to an id.
+
+*Long numbers* are those of release 0.2.0, whose submit responses and arrays have no `number`. A long number is the
+first ten characters of the id as a decimal, which has 14 digits until 2068. A member has five more digits for its
+index. It converts back to an id prefix without any stored state.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
+from typing import Any
 
 CHARS = 10
 _ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"  # of `coordination.jobs.ids.new_ids`
 _MEMBER = re.compile(r"^([0-9a-z]+)_([0-9]+)$")
-_NUMBER = re.compile(r"([1-9][0-9]{13})(?:([0-9]{5,7})|[._]([0-9]+))?")
+_LONG = re.compile(r"([1-9][0-9]{13})(?:([0-9]{5,7})|[._]([0-9]{1,20}))?")
+_NUMBER = re.compile(r"([0-9]+)(?:[._]([0-9]+))?")
+
+Record = Mapping[str, Any]  # a job, an array, a row of a list or a submit response
 
 
-def number_of(id: str) -> str:
-    """``1mad7476ca…`` -> ``57532399982986``, ``1mad7476ca….3`` -> ``57532399982986_3``, as Slurm writes members."""
-    array, _, index = id.partition(".")
-    number = 0
-    for char in array[:CHARS]:
-        number = number * 32 + _ALPHABET.index(char)
-    return f"{number}_{index}" if index else str(number)
+def number_of(record: Record | str) -> str:
+    """``123``, or ``123_4`` for a member of an array. An id alone gives the long number."""
+    if isinstance(record, str):
+        record = {"id": record}
+    index = record["id"].partition(".")[2]
+    return f"{array_number_of(record)}{'_' * bool(index)}{index}"
+
+
+def own_number_of(record: Record) -> int:
+    """Slurm's ``SLURM_JOB_ID``, which differs for each member of an array."""
+    index = record["id"].partition(".")[2]
+    return int(record.get("number") or f"{_long_number(record['id'])}{index and index.zfill(5)}")
+
+
+def array_number_of(record: Record) -> int:
+    """Slurm's ``SLURM_ARRAY_JOB_ID`` for a member of an array, and otherwise the record's own number."""
+    holder = (record.get("array") or {}) if "." in record["id"] else record
+    return int(holder.get("number") or _long_number(record["id"]))
+
+
+def split_number(text: str) -> tuple[str, str] | None:
+    """``123_4`` -> ``("123", "4")``, ``123`` -> ``("123", "")``. None for a long number, and for any other text."""
+    match = None if _LONG.fullmatch(text) else _NUMBER.fullmatch(text)
+    return match and (_plain(match[1]), _plain(match[2]) if match[2] else "")
 
 
 def id_of(text: str) -> str:
-    """Convert a job number to an id prefix. In an id, only a ``_`` before the index is replaced."""
-    match = _NUMBER.fullmatch(text)
+    """Convert a long number to an id prefix. In an id, only a ``_`` before the index is replaced."""
+    match = _LONG.fullmatch(text)
     if match is None:
         return _MEMBER.sub(r"\1.\2", text)
     number = int(match[1])
     id = "".join(_ALPHABET[number >> shift & 31] for shift in range(5 * (CHARS - 1), -1, -5))
     index = match[2] or match[3]
     return f"{id}.{int(index)}" if index else id
+
+
+def _long_number(id: str) -> int:
+    number = 0
+    for char in id[:CHARS]:
+        number = number * 32 + _ALPHABET.index(char)
+    return number
+
+
+def _plain(digits: str) -> str:
+    return digits.lstrip("0") or "0"
