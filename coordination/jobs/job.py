@@ -35,6 +35,7 @@ from coordination.jobs.indexes import parse
 
 MAX_JOB_BYTES = 1 << 20
 MAX_STDIN_CHARS = 256 << 10
+MAX_EXPORTED = 2_000  # environment variables of a Slurm batch script
 MAX_BATCH_JOBS = 10_000
 MAX_SCHEDULES = 1_000
 MAX_ARGUMENT_BYTES = 131_071  # Linux MAX_ARG_STRLEN without its NUL; execve rejects longer arguments
@@ -295,6 +296,7 @@ class StrictModel(BaseModel):
     model_config = ConfigDict(extra="forbid", strict=True, frozen=True, allow_inf_nan=False, coerce_numbers_to_str=True)
 
 
+_FileName = Annotated[Text, Field(max_length=4_096)]
 LabelValue = Annotated[str, Field(max_length=200, json_schema_extra=_AS_WRITTEN), BeforeValidator(_written)]
 
 
@@ -343,6 +345,34 @@ class Requires(StrictModel):
     def amounts(self) -> tuple[Any, ...]:
         """A hashable key for these requirements, which is faster to compute than `demands`."""
         return tuple([tuple(value.items()) if type(value) is dict else value for value in self.__dict__.values()])
+
+
+class SlurmBatch(StrictModel):
+    """A Slurm batch script and its options, for the program `p2p-batch`. `p2pctl sbatch` sets it."""
+
+    script: Annotated[Text, Field(min_length=1, max_length=MAX_STDIN_CHARS)] = Field(description="the script's text")
+    path: _FileName = Field("", description="the file from which the script was read")
+    variables: dict[Annotated[str, Field(pattern=r"^SLURM_[A-Z0-9_]{1,60}$")], Argument] = Field(
+        default_factory=dict, max_length=100, description="Slurm's variables that are known at submission"
+    )
+    environment: dict[Annotated[Text, Field(max_length=1_000, pattern="^[^=]+$")], Argument] = Field(
+        default_factory=dict, max_length=MAX_EXPORTED, description="the submitter's environment variables"
+    )
+    output: _FileName = Field("/dev/null", description="file name pattern for standard output")
+    error: _FileName = Field("", description="file name pattern for standard error; by default that of `output`")
+    input: _FileName = Field("/dev/null", description="file name pattern for standard input")
+    open_mode: Literal["", "append", "truncate"] = Field("", description="by default only the first attempt truncates")
+    into_outputs: bool = Field(False, description="whether relative names of output files refer to $P2P_OUTPUT_DIR")
+    time_limit: Whole = Field(0, ge=0, description="the time limit in seconds; 0: none")
+    signal: Whole = Field(0, ge=0, le=64, description="number of the signal to send before the time limit; 0: none")
+    signal_seconds: Whole = Field(0, ge=0, description="how long before the time limit the signal is sent")
+    signal_script: bool = Field(False, description="whether the signal goes to the script instead of its steps")
+
+    @model_validator(mode="after")
+    def _check_names(self) -> SlurmBatch:
+        if name := next(filter(RESERVED_ENV.match, self.environment), None):
+            raise ValueError(f"environment: {name[:40]!r} is set by the node and cannot be given")
+        return self
 
 
 def _has_paths(outputs: list[Any]) -> bool:
@@ -528,12 +558,17 @@ class JobSpec(StrictModel):
         route=Route.WORKER_ALWAYS,
         feature=Feature("stdin", "standard input", level=6),
     )
+    slurm: SlurmBatch | None = job_field(
+        "a Slurm batch script, which the command `p2p-batch` runs; `p2pctl sbatch` sets it",
+        feature=Feature("slurm", "Slurm batch scripts", level=11),
+        checked="its environment has no variable that the node sets itself",
+    )
     # The first release always creates a folder, which does no harm.
     folder: bool = job_field(
         "false is for large numbers of short commands: the job gets no folder, its output is discarded, and without "
         "`cwd` it starts in the home of the node's user",
         True,
-        checked="it is true with `working_dir`, `inputs`, `outputs` or `stdin`",
+        checked="it is true with `working_dir`, `inputs`, `outputs`, `stdin` or `slurm`",
     )
     preemptible: bool | None = job_field(
         "whether more urgent jobs may preempt the job", route=Route.RECORD, kind_default=True
@@ -597,6 +632,8 @@ class JobSpec(StrictModel):
             raise ValueError(f"{'links' if self.links else 'not_sent'}: describes a working_dir, and there is none")
         if not self.folder and (self.working_dir or self.inputs or self.stdin is not None):
             raise ValueError("folder: working_dir, inputs and stdin are put into the job's folder, so they need one")
+        if not self.folder and self.slurm is not None:
+            raise ValueError("folder: a Slurm batch script is put into the job's folder, so it needs one")
         if not self.folder and self.outputs:
             raise ValueError("outputs: a job without a folder (folder: false, --no-folder) cannot keep files")
         if self.array is not None and "array_index" in self.params:

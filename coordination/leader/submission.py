@@ -19,7 +19,7 @@ from coordination.errors import InvalidInput
 from coordination.jobs import fields, links, output_paths
 from coordination.jobs.features import needed_by
 from coordination.jobs.ids import new_ids
-from coordination.jobs.indexes import MAX_ARRAY_BYTES, parse
+from coordination.jobs.indexes import MAX_ARRAY_BYTES, PLACEHOLDER, parse
 from coordination.jobs.job import MAX_BATCH_JOBS, MAX_JOB_BYTES, JobSpec, exit_codes
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.lane import LaneKey, beside_files, lane_text, with_features
@@ -161,7 +161,7 @@ class Submission:
                 demands["node"] = self._known_nodes[requires.node]
             text = lane_text(demands, key, nodes=spec.nodes, prefer=kind.prefer)
             shape = self._lanes[same] = with_features(text, features)
-        encoded = json_text.compact(carried)
+        encoded = json_text.compact(carried) if spec.slurm is None else _with_script(carried)
         size = len(encoded) + ID_BYTES * len(spec.depends_on)
         if size > MAX_JOB_BYTES:
             raise InvalidInput("", f"a job is at most {MAX_JOB_BYTES >> 20} MiB; this one has {size:,} bytes")
@@ -253,6 +253,14 @@ class Submission:
         if int(digits) > n:
             raise InvalidInput(field, f"{dep} comes after job #{n}; name earlier jobs only, which keeps cycles out")
         return int(digits)
+
+
+def _with_script(carried: dict[str, Any]) -> bytes:
+    """Encodes a spec that has `slurm`. An array replaces `PLACEHOLDER` in the encoded spec, so the script and its
+    environment spell it with a JSON escape."""
+    batch = json_text.compact(carried.pop("slurm").model_dump())
+    escaped = batch.replace(PLACEHOLDER.encode(), rb"\u007b" + PLACEHOLDER[1:].encode())
+    return b'%s,"slurm":%s}' % (json_text.compact(carried)[:-1], escaped)
 
 
 def _check_links(spec: JobSpec, outputs: Collection[str]) -> None:

@@ -49,7 +49,7 @@ T = TypeVar("T")
 ENTRIES_READ: ContextVar[list[tuple[int, int]] | None] = ContextVar("seen", default=None)
 # The summary of an array shows these fields of its spec. The records of its members show all of them.
 _IN_ARRAY_RECORDS = (
-    "name", "user", "command", "params", "env", "working_dir", "setup", "links", "inputs", "output_paths",
+    "name", "user", "command", "params", "env", "working_dir", "setup", "links", "inputs", "output_paths", "slurm",
 )  # fmt: skip
 _BEHIND_ALL = "\x7f"  # sorts behind all characters of ids
 _AS_STORED = re.compile(r"[!#-\[\]-~]+")  # characters that JSON does not escape
@@ -631,11 +631,19 @@ class QueueReader:
         return [NodeMark(*row) for row in self._all("nodes")]
 
 
+def _shown_spec(spec: bytes) -> dict[str, Any]:
+    """A spec without the text and environment of a batch script, which are large and private. Only workers get them."""
+    carried: dict[str, Any] = json.loads(spec)
+    if "slurm" in carried:
+        del carried["slurm"]["script"], carried["slurm"]["environment"]
+    return carried
+
+
 def _record(row: tuple[Any, ...]) -> dict[str, Any]:
     (seq, job_id, kind, group, state, priority, requires, attempt, failures, max_attempts, *rest) = row
     (backoff, timeout, blockers, ready, created, claimed, started, finished, worker, gpus, *rest) = rest
     (unique_key, reason, error, exit_code, token, spec, result, no_retry, asked, checkpoint) = rest
-    carried = json.loads(spec)
+    carried = _shown_spec(spec)
     required = shown_requires(asked or requires)
     hints = shown_hints(requires)
     return {
@@ -682,7 +690,7 @@ def _array_record(row: tuple[Any, ...]) -> dict[str, Any]:
     counts = dict(zip(STATES, counted, strict=True))
     to_come = 0 if closed or state else size - made
     job = NewJob(*msgpack.unpackb(template, use_list=False))
-    carried = json.loads(job.spec)
+    carried = _shown_spec(job.spec)
     return {
         "id": id,
         "kind": kind,

@@ -15,7 +15,9 @@ else:
     Fields = dict
 
 # The client sets these fields itself.
-NOT_KEYWORDS = {"kind", "command", "params", "requires", "array", "cwd", "stdin", "working_dir", "links", "not_sent"}
+NOT_KEYWORDS = {
+    "kind", "command", "params", "requires", "array", "cwd", "stdin", "working_dir", "links", "not_sent", "slurm",
+}  # fmt: skip
 
 
 @cache

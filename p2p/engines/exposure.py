@@ -17,6 +17,7 @@ def warning(jobs: Iterable[Mapping[str, Any]]) -> str | None:
     for job in jobs:
         if job.get("nodes") in (None, 1):
             continue
-        if _STARTS_TORCHRUN.search(" ".join(map(str, [*(job.get("command") or ()), job.get("stdin") or ""]))):
+        script = job.get("stdin") or (job.get("slurm") or {}).get("script") or ""
+        if _STARTS_TORCHRUN.search(" ".join(map(str, [*(job.get("command") or ()), script]))):
             return TORCHRUN
     return None

@@ -518,4 +518,5 @@ class WorkerPullLoop(Loop):
 
 def _has_input(job: LocalJob) -> bool:
     """Whether files must be written before the job can start."""
-    return job.description.get("checkpoint") is not None or job.description.get("stdin") is not None
+    get = job.description.get
+    return get("checkpoint") is not None or get("stdin") is not None or get("slurm") is not None

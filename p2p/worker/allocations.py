@@ -27,6 +27,7 @@ from p2p.raft.storage.room import is_full, take_room
 from p2p.runner.client import StartSpec
 from p2p.runner.environment import Environment
 from p2p.runner.masking import Mask
+from p2p.slurm import spec as slurm_spec
 from p2p.worker import experiment_trackers, job_environment, overlays, user_processes
 from p2p.worker.gpu.accounting import CpuWork, GpuGrant, ownership
 from p2p.worker.gpu.devices import Gpu, Reading, free_mb, unattributed_mb
@@ -449,23 +450,26 @@ def _gang_environment(gang: Mapping[str, Any] | None) -> dict[str, str]:
 
 
 def write_input_files(jobs: list[LocalJob]) -> None:
-    """Writes each job's stdin and previous checkpoint into its folder. Errors are only logged, because the runner
-    writes there next and reports the cause. Blocks."""
+    """Writes each job's stdin, batch script and previous checkpoint into its folder. Errors are only logged, because
+    the runner writes there next and reports the cause. Blocks."""
     for job in jobs:
         description = job.description
         if description.get("stdin") is not None:
             _write_input(job, job_environment.STDIN_FILE, description["stdin"])
+        if description.get("slurm") is not None:
+            _write_input(job, slurm_spec.FILE, json.dumps(description["slurm"]), mode=0o600)
         if description.get("checkpoint") is not None:
             _write_input(job, CHECKPOINT_FILE, json.dumps(description["checkpoint"]))
 
 
-def _write_input(job: LocalJob, name: str, text: str) -> None:
+def _write_input(job: LocalJob, name: str, text: str, mode: int = 0o666) -> None:
     try:
         job.make_folder()
         path, draft = job.folder / name, job.folder / f"{name}.new"
         with acting(job.user):
             if path.exists():
                 return  # this attempt was started before, and may have written its own file since
+            draft.touch(mode)
             draft.write_text(text, encoding="utf-8", newline="")
             draft.rename(path)
     except OSError as error:

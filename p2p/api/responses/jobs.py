@@ -194,6 +194,7 @@ class JobRecord(TypedDict):
     setup: Annotated[str | None, says("shell command that prepares `working_dir`, once per node")]
     inputs: Annotated[dict[str, Input], says("input files, by path in the job's folder")]
     output_paths: Annotated[list[str], says("the submitted `outputs`: paths relative to where the job runs")]
+    slurm: Annotated[dict[str, Any] | None, says("the submitted `slurm`, without `script` and `environment`")]
     outputs: Annotated[list[LeftFiles], says("outputs of each attempt, newest first")]
     snapshot: Annotated[
         JobSnapshot | None, says("the newest snapshot; a completed job keeps one only for its checkpoints")
@@ -283,6 +284,7 @@ class ArrayRow(TypedDict):
     setup: Annotated[str | None, says("shell command that prepares `working_dir`, once per node")]
     inputs: Annotated[dict[str, Input], says("input files, by path in each member's folder")]
     output_paths: Annotated[list[str], says("the submitted `outputs`: paths relative to where each job runs")]
+    slurm: Annotated[dict[str, Any] | None, says("the submitted `slurm`, without `script` and `environment`")]
     depends_on: list[str]
     unfinished_dependencies: int
     unique_key: str | None

@@ -21,6 +21,7 @@ class ClaimedJob(TypedDict):
     kind: str
     group: str
     command: list[str]
+    slurm: NotRequired[Annotated[dict[str, Any], says("a Slurm batch script, with all the fields of `SlurmBatch`")]]
     params: dict[str, Any]
     requires: dict[str, Any]
     gpus: Annotated[list[str], says("uuids of the GPUs that the job may use")]

@@ -1,8 +1,5 @@
-"""Slurm-compatible commands: ``sbatch``, ``srun``, ``squeue``, ``scancel`` and ``sinfo``.
+"""Slurm-compatible commands, such as ``sbatch``, ``srun`` and ``squeue``.
 
-`script` finds the ``#SBATCH`` lines, `options` parses them, and `request` converts them to job flags. `prologue` builds
-the shell code that runs before the script. Only `submit`, `sbatch` and `squeue` contact a node.
-
-On the job's node, ``injob.sh`` sets Slurm's variables, and ``srun.sh`` and ``scontrol.sh`` replace those programs. See
-`p2p.cli.job_numbers` for numeric job ids.
+`script` finds the ``#SBATCH`` lines, `options` parses them, `request` converts them to job flags and Slurm's variables,
+and `exports` selects the environment. `submit` builds the job from these. `p2p.slurm` runs it on the job's nodes.
 """

@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 from config.units import InvalidValue, mib
 from p2p.cli.slurm.options import Given
 from p2p.errors import Usage
-from p2p.slurm import values
+from p2p.slurm import lists, values
 
 Value = TypeVar("Value")
 ANY_CODE = ["1-128", "129-255"]  # Slurm requeues a job after a node failure, never after a job failure
@@ -147,17 +147,14 @@ def _say_size(request: Request, layout: Layout, cpus: int, gpus: int, model: str
         "SLURM_NTASKS": str(layout.tasks),
         "SLURM_NPROCS": str(layout.tasks),
         "SLURM_NTASKS_PER_NODE": str(each),
-        "SLURM_TASKS_PER_NODE": str(each) + (f"(x{layout.nodes})" if layout.nodes > 1 else ""),
+        "SLURM_TASKS_PER_NODE": lists.counts_text(
+            layout.tasks // layout.nodes + (at < layout.tasks % layout.nodes) for at in range(layout.nodes)
+        ),
         "SLURM_NNODES": str(layout.nodes),
         "SLURM_JOB_NUM_NODES": str(layout.nodes),
     }
     if gpus:
         request.variables |= {"SLURM_GPUS": str(gpus * layout.nodes), "SLURM_GPUS_PER_NODE": str(gpus)}
-    if layout.nodes > 1:
-        request.notes.append(
-            f"the script runs on each of its {layout.nodes} nodes, not only on the first; to run a command once, "
-            'prefix it with: [ "$SLURM_NODEID" = 0 ] &&'
-        )
 
 
 def _say_memory(request: Request, options: Options, cpus: int, gpus: int) -> None:

@@ -17,13 +17,14 @@ from p2p.cli.call import Answer, Call, command
 from p2p.cli.client import Client
 from p2p.cli.job_numbers import number_of
 from p2p.cli.output import terminal
-from p2p.cli.slurm import options, prologue, script
+from p2p.cli.slurm import options, script
 from p2p.cli.slurm.options import Given
 from p2p.cli.slurm.request import Options, request_of
 from p2p.cli.slurm.submit import Source, body_of, say, submit
 from p2p.cli.submission import MAX_STDIN_BYTES, hint_at_secrets
 from p2p.engines import exposure
 from p2p.errors import Usage
+from p2p.slurm.spec import NOWHERE
 
 app = typer.Typer()
 AS_WRITTEN = {"ignore_unknown_options": True, "allow_interspersed_args": False, "help_option_names": ["--help"]}
@@ -84,7 +85,7 @@ def srun(
     _share(call, line)
     if not command:
         raise Usage("there is no command to run", "p2pctl srun --gpus=1 python train.py")
-    line.values.setdefault("output", prologue.NOWHERE)
+    line.values.setdefault("output", NOWHERE)
     found = script.read(f"#!/bin/sh\nexec srun -- {shlex.join(command)}\n")
     client = call.client()
     response = _submit(client, [line], Source(found, Path(command[0]).name, "srun"))

@@ -6,6 +6,7 @@ import os
 import re
 import socket
 from collections.abc import Sequence
+from dataclasses import asdict
 from typing import Any, NamedTuple
 
 from p2p.cli import submission
@@ -14,19 +15,23 @@ from p2p.cli.commands.submit import job_of, with_folder
 from p2p.cli.ids import full_id
 from p2p.cli.output import terminal
 from p2p.cli.output_options import InvalidOutput
-from p2p.cli.slurm import file_names, prologue
 from p2p.cli.slurm.exports import exported
 from p2p.cli.slurm.request import Options, Request
 from p2p.cli.slurm.script import Script
-from p2p.errors import CliError, Failed, Usage
-from p2p.slurm import values
+from p2p.errors import CliError, Failed
+from p2p.slurm import file_names, values
+from p2p.slurm.spec import NOWHERE, PROGRAM, Batch
 
 MOST_NAMED = 1_000  # unfinished jobs of one name that --dependency=singleton waits for
+SIGNALS = {  # the numbers on Linux, where the job runs
+    "HUP": 1, "INT": 2, "QUIT": 3, "ABRT": 6, "KILL": 9, "USR1": 10, "USR2": 12, "PIPE": 13, "ALRM": 14, "TERM": 15,
+    "CHLD": 17, "CONT": 18, "STOP": 19, "TSTP": 20, "TTIN": 21, "TTOU": 22, "URG": 23, "XCPU": 24, "WINCH": 28,
+}  # fmt: skip
 OPTIONS_OF_FIELDS = {
     "array": "array", "cwd": "chdir", "depends_on": "dependency", "group": "partition", "name": "job-name",
     "nodes": "nodes", "not_before": "begin", "requires.cpus": "cpus-per-task", "requires.gpu_model": "gres",
     "requires.gpus": "gres", "requires.labels": "constraint", "requires.memory_mb": "mem", "requires.node": "nodelist",
-    "outputs": "outputs", "secrets": "secret", "timeout_seconds": "time",
+    "outputs": "outputs", "secrets": "secret", "timeout_seconds": "time", "slurm.environment": "export",
 }  # fmt: skip
 
 
@@ -36,7 +41,7 @@ class Source(NamedTuple):
     script: Script
     name: str
     shown: str
-    path: str = "(null)"
+    path: str = ""
 
 
 def say(text: str) -> None:
@@ -51,25 +56,26 @@ def body_of(
     flags, found = request.flags, source.script
     # A variable that holds a secret is not also copied from the submitter's environment.
     secret = {word.partition("=")[0] for several in flags["secret"] for word in several.split(",")}
-    flags["env"] = exported(job.text("export"), found.variables - secret, os.environ)
+    environment = dict(
+        word.split("=", 1) for word in exported(job.text("export"), found.variables - secret, os.environ)
+    )
     flags["depends-on"] = _dependencies(client, job, str(flags["name"]))
     upload = job.text("working-dir")
     here = submission.folder_of(None, no_cwd=False, has_command=True) if upload is None else None
-    text = prologue.text_of(
-        found.text,
-        request.variables | {"SLURM_SUBMIT_HOST": socket.gethostname()},
-        _files(job, uploaded=upload is not None or not (here or job.text("chdir"))),
-        submitted_from=here,
-        submitted=source.path,
-        warning=_warning(job),
-        in_bash=found.is_login_shell or found.loads_modules,
+    variables = request.variables | {"SLURM_SUBMIT_HOST": socket.gethostname()}
+    named = {"env": environment}
+    submission.pass_own_secrets_by_name(named)
+    flags["secret"] += map("=".join, named.get("secrets", {}).items())
+    batch = Batch(
+        script=found.text,
+        path=source.path,
+        variables=variables | ({"SLURM_SUBMIT_DIR": here} if here is not None else {}),
+        environment=environment,
+        **_files(job, uploaded=upload is not None or not (here or job.text("chdir"))),
+        **_warning(job),
     )
-    if len(text) > submission.MAX_STDIN_BYTES:
-        raise Usage(
-            f"the script is larger than the limit of {submission.MAX_STDIN_BYTES >> 10} KiB", "keep its data in a file"
-        )
-    flags["stdin"] = text
-    command = ["sh", "-s", f"./{source.name}" if source.name.startswith("-") else source.name, *arguments]
+    flags |= {"slurm": asdict(batch), "signal": "group"}
+    command = [PROGRAM, source.name, *arguments]
     try:
         return _placed(client, job, flags, command)
     except InvalidOutput as error:
@@ -86,29 +92,33 @@ def _placed(client: Client, job: Options, flags: dict[str, Any], command: list[s
     return job_of(flags, command)
 
 
-def _files(job: Options, *, uploaded: bool) -> prologue.Files:
-    """The log files. An uploaded working directory is deleted with the job, so its logs go to $P2P_OUTPUT_DIR."""
+def _files(job: Options, *, uploaded: bool) -> dict[str, Any]:
+    """The fields of `Batch` for its files. An uploaded working directory is deleted with the job, so its logs go to
+    $P2P_OUTPUT_DIR."""
     usual = file_names.ARRAY if job.text("array") is not None else file_names.JOB
-    mode = job.text("open-mode") or "t"
-    if mode[0] not in "at":
+    mode = {"": "", "a": "append", "t": "truncate"}.get((job.text("open-mode") or "")[:1].lower())
+    if mode is None:
         raise job.wrong("open-mode", "must be append or truncate")
-    return prologue.Files(
-        output=job.text("output") or ("" if uploaded else usual),
-        error=job.text("error"),
-        input=job.text("input") or prologue.NOWHERE,
-        folder='"$P2P_OUTPUT_DIR"/' if uploaded else "",
-        append=mode.startswith("a"),
-    )
+    return {
+        "output": job.text("output") or (NOWHERE if uploaded else usual),
+        "error": job.text("error") or "",
+        "input": job.text("input") or NOWHERE,
+        "open_mode": mode,
+        "into_outputs": uploaded,
+    }
 
 
-def _warning(job: Options) -> tuple[values.Signal, int] | None:
+def _warning(job: Options) -> dict[str, Any]:
+    """The fields of `Batch` for the time limit and the signal before it."""
     signal, limit = job.read("signal", values.signal), job.read("time", values.seconds)
-    if signal is None:
-        return None
-    if limit is None:
+    if signal is not None and limit is None:
         say("--signal has no effect without a time limit: add --time")
-        return None
-    return signal, max(limit - signal.seconds, 1)
+    if signal is None or limit is None:
+        return {"time_limit": limit or 0}
+    number = int(signal.name) if signal.name.isdigit() else SIGNALS.get(signal.name, 0)
+    if not 1 <= number <= 64:
+        raise job.wrong("signal", f"there is no signal {signal.name}")
+    return {"time_limit": limit, "signal": number, "signal_seconds": signal.seconds, "signal_script": signal.to_script}
 
 
 def _dependencies(client: Client, job: Options, name: str) -> list[str]:

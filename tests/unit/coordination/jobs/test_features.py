@@ -38,6 +38,7 @@ EXAMPLES: dict[str, dict[str, Any]] = {  # a job that needs each feature
     "secrets": {"secrets": ["HF_TOKEN"]},
     "snapshots": {"outputs": "out"},
     "links": {"working_dir": ROOT, "links": {"data": "/mnt/data"}},
+    "slurm": {"slurm": {"script": "#!/bin/sh\n"}},
 }
 WITHOUT_FEATURE = {
     "command",  # its features depend on the text

@@ -65,12 +65,12 @@ def test_script_with_cr_line_ends_is_read_line_by_line(queue: Queue, tmp_path: P
     assert p2pctl("sbatch", "a.sh", cwd=tmp_path).code == DONE
     [(_, body)] = queue.posted
     assert body["requires"] == {"cpus": 3}
-    assert body["stdin"].endswith("\necho a\necho b\n")
+    assert body["slurm"]["script"].endswith("\necho a\necho b\n")
 
 
 def test_cr_inside_a_command_is_kept(queue: Queue) -> None:
     assert p2pctl("sbatch", stdin="#!/bin/sh\nprintf 'a\rb'\n").code == DONE
-    assert queue.posted[0][1]["stdin"].endswith("printf 'a\rb'\n")
+    assert queue.posted[0][1]["slurm"]["script"].endswith("printf 'a\rb'\n")
 
 
 @pytest.mark.parametrize(

@@ -97,14 +97,14 @@ def test_sbatch_collects_outputs_from_directives_and_the_command_line(posted: Po
     script = "#!/bin/sh\n#SBATCH -J fit -a 0-3 --outputs=runs/%x-%a --outputs b%%\n#SBATCH --outputs c -o train.log\n"
     assert p2pctl("sbatch", "--outputs", f"{project}/d", stdin=f"{script}true\n", cwd=project).code == DONE
     assert posted[0]["outputs"] == ["runs/fit-{array_index}", "b%", "c", "d"]
-    assert "train.log" in posted[0]["stdin"].partition("#!/bin/sh\n#SBATCH")[0]
+    assert posted[0]["slurm"]["output"] == "train.log"
 
 
 @pytest.mark.parametrize("option", ["--output", "--outpu", "--out", "-o"])
 def test_sbatch_output_and_its_abbreviations_name_the_log_file(posted: Posted, option: str) -> None:
     assert p2pctl("sbatch", option, "train.log", "--wrap=true").code == DONE
     assert "outputs" not in posted[0]
-    assert "train.log" in posted[0]["stdin"]
+    assert posted[0]["slurm"]["output"] == "train.log"
 
 
 @pytest.mark.parametrize(("path", "message"), [("run-%j", "%j is not supported"), ("../out", "'../out' must be")])

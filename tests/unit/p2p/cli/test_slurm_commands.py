@@ -82,10 +82,10 @@ def test_sbatch_prints_a_numeric_job_id_and_submits_the_script(queue: Queue, tmp
     assert "module load works on nodes that have environment modules" in said.err
     [(path, body)] = queue.posted
     assert path == "/jobs"
-    assert body.pop("stdin").endswith("\n#!/bin/bash\n#SBATCH -J é --qos=high\nmodule load x\n")
+    assert body.pop("slurm")["script"] == "#!/bin/bash\n#SBATCH -J é --qos=high\nmodule load x\n"
     assert body == {
-        "name": "é", "group": "gpu", "cwd": str(tmp_path), "command": ["sh", "-s", "a.sh", "--lr", "a b"],
-        "requires": {"cpus": 1}, "no_retry_exit_codes": ["1-128", "129-255"],
+        "name": "é", "group": "gpu", "cwd": str(tmp_path), "command": ["p2p-batch", "a.sh", "--lr", "a b"],
+        "requires": {"cpus": 1}, "no_retry_exit_codes": ["1-128", "129-255"], "signal": "group",
     }  # fmt: skip
     assert p2pctl("sbatch", "--parsable", "--wrap=true").out == f"{NUMBERS[ONE]}\n"
 
@@ -93,7 +93,7 @@ def test_sbatch_prints_a_numeric_job_id_and_submits_the_script(queue: Queue, tmp
 def test_a_script_may_come_from_standard_input(queue: Queue, tmp_path: Path) -> None:
     assert p2pctl("sbatch", stdin="#!/bin/sh\n#SBATCH -c 3\ntrue\n", cwd=tmp_path).code == DONE
     [(_, body)] = queue.posted
-    assert (body["requires"], body["command"]) == ({"cpus": 3}, ["sh", "-s", "sbatch"])
+    assert (body["requires"], body["command"]) == ({"cpus": 3}, ["p2p-batch", "sbatch"])
 
 
 def test_dependencies_are_numbers_too(queue: Queue) -> None:

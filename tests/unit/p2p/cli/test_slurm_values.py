@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 from datetime import UTC, datetime
 from typing import Any
 
@@ -11,8 +10,7 @@ import pytest
 from config.units import InvalidValue
 from coordination.jobs.ids import id_time_ms, new_ids
 from p2p.cli.job_numbers import id_of, number_of
-from p2p.cli.slurm.file_names import as_shell_word
-from p2p.slurm import values
+from p2p.slurm import file_names, values
 
 NOW = datetime(2026, 1, 31, 12, 0, 30, tzinfo=UTC)
 
@@ -103,14 +101,12 @@ def test_begin_time_is_parsed_as_in_slurm(text: str, then: str) -> None:
         ("\\%j", "%j"),
     ],
 )
-def test_file_name_pattern_expands_correctly_in_a_shell(pattern: str, name: str) -> None:
+def test_file_name_pattern_is_expanded(pattern: str, name: str) -> None:
     environment = {
         "SLURM_JOB_NAME": "it's $HOME", "SLURM_ARRAY_JOB_ID": "1797887258123", "SLURM_ARRAY_TASK_ID": "7",
         "SLURM_JOB_ID": "1797887258123000007", "SLURM_JOB_USER": "ann", "SLURMD_NODENAME": "box 1", "SLURM_PROCID": "0",
     }  # fmt: skip
-    script = f"printf %s {as_shell_word(pattern)}"
-    said = subprocess.run(["/bin/sh", "-c", script], env=environment, capture_output=True, text=True, check=True)
-    assert said.stdout == name
+    assert file_names.expand(pattern, environment) == name
 
 
 def test_a_jobs_number_leads_back_to_its_id() -> None:
