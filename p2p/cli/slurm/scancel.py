@@ -1,44 +1,49 @@
-"""``scancel``: cancel jobs, like the Slurm program."""
+"""``scancel``: cancel jobs or send them a signal, like the Slurm program."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass
 from typing import Annotated, Any
 from urllib.parse import quote
 
 import typer
 
+from coordination.jobs.indexes import parse
 from coordination.wording import count
 from p2p.cli import pages
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
 from p2p.cli.complete import a_group, a_job
-from p2p.cli.ids import full_id
+from p2p.cli.ids import LISTING, full_id
 from p2p.cli.output import terminal
-from p2p.cli.slurm import queue_rows
 from p2p.errors import Failed, Usage
 
 app = typer.Typer()
-FORBIDDEN, ENDED = 403, 409
-UNFINISHED = "PD,CF,R"
-People = list[str | None]  # users to filter by, where None is the caller; empty for all users
+FORBIDDEN, NOT_FOUND, CONFLICT = 403, 404, 409
+INVALID_ID = "Invalid job id specified"
+# In the order of a job's life, so that a job that advances while the states are listed is not missed.
+UNFINISHED = {
+    "waiting": ("PD", "PENDING"),
+    "pending": ("PD", "PENDING"),
+    "claimed": ("CF", "CONFIGURING"),
+    "running": ("R", "RUNNING"),
+}
+# The numbers of Linux, where jobs run. Those of the client's system may differ.
+SIGNALS = {
+    "HUP": 1, "INT": 2, "QUIT": 3, "ABRT": 6, "KILL": 9, "USR1": 10, "USR2": 12, "PIPE": 13, "ALRM": 14, "TERM": 15,
+    "CHLD": 17, "CONT": 18, "STOP": 19, "TSTP": 20, "TTIN": 21, "TTOU": 22, "URG": 23, "XCPU": 24, "WINCH": 28,
+}  # fmt: skip
+MAX_SIGNAL = 64
+_OTHER_STATES = ("S", "SUSPENDED", "CD", "COMPLETED", "F", "FAILED", "CA", "CANCELLED")  # they select nothing
+_JOB = re.compile(r"(?:[^,\[]|\[[^\]]*\]?)+")  # up to a comma outside brackets
 _RANGE = re.compile(r"(.+)_\[([^\]]+)\]")
+_STEP = re.compile(r"[0-9]{1,13}(_[0-9]+)?\..*")
 
 
 def _option(names: str, metavar: str, help: str, complete: Any = None) -> Any:
     return typer.Option(*names.split(), metavar=metavar, help=help, autocompletion=complete)
-
-
-User = Annotated[str | None, _option("--user -u", "USERS", "Only jobs of these users, separated by commas.")]
-Me = Annotated[bool, typer.Option("--me", help="Only your own jobs.")]
-Names = Annotated[str | None, _option("--name -n", "NAMES", "Only jobs with these names, separated by commas.")]
-Partitions = Annotated[
-    str | None, _option("--partition -p", "GROUPS", "Only jobs of these fair-share groups.", a_group)
-]
-States = Annotated[
-    str | None, _option("--states --state -t", "STATES", "Only jobs in these states: R, PD, CF, CD, F, CA or all.")
-]
 
 
 @command(app, "scancel", context_settings={"help_option_names": ["--help"]})
@@ -48,103 +53,202 @@ def scancel(
         list[str] | None,
         typer.Argument(metavar="JOB…", help="Job numbers or ids; 12_3 is an array member.", autocompletion=a_job),
     ] = None,
-    user: User = None,
-    me: Me = False,
-    name: Names = None,
-    partition: Partitions = None,
-    states: States = None,
+    user: Annotated[str | None, _option("--user -u", "USERS", "Only jobs of these users, separated by commas.")] = None,
+    me: Annotated[bool, typer.Option("--me", help="Only your own jobs.")] = False,
+    name: Annotated[
+        str | None, _option("--name --jobname -n", "NAMES", "Only jobs with these names, separated by commas.")
+    ] = None,
+    partition: Annotated[
+        str | None, _option("--partition -p", "GROUPS", "Only jobs of these fair-share groups.", a_group)
+    ] = None,
+    states: Annotated[
+        str | None, _option("--states --state -t", "STATES", "Only jobs in these states: R, PD, CF or all.")
+    ] = None,
+    signal: Annotated[
+        str | None, _option("--signal -s", "SIGNAL", "Signal for the tasks that srun started, such as USR1 or 10.")
+    ] = None,
+    batch: Annotated[bool, typer.Option("--batch", "-b", help="Signal only the batch script.")] = False,
+    full: Annotated[
+        bool, typer.Option("--full", "-f", help="Signal the batch script, its child processes and the tasks.")
+    ] = False,
+    quiet: Annotated[bool, typer.Option("--quiet", "-Q", help="Do not report unknown or finished jobs.")] = False,
+    clusters: Annotated[str, _option("--clusters -M", "all", "Only `all` is accepted; see --context.")] = "all",
 ) -> Answer:
-    """Cancel jobs, arrays or array members, by number or by filter.
+    """Cancel or signal jobs, arrays or array members, by number or by filter.
 
-    Running jobs get SIGTERM, then SIGKILL after the grace period. Finished jobs are skipped. For a member, the
-    jobs of other users are skipped and reported.
+    Cancelled jobs get SIGTERM, then SIGKILL after the grace period. `--signal KILL` cancels too. Other signals leave
+    the job running, and need a job from sbatch. Finished jobs are skipped. For a member, the jobs of other users are
+    skipped and reported.
     """
     if not jobs and not me and not any((user, name, partition, states)):
         raise Usage("there is no job to cancel", "name one, or give --me, --user, --name, --partition or --state")
-    client = call.client()
-    ids = [full_id(client, one) for text in jobs or () for one in _members(text)]
+    if clusters != "all":
+        raise Usage("--clusters: only `all` is supported", "choose a cluster with --context")
+    number = _signal_number(signal or "KILL")
+    cancels = number == SIGNALS["KILL"]
+    selection = Selection(
+        states=_states(states or "all"),
+        users=[*sorted(_words(user)), *[None] * me],
+        names=_words(name),
+        groups=_words(partition),
+    )
+    run = _Run(call.client(), is_strict=bool(signal or batch or full))
+    named = run.resolve([one for text in jobs or () for one in _members(text)])
+    labels = named
     if me or any((user, name, partition, states)):
-        found = _jobs(client, _states(states or UNFINISHED), _people(user, me=me), _words(name), _words(partition))
-        own = [id for row in found for id in (_each(row) if states else [row["id"].partition(".")[0]])]
-        ids = [id for id in dict.fromkeys(own) if not ids or id in ids]
-    cancelled, denied = [], []
-    for id in ids:
+        found = selection.ids(run.client, running=not cancels, by_member=any("." in id for id in named))
+        labels = {id: named.get(id, id) for id in found if not jobs or id in named or id.partition(".")[0] in named}
+    for id, label in labels.items():
+        if cancels:
+            run.cancel(id, label)
+        else:
+            run.signal(id, label, number, "all" if full else "script" if batch else "steps")
+    return run.answer("cancelled" if cancels else "signalled", quiet=quiet, must_own=bool(jobs or user))
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Selection:
+    """The filters of a command line. Empty ones match every job, except `states`. The user None is the caller."""
+
+    states: list[str]
+    users: list[str | None]
+    names: set[str]
+    groups: set[str]
+
+    def ids(self, client: Client, *, running: bool, by_member: bool) -> list[str]:
+        """The matching jobs, oldest first. An array stands for its members if all of them match, unless `by_member`."""
+        states = [state for state in self.states if not running or state == "running"]
+        if len(states) == len(UNFINISHED) and not by_member:
+            found = {row["id"] for row in self._rows(client, states, pages.FOR_PEOPLE)}
+        else:
+            found = {row["id"] for row in self._rows(client, states, pages.JOBS)}
+            for row in self._rows(client, ("waiting", "pending") if "pending" in states else (), pages.FOR_PEOPLE):
+                if row.get("to_come"):
+                    indexes = parse(row["array"])
+                    found |= {f"{row['id']}.{indexes.at(at)}" for at in range(row["made"], indexes.size)}
+        return sorted(found, key=lambda id: (id.partition(".")[0], int(id.partition(".")[2] or -1)))
+
+    def _rows(self, client: Client, states: Collection[str], path: str) -> Iterator[JsonObject]:
+        for state in states:
+            query = {"state": state}
+            rows = (row for page, _ in pages.pages(client.read, query, 0, path=path) for row in page)
+            if self.users:
+                rows = (row for user in self.users for row in pages.of_user(client.read, query, user, path=path))
+            yield from filter(self._matches, rows)
+
+    def _matches(self, row: JsonObject) -> bool:
+        wanted = ((self.names, "name"), (self.groups, "group"))
+        return all(not allowed or row.get(field) in allowed for allowed, field in wanted)
+
+
+class _Run:
+    """Acts on one job after another, and collects the errors. With `is_strict`, a finished job is an error too."""
+
+    def __init__(self, client: Client, *, is_strict: bool) -> None:
+        self.client, self._is_strict = client, is_strict
+        self._done: list[str] = []
+        self._denied: list[str] = []
+        self._errors: list[tuple[str, str]] = []  # the job as the user named it, and the message
+
+    def resolve(self, texts: list[str]) -> dict[str, str]:
+        """The texts that name a job, by its id."""
+        found = {}
+        for text in texts:
+            try:
+                found[full_id(self.client, text)] = text
+            except Failed as error:
+                if error.status != NOT_FOUND:
+                    raise
+                self._errors.append((text, INVALID_ID))
+        return found
+
+    def cancel(self, id: str, label: str) -> None:
         try:
-            if _cancel(client, id):
-                cancelled.append(id)
+            self.client.post_once(f"{_path(id)}/cancel", {"reason": "scancel"})
         except Failed as error:
-            if (error.status, error.field) != (FORBIDDEN, "id"):
-                raise
-            denied.append(error.sentence)
-    if denied:
-        terminal.err(terminal.plain(f"p2pctl: {count(len(denied), 'job')} not cancelled: {denied[0]}"))
-    return Answer({"cancelled": cancelled}, code=Failed.code if denied and (jobs or user) else 0)
+            if error.status == NOT_FOUND and "." in id:  # the message explains a member that has no row yet
+                self._errors.append((label, error.sentence))
+            elif error.status != CONFLICT:
+                self._note(label, error)
+            elif self._is_strict:
+                self._errors.append((label, INVALID_ID))
+        else:
+            self._done.append(id)
+
+    def signal(self, id: str, label: str, number: int, target: str) -> None:
+        try:
+            record = self.client.read(_path(id))
+            if record["state"] not in UNFINISHED:
+                self._errors.append((label, INVALID_ID))
+            elif "counts" in record:
+                listed = pages.pages(self.client.read, {"array": id, "state": "running"}, 0)
+                members = [row["id"] for page, _ in listed for row in page]
+                for member in reversed(members):
+                    self.signal(member, f"{label}_{member.partition('.')[2]}", number, target)
+                if not members:
+                    self._errors.append((label, "no member of the array is running"))
+            else:
+                self.client.post(f"{_path(id)}/signal", {"signal": number, "target": target})
+                self._done.append(id)
+        except Failed as error:
+            self._note(label, error)
+
+    def _note(self, label: str, error: Failed) -> None:
+        if error.field != "id":
+            raise error
+        if error.status == FORBIDDEN:
+            self._denied.append(error.sentence)
+        else:
+            self._errors.append((label, INVALID_ID if error.status == NOT_FOUND else error.sentence))
+
+    def answer(self, verb: str, *, quiet: bool, must_own: bool) -> Answer:
+        """Print the errors. With `must_own`, the job of another user makes the command fail."""
+        shown = [one for one in self._errors if not quiet or one[1] != INVALID_ID]
+        messages = [f"Kill job error on job id {label[:80]}: {message}" for label, message in shown]
+        if self._denied:
+            messages.append(f"{count(len(self._denied), 'job')} not {verb}: {self._denied[0]}")
+        for message in messages:
+            terminal.err(terminal.plain(f"scancel: error: {message}"))
+        data = {"cancelled": [], verb: self._done}
+        if shown or (self._errors and self._is_strict) or (self._denied and must_own):
+            failure = {"error": messages[0] if messages else INVALID_ID, "hint": LISTING, "exit_code": Failed.code}
+            return Answer(data | failure, code=Failed.code)
+        return Answer(data)
 
 
-def _states(text: str) -> set[str]:
-    try:
-        return queue_rows.states_of(text)
-    except ValueError as error:
-        raise Usage(f"--states: {error}") from None
+def _path(id: str) -> str:
+    return f"/jobs/{quote(id, safe='')}"
 
 
-def _people(user: str | None, *, me: bool) -> People:
-    return [*sorted(_words(user)), *([None] if me else [])]
+def _signal_number(text: str) -> int:
+    """``USR1``, ``sigusr1`` or ``10``. Raises Failed, because Slurm exits with 1."""
+    number = int(text) if re.fullmatch("[0-9]{1,2}", text) else 0
+    number = SIGNALS.get(text.upper().removeprefix("SIG"), number)
+    if not 0 < number <= MAX_SIGNAL:
+        raise Failed(f"Unknown job signal: {text[:40]}", "give a name such as USR1, or a number")
+    return number
+
+
+def _states(text: str) -> list[str]:
+    words = set(text.upper().split(","))
+    for word in words.difference(("ALL",), _OTHER_STATES, *UNFINISHED.values()):
+        raise Usage(f"--states: {word[:20]!r} is not a state; use R, PD, CF or all")
+    return [state for state, names in UNFINISHED.items() if words & {"ALL", *names}]
 
 
 def _words(text: str | None) -> set[str]:
     return {word.strip() for word in (text or "").split(",") if word.strip()}
 
 
-def _jobs(client: Client, states: set[str], users: People, names: set[str], groups: set[str]) -> list[JsonObject]:
-    """The matching jobs, grouped into rows by `queue_rows`."""
-
-    def is_wanted(row: JsonObject) -> bool:
-        wanted = ((names, "name"), (groups, "group"))
-        return all(not allowed or row.get(field) in allowed for allowed, field in wanted)
-
-    waits = [state for state in queue_rows.NOT_STARTED if state in states]
-    arrays = {
-        row["id"]: row for row in _listed(client, waits, users, pages.FOR_PEOPLE) if "counts" in row and is_wanted(row)
-    }
-    return queue_rows.together(filter(is_wanted, _listed(client, sorted(states), users, pages.JOBS)), arrays)
-
-
-def _listed(client: Client, states: Iterable[str], users: People, path: str) -> Iterator[JsonObject]:
-    for state in states:
-        if users:
-            found = (row for user in users for row in pages.of_user(client.read, {"state": state}, user, path=path))
-            yield from {row["id"]: row for row in found}.values()  # the caller may also be one of the named users
-        else:
-            for page, _ in pages.pages(client.read, {"state": state}, 0, path=path):
-                yield from page
-
-
-def _members(text: str) -> list[str]:
-    """``12_[1-3]`` -> ``["12_1", "12_2", "12_3"]``; any other text is one job."""
-    match = _RANGE.fullmatch(text)
-    if match is None:
-        return [text]
-    from coordination.jobs.indexes import parse
-
-    try:
-        return [f"{match[1]}_{index}" for span in parse(match[2]).spans for index in span]
-    except ValueError as error:
-        raise Usage(f"{text[:40]!r}: {error}") from None
-
-
-def _each(row: JsonObject) -> list[str]:
-    """The ids of the jobs that share a row."""
-    array = row["id"].partition(".")[0]
-    return [f"{array}.{index}" for index in row["indexes"]] if "indexes" in row else [row["id"]]
-
-
-def _cancel(client: Client, id: str) -> bool:
-    """Cancel a job. Return False if it had already finished."""
-    try:
-        client.post_once(f"/jobs/{quote(id, safe='')}/cancel", {"reason": "scancel"})
-    except Failed as error:
-        if error.status != ENDED:
-            raise
-        return False
-    return True
+def _members(text: str) -> Iterator[str]:
+    """``7,12_[1-3]`` -> ``7``, ``12_1``, ``12_2``, ``12_3``. Raises Usage."""
+    for job in _JOB.findall(text) or [text]:
+        if _STEP.fullmatch(job):
+            raise Usage(f"{job[:40]!r} is a job step, which cannot be cancelled alone", "signal its srun instead")
+        if (match := _RANGE.fullmatch(job)) is None:
+            yield job
+            continue
+        try:
+            yield from (f"{match[1]}_{index}" for span in parse(match[2]).spans for index in span)
+        except ValueError as error:
+            raise Usage(f"{job[:40]!r}: {error}") from None
