@@ -334,9 +334,14 @@ class Operations:
         return masked(record)
 
     async def ids(self, prefix: str, limit: int, user: str | None = None) -> dict[str, Any]:
-        """``{"ids": [{id, name, kind, state}], "more"}``: the jobs and arrays with this id prefix, newest first."""
+        """``{"ids": [{id, number, name, kind, state}], "more"}``: jobs and arrays by id prefix, newest first."""
         found, more = await self._dispatcher.ask(lambda reader: reader.ids(prefix, limit, user))
         return {"ids": found, "more": more}
+
+    async def numbered(self, number: int, prefix: str = "", user: str | None = None) -> dict[str, Any]:
+        """Like `ids`, for the one job, array or member with this number."""
+        found = await self._dispatcher.ask(lambda reader: reader.numbered(number, user))
+        return {"ids": [one for one in found if one["id"].startswith(prefix)], "more": False}
 
     async def owners(self, ids: Iterable[str]) -> dict[str, str | None]:
         """See `QueueReader.owners`."""
@@ -462,7 +467,7 @@ class Operations:
         user: str | None = None,
     ) -> dict[str, Any]:
         """Submits one job, or several with `batch`. `user` is the default for jobs that name none. Returns ``{"id",
-        "created"}``, or ``{"ids", "created": [bool]}`` for a batch. Arrays add their number of members as ``"count"``,
+        "number", "created"}``, or ``{"ids", "created": [bool]}`` for a batch. Arrays add their size as ``"count"``,
         or as ``"counts"`` with null for a job that is not an array."""
         key = key or new_key()
         if not batch and isinstance(body, dict) and set(body) == {"jobs"}:  # as ``POST /jobs`` takes it
@@ -476,7 +481,8 @@ class Operations:
         )
         if batch:
             return answer
-        result = {"id": answer["ids"][0], "created": answer["created"][0]}
+        id = answer["ids"][0]
+        result = {"id": id, "number": await self._dispatcher.number_of(id), "created": answer["created"][0]}
         return {**result, "count": answer["counts"][0]} if "counts" in answer else result
 
     async def cancel(self, id: str, reason: Any = "operator", *, key: str = "") -> dict[str, Any]:
@@ -489,6 +495,11 @@ class Operations:
 
     async def retry(self, id: str, *, key: str = "") -> dict[str, Any]:
         await self._dispatcher.retry(id, key=key)
+        return await self.job(id)
+
+    async def rerun(self, id: str, *, key: str = "") -> dict[str, Any]:
+        """Like `retry`, but also for a job that has completed."""
+        await self._dispatcher.retry(id, key=key, completed=True)
         return await self.job(id)
 
     async def retry_failed(

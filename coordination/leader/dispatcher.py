@@ -402,6 +402,10 @@ class Dispatcher:
             raise OutcomeUnknown("the jobs are still being created; retry with the same idempotency key") from refused
         return result
 
+    async def number_of(self, id: str) -> int | None:
+        """The number of a submitted job or array, or None if its record has been deleted."""
+        return self._state.recent_numbers.get(id) or await self.ask(lambda reader: reader.numbers.of(id))
+
     def report_files(self, report: FilesReport) -> bool:
         """See `FileHolders.report`."""
         taken = self.files.report(report)

@@ -79,9 +79,10 @@ class OperatorOrders:
             await self._dispatcher.wake_due()
         return cancelled
 
-    async def retry(self, job_id: str, *, key: str) -> None:
-        """A completed job is accepted only if its outputs are lost."""
-        lost, rerun = await lost_for_retry(self._dispatcher, job_id)
+    async def retry(self, job_id: str, *, key: str, completed: bool = False) -> None:
+        """Without `completed`, a completed job is accepted only if its outputs are lost."""
+        lost, lacks_outputs = await lost_for_retry(self._dispatcher, job_id)
+        rerun = lacks_outputs or (completed and self._dispatcher.level() >= c.KEEPING)
         command = c.Retry(self._dispatcher.now_ms(), job_id, key, lost=lost, rerun=rerun)
         await self._dispatcher.propose(command)
 

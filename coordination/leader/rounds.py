@@ -590,8 +590,9 @@ def for_worker(job: Claimed, gpus: Iterable[str]) -> dict[str, Any]:
     sent = {
         **ALWAYS_SENT,
         **{key: spec[key] for key in SENT if key in spec},
-        "array": spec.get("array"),
+        "array": {**spec["array"], "number": job.array_seq} if job.array_seq else spec.get("array"),
         "id": job.id,
+        "number": job.seq,
         "attempt": job.attempt,
         "token": job.token,
         "kind": job.kind,

@@ -67,6 +67,7 @@ DIGEST_RULES = 4  # increment when the digest's inputs change (`_apply`), so tha
 MAX_HISTORY = 100  # transitions kept per job; the first ten are always kept
 MAX_ERROR_CHARS = 8_000
 MAX_HELD = 20_000  # cached rows of jobs in progress
+RECENT_NUMBERS = 1_024
 MAX_BULK_BYTES = 4_096  # largest result that is written in bulk
 MAX_AVOIDED = 3  # workers that a failed job avoids
 MAX_HINTED_SHAPES = 1_000  # with more shapes than this, failed jobs get no hints, because each shape slows placement
@@ -127,6 +128,7 @@ class Claimed(NamedTuple):
     made_way: int  # how often the job was preempted
     saved: tuple[Saved, ...] = ()  # checkpoints with weights, the newest first
     snapshots: tuple[Recorded, ...] = ()  # to restore from, the newest first
+    array_seq: int = 0  # the number of its array, if it has one
 
 
 class _Row(NamedTuple):
@@ -223,6 +225,8 @@ class QueueState:
         self._durable_index = 0  # as of the last checkpoint
         self.now_ms = meta["now"]
         self._seq = meta["seq"]
+        # The numbers of jobs that were just submitted alone, by id. They save the response a read. Thread-safe.
+        self.recent_numbers: dict[str, int] = {}
         self.mark = self._mark = (0, 0)  # the newest index at a multiple of MARK_EVERY, and a digest
         # A digest of the entries' events and counters since the last mark, and the number of those entries.
         self._digest = self._digested = 0
@@ -530,7 +534,12 @@ class QueueState:
             for part in cut(left, range(0, len(left.jobs), command.at_once)):
                 self.parts.lay(c.encode(part))
         else:
+            number = self.next_number
             made = self._make(command.jobs, needs, known)
+            if made.created == [True]:
+                if len(self.recent_numbers) >= RECENT_NUMBERS:
+                    self.recent_numbers.clear()
+                self.recent_numbers[made.ids[0]] = number
         answer = made.remembered()
         self._remember(command.key, command.digest, answer)
         return {**answer, "created": made.created}
@@ -878,9 +887,10 @@ class QueueState:
             self._snapshots.to_restore(seq, has_checkpoint=checkpoint is not None) if attempt > 1 else ()
             for seq, attempt, checkpoint in _rows(jobs.seq, jobs.attempt, jobs.checkpoint)
         ]
+        arrays = [array.seq if (array := self._arrays.of(seq)) else 0 for seq in jobs.seq]
         given = _rows(
             jobs.id, jobs.kind, jobs.attempt, repeat(index), jobs.timeout_ms, jobs.gpus, jobs.spec, requires,
-            jobs.checkpoint, jobs.seq, jobs.priority, jobs.made_way, saved, snapshots,
+            jobs.checkpoint, jobs.seq, jobs.priority, jobs.made_way, saved, snapshots, arrays,
         )  # fmt: skip
         return rows_as(Claimed, given)
 

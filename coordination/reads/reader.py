@@ -36,6 +36,7 @@ from coordination.reads.error_groups import FailedJob, error_key
 from coordination.reads.failed_attempts import FailedAttempt, failed_attempts
 from coordination.reads.files import FileReads
 from coordination.reads.job_list import JobList
+from coordination.reads.numbers import JobNumbers
 from coordination.reads.owners import OwnedJobs, condition, owners
 from coordination.reads.tries import CompletedJob, HistoryStep, TriedJob
 
@@ -135,6 +136,7 @@ class QueueReader:
         self.files = FileReads(self._execute)
         self.audit = partial(audit_table.newest, self._execute)
         self.access = AccessReads(self._execute)
+        self.numbers = JobNumbers(self._execute)
         self.by_owner = OwnedJobs(self._execute)
         self.retention = RetentionReads(self._execute)
         self.list = JobList(self._execute, lambda id: self.job(id, history=False), self.array_row)
@@ -212,6 +214,8 @@ class QueueReader:
             return None
         record = _record(row)
         self._add_list(record)
+        if record["array"]:
+            record["array"]["number"] = self.numbers.of(record["array"]["id"])
         if record["nodes"] > 1:
             record["members"] = [
                 {
@@ -313,11 +317,12 @@ class QueueReader:
         name = array["name"]
         return {
             "id": job_id,
+            "number": array["number"] + 1 + position,
             "name": name and name.replace(PLACEHOLDER, str(int(index))),
             "kind": array["kind"],
             "group": array["group"],
             "state": "cancelled" if over else "waiting",
-            "array": {"id": id, "index": int(index), "size": array["count"]},
+            "array": {"id": id, "index": int(index), "size": array["count"], "number": array["number"]},
             "reason": array["reason"] if over else "its array has not created it yet",
             "attempt": 0,
             "worker": None,
@@ -345,7 +350,7 @@ class QueueReader:
         return {cast(str, key): cast(str, id) for id, key in found}
 
     def ids(self, prefix: str, limit: int, user: str | None = None) -> tuple[list[dict[str, Any]], bool]:
-        """``[{id, name, kind, state}]`` for the jobs and arrays with this id prefix, newest first, and whether there
+        """``[{id, number, name, kind, state}]`` for jobs and arrays with this prefix, newest first, and whether there
         are more. An array's members are skipped. With `user`, the search for that user's jobs stops after
         SEARCH_SECONDS, and then reports that there may be more."""
         found: list[dict[str, Any]] = []
@@ -358,9 +363,17 @@ class QueueReader:
                 wanted = user is None or self.owners([at]).get(at) == user
                 record = self.array(at) or self.job(at, history=False) if wanted else None
                 if record is not None:
-                    found.append({name: record[name] for name in ("id", "name", "kind", "state")})
+                    found.append(_known_id(record))
                 at = self._id_before(at)
         return found, at is not None and at.startswith(prefix)
+
+    def numbered(self, number: int, user: str | None = None) -> list[dict[str, Any]]:
+        """Like `ids`, for the one job, array or member with this number."""
+        id = self.numbers.id_of(number)
+        if id is None or (user is not None and self.owners([id]).get(id) != user):
+            return []
+        record = self.job(id, history=False) or self.array_row(id) or self.member_to_come(id)
+        return [] if record is None else [_known_id(record)]
 
     def _id_before(self, text: str) -> str | None:
         """The last id of a job or array that sorts before this text. For an array's member it is the array's."""
@@ -639,6 +652,10 @@ def _shown_spec(spec: bytes) -> dict[str, Any]:
     return carried
 
 
+def _known_id(record: dict[str, Any]) -> dict[str, Any]:
+    return {name: record[name] for name in ("id", "number", "name", "kind", "state")}
+
+
 def _record(row: tuple[Any, ...]) -> dict[str, Any]:
     (seq, job_id, kind, group, state, priority, requires, attempt, failures, max_attempts, *rest) = row
     (backoff, timeout, blockers, ready, created, claimed, started, finished, worker, gpus, *rest) = rest
@@ -685,7 +702,7 @@ def _record(row: tuple[Any, ...]) -> dict[str, Any]:
 
 
 def _array_record(row: tuple[Any, ...]) -> dict[str, Any]:
-    (_, id, size, indexes, kind, group, unique_key, state, reason, finished, blockers, closed, made, *rest) = row
+    (seq, id, size, indexes, kind, group, unique_key, state, reason, finished, blockers, closed, made, *rest) = row
     (_parked, _pruned, *counted, created, template) = rest
     counts = dict(zip(STATES, counted, strict=True))
     to_come = 0 if closed or state else size - made
@@ -693,6 +710,7 @@ def _array_record(row: tuple[Any, ...]) -> dict[str, Any]:
     carried = _shown_spec(job.spec)
     return {
         "id": id,
+        "number": seq,
         "kind": kind,
         "group": group,
         "state": standing(state, blockers, counts),

@@ -2,7 +2,8 @@
 
 An id has 21 characters. As in Nomad and Docker, any unique prefix is accepted and resolved with ``GET /job_ids``. Job
 names are not searched, so a name cannot be mistaken for an id. In ``ARRAY.INDEX`` only the array may be abbreviated:
-``3f9a.1`` is member 1, not 12. The job numbers of `p2p.cli.job_numbers` are accepted too.
+``3f9a.1`` is member 1, not 12. The job numbers of `p2p.cli.job_numbers` are accepted too. Digits alone are always a
+number and never a prefix, because a mistyped number must not select another job.
 """
 
 from __future__ import annotations
@@ -13,12 +14,13 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from p2p.cli.client import Client
-from p2p.cli.job_numbers import id_of
+from p2p.cli.job_numbers import id_of, split_number
 from p2p.errors import CliError, Failed, Usage
 
 ID_LENGTH = 21
 MOST_NAMED = 5
 NAME_LENGTH = 30
+MAX_DIGITS = 18
 LISTING = "list the jobs with p2pctl jobs"
 
 _WHOLE = re.compile(r"[0-9a-hjkmnp-tv-z]{21}(\.[0-9]+)?")  # see `coordination.jobs.ids.new_ids`
@@ -32,8 +34,14 @@ class Ambiguous(CliError):
 
 
 def full_id(client: Client, text: str, *, ask: Ask | None = None) -> str:
-    """The id of the one job, array or member that starts with `text`. `ask` replaces `client.get`. Raises Usage,
+    """The id of the one job, array or member with this number or prefix. `ask` replaces `client.get`. Raises Usage,
     Ambiguous, Failed (404) or the request's error."""
+    if numbers := split_number(text):
+        number, index = numbers
+        id = _numbered(ask or client.get, int(number)) if len(number) <= MAX_DIGITS else None
+        if id is None or (index and "." in id):
+            raise Failed(f"there is no job {text[:80]!r}", LISTING, status=404, field="id")
+        return f"{id}.{index}" if index else id
     wanted = id_of(text)
     prefix, dot, index = wanted.partition(".")
     if not prefix.isprintable() or not prefix.strip():
@@ -52,6 +60,16 @@ def full_id(client: Client, text: str, *, ask: Ask | None = None) -> str:
             "give a longer prefix; the first nine characters only encode the submission time",
         )
     return f"{found[0]['id']}{dot}{index}"
+
+
+def _numbered(ask: Ask, number: int) -> str | None:
+    try:
+        rows = ask(f"/job_ids?number={number}")["ids"]
+    except Failed as error:
+        if error.field != "number":
+            raise
+        rows = ask(f"/jobs?cursor={number + 1}&limit=1")["jobs"]  # an older leader, whose cursors are numbers
+    return next((row["id"] for row in rows if row.get("number") == number), None)
 
 
 def is_whole(text: str) -> bool:

@@ -34,6 +34,8 @@ def main() -> int:
         return 2
     member = member_of(os.environ)
     os.environ.pop(KEY_VARIABLE, None)  # programs often log their environment
+    for name in ("LOCAL_RANK", "LOCAL_WORLD_SIZE"):  # libraries would take a driver for one rank of a process group
+        os.environ.pop(name, None)
     if given.engine == "torchrun":
         return _torchrun(member, command, given.nproc_per_node)
     driver = taken_apart(command)

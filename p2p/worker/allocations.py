@@ -344,6 +344,8 @@ class Allocations:
         defaults = experiment_trackers.variables(description) | job.gang_interface
         env = {
             **{name: value for name, value in defaults.items() if name not in self._environment},
+            # Lightning would not start a process for each GPU if it found LOCAL_RANK.
+            **({"LOCAL_RANK": "0", "LOCAL_WORLD_SIZE": "1"} if job.gang and len(job.gpus) <= 1 else {}),
             **job_environment.given_variables(description.get("env", {}), job.home),
             **self._gpu_environment(job.gpus, by_index=description.get("cuda_devices") == "index"),
             **_gang_environment(job.gang),
@@ -363,6 +365,8 @@ class Allocations:
         if job.secrets is not None:
             names = ",".join(map("=".join, description["secrets"].items()))
             env |= {**job.secrets.values, secret_names.VARIABLE: names}
+        if description.get("number"):  # older leaders do not send it
+            env["P2P_JOB_NUMBER"] = str(description["number"])
         if description.get("name"):
             env["P2P_JOB_NAME"] = description["name"]
         if description.get("user"):
@@ -379,7 +383,7 @@ class Allocations:
             env["P2P_TLS_CA"] = self.tls_ca
         if self.traces:
             env[trace.VARIABLE] = trace.for_process(job.id, job.attempt, description.get("env", {}))
-        for name, value in (description.get("array") or {}).items():  # id, index, size
+        for name, value in (description.get("array") or {}).items():  # id, number, index, size
             env[f"P2P_ARRAY_{name.upper()}"] = str(value)
         return env
 
@@ -445,6 +449,7 @@ def _gang_environment(gang: Mapping[str, Any] | None) -> dict[str, str]:
         "NODE_RANK": rank,
         "WORLD_SIZE": str(len(gang["members"])),
         "P2P_GANG_NODES": ",".join(gang["members"]),
+        **({"P2P_GANG_ADDRESSES": ",".join(map(str, gang["addresses"]))} if "addresses" in gang else {}),
         "P2P_GANG_KEY": gang.get("key", ""),  # for `p2p.engines.credentials`
     }
 

@@ -92,7 +92,7 @@ def test_a_unique_key_has_one_unfinished_job(idle_node: NodeProcess) -> None:
     assert status == 201
     assert idle_node.request("POST", "/jobs", sh("false", unique_key="only")) == (
         200,
-        {"id": told["id"], "created": False},
+        {"id": told["id"], "number": told["number"], "created": False},
     )
     status, batch = idle_node.request("POST", "/jobs", {"jobs": [sh("true"), sh("true", unique_key="only")]})
     assert (status, batch["created"], batch["ids"][1]) == (201, [True, False], told["id"])

@@ -133,6 +133,8 @@ def test_jobs_in_every_state(api: Described) -> None:
     assert api.ask("POST", f"/jobs/{running}/release", {"reason": "elsewhere"})["history"]
     assert api.ask("POST", f"/jobs/{hopeless}/cancel")["state"] == "cancelled"
     assert api.ask("GET", f"/jobs/{waiting}")["state"] == "cancelled"
+    assert api.ask("POST", f"/jobs/{hopeless}/rerun")["state"] == "pending"
+    api.ask("POST", f"/jobs/{hopeless}/cancel")
     api.ask("POST", f"/jobs/{done}/cancel", status=409)
     api.ask("GET", "/jobs/no-such-job", status=404)
     for job in (running, retried, gang):
@@ -183,11 +185,12 @@ def test_job_outputs_and_named_files(api: Described) -> None:
 def test_arrays_and_their_members(api: Described) -> None:
     body, key = sh("sleep 600", array="0-4%2", requires={"cpus": 0.1}), {"Idempotency-Key": "an array"}
     array = api.ask("POST", "/jobs", body, status=201, headers=key)["id"]
-    assert api.ask("POST", "/jobs", body, headers=key) == {"id": array, "created": False, "count": 5}
+    number = api.node.job(array)["number"]
+    assert api.ask("POST", "/jobs", body, headers=key) == {"id": array, "number": number, "created": False, "count": 5}
     assert api.ask("POST", "/jobs", {"jobs": [sh("true"), sh("true", array="1-2")]}, status=201)["counts"] == [None, 2]
     wait_until(lambda: api.node.job(array)["counts"]["running"] == 2)
     assert api.ask("GET", f"/jobs/{array}")["requires"] == {"cpus": 0.1}
-    assert api.ask("GET", f"/jobs/{array}.0")["array"] == {"id": array, "index": 0, "size": 5}
+    assert api.ask("GET", f"/jobs/{array}.0")["array"] == {"id": array, "number": number, "index": 0, "size": 5}
     assert api.ask("GET", f"/jobs/{array}.4")["state"] == "waiting"
     assert len(api.ask("GET", f"/jobs?array={array}")["jobs"]) >= 2
     assert [job["id"] for job in api.ask("GET", "/job_list?state=running")["jobs"]] == [array]

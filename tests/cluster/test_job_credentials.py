@@ -70,3 +70,15 @@ def test_no_folder_or_variable_of_a_job_leads_to_credentials(node: NodeProcess) 
     assert not storage.is_relative_to(node.folder)
     assert not [path for path in storage.iterdir() if path.resolve().is_relative_to(node.folder)]
     assert not [line for line in variables if str(node.folder) in line or str(node.token) in line]
+
+
+def test_job_requeues_itself_by_number_without_using_attempts(node: NodeProcess) -> None:
+    """The job exits right after the request, as submitit and Lightning do, first with a failure and then with 0."""
+    requeue = "p2pctl release ${P2P_ARRAY_NUMBER}_$P2P_ARRAY_INDEX"
+    command = ["sh", "-c", f'trap "" TERM; [ $P2P_ATTEMPT -gt 2 ] || {requeue}; exit $((P2P_ATTEMPT == 1))']
+    member = node.submit(command=command, array="4", user="zoe", max_attempts=1) + ".4"
+    job = node.wait_for(member, "completed", "failed")
+    assert (job["state"], job["attempt"], job["failed_attempts"]) == ("completed", 3, 0)
+    assert node.request("POST", f"/jobs/{member}/retry")[0] == 409
+    assert node.request("POST", f"/jobs/{member}/rerun")[0] == 200
+    assert node.wait_for(member, "completed")["attempt"] == 4

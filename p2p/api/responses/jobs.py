@@ -15,6 +15,7 @@ class Submitted(TypedDict):
     """The response to the submission of one job."""
 
     id: str
+    number: Annotated[int | None, says("number of the job or array; null if its record has been deleted since")]
     created: Annotated[bool, says("false if a job with this unique_key or Idempotency-Key already existed")]
     count: NotRequired[Annotated[int, says("number of members, for an array")]]
 
@@ -31,6 +32,7 @@ class ArrayPlace(TypedDict):
     """The position of a job in its array."""
 
     id: str
+    number: Annotated[int, says("number of the array")]
     index: int
     size: int
 
@@ -263,6 +265,7 @@ class ArrayRow(TypedDict):
     """An array in a list, in place of its members."""
 
     id: str
+    number: Annotated[int, says("number of the array; its members have the following numbers")]
     name: str | None
     user: Annotated[str | None, says("the submitter: a login name, `populator`, `schedule NAME` or `loop NAME`")]
     kind: str
@@ -317,6 +320,7 @@ class MemberToCome(TypedDict):
     """A member of an array that has no record yet."""
 
     id: str
+    number: int
     name: str | None
     kind: str
     group: str
@@ -358,6 +362,7 @@ class KnownId(TypedDict):
     """A job or an array in a list of ids."""
 
     id: str
+    number: int
     name: str | None
     kind: str
     state: JobState

@@ -16,6 +16,7 @@ class ClaimedJob(TypedDict):
     """A job to run."""
 
     id: str
+    number: int
     attempt: int
     token: int
     kind: str

@@ -76,6 +76,7 @@ ENDED_AFTER = string(
 )
 JOBS = string("jobs", "with ended_after: comma-separated job ids; an array's id selects its members")
 PREFIX = string("prefix", "id prefix; by default every id matches", more={"maxLength": MAX_TEXT})
+NUMBER = integer("number", "only the job, array or array member with this number", least=0, most=1 << 60)
 ID_LIMIT = integer("limit", "maximum number of ids", least=1, most=100, default=10)
 CURSOR = integer("cursor", "the `cursor` of the previous page", least=0, most=1 << 60)
 PLACE = string("cursor", "the `cursor` of the previous page", more={"pattern": CURSOR_PATTERN})
@@ -305,16 +306,18 @@ async def people_list(request: web.Request) -> web.Response:
 @operation(
     "listJobIds",
     fresh(KnownIds),
-    query=(PREFIX, *owner_filter.QUERY, ID_LIMIT, *FRESHNESS),
+    query=(PREFIX, NUMBER, *owner_filter.QUERY, ID_LIMIT, *FRESHNESS),
     beyond={"prefix": "it has printable characters only", **owner_filter.CHECKED},
 )
 async def ids(request: web.Request) -> web.Response:
-    """Finds jobs and arrays by id prefix, newest first. All other endpoints accept only complete ids."""
+    """Finds jobs and arrays by id prefix or number, newest first. All other endpoints accept only complete ids."""
     as_of = await context(request).read_point(request)
     prefix = PREFIX.of(request) or ""
     if prefix:
         check_text("prefix", prefix, most=MAX_TEXT)
-    found = await context(request).operations.ids(prefix, ID_LIMIT.of(request), owner_filter.of(request))
+    operations, number, user = context(request).operations, NUMBER.of(request), owner_filter.of(request)
+    limit = ID_LIMIT.of(request)
+    found = await (operations.ids(prefix, limit, user) if number is None else operations.numbered(number, prefix, user))
     return answer(request, {**found, "as_of": as_of}, as_of=as_of)
 
 
@@ -342,7 +345,7 @@ async def record(request: web.Request) -> web.Response:
     return answer(request, {**job, "as_of": as_of}, as_of=as_of)
 
 
-@routes.post("/jobs/{id}/{verb:cancel|release|retry}")
+@routes.post("/jobs/{id}/{verb:cancel|release|retry|rerun}")
 @operation(
     "{verb}Job",
     fresh(JobRecord | ArrayRecord | MemberToCome, "the updated job", KEY_RETURNED),
@@ -355,6 +358,7 @@ async def record(request: web.Request) -> web.Response:
         "cancel": "Cancels an unfinished job, or an array with all its members.",
         "release": "Returns a job in progress to the queue, without counting the attempt.",
         "retry": "Restarts a job that failed, was cancelled or lost its outputs, with a full set of attempts.",
+        "rerun": "Restarts a finished job, even one that completed, with a full set of attempts.",
     },
 )
 async def change(request: web.Request, body: Reason) -> web.Response:
@@ -371,6 +375,8 @@ async def change(request: web.Request, body: Reason) -> web.Response:
                 job = await operations.cancel(job_id, body.reason, key=stored_key)
             case "release":
                 job = await operations.release(job_id, body.reason, key=stored_key)
+            case "rerun":
+                job = await operations.rerun(job_id, key=stored_key)
             case _:
                 job = await operations.retry(job_id, key=stored_key)
     except Refused as error:

@@ -23,6 +23,7 @@ from p2p.cli.complete import a_job
 from p2p.cli.failover import add_other_nodes
 from p2p.cli.follow import BRIEF_SECONDS, PATIENCE_SECONDS, Contact, get_with_retries
 from p2p.cli.ids import full_id, is_whole
+from p2p.cli.job_numbers import split_number
 from p2p.cli.output import terminal
 from p2p.errors import CliError, Failed, Usage
 from p2p.files.fetch_record import FinalResult, final_result, is_among, request_bodies
@@ -125,6 +126,8 @@ def _sorted_out(words: list[str], find: Callable[[str], str]) -> tuple[list[str]
     if others and not is_whole(last) and ("/" in last or last in (".", "..") or Path(last).is_dir()):
         return [find(word) for word in others], Path(last)
     ids = [find(word) for word in others]
+    if others and split_number(last) and not any(map(split_number, others)):
+        return ids, Path(last)  # a folder such as 2026, unless the other jobs are given by number too
     try:
         return [*ids, find(last)], None
     except Failed as error:

@@ -475,7 +475,7 @@ def test_members_are_listed_by_their_array(queue: Queue) -> None:
     page, cursor = look.jobs(filters={}, limit=3, before=cursor, array="a")
     assert ([job["id"] for job in page], cursor) == (["a.2", "a.1"], None)
     page, _ = look.jobs(filters={"state": "completed"}, limit=9, before=None, array="a")
-    assert [(job["id"], job["array"]) for job in page] == [("a.2", {"id": "a", "index": 2, "size": 5})]
+    assert [(job["id"], job["array"]) for job in page] == [("a.2", {"id": "a", "index": 2, "size": 5, "number": 2})]
     assert look.jobs(filters={}, limit=9, before=None, array="nobody") == ([], None)
 
 

@@ -49,7 +49,7 @@ def test_only_ids_are_matched_and_only_by_prefix(queue: Queue, reader: QueueRead
             found, more = reader.ids(prefix, limit)
             assert ([one["id"] for one in found], more) == (wanted[:limit], len(wanted) > limit), prefix
     (whole,), _ = reader.ids(jobs[3], 5)
-    assert whole == {"id": jobs[3], "name": None, "kind": jobs[0][:5], "state": "pending"}
+    assert whole == {"id": jobs[3], "number": 8, "name": None, "kind": jobs[0][:5], "state": "pending"}
 
 
 def test_array_is_returned_without_its_members(queue: Queue, reader: QueueReader) -> None:

@@ -45,7 +45,7 @@ class Queue:
         where, _, query = path.partition("?")
         asked = dict(urllib.parse.parse_qsl(query))
         if where == "/job_ids":
-            found = [id for id in NUMBERS if id.startswith(asked["prefix"])]
+            found = [id for id in NUMBERS if "prefix" in asked and id.startswith(asked["prefix"])]
             return {"ids": [{"id": id, "state": "running"} for id in found], "more": False}
         if where == "/nodes":
             alive = {"state": "alive", "running_jobs": 0}

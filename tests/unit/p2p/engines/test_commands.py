@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess
 import sys
@@ -16,6 +17,7 @@ from p2p.engines import ray_cluster, start_torchrun, torchrun
 from p2p.engines.dask_cluster import DaskCluster
 from p2p.engines.driver import UV_OPTIONS, Driver, lacks, taken_apart
 from p2p.engines.job import Member, member_of
+from p2p.engines.main import main
 from p2p.engines.ray_cluster import RayCluster
 
 
@@ -117,3 +119,10 @@ def test_single_node_job_needs_no_port() -> None:
     alone = member_of({name: value for name, value in ENVIRONMENT.items() if name.startswith("P2P_")})
     assert (alone.rank, alone.size, alone.gpus, alone.on_loopback) == (0, 1, 0, True)
     assert "--standalone" in torchrun.command(alone, taken_apart(["python", "a.py"]), 1)
+
+
+def test_driver_does_not_inherit_the_local_rank_of_the_gang(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "environ", {**ENVIRONMENT, "LOCAL_RANK": "0", "LOCAL_WORLD_SIZE": "1"})
+    monkeypatch.setattr(sys, "argv", ["p2p-engine", "dask", "--", "/no/python", "driver.py"])
+    assert main() == 127
+    assert dict(os.environ) == ENVIRONMENT

@@ -189,3 +189,18 @@ def test_gang_member_gets_the_addresses_of_the_others(tmp_path: Path) -> None:
     ).env
     assert (env["P2P_GANG_NODES"], env["RANK"], env["MASTER_ADDR"]) == ("n3,n2", "1", "10.0.0.3")
     assert env["P2P_GANG_KEY"] == "k"
+
+
+def test_job_gets_numbers_addresses_and_a_local_rank(tmp_path: Path) -> None:
+    def variables(*names: str, **fields: object) -> list[str | None]:
+        place = Allocations("n2", Offer(node="n2", cpus=4), tmp_path, "", 8)
+        job = place.add({"id": "j", "attempt": 1, "command": ["true"], **fields})
+        return list(map(place.start_spec(job, WorkerSettings()).env.get, names))
+
+    numbers, local = ("P2P_JOB_NUMBER", "P2P_ARRAY_NUMBER"), ("LOCAL_RANK", "LOCAL_WORLD_SIZE")
+    gang = {"rank": 1, "members": ["n3", "n2"], "master_addr": "a", "master_port": 1, "addresses": ["a", "b"]}
+    assert variables(*numbers, *local) == [None] * 4
+    assert variables(*numbers, number=9, array={"id": "a", "number": 7}) == ["9", "7"]
+    assert variables("P2P_GANG_ADDRESSES", *local, gang=gang) == ["a,b", "0", "1"]
+    assert variables(*local, gang=gang, env={"LOCAL_RANK": "3"}) == ["3", "1"]
+    assert variables(*local, gang=gang, gpus=["GPU-a", "GPU-b"]) == [None, None]
