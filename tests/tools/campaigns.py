@@ -83,6 +83,10 @@ CAMPAIGNS = {
         "Dask and Ray from PyPI run on the nodes of a gang and leave no processes behind.",
         "p2p/engines/* tests/cluster/test_engines.py",
     ),
+    "slurm": Campaign(
+        "The scripts of the differential test run under real Slurm, which must reproduce the recorded results.",
+        "tests/slurm/*",
+    ),
     "frameworks": Campaign(
         "In the lab: Lightning, Hugging Face Trainer and a plain PyTorch loop resume after each of 20 power cuts.",
         "p2p/worker/snapshots/* p2p/worker/agent/job_snapshots.py tests/lab/test_power_cuts.py tests/lab/trainers/*",

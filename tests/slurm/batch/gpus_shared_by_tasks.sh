@@ -1,0 +1,3 @@
+#!/bin/bash
+#SBATCH -N2 --ntasks-per-node=2 --gpus-per-node=2
+srun tools/gpus | sort

@@ -1,0 +1,4 @@
+#!/bin/bash
+#SBATCH -N2
+echo failing
+exit 7

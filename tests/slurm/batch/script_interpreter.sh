@@ -1,0 +1,3 @@
+#!/usr/bin/awk -f
+#SBATCH --job-name=awk
+BEGIN { print "job", ENVIRON["SLURM_JOB_NAME"]; exit 4 }

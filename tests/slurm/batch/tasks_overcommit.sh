@@ -1,0 +1,3 @@
+#!/bin/bash
+#SBATCH -N1 -n1
+srun --overcommit -n3 tools/place | sort

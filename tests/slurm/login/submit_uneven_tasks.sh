@@ -1,0 +1,1 @@
+sbatch -Q -W -N2 -n3 --wrap 'tools/allocation; srun tools/place | sort'

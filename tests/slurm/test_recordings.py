@@ -1,0 +1,35 @@
+"""The recorded transcripts are what real Slurm produces. With ``P2P_RECORD=1``, the test rewrites them."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Iterator
+from concurrent.futures import Future
+from pathlib import Path
+
+import pytest
+
+from tests.slurm import reference
+from tests.slurm.transcripts import SCRIPTS, recording, run_all
+
+pytestmark = [
+    pytest.mark.campaign("slurm"),
+    pytest.mark.skipif("config.option.changed", reason="takes minutes; name this file or use --all to run it"),
+    pytest.mark.skipif(bool(reference.missing()), reason=f"not installed: {', '.join(reference.missing())}"),
+    pytest.mark.skipif(os.geteuid() != 0, reason="Slurm's daemons need root"),
+]
+
+
+@pytest.fixture(scope="module")
+def transcripts(selected: list[Path], tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[Path, Future[str]]]:
+    # The paths of the daemons' sockets must be shorter than pytest's folders allow.
+    with tempfile.TemporaryDirectory(prefix="slurm") as folder, reference.real_slurm(Path(folder)) as environment:
+        yield run_all(selected, tmp_path_factory.mktemp("scripts"), environment)
+
+
+@pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.stem)
+def test_recording_matches_real_slurm(script: Path, transcripts: dict[Path, Future[str]]) -> None:
+    if os.environ.get("P2P_RECORD"):
+        recording(script).write_text(transcripts[script].result())
+    assert transcripts[script].result() == recording(script).read_text()
