@@ -113,7 +113,7 @@ async def test_nodes_are_listed_without_a_leader_or_a_copy(three: Boxes) -> None
 async def test_leader_response_is_passed_back_unchanged(led: Boxes) -> None:
     at_leader = await led.a.ask("POST", "/jobs", JOB)
     answer = await led.b.ask("POST", "/jobs", JOB)
-    assert (answer.status, set(answer.body)) == (201, {"id", "created"})
+    assert (answer.status, set(answer.body)) == (201, {"id", "number", "created"})
     assert answer.headers["location"] == f"/jobs/{answer.body['id']}"
     ours = {"date", "server", "content-length"}
     assert set(answer.headers) - ours == set(at_leader.headers) - ours
@@ -125,7 +125,7 @@ async def test_msgpack_stays_msgpack(led: Boxes) -> None:
     packed = {"Content-Type": "application/msgpack"}
     answer = await led.b.ask("POST", "/jobs", raw=msgpack.packb(JOB), headers=packed)
     assert answer.status == 201
-    assert set(msgpack.unpackb(answer.body)) == {"id", "created"}
+    assert set(msgpack.unpackb(answer.body)) == {"id", "number", "created"}
 
 
 async def test_compressed_body_is_decompressed_once(led: Boxes) -> None:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import urllib.parse
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 from p2p.cli.client import Client
+from p2p.cli.commands.fetch import _sorted_out
 from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import array_number_of, number_of, own_number_of
 from p2p.errors import Failed
@@ -66,3 +68,8 @@ def test_numbers_of_records() -> None:
 def test_records_of_an_older_leader_have_long_numbers() -> None:
     assert number_of({"id": JOB, "created": True}) == "57532399982986"
     assert number_of({"id": IDS[9], "number": 9, "array": {"id": ARRAY, "index": 4}}) == "57532400275082_4"
+
+
+def test_fetch_takes_trailing_digits_as_a_job_only_after_other_numbers() -> None:
+    assert _sorted_out(["7", "8"], resolve) == ([JOB, ARRAY], None)
+    assert _sorted_out([JOB, "8"], resolve) == ([JOB], Path("8"))
