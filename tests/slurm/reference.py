@@ -113,7 +113,7 @@ def _configure(folder: Path) -> None:
     )
     values = {"folder": folder, "host": host, "controller_port": free_port(), "accounting_port": free_port()}
     for index in range(GPUS):  # Slurm counts only GPUs that have a device file, so these are copies of /dev/null
-        os.mknod(folder / f"gpu{index}", stat.S_IFCHR | 0o600, os.stat("/dev/null").st_rdev)
+        os.mknod(folder / f"gpu{index}", stat.S_IFCHR | 0o600, Path(os.devnull).stat().st_rdev)
     (folder / "gres.conf").write_text(f"Name=gpu File={folder}/gpu[0-{GPUS - 1}] Flags=nvidia_gpu_env\n")
     (folder / "slurm.conf").write_text(SLURM_CONF.format(nodes=nodes, **values))
     (folder / "slurmdbd.conf").write_text(SLURMDBD_CONF.format(**values))
