@@ -27,7 +27,7 @@ _STATUS, _VOTERS, _JOBS = "p2p.cli.commands.cluster", "p2p.cli.commands.voters",
 _OUTPUT, _SUBMIT, _QUEUE = "p2p.cli.commands.logs", "p2p.cli.commands.submit", "p2p.cli.commands.queue"
 _NODES, _EVENTS, _SELF = "p2p.cli.commands.nodes", "p2p.cli.commands.events", "p2p.cli.commands.completion"
 _ALERTS, _SCHEDULES, _DAEMONS = "p2p.cli.commands.alerts", "p2p.cli.commands.schedules", "p2p.cli.commands.daemons"
-_SBATCH, _SQUEUE = "p2p.cli.slurm.sbatch", "p2p.cli.slurm.squeue"
+_SBATCH, _ACCOUNTS = "p2p.cli.slurm.sbatch", "p2p.cli.slurm.accounts"
 _LIVE, _NODE, _FETCH = "p2p.cli.commands.live", "p2p.cli.commands.node", "p2p.cli.commands.fetch"
 _BACKUP = "p2p.cli.commands.backup"
 _LOGIN = "p2p.cli.commands.login"
@@ -67,9 +67,20 @@ COMMANDS: dict[str, Place] = {
         help="Submit a Slurm batch script and print its job number.",
     ),
     "srun": Place(module=_SBATCH, panel=SLURM, help="Run a command as a job and return its output and exit code."),
-    "squeue": Place(module=_SQUEUE, panel=SLURM, help="List unfinished jobs in Slurm's format."),
+    "squeue": Place(module="p2p.cli.slurm.squeue", panel=SLURM, help="List unfinished jobs in Slurm's format."),
     "scancel": Place(module="p2p.cli.slurm.scancel", panel=SLURM, help="Cancel jobs by number, user, name or state."),
-    "sinfo": Place(module=_SQUEUE, panel=SLURM, help="List nodes by state in Slurm's format."),
+    "sinfo": Place(module="p2p.cli.slurm.sinfo", panel=SLURM, help="List nodes by state in Slurm's format."),
+    "sacct": Place(module="p2p.cli.slurm.sacct", panel=SLURM, help="List jobs and their results in Slurm's format."),
+    "scontrol": Place(module="p2p.cli.slurm.scontrol", panel=SLURM, help="Show jobs and nodes, or requeue jobs."),
+    "sacctmgr": Place(module=_ACCOUNTS, panel=SLURM, help="Print an empty list of accounts, for Snakemake."),
+    "sshare": Place(module=_ACCOUNTS, panel=SLURM, help="Print an empty list of shares, for Snakemake."),
+    "slurm": Place(
+        module="p2p.cli.slurm.install",
+        panel=SLURM,
+        help="Install sbatch and the other Slurm commands as programs.",
+        whole=True,
+        needs="Linux or macOS",
+    ),
     "stats": Place(module=_QUEUE, panel=QUEUE, help="Show job counts and the health of the queue."),
     "events": Place(module=_EVENTS, panel=QUEUE, help="Print or follow cluster events."),
     "alerts": Place(module=_ALERTS, panel=QUEUE, help="List, raise and clear alerts.", whole=True),

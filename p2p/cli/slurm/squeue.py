@@ -1,121 +1,146 @@
-"""``squeue`` and ``sinfo``: list jobs and nodes, like the Slurm programs."""
+"""``squeue``: list jobs, like the Slurm program."""
 
 from __future__ import annotations
 
+import os
 import time
-from collections.abc import Iterable, Iterator
+from functools import partial
 from typing import Annotated, Any
 
 import typer
 
 from p2p.cli import pages
-from p2p.cli.call import Answer, Call, JsonObject, command
+from p2p.cli.call import Answer, Call
 from p2p.cli.client import Client
-from p2p.cli.complete import a_group, a_job
-from p2p.cli.ids import full_id
-from p2p.cli.slurm import queue_rows
-from p2p.errors import Usage
+from p2p.cli.complete import a_job
+from p2p.cli.slurm import columns, querying, selection, states
+from p2p.cli.slurm.columns import Field
+from p2p.cli.slurm.job_fields import Job, jobs_of
+from p2p.cli.slurm.job_filter import matching
+from p2p.cli.slurm.notation import natural
+from p2p.cli.slurm.querying import Several, flag, option, words
+from p2p.slurm import values
 
 app = typer.Typer()
-WITH_H = {"help_option_names": ["--help"]}  # in these commands -h is --noheader
-UNFINISHED = "PD,CF,R"
-People = list[str | None]  # users to filter by, where None is the caller; empty for all users
+USUAL = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R"
+LONG = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R"
+START = "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %20Y %R"
+ORDER = "P,t,-Q"
+NULL = "(null)"
+FIELDS = (
+    Field("a", "Account", "ACCOUNT", "account", NULL),
+    Field("A", "JobID", "JOBID", "number", is_whole=True),
+    Field("b", "tres-per-node Gres", "TRES_PER_NODE", "gres", "N/A"),
+    Field("B", "BatchHost", "EXEC_HOST", "first_node", "n/a"),
+    Field("c", "MinCpus", "MIN_CPUS", "cpus_per_node"),
+    Field("C", "NumCPUs", "CPUS", "cpus"),
+    Field("d", "MinTmpDisk", "MIN_TMP_DISK", "disk"),
+    Field("D", "NumNodes", "NODES", "node_count"),
+    Field("e", "EndTime", "END_TIME", "expected_end", "N/A"),
+    Field("E", "Dependency", "DEPENDENCY", "dependency", NULL),
+    Field("f", "Feature", "FEATURES", "features", NULL),
+    Field("F", "ArrayJobID", "ARRAY_JOB_ID", "array_number", is_whole=True),
+    Field("i", "JobArrayID", "JOBID", "id", is_whole=True),
+    Field("j", "Name", "NAME", "name"),
+    Field("k", "Comment", "COMMENT", "comment", NULL),
+    Field("K", "ArrayTaskID", "ARRAY_TASK_ID", "index", "N/A"),
+    Field("l", "TimeLimit", "TIME_LIMIT", "time_limit"),
+    Field("L", "TimeLeft", "TIME_LEFT", "time_left"),
+    Field("m", "MinMemory", "MIN_MEMORY", "memory_per_node"),
+    Field("M", "TimeUsed", "TIME", "time_used"),
+    Field("n", "ReqNodes", "REQ_NODES", "required_node"),
+    Field("N", "NodeList", "NODELIST", "node_list"),
+    Field("o", "Command", "COMMAND", "command", NULL),
+    Field("p", "Priority", "PRIORITY", "priority"),
+    Field("P", "Partition", "PARTITION", "partition"),
+    Field("q", "QOS", "QOS", "qos"),
+    Field("Q", "PriorityLong", "PRIORITY", "priority"),
+    Field("r", "Reason", "REASON", "reason"),
+    Field("R", "ReasonList", "NODELIST(REASON)", "nodes_or_reason"),
+    Field("S", "StartTime", "START_TIME", "expected_start", "N/A"),
+    Field("t", "StateCompact", "ST", "state_code"),
+    Field("T", "State", "STATE", "state"),
+    Field("u", "UserName", "USER", "user"),
+    Field("v", "Reservation", "RESERVATION", "", NULL),
+    Field("V", "SubmitTime", "SUBMIT_TIME", "submitted"),
+    Field("Y", "SchedNodes", "SCHEDNODES", "", NULL),
+    Field("Z", "WorkDir", "WORK_DIR", "directory"),
+    Field("", "Cluster", "CLUSTER", "cluster"),
+    Field("", "cpus-per-task", "CPUS_PER_TASK", "cpus_per_task"),
+    Field("", "EligibleTime", "ELIGIBLE_TIME", "eligible", "N/A"),
+    Field("", "NumTasks", "TASKS", "tasks"),
+    Field("", "RestartCnt", "RESTART_COUNT", "restarts"),
+    Field("", "StdErr", "STDERR", "stderr"),
+    Field("", "StdIn", "STDIN", "stdin"),
+    Field("", "StdOut", "STDOUT", "stdout"),
+    Field("", "tres-alloc tres", "TRES_ALLOC", "resources"),
+)
 
 
-def _option(names: str, metavar: str, help: str, complete: Any = None) -> Any:
-    return typer.Option(*names.split(), metavar=metavar, help=help, autocompletion=complete)
-
-
-User = Annotated[str | None, _option("--user -u", "USERS", "Only jobs of these users, separated by commas.")]
-Me = Annotated[bool, typer.Option("--me", help="Only your own jobs.")]
-Names = Annotated[str | None, _option("--name -n", "NAMES", "Only jobs with these names, separated by commas.")]
-Partitions = Annotated[
-    str | None, _option("--partition -p", "GROUPS", "Only jobs of these fair-share groups.", a_group)
-]
-States = Annotated[
-    str | None, _option("--states --state -t", "STATES", "Only jobs in these states: R, PD, CF, CD, F, CA or all.")
-]
-NoHeader = Annotated[bool, typer.Option("--noheader", "-h", help="Omit the header line.")]
-
-
-@command(app, "squeue", context_settings=WITH_H)
+@querying.query(app, "squeue")
 def squeue(
     call: Call,
-    jobs: Annotated[str | None, _option("--jobs --job -j", "JOBS", "Only these jobs and arrays.", a_job)] = None,
-    user: User = None,
-    me: Me = False,
-    name: Names = None,
-    partition: Partitions = None,
-    states: States = None,
-    noheader: NoHeader = False,
-    long: Annotated[bool, typer.Option("--long", "-l", help="Also show time limits.")] = False,
-    format: Annotated[
-        str | None,
-        _option("--format -o", "FORMAT", "Output format, using %i %j %P %u %t %T %M %l %D %C %m %b %N %r %R."),
+    *,
+    jobs: Annotated[Several, option("--jobs --job -j", "JOBS", "Only these jobs and arrays.", a_job)] = None,
+    user: Annotated[Several, option("--user --users -u", "USERS", "Only jobs of these users.")] = None,
+    me: Annotated[bool, flag("--me", "Only your own jobs.")] = False,
+    name: Annotated[Several, option("--name -n", "NAMES", "Only jobs with these names.")] = None,
+    partition: querying.Partitions = None,
+    account: Annotated[Several, option("--account -A", "ACCOUNTS", "Only jobs of these accounts.")] = None,
+    qos: Annotated[Several, option("--qos -q", "NAMES", "Only jobs with one of these values of --qos.")] = None,
+    nodelist: Annotated[Several, option("--nodelist -w", "NODES", "Only jobs on these nodes.")] = None,
+    state: Annotated[
+        Several, option("--states --state -t", "STATES", "Only jobs in these states, such as R,PD or all.")
     ] = None,
+    array: Annotated[bool, flag("--array -r", "Print one row per array member.")] = False,
+    start: Annotated[bool, flag("--start", "List pending jobs with their earliest start times.")] = False,
+    sort: Annotated[str, option("--sort -S", "CODES", "Sort order as format codes; - reverses one.")] = ORDER,
+    noheader: querying.NoHeader = False,
+    long: Annotated[bool, flag("--long -l", "Also show time limits.")] = False,
+    format: querying.Codes = None,
+    fields: querying.Names = None,
+    every: Annotated[bool, flag("--all -a", "Include all partitions, which is the default.")] = False,
+    clusters: querying.Clusters = None,
+    version: querying.Version = False,
 ) -> Answer:
     """List unfinished jobs in the format of Slurm's squeue.
 
-    Array members that have not started share a row. `p2pctl jobs` shows more details.
+    Filters take values separated by commas. Array members that have not started share a row. `p2pctl jobs` shows more
+    details.
     """
-    wanted = _states(states or UNFINISHED)
-    client = call.client()
-    ids = {full_id(client, one.strip()) for one in (jobs or "").split(",") if one.strip()}
-    rows = _jobs(client, wanted, _people(user, me=me), _words(name), _words(partition))
-    if jobs is not None:
-        rows = [row for row in rows if row["id"] in ids or row["id"].partition(".")[0] in ids]
-    format = format or (queue_rows.LONG if long else queue_rows.JOBS)
-    return Answer({"jobs": rows}, queue_rows.jobs(format, rows, time.time(), headed=not noheader))
+    if not (format or fields or long or start):
+        format = os.environ.get("SQUEUE_FORMAT")
+        fields = None if format else os.environ.get("SQUEUE_FORMAT2")
+    layout = columns.chosen(format, fields, FIELDS, START if start else LONG if long else USUAL)
+    order = [(columns.coded(word.lstrip("+-"), FIELDS, "--sort").key, word[0] == "-") for word in words([sort])]
+    wanted = states.named(words(state) or (["PD"] if start else ["PD", "CF", "R"]), "--states")
+    client, users = call.client(), [*words(user), *([None] if me else [])]
+    if jobs is None:
+        found = selection.listed(client, states.job_states(wanted), users)
+    else:
+        found = selection.named(client, words(jobs))
+        if len(words(jobs)) == 1:
+            found.require_all()
+    owners = _names(client, users) if jobs is not None and users else None
+    shown = [job for job in jobs_of(found.rows(merged=not array)) if job.state in wanted]
+    shown = matching(shown, nodelist, user=owners, name=name, partition=partition, account=account, qos=qos)
+    for key, is_reversed in reversed(order):
+        shown.sort(key=partial(_rank, key), reverse=is_reversed)
+    dated = [time.ctime()] if long and not noheader else []
+    data = {"jobs": [{**job.row, "number": job.id} for job in shown]}
+    return querying.printed(call, data, dated + columns.lines(layout, shown, Job.text, headed=not noheader))
 
 
-@command(app, "sinfo", context_settings=WITH_H)
-def sinfo(
-    call: Call,
-    each: Annotated[bool, typer.Option("--Node", "-N", help="Print one row per node.")] = False,
-    noheader: NoHeader = False,
-) -> Answer:
-    """List nodes by state in the format of Slurm's sinfo.
-
-    There is one partition, because every group may use all nodes. `p2pctl nodes` shows each node's resources.
-    """
-    response = call.client().get("/nodes")
-    return Answer(response, queue_rows.nodes(response["nodes"], each=each, headed=not noheader))
+def _names(client: Client, users: selection.People) -> list[str]:
+    """The users' names. Only the node knows the caller's, so it is taken from one of the caller's jobs."""
+    own = next(pages.of_user(client.read, {}, None), {}) if None in users else {}
+    return [user or own.get("user") or "" for user in users]
 
 
-def _states(text: str) -> set[str]:
-    try:
-        return queue_rows.states_of(text)
-    except ValueError as error:
-        raise Usage(f"--states: {error}") from None
-
-
-def _people(user: str | None, *, me: bool) -> People:
-    return [*sorted(_words(user)), *([None] if me else [])]
-
-
-def _words(text: str | None) -> set[str]:
-    return {word.strip() for word in (text or "").split(",") if word.strip()}
-
-
-def _jobs(client: Client, states: set[str], users: People, names: set[str], groups: set[str]) -> list[JsonObject]:
-    """The matching jobs, grouped into rows by `queue_rows`."""
-
-    def is_wanted(row: JsonObject) -> bool:
-        wanted = ((names, "name"), (groups, "group"))
-        return all(not allowed or row.get(field) in allowed for allowed, field in wanted)
-
-    waits = [state for state in queue_rows.NOT_STARTED if state in states]
-    arrays = {
-        row["id"]: row for row in _listed(client, waits, users, pages.FOR_PEOPLE) if "counts" in row and is_wanted(row)
-    }
-    return queue_rows.together(filter(is_wanted, _listed(client, sorted(states), users, pages.JOBS)), arrays)
-
-
-def _listed(client: Client, states: Iterable[str], users: People, path: str) -> Iterator[JsonObject]:
-    for state in states:
-        if users:
-            found = (row for user in users for row in pages.of_user(client.read, {"state": state}, user, path=path))
-            yield from {row["id"]: row for row in found}.values()  # the caller may also be one of the named users
-        else:
-            for page, _ in pages.pages(client.read, {"state": state}, 0, path=path):
-                yield from page
+def _rank(key: str, job: Job) -> Any:
+    text = job.text(key)
+    if key in ("time_used", "time_left", "time_limit"):
+        return (text == "UNLIMITED", values.seconds(text) or 0)
+    if key in ("memory_per_node", "disk"):
+        return int(text.rstrip("MG")) * (1024 if text.endswith("G") else 1)
+    return natural(text)

@@ -50,6 +50,8 @@ class Queue:
         if where == "/nodes":
             alive = {"state": "alive", "running_jobs": 0}
             return {"nodes": {"a": alive, "b": alive, "c": {**alive, "running_jobs": 2}, "d": {"state": "dead"}}}
+        if where == f"/jobs/{ONE}":
+            return self.jobs[0]
         rows = [one for one in self.jobs if one["state"] == asked["state"]]
         if where == "/job_list":
             rows = [one for one in rows if one["id"] in NUMBERS] + [self.array] * (asked["state"] == "waiting")
@@ -125,10 +127,10 @@ def test_squeue_has_slurms_columns_and_one_row_for_pending_array_members(queue: 
     assert head.split() == ["JOBID", "PARTITION", "NAME", "USER", "ST", "TIME", "NODES", "NODELIST(REASON)"]
     shown = [row.split(maxsplit=7) for row in rows]
     assert [(row[0], row[4], row[7]) for row in shown] == [
-        (NUMBERS[ONE], "R", "box-1"),
-        (f"{NUMBERS[ARRAY]}_0", "R", "box-2"),
         (NUMBERS[TWO], "PD", "(Dependency)"),
         (f"{NUMBERS[ARRAY]}_[1-2,5-8%3]", "PD", "(needs 1 GPU)"),
+        (NUMBERS[ONE], "R", "box-1"),
+        (f"{NUMBERS[ARRAY]}_0", "R", "box-2"),
     ]
 
 
@@ -140,7 +142,7 @@ def test_squeue_has_slurms_columns_and_one_row_for_pending_array_members(queue: 
         (("-h", "-t", "CD"), ""),
         (
             ("-lh", "-u", "bob"),
-            f"{NUMBERS[TWO]}       gpu          fit      bob     PENDING       0:00   UNLIMITED      1 (Dependency)",
+            f"{NUMBERS[TWO]}       gpu      fit      bob  PENDING       0:00 UNLIMITED      1 (Dependency)",
         ),
         (("--noheader", "--me", "-t", "R", "-o", "%K"), "N/A\n0\n"),
     ],

@@ -1,0 +1,343 @@
+"""The fields of a job in Slurm's notation, for ``squeue``, ``sacct`` and ``scontrol``.
+
+Each field is a property of `Job`. It is empty if the job has no such value; each command then prints a placeholder.
+"""
+
+from __future__ import annotations
+
+import math
+import posixpath
+import time
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from p2p.cli.call import JsonObject
+from p2p.cli.job_numbers import array_number_of, number_of, own_number_of
+from p2p.cli.output import jobs as show_jobs
+from p2p.cli.slurm import states
+from p2p.cli.slurm.notation import CLUSTER, PARTITION, clock, date, memory, ranges
+from p2p.slurm import file_names
+
+_FAILURES = {
+    "FAILED": "NonZeroExitCode",
+    "TIMEOUT": "TimeLimit",
+    "OUT_OF_MEMORY": "OutOfMemory",
+    "NODE_FAIL": "NodeDown",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Job:
+    """A row of `p2p.cli.slurm.selection` at the time `now`."""
+
+    row: JsonObject
+    now: float
+
+    def text(self, field: str) -> str:
+        return str(getattr(self, field)) if field else ""
+
+    # Identity
+
+    @property
+    def id(self) -> str:
+        """``12``, ``12_3`` or ``12_[4-9%2]``."""
+        return f"{self.array_number}_[{self.index}]" if "indexes" in self.row else number_of(self.row)
+
+    @property
+    def number(self) -> str:
+        return self.array_number if "indexes" in self.row else str(own_number_of(self.row))
+
+    @property
+    def array_number(self) -> str:
+        return str(array_number_of(self.row))
+
+    @property
+    def index(self) -> str:
+        if "indexes" in self.row:
+            return ranges(self.row["indexes"]) + (f"%{self.row['at_once']}" if self.row.get("at_once") else "")
+        return str((self.row.get("array") or {}).get("index", ""))
+
+    @property
+    def name(self) -> str:
+        return str(self.row.get("name") or self.row["kind"])
+
+    @property
+    def user(self) -> str:
+        return str(self.row.get("user") or "-")
+
+    @property
+    def partition(self) -> str:
+        return str(self.row.get("group") or PARTITION)
+
+    @property
+    def cluster(self) -> str:
+        return CLUSTER
+
+    @property
+    def account(self) -> str:
+        return self._variable("SLURM_JOB_ACCOUNT")
+
+    @property
+    def qos(self) -> str:
+        return self._variable("SLURM_JOB_QOS") or "normal"
+
+    @property
+    def comment(self) -> str:
+        return self._variable("SLURM_JOB_COMMENT")
+
+    @property
+    def priority(self) -> int:
+        return int(self.row.get("priority") or 0)
+
+    # State
+
+    @property
+    def state(self) -> str:
+        return states.state_of(self.row)
+
+    @property
+    def state_code(self) -> str:
+        return states.STATES[self.state][0]
+
+    @property
+    def exit_code(self) -> str:
+        return "{}:{}".format(*states.exit_of(self.row))
+
+    @property
+    def restarts(self) -> int:
+        return max(int(self.row.get("attempt") or 0) - (not self._is_queued), 0)
+
+    @property
+    def reason(self) -> str:
+        """One of Slurm's words for why the job is pending or has failed."""
+        if not self._is_queued:
+            return _FAILURES.get(self.state, "None")
+        if self.row.get("unfinished_dependencies"):
+            return "Dependency"
+        if (self.row.get("not_before") or 0) > self.now:
+            return "BeginTime"
+        return "JobArrayTaskLimit" if self.row.get("at_once") and not self._explanation else "Resources"
+
+    @property
+    def nodes_or_reason(self) -> str:
+        """The scheduler's explanation replaces ``Resources``, which would not tell that a job fits on no node."""
+        if self._is_queued:
+            return f"({(self.reason == 'Resources' and self._explanation) or self.reason})"
+        return self.node_list if self.reason == "None" else f"({self.reason})"
+
+    @property
+    def dependency(self) -> str:
+        """As it was submitted. Other jobs than those of ``sbatch`` have only the ids."""
+        if not self.row.get("unfinished_dependencies"):
+            return ""
+        return self._variable("SLURM_JOB_DEPENDENCY") or ",".join(self.row.get("depends_on") or ())
+
+    # Times
+
+    @property
+    def seconds(self) -> int:
+        return int(show_jobs.taken(self.row, self.now)) if show_jobs.has_run(self.row) else 0
+
+    @property
+    def time_used(self) -> str:
+        return clock(self.seconds)
+
+    @property
+    def elapsed(self) -> str:
+        return clock(self.seconds, padded=True)
+
+    @property
+    def time_limit(self) -> str:
+        return clock(self._limit) if self._limit else "UNLIMITED"
+
+    @property
+    def padded_limit(self) -> str:
+        return clock(self._limit, padded=True) if self._limit else "UNLIMITED"
+
+    @property
+    def limit_minutes(self) -> str:
+        return str(math.ceil(self._limit / 60) or "UNLIMITED")
+
+    @property
+    def time_left(self) -> str:
+        return clock(max(self._limit - self.seconds, 0)) if self._limit else "UNLIMITED"
+
+    @property
+    def cpu_seconds(self) -> int:
+        return self.seconds * self.cpus
+
+    @property
+    def cpu_time(self) -> str:
+        return clock(self.cpu_seconds, padded=True)
+
+    @property
+    def submitted(self) -> str:
+        return date(self.row.get("created_at"))
+
+    @property
+    def eligible(self) -> str:
+        if self.row.get("unfinished_dependencies") and self._is_queued:
+            return ""
+        return date(self.row.get("not_before") or self.row.get("created_at"))
+
+    @property
+    def started(self) -> str:
+        return date(self.row["started_at"]) if show_jobs.has_run(self.row) else ""
+
+    @property
+    def ended(self) -> str:
+        return date(self.row.get("finished_at")) if self.row["state"] in states.FINISHED else ""
+
+    @property
+    def expected_start(self) -> str:
+        return self.eligible if self.reason == "BeginTime" else self.started
+
+    @property
+    def expected_end(self) -> str:
+        runs = self.row["state"] == "running" and self._limit and self.started
+        return date(self.row["started_at"] + self._limit) if runs else self.ended
+
+    # Resources
+
+    @property
+    def nodes(self) -> Sequence[str]:
+        if self._is_queued:
+            return []
+        return [one["worker"] for one in self.row.get("members") or [self.row] if one.get("worker")]
+
+    @property
+    def node_list(self) -> str:
+        return ",".join(self.nodes)
+
+    @property
+    def first_node(self) -> str:
+        return "".join(self.nodes[:1])
+
+    @property
+    def node_count(self) -> int:
+        return int(self.row.get("nodes") or 1)
+
+    @property
+    def allocated_nodes(self) -> int:
+        return len(self.nodes)
+
+    @property
+    def required_node(self) -> str:
+        return str(self._requires.get("node") or "")
+
+    @property
+    def features(self) -> str:
+        return "&".join(self._requires.get("labels") or ())
+
+    @property
+    def cpus_per_node(self) -> int:
+        return math.ceil(float(self._requires.get("cpus", 1)))
+
+    @property
+    def cpus(self) -> int:
+        return self.cpus_per_node * self.node_count
+
+    @property
+    def tasks(self) -> str:
+        return self._variable("SLURM_NTASKS") or str(self.node_count)
+
+    @property
+    def cpus_per_task(self) -> str:
+        return self._variable("SLURM_CPUS_PER_TASK") or "1"
+
+    @property
+    def memory_per_node(self) -> str:
+        return memory(self._requires.get("memory_mb", 0))
+
+    @property
+    def memory(self) -> str:
+        return memory(self._requires.get("memory_mb", 0) * self.node_count)
+
+    @property
+    def disk(self) -> str:
+        return memory(self._requires.get("disk_mb", 0))
+
+    @property
+    def gpus_per_node(self) -> int:
+        return int(self._requires.get("gpus") or 0)
+
+    @property
+    def gres(self) -> str:
+        return f"gres:gpu:{self.gpus_per_node}" if self.gpus_per_node else ""
+
+    @property
+    def resources(self) -> str:
+        """Slurm's trackable resources (TRES): ``cpu=2,gres/gpu=1,mem=2G,node=1``."""
+        gpus = self.gpus_per_node * self.node_count
+        amounts = {
+            "billing": self.cpus,
+            "cpu": self.cpus,
+            "gres/gpu": gpus,
+            "mem": self.memory,
+            "node": self.node_count,
+        }
+        return ",".join(f"{name}={amount}" for name, amount in amounts.items() if str(amount) != "0")
+
+    @property
+    def allocated_resources(self) -> str:
+        return self.resources if self.nodes else ""
+
+    # Files
+
+    @property
+    def command(self) -> str:
+        return str(self._batch.get("path") or "") if self._batch else show_jobs.command(self.row)
+
+    @property
+    def directory(self) -> str:
+        return str(self.row.get("cwd") or "")
+
+    @property
+    def stdin(self) -> str:
+        return self._file("input")
+
+    @property
+    def stdout(self) -> str:
+        return self._file("output")
+
+    @property
+    def stderr(self) -> str:
+        return self._file("error") or self.stdout
+
+    def _file(self, stream: str) -> str:
+        if not (pattern := self._batch.get(stream)):
+            return ""
+        variables = {"SLURM_JOB_ID": self.number, "SLURM_JOB_NAME": self.name, "SLURM_JOB_USER": self.user}
+        variables |= {"SLURMD_NODENAME": self.first_node or "%N", "SLURM_ARRAY_JOB_ID": self.array_number}
+        if self.index and "indexes" not in self.row:
+            variables["SLURM_ARRAY_TASK_ID"] = self.index
+        folder = "$P2P_OUTPUT_DIR" if self._batch.get("into_outputs") and stream != "input" else self.directory
+        return posixpath.join(folder, file_names.expand(pattern, variables))
+
+    def _variable(self, name: str) -> str:
+        return str(self._batch.get("variables", {}).get(name, ""))
+
+    @property
+    def _batch(self) -> JsonObject:
+        return self.row.get("slurm") or {}
+
+    @property
+    def _requires(self) -> JsonObject:
+        return self.row.get("requires") or {}
+
+    @property
+    def _limit(self) -> int:
+        return math.ceil(self._batch.get("time_limit") or self.row.get("timeout_seconds") or 0)
+
+    @property
+    def _is_queued(self) -> bool:
+        return self.row["state"] in states.QUEUED
+
+    @property
+    def _explanation(self) -> str:
+        return show_jobs.short_why({**self.row, "state": "pending"})
+
+
+def jobs_of(rows: Sequence[JsonObject]) -> list[Job]:
+    now = time.time()
+    return [Job(row, now) for row in rows]

@@ -1,0 +1,208 @@
+"""Reads the jobs that ``squeue``, ``sacct`` and ``scontrol`` show.
+
+A row is a job's record. As in Slurm, array members that have not started share a row, which has their `indexes`. The
+queue creates the members of a large array gradually, so the array's record stands in for those that have none.
+"""
+
+from __future__ import annotations
+
+import functools
+import itertools
+import re
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from urllib.parse import quote
+
+from coordination.jobs import indexes
+from p2p.cli import pages
+from p2p.cli.call import JsonObject
+from p2p.cli.client import Client
+from p2p.cli.ids import LISTING, full_id
+from p2p.cli.job_numbers import own_number_of
+from p2p.cli.slurm.states import FINISHED, QUEUED
+from p2p.errors import Failed, Usage
+
+NOT_FOUND = 404
+MOST_SKIPPED = 10  # unwanted records between two wanted ones that cost less than another request
+People = Sequence[str | None]  # None is the caller; empty for all users
+_NUMBER = re.compile(r"[1-9][0-9]{0,9}")
+_MEMBERS = re.compile(r"(.+)_\[([^\]]+)\]")
+
+
+@dataclass(slots=True)
+class Found:
+    """Records of jobs and arrays by id. `only` has the selected indexes of arrays that were named."""
+
+    jobs: dict[str, JsonObject] = field(default_factory=dict)
+    arrays: dict[str, JsonObject] = field(default_factory=dict)
+    only: dict[str, set[int]] = field(default_factory=dict)
+    unknown: list[str] = field(default_factory=list)
+
+    def add(self, records: Iterable[JsonObject]) -> None:
+        for record in records:
+            (self.arrays if "counts" in record else self.jobs)[record["id"]] = record
+
+    def require_all(self) -> None:
+        """Raises Failed if a named job does not exist. Scripts look for Slurm's wording."""
+        if self.unknown:
+            raise Failed(f"Invalid job id specified: {self.unknown[0][:80]!r}", LISTING, status=NOT_FOUND, field="id")
+
+    def rows(self, *, merged: bool = True) -> list[JsonObject]:
+        """The rows in order of submission. Without `merged`, every member has its own."""
+        rows = [job for job in self.jobs.values() if not job.get("array")]
+        members: dict[str, list[JsonObject]] = {id: [] for id in self.arrays}
+        for job in self.jobs.values():
+            if job.get("array"):
+                members.setdefault(job["array"]["id"], []).append(job)
+        for id, made in members.items():
+            rows += _of_array(self.arrays.get(id), made, self.only.get(id), merged=merged)
+        return sorted(rows, key=own_number_of)
+
+
+def named(client: Client, texts: Collection[str]) -> Found:
+    """The jobs, arrays and members with these numbers or ids, in any state. Raises CliError."""
+    found = Found()
+    found.add(_numbered(client, {int(text) for text in texts if _NUMBER.fullmatch(text)}))
+    known = {str(job["number"]) for job in found.jobs.values()}
+    for place in filter(None, (job.get("array") for job in found.jobs.values())):
+        found.only.setdefault(place["id"], set()).add(place["index"])
+    resolve = functools.cache(functools.partial(full_id, client))
+    for text in (text for text in texts if text not in known):
+        name, some = _split(text)
+        try:
+            if not _add(client, found, resolve(name), some):
+                found.unknown.append(text)
+        except Failed as error:
+            if error.status != NOT_FOUND:
+                raise
+            found.unknown.append(text)
+    for id, array in found.arrays.items():
+        found.add(_members(client, array, found.only[id]))
+    return found
+
+
+def _add(client: Client, found: Found, id: str, some: set[int] | None) -> bool:
+    """Adds a job, or selects members of an array. Returns False if there are no such members."""
+    id, _, index = id.partition(".")
+    some = {int(index[:20])} if index.isdecimal() else set() if index else some
+    record = found.arrays.get(id) or _record(client, id)
+    if "counts" not in record:
+        found.add([record] if some is None else [])
+        return some is None
+    all_ = indexes.parse(record["array"])
+    chosen = set(_indexes(record)) if some is None else {one for one in some if all_.position(one) is not None}
+    found.add([record])
+    found.only.setdefault(id, set()).update(chosen)
+    return bool(chosen)
+
+
+def _record(client: Client, id: str) -> JsonObject:
+    return client.read(f"/jobs/{quote(id, safe='')}")
+
+
+def _members(client: Client, array: JsonObject, chosen: set[int]) -> Iterator[JsonObject]:
+    """The records of an array's members with these indexes."""
+    if "number" not in array:  # an older leader
+        return (job for job in _of(client, {"array": array["id"]}, (), pages.JOBS) if job["array"]["index"] in chosen)
+    made = enumerate(itertools.islice(_indexes(array), array["made"]), array["number"] + 1)
+    return _numbered(client, {number for number, index in made if index in chosen})
+
+
+def _split(text: str) -> tuple[str, set[int] | None]:
+    """``12_[1-3]`` -> ``("12", {1, 2, 3})``. The indexes are None if the text has none."""
+    name, _, index = text.rpartition("_")
+    if name and index.isascii() and index.isdigit():
+        return name, {int(index[:20])}
+    if (match := _MEMBERS.fullmatch(text)) is None:
+        return text, None
+    try:
+        return match[1], set(itertools.chain(*indexes.parse(match[2]).spans))
+    except ValueError as error:
+        raise Usage(f"{text[:40]!r}: {error}") from None
+
+
+def _numbered(client: Client, numbers: set[int]) -> Iterator[JsonObject]:
+    """The jobs with these numbers. The cursor of ``/jobs`` is a number, so neighbours share a request."""
+    left = sorted(numbers)
+    while left:
+        top = bottom = left.pop()
+        while left and bottom - left[-1] <= MOST_SKIPPED and top - left[-1] < pages.PAGE:
+            bottom = left.pop()
+        cursor = top + 1
+        while cursor > bottom:
+            page = client.read(f"{pages.JOBS}?cursor={cursor}&limit={cursor - bottom}")
+            yield from (job for job in page["jobs"] if job["number"] in numbers)
+            cursor = int(page["cursor"] or 0)
+
+
+def listed(client: Client, states: Sequence[str], users: People, *, since: float = 0) -> Found:
+    """The jobs in these states, without those that finished before `since`. The states are read in the given order, so
+    a job that advances meanwhile is not missed. Raises CliError."""
+    found = Found()
+    if "waiting" in states:
+        found.add(row for row in _of(client, {"state": "waiting"}, users, pages.FOR_PEOPLE) if "counts" in row)
+    for state in states:
+        if state not in FINISHED:
+            found.add(_of(client, {"state": state}, users, pages.JOBS))
+            continue
+        for user in [[one] for one in users] or [[]]:
+            newest_first = _of(client, {"state": state}, user, pages.FOR_PEOPLE)
+            for row in itertools.takewhile(lambda row: (row.get("finished_at") or since) >= since, newest_first):
+                if row["id"] not in found.arrays:
+                    found.add([row])
+                if "counts" in row:
+                    found.add(_of(client, {"state": state, "array": row["id"]}, (), pages.JOBS))
+    queued = {job["array"]["id"] for job in found.jobs.values() if job.get("array") and job["state"] in QUEUED}
+    found.add([_record(client, id) for id in queued - found.arrays.keys()])
+    return found
+
+
+def _of(client: Client, filters: dict[str, str], users: People, path: str) -> Iterator[JsonObject]:
+    for user in users:
+        yield from pages.of_user(client.read, filters, user, path=path)
+    if not users:
+        for page, _ in pages.pages(client.read, filters, 0, path=path):
+            yield from page
+
+
+def _indexes(array: JsonObject) -> Iterator[int]:
+    return itertools.chain(*indexes.parse(array["array"]).spans)
+
+
+def _of_array(
+    array: JsonObject | None, made: list[JsonObject], only: set[int] | None, *, merged: bool
+) -> Iterator[JsonObject]:
+    """The rows of one array. `array` is None if only records of members were read."""
+    unstarted: dict[str, list[JsonObject]] = {}
+    for job in sorted(made, key=own_number_of):
+        if merged and (job["state"] in QUEUED or (job["state"] == "cancelled" and not job.get("attempt"))):
+            unstarted.setdefault("cancelled" if job["state"] == "cancelled" else "pending", []).append(job)
+        else:
+            yield job
+    if array is not None:
+        seen = {job["array"]["index"] for job in made}
+        for job in _without_record(array, made[0] if made else {}):
+            if job["array"]["index"] in seen or (only is not None and job["array"]["index"] not in only):
+                continue
+            if merged:
+                unstarted.setdefault(job["state"], []).append(job)
+            else:
+                yield job
+    for jobs in unstarted.values():
+        if len(jobs) == 1 and only is not None and len(only) < jobs[0]["array"]["size"]:  # it was named
+            yield from jobs
+        else:
+            left = sorted(job["array"]["index"] for job in jobs)
+            yield {**jobs[0], "indexes": left, "at_once": (array or {}).get("at_once")}
+
+
+def _without_record(array: JsonObject, member: JsonObject) -> Iterator[JsonObject]:
+    """Records for the members that the queue has not created. `member` supplies the fields that arrays lack."""
+    shared: JsonObject = {name: member[name] for name in ("cwd", "nodes", "not_before", "slurm") if name in member}
+    shared |= {name: value for name, value in array.items() if name not in ("counts", "left")}
+    shared["state"] = "pending" if array["to_come"] else "cancelled"
+    first = array.get("number", 0)  # an older leader sends none
+    place = {"id": array["id"], "number": first, "size": array["count"]}
+    for offset, index in itertools.islice(enumerate(_indexes(array), 1), array["made"], None):
+        number = first and first + offset
+        yield {**shared, "id": f"{array['id']}.{index}", "number": number, "array": {**place, "index": index}}
