@@ -36,7 +36,7 @@ class Ambiguous(CliError):
 def full_id(client: Client, text: str, *, ask: Ask | None = None) -> str:
     """The id of the one job, array or member with this number or prefix. `ask` replaces `client.get`. Raises Usage,
     Ambiguous, Failed (404) or the request's error."""
-    if numbers := split_number(text):
+    if not is_whole(text) and (numbers := split_number(text)):
         number, index = numbers
         id = _numbered(ask or client.get, int(number)) if len(number) <= MAX_DIGITS else None
         if id is None or (index and "." in id):

@@ -23,7 +23,7 @@ def key(value: str) -> dict[str, str]:
 
 def test_submit_returns_201_with_id_location_and_idempotency_key(idle_node: NodeProcess) -> None:
     status, headers, told = idle_node.exchange("POST", "/jobs", sh("true", priority=7, group="g1"))
-    assert (status, set(told)) == (201, {"id", "created"})
+    assert (status, set(told)) == (201, {"id", "number", "created"})
     assert told["created"] is True
     assert headers["location"] == f"/jobs/{told['id']}"
     assert len(headers["idempotency-key"]) >= 16

@@ -504,7 +504,7 @@ def test_unique_id_prefix_is_accepted(idle_node: NodeProcess) -> None:
     assert p2pctl("retry", one, via=idle_node).code == DONE
 
     many = [p2pctl("submit", "--", "true", via=idle_node).id for _ in range(6)]
-    said = p2pctl("job", many[0][:1], via=idle_node)
+    said = p2pctl("job", many[0][:2], via=idle_node)
     said.refused(REFUSED, "is a prefix of more than 5 ids: ")
     assert sum(id in said.err for id in many) == 5
 
