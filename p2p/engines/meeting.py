@@ -39,7 +39,7 @@ class Door:
         self.host = member.address
         self._tls = meeting_context(member.key, server=True) if member.key and member.size > 1 else None
         if member.size > 1:
-            self.listener = _listen(member)
+            self.listener = listen(member)
             self.host = self.listener.getsockname()[0]
 
     def __enter__(self) -> Self:
@@ -80,7 +80,7 @@ class Door:
         return False
 
 
-def _listen(member: Member) -> socket.socket:
+def listen(member: Member) -> socket.socket:
     """Listen at the address of rank 0. Listen on all addresses if that is not one of this machine (a cloud's public
     address), or is the host's own name, which Debian and Ubuntu resolve to 127.0.1.1."""
     for host in (member.address, EVERYWHERE):

@@ -164,9 +164,9 @@ def cap_once(directory: str, cap_bytes: int) -> None:
             StreamCap(path, cap_bytes).enforce()
 
 
-def tail(directory: str) -> str:
-    """The last lines of stderr: at most 20 lines and 4 KB."""
-    stream = Stream(directory + "/stderr")
+def tail(directory: str, name: str = "stderr") -> str:
+    """The last lines of a log: at most 20 lines and 4 KB."""
+    stream = Stream(f"{directory}/{name}")
     try:
         kept = stream.look()
         chunks = stream.chunks(max(kept.start, kept.size - TAIL_BYTES), kept.size)

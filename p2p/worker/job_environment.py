@@ -20,6 +20,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from coordination.jobs.features import programs
+from p2p.slurm.spec import PROGRAM as BATCH
 from p2p.startup import import_path
 from p2p.worker import uv_guard
 
@@ -37,7 +38,7 @@ OWN_PYTHON = "p2p-python"
 CALLS = "p2p-call"  # runs function calls in the Python that follows it (`p2p.client`)
 ENGINE = "p2p-engine"  # starts Dask, Ray or torchrun for the command that follows it (`p2p.engines`)
 MASK = "p2p-mask"  # copies stdin to stdout with the job's secrets masked (`p2p.runner.masking`)
-COMMANDS = ("p2pctl", OWN_PYTHON, CALLS, ENGINE, MASK, "python", "uv", "uvx")
+COMMANDS = ("p2pctl", OWN_PYTHON, CALLS, ENGINE, BATCH, MASK, "python", "uv", "uvx")
 UV_CACHE = "uv-cache"  # in the node's data folder
 UV_LOCK_SECONDS = "3600"  # while one job downloads PyTorch the others wait; by default uv gives up after 300
 OWN_PROGRAM = "examples.selfplay"
@@ -118,8 +119,10 @@ def _real(path: str | Path) -> str:
     return os.path.realpath(path)
 
 
-def make_commands(folder: Path, node: Mapping[str, str]) -> Path | None:
-    """Writes `COMMANDS` into `folder` and returns it. Logs a warning and returns None if that fails."""
+def make_commands(folder: Path, node: Mapping[str, str], data_dir: Path | None = None) -> Path | None:
+    """Writes `COMMANDS` into `folder` and returns it. Logs a warning and returns None if that fails. `data_dir` is the
+    node's data folder, unless that is the parent of `folder`."""
+    protected = [_real(one) for one in (folder.parent, data_dir) if one is not None]
     path = environment(node)["PATH"]
     system_python = shutil.which("python3", path=path) or str(getattr(sys, "_base_executable", sys.executable))
     own, root = shlex.quote(sys.executable), shlex.quote(str(ROOT))
@@ -129,6 +132,7 @@ def make_commands(folder: Path, node: Mapping[str, str]) -> Path | None:
         OWN_PYTHON: f'PYTHONPATH={root}${{PYTHONPATH:+:$PYTHONPATH}} exec {own} "$@"',
         CALLS: f'{_FIND_CALLERS_PYTHON}P2P_CLOUDPICKLE={_cloudpickle()} exec "$@" {run_calls}',
         ENGINE: f'exec {shlex.join(import_path.isolated_command("p2p.engines.main"))} "$@"',
+        BATCH: f'exec {shlex.join([*import_path.isolated_command("p2p.slurm.batch"), *protected])} -- "$@"',
         MASK: f"exec {own} -I -S {shlex.quote(str(ROOT / 'p2p/runner/masking.py'))}",
         "python": f'exec {shlex.quote(system_python)} "$@"',  # for machines that have python3 alone
         **_uv_scripts(),

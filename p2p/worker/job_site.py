@@ -43,7 +43,8 @@ def prepare(settings: Settings) -> JobSite:
         shared = [storage / COMMANDS, storage / job_environment.GUARDS]
         folders = [storage, *shared, data_dir / job_storage.JOBS, data_dir / job_storage.SETUP]
         user = user_processes.settle(user, storage, folders)
-    site = JobSite(job_environment.make_commands(storage / COMMANDS, env), settings.tls_ca and storage / CA_FILE, user)
+    commands = job_environment.make_commands(storage / COMMANDS, env, data_dir)
+    site = JobSite(commands, settings.tls_ca and storage / CA_FILE, user)
     copy_ca(settings, site)
     return site
 

@@ -13,6 +13,7 @@ from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone
 from coordination.scheduling.cuda_oom import TAIL_BYTES, is_cuda_oom
 from p2p.job_user import acting
 from p2p.runner.client import AttemptReport, RunnerClient
+from p2p.runner.logs import tail
 from p2p.worker import input_notes, progress_log
 from p2p.worker.agent import missing_files
 from p2p.worker.agent.dispatcher_client import LeaderDispatcher
@@ -178,6 +179,8 @@ def result_of(allocations: Allocations, report: AttemptReport, job: LocalJob) ->
             warnings.append(job_warnings.CURVES_INCOMPLETE + ", ".join(gaps))
     if not ok and error is None:
         error = f"it finished with {report.reason}"
+    if not ok and report.reason == "exit" and _has_merged_output(job):
+        error = ": ".join(filter(None, [error, tail(job.directory, "stdout")]))
     if not ok and report.reason == "exit" and not job.gets_folder:
         error = f"{error}; submit it with a folder to see what it prints"
     if report.reason == "timeout" and python_stack.kept(job.folder):
@@ -221,4 +224,10 @@ def result_of(allocations: Allocations, report: AttemptReport, job: LocalJob) ->
 def _ran_out_of_gpu_memory(job: LocalJob, error: str) -> bool:
     if is_cuda_oom(error):
         return True
-    return bool(job.gpus) and is_cuda_oom(read_end(job.folder / "stderr", TAIL_BYTES))
+    log = job.folder / ("stdout" if _has_merged_output(job) else "stderr")
+    return bool(job.gpus) and is_cuda_oom(read_end(log, TAIL_BYTES))
+
+
+def _has_merged_output(job: LocalJob) -> bool:
+    """Whether this is a batch script whose stderr goes to its stdout (see `p2p.slurm.script`)."""
+    return job.description.get("slurm") is not None and not read_end(job.folder / "stderr", 1)

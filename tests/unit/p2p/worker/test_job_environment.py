@@ -99,6 +99,7 @@ def test_node_continues_without_uv(
         "p2p-call",
         "p2p-engine",
         "p2p-mask",
+        "p2p-batch",
         "p2p-python",
         "p2pctl",
         "python",

@@ -1,0 +1,197 @@
+"""``p2p-batch``, the main process of a batch job on each of its nodes. The first node runs the script.
+
+The node stops such a job by sending SIGTERM to all its processes, as Slurm does. This process then stays until the
+others have exited, to pass on their output.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import dataclasses
+import json
+import os
+import random
+import resource
+import signal
+import socket
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import closing, suppress
+from pathlib import Path
+from typing import NoReturn
+
+from p2p.engines.job import Member
+from p2p.slurm import control, job_variables, lists, spec
+from p2p.slurm.allocation import Allocation, Share
+from p2p.slurm.controller import Controller
+from p2p.slurm.member import TERMINATED, describe, follow, prepare, this_member
+from p2p.slurm.script import Script
+from p2p.steps import wire
+from p2p.steps.host import Send, TaskHost
+from p2p.steps.wire import Message
+
+PORTS = range(30_000, 32_000)  # for MASTER_PORT: below those that nodes reserve for gangs, and the ephemeral ones
+# When another node stops or disconnects, the queue normally stops the whole job and retries it. Until then its tasks
+# must not appear to have failed, or the script would go on without them, or fail for good.
+HOLD_SECONDS = 300.0
+SLOW_JOIN_SECONDS = 60.0
+START_SECONDS = 3.0  # how much earlier than this process the time limit may have started
+
+
+class FirstNode:
+    """Waits for the other nodes, runs the script and serves its steps."""
+
+    def __init__(self, batch: spec.Batch, member: Member, protected: Sequence[str], stopping: asyncio.Event) -> None:
+        self._batch, self._member, self._protected, self._stopping = batch, member, protected, stopping
+        self._began = time.monotonic()
+        self._port = _free_port() if member.size > 1 else None
+        self._nodes: dict[int, Message] = {}  # see `describe`
+        self._hosts: dict[int, Send] = {}
+        self._connected: set[int] = set()
+        self._changed = asyncio.Event()
+        self._script: Script | None = None
+        self._controller: Controller | None = None
+
+    async def run(self, arguments: Sequence[str]) -> int:
+        env = await prepare(self._batch, self._member, self._port, self._serve)
+        self._script = script = Script(self._batch, env, self._protected)
+        host = TaskHost(lambda message, data: controller.from_host(0, message, data))
+        self._nodes[0], self._hosts[0] = describe(env, env.get("HOME", "")), host.handle
+        announcing = asyncio.create_task(self._announce_stop(script, env))
+        if self._member.size > 1 and not await self._gather(script):
+            return TERMINATED
+        self._controller = controller = self._make_controller(env, append=script.append)
+        if self._batch.signal and self._batch.time_limit:
+            delay = self._began + self._batch.time_limit - self._batch.signal_seconds - time.monotonic()
+            target: control.Target = "script" if self._batch.signal_script else "steps"
+            asyncio.get_running_loop().call_later(max(delay, 1), self._signal, self._batch.signal, target)
+        code = await script.run(arguments)
+        if self._stopping.is_set():
+            await host.until_idle()
+            while self._connected:
+                self._changed.clear()
+                await self._changed.wait()
+        await script.finish(patiently=self._stopping.is_set())
+        announcing.cancel()
+        return code
+
+    async def _gather(self, script: Script) -> bool:
+        """Waits until all nodes have joined. False if the job is stopped first."""
+        from p2p.steps import gang
+
+        def remind() -> None:
+            ids = os.environ["P2P_GANG_NODES"].split(",")
+            missing = ", ".join(id for rank, id in enumerate(ids) if rank not in self._nodes)
+            script.say(f"p2p-batch: waiting for {missing} to connect to {self._member.address}:{self._member.port}")
+
+        await gang.serve(self._member, self._serve)
+        reminder = asyncio.get_running_loop().call_later(SLOW_JOIN_SECONDS, remind)
+        while len(self._nodes) < self._member.size and not self._stopping.is_set():
+            self._changed.clear()
+            await self._changed.wait()
+        reminder.cancel()
+        return not self._stopping.is_set()
+
+    def _make_controller(self, env: dict[str, str], *, append: bool) -> Controller:
+        ranks, cpus = range(self._member.size), lists.counts(env["SLURM_JOB_CPUS_PER_NODE"])
+        nodes = [self._nodes[rank] for rank in ranks]
+        gpus = [int(node["env"].get("SLURM_GPUS_ON_NODE", 0)) for node in nodes]
+        total = [Share(rank, cpus[rank], tuple(range(gpus[rank])), self._member.memory_mb) for rank in ranks]
+        job = {
+            "nodes": nodes,
+            "names": job_variables.host_names(os.environ),
+            "append": append,
+            "protected": self._protected,
+        }
+        return Controller(job, Allocation(total), [self._hosts[rank] for rank in ranks], self._stopping.is_set)
+
+    async def _announce_stop(self, script: Script, env: dict[str, str]) -> None:
+        await self._stopping.wait()
+        self._changed.set()
+        limit = self._batch.time_limit
+        why = " DUE TO TIME LIMIT" if limit and time.monotonic() - self._began > limit - START_SECONDS else ""
+        job = f"JOB {env['SLURM_JOB_ID']} ON {self._member.node}"
+        script.say(f"p2p-batch: error: *** {job} CANCELLED AT {time.strftime('%Y-%m-%dT%H:%M:%S')}{why} ***")
+
+    def _signal(self, number: int, target: control.Target) -> None:
+        if target != "script" and self._controller is not None:
+            self._controller.signal_steps(number)
+        if target != "steps" and self._script is not None:
+            self._script.signal(number, children=target == "all")
+
+    async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer):
+            message, _ = await wire.read(reader) or ({}, b"")
+            if message.get("op") == "join":
+                await self._serve_node(message["rank"], reader, writer)
+            elif message.get("op") == "job" and self._controller is not None:
+                await self._controller.serve(reader, writer)
+            elif message.get("op") == "signal_job":
+                self._signal(message["number"], message["target"])
+                writer.write(wire.encode({}))
+
+    async def _serve_node(self, rank: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        def send(message: Message, data: bytes) -> None:
+            if not writer.is_closing():
+                writer.write(wire.encode(message, data))
+
+        send({"port": self._port, "home": os.environ.get("HOME", "")}, b"")
+        if (described := await wire.read(reader)) is None or "env" not in described[0]:
+            return
+        self._nodes[rank], self._hosts[rank] = described[0], send
+        self._connected.add(rank)
+        self._changed.set()
+        while (received := await wire.read(reader)) is not None:
+            if received[0]["op"] == "stopping":
+                await self._hold()
+            elif self._controller is not None:
+                self._controller.from_host(rank, *received)
+        await self._hold()
+        self._connected.discard(rank)
+        self._changed.set()
+        if self._controller is not None:
+            self._controller.lose(rank)
+
+    async def _hold(self) -> None:
+        with suppress(TimeoutError):
+            await asyncio.wait_for(self._stopping.wait(), HOLD_SECONDS)
+
+
+def _free_port() -> int:
+    for port in random.sample(PORTS, len(PORTS)):
+        with socket.socket() as probe, suppress(OSError):
+            probe.bind(("", port))
+            return port
+    raise OSError(0, f"no port from {PORTS[0]} to {PORTS[-1]} is free")
+
+
+async def _run(protected: Sequence[str], arguments: Sequence[str]) -> NoReturn:
+    member, stopping = this_member(), asyncio.Event()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stopping.set)
+    try:
+        stored = json.loads((member.folder / spec.FILE).read_bytes())
+        known = {field.name for field in dataclasses.fields(spec.Batch)}
+        batch = spec.Batch(**{name: value for name, value in stored.items() if name in known})
+        if member.rank:
+            code = await follow(batch, member, stopping)
+        else:
+            code = await FirstNode(batch, member, protected, stopping).run(arguments)
+    except OSError as error:
+        sys.stderr.write(f"p2p-batch: error: {error if error.filename else error.strerror or error}\n")
+        code = 1
+    if code < 0:  # the job ends as its script did
+        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+        with suppress(OSError):
+            signal.signal(-code, signal.SIG_DFL)
+        os.kill(os.getpid(), -code)
+    os._exit(code)  # the node stops what the script left running
+
+
+def main() -> None:
+    """The arguments are the node's folders, ``--``, the script's name and the script's arguments."""
+    split = sys.argv.index("--")
+    folders = [*sys.argv[1:split], str(Path(os.environ["P2P_JOB_DIR"]).parent)]
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, min(hard, 65_536)), hard))  # each task has three pipes
+    asyncio.run(_run([os.path.realpath(folder) for folder in folders], sys.argv[split + 2 :]))

@@ -1,0 +1,40 @@
+"""The socket at which the processes of a batch job, and its node, reach ``p2p-batch``.
+
+It is an abstract Unix socket, which works however long the job's path is and whatever file system it is on. Such a
+socket has no permissions, so ``p2p-batch`` checks the user of each peer.
+"""
+
+from __future__ import annotations
+
+import socket
+from pathlib import Path
+from typing import Literal
+
+from p2p.steps import wire
+
+VARIABLE = "P2P_STEP_SOCKET"  # the socket's name
+FILE = "slurm/socket"  # in the job's folder: the same
+REPLY_SECONDS = 10.0
+Target = Literal["steps", "script", "all"]
+
+
+def connect(name: str) -> socket.socket:
+    """Raises OSError."""
+    connection = socket.socket(socket.AF_UNIX)
+    try:
+        connection.connect(f"\0{name}")
+    except OSError:
+        connection.close()
+        raise
+    return connection
+
+
+def send_signal(job_folder: Path, number: int, target: Target) -> None:
+    """Signals the tasks of a job's steps, only its script's shell, or all its processes. Raises OSError. Blocks."""
+    with (job_folder / FILE).open("rb") as file:
+        name = file.read(64).decode(errors="replace")
+    with connect(name) as connection, connection.makefile("rb") as replies:
+        connection.settimeout(REPLY_SECONDS)
+        connection.sendall(wire.encode({"op": "signal_job", "number": number, "target": target}))
+        if wire.receive(replies) is None:
+            raise ConnectionError("the job did not confirm the signal")

@@ -1,0 +1,195 @@
+"""Reads the options of ``srun`` inside a job. Each is implemented, has no effect on the result, or is rejected."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Mapping, Sequence
+from typing import TypeVar
+
+from config.units import InvalidValue, mib
+from p2p.slurm import lists, values
+from p2p.slurm.allocation import Request
+from p2p.slurm.getopt import InvalidOption, Option, Value, split
+
+T = TypeVar("T")
+MOST_TASKS_PER_NODE = 512  # Slurm's default
+
+
+def _table(value: Value, names: str) -> dict[str, Option]:
+    return {name: Option(letter, value) for name, _, letter in (word.partition(":") for word in names.split())}
+
+
+_IMPLEMENTED = (
+    _table(Value.REQUIRED, """chdir:D cpus-per-gpu cpus-per-task:c distribution:m error:e exclude:x export gpu-bind
+        gpus:G gpus-per-node gpus-per-task gres input:i job-name:J jobid mem mem-per-cpu mpi nodelist:w nodes:N ntasks:n
+        ntasks-per-gpu ntasks-per-node open-mode output:o relative:r time:t wait:W tasks-per-node""")
+    | _table(Value.OPTIONAL, "exclusive kill-on-bad-exit:K")
+    | _table(Value.NONE, "exact label:l overcommit:O overlap preserve-env:E quiet:Q unbuffered:u whole")
+)  # fmt: skip
+# As in Slurm, options that describe an allocation do not apply to a step. The others only tune speed or messages.
+_HARMLESS = (
+    _table(Value.REQUIRED, """account:A begin:b comment constraint:C mail-type mail-user partition:p qos:q reservation
+        signal time-min wckey licenses:L tmp cpu-bind cpu_bind mem-bind hint threads-per-core ntasks-per-core
+        ntasks-per-socket cores-per-socket sockets-per-node cpu-freq gpu-freq gres-flags accel-bind slurmd-debug""")
+    | _table(Value.OPTIONAL, "no-kill:k nice")
+    | _table(Value.NONE, "verbose:v disable-status:X oversubscribe:s contiguous quit-on-interrupt")
+)  # fmt: skip
+_REJECTED = {
+    "pty": "a step cannot have a terminal",
+    "multi-prog": "start one srun for each program, with --exact",
+    "container": "run the container's engine as the command",
+    "container-image": "run the container's engine as the command",
+    "bcast": "upload the program with sbatch --working-dir",
+    "immediate": "steps wait until they fit",
+    "dependency": "use the shell's wait",
+    "het-group": "heterogeneous jobs are not supported",
+    "mem-per-gpu": "use --mem",
+    **dict.fromkeys(("prolog", "epilog", "task-prolog", "task-epilog"), "make it part of the command"),
+}
+_TABLE = _IMPLEMENTED | _HARMLESS | {name: Option("", Value.OPTIONAL) for name in _REJECTED}
+_SAME = {"tasks-per-node": "ntasks-per-node"}
+_GPU_OPTIONS = ("gpus-per-task", "ntasks-per-gpu", "gres", "gpus-per-node", "gpus")
+_INHERITED = (
+    "cpus-per-gpu", "cpus-per-task", "distribution", "exact", "gpu-bind", "gpus", "gpus-per-node", "gpus-per-task",
+    "ntasks", "ntasks-per-gpu", "ntasks-per-node", "overcommit", "overlap", "wait",
+)  # fmt: skip
+_VARIABLES = {
+    "nodes": "SLURM_JOB_NUM_NODES",
+    "kill-on-bad-exit": "SLURM_KILL_BAD_EXIT",
+    "label": "SLURM_LABELIO",
+    "unbuffered": "SLURM_UNBUFFEREDIO",
+} | {name: "SLURM_" + name.upper().replace("-", "_") for name in _INHERITED}
+
+
+class StepOptions:
+    """The options on the command line, with defaults from Slurm's variables. Methods raise InvalidOption."""
+
+    def __init__(self, words: Sequence[str], env: Mapping[str, str]) -> None:
+        found, self.command = split(words, _TABLE)
+        self.given = {_SAME.get(name, name): value or "" for name, value in found}
+        for name in self.given.keys() & _REJECTED:
+            raise InvalidOption(f"--{name} is not supported; {_REJECTED[name]}")
+        if self.given.get("mpi", "none") != "none":
+            raise InvalidOption("--mpi is not supported, because there is no PMI server; on one node, use mpirun")
+        if not self.command:
+            raise InvalidOption("there is no command to run")
+        inherited = {name: env[variable] for name, variable in _VARIABLES.items() if env.get(variable)}
+        if env.get("SRUN_CPUS_PER_TASK"):
+            inherited["cpus-per-task"] = env["SRUN_CPUS_PER_TASK"]
+        if self.given.keys() & _GPU_OPTIONS:
+            inherited = {name: value for name, value in inherited.items() if name not in _GPU_OPTIONS}
+        self._values = inherited | self.given
+
+    def text(self, name: str) -> str | None:
+        return self._values.get(name)
+
+    def is_set(self, name: str) -> bool:
+        return self._values.get(name, "0") != "0"
+
+    def read(self, name: str, parse: Callable[[str], T]) -> T | None:
+        try:
+            return parse(self._values[name]) if name in self._values else None
+        except (InvalidValue, ValueError) as error:
+            raise InvalidOption(f"--{name}: {error}") from None
+
+    def number(self, name: str, least: int = 1) -> int | None:
+        return self.read(name, lambda text: values.whole(text, least))
+
+    def is_cyclic(self) -> bool:
+        """Whether consecutive tasks go to different nodes."""
+        method = (self.text("distribution") or "*").partition(":")[0].partition(",")[0]
+        if method not in ("*", "block", "cyclic"):
+            raise InvalidOption(f"--distribution: {method[:40]} is not supported; use block or cyclic")
+        return method == "cyclic"
+
+    def request(
+        self, names: Sequence[Sequence[str]], cpus: Sequence[int], gpus: int, warn: Callable[[str], None]
+    ) -> Request:
+        """`names` and `cpus` describe each node of the job, and `gpus` is the number on each."""
+        required, excluded = (self._nodes_named(name, names) for name in ("nodelist", "exclude"))
+        excluded += range(self.number("relative", 0) or 0)
+        nodes = self.number("nodes") or len(names)
+        if "nodes" not in self.given:
+            nodes = max(min(nodes, len(names) - len(set(excluded))), 1)
+        if nodes > len(names):
+            raise InvalidOption(f"Only allocated {len(names)} nodes asked for {nodes}")
+        most = self.read("nodes", lambda text: values.whole(text.rpartition("-")[2])) if "nodes" in self.given else None
+        wanted = self._gpus(gpus, nodes)
+        cpus_per_task = self._cpus_per_task(wanted)
+        tasks, per_node = self._tasks(nodes, wanted, [count // cpus_per_task for count in cpus], warn)
+        if tasks < nodes:
+            if "nodes" in self.given:
+                warn(f"can't run {tasks} processes on {nodes} nodes, setting nnodes to {tasks}")
+            nodes = tasks
+            wanted = self._gpus(gpus, nodes)
+        if len(required) > nodes:  # the step may use any of them
+            required, excluded = [], excluded + [node for node in range(len(names)) if node not in required]
+        if tasks > MOST_TASKS_PER_NODE * nodes:
+            raise InvalidOption(f"a step may have at most {MOST_TASKS_PER_NODE} tasks on each node")
+        per_cpu = (self.read("mem-per-cpu", mib) or 0) * cpus_per_task * math.ceil(tasks / nodes)
+        exact = self.is_set("exact") or "exclusive" in self.given or self.text("cpus-per-task") is not None
+        return Request(
+            tasks=tasks,
+            nodes=nodes,
+            most_nodes=max(min(most or nodes, tasks, len(names)), nodes),
+            required=required,
+            excluded=excluded,
+            tasks_per_node=per_node,
+            cpus_per_task=cpus_per_task,
+            exact=(exact or "cpus-per-gpu" in self.given) and "whole" not in self.given,
+            overlap=self.is_set("overlap"),
+            overcommit=self.is_set("overcommit"),
+            gpus=wanted.get("gpus"),
+            gpus_per_node=wanted.get("gpus-per-node"),
+            gpus_per_task=wanted.get("gpus-per-task"),
+            tasks_per_gpu=wanted.get("ntasks-per-gpu"),
+            memory_mb=self.read("mem", mib) or per_cpu,
+        )
+
+    def _nodes_named(self, option: str, names: Sequence[Sequence[str]]) -> list[int]:
+        positions = {name: node for node, its in enumerate(names) for name in its}
+        listed = self.read(option, lists.hosts) or []
+        if option == "nodelist" and (unknown := [name for name in listed if name not in positions]):
+            raise InvalidOption(f"--nodelist: {unknown[0][:80]} is not a node of this job")
+        return sorted({positions[name] for name in listed if name in positions})
+
+    def _gpus(self, on_node: int, nodes: int) -> dict[str, int]:
+        """The one option that decides the step's GPUs, if there is any."""
+        name = next((name for name in _GPU_OPTIONS if self.text(name) is not None), None)
+        if name is None:
+            return {}
+        if name == "ntasks-per-gpu":
+            return {name: self.number(name) or 1}
+        if name == "gres":
+            asked, others = self.read(name, values.gres) or (None, [])
+            if others:
+                raise InvalidOption(f"--gres: the job has no resource {others[0][:40]!r}")
+            return {"gpus-per-node": asked.many if asked else 0}
+        many = (self.read(name, values.gpus) or values.Gpus(0, None)).many
+        if name == "gpus" and name not in self.given:  # the job's total, of which a smaller step gets a part
+            many = min(many, on_node * nodes)
+        return {name if many else "gpus-per-node": many}
+
+    def _cpus_per_task(self, gpus: Mapping[str, int]) -> int:
+        if per_gpu := self.number("cpus-per-gpu") if "cpus-per-gpu" in self.given else None:
+            tasks = self.number("ntasks") or 1
+            return max(per_gpu * gpus.get("gpus-per-task", 0), per_gpu * max(gpus.values(), default=0) // tasks, 1)
+        return self.number("cpus-per-task") or 1
+
+    def _tasks(
+        self, nodes: int, gpus: Mapping[str, int], room: Sequence[int], warn: Callable[[str], None]
+    ) -> tuple[int, int]:
+        """The number of tasks, and the most on one node. The job's number is reduced for a step on fewer nodes."""
+        tasks, per_node = self.number("ntasks"), self.number("ntasks-per-node") or 0
+        if "ntasks" not in self.given:
+            if "ntasks-per-gpu" in self.given and (total := self.read("gpus", values.gpus)):
+                return total.many * gpus["ntasks-per-gpu"], per_node
+            if per_node and (tasks is None or "ntasks-per-node" in self.given or tasks > per_node * nodes):
+                return per_node * nodes, per_node
+            if tasks is not None and nodes < len(room) and not self.is_set("overcommit"):
+                tasks = max(min(tasks, sum(sorted(room)[-nodes:])), 1)
+        tasks = tasks or nodes
+        if tasks > per_node * nodes > 0:
+            warn(f"can't honor --ntasks-per-node set to {per_node} with {tasks} tasks on {nodes} nodes; ignoring it")
+            per_node = 0
+        return tasks, per_node
