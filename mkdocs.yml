@@ -21,6 +21,7 @@ nav:
       - Security: security.md
       - A sweep from your laptop: how-to/sweep.md
       - Slurm scripts: how-to/slurm.md
+      - Slurm options: how-to/slurm-options.md
       - Slurm commands: how-to/slurm-commands.md
       - Dask, Ray and torchrun: how-to/engines.md
       - Experiment trackers: how-to/experiments.md

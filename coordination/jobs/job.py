@@ -327,6 +327,12 @@ class Requires(StrictModel):
     not_labels: dict[ShortWord, LabelValue] = Field(
         default_factory=dict, max_length=32, description="label values that the node must not have"
     )
+    not_nodes: list[ShortWord] = job_field(
+        "ids of nodes that must not run the job",
+        list,
+        max_length=1_000,
+        feature=Feature("not_nodes", "excluded nodes", level=11, when=bool),
+    )
     anti_affinity: ShortWord | None = Field(None, description="a node runs at most one job with this value at a time")
 
     @model_validator(mode="after")
@@ -336,6 +342,8 @@ class Requires(StrictModel):
         for name, value in self.not_labels.items():
             if self.labels.get(name) == value:
                 raise ValueError(f"not_labels: {name}={value} is also required by labels, so no node can match")
+        if self.node in self.not_nodes:
+            raise ValueError(f"not_nodes: {self.node} is also required by node, so no node can match")
         return self
 
     def demands(self) -> dict[str, Any]:
@@ -344,7 +352,8 @@ class Requires(StrictModel):
 
     def amounts(self) -> tuple[Any, ...]:
         """A hashable key for these requirements, which is faster to compute than `demands`."""
-        return tuple([tuple(value.items()) if type(value) is dict else value for value in self.__dict__.values()])
+        values = {**self.__dict__, "not_nodes": tuple(self.not_nodes)}.values()
+        return tuple([tuple(value.items()) if type(value) is dict else value for value in values])
 
 
 class SlurmBatch(StrictModel):

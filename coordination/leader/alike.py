@@ -58,7 +58,7 @@ def pattern_of(body: Any, spec: JobSpec, job: NewJob) -> Pattern | None:
         return None
     own = {"command": spec.command} if spec.name is None else {"command": spec.command, "name": spec.name}
     head = orjson.dumps(own)[:-1]
-    pinned = spec.requires is not None and spec.requires.node is not None
+    pinned = spec.requires is not None and (spec.requires.node is not None or bool(spec.requires.not_nodes))
     lasts = not pinned and all(getattr(spec, name) == DEFAULTS[name] for name in PER_REQUEST)
     if not job.spec.startswith(head):
         return None

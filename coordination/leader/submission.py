@@ -159,6 +159,8 @@ class Submission:
             demands = requires.demands()
             if requires.node is not None:
                 demands["node"] = self._known_nodes[requires.node]
+            if requires.not_nodes:
+                demands["not_nodes"] = sorted({self._known_nodes[name] for name in requires.not_nodes})
             text = lane_text(demands, key, nodes=spec.nodes, prefer=kind.prefer)
             shape = self._lanes[same] = with_features(text, features)
         encoded = json_text.compact(carried) if spec.slurm is None else _with_script(carried)

@@ -89,6 +89,7 @@ class Need:
     not_labels: tuple[tuple[str, str], ...] = ()
     features: frozenset[str] = frozenset()  # that the node must have
     node: str | None = None
+    not_nodes: frozenset[str] = frozenset()
     anti_affinity: str | None = None  # at most one running job with this value on a node
     nodes: int = 1  # the size of a gang; the other fields apply to each node
     prefer: str | None = None  # "gpus" or "memory"
@@ -124,6 +125,7 @@ def compile_need(shape: Mapping[str, Any]) -> Need:
         not_labels=tuple(sorted(shape.get("not_labels", {}).items())),
         features=frozenset(shape.get("features", ())),
         node=shape.get("node"),
+        not_nodes=frozenset(shape.get("not_nodes", ())),
         anti_affinity=shape.get("anti_affinity"),
         nodes=shape.get("nodes", 1),
         prefer=shape.get("prefer"),
@@ -305,7 +307,7 @@ class Node:
     def _admit(self, need: Need) -> tuple[int, ...] | None:
         if need.cpu_milli > self.total_cpu_milli or need.memory_mb > self.total_memory_mb:
             return None
-        if need.node is not None and need.node != self.name:
+        if (need.node is not None and need.node != self.name) or self.name in need.not_nodes:
             return None
         if not need.features <= self.features:
             return None

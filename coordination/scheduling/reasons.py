@@ -53,6 +53,8 @@ def misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
     for label, value in need.not_labels:
         if node.labels.get(label) == value:
             found[f"not {label}"] = Miss(f"must not have label {label}={value}", 0, "")
+    if node.name in need.not_nodes:
+        found["not_nodes"] = Miss(f"excludes {shortened_list(sorted(need.not_nodes))}", 0, "")
     if node.name in need.avoid:
         found["avoid"] = Miss("avoids nodes where it failed", 0, "")
     if not idle and need.anti_affinity is not None and node.tags.get(need.anti_affinity):

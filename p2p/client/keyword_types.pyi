@@ -15,6 +15,7 @@ class Fields(TypedDict, total=False):
     labels: Mapping[str, str | float | bool]
     node: str
     not_labels: Mapping[str, str | float | bool]
+    not_nodes: Sequence[str]
     anti_affinity: str
     priority: int
     group: str

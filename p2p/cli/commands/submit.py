@@ -41,6 +41,7 @@ FIELDS: dict[str, tuple[str, Callable[[Any], Any] | None]] = {
     "min-compute-capability": ("requires.min_compute_capability", None),
     "label": ("requires.labels", units.pairs),
     "not-label": ("requires.not_labels", units.pairs),
+    "not-node": ("requires.not_nodes", units.listed),
     "anti-affinity": ("requires.anti_affinity", None),
     "node": ("requires.node", None),
     "time-limit": ("timeout_seconds", units.seconds),
@@ -127,6 +128,9 @@ def submit(
     ] = None,
     not_label: Annotated[
         list[str] | None, _flag("not-label", "NAME=VALUE", "Label that the node must not have. Repeatable.", NEEDS)
+    ] = None,
+    not_node: Annotated[
+        list[str] | None, _flag("not-node", "NODE", "Node that must not run the job. Repeatable.", NEEDS)
     ] = None,
     anti_affinity: Annotated[
         str | None,

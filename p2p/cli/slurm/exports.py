@@ -1,30 +1,81 @@
 """Selects the environment variables to send with a batch script.
 
-Slurm sends them all. Here, many people can read a job's record and PATH differs between machines, so only the variables
-that ``--export`` names or the script reads are sent.
+As in Slurm, the default is the submitter's whole environment. The job may run on another machine and is stored in the
+queue, so variables that describe this machine or job are left out, as are credentials that the script does not read.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Collection, Mapping
+from typing import NamedTuple
 
-# Names and prefixes that are specific to the submitting machine or job.
-OF_THE_MACHINE = (
-    "_", "DISPLAY", "HOME", "HOST", "HOSTNAME", "LD_LIBRARY_PATH", "LD_PRELOAD", "LOGNAME", "MASTER_ADDR", "NODE_RANK",
-    "OLDPWD", "PATH", "PWD", "PYTHONPATH", "RANK", "SHELL", "SHLVL", "TEMP", "TERM", "TMP", "TMPDIR", "USER",
-    "WORLD_SIZE",
-)  # fmt: skip
-NOT_SENT = (
-    "BASH", "CONDA_", "CUDA_VISIBLE_DEVICES", "P2P_", "RINGRIFT_", "SBATCH_", "SLURM", "SSH_", "VIRTUAL_ENV", "XDG_",
-)  # fmt: skip
+from config import secret_names
+
+KEYWORDS = ("ALL", "NONE", "NIL")
+MAX_VALUE_BYTES = 131_071  # the kernel's limit
+_OF_THE_MACHINE = re.compile(
+    r"_|CUDA_VISIBLE_DEVICES|DISPLAY|HOME|HOST|HOSTNAME|INVOCATION_ID|JOURNAL_STREAM|LD_PRELOAD|LOGNAME|MAIL|"
+    r"MASTER_ADDR|NOTIFY_SOCKET|OLDPWD|PWD|SHELL|SHLVL|STY|TE?MP|TERM|TMPDIR|USER|UV|UV_RUN_RECURSION_DEPTH|"
+    r"WAYLAND_DISPLAY|XAUTHORITY|(LOCAL_|NODE_)?RANK|(LOCAL_)?WORLD_SIZE|"
+    r"(BASH(?!_FUNC_)|DBUS_|P2P_|RINGRIFT_|SLURM|SSH_|TMUX|XDG_).*"
+)
+# A node sets these for its jobs. Outside a job, they are the user's own settings.
+_OF_A_JOB = re.compile(
+    r"CUDA_DEVICE_ORDER|GIT_CEILING_DIRECTORIES|(GLOO|NCCL)_SOCKET_IFNAME|MASTER_PORT|MLFLOW_RUN_CONTEXT|"
+    r"PIP_REQUIRE_VIRTUALENV|TRACEPARENT|UV_CACHE_DIR|UV_LOCK_TIMEOUT|WANDB_NAME|WANDB_RUN_GROUP"
+)
+# These refer to installed software, so they only make sense on a node that shares the submitter's file system.
+_OF_THE_FILE_SYSTEM = re.compile(
+    r"PATH|LD_LIBRARY_PATH|PYTHONHOME|PYTHONPATH|(BASH_FUNC_|_?CONDA_|UV_PROJECT|UV_WORKING_DIR|VIRTUAL_ENV).*"
+)
 
 
-def exported(text: str | None, read_by_script: set[str], environ: Mapping[str, str]) -> list[str]:
-    """The variables to send, as ``NAME=VALUE``. `text` is the value of ``--export``, if it was given."""
-    words = [word.strip() for word in (text if text is not None else "ALL").split(",") if word.strip()]
-    names = {word for word in words if "=" not in word and word not in ("ALL", "NONE", "NIL")}
-    if "ALL" in words:
-        names |= {name for name in read_by_script if name not in OF_THE_MACHINE and not name.startswith(NOT_SENT)}
-    found = {name: environ[name] for name in sorted(names) if name in environ}
+class Exported(NamedTuple):
+    """The variables to send, and the names of those that are held back or cannot be stored."""
+
+    variables: dict[str, str]
+    credentials: list[str]
+    invalid: list[str]
+
+
+def words_of(text: str | None) -> list[str]:
+    """The items of ``--export``. A quoted value may contain commas."""
+    words = [word.strip() for word in re.findall(r"""(?:[^,=]*=(?:"[^"]*"|'[^']*')(?=,|$))|[^,]+""", text or "ALL")]
+    unquoted = (re.sub(r"""(?s)^([^=]*=)(["'])(.*)\2$""", r"\1\3", word) for word in words if word)
+    return [word.upper() if word.upper() in KEYWORDS else word for word in unquoted]
+
+
+def exported(
+    words: Collection[str], environ: Mapping[str, str], *, read_by_script: Collection[str], shares_files: bool
+) -> Exported:
+    """`words` are the items of ``--export``: keywords, ``NAME`` and ``NAME=VALUE``."""
+    found = {word: environ[word] for word in words if word in environ and word not in KEYWORDS}
     found |= {name: value for name, _, value in (word.partition("=") for word in words if "=" in word)}
-    return [f"{name}={value}" for name, value in found.items()]
+    local = [_OF_THE_MACHINE, *[_OF_A_JOB] * ("P2P_JOB_ID" in environ), *[_OF_THE_FILE_SYSTEM] * (not shares_files)]
+    credentials, invalid = [], []
+    for name, value in sorted(environ.items()) if "ALL" in words else ():
+        if name in found or any(pattern.fullmatch(name) for pattern in local):
+            continue
+        if name not in read_by_script and _is_private(name, value, environ):
+            credentials.append(name)
+        elif not _can_be_stored(name, value):
+            invalid.append(name)
+        else:
+            found[name] = value
+    return Exported(found, credentials, invalid)
+
+
+def _is_private(name: str, value: str, environ: Mapping[str, str]) -> bool:
+    """Whether a variable looks like a credential, or holds a secret of the job that is submitting."""
+    own = secret_names.by_variable(filter(None, environ.get(secret_names.VARIABLE, "").split(",")))
+    secrets = (environ.get(variable, "") for variable in own)
+    is_copy = any(secret in value for secret in secrets if len(secret) >= secret_names.SHORTEST_MASKED)
+    return name in own or is_copy or secret_names.is_credential(name, value)
+
+
+def _can_be_stored(name: str, value: str) -> bool:
+    try:
+        return bool(name) and "=" not in name and len(f"{name}={value}".encode()) <= MAX_VALUE_BYTES
+    except UnicodeEncodeError:
+        return False

@@ -1,64 +1,121 @@
-"""Parses the options of ``sbatch`` and ``srun``: ``--x=y``, ``--x y``, ``-xy``, ``-x y`` and abbreviated long options.
+"""The options of ``sbatch``, and of ``srun`` outside an allocation.
 
-Each option is supported (see `request`), ignored with a warning, or rejected because ignoring it would change the job.
+An option is implemented (see `request`), rejected, or ignored with a warning if it cannot change the job's result.
 """
 
 from __future__ import annotations
 
-import difflib
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import IntEnum
+from typing import TypeVar
 
+from config.units import InvalidValue
 from p2p.cli.slurm.script import Line
 from p2p.errors import Usage
+from p2p.slurm import getopt
+from p2p.slurm.getopt import Option, Value
 
-# Long name -> short name. `TAKEN` options have a value, `SWITCHES` have none, and for `EITHER` it is optional.
-TAKEN = {
-    "array": "a", "begin": "b", "chdir": "D", "comment": "", "constraint": "C", "cpus-per-gpu": "",
-    "cpus-per-task": "c", "dependency": "d", "error": "e", "export": "", "gpus": "G", "gpus-per-node": "",
-    "gpus-per-task": "", "gres": "", "input": "i", "job-name": "J", "mem": "", "mem-per-cpu": "", "mem-per-gpu": "",
-    "nodelist": "w", "nodes": "N", "ntasks": "n", "ntasks-per-node": "", "open-mode": "", "output": "o",
-    "outputs": "", "partition": "p", "secret": "", "signal": "", "time": "t", "tmp": "", "working-dir": "",
-    "wrap": "",
-}  # fmt: skip
-SWITCHES = {"no-requeue": "", "parsable": "", "requeue": "", "wait": "W", "yes": ""}
-EITHER = {"exclusive": ""}
-SHARED = ("url", "token-file", "context", "timeout")  # global options; --json is a switch
-SAME = {"tasks-per-node": "ntasks-per-node", "workdir": "chdir", "gpu": "gpus"}
-NO_MEANING = {
-    "account": "A", "acctg-freq": "", "bb": "", "bbf": "", "clusters": "M", "core-spec": "S", "cores-per-socket": "",
-    "cpu-bind": "", "cpu-freq": "", "deadline": "", "delay-boot": "", "distribution": "m", "exclude": "x",
-    "export-file": "", "extra-node-info": "B", "gid": "", "gpu-bind": "", "gpu-freq": "", "gres-flags": "", "hint": "",
-    "licenses": "L", "mail-type": "", "mail-user": "", "mcs-label": "", "mem-bind": "", "mincpus": "", "mpi": "",
-    "network": "", "ntasks-per-core": "", "ntasks-per-gpu": "", "ntasks-per-socket": "", "power": "", "priority": "",
-    "profile": "", "qos": "q", "reservation": "", "sockets-per-node": "", "switches": "", "thread-spec": "",
-    "threads-per-core": "", "time-min": "", "uid": "", "wait-all-nodes": "", "wckey": "",
-}  # fmt: skip
-NO_MEANING_SWITCHES = {
-    "contiguous": "", "get-user-env": "", "kill-on-invalid-dep": "", "nice": "", "no-kill": "k", "overcommit": "O",
-    "oversubscribe": "s", "propagate": "", "reboot": "", "share": "", "spread-job": "", "use-min-nodes": "",
-}  # fmt: skip
-QUIET = {"ignore-pbs": "", "quiet": "Q", "verbose": "v", "label": "l", "unbuffered": "u", "kill-on-bad-exit": "K",
-         "json": ""}  # fmt: skip
-REFUSED = {
-    "hold": ("H", "holding a job is not supported; submit it when it may run, or use --begin"),
-    "nodefile": ("F", "a job can name only one node: use --nodelist=NODE"),
-    "pty": ("", "jobs have no terminal; log in to the node with ssh"),
-    "test-only": ("", "start times cannot be predicted; after submitting, p2pctl why JOB shows what the job waits for"),
+Parsed = TypeVar("Parsed")
+
+
+def _table(text: str) -> dict[str, Option]:
+    """Reads ``NAME`` or ``NAME/LETTER``, followed by ``=`` if a value is required and by ``?`` if it is optional."""
+    table = {}
+    for word in text.split():
+        name, _, letter = word.rstrip("=?").partition("/")
+        table[name] = Option(letter, {"=": Value.REQUIRED, "?": Value.OPTIONAL}.get(word[-1], Value.NONE))
+    return table
+
+
+def _exact(text: str) -> dict[str, Option]:
+    """Options that cannot be abbreviated, so that ``--out`` means ``--output``, as it does in Slurm."""
+    return {name: option._replace(abbreviated=False) for name, option in _table(text).items()}
+
+
+IMPLEMENTED = _table("""
+    account/A= array/a= begin/b= chdir/D= clusters/M= comment= constraint/C= cpus-per-gpu= cpus-per-task/c= deadline=
+    dependency/d= distribution/m= error/e= exclude/x= exclusive? export= export-file= gpu-bind= gpus/G= gpus-per-node=
+    gpus-per-task= gres= input/i= job-name/J= kill-on-bad-exit/K? label/l mem= mem-per-cpu= mem-per-gpu= mincpus= mpi=
+    nice? no-requeue nodelist/w= nodes/N= ntasks/n= ntasks-per-gpu= ntasks-per-node= open-mode= output/o= overcommit/O
+    parsable partition/p= priority= qos/q= quiet/Q requeue secret= signal= time/t= tmp= unbuffered/u wait/W wckey=
+    working-dir= wrap= yes
+""") | _exact("outputs=")
+# These ask for what happens anyway, or permit something that never happens.
+SATISFIED = _table("""
+    get-user-env? ignore-pbs oversubscribe/s share time-min= use-min-nodes verbose/v wait-all-nodes=
+""")
+# These affect only speed, accounting or notifications.
+IGNORED = _table("""
+    acctg-freq= contiguous core-spec/S= cores-per-socket= cpu-bind= cpu-freq= delay-boot= extra-node-info/B= gpu-freq=
+    gres-flags= hint= kill-on-invalid-dep? mail-type= mail-user= mcs-label= mem-bind= network= ntasks-per-core=
+    ntasks-per-socket= power= profile= sockets-per-node= spread-job switches= thread-spec= threads-per-core=
+""")
+_REASONS = {
+    "batch=": "the first node cannot have its own constraint; use --constraint",
+    "bb= bbf=": "there are no burst buffers; copy the files in the script",
+    "cluster-constraint=": "there is only one cluster; choose another with --context",
+    "container=": "start the container in the script",
+    "gid= uid=": "the node decides which user runs a job",
+    "gpus-per-socket=": "sockets are not scheduled; use --gpus-per-node",
+    "hold/H": "holding a job is not supported; submit it when it may run, or use --begin",
+    "licenses/L=": "licenses are not counted; limit concurrency with --array=1-9%2 or --dependency=singleton",
+    "no-kill/k?": "a job cannot continue without one of its nodes; it is requeued instead",
+    "nodefile/F=": "a job can name only one node: use --nodelist=NODE",
+    "propagate?": "resource limits are those of the node; call ulimit in the script",
+    "pty": "jobs have no terminal; log in to the node with ssh",
+    "reboot": "jobs cannot reboot nodes",
+    "reservation=": "there are no reservations; select nodes with --constraint or --nodelist",
+    "test-only": "start times cannot be predicted; after submitting, p2pctl why JOB shows what the job waits for",
 }
-_WITHOUT_VALUE = {**SWITCHES, **EITHER, **NO_MEANING_SWITCHES, **QUIET, **{name: it[0] for name, it in REFUSED.items()}}
-_WITH_VALUE = {**TAKEN, **NO_MEANING, **dict.fromkeys(SHARED, "")}
-_ALL = {**_WITHOUT_VALUE, **_WITH_VALUE}
-_BY_LETTER = {letter: name for name, letter in _ALL.items() if letter}
+_SRUN_REASONS = {
+    "immediate/I?": "a job waits until it can start; cancel it with p2pctl scancel",
+    "jobid=": "steps can be started only from inside their job",
+}
+REJECTED = {name: why for names, why in (_REASONS | _SRUN_REASONS).items() for name in _table(names)}
+_ALREADY_SO = {("no-kill", "off"), ("propagate", "none"), ("kill-on-invalid-dep", "yes")}
+_SAME = {"tasks-per-node": "ntasks-per-node", "workdir": "chdir", "gpu": "gpus", "cluster": "clusters"}
+_GLOBAL = _table("url= token-file= timeout= json") | _exact("context=")
+SBATCH = (
+    IMPLEMENTED | SATISFIED | IGNORED | _table(" ".join(_REASONS)) | _GLOBAL | _exact("= ".join([*_SAME, ""]).strip())
+)
+# srun passes these on to its step. Some have another meaning for sbatch.
+OF_THE_STEP = _table("""
+    cpu-bind= disable-status/X distribution/m= epilog= error/e= exact gpu-bind= input/i= kill-on-bad-exit/K? label/l
+    mpi= multi-prog output/o= overlap preserve-env/E prolog= quit-on-interrupt relative/r= task-epilog= task-prolog=
+    unbuffered/u wait/W=
+""")
+SRUN = {name: it for name, it in SBATCH.items() if name != "wrap"} | OF_THE_STEP | _table(" ".join(_SRUN_REASONS))
+
+# Slurm's input variables are SBATCH_ and the option's name in capitals, with these exceptions.
+_VARIABLES = {
+    "ARRAY_INX": "array", "MEM_PER_NODE": "mem", "REQ_SWITCH": "switches", "TIMELIMIT": "time",
+    "WAIT4SWITCH": "switches",
+} | {
+    name.upper().replace("-", "_"): name
+    for name in """
+        account acctg-freq batch clusters constraint container core-spec cpus-per-gpu delay-boot distribution error
+        exclusive export get-user-env gpu-bind gpu-freq gpus gpus-per-node gpus-per-task gres gres-flags hint input
+        job-name mem-bind mem-per-cpu mem-per-gpu network no-kill no-requeue open-mode output overcommit partition
+        power profile qos requeue reservation signal spread-job thread-spec threads-per-core wait wckey
+    """.split()  # noqa: SIM905
+}  # fmt: skip
+
+
+class Origin(IntEnum):
+    """Where options were given, in rising order of precedence."""
+
+    SCRIPT, ENVIRONMENT, COMMAND_LINE = range(3)
 
 
 @dataclass(frozen=True, slots=True)
 class Given:
-    """The options of one script line or of the command line. `where` is ``FILE:LINE``, or empty."""
+    """The options of one script line, one variable or the command line. `where` is ``FILE:LINE``, the variable's name,
+    or empty."""
 
     where: str
+    origin: Origin
     values: dict[str, str] = field(default_factory=dict)
-    ignored: list[str] = field(default_factory=list)
     outputs: list[str] = field(default_factory=list)  # this option and the next may be repeated
     secrets: list[str] = field(default_factory=list)
 
@@ -66,77 +123,32 @@ class Given:
         """Build an error about one of these options."""
         return Usage(f"{self.where}: --{name}: {sentence}" if self.where else f"--{name}: {sentence}", hint)
 
-
-def parse(words: Sequence[str], where: str = "") -> tuple[Given, list[str]]:
-    """Return the options and the remaining words: the script and its arguments. Raises Usage."""
-    given, left = Given(where), list(words)
-    while left and left[0].startswith("-") and left[0] != "-":
-        word = left.pop(0)
-        if word == "--":
-            break
-        for name, value in _split(word, left, given):
-            _note(given, name, value)
-    return given, left
-
-
-def _split(word: str, left: list[str], given: Given) -> Iterator[tuple[str, str | None]]:
-    """Yield the options in one word, such as ``-Wn4``, with their values. A value may be popped from `left`."""
-    if word.startswith("--"):
-        written, equals, value = word[2:].partition("=")
-        name = _full_name(written, given)
-        yield name, value if equals else _next(name, left, given) if name in _WITH_VALUE else None
-        return
-    letters = word[1:]
-    while letters:
-        letter, letters = letters[0], letters[1:]
-        known = _BY_LETTER.get(letter)
-        if known is None:
-            raise Usage(f"{given.where and f'{given.where}: '}there is no option -{letter}", _HINT)
-        if known in _WITH_VALUE:
-            yield known, letters.removeprefix("=") or _next(known, left, given)
+    def add(self, name: str, value: str) -> None:
+        """Raises Usage."""
+        if (name, value.lower()) in _ALREADY_SO:
             return
-        yield known, None
+        if name in REJECTED:
+            raise self.wrong(name, REJECTED[name])
+        if name == "outputs":
+            self.outputs.append(value)
+        elif name == "secret":
+            self.secrets.append(value)
+        else:
+            self.values.pop(name, None)  # keep the dict in order of last occurrence
+            self.values[name] = value
 
 
-_HINT = "for the supported options, see p2pctl sbatch --help"
-
-
-def _next(name: str, left: list[str], given: Given) -> str:
-    if not left:
-        raise given.wrong(name, "needs a value")
-    return left.pop(0)
-
-
-def _full_name(written: str, given: Given) -> str:
-    """Expand a possibly abbreviated option name."""
-    name = SAME.get(written, written)
-    # Options that Slurm lacks cannot be abbreviated, so that --out means --output, as it does there.
-    ours = ("outputs", "context")
-    found = [name] if name in _ALL else [known for known in _ALL if known.startswith(name) and known not in ours]
-    if len(found) == 1 and name:
-        return found[0]
-    near = found or difflib.get_close_matches(name, _ALL, 1)
-    guess = f"; did you mean --{' or --'.join(near[:3])}?" if near and name else ""
-    raise Usage(f"{given.where and f'{given.where}: '}there is no option --{written[:40]}{guess}", _HINT)
-
-
-def _note(given: Given, name: str, value: str | None) -> None:
-    if name in REFUSED:
-        raise given.wrong(name, REFUSED[name][1])
-    if name in NO_MEANING or name in NO_MEANING_SWITCHES:
-        given.ignored.append(f"--{name}")
-    elif name == "outputs":
-        given.outputs.append(value or "")
-    elif name == "secret":
-        given.secrets.append(value or "")
-    elif name not in QUIET or name == "json":
-        given.values.pop(name, None)  # keep the dict in order of last occurrence
-        given.values[name] = value or ""
-
-
-def ignored(all_given: Iterable[Given]) -> list[str]:
-    """The ignored options, without duplicates."""
-    return list(dict.fromkeys(name for given in all_given for name in given.ignored))
+def parse(words: Sequence[str], where: str = "", table: Mapping[str, Option] = SBATCH) -> tuple[Given, list[str]]:
+    """Return the options and the remaining words: the script and its arguments. Raises Usage."""
+    try:
+        found, rest = getopt.split(words, table)
+    except getopt.InvalidOption as error:
+        hint = "for the supported options, see p2pctl sbatch --help"
+        raise Usage(f"{where}: {error}" if where else str(error), hint) from None
+    given = Given(where, Origin.SCRIPT if where else Origin.COMMAND_LINE)
+    for name, value in found:
+        given.add(_SAME.get(name, name), value or "")
+    return given, rest
 
 
 def parse_line(line: Line, where: str) -> Given:
@@ -145,3 +157,57 @@ def parse_line(line: Line, where: str) -> Given:
     if left:
         raise Usage(f"{where}: {left[0]!r} is not an option", "quote a value that contains spaces")
     return given
+
+
+def of_environment(environ: Mapping[str, str]) -> list[Given]:
+    """The options that ``SBATCH_`` variables set. Raises Usage."""
+    found = []
+    for suffix, name in _VARIABLES.items():
+        value = environ.get(variable := f"SBATCH_{suffix}")
+        if value is None:
+            continue
+        is_switch = SBATCH[name].value is Value.NONE
+        if value.lower() not in (("0", "no") if is_switch else ("",) if SBATCH[name].value is Value.REQUIRED else ()):
+            found.append(Given(variable, Origin.ENVIRONMENT))
+            found[-1].add(name, "" if is_switch else value)
+    return found
+
+
+def ignored(all_given: Iterable[Given]) -> list[str]:
+    """The ignored options, without duplicates."""
+    return list(dict.fromkeys(f"--{name}" for given in all_given for name in given.values if name in IGNORED))
+
+
+class Options:
+    """All options of a job, by name. Later items of `given` take precedence."""
+
+    def __init__(self, given: Sequence[Given]) -> None:
+        self.given = given
+
+    def text(self, name: str) -> str | None:
+        """The effective value: empty for a switch, None if the option was not given."""
+        return next((one.values[name] for one in reversed(self.given) if name in one.values), None)
+
+    def has(self, name: str) -> bool:
+        return self.text(name) is not None
+
+    def read(self, name: str, parse: Callable[[str], Parsed]) -> Parsed | None:
+        """The parsed value. Raises Usage, with the line number."""
+        text = self.text(name)
+        try:
+            return None if text is None else parse(text)
+        except (InvalidValue, ValueError) as error:
+            raise self.wrong(name, str(error)) from None
+
+    def among(self, *names: str) -> list[str]:
+        """Those of these equivalent options that apply, in the order given. Only the highest `Origin` counts."""
+        found = [(one.origin, name) for one in self.given for name in one.values if name in names]
+        return [name for origin, name in found if origin == found[-1][0]]
+
+    def outputs(self) -> list[tuple[Given, str]]:
+        """Every path of ``--outputs``, from the script and the command line, with the line that has it."""
+        return [(one, path) for one in self.given for path in one.outputs]
+
+    def wrong(self, name: str, sentence: str, hint: str = "") -> Usage:
+        """Build an error about an option that was given."""
+        return next(one for one in reversed(self.given) if name in one.values).wrong(name, sentence, hint)

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-import shlex
+import os
 import sys
 from collections.abc import Sequence
 from datetime import datetime
+from functools import cache
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -18,9 +19,9 @@ from p2p.cli.client import Client
 from p2p.cli.job_numbers import number_of
 from p2p.cli.output import terminal
 from p2p.cli.slurm import options, script
-from p2p.cli.slurm.options import Given
-from p2p.cli.slurm.request import Options, request_of
-from p2p.cli.slurm.submit import Source, body_of, say, submit
+from p2p.cli.slurm.options import Given, Options
+from p2p.cli.slurm.request import request_of
+from p2p.cli.slurm.submit import Source, body_of, machines_of, say, submit, unknown_nodes
 from p2p.cli.submission import MAX_STDIN_BYTES, hint_at_secrets
 from p2p.engines import exposure
 from p2p.errors import Usage
@@ -42,11 +43,15 @@ def sbatch(
 ) -> Answer:
     """Submit a Slurm batch script and print its job number.
 
-    These options and their short forms are supported, in #SBATCH lines and before the script's name: --array --begin
-    --chdir --comment --constraint --cpus-per-gpu --cpus-per-task --dependency --error --exclusive --export --gpus
-    --gpus-per-node --gpus-per-task --gres --input --job-name --mem --mem-per-cpu --mem-per-gpu --nodelist --nodes
-    --ntasks --ntasks-per-node --open-mode --output --parsable --partition --requeue --no-requeue --signal --time --tmp
-    --wait --wrap. Options that do not apply, such as --account, are ignored with a warning.
+    These options and their short forms are supported, in #SBATCH lines and before the script's name: --account --array
+    --begin --chdir --comment --constraint --cpus-per-gpu --cpus-per-task --dependency --distribution --error --exclude
+    --exclusive --export --export-file --gpu-bind --gpus --gpus-per-node --gpus-per-task --gres --input --job-name --mem
+    --mem-per-cpu --mem-per-gpu --mincpus --nice --nodelist --nodes --ntasks --ntasks-per-gpu --ntasks-per-node
+    --open-mode --output --overcommit --parsable --partition --priority --qos --quiet --requeue --no-requeue --signal
+    --time --tmp --wait --wckey --wrap. SBATCH_ variables work too. Options that cannot change the result, such as
+    --mail-type, are ignored with a warning, and the others are rejected.
+
+    The job gets your environment, except for credentials and variables that describe this machine.
 
     --time=10 is ten minutes, as in Slurm, whereas --time-limit 10 of `p2pctl submit` is ten seconds.
 
@@ -61,10 +66,10 @@ def sbatch(
     line, rest = options.parse(words or [])
     _share(call, line)
     source = _source(line, rest)
-    given = [*(options.parse_line(one, f"{source.shown}:{one.number}") for one in source.script.lines), line]
+    in_script = [options.parse_line(one, f"{source.shown}:{one.number}") for one in source.script.lines]
+    job = Options([*in_script, *options.of_environment(os.environ), line])
     client = call.client()
-    response = _submit(client, given, source, rest[1:])
-    return _answer(call, client, Options(given), response)
+    return _answer(call, client, job, _submit(client, job, source, rest[1:]))
 
 
 @command(app, "srun", context_settings=AS_WRITTEN)
@@ -76,33 +81,51 @@ def srun(
 ) -> Answer:
     """Run a command as a job, stream its output and return its exit code, like srun outside an allocation.
 
-    Accepts the options of `p2pctl sbatch`. Ctrl-C leaves the job running and prints how to cancel it. Inside a job
-    submitted with `p2pctl sbatch`, the program srun starts tasks on that job's nodes.
+    Accepts the options of `p2pctl sbatch`, and those of a step, such as --label and --kill-on-bad-exit. Up to 256 KiB
+    of piped text is passed to the command. Ctrl-C leaves the job running and prints how to cancel it.
+
+    Inside a job submitted with `p2pctl sbatch`, it starts tasks on that job's nodes instead.
     """
     from p2p.cli.commands.logs import show_to_the_end
+    from p2p.cli.slurm.srun import piped_input, script_of, take_step_options
 
-    line, command = options.parse(words or [])
+    line, command = options.parse(words or [], table=options.SRUN)
     _share(call, line)
     if not command:
         raise Usage("there is no command to run", "p2pctl srun --gpus=1 python train.py")
-    line.values.setdefault("output", NOWHERE)
-    found = script.read(f"#!/bin/sh\nexec srun -- {shlex.join(command)}\n")
+    step = take_step_options(line)
+    line.values["output"] = NOWHERE
+    stdin = None if "input" in step else piped_input()
+    text = script_of(step, command, has_input=stdin is not None, uploaded="working-dir" in line.values)
     client = call.client()
-    response = _submit(client, [line], Source(found, Path(command[0]).name, "srun"))
-    return show_to_the_end(client, response["id"])
+    source = Source(script.Script(text, [], []), Path(command[0]).name, "srun", stdin=stdin)
+    return show_to_the_end(client, _submit(client, Options([line]), source)["id"])
 
 
-def _submit(client: Client, given: Sequence[Given], source: Source, arguments: Sequence[str] = ()) -> dict[str, Any]:
+def _submit(client: Client, job: Options, source: Source, arguments: Sequence[str] = ()) -> dict[str, Any]:
     """Warn about differences from Slurm, submit the job and return the response. Raises CliError."""
-    request = request_of(given, source.name, datetime.now().astimezone())
-    for note in (*_without_meaning(given, source), *request.notes):
+    request = request_of(job, source.name, datetime.now().astimezone(), cache(lambda: machines_of(client, job)))
+    request.notes += unknown_nodes(client, request.flags["not-node"])
+    multi_node = _multi_node_notes(source.script) if request.flags["nodes"] else []
+    for note in (*_without_meaning(job.given, source), *request.notes, *multi_node):
         say(note)
-    body = body_of(client, Options(given), request, source, arguments)
+    body = body_of(client, job, request, source, arguments)
     if warning := exposure.warning([body]):
         say(warning)
     response = submit(client, body)
-    hint_at_secrets([body])
+    hint_at_secrets([{"env": body["slurm"]["environment"]}])
     return response
+
+
+def _multi_node_notes(found: script.Script) -> list[str]:
+    notes = []
+    if not found.mentions("srun"):
+        notes.append("the script runs only on its first node; the other nodes stay idle unless it calls srun")
+    if found.mentions("SLURMD_NODENAME") and found.mentions("SLURM_(JOB_|STEP_)?NODELIST"):
+        notes.append(
+            "SLURMD_NODENAME is a node's id, but the node lists hold addresses; to identify a node, use SLURM_NODEID"
+        )
+    return notes
 
 
 def _share(call: Call, line: Given) -> None:
@@ -164,11 +187,12 @@ def _answer(call: Call, client: Client, job: Options, response: dict[str, Any]) 
     number = number_of(response["id"])
     data = {**response, "number": int(number)}
     told = number if job.text("parsable") is not None else f"Submitted batch job {number}"
-    if job.text("wait") is None:
-        return Answer(data, [told])
+    lines = [] if job.has("quiet") and not job.has("parsable") else [told]
+    if not job.has("wait"):
+        return Answer(data, lines)
     from p2p.cli.commands.logs import until_over
 
-    if not call.as_json:
+    if lines and not call.as_json:
         terminal.out(told)
     answer = until_over(client, [response["id"]])
     return Answer({**data, **answer.data}, (), answer.code)

@@ -41,10 +41,9 @@ class Script(NamedTuple):
     foreign: Sequence[int] = ()
     recoded: Sequence[int] = ()
 
-    @property
-    def is_login_shell(self) -> bool:
-        """Whether the shell reads /etc/profile, which may reset PATH."""
-        return re.match(r"#!.*\s(?:-[a-z]*l[a-z]*|--login)\b", self.text) is not None
+    def mentions(self, word: str) -> bool:
+        """Whether this pattern occurs as a word outside comment lines."""
+        return re.search(rf"(?m)^(?![^\S\n]*#).*\b{word}\b", self.text) is not None
 
     @property
     def loads_modules(self) -> bool:

@@ -15,14 +15,17 @@ from p2p.cli.commands.submit import job_of, with_folder
 from p2p.cli.ids import full_id
 from p2p.cli.output import terminal
 from p2p.cli.output_options import InvalidOutput
-from p2p.cli.slurm.exports import exported
-from p2p.cli.slurm.request import Options, Request
+from p2p.cli.slurm import exports
+from p2p.cli.slurm.layout import Machine
+from p2p.cli.slurm.options import Options
+from p2p.cli.slurm.request import Request, labels_of
 from p2p.cli.slurm.script import Script
 from p2p.errors import CliError, Failed
-from p2p.slurm import file_names, values
+from p2p.slurm import file_names, lists, values
 from p2p.slurm.spec import NOWHERE, PROGRAM, Batch
 
 MOST_NAMED = 1_000  # unfinished jobs of one name that --dependency=singleton waits for
+MAX_EXPORT_BYTES = 512 << 10
 SIGNALS = {  # the numbers on Linux, where the job runs
     "HUP": 1, "INT": 2, "QUIT": 3, "ABRT": 6, "KILL": 9, "USR1": 10, "USR2": 12, "PIPE": 13, "ALRM": 14, "TERM": 15,
     "CHLD": 17, "CONT": 18, "STOP": 19, "TSTP": 20, "TTIN": 21, "TTOU": 22, "URG": 23, "XCPU": 24, "WINCH": 28,
@@ -32,16 +35,18 @@ OPTIONS_OF_FIELDS = {
     "nodes": "nodes", "not_before": "begin", "requires.cpus": "cpus-per-task", "requires.gpu_model": "gres",
     "requires.gpus": "gres", "requires.labels": "constraint", "requires.memory_mb": "mem", "requires.node": "nodelist",
     "outputs": "outputs", "secrets": "secret", "timeout_seconds": "time", "slurm.environment": "export",
+    "env": "export", "priority": "priority", "requires.not_nodes": "exclude",
 }  # fmt: skip
 
 
 class Source(NamedTuple):
-    """A script with its default job name, its name in error messages, and its path."""
+    """A script with its default job name, its name in error messages, its path and the job's input."""
 
     script: Script
     name: str
     shown: str
     path: str = ""
+    stdin: str | None = None
 
 
 def say(text: str) -> None:
@@ -49,38 +54,83 @@ def say(text: str) -> None:
     terminal.err(f"p2pctl: {terminal.plain(text)}")
 
 
+def machines_of(client: Client, job: Options) -> list[Machine]:
+    """The nodes that the job's options allow. Raises CliError."""
+    named, excluded = job.read("nodelist", lists.hosts), job.read("exclude", lists.hosts) or []
+    labels, found = labels_of(job), []
+    for name, node in client.get("/nodes")["nodes"].items():
+        has = node.get("resources")
+        is_allowed = name not in excluded and (not named or name in named)
+        is_there = node["state"] in ("alive", "suspect") and has and has["cpus"]
+        if is_allowed and is_there and all(has["labels"].get(label) == "true" for label in labels):
+            found.append(Machine(has["cpus"], len(has["gpus"]), has["memory_mb"]))
+    return found
+
+
+def unknown_nodes(client: Client, excluded: Sequence[str]) -> list[str]:
+    """A warning about excluded nodes that the cluster does not have. They may join later, so this is no error."""
+    known = client.get("/nodes")["nodes"] if excluded else {}
+    unknown = [name for name in excluded if name not in known]
+    return [f"--exclude: there is no node {', '.join(unknown[:5])}"] if unknown else []
+
+
 def body_of(
     client: Client, job: Options, request: Request, source: Source, arguments: Sequence[str] = ()
 ) -> dict[str, Any]:
     """Upload the working directory, if any, and return the body of the job. Raises CliError."""
-    flags, found = request.flags, source.script
-    # A variable that holds a secret is not also copied from the submitter's environment.
-    secret = {word.partition("=")[0] for several in flags["secret"] for word in several.split(",")}
-    environment = dict(
-        word.split("=", 1) for word in exported(job.text("export"), found.variables - secret, os.environ)
-    )
+    flags = request.flags
     flags["depends-on"] = _dependencies(client, job, str(flags["name"]))
     upload = job.text("working-dir")
     here = submission.folder_of(None, no_cwd=False, has_command=True) if upload is None else None
-    variables = request.variables | {"SLURM_SUBMIT_HOST": socket.gethostname()}
-    named = {"env": environment}
-    submission.pass_own_secrets_by_name(named)
-    flags["secret"] += map("=".join, named.get("secrets", {}).items())
+    origin = {"SLURM_SUBMIT_HOST": socket.gethostname()} | ({"SLURM_SUBMIT_DIR": here} if here is not None else {})
     batch = Batch(
-        script=found.text,
+        script=source.script.text,
         path=source.path,
-        variables=variables | ({"SLURM_SUBMIT_DIR": here} if here is not None else {}),
-        environment=environment,
+        variables=request.variables | origin,
+        environment=_environment(job, flags, source.script, shares_files=here is not None),
         **_files(job, uploaded=upload is not None or not (here or job.text("chdir"))),
         **_warning(job),
     )
-    flags |= {"slurm": asdict(batch), "signal": "group"}
-    command = [PROGRAM, source.name, *arguments]
+    flags |= {"slurm": asdict(batch), "signal": "group", "stdin": source.stdin}
     try:
-        return _placed(client, job, flags, command)
+        return _placed(client, job, flags, [PROGRAM, source.name, *arguments])
     except InvalidOutput as error:
         given, _ = job.outputs()[error.position]
         raise given.wrong("outputs", error.reason) from None
+
+
+def _environment(job: Options, flags: dict[str, Any], script: Script, *, shares_files: bool) -> dict[str, str]:
+    """The variables for the script. Adds those that the node must see, and the secrets among them, to `flags`."""
+    from_file = job.read("export-file", _assignments)
+    words = exports.words_of(job.text("export") or ("ALL" if from_file is None else "NONE"))
+    found = exports.exported(
+        [*(from_file or ()), *words], os.environ, read_by_script=script.variables, shares_files=shares_files
+    )
+    secret = {word.partition("=")[0] for several in flags["secret"] for word in several.split(",")}
+    if held := [name for name in found.credentials if name not in secret]:
+        say(f"not exported, as they look like credentials: {', '.join(held)}; pass them with --secret NAME")
+    if found.invalid:
+        say(f"not exported, as they are too long or not UTF-8: {', '.join(found.invalid)}")
+    sent = {"env": {name: value for name, value in found.variables.items() if name not in secret}}
+    submission.pass_own_secrets_by_name(sent)
+    flags["secret"] += map("=".join, sent.get("secrets", {}).items())
+    flags["env"] = [f"{name}={sent['env'].pop(name)}" for name in list(sent["env"]) if name.startswith("P2P_")]
+    return sent["env"]
+
+
+def _assignments(name: str) -> list[str]:
+    """Reads ``--export-file``: a path or a file descriptor with ``NAME=VALUE`` items, separated by NUL characters."""
+    try:
+        with open(int(name) if name.isdigit() else name, "rb") as file:  # noqa: PTH123
+            raw = file.read(MAX_EXPORT_BYTES + 1)
+    except OSError as error:
+        raise ValueError(f"{name}: {error.strerror}") from None
+    if len(raw) > MAX_EXPORT_BYTES:
+        raise ValueError(f"{name} is larger than {MAX_EXPORT_BYTES >> 10} KiB")
+    words = [word for word in raw.decode().split("\0") if word]
+    if not all("=" in word for word in words):
+        raise ValueError(f"{name} must contain NAME=VALUE items, separated by NUL characters")
+    return words
 
 
 def _placed(client: Client, job: Options, flags: dict[str, Any], command: list[str]) -> dict[str, Any]:

@@ -38,6 +38,7 @@ EXAMPLES: dict[str, dict[str, Any]] = {  # a job that needs each feature
     "secrets": {"secrets": ["HF_TOKEN"]},
     "snapshots": {"outputs": "out"},
     "links": {"working_dir": ROOT, "links": {"data": "/mnt/data"}},
+    "not_nodes": {"requires": {"not_nodes": ["elsewhere"]}},
     "slurm": {"slurm": {"script": "#!/bin/sh\n"}},
 }
 WITHOUT_FEATURE = {
@@ -115,7 +116,7 @@ async def test_a_job_waits_for_a_worker_with_its_feature(leader: Leader, name: s
     assert await leader.claim("n2", others) == []
     assert f"needs support for {FEATURES[name].description}; waits for an upgrade of n1, n2" in leader.why(job)
     assert await leader.claim("n1", frozenset(FEATURES)) == [job]
-    assert (leader.record(job)["attempt"], leader.record(job)["requires"]) == (1, {})
+    assert (leader.record(job)["attempt"], leader.record(job)["requires"]) == (1, EXAMPLES[name].get("requires", {}))
 
 
 async def test_jobs_that_differ_only_in_their_command_have_their_own_features(leader: Leader) -> None:

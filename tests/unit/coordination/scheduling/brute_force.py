@@ -52,6 +52,7 @@ FIELDS = {
         node=lambda labels, node: not labels.items() & node.labels.items(),
     ),
     "node": Field([*NAMES, "unknown"], node=lambda name, node: name == node.name),
+    "not_nodes": Field([["n0"], ["n1", "n3"]], node=lambda names, node: node.name not in names),
     "anti_affinity": Field(["db", "web"], node=lambda word, node: not node.tags.get(word)),
     "features": Field(
         [[name] for name in FEATURES] + [list(FEATURES)], node=lambda names, node: node.features.issuperset(names)

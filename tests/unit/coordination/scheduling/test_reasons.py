@@ -31,6 +31,7 @@ def words(wanted: Need, *boxes: Node, idle: bool) -> str:
         ({"memory_mb": 2 << 20}, "needs 2 TB of memory; the largest node has 16000 MB on n1"),
         ({"node": "n9"}, "asks for node n9"),
         ({"labels": {"zone": "us"}}, "needs label zone=us; n1 has zone=eu"),
+        ({"not_nodes": ["n1"]}, "excludes n1"),
         ({"labels": {"rack": "7"}}, "needs label rack=7; n1 has rack=(none)"),
         ({"not_labels": {"zone": "eu"}}, "must not have label zone=eu"),
         ({"avoid": ["n1"]}, "avoids nodes where it failed"),

@@ -77,14 +77,14 @@ def queue(monkeypatch: pytest.MonkeyPatch) -> Queue:
 
 
 def test_sbatch_prints_a_numeric_job_id_and_submits_the_script(queue: Queue, tmp_path: Path) -> None:
-    (tmp_path / "a.sh").write_bytes("#!/bin/bash\r\n#SBATCH -J é --qos=high\r\nmodule load x\r\n".encode("utf-16"))
+    (tmp_path / "a.sh").write_bytes("#!/bin/bash\r\n#SBATCH -J é --mail-type=END\r\nmodule load x\r\n".encode("utf-16"))
     said = p2pctl("sbatch", "-p", "gpu", "a.sh", "--lr", "a b", cwd=tmp_path)
     assert (said.code, said.out) == (DONE, f"Submitted batch job {NUMBERS[ONE]}\n")
-    assert said.err.splitlines()[0] == "p2pctl: ignored options: --qos"
+    assert said.err.splitlines()[0] == "p2pctl: ignored options: --mail-type"
     assert "module load works on nodes that have environment modules" in said.err
     [(path, body)] = queue.posted
     assert path == "/jobs"
-    assert body.pop("slurm")["script"] == "#!/bin/bash\n#SBATCH -J é --qos=high\nmodule load x\n"
+    assert body.pop("slurm")["script"] == "#!/bin/bash\n#SBATCH -J é --mail-type=END\nmodule load x\n"
     assert body == {
         "name": "é", "group": "gpu", "cwd": str(tmp_path), "command": ["p2p-batch", "a.sh", "--lr", "a b"],
         "requires": {"cpus": 1}, "no_retry_exit_codes": ["1-128", "129-255"], "signal": "group",

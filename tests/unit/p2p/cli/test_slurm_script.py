@@ -47,6 +47,7 @@ def test_options_are_written_as_in_slurm(line: str, values: dict[str, str]) -> N
         ("#SBATCH --mail-user={two words}", "s:1: 'words}' is not an option"),
         ("#SBATCH --gpus-per=1", "s:1: there is no option --gpus-per; did you mean --gpus-per-node or --gpus-per-task"),
         ("#SBATCH --hold", "s:1: --hold: holding a job is not supported"),
+        ("#SBATCH -L matlab:1", "s:1: --licenses: licenses are not counted"),
         ("#SBATCH --time", "s:1: --time: needs a value"),
         ("#SBATCH -y", "s:1: there is no option -y"),
     ],
@@ -78,31 +79,18 @@ def test_directives_after_the_first_command_are_reported() -> None:
     assert script.read("#!/bin/sh\n#SBATCH -N 1\ncd /\n#SBATCH -n 2\n").late == [4]
 
 
-@pytest.mark.parametrize(
-    ("first", "is_login"),
-    [
-        ("#!/bin/bash -l", True),
-        ("#! /bin/bash --login", True),
-        ("#!/bin/bash -el", True),
-        ("#!/usr/bin/perl -w", False),
-    ],
-)
-def test_login_shell_is_detected(first: str, is_login: bool) -> None:
-    assert script.read(f"{first}\n").is_login_shell is is_login
-
-
 def test_the_command_line_ends_with_the_script() -> None:
     line, rest = options.parse(["-N2", "--mem", "1G", "train.sh", "--mem", "2G"])
     assert (line.values, rest) == ({"nodes": "2", "mem": "1G"}, ["train.sh", "--mem", "2G"])
 
 
 def test_ignored_options_are_listed_once() -> None:
-    lines = [options.parse(words.split())[0] for words in ("-A lab --qos=high", "--account=other --nice=3 -v")]
-    assert options.ignored(lines) == ["--account", "--qos", "--nice"]
+    lines = ("-A lab --mail-type=END --no-kill=off", "--hint=x --mail-type=ALL -v")
+    assert options.ignored(options.parse(words.split())[0] for words in lines) == ["--mail-type", "--hint"]
 
 
 def test_docs_list_every_option() -> None:
-    page = (ROOT / "docs/how-to/slurm.md").read_text(encoding="utf-8")
-    known = [*options.TAKEN, *options.SWITCHES, *options.EITHER, *options.NO_MEANING, *options.NO_MEANING_SWITCHES]
+    page = (ROOT / "docs/how-to/slurm-options.md").read_text(encoding="utf-8")
+    known = [*options.IMPLEMENTED, *options.SATISFIED, *options.IGNORED, *options.REJECTED, *options.OF_THE_STEP]
     named = set(re.findall(r"--([a-z0-9-]+)", page))
-    assert [name for name in known if name not in named and name != "yes"] == []
+    assert [name for name in known if name not in named] == []

@@ -1,0 +1,58 @@
+"""Builds the batch script for ``srun`` outside an allocation, which runs the command as the job's only step."""
+
+from __future__ import annotations
+
+import select
+import shlex
+import sys
+from collections.abc import Sequence
+
+from config.documents import Unreadable, decode
+from p2p.cli.output import terminal
+from p2p.cli.slurm.options import OF_THE_STEP, Given
+from p2p.cli.slurm.submit import say
+from p2p.cli.submission import MAX_STDIN_BYTES
+from p2p.errors import Usage
+
+INPUT_WAIT_SECONDS = 1.0  # programs often leave a pipe open on which they never write
+_HINT = "put the data in a file and use --input=FILE, or use --input=none"
+
+
+def take_step_options(line: Given) -> dict[str, str]:
+    """Removes the options that concern only the step from `line`, and returns them."""
+    step = {name: line.values.pop(name) for name in list(line.values) if name in OF_THE_STEP}
+    return step | {name: line.values[name] for name in ("cpus-per-task", "open-mode") if name in line.values}
+
+
+def script_of(step: dict[str, str], command: Sequence[str], *, has_input: bool, uploaded: bool) -> str:
+    """An uploaded working directory is deleted with the job, so output files go to $P2P_OUTPUT_DIR instead."""
+    words = []
+    for name, value in step.items():
+        is_file = name in ("output", "error") and value not in ("all", "none") and not value.isdigit()
+        folder = '"$P2P_OUTPUT_DIR"/' if uploaded and is_file and not value.startswith("/") else ""
+        words.append(f"--{name}={folder}{shlex.quote(value)}" if value else f"--{name}")
+    redirection = ['< "$P2P_JOB_DIR/stdin"'] if has_input else []
+    return f"#!/bin/sh\n{' '.join(['exec srun', *words, '--', shlex.join(command), *redirection])}\n"
+
+
+def piped_input() -> str | None:
+    """The text on standard input, which is stored with the job. Raises Usage."""
+    if terminal.is_terminal(sys.stdin):
+        return None
+    if not _is_readable():
+        say("standard input is not forwarded, because it has no data yet; use --input=FILE or --input=none")
+        return None
+    raw = sys.stdin.buffer.read(MAX_STDIN_BYTES + 1)
+    if len(raw) > MAX_STDIN_BYTES:
+        raise Usage(f"standard input is larger than the limit of {MAX_STDIN_BYTES >> 10} KiB", _HINT)
+    try:
+        return decode(raw) or None
+    except Unreadable as error:
+        raise Usage(f"standard input {error.sentence}", _HINT) from None
+
+
+def _is_readable() -> bool:
+    try:
+        return bool(select.select([sys.stdin], [], [], INPUT_WAIT_SECONDS)[0])
+    except (OSError, ValueError):  # Windows can wait only for sockets
+        return True
