@@ -42,6 +42,7 @@ from p2p.api.routes import (
     retention,
     schedules,
     secrets,
+    signals,
     stacks,
     trees,
     users,
@@ -161,7 +162,7 @@ async def _compressed(request: web.Request, response: web.StreamResponse) -> web
 def routes() -> list[web.RouteDef]:
     parts = (
         node, history, gpus, gpu_times, events, jobs, curves, reports, logs, processes, ports, stacks, outputs, files,
-        retention, removal, cluster_token, authority,
+        signals, retention, removal, cluster_token, authority,
         worker, queue, alerts, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
         job_space, audit, quotas, users, invites, dashboard,
     )  # fmt: skip

@@ -67,3 +67,11 @@ class JobProcesses(TypedDict):
     ]
     processes: Annotated[list[JobProcess], says("parents before their children")]
     left_out: Annotated[int, says("number of processes that are not listed")]
+
+
+class Signalled(TypedDict):
+    """The attempt that got a signal."""
+
+    job: str
+    attempt: int
+    node: Annotated[str, says("the job's first node")]

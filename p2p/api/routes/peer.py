@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from typing import cast
 
 from aiohttp import web
 
@@ -13,6 +14,7 @@ from p2p.api.routes.curves import reported_here
 from p2p.api.routes.logs import JOB_ID
 from p2p.api.routes.ports import ports_here
 from p2p.api.routes.processes import look
+from p2p.api.routes.signals import signal_here
 from p2p.api.routes.stacks import stack_here
 from p2p.api.server.bodies import check_query, query_int, query_number, read_object, read_raw
 from p2p.api.server.context import answer, context
@@ -22,6 +24,7 @@ from p2p.cluster.membership.member import MalformedMessage, MembershipError
 from p2p.cluster.peer_client import PACKED
 from p2p.cluster.refused_nodes import MOST
 from p2p.raft.journal import snapshot
+from p2p.slurm.control import Target
 from p2p.worker.agent import dispatcher_client
 from p2p.worker.report_file import Window
 
@@ -186,6 +189,15 @@ async def stack(request: web.Request) -> web.Response:
     check_query(request, "take")
     job, attempt = request.match_info["job"], int(request.match_info["attempt"])
     return answer(request, await stack_here(context(request), job, attempt, request.query.get("take", "")))
+
+
+@routes.post("/peer/signal/{job}/{attempt:[0-9]{1,9}}/{number:[0-9]{1,2}}/{target:steps|script|all}")
+async def signal(request: web.Request) -> web.Response:
+    """Sends a signal to a local attempt of a Slurm batch job."""
+    check_query(request)
+    job, attempt, number = request.match_info["job"], request.match_info["attempt"], request.match_info["number"]
+    target = cast(Target, request.match_info["target"])
+    return answer(request, await signal_here(context(request), job, int(attempt), int(number), target))
 
 
 @routes.post("/peer/wish")

@@ -1,0 +1,68 @@
+"""``/jobs/{id}/signal``: sends a signal to a running Slurm batch job.
+
+This module finds the job's first node. There, `p2p.slurm.control` passes the signal to the job's runtime.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Annotated, Any
+from urllib.parse import quote
+
+from aiohttp import web
+from pydantic import Field
+
+from coordination.errors import Refused
+from coordination.jobs.job import StrictModel, Whole
+from p2p.api.responses.processes import Signalled
+from p2p.api.routes.logs import JOB, find_one, id_in_path
+from p2p.api.server import ownership
+from p2p.api.server.context import Context, answer, context
+from p2p.api.server.operation import operation
+from p2p.api.server.relay import elsewhere, relay
+from p2p.slurm import control
+
+routes = web.RouteTableDef()
+
+
+class Signal(StrictModel):
+    """A signal, and the processes that get it."""
+
+    signal: Annotated[Whole, Field(ge=1, le=64)] = Field(description="number of the signal on Linux")
+    target: control.Target = Field(
+        "steps",
+        description="steps: the tasks that `srun` started; script: the batch script alone; all: both, and the "
+        "script's child processes",
+    )
+
+
+@routes.post("/jobs/{id}/signal")
+@operation("signalJob", Signalled, body=Signal, example={"signal": 10}, path=JOB, problems=(404, 409, 503, 504))
+async def send(request: web.Request, body: Signal) -> web.StreamResponse:
+    """Sends a signal to a running job from ``sbatch``. Responds with 409 for any other job. The request is not
+    idempotent."""
+    job = await find_one(context(request), id_in_path(request), "signal")
+    id, attempt = job["id"], job["attempt"]
+    ownership.check_owner(f"job {id}", job.get("user"), field="id")
+    if job["state"] != "running":
+        raise Refused(409, f"job {id} is {job['state']}; only running jobs can get a signal", field="id")
+    if not job.get("slurm"):
+        raise Refused(409, f"job {id} is not a batch job from sbatch, so it can only be cancelled", field="id")
+    if (node := elsewhere(request, job["worker"], field="id")) is not None:
+        return await relay(request, node, f"/peer/signal/{quote(id, safe='')}/{attempt}/{body.signal}/{body.target}")
+    return answer(request, await signal_here(context(request), id, attempt, body.signal, body.target))
+
+
+async def signal_here(
+    node_context: Context, job: str, attempt: int, number: int, target: control.Target
+) -> dict[str, Any]:
+    """Sends the signal to a local attempt. Raises Refused (409)."""
+    node = node_context.settings.node_id
+    if not node_context.attempt_runs(job, attempt):
+        raise Refused(409, f"job {job} does not run on {node} now", field="id")
+    try:
+        await asyncio.to_thread(control.send_signal, node_context.attempt_folder(job, attempt), number, target)
+    except OSError as error:
+        reason = error.strerror or str(error)
+        raise Refused(409, f"job {job} is starting or exiting, and got no signal: {reason}", field="id") from None
+    return {"job": job, "attempt": attempt, "node": node}
