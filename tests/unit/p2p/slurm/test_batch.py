@@ -1,0 +1,153 @@
+"""``p2p-batch`` and ``srun`` as real processes, without nodes. tests/slurm compares their results with Slurm's."""
+
+from __future__ import annotations
+
+import dataclasses
+import json
+import os
+import signal
+import subprocess
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+import psutil
+import pytest
+
+from p2p.slurm import lists, spec
+from p2p.startup.import_path import isolated_command
+from tests.support.nodes import NEVER, free_port, wait_until
+
+
+class Job:
+    """The members of a job, each with the folders and variables that its node would give it."""
+
+    def __init__(self, root: Path) -> None:
+        self.root, self.members = root, []
+
+    def start(self, script: str, nodes: int = 1, env: dict[str, str] | None = None, **fields: object) -> None:
+        each, port = lists.counts_text([2] * nodes), free_port()
+        variables = {"SLURM_TASKS_PER_NODE": each, "SLURM_JOB_CPUS_PER_NODE": each, "SLURM_JOB_NAME": "test"}
+        batch = spec.Batch(script=f"#!/bin/bash\n{script}\n", variables=variables, **fields)
+        for rank in range(nodes):
+            folder = self.folder(rank)
+            (folder / "work").mkdir(parents=True)
+            (folder / spec.FILE).write_text(json.dumps(dataclasses.asdict(batch)))
+            own = {
+                "PATH": os.defpath, "PWD": str(folder / "work"), "HOME": f"/nonexistent/user{rank}",
+                "P2P_JOB_ID": "j", "P2P_JOB_NUMBER": "7", "P2P_ATTEMPT": "1", "P2P_NODE_ID": f"n{rank}",
+                "P2P_JOB_DIR": str(folder), "P2P_GRACE_SECONDS": "30", "INTERFACE": f"eth{rank}",
+            }  # fmt: skip
+            gang = {
+                "MASTER_ADDR": "127.0.0.1", "MASTER_PORT": str(port), "RANK": str(rank), "NODE_RANK": str(rank),
+                "WORLD_SIZE": str(nodes), "P2P_GANG_NODES": "n0,n1", "P2P_GANG_KEY": "key",
+            }  # fmt: skip
+            command = [*isolated_command("p2p.slurm.batch"), str(folder.parents[1]), "--", "test.sh"]
+            with (folder / "stdout").open("ab") as log:
+                variables = own | (gang if nodes > 1 else {}) | (env or {})
+                self.members.append(
+                    subprocess.Popen(command, cwd=folder / "work", env=variables, stdout=log, stderr=log)
+                )
+
+    def folder(self, rank: int = 0) -> Path:
+        return self.root / f"data{rank}/jobs/j.1"
+
+    def log(self) -> str:
+        return (self.folder() / "stdout").read_text()
+
+    def run(self, script: str, nodes: int = 1, code: int = 0, **more: object) -> str:
+        self.start(script, nodes, **more)
+        assert [member.wait(NEVER) for member in self.members] == [code] + [0] * (nodes - 1), self.log()
+        return self.log()
+
+    def signal(self, rank: int, number: int) -> None:
+        """Signals all of a member's processes, as its runner does."""
+        with suppress(psutil.NoSuchProcess):
+            main = psutil.Process(self.members[rank].pid)
+            for process in [main, *main.children(recursive=True)]:
+                with suppress(psutil.NoSuchProcess):
+                    process.send_signal(number)
+
+
+@pytest.fixture
+def job(tmp_path: Path) -> Iterator[Job]:
+    made = Job(tmp_path)
+    yield made
+    for rank, member in enumerate(made.members):
+        if member.poll() is None:
+            made.signal(rank, signal.SIGKILL)
+            member.wait()
+
+
+def test_tasks_get_their_own_nodes_paths_and_the_scripts_changes(job: Job) -> None:
+    script = """export DATA=$HOME/data RATE=0.1; echo "script ${RANK-none}"
+    srun -l sh -c 'echo $PWD $1 $DATA $RATE $INTERFACE $RANK/$WORLD_SIZE $LOCAL_RANK' sh "$P2P_JOB_DIR/x" | sort
+    srun -N1 -n1 -w n1 sh -c 'echo alone ${RANK-none}; srun --overlap -N1 -n1 -w n0 printenv SLURMD_NODENAME'"""
+    tasks = [
+        f"{rank}: {job.folder(rank)}/work {job.folder(rank)}/x /nonexistent/user{rank}/data 0.1 eth{rank} {rank}/2 0"
+        for rank in (0, 1)
+    ]
+    assert job.run(script, nodes=2).splitlines() == ["script none", *tasks, "alone none", "n0"]
+
+
+def test_large_streams_arrive_whole_while_another_step_is_blocked(job: Job) -> None:
+    script = """mkfifo blocked; exec 7<>blocked
+    srun --overlap -N1 -w n1 yes >blocked & stuck=$!
+    head -c 1 <&7 >/dev/null
+    head -c 5000000 /dev/urandom >in; srun --overlap -N1 -w n1 cat <in | cmp - in && echo same
+    kill -9 $stuck; wait $stuck 2>/dev/null; srun -N1 -w n1 echo freed"""
+    assert job.run(script, nodes=2).splitlines()[::-1][:1] == ["freed"]
+    assert job.log().startswith("same\n")
+
+
+def test_step_leaves_no_process_behind_even_in_another_session(job: Job) -> None:
+    job.run("""srun sh -c 'mkfifo up; (setsid sh -c "echo \\$\\$ >up; exec sleep 1000" &); cat up >pid'""")
+    pid = int((job.folder() / "work/pid").read_text())
+
+    def is_gone() -> bool:
+        with suppress(psutil.NoSuchProcess):
+            return psutil.Process(pid).status() == psutil.STATUS_ZOMBIE
+        return True
+
+    wait_until(is_gone)
+
+
+@pytest.mark.parametrize("name", ["../../../state.db", "../../other.1/stdout", "{root}/link/state.db"])
+def test_output_cannot_be_written_into_the_data_folder(job: Job, name: str) -> None:
+    (job.root / "data0").mkdir()
+    (job.root / "data0/state.db").write_text("queue")
+    (job.root / "link").symlink_to(job.root / "data0")
+    assert "inside the node's data folder" in job.run("echo ran", code=1, output=name.format(root=job.root))
+    assert (job.root / "data0/state.db").read_text() == "queue"
+
+
+def test_step_output_is_guarded_and_masked_like_the_scripts(job: Job) -> None:
+    script = "echo $KEY; srun -o step.out printenv KEY; srun -o ../../../state.db echo ran"
+    log = job.run(script, code=1, output="job.out", env={"P2P_SECRETS": "KEY=key", "KEY": "hunter2-hunter2"})
+    assert "inside the node's data folder" in log and not (job.root / "data0/state.db").exists()
+    assert (job.folder() / "work/step.out").read_text() == "***\n"
+    assert (job.folder() / "work/job.out").read_text().startswith("***\n")
+
+
+def test_stopped_job_passes_on_the_last_output_of_remote_tasks(job: Job) -> None:
+    task = "trap 'echo saved; exit' TERM; echo ready; while :; do sleep 1; done 2>/dev/null"
+    job.start(f'srun -N1 -w n1 sh -c "{task}"; echo continued', nodes=2, output="job.out")
+    wait_until(lambda: "ready" in job.log())
+    job.signal(1, signal.SIGTERM)  # the script must not continue as if the task had finished
+    assert job.members[1].wait(NEVER) == 143
+    job.signal(0, signal.SIGTERM)
+    assert job.members[0].wait(NEVER) == -signal.SIGTERM
+    assert "saved" in job.log() and "continued" not in job.log()
+
+
+def test_other_nodes_do_not_fail_the_job_when_the_first_dies(job: Job) -> None:
+    job.start("echo ready; exec sleep 1000", nodes=2)
+    wait_until(lambda: "ready" in job.log())
+    job.signal(0, signal.SIGKILL)
+    assert job.members[1].wait(NEVER) == 0
+
+
+def test_unsupported_options_of_a_step_are_rejected(job: Job) -> None:
+    options = ["--pty", "--mpi=pmix", "--multi-prog", "--bogus", "-m plane=2", "-n0", "--gres=nic:1", "--jobid=8"]
+    log = job.run("\n".join(f"srun {option} echo ran || echo rejected" for option in options))
+    assert log.count("srun: error: ") == log.count("\nrejected\n") == len(options) and "\nran" not in log
