@@ -108,3 +108,4 @@ nav:
       - "0026. Address files by digest and transfer them outside the journal": decisions/0026-files-outside-the-journal.md
       - "0027. Submit and claim a single job in one write": decisions/0027-submit-and-claim-in-one-write.md
       - "0028. Replace voters quickly, using a standby": decisions/0028-fast-voter-replacement.md
+      - "0029. Job steps are run by processes of the job": decisions/0029-steps-run-inside-the-job.md

@@ -13,7 +13,7 @@ from p2p.slurm.spec import Batch
 from p2p.startup.import_path import isolated_command
 
 FOLDER = "slurm"  # in the job's folder
-COMMANDS = ("sacct", "sacctmgr", "sbatch", "scancel", "scontrol", "sinfo", "squeue")  # those of p2pctl
+COMMANDS = ("sacct", "sacctmgr", "sbatch", "scancel", "scontrol", "sinfo", "squeue", "sshare")  # those of p2pctl
 OF_A_RANK = ("RANK", "LOCAL_RANK", "NODE_RANK", "WORLD_SIZE", "LOCAL_WORLD_SIZE")  # a script is not a rank
 _SYSTEM_FOLDERS = {f"{top}/{name}" for top in ("", "/usr", "/usr/local") for name in ("bin", "sbin", "games")}
 _ACTIVATED = {"VIRTUAL_ENV": "VIRTUAL_ENV", "CONDA_PREFIX": "CONDA_"}  # a folder, and the variables that describe it

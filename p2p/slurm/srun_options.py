@@ -57,6 +57,7 @@ _VARIABLES = {
     "nodes": "SLURM_JOB_NUM_NODES",
     "kill-on-bad-exit": "SLURM_KILL_BAD_EXIT",
     "label": "SLURM_LABELIO",
+    "mpi": "SLURM_MPI_TYPE",
     "unbuffered": "SLURM_UNBUFFEREDIO",
 } | {name: "SLURM_" + name.upper().replace("-", "_") for name in _INHERITED}
 
@@ -69,8 +70,6 @@ class StepOptions:
         self.given = {_SAME.get(name, name): value or "" for name, value in found}
         for name in self.given.keys() & _REJECTED:
             raise InvalidOption(f"--{name} is not supported; {_REJECTED[name]}")
-        if self.given.get("mpi", "none") != "none":
-            raise InvalidOption("--mpi is not supported, because there is no PMI server; on one node, use mpirun")
         if not self.command:
             raise InvalidOption("there is no command to run")
         inherited = {name: env[variable] for name, variable in _VARIABLES.items() if env.get(variable)}
@@ -79,6 +78,8 @@ class StepOptions:
         if self.given.keys() & _GPU_OPTIONS:
             inherited = {name: value for name, value in inherited.items() if name not in _GPU_OPTIONS}
         self._values = inherited | self.given
+        if self.text("mpi") not in (None, "none"):
+            raise InvalidOption("--mpi is not supported, because there is no PMI server; on one node, use mpirun")
 
     def text(self, name: str) -> str | None:
         return self._values.get(name)

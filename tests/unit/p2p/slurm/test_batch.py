@@ -96,8 +96,8 @@ def test_large_streams_arrive_whole_while_another_step_is_blocked(job: Job) -> N
     head -c 1 <&7 >/dev/null
     head -c 5000000 /dev/urandom >in; srun --overlap -N1 -w n1 cat <in | cmp - in && echo same
     kill -9 $stuck; wait $stuck 2>/dev/null; srun -N1 -w n1 echo freed"""
-    assert job.run(script, nodes=2).splitlines()[::-1][:1] == ["freed"]
-    assert job.log().startswith("same\n")
+    lines = job.run(script, nodes=2).splitlines()
+    assert (lines[0], lines[-1]) == ("same", "freed")
 
 
 def test_step_leaves_no_process_behind_even_in_another_session(job: Job) -> None:
@@ -133,11 +133,12 @@ def test_stopped_job_passes_on_the_last_output_of_remote_tasks(job: Job) -> None
     task = "trap 'echo saved; exit' TERM; echo ready; while :; do sleep 1; done 2>/dev/null"
     job.start(f'srun -N1 -w n1 sh -c "{task}"; echo continued', nodes=2, output="job.out")
     wait_until(lambda: "ready" in job.log())
-    job.signal(1, signal.SIGTERM)  # the script must not continue as if the task had finished
+    job.signal(1, signal.SIGTERM)
     assert job.members[1].wait(NEVER) == 143
+    assert "continued" not in job.log(), "the script must not go on as if the task had finished"
     job.signal(0, signal.SIGTERM)
     assert job.members[0].wait(NEVER) == -signal.SIGTERM
-    assert "saved" in job.log() and "continued" not in job.log()
+    assert "saved" in job.log()
 
 
 def test_other_nodes_do_not_fail_the_job_when_the_first_dies(job: Job) -> None:
