@@ -116,7 +116,7 @@ class Job:
             return "Dependency"
         if (self.row.get("not_before") or 0) > self.now:
             return "BeginTime"
-        return "JobArrayTaskLimit" if self.row.get("at_once") and not self._explanation else "Resources"
+        return "JobArrayTaskLimit" if self.row.get("is_throttled") else "Resources"
 
     @property
     def nodes_or_reason(self) -> str:
@@ -182,6 +182,8 @@ class Job:
 
     @property
     def started(self) -> str:
+        if self.row["state"] == "failed":  # a process that could not be started has only the time of its claim
+            return date(self.row.get("started_at") or self.row.get("claimed_at"))
         return date(self.row["started_at"]) if show_jobs.has_run(self.row) else ""
 
     @property

@@ -149,6 +149,8 @@ def _value(job: Job, column: Column, *, is_named: bool) -> str:
         return "RUNNING"  # Slurm's sacct never prints CONFIGURING, and submitit would take it for a final state
     if column.key == "number" and not is_named and _is_last_member(job):
         return job.array_number  # Slurm gives the last member the array's number, and Snakemake waits for that row
+    if column.key == "started" and job.state == "CANCELLED":
+        return job.started or "None"
     return terminal.plain(job.text(column.key)) or column.absent
 
 

@@ -173,36 +173,42 @@ def _of_array(
     array: JsonObject | None, made: list[JsonObject], only: set[int] | None, *, merged: bool
 ) -> Iterator[JsonObject]:
     """The rows of one array. `array` is None if only records of members were read."""
-    unstarted: dict[str, list[JsonObject]] = {}
+    shared: dict[bool, tuple[JsonObject, list[int]]] = {}  # the first job and the indexes, by whether it was cancelled
     for job in sorted(made, key=own_number_of):
         if merged and (job["state"] in QUEUED or (job["state"] == "cancelled" and not job.get("attempt"))):
-            unstarted.setdefault("cancelled" if job["state"] == "cancelled" else "pending", []).append(job)
+            shared.setdefault(job["state"] == "cancelled", (job, []))[1].append(job["array"]["index"])
         else:
             yield job
     if array is not None:
         seen = {job["array"]["index"] for job in made}
-        for job in _without_record(array, made[0] if made else {}):
-            if job["array"]["index"] in seen or (only is not None and job["array"]["index"] not in only):
-                continue
-            if merged:
-                unstarted.setdefault(job["state"], []).append(job)
-            else:
-                yield job
-    for jobs in unstarted.values():
-        if len(jobs) == 1 and only is not None and len(only) < jobs[0]["array"]["size"]:  # it was named
-            yield from jobs
+        unmade = itertools.islice(enumerate(_indexes(array)), array["made"], None)
+        left = {index: at for at, index in unmade if index not in seen and (only is None or index in only)}
+        records = (_without_record(array, made[0] if made else {}, index, at) for index, at in left.items())
+        if merged and left:
+            shared.setdefault(not array["to_come"], (next(records), []))[1].extend(left)
         else:
-            left = sorted(job["array"]["index"] for job in jobs)
-            yield {**jobs[0], "indexes": left, "at_once": (array or {}).get("at_once")}
+            yield from records
+    for job, some in shared.values():
+        is_named = len(some) == 1 and only is not None and len(only) < job["array"]["size"]
+        yield {**job, **_throttle(array or {})} | ({} if is_named else {"indexes": sorted(some)})
 
 
-def _without_record(array: JsonObject, member: JsonObject) -> Iterator[JsonObject]:
-    """Records for the members that the queue has not created. `member` supplies the fields that arrays lack."""
-    shared: JsonObject = {name: member[name] for name in ("cwd", "nodes", "not_before", "slurm") if name in member}
-    shared |= {name: value for name, value in array.items() if name not in ("counts", "left")}
-    shared["state"] = "pending" if array["to_come"] else "cancelled"
+def _throttle(array: JsonObject) -> JsonObject:
+    """An array's limit of concurrent members, and whether it is reached."""
+    if not array.get("at_once"):
+        return {}
+    active = sum(array["counts"].get(state, 0) for state in ("claimed", "running"))
+    return {"at_once": array["at_once"], "is_throttled": active >= array["at_once"]}
+
+
+def _without_record(array: JsonObject, member: JsonObject, index: int, position: int) -> JsonObject:
+    """A record for a member that the queue has not created. Another `member` supplies the fields that arrays lack."""
     first = array.get("number", 0)  # an older leader sends none
-    place = {"id": array["id"], "number": first, "size": array["count"]}
-    for offset, index in itertools.islice(enumerate(_indexes(array), 1), array["made"], None):
-        number = first and first + offset
-        yield {**shared, "id": f"{array['id']}.{index}", "number": number, "array": {**place, "index": index}}
+    return {
+        **{name: member[name] for name in ("cwd", "nodes", "not_before") if name in member},
+        **{name: value for name, value in array.items() if name not in ("counts", "left")},
+        "id": f"{array['id']}.{index}",
+        "number": first and first + 1 + position,
+        "state": "pending" if array["to_come"] else "cancelled",
+        "array": {"id": array["id"], "number": first, "size": array["count"], "index": index},
+    }

@@ -117,7 +117,7 @@ def output(line: str, **env: Any) -> list[str]:
         ("sacct -nP -o jobid -j 10_[0,3-4]", "10_0 10_[3-4%2]"),
         ("sacct -nP -o jobid", "1 2 3 4 5 8 9 10_0 10_1 10_[2-5%2]"),
         ("sacct -nP -o jobid -a -s ca,to", "3 6"),
-        ("sacct -nP -o jobid -u bob", "6"),
+        ("sacct -nP -o jobid,start -u bob", "6|None"),
         ("sacct -nP -o jobid -s cd -S 1970-01-01 --name fit", "7"),
         ("sacct -nP -o jobidraw --array --name sweep --clusters all --end now", "11 12 13 14 15 10"),
         ("sacct --nohead -p --delimiter ; --job 3 -o elapsed,timelimit,nodelist", "00:01:05;UNLIMITED;n1;"),
@@ -154,6 +154,12 @@ def test_sacct_lists_cancelled_members_that_were_never_created(queue: Queue) -> 
     queue.array |= {"to_come": 0}
     for selection in ("-j 10", "--name sweep"):
         assert output(f"sacct -nP -o jobid,state -s ca {selection}") == ["10_[2-5%2]|CANCELLED"]
+
+
+@pytest.mark.parametrize(("running", "reason"), [(1, "Resources"), (2, "JobArrayTaskLimit")])
+def test_array_at_its_limit_has_slurms_reason(queue: Queue, running: int, reason: str) -> None:
+    queue.array["counts"] = {"running": running}
+    assert output("squeue -h -t pd -o %r") == [reason]
 
 
 def test_sacct_reads_thousands_of_named_jobs_in_few_requests(queue: Queue) -> None:
