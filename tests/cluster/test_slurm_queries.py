@@ -23,12 +23,12 @@ def test_sacct_follows_a_job_and_an_array_to_their_results(tmp_path: Path) -> No
         def results(*selection: object) -> list[str]:
             return run("sacct", "-nP", "-o", "JobID,State,ExitCode", *selection).split()
 
-        array = run("sbatch", "--parsable", "--array=0-4999", "--begin=now+1hour", "--wrap=true").strip()
+        array = json.loads(run("submit", "--json", "--array=0-4999", "--gpus=99", "--", "true"))["number"]
         script = "[ -e ran ] && kill -9 $$; touch ran; exit 3"
         job = json.loads(run("submit", "--json", "--max-attempts=1", "--", "sh", "-c", script))["number"]
         p2pctl("wait", job, via=node)
         assert results("-j", f"{array},{job}") == [f"{array}_[0-4999]|PENDING|0:0", f"{job}|FAILED|3:0"]
-        assert run("squeue", "-h", "-o", "%i %r", "-j", f"{array}_4999") == f"{array}_4999 BeginTime\n"
+        assert run("squeue", "-h", "-o", "%i %r", "-j", f"{array}_4999") == f"{array}_4999 Resources\n"
 
         run("scontrol", "requeue", job)
         run("scancel", array)
