@@ -23,7 +23,7 @@ def test_sacct_follows_a_job_and_an_array_to_their_results(tmp_path: Path) -> No
         def results(*selection: object) -> list[str]:
             return run("sacct", "-nP", "-o", "JobID,State,ExitCode", *selection).split()
 
-        array = json.loads(run("submit", "--json", "--array=0-4999", "--gpus=99", "--", "true"))["number"]
+        array = json.loads(run("submit", "--json", "--array=0-4999", "--gpus=64", "--", "true"))["number"]
         script = "[ -e ran ] && kill -9 $$; touch ran; exit 3"
         job = json.loads(run("submit", "--json", "--max-attempts=1", "--", "sh", "-c", script))["number"]
         p2pctl("wait", job, via=node)

@@ -71,7 +71,7 @@ def scontrol(
     """Show jobs, nodes and host lists, or requeue jobs, like Slurm's scontrol.
 
     The commands are: show job, show node, show partition, show config, show hostnames, show hostlist, show
-    hostlistsorted and requeue. `show hostnames` expands a list such as n[1-3], by default $SLURM_JOB_NODELIST.
+    hostlistsorted and requeue. `show hostnames` expands a list of hosts, by default $SLURM_JOB_NODELIST.
     """
     verb, *rest = arguments or [""]
     if verb.lower() == "requeue":

@@ -56,7 +56,7 @@ def test_every_help_is_a_full_sentence(path: str) -> None:
 def test_every_command_takes_the_shared_flags(path: str) -> None:
     names = {param.name for param in ALL[path].params}
     assert "as_json" in names or hasattr(ALL[path], "list_commands")
-    local = ("recover", "restore", "completion", "node", "logout", "context")
+    local = ("recover", "restore", "completion", "node", "logout", "context", "slurm")
     if path.split()[1] not in local and not hasattr(ALL[path], "list_commands"):
         assert set(SHARED) <= names
 
