@@ -373,6 +373,7 @@ class SlurmBatch(StrictModel):
     open_mode: Literal["", "append", "truncate"] = Field("", description="by default only the first attempt truncates")
     into_outputs: bool = Field(False, description="whether relative names of output files refer to $P2P_OUTPUT_DIR")
     time_limit: Whole = Field(0, ge=0, description="the time limit in seconds; 0: none")
+    start_by: Whole = Field(0, ge=0, description="the script does not start after this time, in unix seconds; 0: none")
     signal: Whole = Field(0, ge=0, le=64, description="number of the signal to send before the time limit; 0: none")
     signal_seconds: Whole = Field(0, ge=0, description="how long before the time limit the signal is sent")
     signal_script: bool = Field(False, description="whether the signal goes to the script instead of its steps")

@@ -58,6 +58,10 @@ class FirstNode:
         self._script = script = Script(self._batch, env, self._protected)
         host = TaskHost(lambda message, data: controller.from_host(0, message, data))
         self._nodes[0], self._hosts[0] = describe(env, env.get("HOME", "")), host.handle
+        if 0 < self._batch.start_by < time.time():
+            script.say("p2p-batch: error: the script was not started, because it could not finish before its deadline")
+            await script.finish(patiently=False)
+            return 1
         announcing = asyncio.create_task(self._announce_stop(script, env))
         if self._member.size > 1 and not await self._gather(script):
             return TERMINATED

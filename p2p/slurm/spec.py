@@ -26,6 +26,7 @@ class Batch:
     open_mode: str = ""  # "append" or "truncate"; by default only the first attempt truncates
     into_outputs: bool = False  # relative names of output files refer to $P2P_OUTPUT_DIR
     time_limit: int = 0  # seconds; 0: none
+    start_by: int = 0  # unix seconds; after this the job fails without running the script (--deadline); 0: never
     signal: int = 0  # sent `signal_seconds` before the time limit; 0: none
     signal_seconds: int = 0
     signal_script: bool = False  # the signal goes to the script instead of the tasks of its steps

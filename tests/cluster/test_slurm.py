@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import re
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -42,7 +40,7 @@ TWO_NODES = """#!/bin/bash
 #SBATCH --output=logs/%j.out
 export MASTER_ADDR=$(scontrol show hostnames "$SLURM_JOB_NODELIST" | head -n 1)
 export MASTER_PORT=29500
-srun echo "--nnodes $SLURM_NNODES --node_rank $SLURM_PROCID --master $MASTER_ADDR:$MASTER_PORT"
+srun sh -c 'echo "--nnodes $SLURM_NNODES --node_rank $SLURM_PROCID --master $MASTER_ADDR:$MASTER_PORT"'
 """
 
 
@@ -90,11 +88,11 @@ def test_script_gets_its_gpu_name_and_folder_from_slurm_variables(node: NodeProc
     assert (tmp_path / f"runs/{job}").is_dir()
 
 
-def test_multi_node_script_runs_its_part_on_each_node(node: NodeProcess, tmp_path: Path) -> None:
+def test_multi_node_script_starts_a_task_on_each_node(node: NodeProcess, tmp_path: Path) -> None:
     (tmp_path / "ddp.sh").write_text(TWO_NODES)
     job = submit(node, tmp_path, "ddp.sh")
     assert p2pctl("wait", job, via=node).code == DONE
-    said = sorted(file.read_text() for file in (tmp_path / "logs").iterdir())
+    said = sorted((tmp_path / f"logs/{job}.out").read_text().splitlines(keepends=True))
     assert said == [f"--nnodes 2 --node_rank {rank} --master 127.0.0.1:29500\n" for rank in (0, 1)]
 
 
@@ -104,12 +102,40 @@ def test_srun_passes_on_the_output_and_exit_code(node: NodeProcess, tmp_path: Pa
     assert list(tmp_path.iterdir()) == []
 
 
+def test_srun_forwards_piped_input_and_spreads_tasks_that_need_two_nodes(node: NodeProcess, tmp_path: Path) -> None:
+    said = p2pctl(
+        "srun", "-l", "-n2", "-c4", "sh", "-c", "echo $(cat) $SLURM_NODEID", via=node, cwd=tmp_path, stdin="in"
+    )
+    assert (said.code, sorted(said.out.splitlines())) == (DONE, ["0: in 0", "1: in 1"])
+
+
+def test_job_has_the_submitters_environment_again_when_it_is_retried(node: NodeProcess, tmp_path: Path) -> None:
+    """The job avoids the excluded node, and starts a step with ``p2pctl srun``."""
+    script = "p2pctl srun -l printenv RUN SLURMD_NODENAME A_TOKEN"
+    words = ("sbatch", "--wait", "--parsable", "-x", "n1", "-o", "log", "--open-mode=append", "--wrap", script)
+    job = p2pctl(*words, via=node, cwd=tmp_path, RUN="private", A_TOKEN="t").out.split()[0]
+    assert p2pctl("retry", job, via=node).code == DONE
+    p2pctl("wait", job, via=node)
+    assert re.findall(r"(?m)^0: (.*)", (tmp_path / "log").read_text()) == ["private", "n2"] * 2
+    assert "private" not in str(p2pctl("job", job, "--json", via=node).json["slurm"])
+
+
+def test_script_does_not_start_after_its_deadline(node: NodeProcess, tmp_path: Path) -> None:
+    batch = {"script": "#!/bin/sh\necho ran", "variables": {"SLURM_JOB_CPUS_PER_NODE": "1"}, "start_by": 1}
+    (tmp_path / "job.yaml").write_text(
+        yaml.safe_dump({"command": ["p2p-batch", "a"], "slurm": batch, "max_attempts": 1})
+    )
+    said = p2pctl("submit", "--wait", "--file", "job.yaml", via=node, cwd=tmp_path)
+    assert (said.code, said.out) == (1, "")
+    assert "could not finish before its deadline" in said.err
+
+
 def test_failed_script_is_not_retried(node: NodeProcess, tmp_path: Path) -> None:
     """As in Slurm, neither an exit code nor a time limit causes a retry."""
-    for words, code in ((("--wrap", "echo once; exit 4"), 4), (("--time=0:01", "--wrap", "echo once; sleep 600"), 143)):
-        said = p2pctl("sbatch", "--wait", "-o", "log", "--open-mode=append", *words, via=node, cwd=tmp_path)
+    for words, code in ((("--wrap", "exit 4"), 4), (("--time=0:01", "--wrap", "sleep 600"), 143)):
+        said = p2pctl("sbatch", "--wait", "--parsable", *words, via=node, cwd=tmp_path)
         assert said.code == code, said.err
-    assert (tmp_path / "log").read_text() == "once\n" * 2
+        assert p2pctl("job", said.out.split()[0], "--json", via=node).json["attempt"] == 1
 
 
 def test_a_job_waits_for_another_and_is_cancelled_with_it(node: NodeProcess, tmp_path: Path) -> None:
@@ -125,25 +151,16 @@ def test_a_job_waits_for_another_and_is_cancelled_with_it(node: NodeProcess, tmp
     assert p2pctl("squeue", "-h", via=node).out.strip() == ""
 
 
-def test_job_is_signalled_before_its_time_limit_and_requeues_itself(node: NodeProcess, tmp_path: Path) -> None:
-    """A fake `timeout` lets the time limit expire only after the job has installed its trap."""
-    timeout = tmp_path / "bin/timeout"
-    timeout.parent.mkdir()
-    timeout.write_text(
-        f"""#!/bin/sh
-        [ "$P2P_ATTEMPT" = 1 ] || exec {shutil.which("timeout")} "$@"
-        until [ -e is-ready ]; do sleep 0.05; done
-        exit 137
-        """
-    )
-    timeout.chmod(0o755)
+def test_job_saves_its_work_on_a_signal_and_requeues_itself(node: NodeProcess, tmp_path: Path) -> None:
+    """The script sends the signal itself, so that it arrives only after the trap is installed."""
     script = """trap 'echo saved; scontrol requeue $SLURM_JOB_ID; exit 0' USR1
-        touch is-ready
         if [ -n "$SLURM_RESTART_COUNT" ]; then echo "going on"; exit; fi
+        kill -USR1 $$
         while :; do sleep 0.1; done"""
-    path = f"{timeout.parent}:{os.environ['PATH']}:{node.data / 'bin'}"  # with p2pctl
-    job = submit(node, tmp_path, "--time=5", "--signal=B:USR1@60", f"--export=ALL,PATH={path}", "--wrap", script)
+    job = submit(node, tmp_path, "--time=5", "--signal=B:USR1@60", "--wrap", script)
     assert p2pctl("wait", job, via=node).code == DONE
     first, *_, last = (tmp_path / f"slurm-{job}.out").read_text().splitlines()
     assert (first, last) == ("saved", "going on")
-    assert not p2pctl("job", job, "--json", via=node).json["error"], "nothing was left behind"
+    record = p2pctl("job", job, "--json", via=node).json
+    assert not record["error"], "nothing was left behind"
+    assert [record["slurm"][name] for name in ("signal", "signal_seconds", "signal_script")] == [10, 60, True]

@@ -36,7 +36,7 @@ def _exact(text: str) -> dict[str, Option]:
 IMPLEMENTED = _table("""
     account/A= array/a= begin/b= chdir/D= clusters/M= comment= constraint/C= cpus-per-gpu= cpus-per-task/c= deadline=
     dependency/d= distribution/m= error/e= exclude/x= exclusive? export= export-file= gpu-bind= gpus/G= gpus-per-node=
-    gpus-per-task= gres= input/i= job-name/J= kill-on-bad-exit/K? label/l mem= mem-per-cpu= mem-per-gpu= mincpus= mpi=
+    gpus-per-task= gres= input/i= job-name/J= kill-on-bad-exit/K? label/l mem= mem-per-cpu= mem-per-gpu= mincpus=
     nice? no-requeue nodelist/w= nodes/N= ntasks/n= ntasks-per-gpu= ntasks-per-node= open-mode= output/o= overcommit/O
     parsable partition/p= priority= qos/q= quiet/Q requeue secret= signal= time/t= tmp= unbuffered/u wait/W wckey=
     working-dir= wrap= yes
@@ -60,6 +60,7 @@ _REASONS = {
     "gpus-per-socket=": "sockets are not scheduled; use --gpus-per-node",
     "hold/H": "holding a job is not supported; submit it when it may run, or use --begin",
     "licenses/L=": "licenses are not counted; limit concurrency with --array=1-9%2 or --dependency=singleton",
+    "mpi=": "there is no PMI server; on one node, use mpirun",
     "no-kill/k?": "a job cannot continue without one of its nodes; it is requeued instead",
     "nodefile/F=": "a job can name only one node: use --nodelist=NODE",
     "propagate?": "resource limits are those of the node; call ulimit in the script",
@@ -73,7 +74,7 @@ _SRUN_REASONS = {
     "jobid=": "steps can be started only from inside their job",
 }
 REJECTED = {name: why for names, why in (_REASONS | _SRUN_REASONS).items() for name in _table(names)}
-_ALREADY_SO = {("no-kill", "off"), ("propagate", "none"), ("kill-on-invalid-dep", "yes")}
+_ALREADY_SO = {("mpi", "none"), ("no-kill", "off"), ("propagate", "none"), ("kill-on-invalid-dep", "yes")}
 _SAME = {"tasks-per-node": "ntasks-per-node", "workdir": "chdir", "gpu": "gpus", "cluster": "clusters"}
 _GLOBAL = _table("url= token-file= timeout= json") | _exact("context=")
 SBATCH = (
@@ -82,7 +83,7 @@ SBATCH = (
 # srun passes these on to its step. Some have another meaning for sbatch.
 OF_THE_STEP = _table("""
     cpu-bind= disable-status/X distribution/m= epilog= error/e= exact gpu-bind= input/i= kill-on-bad-exit/K? label/l
-    mpi= multi-prog output/o= overlap preserve-env/E prolog= quit-on-interrupt relative/r= task-epilog= task-prolog=
+    multi-prog output/o= overlap preserve-env/E prolog= quit-on-interrupt relative/r= task-epilog= task-prolog=
     unbuffered/u wait/W=
 """)
 SRUN = {name: it for name, it in SBATCH.items() if name != "wrap"} | OF_THE_STEP | _table(" ".join(_SRUN_REASONS))
@@ -200,7 +201,7 @@ class Options:
             raise self.wrong(name, str(error)) from None
 
     def among(self, *names: str) -> list[str]:
-        """Those of these equivalent options that apply, in the order given. Only the highest `Origin` counts."""
+        """Those of these equivalent options that apply, from first to last. Only the highest `Origin` counts."""
         found = [(one.origin, name) for one in self.given for name in one.values if name in names]
         return [name for origin, name in found if origin == found[-1][0]]
 

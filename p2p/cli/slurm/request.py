@@ -25,7 +25,7 @@ MOST_NICE_STEPS = 19  # less than the default `placement.preempt_gap`, so that -
 _VARIABLES = {
     "account": "JOB_ACCOUNT", "comment": "JOB_COMMENT", "cpus-per-gpu": "CPUS_PER_GPU",
     "cpus-per-task": "CPUS_PER_TASK", "dependency": "JOB_DEPENDENCY", "gpu-bind": "GPU_BIND", "hint": "HINT",
-    "kill-on-bad-exit": "KILL_BAD_EXIT", "label": "LABELIO", "mpi": "MPI_TYPE", "ntasks-per-core": "NTASKS_PER_CORE",
+    "kill-on-bad-exit": "KILL_BAD_EXIT", "label": "LABELIO", "ntasks-per-core": "NTASKS_PER_CORE",
     "ntasks-per-gpu": "NTASKS_PER_GPU", "ntasks-per-node": "NTASKS_PER_NODE", "ntasks-per-socket": "NTASKS_PER_SOCKET",
     "overcommit": "OVERCOMMIT", "qos": "JOB_QOS", "threads-per-core": "THREADS_PER_CORE", "unbuffered": "UNBUFFEREDIO",
     "wckey": "WCKEY",
@@ -40,6 +40,7 @@ class Request:
     flags: dict[str, Any] = field(default_factory=dict)
     variables: dict[str, str] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
+    start_by: int = 0  # see `Batch`
 
 
 def request_of(job: Options, name: str, now: datetime, machines: Machines) -> Request:
@@ -133,8 +134,12 @@ def _add_schedule(request: Request, job: Options, now: datetime) -> None:
     request.flags["time-limit"] = str(limit) if limit is not None else None
     begin = job.read("begin", lambda text: values.moment(text, now))
     request.flags["not-before"] = str(int(begin)) if begin is not None else None
-    if job.has("deadline"):
-        raise job.wrong("deadline", "a pending job cannot expire", "limit its run time with --time")
+    if (deadline := job.read("deadline", lambda text: values.moment(text, now))) is not None:
+        if limit is None:
+            raise job.wrong("deadline", "needs a time limit", "add --time")
+        request.start_by = int(deadline - limit)
+        if request.start_by < max(begin or 0, now.timestamp()):
+            raise job.wrong("deadline", "is earlier than the job's earliest start plus its time limit")
     if job.among("requeue", "no-requeue")[-1:] == ["no-requeue"]:
         request.flags["max-attempts"] = 1
     request.flags["no-retry-on"] = ANY_CODE
@@ -178,11 +183,9 @@ def _add_array(request: Request, job: Options) -> None:
 def _add_step_defaults(request: Request, job: Options) -> None:
     """The variables from which ``srun`` takes its defaults, where they differ from the text of the option."""
     if distribution := job.text("distribution"):
-        match = re.fullmatch(r"(?:block|cyclic|\*|plane=([1-9][0-9]*))(?:[:,].*)?", distribution, re.IGNORECASE)
-        if match is None:
-            raise job.wrong("distribution", f"must be block, cyclic or plane=SIZE, not {distribution[:40]!r}")
-        request.variables["SLURM_DISTRIBUTION"] = "plane" if match[1] else distribution
-        request.variables |= {"SLURM_DIST_PLANESIZE": match[1]} if match[1] else {}
+        if re.split("[:,]", distribution)[0] not in ("block", "cyclic", "*"):
+            raise job.wrong("distribution", f"must be block or cyclic, not {distribution[:40]!r}")
+        request.variables["SLURM_DISTRIBUTION"] = distribution
     if mode := job.text("open-mode"):
         request.variables["SLURM_OPEN_MODE"] = mode[0].lower()
     names = [word.partition("=")[0] for word in exports.words_of(job.text("export"))]

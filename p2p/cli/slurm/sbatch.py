@@ -86,6 +86,10 @@ def srun(
 
     Inside a job submitted with `p2pctl sbatch`, it starts tasks on that job's nodes instead.
     """
+    if os.environ.get("P2P_STEP_SOCKET"):
+        from p2p.slurm.srun import main as start_step
+
+        return Answer({}, (), start_step(words or []))
     from p2p.cli.commands.logs import show_to_the_end
     from p2p.cli.slurm.srun import piped_input, script_of, take_step_options
 
@@ -184,7 +188,7 @@ def _without_meaning(given: Sequence[Given], source: Source) -> list[str]:
 
 
 def _answer(call: Call, client: Client, job: Options, response: dict[str, Any]) -> Answer:
-    number = number_of(response["id"])
+    number = number_of(response)
     data = {**response, "number": int(number)}
     told = number if job.text("parsable") is not None else f"Submitted batch job {number}"
     lines = [] if job.has("quiet") and not job.has("parsable") else [told]

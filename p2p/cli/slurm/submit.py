@@ -86,6 +86,7 @@ def body_of(
     batch = Batch(
         script=source.script.text,
         path=source.path,
+        start_by=request.start_by,
         variables=request.variables | origin,
         environment=_environment(job, flags, source.script, shares_files=here is not None),
         **_files(job, uploaded=upload is not None or not (here or job.text("chdir"))),

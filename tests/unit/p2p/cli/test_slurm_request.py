@@ -104,6 +104,10 @@ def test_array_and_accounting_options_become_variables_without_a_warning() -> No
     }.items()  # fmt: skip
 
 
+def test_deadline_leaves_time_for_the_whole_time_limit() -> None:
+    assert asked("--deadline=now+1hour --time=10").start_by == NOW.timestamp() + 3_000
+
+
 def test_input_variables_override_the_script_but_not_the_command_line() -> None:
     environ = {"SBATCH_TIMELIMIT": "2", "SBATCH_JOB_NAME": "b", "SBATCH_MEM_PER_CPU": "5", "SBATCH_NO_REQUEUE": "1"}
     flags = asked("-t1 -Ja --mem=1G --requeue", "-Jc", **environ).flags
@@ -123,6 +127,7 @@ def test_input_variables_override_the_script_but_not_the_command_line() -> None:
         ("--ntasks-per-gpu=2", "s:2: --ntasks-per-gpu: needs a number of GPUs"),
         ("-N1 -n5 --ntasks-per-node=2", "s:2: --ntasks: 5 tasks do not fit"),
         ("-m arbitrary", "s:2: --distribution: must be block"),
+        ("--deadline=now+1hour -t 61", "s:2: --deadline: is earlier than"),
         ("-M other", "s:2: --clusters: this cluster is named p2p"),
         ("--mem=much", "s:2: --mem: must be a size"),
     ],

@@ -78,6 +78,11 @@ def test_srun_passes_step_options_and_piped_input_on(posted: Posted) -> None:
     assert (body["stdin"], body["requires"], body["slurm"]["output"]) == ("text\n", {"cpus": 4}, "/dev/null")
 
 
+def test_srun_rejects_an_unsupported_step_before_it_submits(posted: Posted) -> None:
+    p2pctl("srun", "--multi-prog", "tasks.conf").refused(USAGE, "--multi-prog is not supported")
+    assert not posted
+
+
 def test_srun_rejects_input_that_is_too_large(posted: Posted) -> None:
     p2pctl("srun", "cat", stdin="x" * 300_000).refused(USAGE, "larger than the limit of 256 KiB")
     assert not posted
