@@ -248,7 +248,7 @@ def _interrupted(ids: Sequence[str]) -> Interrupted:
 
 def _sinks_of(record: JsonObject) -> dict[Source, Sink]:
     """The destinations of a job's output, or of each gang member's, while the command waits."""
-    count = record.get("nodes", 1)
+    count = 1 if record.get("slurm") else record.get("nodes", 1)  # srun collects all output on the first node
     if count > MOST_MEMBERS:
         say(f"{record['id']} is a gang of {count}: showing the output of its first {MOST_MEMBERS} members")
     ranks = range(min(count, MOST_MEMBERS))
