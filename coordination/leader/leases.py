@@ -44,7 +44,7 @@ class Lease:
     saved: bytes | None = None  # its newest checkpoint that `Dispatcher.keep_some` has journaled, and when
     saved_at: int = 0
     grace_until_ms: int = 0  # not given up before this time, because a new leader grants a full lease
-    own_limit: bool = False  # the job has an explicit time limit, within which it may be inactive
+    own_limit: bool = False  # the job may be inactive, usually because it has an explicit time limit
     cpu_seconds: float = -1.0
     output_bytes: int = -1
     progress_mtime_ms: int = -1

@@ -146,7 +146,8 @@ class Submission:
         carried["grace_seconds"] = values["grace_seconds"]  # released builds expect it even if it is the default
         if carried.pop("inputs", None):  # `finish` adds them, with their versions
             self._inputs[len(self._jobs)] = spec.inputs
-        if spec.timeout_seconds is not None:
+        # The nodes of a Slurm script are idle whenever its steps run elsewhere, which must not count as being stuck.
+        if spec.timeout_seconds is not None or (spec.slurm is not None and spec.nodes > 1):
             carried["own_limit"] = True
         timeout_ms = max(round(timeout * 1000), 1) if timeout is not None else 0  # 0 means: none
         bound_ms = timeout_ms + round(carried["grace_seconds"] * 1000) if timeout_ms else 0

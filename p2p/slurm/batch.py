@@ -1,7 +1,7 @@
 """``p2p-batch``, the main process of a batch job on each of its nodes. The first node runs the script.
 
-The node stops such a job by sending SIGTERM to all its processes, as Slurm does. This process then stays until the
-others have exited, to pass on their output.
+When its node stops the job, it sends SIGTERM to all the job's processes on that node, as Slurm does. It then stays
+until they have exited, to pass on their output.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from p2p.slurm.allocation import Allocation, Share
 from p2p.slurm.controller import Controller
 from p2p.slurm.member import TERMINATED, describe, follow, prepare, this_member
 from p2p.slurm.script import Script
-from p2p.steps import wire
+from p2p.steps import processes, wire
 from p2p.steps.host import Send, TaskHost
 from p2p.steps.wire import Message
 
@@ -56,14 +56,16 @@ class FirstNode:
     async def run(self, arguments: Sequence[str]) -> int:
         env = await prepare(self._batch, self._member, self._port, self._serve)
         self._script = script = Script(self._batch, env, self._protected)
-        host = TaskHost(lambda message, data: controller.from_host(0, message, data))
+        host = TaskHost(lambda message, data: controller.from_host(0, message, data), self._stopping)
         self._nodes[0], self._hosts[0] = describe(env, env.get("HOME", "")), host.handle
         if 0 < self._batch.start_by < time.time():
             script.say("p2p-batch: error: the script was not started, because it could not finish before its deadline")
             await script.finish(patiently=False)
             return 1
         announcing = asyncio.create_task(self._announce_stop(script, env))
-        if self._member.size > 1 and not await self._gather(script):
+        if self._member.size > 1:
+            await self._gather(script)
+        if self._stopping.is_set():
             return TERMINATED
         self._controller = controller = self._make_controller(env, append=script.append)
         if self._batch.signal and self._batch.time_limit:
@@ -72,16 +74,17 @@ class FirstNode:
             asyncio.get_running_loop().call_later(max(delay, 1), self._signal, self._batch.signal, target)
         code = await script.run(arguments)
         if self._stopping.is_set():
+            await processes.until_gone(processes.descendants)
             await host.until_idle()
             while self._connected:
                 self._changed.clear()
                 await self._changed.wait()
-        await script.finish(patiently=self._stopping.is_set())
+        await script.finish()
         announcing.cancel()
         return code
 
-    async def _gather(self, script: Script) -> bool:
-        """Waits until all nodes have joined. False if the job is stopped first."""
+    async def _gather(self, script: Script) -> None:
+        """Waits until all nodes have joined, or the job is stopped."""
         from p2p.steps import gang
 
         def remind() -> None:
@@ -95,7 +98,6 @@ class FirstNode:
             self._changed.clear()
             await self._changed.wait()
         reminder.cancel()
-        return not self._stopping.is_set()
 
     def _make_controller(self, env: dict[str, str], *, append: bool) -> Controller:
         ranks, cpus = range(self._member.size), lists.counts(env["SLURM_JOB_CPUS_PER_NODE"])
@@ -172,7 +174,14 @@ def _free_port() -> int:
 
 async def _run(protected: Sequence[str], arguments: Sequence[str]) -> NoReturn:
     member, stopping = this_member(), asyncio.Event()
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stopping.set)
+
+    def stop() -> None:
+        stopping.set()
+        for number in (signal.SIGTERM, signal.SIGCONT):
+            processes.signal_all(processes.descendants, number)
+
+    processes.adopt_orphans()
+    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop)
     try:
         stored = json.loads((member.folder / spec.FILE).read_bytes())
         known = {field.name for field in dataclasses.fields(spec.Batch)}

@@ -78,7 +78,7 @@ class Controller:
     def _to_host(self, key: int, step: _Step, message: Message, data: bytes) -> None:
         node = message["node"]
         if message["op"] == "signal" and message["number"] == signal.SIGTERM and self._stopping():
-            return  # the nodes send it to every process themselves
+            return  # each node sends it to its own processes
         if node in self._lost:
             step.tell({"op": "lost", "node": node})
             return

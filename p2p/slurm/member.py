@@ -16,7 +16,7 @@ from pathlib import Path
 from p2p.engines.job import Member, member_of
 from p2p.slurm import job_variables
 from p2p.slurm.spec import Batch
-from p2p.steps import wire
+from p2p.steps import processes, wire
 from p2p.steps.host import TaskHost
 from p2p.steps.wire import Message
 
@@ -84,12 +84,13 @@ async def follow(batch: Batch, member: Member, stopping: asyncio.Event) -> int:
             while (received := await wire.read(reader)) is not None:
                 host.handle(*received)
 
-    host, obeying = TaskHost(send), asyncio.create_task(obey())
+    host, obeying = TaskHost(send, stopping), asyncio.create_task(obey())
     await asyncio.wait([obeying, asyncio.create_task(stopping.wait())], return_when=asyncio.FIRST_COMPLETED)
     if obeying.done():
         obeying.result()
         return 0
     send({"op": "stopping"})
+    await processes.until_gone(processes.descendants)
     await asyncio.wait([obeying, asyncio.create_task(host.until_idle())], return_when=asyncio.FIRST_COMPLETED)
     if link is not None:
         link.close()

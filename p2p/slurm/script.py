@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import subprocess
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -33,7 +32,7 @@ class Script:
                 self._files[stream] = LogFile(name, append=self.append, protected=protected, env=env)
         self._finished: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._copying: list[asyncio.Task[None]] = []
-        self._child: subprocess.Popen[bytes] | None = None
+        self._pid = 0
 
     def _name(self, pattern: str) -> str:
         name = file_names.expand(pattern, self._env)
@@ -52,13 +51,13 @@ class Script:
     async def run(self, arguments: Sequence[str]) -> int:
         """Returns the exit code, which is negative for a signal."""
         try:
-            self._child = self._start(arguments)
+            self._pid = self._start(arguments)
         except OSError as error:
             self.say(f"p2p-batch: error: {error.filename}: {error.strerror} on {self._env['P2P_NODE_ID']}")
             return 127 if isinstance(error, FileNotFoundError) else 1
-        return await processes.exit_code(self._child.pid)
+        return await processes.exit_code(self._pid)
 
-    def _start(self, arguments: Sequence[str]) -> subprocess.Popen[bytes]:
+    def _start(self, arguments: Sequence[str]) -> int:
         text, program = self._batch.script, Path(self._env["P2P_JOB_DIR"], job_variables.FOLDER, "slurm_script")
         job_variables.write_program(program, text)
         for interpreter in text.partition("\n")[0].removeprefix("#!").split()[: text.startswith("#!")]:
@@ -82,15 +81,15 @@ class Script:
             self._write(stream, data)
 
     def signal(self, number: int, *, children: bool) -> None:
-        if self._child is not None and children:
-            processes.signal_all({self._child.pid}, number)
-        elif self._child is not None:
-            os.kill(self._child.pid, number)
+        if self._pid and children:
+            processes.signal_all(lambda: processes.family({self._pid}), number)
+        elif self._pid:
+            os.kill(self._pid, number)
 
-    async def finish(self, *, patiently: bool) -> None:
-        """Copies the remaining output. `patiently` waits for all processes that may still write."""
+    async def finish(self) -> None:
+        """Copies the remaining output."""
         if self._copying:
-            await asyncio.wait(self._copying, timeout=None if patiently else LAST_WORDS_SECONDS)
+            await asyncio.wait(self._copying, timeout=LAST_WORDS_SECONDS)
         self._finished.set_result(None)
         await asyncio.gather(*self._copying)
         while self._files:

@@ -24,9 +24,6 @@ from p2p.steps.wire import Message
 
 FORWARDED = (signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM, signal.SIGINT)
 ENDING = (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)  # forwarded, and followed by SIGKILL after the grace period
-# When the whole job is stopped, the tasks get SIGTERM from their nodes. This gives the controller time to learn of it
-# and to drop ours.
-ENDING_DELAY_SECONDS = 0.2
 
 
 class _Link:
@@ -118,7 +115,7 @@ class Step:
         timer.start()
 
     def _end(self, number: int, _frame: object = None) -> None:
-        self._later(ENDING_DELAY_SECONDS, number)
+        self._signal(number)
         self._later(self._grace, signal.SIGKILL)
 
     def run(self) -> int:

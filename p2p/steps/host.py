@@ -6,9 +6,10 @@ import asyncio
 import os
 import secrets
 import signal
-import subprocess
 from collections.abc import Callable, Coroutine
 from typing import Any
+
+import psutil
 
 from p2p.steps import pipes, processes
 from p2p.steps.wire import Message
@@ -21,17 +22,18 @@ FALLBACK_DIRECTORY = "/tmp"  # noqa: S108 - where Slurm starts a task whose dire
 
 
 class TaskHost:
-    """The groups of tasks on this node. `send` delivers a message to the client, and must not block."""
+    """The groups of tasks on this node. `send` delivers a message to the client, and must not block. Once
+    `stopping` is set, the processes that outlive a task are left to finish, because they may be saving their work."""
 
-    def __init__(self, send: Send) -> None:
-        self._send = send
+    def __init__(self, send: Send, stopping: asyncio.Event) -> None:
+        self._send, self._stopping = send, stopping
         self._groups: dict[Any, _Group] = {}
 
     def handle(self, message: Message, data: bytes) -> None:
         """Acts on a message of the client. One for a group that is done has no effect."""
         name = message["group"]
         if message["op"] == "start":
-            self._groups[name] = started = _Group(message, self._send)
+            self._groups[name] = started = _Group(message, self._send, self._stopping)
             started.running.add_done_callback(lambda _: self._groups.pop(name))
         elif (group := self._groups.get(name)) is not None:
             group.handle(message, data)
@@ -42,10 +44,10 @@ class TaskHost:
 
 
 class _Group:
-    def __init__(self, start: Message, send: Send) -> None:
-        self._name, self._send = start["group"], send
+    def __init__(self, start: Message, send: Send, stopping: asyncio.Event) -> None:
+        self._name, self._send, self._stopping = start["group"], send, stopping
         self._mark = secrets.token_hex(8)
-        self._children: list[subprocess.Popen[bytes]] = []
+        self._pids: set[int] = set()
         self._inputs: dict[int, int] = {}  # the open standard inputs, by task
         self._writing: dict[int, asyncio.Task[None]] = {}
         self._reading: list[asyncio.Task[None]] = []
@@ -62,14 +64,16 @@ class _Group:
                 self._unconsumed -= message["size"]
                 self._room.set()
             case "signal":
-                self._signal(message["number"])
+                if not (message["number"] == signal.SIGTERM and self._stopping.is_set()):  # they have had theirs
+                    processes.signal_all(self._family, message["number"])
             case "abandon":
                 self._abandoned = True
                 self._room.set()
-                self._signal(signal.SIGKILL)
+                if not self._stopping.is_set():
+                    processes.signal_all(self._family, signal.SIGKILL)
 
-    def _signal(self, number: int) -> None:
-        processes.signal_all({child.pid for child in self._children}, number, self._mark)
+    def _family(self) -> list[psutil.Process]:
+        return processes.family(self._pids, self._mark)
 
     def _report(self, op: str, data: bytes = b"", **fields: object) -> None:
         self._send({"op": op, "group": self._name, **fields}, data)
@@ -91,7 +95,7 @@ class _Group:
                 read_end, write_end = os.pipe()
                 ours.append(read_end if stream else write_end)
                 theirs.append(write_end if stream else read_end)
-            child = processes.start(task["argv"], env, cwd, (theirs[0], theirs[1], theirs[-1]))
+            pid = processes.start(task["argv"], env, cwd, (theirs[0], theirs[1], theirs[-1]))
         except OSError as error:
             theirs += ours
             self._complain(number, f"execve(): {task['argv'][0]}: {error.strerror}")
@@ -99,12 +103,12 @@ class _Group:
         finally:
             for pipe in theirs:
                 os.close(pipe)
-        self._children.append(child)
+        self._pids.add(pid)
         self._inputs[number] = ours[0]
         os.set_blocking(ours[0], False)
         reading = [asyncio.create_task(self._relay(number, stream, ours[stream])) for stream in range(1, len(ours))]
         self._reading += reading
-        return self._watch(number, child.pid, reading)
+        return self._watch(number, pid, reading)
 
     async def _failed(self, task: int, code: int) -> None:
         self._report("exit", task=task, code=code)
@@ -116,7 +120,9 @@ class _Group:
 
     async def _run(self, tasks: list[Coroutine[None, None, None]]) -> None:
         await asyncio.gather(*tasks)
-        self._signal(signal.SIGKILL)  # the client may give their CPUs and GPUs to other tasks now
+        if self._stopping.is_set():
+            await processes.until_gone(self._family)
+        processes.signal_all(self._family, signal.SIGKILL)  # the client may give their GPUs to other tasks now
         self._finished.set_result(None)
         await asyncio.gather(*self._reading)
         for writing in self._writing.values():
@@ -124,8 +130,8 @@ class _Group:
         await asyncio.gather(*self._writing.values(), return_exceptions=True)
         while self._inputs:
             os.close(self._inputs.popitem()[1])
-        while self._children:
-            self._children.pop().wait()
+        while self._pids:
+            processes.reap(self._pids.pop())
         self._report("done")
 
     async def _relay(self, task: int, stream: int, pipe: int) -> None:

@@ -1,4 +1,8 @@
-"""Starts child processes, waits for them, and signals all that descend from them."""
+"""Starts child processes, waits for them, and signals their descendants.
+
+The calling process must `adopt_orphans`. All that it starts then remains its descendant, so the runner sends those
+processes no SIGTERM of its own while this one lives.
+"""
 
 from __future__ import annotations
 
@@ -8,33 +12,60 @@ import os
 import signal
 import subprocess
 import threading
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 
 import psutil
 
+from p2p.runner import processes as runner
+
 MARK = "P2P_TASK_GROUP"  # identifies a group's processes after they have left their session and lost their parent
+POLL_SECONDS = 0.1
 _WRAPPER = 'exec /bin/sh "$0" "$@"'
+_started: dict[int, subprocess.Popen[bytes]] = {}  # the children that `reap` collects
 
 
-def start(
-    argv: Sequence[str], env: Mapping[str, str], cwd: str | None, streams: tuple[int, int, int]
-) -> subprocess.Popen[bytes]:
-    """Starts a process in a new session. Like ``execvp``, it runs a script without ``#!`` in sh. Raises OSError."""
+def adopt_orphans() -> None:
+    """Makes this process the parent of its orphaned descendants, and has the running loop reap them."""
+    loop = asyncio.get_running_loop()
+    due = False
+
+    def collect() -> None:
+        nonlocal due
+        due = False
+        for child in psutil.Process().children():
+            if child.pid not in _started:
+                with suppress(ChildProcessError):
+                    os.waitpid(child.pid, os.WNOHANG)
+
+    def schedule() -> None:
+        nonlocal due
+        if not due:
+            due = True
+            loop.call_later(POLL_SECONDS, collect)
+
+    runner.adopt_orphans()
+    loop.add_signal_handler(signal.SIGCHLD, schedule)
+
+
+def start(argv: Sequence[str], env: Mapping[str, str], cwd: str | None, streams: tuple[int, int, int]) -> int:
+    """Starts a process in a new session, and returns its pid. Like ``execvp``, it runs a script without ``#!`` in sh.
+    Raises OSError."""
     stdin, stdout, stderr = streams
     try:
-        return subprocess.Popen(
+        child = subprocess.Popen(
             argv, env=env, cwd=cwd, stdin=stdin, stdout=stdout, stderr=stderr, start_new_session=True
         )
     except OSError as error:
         if error.errno != errno.ENOEXEC:
             raise
         return start(["/bin/sh", "-c", _WRAPPER, *argv], env, cwd, streams)
+    _started[child.pid] = child
+    return child.pid
 
 
 async def exit_code(pid: int) -> int:
-    """Waits for a child to exit. The code is negative for a signal. The child is not reaped, so that its pid keeps
-    identifying its session."""
+    """Waits for a child to exit. The code is negative for a signal. Until `reap`, its pid identifies its session."""
     loop = asyncio.get_running_loop()
     ended: asyncio.Future[int] = loop.create_future()
 
@@ -49,11 +80,40 @@ async def exit_code(pid: int) -> int:
     return await asyncio.shield(ended)
 
 
-def signal_all(leaders: Collection[int], number: int, mark: str = "") -> None:
-    """Signals the processes in the sessions of `leaders`, those whose `MARK` is `mark`, and the descendants of
-    both. SIGKILL is repeated until it has also reached the processes that were forked meanwhile."""
+def reap(pid: int) -> None:
+    _started.pop(pid).wait()
+
+
+def descendants() -> list[psutil.Process]:
+    """The live descendants of this process, with parents before their children."""
+    return _matching(psutil.Process().children(recursive=True), lambda one: one.status() != psutil.STATUS_ZOMBIE)
+
+
+def family(leaders: Collection[int], mark: str = "") -> list[psutil.Process]:
+    """The `descendants` that are in the sessions of `leaders` or whose `MARK` is `mark`, and their own descendants."""
+    found: set[int] = set()
+
+    def belongs(one: psutil.Process) -> bool:
+        if os.getsid(one.pid) in leaders or one.ppid() in found or (mark and one.environ().get(MARK) == mark):
+            found.add(one.pid)
+        return one.pid in found
+
+    return _matching(descendants(), belongs)
+
+
+def _matching(processes: list[psutil.Process], test: Callable[[psutil.Process], bool]) -> list[psutil.Process]:
+    found = []
+    for process in processes:
+        with suppress(psutil.Error, OSError):
+            if test(process):
+                found.append(process)
+    return found
+
+
+def signal_all(find: Callable[[], list[psutil.Process]], number: int) -> None:
+    """SIGKILL is repeated until it has also reached the processes that were forked meanwhile."""
     signalled: set[int] = set()
-    while found := [process for process in _family(leaders, mark) if process.pid not in signalled]:
+    while found := [process for process in find() if process.pid not in signalled]:
         for process in found:
             signalled.add(process.pid)
             with suppress(psutil.Error):
@@ -62,20 +122,6 @@ def signal_all(leaders: Collection[int], number: int, mark: str = "") -> None:
             return
 
 
-def _family(leaders: Collection[int], mark: str) -> list[psutil.Process]:
-    found: dict[int, psutil.Process] = {}
-    children: dict[int, list[psutil.Process]] = {}
-    started = psutil.Process().create_time()
-    for pid in psutil.pids():
-        with suppress(psutil.Error, OSError):
-            process = psutil.Process(pid)
-            if process.create_time() >= started and process.status() != psutil.STATUS_ZOMBIE:
-                children.setdefault(process.ppid(), []).append(process)
-                if os.getsid(pid) in leaders or (mark and process.environ().get(MARK) == mark):
-                    found[pid] = process
-    parents = list(found)
-    while parents:
-        for child in children.pop(parents.pop(), ()):
-            found[child.pid] = child
-            parents.append(child.pid)
-    return sorted(found.values(), key=lambda process: process.create_time())
+async def until_gone(find: Callable[[], list[psutil.Process]]) -> None:
+    while find():  # noqa: ASYNC110 - only a parent is notified of an exit
+        await asyncio.sleep(POLL_SECONDS)

@@ -92,6 +92,11 @@ def test_job_fields_override_the_kind() -> None:
     }  # fmt: skip
 
 
+def test_nodes_of_a_multi_node_slurm_script_may_be_idle() -> None:
+    slurm = {"script": "#!/bin/sh\n", "variables": {"SLURM_TASKS_PER_NODE": "1", "SLURM_JOB_CPUS_PER_NODE": "1"}}
+    assert ["own_limit" in json.loads(one(slurm=slurm, nodes=nodes).spec) for nodes in (1, 2)] == [False, True]
+
+
 def test_exit_codes_that_are_not_retried_come_from_the_kind_unless_the_job_has_its_own() -> None:
     kinds = Kinds({"strict": Kind.model_validate({"command": ["x"], "no_retry_exit_codes": [78, 2, "64-77", 2]})}, {})
     (own,) = submit({"kind": "strict", "no_retry_exit_codes": []}, kinds=kinds)

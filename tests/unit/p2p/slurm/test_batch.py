@@ -60,13 +60,13 @@ class Job:
         assert [member.wait(NEVER) for member in self.members] == [code] + [0] * (nodes - 1), self.log()
         return self.log()
 
-    def signal(self, rank: int, number: int) -> None:
-        """Signals all of a member's processes, as its runner does."""
+    def kill(self, rank: int) -> None:
+        """Kills all of a member's processes, as its runner does."""
         with suppress(psutil.NoSuchProcess):
             main = psutil.Process(self.members[rank].pid)
             for process in [main, *main.children(recursive=True)]:
                 with suppress(psutil.NoSuchProcess):
-                    process.send_signal(number)
+                    process.kill()
 
 
 @pytest.fixture
@@ -75,7 +75,7 @@ def job(tmp_path: Path) -> Iterator[Job]:
     yield made
     for rank, member in enumerate(made.members):
         if member.poll() is None:
-            made.signal(rank, signal.SIGKILL)
+            made.kill(rank)
             member.wait()
 
 
@@ -133,18 +133,30 @@ def test_stopped_job_passes_on_the_last_output_of_remote_tasks(job: Job) -> None
     task = "trap 'echo saved; exit' TERM; echo ready; while :; do sleep 1; done 2>/dev/null"
     job.start(f'srun -N1 -w n1 sh -c "{task}"; echo continued', nodes=2, output="job.out")
     wait_until(lambda: "ready" in job.log())
-    job.signal(1, signal.SIGTERM)
+    job.members[1].terminate()
     assert job.members[1].wait(NEVER) == 143
     assert "continued" not in job.log(), "the script must not go on as if the task had finished"
-    job.signal(0, signal.SIGTERM)
+    job.members[0].terminate()
     assert job.members[0].wait(NEVER) == -signal.SIGTERM
     assert "saved" in job.log()
+
+
+@pytest.mark.parametrize("launcher", ["", "srun"])
+def test_stopped_job_signals_a_program_once_and_waits_for_it_after_its_shell_has_died(job: Job, launcher: str) -> None:
+    saver = "trap 'echo TERM; read line <go; echo saved; exit' TERM; echo ready; while :; do sleep 1; done 2>/dev/null"
+    job.start(f"""mkfifo go; echo "{saver}" >saver; {launcher} sh -c 'sh saver; true'; true""", output="job.out")
+    wait_until(lambda: "ready" in job.log())
+    job.members[0].terminate()
+    wait_until(lambda: "TERM" in job.log())
+    (job.folder() / "work/go").write_text("\n")
+    assert job.members[0].wait(NEVER) == -signal.SIGTERM
+    assert job.log().count("TERM") == 1 and "saved" in (job.folder() / "work/job.out").read_text()
 
 
 def test_other_nodes_do_not_fail_the_job_when_the_first_dies(job: Job) -> None:
     job.start("echo ready; exec sleep 1000", nodes=2)
     wait_until(lambda: "ready" in job.log())
-    job.signal(0, signal.SIGKILL)
+    job.kill(0)
     assert job.members[1].wait(NEVER) == 0
 
 
