@@ -60,7 +60,7 @@ class FirstNode:
         self._nodes[0], self._hosts[0] = describe(env, env.get("HOME", "")), host.handle
         if 0 < self._batch.start_by < time.time():
             script.say("p2p-batch: error: the script was not started, because it could not finish before its deadline")
-            await script.finish(patiently=False)
+            await script.finish()
             return 1
         announcing = asyncio.create_task(self._announce_stop(script, env))
         if self._member.size > 1:
