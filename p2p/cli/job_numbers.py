@@ -23,10 +23,8 @@ _NUMBER = re.compile(r"([0-9]+)(?:[._]([0-9]+))?")
 Record = Mapping[str, Any]  # a job, an array, a row of a list or a submit response
 
 
-def number_of(record: Record | str) -> str:
-    """``123``, or ``123_4`` for a member of an array. An id alone gives the long number."""
-    if isinstance(record, str):
-        record = {"id": record}
+def number_of(record: Record) -> str:
+    """``123``, or ``123_4`` for a member of an array."""
     index = record["id"].partition(".")[2]
     return f"{array_number_of(record)}{'_' * bool(index)}{index}"
 

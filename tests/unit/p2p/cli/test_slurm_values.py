@@ -112,10 +112,10 @@ def test_file_name_pattern_is_expanded(pattern: str, name: str) -> None:
 def test_a_jobs_number_leads_back_to_its_id() -> None:
     """This includes array members in each of Slurm's notations. The number fits in 64 bits."""
     (id,) = new_ids(1_797_887_258_123, 1)
-    number = number_of(id)
+    number = number_of({"id": id})
     assert int(number) // 32 == id_time_ms(id)
     assert id_of(number) == id[:10]
-    assert number_of(f"{id}.3") == f"{number}_3"
+    assert number_of({"id": f"{id}.3"}) == f"{number}_3"
     assert [id_of(f"{number}{end}") for end in ("_3", ".3", "00003")] == [f"{id[:10]}.3"] * 3
     assert int(f"{number}99999") < 1 << 63
 
