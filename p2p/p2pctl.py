@@ -1,10 +1,17 @@
 """The entry point of ``p2pctl``: sets the import path, then calls `p2p.cli.main`."""
 
+import gc
+
 from p2p.startup.import_path import put_project_first
+
+OBJECTS_A_COLLECTION = 50_000  # the garbage collector's threshold; imports alone reach the default of 700 many times
 
 
 def main() -> int:
+    gc.set_threshold(OBJECTS_A_COLLECTION)
     put_project_first()
     from p2p.cli.main import main as run_command_line  # needs the import path
 
-    return run_command_line()
+    code = run_command_line()
+    gc.freeze()  # otherwise the interpreter scans every object several times while it exits
+    return code

@@ -17,6 +17,7 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 from xdist.scheduler import LoadFileScheduling
 
+from tests.support import garbage
 from tests.support.home import forget_contexts, temporary_config, temporary_state_and_cache  # noqa: F401 - fixtures
 from tests.support.nodes import NodeProcess
 from tests.support.patience import HUNG
@@ -98,20 +99,24 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
 def pytest_collection_finish() -> None:
     """Freeze the collected tests, so that the garbage collector does not scan thousands of them repeatedly."""
     gc.freeze()
+    gc.set_threshold(garbage.THRESHOLD)
     gc.enable()
 
 
 def _leave_out(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Deselect campaigns unless their file is named, and the lab's tests unless their folder or file is."""
+    """Deselect campaigns unless their file is named, and the lab's tests unless their folder or file is.
+    ``--changed`` selects only the tests of a campaign that are not marked ``long``."""
     if config.option.all_campaigns:
         return
     chosen = watching(changed_since(config.option.changed)) if config.option.changed else set()
     named = {config.invocation_params.dir / argument.partition("::")[0] for argument in config.args}
     kept, left = [], []
     for item in items:
-        names = {mark.args[0] for mark in item.iter_markers("campaign")}
+        marks = list(item.iter_markers("campaign"))
+        names = {mark.args[0] for mark in marks}
         assert names <= CAMPAIGNS.keys(), f"{item.nodeid}: no such campaign: {names}"
-        wanted = (not names or names & chosen) and (config.rootpath / LAB in named or not item.nodeid.startswith(LAB))
+        is_chosen = not marks or any(mark.args[0] in chosen and not mark.kwargs.get("long") for mark in marks)
+        wanted = is_chosen and (config.rootpath / LAB in named or not item.nodeid.startswith(LAB))
         (kept if wanted or item.path in named else left).append(item)
     if left:
         config.hook.pytest_deselected(items=left)

@@ -8,6 +8,7 @@ half of the jobs, so that some jobs exist to be queried.
 
 from __future__ import annotations
 
+import gc
 import itertools
 import json
 import re
@@ -16,10 +17,13 @@ from typing import Any
 import msgpack
 import schemathesis
 
+from tests.support import garbage
+
 PACKED = "application/msgpack"
 WAIT_SECONDS = 0.05
 KEY = re.compile("[!-~]([ -~]{0,150}[!-~])?")
 _keys = itertools.count()
+gc.set_threshold(garbage.THRESHOLD)
 
 
 @schemathesis.serializer(PACKED)

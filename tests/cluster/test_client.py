@@ -21,6 +21,7 @@ from coordination.errors import InvalidInput, NodeUnreachable, Refused
 from p2p import AsyncClient, Client
 from p2p.client.calls import RemoteTraceback
 from p2p.client.futures import JobFailed
+from tests.support.arithmetic import divided
 from tests.support.changing_files import rewrite_after_reading
 from tests.support.nodes import NEVER, ROOT, ClusterProcesses, NodeProcess, free_port, node_offering
 
@@ -34,10 +35,6 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
 @pytest.fixture
 def client(node: NodeProcess) -> Client:
     return Client(node.url, working_dir=None, cpus=0.1)
-
-
-def divided(number: float, by: float = 1) -> float:
-    return number / by
 
 
 def test_function_returns_the_same_value_as_a_local_call(client: Client) -> None:

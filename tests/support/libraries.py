@@ -9,6 +9,7 @@ from pathlib import Path
 import uv
 
 from p2p.deploy import package
+from tests.support import garbage
 from tests.support.programs import needs_packages
 
 
@@ -24,4 +25,5 @@ def python_with(folder: Path, *libraries: str) -> Path:
     (site,) = folder.glob("lib/python*/site-packages")
     (ours,) = Path(sys.prefix).glob("lib/python*/site-packages")
     (site / "dependencies.pth").write_text(f"{ours}\n")
+    (site / garbage.PTH_NAME).write_text(garbage.PTH_LINE)
     return python

@@ -99,7 +99,7 @@ CAMPAIGNS = {
         "Arrays, dependency graphs and queues with thousands of jobs, and longer runs of the property tests.",
         "coordination/* tests/unit/coordination/* tests/cluster/test_dag.py tests/cluster/test_array* "
         "tests/cluster/test_api_arrays.py tests/cluster/test_metrics.py tests/unit/bench/test_placement_trace.py "
-        "tests/unit/p2p/cluster/membership/test_simulation.py",
+        "tests/unit/p2p/cluster/membership/test_simulation.py p2p/worker/snapshots/* tests/unit/p2p/worker/snapshots/*",
     ),
 }
 

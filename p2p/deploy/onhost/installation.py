@@ -126,7 +126,8 @@ def _make_environment(folder: Path, requirement: str, extras: list[str], reuse: 
     pip.append("--no-compile")  # Python compiles the modules that the node imports
     _run([str(new_python), *pip, *options, package])
     report_progress("checking the installation")
-    _run([str(new_python), "-P", "-c", "import p2p.main"])
+    check = "import gc; gc.disable(); import p2p.main; gc.freeze()"  # faster without garbage collection
+    _run([str(new_python), "-P", "-c", check])
 
 
 def _see_packages_of(python: str, new_python: Path) -> None:

@@ -16,6 +16,7 @@ from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
 
 SEEDS = int(os.environ.get("P2P_SNAPSHOT_SEEDS", "28"))
 FOUND_FAULTS = (56, 94)
+DEFAULT_SEEDS = (*range(14), *FOUND_FAULTS)  # each pattern with an odd and an even seed; a campaign runs the others
 LOGS = ("train.log", "metrics.csv", "events.out.tfevents.1.host")
 CHATTER = "status.json"
 
@@ -138,7 +139,9 @@ def most_lost(attempt, program):
 
 def cases():
     seeds = sorted({*range(SEEDS), *FOUND_FAULTS})
-    return pytest.mark.parametrize(("pattern", "seed"), [(PATTERNS[seed % 7], seed) for seed in seeds])
+    more = pytest.mark.campaign("scale")
+    chosen = [pytest.param(PATTERNS[seed % 7], seed, marks=() if seed in DEFAULT_SEEDS else more) for seed in seeds]
+    return pytest.mark.parametrize(("pattern", "seed"), chosen)
 
 
 @cases()
