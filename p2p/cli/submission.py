@@ -126,12 +126,12 @@ def folder_of(cwd: str | None, *, no_cwd: bool, has_command: bool) -> str | None
         start = Path.cwd() / (cwd or "")
     except FileNotFoundError:
         raise Usage("--cwd: the current folder is gone", "change to another directory, or use --no-cwd") from None
-    if _is_in_job_folder(start):
+    if is_in_job_folder(start):
         _notify_once(_IN_JOB_FOLDER)
     return str(start)
 
 
-def _is_in_job_folder(path: str | Path) -> bool:
+def is_in_job_folder(path: str | Path) -> bool:
     """Whether this process is part of a job, and `path` is in that job's own folder."""
     folder = os.environ.get("P2P_JOB_DIR")
     return bool(folder and Path(os.path.realpath(path)).is_relative_to(os.path.realpath(folder)))

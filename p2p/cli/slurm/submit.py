@@ -7,6 +7,7 @@ import re
 import socket
 from collections.abc import Sequence
 from dataclasses import asdict
+from pathlib import Path
 from typing import Any, NamedTuple
 
 from p2p.cli import submission
@@ -89,7 +90,7 @@ def body_of(
         start_by=request.start_by,
         variables=request.variables | origin,
         environment=_environment(job, flags, source.script, shares_files=here is not None),
-        **_files(job, uploaded=upload is not None or not (here or job.text("chdir"))),
+        **_files(job, here, uploaded=upload is not None or not (here or job.text("chdir"))),
         **_warning(job),
     )
     flags |= {"slurm": asdict(batch), "signal": "group", "stdin": source.stdin}
@@ -143,10 +144,12 @@ def _placed(client: Client, job: Options, flags: dict[str, Any], command: list[s
     return job_of(flags, command)
 
 
-def _files(job: Options, *, uploaded: bool) -> dict[str, Any]:
+def _files(job: Options, here: str | None, *, uploaded: bool) -> dict[str, Any]:
     """The fields of `Batch` for its files. An uploaded working directory is deleted with the job, so its logs go to
     $P2P_OUTPUT_DIR."""
     usual = file_names.ARRAY if job.text("array") is not None else file_names.JOB
+    if here is not None and submission.is_in_job_folder(Path(here, job.text("chdir") or "")):
+        usual = NOWHERE  # a job may not write into the folder of another; `p2pctl logs` has the output
     mode = {"": "", "a": "append", "t": "truncate"}.get((job.text("open-mode") or "")[:1].lower())
     if mode is None:
         raise job.wrong("open-mode", "must be append or truncate")

@@ -15,6 +15,8 @@ import pytest
 
 from p2p.api.app import routes
 from p2p.api.server.openapi import declared
+from p2p.cli.slurm.options import SBATCH, SRUN
+from p2p.slurm.getopt import Value
 from tests.support.documents import Page
 from tests.support.nodes import ROOT
 from tests.support.patience import HUNG
@@ -140,6 +142,8 @@ def _wrong(order: Any, words: list[str]) -> str | None:
 def _options(order: Any) -> dict[str, bool]:
     """Map each option name to whether it is a switch."""
     names = {name: getattr(one, "is_flag", False) for one in order.params for name in (*one.opts, *one.secondary_opts)}
+    slurm = {"sbatch": SBATCH, "srun": SRUN}.get(order.name, {})  # these commands parse their own options
+    names |= {f"--{name}": option.value is not Value.REQUIRED for name, option in slurm.items()}
     return {"--help": True, **names}
 
 
