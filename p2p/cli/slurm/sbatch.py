@@ -199,4 +199,14 @@ def _answer(call: Call, client: Client, job: Options, response: dict[str, Any]) 
     if lines and not call.as_json:
         terminal.out(told)
     answer = until_over(client, [response["id"]])
-    return Answer({**data, **answer.data}, (), answer.code)
+    code = (answer.code and job.has("array") and _highest_code(client, response["id"])) or answer.code
+    return Answer({**data, **answer.data, "exit_code": code}, (), code)
+
+
+def _highest_code(client: Client, array: str) -> int:
+    """The highest exit code of an array's failed members, which Slurm reports for the array. 0 if none has failed."""
+    from coordination.jobs import outcome
+    from p2p.cli.slurm import selection
+
+    members = selection.named(client, [array]).jobs.values()
+    return max((outcome.exit_code(member) for member in members if member["state"] == "failed"), default=0)
