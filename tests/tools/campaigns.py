@@ -84,8 +84,8 @@ CAMPAIGNS = {
         "p2p/engines/* tests/cluster/test_engines.py",
     ),
     "slurm": Campaign(
-        "The scripts of the differential test run under real Slurm, which must reproduce the recorded results.",
-        "tests/slurm/*",
+        "The slower scripts of the comparison with Slurm. Real Slurm, if installed, reproduces the recorded results.",
+        "p2p/slurm/* p2p/steps/* p2p/cli/slurm/* tests/slurm/*",
     ),
     "frameworks": Campaign(
         "In the lab: Lightning, Hugging Face Trainer and a plain PyTorch loop resume after each of 20 power cuts.",

@@ -1,0 +1,57 @@
+"""Each script gives the same transcript on two of our nodes as it did under Slurm."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from concurrent.futures import Future
+from functools import partial
+from pathlib import Path
+
+import pytest
+import yaml
+
+from tests.slurm.reference import CPUS, GPUS, MEMORY_MB, NODES
+from tests.slurm.transcripts import SCRIPTS, SECONDS, recording, run_all
+from tests.support import forked
+from tests.support.cli import DONE, environment
+from tests.support.inside import p2pctl
+from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+    """The first of two nodes that have the names and resources of the reference cluster's."""
+    folder = tmp_path_factory.mktemp("nodes")
+    with ClusterProcesses(folder, 0, flags=["--no-populate"]) as cluster:
+        for name in NODES:
+            file = folder / f"{name}.yaml"
+            gpus = [{"model": "A100", "memory_mb": 80_000, "uuid": f"GPU-{name}-{index}"} for index in range(GPUS)]
+            file.write_text(yaml.safe_dump({"cpus": CPUS, "memory_mb": MEMORY_MB, "gpus": gpus}))
+            peers = ["--no-voter", "--peers", cluster.peers()] if cluster.all else []
+            cluster.make(name, "--resources", str(file), *peers).start()
+        first = cluster[NODES[0]]
+        wait_until(lambda: p2pctl("sinfo", "-h", "-o", "%D %T", via=first).out == f"{len(NODES)} idle\n")
+        yield first
+
+
+@pytest.fixture(scope="module")
+def transcripts(
+    selected: list[Path], node: NodeProcess, tmp_path_factory: pytest.TempPathFactory
+) -> dict[Path, Future[str]]:
+    programs = tmp_path_factory.mktemp("bin")
+    assert p2pctl("slurm", "install", programs, via=node).code == DONE
+    variables = environment(node, PATH=f"{programs}:{os.environ['PATH']}")
+    submit = partial(forked.run, stdin=None, seconds=SECONDS)  # saves the interpreter's startup
+    return run_all(selected, tmp_path_factory.mktemp("scripts"), variables, submit)
+
+
+def case(script: Path) -> object:
+    """Scripts that start many commands or wait for a time limit belong to the campaign."""
+    is_slow = script.parent.name == "login" or script.stem.startswith("time_limit")
+    return pytest.param(script, id=script.stem, marks=[pytest.mark.campaign("slurm")] if is_slow else [])
+
+
+@pytest.mark.parametrize("script", [case(script) for script in SCRIPTS])
+def test_script_gives_same_result_as_under_slurm(script: Path, transcripts: dict[Path, Future[str]]) -> None:
+    assert transcripts[script].result() == recording(script).read_text()
