@@ -72,11 +72,7 @@ class FirstNode:
             delay = self._began + self._batch.time_limit - self._batch.signal_seconds - time.monotonic()
             target: control.Target = "script" if self._batch.signal_script else "steps"
             asyncio.get_running_loop().call_later(max(delay, 1), self._signal, self._batch.signal, target)
-        running = asyncio.create_task(script.run(arguments))
-        await asyncio.sleep(0.001)  # starts the script, and handles a SIGTERM that arrived before it existed
-        if self._stopping.is_set() and not running.done():
-            script.signal(signal.SIGTERM, children=True)
-        code = await running
+        code = await script.run(arguments)  # no await since the check above, so a SIGTERM cannot miss the script
         if self._stopping.is_set():
             await processes.until_gone(processes.descendants)
             await host.until_idle()

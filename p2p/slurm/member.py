@@ -14,7 +14,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 
 from p2p.engines.job import Member, member_of
-from p2p.slurm import job_variables
+from p2p.slurm import control, job_variables
 from p2p.slurm.spec import Batch
 from p2p.steps import processes, wire
 from p2p.steps.host import TaskHost
@@ -40,7 +40,7 @@ async def prepare(batch: Batch, member: Member, port: int | None, handle: Handle
             if _CREDENTIALS.unpack(peer)[1] in (0, os.getuid()):
                 await handle(reader, writer)
 
-    name = f"p2p-steps-{secrets.token_hex(12)}"
+    name = control.PREFIX + secrets.token_hex(12)
     await asyncio.start_unix_server(admit, f"\0{name}", backlog=socket.SOMAXCONN)
     env = job_variables.of_script(batch, os.environ, name, port)
     job_variables.write_programs(env, member.rank)
