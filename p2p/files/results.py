@@ -205,10 +205,11 @@ def _why(job: Nothing, choice: Choice) -> tuple[str, str]:
         return f"completed, and left no files in {named(job.output_paths)}", "check that --output names where it writes"
     if job.state == "completed":
         hint = "submit with --output PATH to keep a folder or file that the job writes, or write to $P2P_OUTPUT_DIR"
+        hint += "; sbatch calls it --outputs"
         return "completed, and left no files", hint
     if job.state == "running" and not job.output_paths:
         hint = "wait with p2pctl fetch --watch {id}, or submit with --output PATH to fetch a folder while the job runs"
-        return "running, and has no snapshot yet", hint
+        return "running, and has no snapshot yet", f"{hint}; sbatch calls it --outputs"
     if not is_over:
         return f"{job.state}, and has no files yet", "fetch them as they appear: p2pctl fetch --watch {id}"
     return f"{job.state}, and left no files", "see why: p2pctl why {id}"

@@ -109,6 +109,7 @@ class FirstNode:
             "names": job_variables.host_names(os.environ),
             "append": append,
             "protected": self._protected,
+            "into_outputs": self._batch.into_outputs,
         }
         return Controller(job, Allocation(total), [self._hosts[rank] for rank in ranks], self._stopping.is_set)
 
@@ -119,6 +120,8 @@ class FirstNode:
         why = " DUE TO TIME LIMIT" if limit and time.monotonic() - self._began > limit - START_SECONDS else ""
         job = f"JOB {env['SLURM_JOB_ID']} ON {self._member.node}"
         script.say(f"p2p-batch: error: *** {job} CANCELLED AT {time.strftime('%Y-%m-%dT%H:%M:%S')}{why} ***")
+        if not why:
+            script.say(f"p2p-batch: for the reason, run: p2pctl job {env['SLURM_JOB_ID']}")
 
     def _signal(self, number: int, target: control.Target) -> None:
         if target != "script" and self._controller is not None:

@@ -35,7 +35,7 @@ def connect(name: str, timeout: float | None = None) -> socket.socket:
 def send_signal(job_folder: Path, number: int, target: Target) -> None:
     """Signals the tasks of a job's steps, only its script's shell, or all its processes. Raises OSError. Blocks."""
     # The job can replace the file, so it must not be able to block the node or direct it to another socket.
-    with open(os.open(job_folder / FILE, os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW), "rb", buffering=0) as file:
+    with os.fdopen(os.open(job_folder / FILE, os.O_RDONLY | os.O_NONBLOCK | os.O_NOFOLLOW), "rb", buffering=0) as file:
         name = (file.read(64) or b"").decode(errors="replace")
     if not name.startswith(PREFIX):
         raise ConnectionError(f"{FILE} was changed")

@@ -153,7 +153,7 @@ class Step:
                 for task in self._ids[message["node"]]:
                     self._inputs.taken(task, closed=True)
                     if task not in self._codes:
-                        self._exited(task, 1, "Lost the connection to its node")
+                        self._exited(task, 1, "The job has ended on that node, or the connection is lost")
 
     def _exited(self, task: int, code: int, reason: str = "") -> None:
         if self._wait and not self._codes:

@@ -3,11 +3,13 @@ shared disk."""
 
 from __future__ import annotations
 
+import itertools
 import os
 import select
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from pathlib import Path
 
 from p2p.slurm import file_names
 from p2p.slurm.getopt import InvalidOption
@@ -28,7 +30,8 @@ class Outputs:
         if mode[0] not in "at":
             raise InvalidOption("--open-mode: must be append or truncate")
         self._open = partial(LogFile, append=mode[0] == "a", protected=job["protected"], env=env)
-        self._files: dict[str, LogFile] = {}
+        self._env, self._copies_wanted = env, job["into_outputs"]
+        self._files: dict[str, list[LogFile]] = {}  # each name's file, and its copy if it has one
         self._label_width = len(str(len(tasks) - 1)) if options.is_set("label") else 0
         self._by_line = bool(self._label_width) or (len(tasks) > 1 and not options.is_set("unbuffered"))
         self._partial: dict[tuple[int, int], bytes] = {}
@@ -49,8 +52,20 @@ class Outputs:
             return lambda data: None
         name = file_names.expand(pattern, env)
         if name not in self._files:
-            self._files[name] = self._open(name)
-        return self._files[name].write
+            self._files[name] = [self._open(path) for path in (name, *self._kept_copy(name))]
+
+        def write(data: bytes) -> None:
+            for file in self._files[name]:
+                file.write(data)
+
+        return write
+
+    def _kept_copy(self, name: str) -> list[str]:
+        """An uploaded working directory is deleted with the job, so a file in it is also written to the outputs."""
+        path, work = Path(name).resolve(), Path(self._env["PWD"]).resolve()
+        if not self._copies_wanted or not path.is_relative_to(work):
+            return []
+        return [str(self._env["P2P_OUTPUT_DIR"] / path.relative_to(work))]
 
     def write(self, task: int, stream: int, data: bytes) -> None:
         """Raises OSError."""
@@ -74,7 +89,7 @@ class Outputs:
     def close(self) -> None:
         for task, _ in list(self._partial):
             self.flush(task)
-        for file in self._files.values():
+        for file in itertools.chain.from_iterable(self._files.values()):
             file.close()
 
 

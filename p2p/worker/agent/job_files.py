@@ -28,7 +28,7 @@ from p2p.tasks import cancel_all
 from p2p.worker.agent.job_outputs import outputs_of
 from p2p.worker.agent.job_setup import SetupFailed
 from p2p.worker.agent.job_snapshots import RESTORED, STOPPED_FOR, JobSnapshots
-from p2p.worker.agent.undeclared import UndeclaredFiles
+from p2p.worker.agent.undeclared import UndeclaredFiles, output_flag
 from p2p.worker.agent.work_folder import NotPrepared, WorkFolders
 from p2p.worker.allocations import Key, LocalJob
 from p2p.worker.snapshots.capture import Changed
@@ -189,7 +189,7 @@ class JobFiles:
         choose = partial(outputs_of, job, final, self.undeclared, self._files.store, completed=completed(report))
         outputs, more = await self._files.run(choose)
         if outputs is not None and report.reason in UNSPENT:
-            advice = "" if warnings else "; to continue from them next time, submit with --output"
+            advice = "" if warnings else f"; to continue from them next time, submit with {output_flag(job)}"
             fetch = f"p2pctl fetch --attempt {job.attempt} {job.id}"
             warnings.append(f"{job_warnings.NOT_RESTORED}{fetch} downloads them{advice}")
         return outputs, [*more, *warnings]

@@ -180,9 +180,14 @@ def _flags(job: LocalJob, base: Path, found: Sequence[Change]) -> str:
     """The ``--output`` options for the largest top-level paths."""
     start = job.work / os.fsdecode(start_folder(job))
     if base != start:
-        return "--output PATH, for a path inside the directory where the job starts"
+        return f"{output_flag(job)} PATH, for a path inside the directory where the job starts"
     names = [os.fsdecode(name) for name, _ in _totals(found).most_common(MOST_NAMED)]
-    return " ".join(f"--output {shlex.quote(name) if name.isprintable() else 'PATH'}" for name in names)
+    return " ".join(f"{output_flag(job)} {shlex.quote(name) if name.isprintable() else 'PATH'}" for name in names)
+
+
+def output_flag(job: LocalJob) -> str:
+    """The option that declares an output. For sbatch, ``--output`` would overwrite that file with the log."""
+    return "--outputs" if job.description.get("slurm") else "--output"
 
 
 def _summary(found: Sequence[Change]) -> str:

@@ -129,6 +129,12 @@ def test_step_output_is_guarded_and_masked_like_the_scripts(job: Job) -> None:
     assert (job.folder() / "work/job.out").read_text().startswith("***\n")
 
 
+def test_step_output_in_an_uploaded_directory_is_kept_and_readable_by_the_script(job: Job) -> None:
+    script = "mkdir sub; cd sub; srun -o logs/%t.out echo precious; cat logs/0.out"
+    assert job.run(script, into_outputs=True, env={"P2P_OUTPUT_DIR": str(job.folder() / "out")}) == "precious\n"
+    assert (job.folder() / "out/sub/logs/0.out").read_text() == "precious\n"
+
+
 def test_stopped_job_passes_on_the_last_output_of_remote_tasks(job: Job) -> None:
     task = "trap 'echo saved; exit' TERM; echo ready; while :; do sleep 1; done 2>/dev/null"
     job.start(f'srun -N1 -w n1 sh -c "{task}"; echo continued', nodes=2, output="job.out")
