@@ -18,6 +18,16 @@ from tests.support.cli import DONE, environment
 from tests.support.inside import p2pctl
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 
+# A script takes over a second of CPU time, so the others belong to the campaign.
+DEFAULT = {
+    "array_variables", "bad_exit_kills_other_tasks", "exit_code_is_highest", "exit_code_of_killed_task",
+    "gpus_ntasks_per_gpu", "gpus_per_task", "output_file_patterns", "output_file_per_task", "output_keeps_order",
+    "output_with_labels", "script_exit_code", "script_runs_once", "signal_from_scancel_to_tasks",
+    "stdin_goes_to_all_tasks", "step_without_node_id", "steps_in_sequence", "steps_one_gpu_each", "steps_overlap",
+    "steps_queue_for_gpus", "tasks_cyclic", "variables_of_identity", "variables_of_tasks", "variables_with_gres",
+    "variables_without_options",
+}  # fmt: skip
+
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
@@ -47,9 +57,7 @@ def transcripts(
 
 
 def case(script: Path) -> object:
-    """Scripts that start many commands or wait for a time limit belong to the campaign."""
-    is_slow = script.parent.name == "login" or script.stem.startswith("time_limit")
-    return pytest.param(script, id=script.stem, marks=[pytest.mark.campaign("slurm")] if is_slow else [])
+    return pytest.param(script, id=script.stem, marks=[] if script.stem in DEFAULT else [pytest.mark.campaign("slurm")])
 
 
 @pytest.mark.parametrize("script", [case(script) for script in SCRIPTS])

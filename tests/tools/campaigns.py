@@ -84,7 +84,7 @@ CAMPAIGNS = {
         "p2p/engines/* tests/cluster/test_engines.py",
     ),
     "slurm": Campaign(
-        "The slower scripts of the comparison with Slurm. Real Slurm, if installed, reproduces the recorded results.",
+        "All scripts of the comparison with Slurm. Real Slurm, if installed, reproduces the recorded results.",
         "p2p/slurm/* p2p/steps/* p2p/cli/slurm/* tests/slurm/*",
     ),
     "frameworks": Campaign(
