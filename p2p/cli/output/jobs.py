@@ -256,7 +256,8 @@ def why(record: JsonObject, now: float) -> str:
 def stderr_hint(record: JsonObject) -> str:
     """The command that shows the rest of a failed job's error, if `why` shows only its last line."""
     shortened = record["state"] == "failed" and outcome.is_shortened(record)
-    return f"p2pctl logs {record['id']} --stream stderr" if shortened else ""
+    stream = "" if record.get("slurm") else " --stream stderr"  # a batch script's stderr usually goes to its stdout
+    return f"p2pctl logs {record['id']}{stream}" if shortened else ""
 
 
 def _why(record: JsonObject, now: float) -> str:
