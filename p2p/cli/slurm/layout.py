@@ -22,7 +22,7 @@ class Machine(NamedTuple):
     memory_mb: int
 
 
-Machines = Callable[[], Sequence[Machine]]  # a request to the cluster, which most jobs do not need
+Machines = Callable[[], Sequence[Machine]]  # a request to the cluster, which the smallest jobs do not need
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,6 +52,10 @@ def layout_of(job: Options, machines: Machines, notes: list[str]) -> Layout:
         known = machines()
         wider = (_on_nodes(job, nodes) for nodes in range(least, min(most, len(known)) + 1))
         layout = next((one for one in wider if sum(map(one.fits, known)) >= one.nodes), layout)
+    is_small = (layout.cpus, layout.gpus, layout.memory_mb) == ([1], 0, 0)
+    if not is_small and (fitting := sum(map(layout.fits, machines()))) < layout.nodes:
+        size = f"cpus={layout.cpus[0]} gpus={layout.gpus} memory={layout.memory_mb}M"
+        notes.append(f"the job will wait for more nodes: it needs {layout.nodes} with {size}, and there are {fitting}")
     return _whole_nodes(job, layout, machines(), notes) if job.has("exclusive") else layout
 
 

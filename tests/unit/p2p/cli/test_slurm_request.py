@@ -172,3 +172,8 @@ def test_a_job_does_not_export_its_secrets_or_the_settings_of_its_node() -> None
     assert exported(["ALL"], own, read_by_script=(), shares_files=True).variables == own
     job = {"P2P_JOB_ID": "j", "P2P_SECRETS": "A=a", "A": "hidden", "COPY": "is hidden", "LOCAL_RANK": "0", **own}
     assert exported(["ALL"], job, read_by_script=(), shares_files=True) == ({}, ["A", "COPY"], [])
+
+
+@pytest.mark.parametrize(("line", "warns"), [("--gres=gpu:2 -N2", False), ("--gres=gpu:3", True), ("-N3", True)])
+def test_job_that_fits_no_present_nodes_gets_a_warning(line: str, warns: bool) -> None:
+    assert any("will wait for more nodes" in note for note in asked("", line).notes) == warns
