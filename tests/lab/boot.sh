@@ -1,6 +1,6 @@
 #!/bin/bash
-# Process 1 of a lab machine, started in new namespaces. Usage: boot.sh IMAGE [SOURCE TARGET]...
-# Mounts the disk and the read-only folders, starts sshd, and prints "ready". The machine stops when standard input closes.
+# Process 1 of a lab machine, started in new namespaces. Usage: boot.sh IMAGE [ro|rw SOURCE TARGET]...
+# Mounts the disk and the folders, starts sshd, and prints "ready". The machine stops when standard input closes.
 set -euo pipefail
 umask 022
 image=$1 root=$1.mount
@@ -12,9 +12,9 @@ cd "$root"
 mount --bind -o ro /usr usr
 mount --bind local usr/local
 while [ $# -gt 0 ]; do
-  mkdir -p ".$2"
-  mount --bind -o ro "$1" ".$2"
-  shift 2
+  mkdir -p ".$3"
+  mount --bind -o "$1" "$2" ".$3"
+  shift 3
 done
 
 mount -t proc proc proc

@@ -67,14 +67,20 @@ class Lab:
         lab.up()
         lab.laptop.run("p2pctl submit --wait --working-dir . -- hostname")
         lab["box-2"].cut_power()
+
+    With `shared_folder`, every machine mounts the same writable folder at ``/shared``, like a network file system.
     """
 
-    def __init__(self, hosts: Iterable[Spec] = HOSTS) -> None:
+    def __init__(self, hosts: Iterable[Spec] = HOSTS, *, shared_folder: bool = False) -> None:
         packages.download_dependencies()
         self.hosts: dict[str, Machine] = {}
         self.inventory: dict[str, Any] = {"hosts": {}}  # `up` writes it to the laptop
         self._machines: list[Machine] = []
         self._folder = Path(tempfile.mkdtemp(prefix="p2p-lab-"))
+        self._shared = self._folder / "shared.mount" if shared_folder else None
+        if self._shared:
+            self._shared.mkdir()
+            self._shared.chmod(0o1777)
         self.switch = Switch()
         try:
             self._key = keygen(self._folder / "id_ed25519")
@@ -177,7 +183,7 @@ class Lab:
     def _boot(self, spec: Spec) -> Machine:
         folder = self._folder / spec.name
         folder.mkdir()
-        machine = Machine(spec, folder, self.switch, Path(f"{self._key}.pub").read_text())
+        machine = Machine(spec, folder, self.switch, Path(f"{self._key}.pub").read_text(), self._shared)
         self._machines.append(machine)
         machine.power_on()
         return machine

@@ -16,7 +16,7 @@ import psutil
 
 from tests.lab import disk, packages
 from tests.lab.network import Switch, socket_beside
-from tests.lab.spec import Spec
+from tests.lab.spec import SHARED, Spec
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
 
@@ -28,9 +28,9 @@ COMMAND_SECONDS = 8 * HUNG  # only ends a command that hangs
 class Machine:
     """A machine is off until `power_on`. Its disk lasts until its folder is deleted."""
 
-    def __init__(self, spec: Spec, folder: Path, switch: Switch, authorized_key: str) -> None:
+    def __init__(self, spec: Spec, folder: Path, switch: Switch, authorized_key: str, shared: Path | None) -> None:
         self.spec, self.name, self.address = spec, spec.name, spec.address
-        self._switch = switch
+        self._switch, self._shared = switch, shared
         self._image = disk.make_image(spec, folder, authorized_key)
         self._unshare: subprocess.Popen[bytes] | None = None
         self._init = 0  # the pid of its process 1, outside of its namespace
@@ -48,7 +48,11 @@ class Machine:
         """Boot from the disk. Only sshd starts, as on a rented container."""
         assert not self.is_on, f"{self.name} is already on"
         wait_until(lambda: not disk.is_mounted(self._image))
-        mounts = [packages.WHEELS, disk.WHEELS, *([packages.conda(), packages.CONDA_PREFIX] if self.spec.conda else [])]
+        mounts = ["ro", packages.WHEELS, disk.WHEELS]
+        if self.spec.conda:
+            mounts += ["ro", packages.conda(), packages.CONDA_PREFIX]
+        if self._shared:
+            mounts += ["rw", self._shared, SHARED]
         unshare = subprocess.Popen(
             ["unshare", *NAMESPACES, "--fork", "--kill-child", "bash", BOOT, self._image, *mounts],
             stdin=subprocess.PIPE,

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 SUBNET = "203.0.113"  # reserved for documentation, so the addresses in the how-to pages work unchanged
+SHARED = "/shared"
 H100, RTX_4090, A100 = (
     {"model": "NVIDIA H100 80GB HBM3", "memory_mb": 81_559},
     {"model": "NVIDIA GeForce RTX 4090", "memory_mb": 24_564},
@@ -25,6 +26,7 @@ class Spec:
     ssh_port: int = 22
     mapped_ports: Mapping[int, int] = field(default_factory=dict)  # outside to inside, as on a rented container
     disk_gb: int = 20
+    user_id: int | None = None  # by default, it differs on every machine
 
     @property
     def address(self) -> str:
@@ -32,7 +34,7 @@ class Spec:
 
     @property
     def uid(self) -> int:
-        return 20_000 + self.number
+        return self.user_id or 20_000 + self.number
 
     @property
     def home(self) -> str:

@@ -91,6 +91,11 @@ CAMPAIGNS = {
         "In the lab: Lightning, Hugging Face Trainer and a plain PyTorch loop resume after each of 20 power cuts.",
         "p2p/worker/snapshots/* p2p/worker/agent/job_snapshots.py tests/lab/test_power_cuts.py tests/lab/trainers/*",
     ),
+    "slurm_clients": Campaign(
+        "In the lab: submitit, dask-jobqueue, Parsl, Snakemake, Lightning, accelerate and JAX from PyPI use the Slurm "
+        "commands. Job steps survive node restarts, and a power cut requeues the job.",
+        "p2p/slurm/* p2p/steps/* tests/lab/test_slurm_clients.py",
+    ),
     "churn": Campaign(
         "In the lab: every machine is replaced three times with a spot notice, and three times without.",
         "p2p/cluster/autopilot.py p2p/node/shutdown.py p2p/loops/file_copies.py tests/lab/test_churn.py",
