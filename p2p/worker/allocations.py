@@ -326,7 +326,7 @@ class Allocations:
             timeout_seconds=description.get("timeout_seconds"),
             grace_seconds=description.get("grace_seconds", 30.0),
             log_cap_bytes=settings.log_cap_mb << 20,
-            memory_limit_mb=memory_limit_mb(job.shape, settings),
+            memory_limit_mb=memory_limit_mb(job.shape, settings, is_batch=description.get("slurm") is not None),
             memory_kill=settings.memory_policy == "kill",
             memory_group=settings.memory_cgroup,
             signal_group=description.get("signal") == "group",
@@ -421,11 +421,12 @@ def _is_roots(directory: str) -> bool:
         return False
 
 
-def memory_limit_mb(shape: Shape, settings: WorkerSettings) -> int:
+def memory_limit_mb(shape: Shape, settings: WorkerSettings, *, is_batch: bool = False) -> int:
     """The memory limit of a job of this shape. 0 means no limit, as for a job that requested no memory."""
     if settings.memory_policy == "off":
         return 0
-    return math.ceil(int(shape["memory_mb"]) * settings.memory_headroom)
+    limit = math.ceil(int(shape["memory_mb"]) * settings.memory_headroom)
+    return limit + slurm_spec.RUNTIME_MB if limit and is_batch else limit
 
 
 def attempt_folder(root: Path, job: str, attempt: int) -> Path:

@@ -25,3 +25,8 @@ from p2p.worker.allocations import memory_limit_mb
 )
 def test_limit_is_the_request_times_the_headroom(asked: int, settings: dict[str, Any], limit: int) -> None:
     assert memory_limit_mb(with_defaults({"memory_mb": asked}), WorkerSettings(**settings)) == limit
+
+
+@pytest.mark.parametrize(("asked", "limit"), [(200, 264), (0, 0)])
+def test_the_limit_of_a_slurm_job_leaves_room_for_its_runtime(asked: int, limit: int) -> None:
+    assert memory_limit_mb(with_defaults({"memory_mb": asked}), WorkerSettings(), is_batch=True) == limit
