@@ -33,7 +33,7 @@ from p2p.steps.wire import Message
 
 PORTS = range(30_000, 32_000)  # for MASTER_PORT: below those that nodes reserve for gangs, and the ephemeral ones
 # When another node stops or disconnects, the queue normally stops the whole job and retries it. Until then its tasks
-# must not appear to have failed, or the script would go on without them, or fail for good.
+# must not appear to have failed, or the script would continue without them, or fail permanently.
 HOLD_SECONDS = 300.0
 SLOW_JOIN_SECONDS = 60.0
 START_SECONDS = 3.0  # how much earlier than this process the time limit may have started

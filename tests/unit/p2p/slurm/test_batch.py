@@ -141,7 +141,7 @@ def test_stopped_job_passes_on_the_last_output_of_remote_tasks(job: Job) -> None
     wait_until(lambda: "ready" in job.log())
     job.members[1].terminate()
     assert job.members[1].wait(NEVER) == 143
-    assert "continued" not in job.log(), "the script must not go on as if the task had finished"
+    assert "continued" not in job.log(), "the script must not continue as if the task had finished"
     job.members[0].terminate()
     assert job.members[0].wait(NEVER) == -signal.SIGTERM
     assert "saved" in job.log()
