@@ -164,7 +164,8 @@ class FirstNode:
 
     async def _hold(self) -> None:
         with suppress(TimeoutError):
-            await asyncio.wait_for(self._stopping.wait(), HOLD_SECONDS)
+            async with asyncio.timeout(HOLD_SECONDS):
+                await self._stopping.wait()
 
 
 def _free_port() -> int:

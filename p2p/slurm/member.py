@@ -22,6 +22,7 @@ from p2p.steps.wire import Message
 
 Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 TERMINATED = 128 + signal.SIGTERM
+FLUSH_SECONDS = 2.0  # for the last messages to the first node
 _CREDENTIALS = struct.Struct("iII")  # pid, uid, gid
 
 
@@ -95,7 +96,8 @@ async def follow(batch: Batch, member: Member, stopping: asyncio.Event) -> int:
     if link is not None:
         link.close()
         with suppress(OSError):
-            await asyncio.wait_for(link.wait_closed(), 2)
+            async with asyncio.timeout(FLUSH_SECONDS):
+                await link.wait_closed()
     return TERMINATED
 
 

@@ -115,6 +115,7 @@ def test_claim_returns_everything_needed_to_run_the_job(worker: Worker) -> None:
     assert job.pop("token") > 0
     assert job == {
         "id": job_id,
+        "number": worker.node.job(job_id)["number"],
         "attempt": 1,
         "kind": "command",
         "name": None,

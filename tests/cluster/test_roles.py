@@ -74,7 +74,7 @@ def try_route(connection: http.client.HTTPConnection, route: str, headers: dict[
     """Sends a request that is invalid in its query and its content type, so that an allowed one has no effect."""
     method, template = route.split()
     verb = next((verb for start, verb in VERBS.items() if template.startswith(start)), "x")
-    path = re.sub(r"\{\w+\}", "1", template.replace("{verb}", verb))
+    path = re.sub(r"\{\w+\}", "1", template.replace("{verb}", verb).replace("{target}", "all"))
     connection.request(method.replace("*", "POST"), f"{path}?no=1", headers=headers | {"Content-Type": "text/plain"})
     with connection.getresponse() as response:
         return response.status, response.read().decode(errors="replace")

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from collections.abc import Callable
@@ -224,5 +225,5 @@ def test_earlier_build_applies_the_same_entries_identically(name: str, tmp_path:
             assert now[table] == rows, f"{table}, after journal {seed}"
         for (answer, events), (their_answer, their_events) in zip(mine, done, strict=True):
             assert events == their_events or not build.events
-            # These journals have no snapshots, and an earlier build has no such field.
-            assert answer.replace(", snapshots=()", "") == their_answer or not build.answers
+            # These journals have no snapshots, and an earlier build has neither of these fields.
+            assert re.sub(r", snapshots=\(\)|, array_seq=\d+", "", answer) == their_answer or not build.answers

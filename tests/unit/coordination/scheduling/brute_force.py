@@ -77,6 +77,8 @@ def random_requires(dice: random.Random, among: Sequence[str] = tuple(FIELDS)) -
     """Requirements with a few of these fields. With many, hardly any job would fit."""
     names = dice.sample(among, dice.randint(0, 3))
     requires = {name: dice.choice(FIELDS[name].values) for name in names}
+    if requires.get("node") in requires.get("not_nodes", ()):  # rejected at submission
+        del requires["not_nodes"]
     if "gpu_share" in requires:
         requires["gpus"] = 1
     elif any("gpu" in name or "capability" in name for name in names):

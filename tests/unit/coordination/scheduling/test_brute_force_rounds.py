@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -34,7 +35,9 @@ class Cluster(Workers):
         super().__init__(path)
         self.dispatcher._policy = PlanPolicy(reservations=0, preempt_gap=101)  # no capacity is held back
         self.dice = random.Random(seed)
-        self.offers = {name: random_offer(self.dice, name) for name in NAMES}
+        offers = [random_offer(self.dice, name) for name in NAMES]
+        # A submitted job needs this feature if it has the field, which the brute force does not model.
+        self.offers = {one.node: replace(one, features=one.features | {"not_nodes"}) for one in offers}
         self.shapes = [random_requires(self.dice, sorted(Requires.model_fields)) for _ in range(12)]
         self.pending: dict[str, dict[str, Any]] = {}
         self.running: dict[str, dict[str, dict[str, Any]]] = {name: {} for name in NAMES}
