@@ -181,7 +181,8 @@ def test_port_forward_works_through_every_node(cluster: ClusterProcesses, tmp_pa
             assert order.stderr.readline().endswith(b"; waiting\n")
         (tmp_path / "gate").touch()
         for order in orders:
-            assert (line := order.stdout.readline().decode()), order.stderr.read()
+            line = order.stdout.readline().decode()
+            assert line, order.stderr.read()
             url = line.split()[0]
             with urllib.request.urlopen(f"{url}/page", timeout=HUNG) as answer:
                 assert answer.read() == page
