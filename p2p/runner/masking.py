@@ -12,7 +12,7 @@ import re
 import select
 import signal
 import sys
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from urllib.parse import quote, unquote
 
 MASK = b"***"
@@ -131,6 +131,11 @@ class MaskedStream:
         return b"".join(pieces)
 
 
+def mask_of_job(env: Mapping[str, str]) -> Mask:
+    """The mask for the secrets in a job's environment."""
+    return Mask(env.get(word.partition("=")[0], "") for word in env.get("P2P_SECRETS", "").split(","))
+
+
 def pump(mask: Mask, pipes: Sequence[tuple[int, int]], control: int | None = None) -> None:
     """Copies from each pipe to its file through the mask, until all pipes are closed. A byte on `control` means that
     the job has finished: what is in the pipes is then copied, even if some foreign process still holds them open."""
@@ -183,8 +188,7 @@ def main(arguments: Sequence[str]) -> None:
     for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT, signal.SIGTERM, signal.SIGUSR1, signal.SIGUSR2):
         signal.signal(number, signal.SIG_IGN)  # the job's last words must still be copied
     if not arguments:
-        variables = (word.partition("=")[0] for word in os.environ.get("P2P_SECRETS", "").split(","))
-        pump(Mask(os.environ.get(variable, "") for variable in variables), [(0, 1)])
+        pump(mask_of_job(os.environ), [(0, 1)])
         return
     control, *handles = map(int, arguments)
     pump(Mask(json.load(sys.stdin)), list(zip(handles[::2], handles[1::2], strict=True)), control)

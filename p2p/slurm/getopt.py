@@ -24,6 +24,15 @@ class InvalidOption(ValueError):
     """The message names the option."""
 
 
+def table_of(text: str) -> dict[str, Option]:
+    """Reads ``NAME`` or ``NAME/LETTER``, followed by ``=`` if a value is required and by ``?`` if it is optional."""
+    table = {}
+    for word in text.split():
+        name, _, letter = word.rstrip("=?").partition("/")
+        table[name] = Option(letter, {"=": Value.REQUIRED, "?": Value.OPTIONAL}.get(word[-1], Value.NONE))
+    return table
+
+
 def split(words: Sequence[str], table: Mapping[str, Option]) -> tuple[list[tuple[str, str | None]], list[str]]:
     """Returns the long names and values of the leading options, and the remaining words. Raises InvalidOption."""
     found: list[tuple[str, str | None]] = []

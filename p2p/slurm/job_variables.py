@@ -9,11 +9,10 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from p2p.slurm import control, lists
-from p2p.slurm.spec import Batch
+from p2p.slurm.spec import PROGRAMS, Batch
 from p2p.startup.import_path import isolated_command
 
 FOLDER = "slurm"  # in the job's folder
-COMMANDS = ("sacct", "sacctmgr", "sbatch", "scancel", "scontrol", "sinfo", "squeue", "sshare")  # those of p2pctl
 OF_A_RANK = ("RANK", "LOCAL_RANK", "NODE_RANK", "WORLD_SIZE", "LOCAL_WORLD_SIZE")  # a script is not a rank
 _SYSTEM_FOLDERS = {f"{top}/{name}" for top in ("", "/usr", "/usr/local") for name in ("bin", "sbin", "games")}
 _ACTIVATED = {"VIRTUAL_ENV": "VIRTUAL_ENV", "CONDA_PREFIX": "CONDA_"}  # a folder, and the variables that describe it
@@ -97,7 +96,7 @@ def write_programs(env: Mapping[str, str], rank: int) -> None:
     """Creates the job's folders, and Slurm's programs in the first folder of its PATH. Raises OSError."""
     folder = Path(env["P2P_JOB_DIR"])
     p2pctl, srun = (shlex.join(isolated_command(module)) for module in ("p2p.p2pctl", "p2p.slurm.srun"))
-    programs = {name: f'exec {p2pctl} {name} "$@"' for name in COMMANDS}
+    programs = {name: f'exec {p2pctl} {name} "$@"' for name in PROGRAMS}
     programs["srun"] = f'{control.VARIABLE}={env[control.VARIABLE]} exec {srun} "$@"'
     programs |= {"module": "", "ml": ""}  # the shell functions of environment modules take precedence
     if len(names := env["SLURM_JOB_NODELIST"].split(",")) > 1:  # scripts pass the host name to the other nodes

@@ -7,7 +7,7 @@ import select
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from p2p.runner.masking import Mask, MaskedStream
+from p2p.runner.masking import MaskedStream, mask_of_job
 
 
 class LogFile:
@@ -27,8 +27,7 @@ class LogFile:
                 os.ftruncate(self._handle, 0)
         except OSError as error:
             raise OSError(error.errno, f"cannot write {path}: {error.strerror}") from None
-        variables = (word.partition("=")[0] for word in env.get("P2P_SECRETS", "").split(","))
-        self._masked = MaskedStream(Mask(env.get(variable, "") for variable in variables))
+        self._masked = MaskedStream(mask_of_job(env))
         self._failed = False
 
     def write(self, data: bytes) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 PROGRAM = "p2p-batch"  # the job's command is ``p2p-batch NAME ARGUMENTS``
+PROGRAMS = ("sbatch", "srun", "squeue", "scancel", "sinfo", "sacct", "sacctmgr", "scontrol", "sshare")
 FILE = "slurm.json"  # in the job's folder on each node: the fields of `Batch`
 RUNTIME_MB = 64  # added to the job's memory limit, which also covers ``p2p-batch`` and ``srun``
 NOWHERE = "/dev/null"

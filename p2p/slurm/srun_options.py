@@ -9,31 +9,25 @@ from typing import TypeVar
 from config.units import InvalidValue, mib
 from p2p.slurm import lists, values
 from p2p.slurm.allocation import Request
-from p2p.slurm.getopt import InvalidOption, Option, Value, split
+from p2p.slurm.getopt import InvalidOption, Option, Value, split, table_of
 
 T = TypeVar("T")
 MOST_TASKS_PER_NODE = 512  # Slurm's default
 
 
-def _table(value: Value, names: str) -> dict[str, Option]:
-    return {name: Option(letter, value) for name, _, letter in (word.partition(":") for word in names.split())}
-
-
-_IMPLEMENTED = (
-    _table(Value.REQUIRED, """chdir:D cpus-per-gpu cpus-per-task:c distribution:m error:e exclude:x export gpu-bind
-        gpus:G gpus-per-node gpus-per-task gres input:i job-name:J jobid mem mem-per-cpu mpi nodelist:w nodes:N ntasks:n
-        ntasks-per-gpu ntasks-per-node open-mode output:o relative:r time:t wait:W tasks-per-node""")
-    | _table(Value.OPTIONAL, "exclusive kill-on-bad-exit:K")
-    | _table(Value.NONE, "exact label:l overcommit:O overlap preserve-env:E quiet:Q unbuffered:u whole")
-)  # fmt: skip
+_IMPLEMENTED = table_of("""
+    chdir/D= cpus-per-gpu= cpus-per-task/c= distribution/m= error/e= exact exclude/x= exclusive? export= gpu-bind=
+    gpus/G= gpus-per-node= gpus-per-task= gres= input/i= job-name/J= jobid= kill-on-bad-exit/K? label/l mem=
+    mem-per-cpu= mpi= nodelist/w= nodes/N= ntasks/n= ntasks-per-gpu= ntasks-per-node= open-mode= output/o= overcommit/O
+    overlap preserve-env/E quiet/Q relative/r= tasks-per-node= time/t= unbuffered/u wait/W= whole
+""")
 # As in Slurm, options that describe an allocation do not apply to a step. The others only tune speed or messages.
-_HARMLESS = (
-    _table(Value.REQUIRED, """account:A begin:b comment constraint:C mail-type mail-user partition:p qos:q reservation
-        signal time-min wckey licenses:L tmp cpu-bind cpu_bind mem-bind hint threads-per-core ntasks-per-core
-        ntasks-per-socket cores-per-socket sockets-per-node cpu-freq gpu-freq gres-flags accel-bind slurmd-debug""")
-    | _table(Value.OPTIONAL, "no-kill:k nice")
-    | _table(Value.NONE, "verbose:v disable-status:X oversubscribe:s contiguous quit-on-interrupt")
-)  # fmt: skip
+_HARMLESS = table_of("""
+    accel-bind= account/A= begin/b= comment= constraint/C= contiguous cores-per-socket= cpu-bind= cpu_bind= cpu-freq=
+    disable-status/X gpu-freq= gres-flags= hint= licenses/L= mail-type= mail-user= mem-bind= nice? no-kill/k?
+    ntasks-per-core= ntasks-per-socket= oversubscribe/s partition/p= qos/q= quit-on-interrupt reservation= signal=
+    slurmd-debug= sockets-per-node= threads-per-core= time-min= tmp= verbose/v wckey=
+""")
 _REJECTED = {
     "pty": "a step cannot have a terminal",
     "multi-prog": "start one srun for each program, with --exact",

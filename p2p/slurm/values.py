@@ -21,6 +21,12 @@ _UNITS = {"": 1, "second": 1, "minute": 60, "hour": 3_600, "day": 86_400, "week"
 _HOURS_CALLED = {"midnight": 0, "elevenses": 11, "noon": 12, "fika": 15, "teatime": 16}
 _DEPENDENCIES = {"afterok": "", "afterany": ":ended", "afternotok": ":failed"}
 SINGLETON = "singleton"
+# The numbers of Linux, where jobs run. Those of the client's system may differ.
+SIGNALS = {
+    "HUP": 1, "INT": 2, "QUIT": 3, "ABRT": 6, "KILL": 9, "USR1": 10, "USR2": 12, "PIPE": 13, "ALRM": 14, "TERM": 15,
+    "CHLD": 17, "CONT": 18, "STOP": 19, "TSTP": 20, "TTIN": 21, "TTOU": 22, "URG": 23, "XCPU": 24, "WINCH": 28,
+}  # fmt: skip
+MAX_SIGNAL = 64
 
 
 def seconds(text: str) -> int | None:

@@ -13,10 +13,10 @@ import typer
 
 from p2p.cli.call import Answer, Call, command
 from p2p.errors import CliError
+from p2p.slurm.spec import PROGRAMS
 from p2p.startup.import_path import isolated_command
 
 app = typer.Typer(help="Install sbatch and the other Slurm commands as programs.")
-PROGRAMS = ("sbatch", "srun", "squeue", "scancel", "sinfo", "sacct", "sacctmgr", "scontrol", "sshare")
 HEADER = b"#!/bin/sh\n# Written by `p2pctl slurm install`, which may replace this file.\n"
 
 

@@ -14,26 +14,17 @@ from config.units import InvalidValue
 from p2p.cli.slurm.script import Line
 from p2p.errors import Usage
 from p2p.slurm import getopt
-from p2p.slurm.getopt import Option, Value
+from p2p.slurm.getopt import Option, Value, table_of
 
 Parsed = TypeVar("Parsed")
 
 
-def _table(text: str) -> dict[str, Option]:
-    """Reads ``NAME`` or ``NAME/LETTER``, followed by ``=`` if a value is required and by ``?`` if it is optional."""
-    table = {}
-    for word in text.split():
-        name, _, letter = word.rstrip("=?").partition("/")
-        table[name] = Option(letter, {"=": Value.REQUIRED, "?": Value.OPTIONAL}.get(word[-1], Value.NONE))
-    return table
-
-
 def _exact(text: str) -> dict[str, Option]:
     """Options that cannot be abbreviated, so that ``--out`` means ``--output``, as it does in Slurm."""
-    return {name: option._replace(abbreviated=False) for name, option in _table(text).items()}
+    return {name: option._replace(abbreviated=False) for name, option in table_of(text).items()}
 
 
-IMPLEMENTED = _table("""
+IMPLEMENTED = table_of("""
     account/A= array/a= begin/b= chdir/D= clusters/M= comment= constraint/C= cpus-per-gpu= cpus-per-task/c= deadline=
     dependency/d= distribution/m= error/e= exclude/x= exclusive? export= export-file= gpu-bind= gpus/G= gpus-per-node=
     gpus-per-task= gres= input/i= job-name/J= kill-on-bad-exit/K? label/l mem= mem-per-cpu= mem-per-gpu= mincpus=
@@ -42,11 +33,11 @@ IMPLEMENTED = _table("""
     working-dir= wrap= yes
 """) | _exact("outputs=")
 # These ask for what happens anyway, or permit something that never happens.
-SATISFIED = _table("""
+SATISFIED = table_of("""
     get-user-env? ignore-pbs oversubscribe/s share time-min= use-min-nodes verbose/v wait-all-nodes=
 """)
 # These affect only speed, accounting or notifications.
-IGNORED = _table("""
+IGNORED = table_of("""
     acctg-freq= contiguous core-spec/S= cores-per-socket= cpu-bind= cpu-freq= delay-boot= extra-node-info/B= gpu-freq=
     gres-flags= hint= kill-on-invalid-dep? mail-type= mail-user= mcs-label= mem-bind= network= ntasks-per-core=
     ntasks-per-socket= power= profile= sockets-per-node= spread-job switches= thread-spec= threads-per-core=
@@ -73,20 +64,20 @@ _SRUN_REASONS = {
     "immediate/I?": "a job waits until it can start; cancel it with p2pctl scancel",
     "jobid=": "steps can be started only from inside their job",
 }
-REJECTED = {name: why for names, why in (_REASONS | _SRUN_REASONS).items() for name in _table(names)}
+REJECTED = {name: why for names, why in (_REASONS | _SRUN_REASONS).items() for name in table_of(names)}
 _ALREADY_SO = {("mpi", "none"), ("no-kill", "off"), ("propagate", "none"), ("kill-on-invalid-dep", "yes")}
 _SAME = {"tasks-per-node": "ntasks-per-node", "workdir": "chdir", "gpu": "gpus", "cluster": "clusters"}
-_GLOBAL = _table("url= token-file= timeout= json") | _exact("context=")
+_GLOBAL = table_of("url= token-file= timeout= json") | _exact("context=")
 SBATCH = (
-    IMPLEMENTED | SATISFIED | IGNORED | _table(" ".join(_REASONS)) | _GLOBAL | _exact("= ".join([*_SAME, ""]).strip())
+    IMPLEMENTED | SATISFIED | IGNORED | table_of(" ".join(_REASONS)) | _GLOBAL | _exact("= ".join([*_SAME, ""]).strip())
 )
 # srun passes these on to its step. Some have another meaning for sbatch.
-OF_THE_STEP = _table("""
+OF_THE_STEP = table_of("""
     cpu-bind= disable-status/X distribution/m= epilog= error/e= exact gpu-bind= input/i= kill-on-bad-exit/K? label/l
     multi-prog output/o= overlap preserve-env/E prolog= quit-on-interrupt relative/r= task-epilog= task-prolog=
     unbuffered/u wait/W=
 """)
-SRUN = {name: it for name, it in SBATCH.items() if name != "wrap"} | OF_THE_STEP | _table(" ".join(_SRUN_REASONS))
+SRUN = {name: it for name, it in SBATCH.items() if name != "wrap"} | OF_THE_STEP | table_of(" ".join(_SRUN_REASONS))
 
 # Slurm's input variables are SBATCH_ and the option's name in capitals, with these exceptions.
 _VARIABLES = {

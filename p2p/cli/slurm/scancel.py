@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
-from typing import Annotated, Any
+from typing import Annotated
 from urllib.parse import quote
 
 import typer
@@ -18,7 +18,9 @@ from p2p.cli.client import Client
 from p2p.cli.complete import a_group, a_job
 from p2p.cli.ids import LISTING, full_id
 from p2p.cli.output import terminal
+from p2p.cli.slurm.querying import option
 from p2p.errors import Failed, Usage
+from p2p.slurm.values import MAX_SIGNAL, SIGNALS
 
 app = typer.Typer()
 FORBIDDEN, NOT_FOUND, CONFLICT = 403, 404, 409
@@ -30,20 +32,10 @@ UNFINISHED = {
     "claimed": ("CF", "CONFIGURING"),
     "running": ("R", "RUNNING"),
 }
-# The numbers of Linux, where jobs run. Those of the client's system may differ.
-SIGNALS = {
-    "HUP": 1, "INT": 2, "QUIT": 3, "ABRT": 6, "KILL": 9, "USR1": 10, "USR2": 12, "PIPE": 13, "ALRM": 14, "TERM": 15,
-    "CHLD": 17, "CONT": 18, "STOP": 19, "TSTP": 20, "TTIN": 21, "TTOU": 22, "URG": 23, "XCPU": 24, "WINCH": 28,
-}  # fmt: skip
-MAX_SIGNAL = 64
 _OTHER_STATES = ("S", "SUSPENDED", "CD", "COMPLETED", "F", "FAILED", "CA", "CANCELLED")  # they select nothing
 _JOB = re.compile(r"(?:[^,\[]|\[[^\]]*\]?)+")  # up to a comma outside brackets
 _RANGE = re.compile(r"(.+)_\[([^\]]+)\]")
 _STEP = re.compile(r"[0-9]{1,13}(_[0-9]+)?\..*")
-
-
-def _option(names: str, metavar: str, help: str, complete: Any = None) -> Any:
-    return typer.Option(*names.split(), metavar=metavar, help=help, autocompletion=complete)
 
 
 @command(app, "scancel", context_settings={"help_option_names": ["--help"]})
@@ -53,26 +45,26 @@ def scancel(
         list[str] | None,
         typer.Argument(metavar="JOB…", help="Job numbers or ids; 12_3 is an array member.", autocompletion=a_job),
     ] = None,
-    user: Annotated[str | None, _option("--user -u", "USERS", "Only jobs of these users, separated by commas.")] = None,
+    user: Annotated[str | None, option("--user -u", "USERS", "Only jobs of these users, separated by commas.")] = None,
     me: Annotated[bool, typer.Option("--me", help="Only your own jobs.")] = False,
     name: Annotated[
-        str | None, _option("--name --jobname -n", "NAMES", "Only jobs with these names, separated by commas.")
+        str | None, option("--name --jobname -n", "NAMES", "Only jobs with these names, separated by commas.")
     ] = None,
     partition: Annotated[
-        str | None, _option("--partition -p", "GROUPS", "Only jobs of these fair-share groups.", a_group)
+        str | None, option("--partition -p", "GROUPS", "Only jobs of these fair-share groups.", a_group)
     ] = None,
     states: Annotated[
-        str | None, _option("--states --state -t", "STATES", "Only jobs in these states: R, PD, CF or all.")
+        str | None, option("--states --state -t", "STATES", "Only jobs in these states: R, PD, CF or all.")
     ] = None,
     signal: Annotated[
-        str | None, _option("--signal -s", "SIGNAL", "Signal for the tasks that srun started, such as USR1 or 10.")
+        str | None, option("--signal -s", "SIGNAL", "Signal for the tasks that srun started, such as USR1 or 10.")
     ] = None,
     batch: Annotated[bool, typer.Option("--batch", "-b", help="Signal only the batch script.")] = False,
     full: Annotated[
         bool, typer.Option("--full", "-f", help="Signal the batch script, its child processes and the tasks.")
     ] = False,
     quiet: Annotated[bool, typer.Option("--quiet", "-Q", help="Do not report unknown or finished jobs.")] = False,
-    clusters: Annotated[str, _option("--clusters -M", "all", "Only `all` is accepted; see --context.")] = "all",
+    clusters: Annotated[str, option("--clusters -M", "all", "Only `all` is accepted; see --context.")] = "all",
 ) -> Answer:
     """Cancel or signal jobs, arrays or array members, by number or by filter.
 

@@ -27,10 +27,6 @@ from p2p.slurm.spec import NOWHERE, PROGRAM, Batch
 
 MOST_NAMED = 1_000  # unfinished jobs of one name that --dependency=singleton waits for
 MAX_EXPORT_BYTES = 512 << 10
-SIGNALS = {  # the numbers on Linux, where the job runs
-    "HUP": 1, "INT": 2, "QUIT": 3, "ABRT": 6, "KILL": 9, "USR1": 10, "USR2": 12, "PIPE": 13, "ALRM": 14, "TERM": 15,
-    "CHLD": 17, "CONT": 18, "STOP": 19, "TSTP": 20, "TTIN": 21, "TTOU": 22, "URG": 23, "XCPU": 24, "WINCH": 28,
-}  # fmt: skip
 OPTIONS_OF_FIELDS = {
     "array": "array", "cwd": "chdir", "depends_on": "dependency", "group": "partition", "name": "job-name",
     "nodes": "nodes", "not_before": "begin", "requires.cpus": "cpus-per-task", "requires.gpu_model": "gres",
@@ -169,8 +165,8 @@ def _warning(job: Options) -> dict[str, Any]:
         say("--signal has no effect without a time limit: add --time")
     if signal is None or limit is None:
         return {"time_limit": limit or 0}
-    number = int(signal.name) if signal.name.isdigit() else SIGNALS.get(signal.name, 0)
-    if not 1 <= number <= 64:
+    number = int(signal.name) if signal.name.isdigit() else values.SIGNALS.get(signal.name, 0)
+    if not 1 <= number <= values.MAX_SIGNAL:
         raise job.wrong("signal", f"there is no signal {signal.name}")
     return {"time_limit": limit, "signal": number, "signal_seconds": signal.seconds, "signal_script": signal.to_script}
 
