@@ -52,6 +52,9 @@ class LeaderDispatcher(Protocol):
     @property
     def mark(self) -> str: ...
 
+    @property
+    def leaders_seen(self) -> int: ...
+
 
 class DispatcherClient:
     """Not thread-safe. Raises Refused (503) while no leader is known."""
@@ -67,6 +70,11 @@ class DispatcherClient:
     def mark(self) -> str:
         """This node's maintenance state: "cordoned", "draining" or ""."""
         return self._local.rounds.unschedulable.get(self._node, "") if self._local.leads else self._mark
+
+    @property
+    def leaders_seen(self) -> int:
+        """Increases with every new term that has a leader."""
+        return self._leadership.changes
 
     def mono_ms(self) -> int:
         return self._local.mono_ms()

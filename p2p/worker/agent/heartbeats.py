@@ -13,6 +13,7 @@ from p2p.runner.client import ActivitySample
 from p2p.tasks import wait_for_event
 from p2p.worker.agent.activity import activity_of, changed_progress, gpu_use_of
 from p2p.worker.agent.dispatcher_client import LeaderDispatcher
+from p2p.worker.agent.progress_outbox import ProgressOutbox
 from p2p.worker.allocations import Allocations, Key, LocalJob
 
 BEAT_GAP_SECONDS = 0.05  # starts within this time are reported together
@@ -39,6 +40,8 @@ class Heartbeats:
         self._attempt_started = asyncio.Event()
         self._renewed = asyncio.Event()
         self._renewed_at = 0  # when the last complete heartbeat that got a response was sent
+        self._progress = ProgressOutbox()
+        self._leaders_seen = 0
 
     def poke(self) -> None:
         """Triggers a report of newly started attempts."""
@@ -84,7 +87,7 @@ class Heartbeats:
     async def send(
         self, jobs: list[LocalJob], samples: dict[Key, ActivitySample], *, first: bool, whole: bool = False
     ) -> None:
-        progress = await asyncio.to_thread(changed_progress, jobs, samples) if samples else {}
+        progress = await self._due_progress(jobs, samples) if samples else {}
         use = gpu_use_of(self._allocations)
         signs = (activity_of(job, samples.get(job.key), progress.get(job.key), use.get(job.key)) for job in jobs)
         beats = [Beat(sign, job.started_ms) for sign, job in zip(signs, jobs, strict=True)]
@@ -96,6 +99,7 @@ class Heartbeats:
             whole=whole,
             moving=[AttemptId(*job.key) for job in jobs if job.moves_files],
         )
+        self._progress.sent(progress)
         if first or whole:
             self._renewed_at = sent_at
             self._renewed.set()
@@ -103,6 +107,13 @@ class Heartbeats:
             job.start_reported = job.start_reported or job.started_ms is not None
         for reason, attempts in (("stale", stale), ("cancelled", cancelled)):
             await self._stop([Notice(*attempt, reason) for attempt in attempts])
+
+    async def _due_progress(self, jobs: list[LocalJob], samples: dict[Key, ActivitySample]) -> dict[Key, bytes]:
+        changed = await asyncio.to_thread(changed_progress, jobs, samples)
+        if self._leaders_seen != self._dispatcher.leaders_seen or self.leases_lapsed:
+            self._leaders_seen = self._dispatcher.leaders_seen
+            self._progress.repeat_all()
+        return self._progress.due(changed, samples)
 
     async def _stop_strict(self) -> None:
         """Stops jobs with ``fence: strict`` before their lease could pass to another worker."""

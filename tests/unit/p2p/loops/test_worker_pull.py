@@ -100,6 +100,7 @@ class FakeDispatcher:
         self.finish_errors: list[Exception] = []
         self.leaves: list[float] = []
         self.has_no_leader = False
+        self.leaders_seen = 1
         self.room: WorkerCapacity | None = None
 
     def update_capacity(self, room: WorkerCapacity) -> None:
