@@ -11,7 +11,7 @@ from playwright.sync_api import Locator, Page, expect
 
 from tests.browser.conftest import Watched, serious
 from tests.browser.test_dashboard_actions import answer
-from tests.support.nodes import ClusterProcesses, NodeProcess
+from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 
 Watch = Callable[..., Watched]
 pytestmark = pytest.mark.campaign("browser")
@@ -36,10 +36,22 @@ def banner(page: Page, name: str) -> Locator:
     return page.locator(f"[data-banner={name}]")
 
 
-def settled(page: Page, node: NodeProcess, leader: str) -> None:
-    expect(page.locator("#facts")).to_contain_text(f"through {node.node_id} (follower) · leader {leader}")
+def settled(page: Page, here: NodeProcess, three: ClusterProcesses) -> tuple[NodeProcess, NodeProcess]:
+    """Waits until the page shows its node as a follower, and returns the leader and the other follower. On a busy
+    machine, the leader may have changed while the page loaded."""
     expect(page.locator("#facts")).to_contain_text("events live")
     expect(page.locator("a.tile")).to_have_count(3)
+    others = [node for node in three.all if node is not here]
+
+    def shown_leader() -> NodeProcess | None:
+        leader = three.leader()
+        if leader is here:
+            here.request("POST", "/admin/leadership/transfer", {"to": others[0].node_id})
+        wanted = f"through {here.node_id} (follower) · leader {leader.node_id}"
+        return leader if wanted in (page.locator("#facts").text_content() or "") else None
+
+    leader = wait_until(shown_leader)
+    return leader, next(node for node in others if node is not leader)
 
 
 def test_page_shows_daemons_and_logs_of_other_nodes(watch: Watch, three: ClusterProcesses) -> None:
@@ -85,12 +97,12 @@ def test_page_shows_daemons_and_logs_of_other_nodes(watch: Watch, three: Cluster
 
 
 def test_page_keeps_working_while_nodes_die_one_after_another(watch: Watch, three: ClusterProcesses) -> None:
-    old, (here, other) = three.leader(), three.followers()
+    here = three.followers()[0]
     job = here.submit(command=["true"], name="known before", requires={"gpus": 60})
     assert here.request("POST", f"/nodes/{here.node_id}/drain", {})[0] == 200
     watched = watch(here)
     page = watched.page
-    settled(page, here, old.node_id)
+    old, other = settled(page, here, three)
     leaderless, lost = banner(page, "leaderless"), banner(page, "lost")
     mine = page.locator("a.tile", has_text=here.node_id)
     expect(mine).to_contain_text("drained")
@@ -148,9 +160,9 @@ def test_page_keeps_working_while_nodes_die_one_after_another(watch: Watch, thre
 def test_node_that_was_frozen_detects_that_it_is_cut_off(watch: Watch, three: ClusterProcesses) -> None:
     """Gossip still reports all members as alive: the node distrusts its own probes, and frozen nodes accept
     connections."""
-    old, (here, other) = three.leader(), three.followers()
+    here = three.followers()[0]
     page = watch(here).page
-    settled(page, here, old.node_id)
+    old, other = settled(page, here, three)
 
     here.freeze()
     time.sleep(4)  # as a machine that swaps, or was suspended

@@ -16,7 +16,8 @@ from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, wait_until
 
 DEATHS = int(os.environ.get("P2P_CRASH_ROUNDS", "3"))
 MEASURED = "P2P_CRASH_ROUNDS" in os.environ  # assumes an idle machine, which copies each save before the next
-EVERY_SECONDS, SIZE = 10.0, 200_000_000
+# Large checkpoints stall the disk for every other test that runs at the same time.
+EVERY_SECONDS, SIZE = (10.0, 200_000_000) if MEASURED else (1.0, 2_000_000)
 # Resumes from the newest step that it finds. It saves a step when a file `go` appears in its folder, or EVERY seconds
 # after the last save. Each step is a folder with SIZE bytes of weights. A file `end` makes it report its starting step
 # and exit.
@@ -141,6 +142,19 @@ def test_checkpoint_saved_on_preemption_reaches_the_next_attempt(cluster: Cluste
     assert (successor is not node, begun) == (True, 1)
     training.end(successor)
     assert node.request("POST", f"/nodes/{node.node_id}/undrain")[0] == 200
+
+
+def test_progress_survives_a_change_of_leader(cluster: ClusterProcesses) -> None:
+    """The job writes its progress only once, and leaders keep progress only in memory."""
+    training = Training(cluster)
+    training.begun(1)
+    old = cluster.leader()
+    old.kill()
+    cluster.leader(other_than=old)
+    cluster.restore()
+    node, begun = training.begun(1)
+    assert begun == 0
+    training.end(node)
 
 
 @pytest.mark.campaign("crashes")
