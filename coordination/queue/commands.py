@@ -156,6 +156,13 @@ class AttemptLog(NamedTuple):
     final: bool  # the process had exited
 
 
+class Rung(NamedTuple):
+    """The value of a run's metric after a number of reports. None stands for NaN and the infinities."""
+
+    reports: int
+    value: float | None
+
+
 class Lapse(NamedTuple):
     """An attempt that the leader has given up, because its lease lapsed, its time limit passed, or it is inactive."""
 
@@ -286,6 +293,20 @@ class KeepLogs:
     items: tuple[AttemptLog, ...]
     worker: str
     root: str
+
+
+@dataclass(frozen=True, slots=True)
+class ReachRungs:
+    """Records an array member's `values` at rungs of early stopping, and compares each with those of the other members
+    (`rung_table`). The result is whether the job must stop. It is False for an attempt that is not the newest."""
+
+    at_ms: int
+    values: tuple[Rung, ...]
+    id: str
+    attempt: int
+    metric: str
+    highest: bool
+    factor: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -540,12 +561,12 @@ class Audit:
 _COMMANDS = (
     Submit, Claim, Begin, Finish, Expire, Release, Cancel, Retry, Wake, Clear, Prune, ForgetWorkers,
     ClaimGang, MarkNode, RetryMany, PutSchedule, DropSchedule, RunSchedule, Lay, PutFiles, DropFiles, KeepSnapshots,
-    KeepLogs, MarkJobs, DeleteFiles, ChangeAccess, Audit,
+    KeepLogs, MarkJobs, DeleteFiles, ChangeAccess, Audit, ReachRungs,
 )  # fmt: skip
 Command = (
     Submit | Claim | Begin | Finish | Expire | Release | Cancel | Retry | Wake | Clear | Prune | ForgetWorkers
     | ClaimGang | MarkNode | RetryMany | PutSchedule | DropSchedule | RunSchedule | Lay | PutFiles | DropFiles
-    | KeepSnapshots | KeepLogs | MarkJobs | DeleteFiles | ChangeAccess | Audit
+    | KeepSnapshots | KeepLogs | MarkJobs | DeleteFiles | ChangeAccess | Audit | ReachRungs
 )  # fmt: skip
 _TYPES: dict[str, type[Any]] = {kind.__name__: kind for kind in _COMMANDS}
 _ITEMS: dict[str, tuple[int, type[Any]]] = {
@@ -557,6 +578,7 @@ _ITEMS: dict[str, tuple[int, type[Any]]] = {
     "Expire": (1, Lapse),
     "KeepSnapshots": (1, JobSnapshot),
     "KeepLogs": (1, AttemptLog),
+    "ReachRungs": (1, Rung),
     "RunSchedule": (4, NewJob),
     "ChangeAccess": (1, AccessChange),
     "Audit": (1, AuditRecord),

@@ -100,6 +100,11 @@ CREATE TABLE IF NOT EXISTS stored_logs (
     PRIMARY KEY (seq, attempt, worker)
 ) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS stored_logs_by_root ON stored_logs (root);
+CREATE TABLE IF NOT EXISTS rungs (
+    seq INTEGER NOT NULL, reports INTEGER NOT NULL, value REAL, reason TEXT,
+    PRIMARY KEY (seq, reports)
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS rungs_by_reports ON rungs (reports, seq, value);
 CREATE TABLE IF NOT EXISTS kept_jobs (
     seq INTEGER PRIMARY KEY, pinned INTEGER NOT NULL DEFAULT 0, fetched_ms INTEGER,
     warned_ms INTEGER

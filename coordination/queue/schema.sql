@@ -157,6 +157,13 @@ CREATE TABLE stored_logs (
 ) WITHOUT ROWID;
 CREATE INDEX stored_logs_by_root ON stored_logs (root);
 
+-- The values of array members for early stopping (coordination/queue/rung_table). A row with a `reason` stops its job.
+CREATE TABLE rungs (
+    seq INTEGER NOT NULL, reports INTEGER NOT NULL, value REAL, reason TEXT,
+    PRIMARY KEY (seq, reports)
+) WITHOUT ROWID;
+CREATE INDEX rungs_by_reports ON rungs (reports, seq, value);
+
 -- Jobs and arrays that are pinned, and when their outputs were fetched. An array's pin covers its members.
 CREATE TABLE kept_jobs (
     seq INTEGER PRIMARY KEY, pinned INTEGER NOT NULL DEFAULT 0, fetched_ms INTEGER,

@@ -22,13 +22,13 @@ from zlib import crc32
 import apsw
 
 from coordination import job_warnings
-from coordination.causes import RETRY
+from coordination.causes import RETRY, STOPPED_EARLY
 from coordination.errors import Refused
 from coordination.events import Event
 from coordination.events import EventType as E
 from coordination.jobs.job import FINISHED, IN_PROGRESS, NOT_STARTED, JobState, is_exit_code_of
 from coordination.jobs.lane import Head
-from coordination.queue import access_table, audit_table, deleted_files, kept_jobs, log_table
+from coordination.queue import access_table, audit_table, deleted_files, kept_jobs, log_table, rung_table
 from coordination.queue import commands as c
 from coordination.queue.arrays import MOST_AT_ONCE, UNFINISHED, Array, ArrayTable
 from coordination.queue.bulk import Bulk, are_alike
@@ -207,6 +207,7 @@ class QueueState:
             c.DropFiles: lambda _, command: self._files.drop(command),
             c.KeepSnapshots: self._on_keep_snapshots,
             c.KeepLogs: lambda index, command: log_table.add(self._run, command),
+            c.ReachRungs: lambda _, command: rung_table.reach(self._run, self._arrays, command),
             c.Audit: lambda _, command: audit_table.add(self._run, command),
             c.ChangeAccess: lambda _, command: access_table.change(self._run, command),
             c.DeleteFiles: lambda _, command: deleted_files.delete(self._run, self._arrays, command, self.now_ms),
@@ -1019,6 +1020,7 @@ class QueueState:
         return (
             item.ok
             and item.error is None
+            and item.cause != STOPPED_EARLY
             and (result is None or (len(result) <= MAX_BULK_BYTES and result.isascii()))
             and row.attempt == item.attempt
             and row.worker == item.worker
@@ -1084,6 +1086,7 @@ class QueueState:
                 error=warnings,
                 exit_code=item.exit_code,
                 failures=row.failures,
+                reason=rung_table.stop_reason(self._run, row.seq) if item.cause == STOPPED_EARLY else None,
             )
             self._tell(E.WORK_COMPLETED, row.id, row.kind, attempt=row.attempt, worker=row.worker, **ran)
         else:
@@ -1439,6 +1442,7 @@ class QueueState:
         deleted_files.reset(self._run, self._arrays, row.seq)
         if row.state == S.COMPLETED:  # it starts from the beginning
             self._files.forget_snapshots(row.seq)
+            rung_table.forget_stop(self._run, row.seq)
             self._run(self._q["leave_checkpoint"], (None, row.seq))
         self._run(self._q["restart_job"], (state.value, blockers, "retried by hand", row.moves + 1, row.seq))
         self._moved_on(row._replace(worker=None), state, "retried by hand")

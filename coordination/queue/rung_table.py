@@ -1,0 +1,79 @@
+"""The values of array members at the rungs of early stopping, and the decisions that followed from them.
+
+A job has one row for each rung, whichever attempt reached it first, so repeated reports change nothing. A row with a
+`reason` stops the job. That decision also holds for its later attempts. See `coordination.jobs.halving` for the rule.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from coordination.causes import STOPPED_EARLY_REASON
+from coordination.jobs import halving
+from coordination.queue import commands as c
+from coordination.queue.arrays import Array, ArrayTable
+
+MOST_COMPARED = 1_000  # members, so that the work of an entry is bounded
+_EARLIER = "SELECT value FROM rungs WHERE reports = ? AND seq > ? AND seq <= ? ORDER BY seq DESC LIMIT ?"
+_COUNT_STOPPED = (
+    "SELECT count(*) FROM jobs INDEXED BY jobs_by_state "
+    "WHERE state = 'completed' AND seq > ? AND seq <= ? AND reason IS NOT NULL"
+)
+
+Run = Callable[..., Any]  # executes a statement
+
+
+def reach(run: Run, arrays: ArrayTable, command: c.ReachRungs) -> bool:
+    """Records the new rungs up to the first that the job does not pass. Returns whether the job must stop."""
+    job = run("SELECT seq FROM jobs WHERE id = ? AND attempt = ?", (command.id, command.attempt)).fetchone()
+    if job is None or (array := arrays.of(seq := job[0])) is None:
+        return False
+    if stop_reason(run, seq) is not None:
+        return True
+    known = {rung["reports"] for rung in of_job(run, seq)}
+    for reports, value in command.values:
+        if reports not in known:
+            known.add(reports)
+            reason = _judge(run, array, reports, value, command)
+            run("INSERT INTO rungs VALUES (?,?,?,?)", (seq, reports, value, reason))
+            if reason is not None:
+                return True
+    return False
+
+
+def _judge(run: Run, array: Array, reports: int, value: float | None, command: c.ReachRungs) -> str | None:
+    """The reason to stop the job at this rung, if any. Voters compare this text, so do not reword it."""
+    start = f"{STOPPED_EARLY_REASON} at report {reports} of {command.metric}"
+    if value is None:
+        return f"{start}: it was not a finite number"
+    earlier = [one for (one,) in run(_EARLIER, (reports, array.seq, array.seq + array.size, MOST_COMPARED))]
+    needed = halving.cutoff(value, earlier, factor=command.factor, highest=command.highest)
+    if needed is None:
+        return None
+    digits = next(n for n in range(4, 18) if f"{value:.{n}g}" != f"{needed:.{n}g}")
+    runs, best = len(earlier) + 1, "highest" if command.highest else "lowest"
+    share = f"the {best} {halving.survivors(runs, command.factor)} of {runs} runs"
+    return f"{start}: {value:.{digits}g} missed the cutoff {needed:.{digits}g} ({share})"
+
+
+def stop_reason(run: Run, seq: int) -> str | None:
+    """Why the job must stop, or None if it has passed all its rungs."""
+    row = run("SELECT reason FROM rungs WHERE seq = ? AND reason IS NOT NULL", (seq,)).fetchone()
+    return None if row is None else str(row[0])
+
+
+def forget_stop(run: Run, seq: int) -> None:
+    """Drops the decision to stop a completed job that runs again, which would stop it before it had any outputs."""
+    run("DELETE FROM rungs WHERE seq = ? AND reason IS NOT NULL", (seq,))
+
+
+def of_job(run: Run, seq: int) -> list[dict[str, Any]]:
+    """The rungs that a job has reached, as its record shows them."""
+    rows = run("SELECT reports, value, reason IS NULL FROM rungs WHERE seq = ? ORDER BY reports", (seq,))
+    return [{"reports": reports, "value": value, "passed": bool(passed)} for reports, value, passed in rows]
+
+
+def count_stopped(run: Run, array_seq: int, size: int) -> int:
+    """How many members of an array were stopped early. No other completed job has a reason."""
+    return int(run(_COUNT_STOPPED, (array_seq, array_seq + size)).fetchone()[0])
