@@ -20,6 +20,7 @@ nav:
       - Scheduling: placement.md
       - Security: security.md
       - A sweep from your laptop: how-to/sweep.md
+      - Grids and random search: how-to/grids.md
       - Slurm scripts: how-to/slurm.md
       - Slurm options: how-to/slurm-options.md
       - Slurm commands: how-to/slurm-commands.md

@@ -28,10 +28,11 @@ from config import secret_names
 from config.submitter import MAX_CHARS as MAX_USER_CHARS
 from config.units import LATEST, listed, mib, moment, seconds
 from config.urls import check_http_url
-from coordination.jobs import output_paths
+from coordination.jobs import grid_syntax, output_paths
 from coordination.jobs.declaration import Feature, Route, job_field
 from coordination.jobs.file_names import split_version
-from coordination.jobs.indexes import parse
+from coordination.jobs.grids import Grid
+from coordination.jobs.indexes import MAX_MEMBERS, parse
 
 MAX_JOB_BYTES = 1 << 20
 MAX_STDIN_CHARS = 256 << 10
@@ -278,6 +279,19 @@ ExitCodes = Annotated[
 ]
 
 
+_GRID_VALUE = [{"type": "string"}, *_AS_WRITTEN["x-or"]]
+_AXES = {
+    "type": "object",
+    "additionalProperties": {"anyOf": [{"type": "array", "items": {"anyOf": _GRID_VALUE}}, *_GRID_VALUE]},
+}
+_ROWS = {"type": "array", "items": {"type": "object", "additionalProperties": {"anyOf": _GRID_VALUE}}}
+GridField = Annotated[
+    grid_syntax.Axes | grid_syntax.Rows,
+    BeforeValidator(grid_syntax.normalize),
+    WithJsonSchema({"anyOf": [_AXES, _ROWS]}),
+]
+
+
 def _how_many(value: Any) -> Any:
     """Turns the number 10 into ten members, ``"1-10"``. The text ``"10"`` is the one member of that index, as in
     Slurm."""
@@ -391,6 +405,7 @@ def _has_paths(outputs: list[Any]) -> bool:
 
 
 _FILES = Feature("files", "working directories and inputs", level=6, when=bool)
+_GRIDS = Feature("grids", "grids", level=12)
 _VALID_TIME = "a time with a unit is valid, and not too long"
 
 
@@ -604,6 +619,29 @@ class JobSpec(StrictModel):
         route=Route.QUEUE,
         checked="it is a list of indexes, with at most 100,000 members and 512 MiB in all",
     )
+    grid: GridField | None = job_field(
+        "creates an array with one job for each combination of these values, such as `{lr: [1e-3, 1e-2]}`, or for "
+        "each row of a list; with `samples`, a name may have a range such as `loguniform(1e-5,1e-2)`",
+        route=Route.QUEUE,
+        feature=_GRIDS,
+        checked="it has 1 to 100,000 runs and no duplicates; each name is used as `{name}` and is not in `params`; "
+        "there is no `array`",
+    )
+    samples: Annotated[Whole, Field(ge=1, le=MAX_MEMBERS)] | None = job_field(
+        "number of runs to draw at random from `grid`",
+        route=Route.QUEUE,
+        feature=_GRIDS,
+        checked="there is a `grid` with at least this many combinations",
+    )
+    seed: Annotated[Whole, Field(ge=0, le=10**15)] | None = job_field(
+        "seed for `samples`; by default a random one, which the array's record shows",
+        route=Route.QUEUE,
+        feature=_GRIDS,
+        checked="there are `samples`",
+    )
+    at_once: Annotated[Whole, Field(ge=1, le=MAX_MEMBERS)] | None = job_field(
+        "maximum number of concurrent runs of `grid`", route=Route.QUEUE, feature=_GRIDS, checked="there is a `grid`"
+    )
     name: Annotated[str, Field(min_length=1, max_length=200), AfterValidator(_shown)] | None = job_field(
         "a name for display only; it need not be unique",
         route=Route.WORKER_ALWAYS,
@@ -613,6 +651,26 @@ class JobSpec(StrictModel):
         "the owner; with a user's token always that user, and otherwise by default the P2P-User header",
         route=Route.WORKER_ALWAYS,
     )
+
+    @property
+    def is_array(self) -> bool:
+        return self.array is not None or self.grid is not None
+
+    @model_validator(mode="after")
+    def _check_grid(self) -> JobSpec:
+        if self.seed is not None and self.samples is None:
+            raise ValueError("seed: is the seed for `samples`, and there are none; it is not passed to the program")
+        if self.grid is None:
+            if self.samples is not None:
+                raise ValueError("samples: are drawn from a grid, and there is none")
+            if self.at_once is not None:
+                raise ValueError("at_once: limits a grid, and there is none; an array takes its limit as in 1-100%5")
+            return self
+        if self.array is not None or self.slurm is not None:
+            raise ValueError("grid: cannot be combined with `array` or `slurm`; `at_once` limits its concurrent runs")
+        if both := self.params.keys() & Grid(self.grid, self.samples).names:
+            raise ValueError(f"grid: {min(both)} is also a param; give it either one value or several")
+        return self
 
     @model_validator(mode="after")
     def _check_names(self) -> JobSpec:
@@ -646,7 +704,7 @@ class JobSpec(StrictModel):
             raise ValueError("folder: a Slurm batch script is put into the job's folder, so it needs one")
         if not self.folder and self.outputs:
             raise ValueError("outputs: a job without a folder (folder: false, --no-folder) cannot keep files")
-        if self.array is not None and "array_index" in self.params:
+        if self.is_array and "array_index" in self.params:
             raise ValueError("params: array_index is set by the array and cannot be given")
         if self.kind == "command" and self.command is None:
             raise ValueError("command: a job of kind 'command' needs a command")

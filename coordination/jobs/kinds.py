@@ -18,6 +18,7 @@ from config import typed, units
 from config.documents import Unreadable
 from coordination.errors import InvalidInput
 from coordination.jobs import fields
+from coordination.jobs.grids import param_text
 from coordination.jobs.indexes import PLACEHOLDER
 from coordination.jobs.job import (
     MAX_SCHEDULES,
@@ -173,7 +174,7 @@ class Kinds:
         if spec.command is not None:
             if not spec.params:
                 return spec.command
-            own = {key: _text(value) for key, value in spec.params.items()}
+            own = {key: param_text(value) for key, value in spec.params.items()}
             return [_PLACEHOLDER.sub(lambda m: own.get(m[1], m[0]), part) for part in spec.command]
         if kind.command is None:
             raise InvalidInput("command", f"kind {name!r} has no command of its own, so the job must give one")
@@ -190,12 +191,12 @@ class Kinds:
         for key in sorted(placeholders):
             if key not in values:
                 raise InvalidInput(f"params.{key}", f"kind {name!r} needs it")
-        return [_PLACEHOLDER.sub(lambda m: _text(values[m[1]]), part) for part in kind.command]
+        return [_PLACEHOLDER.sub(lambda m: param_text(values[m[1]]), part) for part in kind.command]
 
     def outputs(self, spec: JobSpec, name: str) -> list[str]:
         """The outputs of a job, with ``{param}`` filled in from the same values as in its command."""
         values = spec.params if spec.command is not None else {**self.by_name[name].params, **spec.params}
-        texts = {key: _text(value) for key, value in values.items()}
+        texts = {key: param_text(value) for key, value in values.items()}
         return [_PLACEHOLDER.sub(lambda m: texts.get(m[1], m[0]), path) for path in spec.outputs]
 
 
@@ -205,9 +206,3 @@ def _seconds(text: str) -> float:
         return units.seconds(text)
     except units.InvalidValue:
         return 0.0
-
-
-def _text(value: str | bool | int | float) -> str:
-    if isinstance(value, bool):
-        return "true" if value else "false"
-    return str(value)

@@ -55,7 +55,7 @@ def resolve(paths: Iterable[str], *, cwd: str | None, inputs: Collection[str], m
         _check_filled(path, is_array=members is not None)
     resolved = outermost(normalized)
     check_inputs(resolved, cwd, inputs)
-    if cwd is not None and _is_on_host(cwd):
+    if cwd is not None and is_on_host(cwd):
         if WHOLE_DIRECTORY in resolved:
             raise ValueError(
                 f"'.' needs a directory of the job's own, because a retry would roll back all of {cwd[:200]}; "
@@ -69,7 +69,7 @@ def resolve(paths: Iterable[str], *, cwd: str | None, inputs: Collection[str], m
 def check_inputs(paths: Iterable[str], cwd: str | None, inputs: Collection[str]) -> None:
     """Raises ValueError if an output is an input or lies inside one. Inputs are relative to the top of the working
     directory, and outputs to `cwd`."""
-    if _is_on_host(cwd or ""):
+    if is_on_host(cwd or ""):
         return
     for path in paths:
         from_top = "/".join(_steps(f"{cwd or ''}/{path}"))
@@ -81,7 +81,7 @@ def check_inputs(paths: Iterable[str], cwd: str | None, inputs: Collection[str])
                 )
 
 
-def _is_on_host(cwd: str) -> bool:
+def is_on_host(cwd: str) -> bool:
     """Whether the job runs in a directory of the host, which other jobs may share, and not in one of its own."""
     return cwd.startswith(("/", "~"))
 

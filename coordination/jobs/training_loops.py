@@ -48,6 +48,6 @@ class TrainingLoop(StrictModel):
                 output_paths.check_inputs(job.outputs, job.cwd, (STATE,))
             except ValueError as error:  # the first iteration has no state, so only the second would be rejected
                 raise ValueError(f"jobs: output {error}") from None
-        if self.jobs[-1].array is not None:
+        if self.jobs[-1].is_array:
             raise ValueError("jobs: the last one cannot be an array, because its outputs become the state of the loop")
         return self

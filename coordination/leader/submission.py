@@ -26,6 +26,7 @@ from coordination.jobs.lane import LaneKey, beside_files, lane_text, with_featur
 from coordination.jobs.names import NameIndex
 from coordination.jobs.validation import first_problem, join
 from coordination.leader.alike import OWN, Pattern, pattern_of
+from coordination.leader.grid_jobs import GridJob
 from coordination.queue.commands import Needs, NewJob
 from coordination.reads.files import Version
 
@@ -130,20 +131,26 @@ class Submission:
         kinds = self._kinds
         name = kinds.canonical(spec.kind)
         kind = kinds.by_name[name]
+        grid = GridJob(spec, kinds, name) if spec.grid is not None else None
+        spec = spec if grid is None else grid.spec
         timeout = spec.timeout_seconds if spec.timeout_seconds is not None else kinds.timeout_seconds(name)
         values = vars(spec) | {key: getattr(kind, key) for key in fields.KIND_DEFAULTS if getattr(spec, key) is None}
         requires = values["requires"]
-        values["command"] = kinds.command(spec, name)
         values["user"] = spec.user or self._user or None
         values["env"] = {**self._env, **kind.env, **spec.env}
+        values["command"] = kinds.command(spec, name) if grid is None else grid.command(values["env"])
         for variable, secret in spec.secrets.items():
             self.secrets.setdefault((values["user"], secret), join(self._prefix(len(self._jobs)), "secrets", variable))
-        if spec.outputs:
+        if grid is not None:
+            values["outputs"] = grid.outputs()
+        elif spec.outputs:
             values["outputs"] = self._output_paths(spec, name)
         if spec.links:
             _check_links(spec, values["outputs"])
         carried = {key: values[key] for key in OWN if values[key] is not None} | fields.to_store(values)
         carried["grace_seconds"] = values["grace_seconds"]  # released builds expect it even if it is the default
+        if grid is not None:
+            carried |= grid.stored
         if carried.pop("inputs", None):  # `finish` adds them, with their versions
             self._inputs[len(self._jobs)] = spec.inputs
         # The nodes of a Slurm script are idle whenever its steps run elsewhere, which must not count as being stuck.
@@ -167,12 +174,14 @@ class Submission:
         encoded = json_text.compact(carried) if spec.slurm is None else _with_script(carried)
         size = len(encoded) + ID_BYTES * len(spec.depends_on)
         if size > MAX_JOB_BYTES:
-            raise InvalidInput("", f"a job is at most {MAX_JOB_BYTES >> 20} MiB; this one has {size:,} bytes")
+            field = "" if grid is None else "grid"
+            raise InvalidInput(field, f"a job is at most {MAX_JOB_BYTES >> 20} MiB; this one has {size:,} bytes")
         if spec.array is not None:
             members = parse(spec.array).size
+            size = size if grid is None else grid.member_bytes(carried)
             if members * size > MAX_ARRAY_BYTES:
                 raise InvalidInput(
-                    "array",
+                    "array" if grid is None else "grid",
                     f"each of {members} members may have at most {MAX_ARRAY_BYTES // members} bytes, but has {size}: "
                     "put long data into a file that they read",
                 )

@@ -17,6 +17,7 @@ from typing import Any, cast
 
 import msgpack
 
+from coordination.jobs.grids import Template
 from coordination.jobs.indexes import PLACEHOLDER, Indexes, parse
 from coordination.queue.commands import NewJob
 
@@ -102,6 +103,7 @@ class ArrayTable:
         self._known: dict[int, Array] = {}
         self._dirty: dict[int, Array] = {}
         self._templates: dict[int, NewJob] = {}
+        self._grids: dict[int, Template | None] = {}  # None for an array that is not a grid
         self.touched: dict[int, Array] = {}  # by the current entry
         self.with_work: list[int] = []  # those that have work for the next entry, the oldest first
         self.to_come = 0  # uncreated members of all arrays
@@ -194,6 +196,7 @@ class ArrayTable:
             self._known = {seq: array for seq, array in self._known.items() if not array.state or seq in keep}
         if len(self._templates) > CACHED:
             self._templates.clear()
+            self._grids.clear()
 
     def forget(self, array: Array) -> None:
         """Deletes an array, once none of its members is left."""
@@ -201,7 +204,7 @@ class ArrayTable:
             self._run(f"DELETE FROM {table} WHERE seq = ?", (array.seq,))  # noqa: S608 - a constant
         del self._sizes[array.seq]
         self._seqs.remove(array.seq)
-        for kept in (self._known, self._dirty, self.touched, self._templates):
+        for kept in (self._known, self._dirty, self.touched, self._templates, self._grids):
             kept.pop(array.seq, None)
         self.note_work(array, gone=True)
 
@@ -239,7 +242,10 @@ class ArrayTable:
         index = array.indexes.at(array.made)
         array.made += 1
         self.to_come -= 1
-        spec = template.spec.replace(PLACEHOLDER.encode(), str(index).encode())
+        if array.seq not in self._grids:
+            self._grids[array.seq] = Template.of(template.spec)
+        grid = self._grids[array.seq]
+        spec = grid.member(index) if grid else template.spec.replace(PLACEHOLDER.encode(), str(index).encode())
         membership = f',"array":{{"id":"{array.id}","index":{index},"size":{array.size}}}}}'.encode()
         return array.seq + array.made, template._replace(id=f"{array.id}.{index}", spec=spec[:-1] + membership)
 

@@ -85,6 +85,8 @@ class JobList:
             last = place
             if array_id:
                 record, weight = self._array(array_id), 1_000
+                if record is not None:
+                    record.pop("grid", None)  # it may have thousands of rows
             else:
                 query = "SELECT id, length(spec) + coalesce(length(result), 0) FROM jobs WHERE seq = ?"
                 id, weight = self._execute(query, (place.seq,)).fetchone()

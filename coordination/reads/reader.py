@@ -21,8 +21,9 @@ import apsw
 import msgpack
 
 from coordination import job_warnings
+from coordination.jobs import grids
 from coordination.jobs.fields import with_defaults
-from coordination.jobs.indexes import PLACEHOLDER, parse
+from coordination.jobs.indexes import parse
 from coordination.jobs.lane import shown_hints, shown_requires
 from coordination.queue import audit_table
 from coordination.queue.access_table import AccessReads
@@ -314,11 +315,10 @@ class QueueReader:
         if position is None or position < array["made"]:
             return None
         over = array["to_come"] == 0
-        name = array["name"]
         return {
             "id": job_id,
             "number": array["number"] + 1 + position,
-            "name": name and name.replace(PLACEHOLDER, str(int(index))),
+            "name": grids.name_to_come(array, int(index)),
             "kind": array["kind"],
             "group": array["group"],
             "state": "cancelled" if over else "waiting",
@@ -722,6 +722,7 @@ def _array_record(row: tuple[Any, ...]) -> dict[str, Any]:
         "at_once": parse(indexes).at_once or None,
         "priority": job.priority,
         **with_defaults(carried, _IN_ARRAY_RECORDS),
+        **{key: carried[key] for key in grids.KEYS if key in carried},
         "requires": shown_requires(job.requires),
         "depends_on": carried.get("depends_on", []),
         "unfinished_dependencies": blockers,

@@ -37,7 +37,7 @@ from p2p.client.executor import Executor
 from p2p.client.fetching import fetch
 from p2p.client.fields import Fields, body_of
 from p2p.client.folder import send_files
-from p2p.client.futures import Job, Map, Record
+from p2p.client.futures import Job, Map, Record, Runs
 from p2p.client.pinned_folder import PinnedFolder
 from p2p.client.progress import shown
 from p2p.client.run_calls import FOLDER, RAISED
@@ -99,13 +99,13 @@ class Client:
     @overload
     def submit(
         self, what: Sequence[str], /, *, idempotency_key: str | None = None, **fields: Unpack[Fields]
-    ) -> Job[Any]: ...
+    ) -> Job[Any] | Any: ...
     def submit(
         self, what: Any, /, *arguments: Any, idempotency_key: str | None = None, **fields: Unpack[Fields]
-    ) -> Job[Any]:
+    ) -> Any:
         """Submits a function with its arguments, or a command such as ``["python", "train.py"]``. Keywords are job
         fields, such as ``gpus=1``, so use `functools.partial` for the function's own keywords. A command with
-        ``folder=False`` runs without the working directory.
+        ``folder=False`` runs without the working directory. A command with ``grid=`` returns `Runs` instead of a `Job`.
 
         After OutcomeUnknown, repeat the call with the error's `idempotency_key`: the job is created at most once.
         """
@@ -123,7 +123,8 @@ class Client:
             log.warning("%s", warning)
         if body.get("folder", True):
             body |= self._in_folder(self.send_folder(fields))
-        return self._followed(self.connection.post("/jobs", body, key=idempotency_key)["id"], is_call=False)
+        id = self.connection.post("/jobs", body, key=idempotency_key)["id"]
+        return self._followed(id, is_call=False) if body.get("grid") is None else self.job(id)
 
     def map(
         self,
@@ -206,6 +207,8 @@ class Client:
         pickled = packed(members, import_paths(top, top / cwd) if start else [])
         body: Record = {"name": members[0][0].function.name, "no_retry_exit_codes": [RAISED]}
         body |= body_of({**self._fields, **fields})
+        if body.get("grid") is not None:
+            raise InvalidInput("grid", "fills the placeholders of a command; for a function, use `Client.map`")
         body |= {**start, "command": ["p2p-call", *self._python], "stdin": pickled.stdin}
         if array:
             body["array"] = f"0-{len(members) - 1}"
@@ -269,10 +272,14 @@ class Client:
     # -- submitted jobs ------------------------------------------------------------------------------------------------
 
     def job(self, id: str) -> Any:
-        """The `Job` or `Map` with this id, which any client may have submitted."""
+        """The `Job`, `Map` or `Runs` with this id, which any client may have submitted."""
         record = self.connection.get(f"/jobs/{quote(id, safe='')}")
         if "counts" not in record:
             return self._followed(record["id"], is_call=record["command"][:1] == ["p2p-call"])
+        if "grid" in record:
+            runs = Runs(self, record["id"], record["count"])
+            self.watcher.add(runs.id, runs.ended)
+            return runs
         return self._followed_map(record["id"], int(record["env"].get(CALLS, record["count"])), record["count"])
 
     def members(self, array: str) -> Iterator[Record]:

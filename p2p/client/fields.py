@@ -39,7 +39,18 @@ def body_of(fields: Mapping[str, Any]) -> dict[str, Any]:
         (requires if keywords()[name] else body)[name] = value
     if "outputs" in body:
         body["outputs"] = _paths(body["outputs"])
+    if body.get("grid") is not None:
+        body["grid"] = _plain(body["grid"])
     return {**body, **({"requires": requires} if requires else {})}
+
+
+def _plain(value: Any) -> Any:
+    """A grid with lists in place of tuples, ranges and NumPy arrays, and with text in place of other objects."""
+    if isinstance(value, Mapping):
+        return {name: _plain(one) for name, one in value.items()}
+    if isinstance(value, Iterable) and not isinstance(value, str | bytes):
+        return [_plain(one) for one in value]
+    return value if value is None or isinstance(value, bool) else str(value)
 
 
 def _paths(value: Any) -> list[str]:

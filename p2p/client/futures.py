@@ -128,11 +128,11 @@ class Job(Call[T]):
 class Map(Sequence[T], Generic[T]):
     """The results of many calls of a function, in order. Iteration waits for each one. `calls` are their futures."""
 
-    def __init__(self, client: JobClient, id: str, sizes: Sequence[int]) -> None:
-        """`sizes` are the numbers of calls of the array's members."""
+    def __init__(self, client: JobClient, id: str, sizes: Sequence[int], first: int = 0) -> None:
+        """`sizes` are the numbers of calls of the array's members, whose indexes start at `first`."""
         self._client, self.id = client, id
         self._members = {
-            f"{id}.{n}": [Call[T](client, f"{id}.{n}") for _ in range(size)] for n, size in enumerate(sizes)
+            f"{id}.{n}": [Call[T](client, f"{id}.{n}") for _ in range(size)] for n, size in enumerate(sizes, first)
         }
         self._unfinished = set(self._members)
         self.calls = [call for calls in self._members.values() for call in calls]
@@ -170,6 +170,25 @@ class Map(Sequence[T], Generic[T]):
         """Receives the record of a finished member or of the whole array. Returns whether all members have finished."""
         for job, finished in take_finished(self._unfinished, record, self._client):
             settle(list(self._members[job]), finished, self._client)
+        return not self._unfinished
+
+
+class Runs(Map[Any]):
+    """The runs of a grid, in order. The result of each is what its command wrote to ``result.json``."""
+
+    def __init__(self, client: JobClient, id: str, count: int) -> None:
+        super().__init__(client, id, [1] * count, first=1)
+
+    def __repr__(self) -> str:
+        return f"<Runs {self.id}: {len(self)} runs>"
+
+    def ended(self, record: Record) -> bool:
+        for job, finished in take_finished(self._unfinished, record, self._client):
+            (run,) = self._members[job]
+            if finished["state"] == "completed":
+                run.settle(partial(finished.get, "result"))
+            else:
+                run.fail(JobFailed(finished))
         return not self._unfinished
 
 

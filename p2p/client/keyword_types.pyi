@@ -39,5 +39,9 @@ class Fields(TypedDict, total=False):
     folder: bool
     preemptible: bool
     no_retry_exit_codes: Sequence[int | str] | str | int
+    grid: Mapping[str, Sequence[str | float | bool] | str | float | bool] | Sequence[Mapping[str, str | float | bool]]
+    samples: int
+    seed: int
+    at_once: int
     name: str
     user: str

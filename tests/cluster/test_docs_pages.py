@@ -43,6 +43,7 @@ SAID = {
         "network.npz",
         "newest_against_first",
     ),
+    "docs/how-to/grids.md": ("lr=1e-2bs=64", "train--lr1e-3--bs64", "largeat0.001", "[1,4,9]"),
     "docs/how-to/slurm.md": ("NODELIST(REASON)", "Submittedbatchjob", "rate0.1runtwo", "rate0.4runtwo"),
     "docs/how-to/programs.md": ('"created":true', "\n42\n", '"state":"completed"', '"created":true', '"created":false'),
 }

@@ -272,6 +272,8 @@ class ArrayRow(TypedDict):
     group: str
     state: JobState
     array: Annotated[str, says("the indexes, as submitted")]
+    samples: NotRequired[Annotated[int, says("number of runs that were drawn from its grid")]]
+    seed: NotRequired[Annotated[int, says("seed of the samples, as submitted or as chosen by the leader")]]
     count: int
     counts: StateCounts
     made: Annotated[int, says("number of members whose records exist")]
@@ -309,6 +311,9 @@ class ArrayRow(TypedDict):
 class ArrayRecord(ArrayRow):
     """An array. Each member is a separate job with the id `<id>.<index>`."""
 
+    grid: NotRequired[
+        Annotated[dict[str, list[str] | str] | list[dict[str, str]], says("the submitted `grid`, with values as text")]
+    ]
     left: LeftByMembers
     pinned: NotRequired[Annotated[bool, says("only if the array is pinned against automatic deletion")]]
     files_deleted: NotRequired[Annotated[FilesDeleted, says("only if its files were deleted")]]

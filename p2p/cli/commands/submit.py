@@ -8,14 +8,14 @@ from __future__ import annotations
 import operator
 import sys
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
 from coordination.http.connection import new_key
-from p2p.cli import submission, units
+from p2p.cli import grid_options, submission, units
 from p2p.cli.call import Answer, Call, command
 from p2p.cli.client import Client
 from p2p.cli.complete import a_file, a_group, a_job, a_kind, a_node
@@ -26,11 +26,14 @@ from p2p.errors import CliError, Failed, Unknown, Usage
 
 app = typer.Typer()
 NEEDS, LIFE, PLACE = "Resources and placement", "Scheduling and retries", "Environment and files"
+GRID = "Grids"
 SIZE = "such as 16G or 500M; MiB without a unit"
 
 # A flag sets the job field of the same name, with these exceptions: flag -> (path of the field, parser of the value).
 FIELDS: dict[str, tuple[str, Callable[[Any], Any] | None]] = {
     "param": ("params", units.scalars),
+    "grid": ("grid", grid_options.axes),
+    "grid-file": ("grid", grid_options.rows),
     "cpus": ("requires.cpus", None),
     "memory": ("requires.memory_mb", units.mib),
     "disk": ("requires.disk_mb", units.mib),
@@ -104,6 +107,26 @@ def submit(
     param: Annotated[
         list[str] | None,
         typer.Option("--param", metavar="NAME=VALUE", help="Value for {NAME} in the command. Repeatable."),
+    ] = None,
+    grid: Annotated[
+        list[str] | None,
+        _flag(
+            "grid",
+            "NAME=VALUES",
+            "Values for {NAME}, such as lr=1e-3,1e-2. Each combination is one run. With --samples also a range: "
+            "uniform(A,B), loguniform(A,B) or randint(A,B). Repeatable.",
+            GRID,
+        ),
+    ] = None,
+    grid_file: Annotated[
+        Path | None, _flag("grid-file", "FILE", "CSV file with a header of names and one run per row.", GRID)
+    ] = None,
+    samples: Annotated[
+        int | None, _flag("samples", "N", "Number of runs to draw at random from the grid.", GRID)
+    ] = None,
+    seed: Annotated[int | None, _flag("seed", "N", "Seed for --samples (default: a random one).", GRID)] = None,
+    at_once: Annotated[
+        int | None, _flag("at-once", "N", "Maximum number of concurrent runs of the grid.", GRID)
     ] = None,
     cpus: Annotated[
         float | None, _flag("cpus", "N", "Number of CPU cores, which may be a fraction (default: 1).", NEEDS)
@@ -303,6 +326,10 @@ def submit(
     log file. The path may contain {array_index} and the names of params in braces. An array without --working-dir
     shares one directory, so each of its paths must contain {array_index}.
 
+    --grid and --grid-file submit one array whose members are named by their values. {NAME} is replaced in the command,
+    --output, --name, --env and --cwd. Values are passed exactly as written. Put a value that contains a comma in
+    double quotes: --grid 'layers="64,64",128'.
+
     --cluster dask and --cluster ray start that engine on all --nodes and run the command once. The command finds the
     cluster automatically, and the cluster stops when the command exits. The engine must be installed in the command's
     Python environment.
@@ -321,6 +348,8 @@ def submit(
     if seconds is not None and not wait:
         raise Usage("--within: requires --wait")
     started = submission.under_engine(command or [], cluster=cluster, torchrun=torchrun, per_node=nproc_per_node)
+    if grid and grid_file:
+        raise Usage("--grid: cannot be combined with --grid-file", "add a column to the file")
     client, has_array = call.client(), array is not None
     if file is not None:
         _refuse_beside_file({**flags, "idempotency-key": idempotency_key}, command, no_cwd)
@@ -338,6 +367,7 @@ def submit(
         else:
             body = with_folder(client, flags, started, working_dir, no_cwd=no_cwd, yes=yes)
         ids, response = _submit_one(client, body, flags, idempotency_key or new_key())
+        has_array = has_array or "grid" in body
     if not wait:
         return Answer(response, ids)
     return _wait(call, client, ids, response, seconds, has_array=has_array)
@@ -372,10 +402,10 @@ def job_of(flags: Mapping[str, Any], command: Sequence[str], *, uploaded: Path |
     return body
 
 
-def _in_flags(error: Failed, flags: Iterable[str]) -> Failed:
+def _in_flags(error: Failed, flags: Mapping[str, Any]) -> Failed:
     """The same error, naming the flag instead of the field."""
     field = error.field
-    for flag in flags:
+    for flag in sorted(flags, key=lambda flag: flags[flag] in (None, [])):  # two flags may set the same field
         where, _ = _field_of(flag)
         if field and (field == where or field.startswith((f"{where}.", f"{where}["))):
             more = field[len(where) :].lstrip(".")
@@ -412,7 +442,7 @@ def _full_ids(client: Client, depends_on: list[str] | None) -> list[str] | None:
         raise
 
 
-def _submit_one(client: Client, body: dict[str, Any], flags: Iterable[str], key: str) -> tuple[list[str], Any]:
+def _submit_one(client: Client, body: dict[str, Any], flags: Mapping[str, Any], key: str) -> tuple[list[str], Any]:
     try:
         response = client.post_once("/jobs", body, key=key)
     except Unknown as error:
@@ -422,6 +452,7 @@ def _submit_one(client: Client, body: dict[str, Any], flags: Iterable[str], key:
         raise _in_flags(error, flags) from None
     submission.warn_about_open_ports([body])
     submission.hint_at_secrets([body])
+    grid_options.print_seeds(client, [body], [response["id"]])
     return [response["id"]], response
 
 
@@ -434,7 +465,8 @@ def _submit_file(client: Client, file: Path, *, yes: bool) -> tuple[list[str], A
         response = jobs_file.submit(client, jobs, file, bar.done)
     submission.warn_about_open_ports(job.body for job in jobs)
     submission.hint_at_secrets((job.body for job in jobs), in_file=True)
-    return response["ids"], response, any(job.body.get("array") for job in jobs)
+    grid_options.print_seeds(client, (job.body for job in jobs), response["ids"])
+    return response["ids"], response, any(job.body.get("array") or job.body.get("grid") for job in jobs)
 
 
 def _refuse_beside_file(flags: dict[str, Any], command: list[str] | None, no_cwd: bool) -> None:

@@ -15,6 +15,7 @@ from p2p.cli.output.shapes import number, table, whole
 
 MARKS = {"completed": "=", "running": ">", "pending": ".", "cancelled": "-", "failed": "x"}
 CELLS = 10
+MOST_VALUES = 12  # that are shown for one name of a grid
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,6 +71,23 @@ def members(record: Mapping[str, Any]) -> Members | None:
 def name_of(record: Mapping[str, Any]) -> str:
     """The name of a job. For an array, ``{array_index}`` is replaced by its index range."""
     return str(record.get("name") or "").replace("{array_index}", str(record.get("array")))
+
+
+def grid_of(record: Mapping[str, Any]) -> str:
+    """``lr=1e-3,1e-2 bs=32,64``, with the samples and their seed. Empty unless the record is that of a grid."""
+    grid = record.get("grid")
+    if not grid:
+        return ""
+    if isinstance(grid, list):
+        text = f"{len(grid):,} rows of {', '.join(grid[0])}"
+    else:
+        text = " ".join(f"{name}={axis if isinstance(axis, str) else _listed(axis)}" for name, axis in grid.items())
+    return f"{text}; {record['samples']:,} samples with seed {record['seed']}" if "samples" in record else text
+
+
+def _listed(values: list[str]) -> str:
+    shown = ['"{}"'.format(one.replace('"', '""')) if "," in one or not one else one for one in values[:MOST_VALUES]]
+    return ",".join(shown) + (f",… ({len(values):,} values)" if len(values) > MOST_VALUES else "")
 
 
 def time_left(seconds: float) -> str:

@@ -12,7 +12,7 @@ from typing import Any
 from coordination.jobs import outcome
 from coordination.reads.progress import WAITS_FOR_UPGRADE
 from coordination.wording import clock, files_of, last_line, size_of, span
-from p2p.cli.output.arrays import members, name_of, time_left
+from p2p.cli.output.arrays import grid_of, members, name_of, time_left
 from p2p.cli.output.cluster import age
 from p2p.cli.output.terminal import Table, plain
 from p2p.files.results import deletion
@@ -175,6 +175,7 @@ def _facts(record: JsonObject, now: float) -> list[str]:
         ("requires", _named(record.get("requires"))),
         ("avoids", _named(record.get("placement_hints"))),
         ("params", _named(record.get("params"))),
+        ("grid", grid_of(record)),
         ("env", _named(record.get("env"))),
         ("secrets", " ".join(to if to == name else f"{to}={name}" for to, name in record.get("secrets", {}).items())),
         ("cwd", record.get("cwd")),

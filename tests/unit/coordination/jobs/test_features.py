@@ -31,6 +31,7 @@ EXAMPLES: dict[str, dict[str, Any]] = {  # a job that needs each feature
     "outputs": {"command": ["sh", "-c", 'date > "$P2P_OUTPUT_DIR/date"']},
     "checkpoint_files": {"command": ["sh", "-c", "ls ${P2P_CHECKPOINT_DIR}"]},
     "stdin": {"stdin": ""},
+    "grids": {"command": ["echo", "{n}"], "grid": {"n": [1]}},
     "gpu_indexes": {"cuda_devices": "index"},
     "home_cwd": {"cwd": "~/project"},
     "job_commands": {"command": ["p2p-engine", "dask"]},
@@ -62,7 +63,8 @@ class AcceptsAnySecret(NoSecrets):
 class Leader(LeaderWithWorkers):
     async def post(self, *jobs: dict[str, Any]) -> list[str]:
         bodies = [{"command": ["true"], **job} for job in jobs]
-        return list((await self.dispatcher.submit(bodies, batch=True, key="", digest=""))["ids"])
+        ids = (await self.dispatcher.submit(bodies, batch=True, key="", digest=""))["ids"]
+        return [f"{id}.1" if "grid" in job else id for id, job in zip(ids, jobs, strict=True)]
 
     async def claim(self, worker: str, has: frozenset[str]) -> list[str]:
         offer = Offer(node=worker, cpus=8, features=has)

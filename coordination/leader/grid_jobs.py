@@ -1,0 +1,114 @@
+"""Turns a submitted grid into the template of an array, and checks that each of its members will be a valid job.
+
+The checks look at each value once, and not at each combination. `coordination.jobs.grids` derives the members.
+"""
+
+from __future__ import annotations
+
+import re
+import secrets
+from collections.abc import Mapping
+from typing import Any
+
+from config import json_text
+from coordination.errors import InvalidInput
+from coordination.jobs import output_paths
+from coordination.jobs.grids import KEYS, MAX_NAME_CHARS, Grid, fill, names_in, param_text
+from coordination.jobs.indexes import PLACEHOLDER
+from coordination.jobs.job import MAX_JOB_BYTES, JobSpec
+from coordination.jobs.kinds import Kinds
+
+MAX_COMPARED = 5_000  # members whose output paths are compared; a larger grid in one directory needs {array_index}
+_NOT_IN_PATHS = re.compile(r"[*?$\[\]{}]|^~|(?:^|/)\.{0,2}(?:/|\Z)")
+
+
+class GridJob:
+    """One submitted job that has a `grid`. `spec` is that job as an array, with a seed if it draws samples."""
+
+    def __init__(self, spec: JobSpec, kinds: Kinds, kind: str) -> None:
+        assert spec.grid is not None
+        seed = secrets.randbelow(10**9) if spec.samples and spec.seed is None else spec.seed
+        self._grid, self._kinds, self._kind = Grid(spec.grid, spec.samples, seed), kinds, kind
+        limit = f"%{spec.at_once}" if spec.at_once else ""
+        self.spec = spec.model_copy(update={"array": f"1-{self._grid.size}{limit}", "seed": seed})
+        self._longest = {name: max(self._grid.values(name), key=len) for name in self._grid.names}
+
+    @property
+    def stored(self) -> dict[str, Any]:
+        """What the array's spec has in addition to those of its members."""
+        return {key: getattr(self.spec, key) for key in KEYS if getattr(self.spec, key) is not None}
+
+    def command(self, env: Mapping[str, str]) -> list[str]:
+        """The command, with the placeholders of the grid and of the job's params still in it. Raises InvalidInput."""
+        spec, names = self.spec, self._grid.names
+        try:
+            command = self._kinds.command(self._with_params(_unfilled(*spec.params, *names)), self._kind)
+        except InvalidInput as error:
+            if (name := error.field.removeprefix("params.")) in names:
+                raise InvalidInput("grid", f"{name}: {error.detail}") from None
+            raise
+        used = names_in(" ".join([*command, *spec.outputs, *env.values(), spec.name or "", spec.cwd or ""]))
+        if unused := next((name for name in names if name not in used), None):
+            where = "the command, an output, the name, `env` or `cwd`"
+            raise InvalidInput("grid", f"nothing uses {unused}; put {{{unused}}} in {where}, or remove it")
+        return command
+
+    def outputs(self) -> list[str]:
+        """The `output_paths`, with the placeholders of the grid still in them. Raises InvalidInput."""
+        spec = self.spec
+        for name in sorted(names_in(" ".join([*spec.outputs, spec.cwd or ""])) & self._longest.keys()):
+            if (odd := next(filter(_NOT_IN_PATHS.search, self._grid.values(name)), None)) is not None:
+                raise InvalidInput("grid", f"{name}: {odd[:40]!r} cannot be part of a path; use {PLACEHOLDER} there")
+        try:
+            self._check_outputs(self._longest)
+            for name in sorted(names_in(" ".join(spec.outputs)) & self._longest.keys()) if spec.inputs else ():
+                for value in self._grid.values(name)[:MAX_COMPARED]:
+                    self._check_outputs({**self._longest, name: value})
+            filled = self._kinds.outputs(self._with_params(spec.params | _unfilled(*self._longest)), self._kind)
+            paths = output_paths.outermost(map(output_paths.normalize, filled))
+        except ValueError as error:
+            raise InvalidInput("outputs", str(error)) from None
+        if output_paths.is_on_host(spec.cwd or ""):
+            for path in paths:
+                self._check_separate(path)
+        return paths
+
+    def member_bytes(self, carried: Mapping[str, Any]) -> int:
+        """An upper bound for the size of a member's spec, which is not built. Raises InvalidInput."""
+        shared = json_text.compact({key: value for key, value in carried.items() if key not in KEYS})
+        values = {**self.spec.params, **self._longest}
+        size = len(shared) + MAX_NAME_CHARS + len(json_text.compact(self._longest))
+        size += sum(shared.count(f"{{{name}}}".encode()) * len(json_text.compact(one)) for name, one in values.items())
+        if size > MAX_JOB_BYTES:
+            raise InvalidInput("grid", f"a job is at most {MAX_JOB_BYTES >> 20} MiB; one run has {size:,} bytes")
+        return size
+
+    def _with_params(self, params: Mapping[str, Any]) -> JobSpec:
+        return self.spec.model_copy(update={"params": params})
+
+    def _check_outputs(self, row: Mapping[str, str]) -> None:
+        spec = self.spec
+        kind_params = self._kinds.by_name[self._kind].params if spec.command is None else {}
+        texts = {name: param_text(value) for name, value in {**kind_params, **spec.params, **row}.items()}
+        paths = [fill(path, texts) for path in spec.outputs]
+        output_paths.resolve(paths, cwd=spec.cwd and fill(spec.cwd, row), inputs=spec.inputs, members=1)
+
+    def _check_separate(self, path: str) -> None:
+        """Raises InvalidInput if two members would write this output in a directory that they share."""
+        full, size = f"{self.spec.cwd}/{path}", self._grid.size
+        if PLACEHOLDER in full:
+            return
+        if size > MAX_COMPARED or len({fill(full, self._grid.row(index + 1)) for index in range(size)}) < size:
+            every = "-".join(f"{{{name}}}" for name in self._grid.names[:10])
+            either = f"{every} or " if size <= MAX_COMPARED and not self.spec.samples and every not in full else ""
+            raise InvalidInput(
+                "outputs",
+                f"all runs of the grid start in {str(self.spec.cwd)[:200]}, so they could overwrite each other's "
+                f"{path[:80]!r}; put {either}{PLACEHOLDER} in the path, or upload a working directory "
+                "(--working-dir) to give each run a copy",
+            )
+
+
+def _unfilled(*names: str) -> dict[str, str]:
+    """Params that leave the placeholders of these names as they are."""
+    return {name: f"{{{name}}}" for name in names}

@@ -1,0 +1,171 @@
+"""``submit --grid-file``: reads a table of runs as spreadsheets save it.
+
+The header names the columns, and each further row is one run. Cells stay text. The one exception is a decimal comma,
+which becomes a point because programs expect one. Whatever the reader changes or skips is reported as a note.
+"""
+
+from __future__ import annotations
+
+import csv
+import io
+import re
+from collections import Counter
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import islice
+from pathlib import Path
+from typing import NamedTuple
+
+from config import documents
+from config.documents import Unreadable
+from coordination.jobs.grid_syntax import NAME, Rows, check_names
+
+MOST_BYTES = 4 << 20
+SEPARATORS = ",;\t|"
+LOOKED_AT = 20  # rows that decide the separator
+_WORKBOOKS = (b"PK\x03\x04", b"\xd0\xcf\x11\xe0")  # .xlsx, .ods and .numbers are ZIP files; the other is .xls
+_SEP_LINE = re.compile(r'"?sep=(.)"?[,;\t]*(?=[\r\n])', re.IGNORECASE)
+_AS_TEXT = re.compile(r'="(.*)"')  # the formula that keeps Excel from turning 007 into 7
+_COMMA = re.compile(r"[+-]?[0-9]+,[0-9]+(?:[eE][+-]?[0-9]+)?")
+_ONLY_DECIMAL = re.compile(r"[+-]?0,[0-9]{2,}|.*[eE].*")  # unlike 64,128 or 1,000
+_WITHOUT_COMMA = re.compile(r"[+-]?[0-9]*\.?[0-9]*(?:[eE][+-]?[0-9]+)?")
+_GROUPED = re.compile(r"[+-]?[1-9][0-9]{0,2}(?:\.[0-9]{3})+(?:,[0-9]+)?")
+
+Note = Callable[[str], None]
+
+
+class _Row(NamedTuple):
+    line: int
+    cells: list[str]
+
+    @property
+    def filled(self) -> int:
+        return sum(map(bool, self.cells))
+
+
+def read(path: Path, note: Note) -> Rows:
+    """The runs in a file. Raises OSError and Unreadable."""
+    text = _decode(documents.read_bytes(path, MOST_BYTES), note)
+    if declared := _SEP_LINE.match(text):
+        text = text[declared.end() :]
+    separator = declared[1] if declared else _separator(text)
+    rows = _rows(text, separator)
+    if not rows:
+        raise Unreadable("is empty; it needs a header with the names, and one row for each run")
+    header, *runs = rows[(titles := _title_rows(rows)) :]
+    for title in rows[:titles]:
+        note(f"line {title.line} is above the header and was skipped")
+    columns = _columns(header, runs)
+    _use_decimal_points(columns, runs, separator, note)
+    for name, cells in columns.items():
+        if "" in cells:
+            note(f"{name} is empty in line {runs[cells.index('')].line}, and is passed as empty text")
+    lines: dict[tuple[str, ...], int] = {}
+    for run, values in zip(runs, zip(*columns.values(), strict=True), strict=True):
+        if values == tuple(columns):
+            raise Unreadable("repeats the header; remove this line", run.line)
+        if lines.setdefault(values, run.line) != run.line:
+            raise Unreadable(f"is the same as line {lines[values]}; to repeat runs, add a column of seeds", run.line)
+    return [dict(zip(columns, values, strict=True)) for values in lines]
+
+
+def _decode(raw: bytes, note: Note) -> str:
+    if raw.startswith(_WORKBOOKS):
+        raise Unreadable("is a spreadsheet workbook; save the sheet as CSV")
+    if b"\0" in raw[:2] and raw[:4].count(0) == 2:  # UTF-16 without a byte order mark
+        with suppress(UnicodeDecodeError):
+            return raw.decode("utf-16-le" if raw[0] else "utf-16-be")
+    try:
+        return documents.decode(raw).lstrip("\ufeff").removesuffix("\x1a")
+    except Unreadable:
+        with suppress(UnicodeDecodeError):
+            if "\0" not in (text := raw.decode("cp1252")):
+                note("is not UTF-8, and was read as Windows-1252")
+                return text
+        raise
+
+
+def _rows(text: str, separator: str, limit: int | None = None) -> list[_Row]:
+    """The rows that are not blank."""
+    reader = csv.reader(io.StringIO(text, newline=""), delimiter=separator, skipinitialspace=True, strict=True)
+    rows, line = [], 1
+    try:
+        for cells in islice(reader, limit):
+            rows.append(_Row(line, [_cell(cell) for cell in cells]))
+            line = reader.line_num + 1
+    except csv.Error as error:
+        raise Unreadable(f'is not CSV ({error}); a quote inside a quoted cell is written as ""', line) from None
+    return [row for row in rows if row.filled]
+
+
+def _cell(text: str) -> str:
+    formula = _AS_TEXT.fullmatch(text := text.strip())
+    return formula[1] if formula else text
+
+
+def _separator(text: str) -> str:
+    """The separator that splits a line into the most names. Names contain no separator, unlike values."""
+
+    def names(separator: str) -> int:
+        for limit in (LOOKED_AT, 1):  # a quoting error further down is reported later
+            with suppress(Unreadable):
+                rows = _rows(text.lstrip(), separator, limit)
+                header = rows[_title_rows(rows)].cells if rows else []
+                return sum(bool(NAME.fullmatch(cell)) for cell in header) + (len(header) > 1)
+        return 0
+
+    best = max(SEPARATORS, key=names)
+    # A file of one column shows its separator only by what it leaves without quotes.
+    return ";" if names(best) == 1 and '"' not in text and ";" not in text else best
+
+
+def _title_rows(rows: list[_Row]) -> int:
+    """The number of rows above the header. A title has a single cell, which is not the only name of the table."""
+    wide = next((at for at, row in enumerate(rows) if row.filled > 1), 0)
+    is_header = all(NAME.fullmatch(cell) for cell in rows[wide].cells if cell)
+    return wide if is_header and wide < len(rows) - 1 else 0
+
+
+def _columns(header: _Row, runs: list[_Row]) -> dict[str, list[str]]:
+    """The cells of each named column."""
+    named = {at: name for at, name in enumerate(header.cells) if name}
+    try:
+        check_names(list(named.values()))
+    except ValueError as error:
+        raise Unreadable(f"the header must name the columns, but {error}", header.line) from None
+    name, times = Counter(named.values()).most_common(1)[0]
+    if times > 1:
+        raise Unreadable(f"has two columns named {name}", header.line)
+    if not runs:
+        raise Unreadable("has a header but no runs", header.line)
+    has_index = all(run.cells[0] == str(number) for number, run in enumerate(runs))  # as pandas writes it
+    for run in runs:
+        if len(run.cells) <= max(named):
+            raise Unreadable(f"has no cell for {named[max(named)]}", run.line)
+        for at, cell in enumerate(run.cells):
+            if cell and at not in named and not (at == 0 and has_index):
+                advice = "name the column, or put a value that contains the separator in double quotes"
+                raise Unreadable(f"{cell[:40]!r} is in column {at + 1}, which has no name; {advice}", run.line)
+    return {name: [run.cells[at] for run in runs] for at, name in named.items()}
+
+
+def _use_decimal_points(columns: dict[str, list[str]], runs: list[_Row], separator: str, note: Note) -> None:
+    """Replaces the decimal commas in columns of numbers, if the file uses them."""
+    numbers = {
+        name: cells
+        for name, cells in columns.items()
+        if all(_COMMA.fullmatch(cell) or _WITHOUT_COMMA.fullmatch(cell) or _GROUPED.fullmatch(cell) for cell in cells)
+    }
+    commas = {name: found for name, cells in numbers.items() if (found := [cell for cell in cells if "," in cell])}
+    if separator != ";" and not any(_ONLY_DECIMAL.fullmatch(cell) for found in commas.values() for cell in found):
+        for name, found in commas.items():
+            note(f"{name} has values such as {found[0]}, which are passed with their comma")
+        return
+    for name, cells in numbers.items() if commas else ():
+        for run, cell in zip(runs, cells, strict=True):
+            if _GROUPED.fullmatch(cell) or ("." in cell and name in commas):
+                advice = "write all numbers with the same decimal mark, and without thousands separators"
+                raise Unreadable(f"{name} is {cell}, but other numbers have a decimal comma; {advice}", run.line)
+    for name, found in commas.items():
+        columns[name] = [cell.replace(",", ".") for cell in columns[name]]
+        note(f"{name} has decimal commas: {found[0]} is passed as {found[0].replace(',', '.')}")
