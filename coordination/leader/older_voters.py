@@ -7,16 +7,19 @@ from collections.abc import Callable, Iterable, Sequence
 
 from coordination.errors import Refused
 from coordination.jobs import features
+from coordination.jobs.grids import Template
 from coordination.jobs.names import shortened_list
 from coordination.queue import commands as c
 from coordination.reads.progress import WAITS_FOR_UPGRADE
 from coordination.scheduling.fit import need_of
 
 
-def check_jobs(jobs: Iterable[c.NewJob], level: int, voters_below: Callable[[int], Sequence[str]]) -> None:
+def check_jobs(jobs: Sequence[c.NewJob], level: int, voters_below: Callable[[int], Sequence[str]]) -> None:
     """Raises Refused if a job needs a feature that all voters must have, and `level`, the lowest of theirs, lacks it.
     The status is 409 if `voters_below` that level are known, and 503 while the release of some voter is unknown."""
     needed = {name for lane in {job.requires for job in jobs} for name in need_of(lane).features}
+    if any(job.array and Template.of(job.spec) for job in jobs):  # only voters need this feature, so no lane has it
+        needed.add("grids")
     for name in features.beyond(level, needed):
         feature = features.FEATURES[name]
         if feature.all_voters:

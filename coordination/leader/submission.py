@@ -160,7 +160,7 @@ class Submission:
         bound_ms = timeout_ms + round(carried["grace_seconds"] * 1000) if timeout_ms else 0
         user = values["user"] if self._lanes_by_user else None
         key = LaneKey(spec.group, name, bound_ms, values["preemptible"], user or "")
-        features = needed_by({**values, "requires": vars(requires)})
+        features = needed_by({**values, "requires": vars(requires)}) - {"grids"}  # its members are plain jobs
         same = (*key, spec.nodes, features, *requires.amounts())
         shape = self._lanes.get(same)
         if shape is None:

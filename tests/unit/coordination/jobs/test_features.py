@@ -63,8 +63,7 @@ class AcceptsAnySecret(NoSecrets):
 class Leader(LeaderWithWorkers):
     async def post(self, *jobs: dict[str, Any]) -> list[str]:
         bodies = [{"command": ["true"], **job} for job in jobs]
-        ids = (await self.dispatcher.submit(bodies, batch=True, key="", digest=""))["ids"]
-        return [f"{id}.1" if "grid" in job else id for id, job in zip(ids, jobs, strict=True)]
+        return list((await self.dispatcher.submit(bodies, batch=True, key="", digest=""))["ids"])
 
     async def claim(self, worker: str, has: frozenset[str]) -> list[str]:
         offer = Offer(node=worker, cpus=8, features=has)
@@ -110,7 +109,12 @@ def test_a_feature_that_needs_the_runner_is_advertised_only_if_the_runner_has_it
     assert features.of_node({"argv", "nice"}) - features.of_node({"argv"}) == {"nice"}
 
 
-@pytest.mark.parametrize("name", EXAMPLES)
+async def test_the_members_of_a_grid_run_on_every_release(leader: Leader) -> None:
+    (array,) = await leader.post(EXAMPLES["grids"])
+    assert await leader.claim("old", FIRST_RELEASE) == [f"{array}.1"]
+
+
+@pytest.mark.parametrize("name", [name for name in EXAMPLES if name != "grids"])
 async def test_a_job_waits_for_a_worker_with_its_feature(leader: Leader, name: str) -> None:
     job, plain = await leader.post(EXAMPLES[name], {})
     others = frozenset(FEATURES) - {name}
