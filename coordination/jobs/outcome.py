@@ -47,7 +47,8 @@ def sentence(record: JsonObject) -> str:
     if record["state"] == "completed":
         where = f" on {record['worker']}" if record.get("worker") else ""
         taken = (record.get("finished_at") or 0) - (record.get("started_at") or record.get("finished_at") or 0)
-        return plain(f"{text}{where} after {span(taken)}")
+        early = f": {record['reason']}" if record.get("stopped_early") else ""
+        return plain(f"{text}{where} after {span(taken)}{early}")
     return plain(f"{text}: {why(record)}")
 
 
@@ -107,7 +108,8 @@ def code_name(code: int | None) -> str | None:
 
 def counts(record: JsonObject) -> str:
     """The members of an array by state: ``9 completed, 3 failed``."""
-    parts = [f"{n} {state}" for state, n in record["counts"].items() if n]
+    notes = {"completed": f" ({stopped} stopped early)"} if (stopped := record.get("stopped_early_count")) else {}
+    parts = [f"{n} {state}{notes.get(state, '')}" for state, n in record["counts"].items() if n]
     if record.get("to_come"):
         parts.append(f"{record['to_come']} to come")
     return ", ".join(parts) or "nothing yet"

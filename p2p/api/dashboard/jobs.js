@@ -36,7 +36,8 @@ export function farOf(job) {
   const { completed, failed, running, claimed, cancelled } = job.counts;
   const all = Object.entries({ completed, running: running + claimed, cancelled, failed }).filter(([, n]) => n);
   const words = all.filter(([name]) => name !== "completed").map(([name, n]) => `${count(n)} ${name}`);
-  return { parts: all.map(([name, n]) => [name, n / job.count]), words: [`${count(completed)} of ${count(job.count)} done`, ...words.reverse(), left(job)].filter(Boolean).join(", ") };
+  const early = job.stopped_early_count ? ` (${count(job.stopped_early_count)} stopped early)` : "";
+  return { parts: all.map(([name, n]) => [name, n / job.count]), words: [`${count(completed)} of ${count(job.count)} done${early}`, ...words.reverse(), left(job)].filter(Boolean).join(", ") };
 }
 
 /** A progress bar. Its parts also differ in height, and the text beside it has the numbers. */
@@ -105,7 +106,7 @@ export function jobRow({ part }) {
       bar.node.classList.toggle("gone", !far);
       if (far) bar.update(far.parts);
       const error = job.error && job.state !== "completed" ? inBrief(job.error) : "";
-      const words = [far?.words, job.why_pending, job.why_pending && error ? `before: ${error}` : error].filter(Boolean).join("; ") || (job.state === "cancelled" && job.reason) || shell(job.command);
+      const words = [far?.words, job.why_pending, job.why_pending && error ? `before: ${error}` : error].filter(Boolean).join("; ") || ((job.state === "cancelled" || job.stopped_early) && job.reason) || shell(job.command);
       say(text, words.length > 160 ? `${words.slice(0, 160)}…` : words);
     },
   };
