@@ -166,7 +166,7 @@ def test_pasted_line_verifies_the_cluster_and_works_once(admin: Admin, home: Pat
     admin(*revoke).refused(REFUSED, "no unused invite")
 
 
-@pytest.mark.campaign("fleet")
+@pytest.mark.campaign("fleet", long=True)
 def test_node_under_systemd_is_reconfigured_removed_and_readmitted(admin: Admin, home: Path, wheel: Path) -> None:
     def invite(*more: str) -> Said:
         return admin("fleet", "invite", "gpu-8", "--package", wheel, "--set", port, "--set", "service=auto", *more)

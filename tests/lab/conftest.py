@@ -10,6 +10,7 @@ import pytest
 from tests.lab import packages
 from tests.lab.lab import Lab, why_not
 from tests.lab.machine import Folder
+from tests.support import garbage
 from tests.support.programs import lack
 
 
@@ -54,4 +55,7 @@ def torch_python(shared_lab: Lab) -> str:
         "p2pctl fleet run -- 'uv=p2p-fleet/current/bin/uv; $uv venv venvs/torch &&"
         " $uv pip install --python venvs/torch torch numpy'"
     )
+    site = f"venvs/torch/lib/python{packages.python_version()}/site-packages"
+    for host in shared_lab.hosts.values():
+        host.write({f"{site}/{garbage.PTH_NAME}": garbage.PTH_LINE})
     return "'~/venvs/torch/bin/python'"

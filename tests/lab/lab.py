@@ -56,7 +56,7 @@ def why_not() -> str:
 
 def eventually(condition: Callable[[], Any]) -> Any:
     """Return the first true value of `condition`. The limit allows for a first import of PyTorch on a busy machine."""
-    return wait_until(condition, seconds=6 * HUNG, every=0.5)
+    return wait_until(condition, seconds=6 * HUNG, every=0.5, longest=3)  # most conditions start p2pctl
 
 
 class Lab:

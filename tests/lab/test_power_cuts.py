@@ -201,6 +201,7 @@ def test_campaign_of_power_cuts(lab, project, submit, frameworks_python):
     train_through_power_cuts(lab, project, submit, frameworks_python, cuts=CAMPAIGN_CUTS, max_delay=50)
 
 
+@pytest.mark.campaign("frameworks")
 def test_a_gang_with_sharded_checkpoints_loses_a_host_and_resumes_from_one_save(lab, project, submit, torch_python):
     saves = SAVES_AT_FIRST
     run = submit(f"--nodes 2 --torchrun -- {torch_python} with_fsdp.py {saves}")

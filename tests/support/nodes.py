@@ -55,10 +55,10 @@ def free_port() -> int:
             return port
 
 
-def wait_until(what: Callable[[], Any], *, seconds: float = NEVER, every: float = 0.02) -> Any:
+def wait_until(what: Callable[[], Any], *, seconds: float = NEVER, every: float = 0.02, longest: float = 0.1) -> Any:
     """Poll `what` and return its first true value. Fails the test on timeout. For conditions that have no event.
 
-    The interval grows to 0.1 s during a long wait, because most tests are waiting and polling costs CPU time.
+    The interval grows to `longest` during a long wait, because most tests are waiting and polling costs CPU time.
     """
     began = time.monotonic()
     while True:
@@ -67,7 +67,7 @@ def wait_until(what: Callable[[], Any], *, seconds: float = NEVER, every: float 
             return value
         waited = time.monotonic() - began
         assert waited < max(seconds, NEVER), f"not within {waited:.0f} s: {what}"
-        time.sleep(max(every, min(waited / 20, 0.1)))
+        time.sleep(max(every, min(waited / 20, longest)))
 
 
 @contextlib.contextmanager

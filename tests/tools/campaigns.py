@@ -49,7 +49,7 @@ CAMPAIGNS = {
         "More `p2pctl fleet` scenarios on real SSH servers: failed upgrades, TLS, small disks and systemd.",
         "p2p/deploy/* p2p/background.py p2p/installed.* p2p/runner/__main__.py config/systemd/* "
         "tests/cluster/test_fleet* tests/support/sshd.py tests/support/fleet_cli.py tests/support/systemd.py "
-        "p2p/cli/commands/fleet.py",
+        "p2p/cli/commands/fleet.py p2p/backup/* docs/how-to/backup.md tests/cluster/test_backup.py",
     ),
     "openapi": Campaign(
         "Schemathesis sends valid and invalid requests generated from `/openapi.json`.",
@@ -67,6 +67,10 @@ CAMPAIGNS = {
     "demo": Campaign(
         "The complete demo, and the training loop on nodes that are killed.",
         "examples/* scripts/demo tests/cluster/test_demo.py tests/cluster/test_training_loop.py",
+    ),
+    "runbooks": Campaign(
+        "Every section of the runbooks, run as written on nodes that have the fault it describes.",
+        "docs/runbooks/* tests/runbook/* p2p/cli/* p2p/api/*.py p2p/loops/* coordination/*",
     ),
     "trackers": Campaign(
         "Jobs that log to TensorBoard and MLflow, installed from PyPI.",
@@ -88,7 +92,8 @@ CAMPAIGNS = {
         "p2p/slurm/* p2p/steps/* p2p/cli/slurm/* tests/slurm/*",
     ),
     "frameworks": Campaign(
-        "In the lab: Lightning, Hugging Face Trainer and a plain PyTorch loop resume after each of 20 power cuts.",
+        "In the lab: Lightning, Hugging Face Trainer and a plain PyTorch loop resume after each of 20 power cuts, and "
+        "a gang resumes from sharded checkpoints.",
         "p2p/worker/snapshots/* p2p/worker/agent/job_snapshots.py tests/lab/test_power_cuts.py tests/lab/trainers/*",
     ),
     "slurm_clients": Campaign(

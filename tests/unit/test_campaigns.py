@@ -55,10 +55,10 @@ def test_a_campaign_watches_the_files_of_its_own_tests() -> None:
         ("docs/jobs.md", set()),
         ("p2p/deploy/orders.py", {"fleet"}),
         ("p2p/api/dashboard/app.js", {"browser"}),
-        ("coordination/queue/state_machine.py", {"simulator", "crashes", "scale"}),
-        ("coordination/jobs/job.py", {"simulator", "crashes", "scale"}),
+        ("coordination/queue/state_machine.py", {"simulator", "crashes", "runbooks", "scale"}),
+        ("coordination/jobs/job.py", {"simulator", "crashes", "runbooks", "scale"}),
         ("p2p/worker/agent/heartbeats.py", {"crashes"}),
-        ("p2p/cli/commands/fleet.py", {"fleet"}),
+        ("p2p/cli/commands/fleet.py", {"fleet", "runbooks"}),
         ("pyproject.toml", set(CAMPAIGNS)),
     ],
 )
