@@ -39,6 +39,7 @@ from coordination.reads.files import FileReads
 from coordination.reads.job_list import JobList
 from coordination.reads.numbers import JobNumbers
 from coordination.reads.owners import OwnedJobs, condition, owners
+from coordination.reads.runs import RunReads
 from coordination.reads.tries import CompletedJob, HistoryStep, TriedJob
 
 MAX_PAGE = 1_000
@@ -141,6 +142,7 @@ class QueueReader:
         self.by_owner = OwnedJobs(self._execute)
         self.retention = RetentionReads(self._execute)
         self.list = JobList(self._execute, lambda id: self.job(id, history=False), self.array_row)
+        self.runs = RunReads(self._execute, self.array_row)
         self._ended = EndedJobs(self._execute, lambda id: self.job(id, history=False))
 
     def _open(self) -> None:

@@ -54,6 +54,9 @@ COMMANDS: dict[str, Place] = {
     "port-forward": Place(
         module="p2p.cli.commands.ports", panel=JOBS, help="Forward a local port to a port of a running job."
     ),
+    "results": Place(
+        module="p2p.cli.commands.results", panel=JOBS, help="Compare runs by their parameters and metrics."
+    ),
     "plot": Place(module="p2p.cli.commands.plot", panel=JOBS, help="Plot the metrics that jobs report, such as loss."),
     "why": Place(module=_JOBS, panel=JOBS, help="Explain why a job is queued, or how it finished."),
     "stack": Place(module=_JOBS, panel=JOBS, help="Show the Python stack trace of a job."),

@@ -48,6 +48,9 @@ class AsyncClient:
     async def cancel(self, job: Named, reason: str = "operator") -> bool:
         return await asyncio.to_thread(self.client.cancel, job, reason)
 
+    async def results(self, *jobs: Named, **options: Any) -> list[Record]:
+        return await asyncio.to_thread(self.client.results, *jobs, **options)
+
     def logs(self, job: Named, *, stream: str = "stdout", follow: bool = False) -> AsyncIterator[str]:
         return _each(lambda: self.client.logs(job, stream=stream, follow=follow))
 

@@ -32,6 +32,7 @@ from coordination.http.connection import Connection, concerns_another_node, log,
 from coordination.http.events import follow_events
 from coordination.http.logs import LogStream
 from coordination.http.target import resolve
+from coordination.jobs import result_rows
 from p2p.client.calls import ROUNDS, Function, PackedCall, dumps, import_paths, packed, split
 from p2p.client.executor import Executor
 from p2p.client.fetching import fetch
@@ -363,6 +364,18 @@ class Client:
                     warnings.warn(f"the reports of {_id(job)}, {warning}", stacklevel=2)
                 return found
             after = page["reports"][-1]["at"]
+
+    def results(
+        self, *jobs: Named, sort: str | None = None, desc: bool = False, metrics: Sequence[str] = ()
+    ) -> list[Record]:
+        """One flat row for each run of these jobs and arrays, for ``pandas.DataFrame(rows)``. The keys are the columns
+        of ``p2pctl results --csv``, and the arguments are its options. Runs that were deleted cause a warning."""
+        names = [metrics] if isinstance(metrics, str) else metrics
+        found = self.connection.get(result_rows.path([*map(_id, jobs)], sort=sort, desc=desc, metrics=names))
+        for warning in found["warnings"]:
+            warnings.warn(warning, stacklevel=2)
+        columns, rows = result_rows.flat(found)
+        return [dict(zip(columns, row, strict=True)) for row in rows]
 
     def events(self, jobs: Iterable[Named] | None = None, *, group: str | None = None) -> Iterator[Record]:
         """Yields future events of the whole cluster, or only those of these jobs or this group."""

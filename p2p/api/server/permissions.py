@@ -125,6 +125,7 @@ ROLES: dict[str, Permission] = {
     "POST /quotas": ADMIN,
     "DELETE /quotas/{user}": ADMIN,
     "GET /ready": VIEWER,
+    "GET /results": VIEWER,
     "POST /retention/fetched": MEMBER,
     "POST /retention/keep": MEMBER,
     "GET /schedules": VIEWER,

@@ -14,7 +14,7 @@ from typing import Annotated
 import typer
 
 from coordination.jobs import outcome
-from p2p.cli import transfers
+from p2p.cli import best_run, transfers
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
 from p2p.cli.commands.fetch_report import FetchReport
@@ -28,7 +28,7 @@ from p2p.cli.output import terminal
 from p2p.errors import CliError, Failed, Usage
 from p2p.files.fetch_record import FinalResult, final_result, is_among, request_bodies
 from p2p.files.job_changes import Ask, JobChanges, record_of
-from p2p.files.landing import Landed
+from p2p.files.landing import Landed, Wanted
 from p2p.files.results import TRIES, Choice, Left, Place, folder_of, left_by, places
 from p2p.files.selection import Selection
 
@@ -36,6 +36,7 @@ app = typer.Typer()
 LOOK_SECONDS = 0.5
 IDLE_FACTOR = 10  # a watch waits this many times as long as its requests took
 NOT_FOUND = 404
+BEST_OWNER = "best run"
 MOST_COMPARED = 3  # jobs whose checkpoint files are looked for among their outputs
 
 
@@ -86,13 +87,24 @@ def fetch(
     overwrite: Annotated[
         bool, typer.Option("--overwrite", help="Replace local files that differ, even if you changed or created them.")
     ] = False,
+    best: Annotated[
+        str | None,
+        typer.Option(
+            "--best",
+            metavar="METRIC",
+            help="Fetch only the completed run with the lowest value of this metric, or with the highest for "
+            "METRIC:max. With --watch, wait until all runs have finished.",
+        ),
+    ] = None,
+    desc: Annotated[bool, typer.Option("--desc", help="With --best, choose the highest value.")] = False,
 ) -> Answer:
     """Download the outputs of jobs: their --output paths and the contents of $P2P_OUTPUT_DIR.
 
     A job that is running, has failed or was cancelled gives its newest files. The output names its state and their age.
 
     One job's files go into FOLDER itself, an array's into FOLDER/INDEX, and those of several jobs into FOLDER/ID. The
-    default FOLDER is the job's id. The files from all nodes of a multi-node job are merged.
+    default FOLDER is the job's id. The files from all nodes of a multi-node job are merged. With --best, the best
+    run's files go into FOLDER itself, and replace those of an earlier best run.
 
     Run the command again to update the folder or to resume a download. Only changed files are downloaded. Files that
     fetch wrote for the same job are replaced or deleted to follow the job. Files that you changed or created are left
@@ -104,6 +116,11 @@ def fetch(
     """
     if completed and failed:
         raise Usage("--completed and --failed exclude each other")
+    if best is None and desc:
+        raise Usage("--desc needs --best", "name a metric, as in --best accuracy --desc")
+    if best is not None and (failed or attempt is not None):
+        raise Usage("--best chooses among completed runs, so it excludes --failed and --attempt")
+    objective = None if best is None else best_run.objective(best, desc=desc)
     client = call.client()
     contact = Contact(say)
     ask: Ask = (lambda path: get_with_retries(client, path, contact)) if watch else client.read
@@ -114,10 +131,24 @@ def fetch(
     try:
         if watch:
             add_other_nodes(client)
-        fetching.run(places(ids, folder))
+        if objective is None:
+            fetching.run(places(ids, folder))
+        else:
+            if watch:
+                _wait_for(ask, ids)
+            report.best = best_run.choose(client, ids, objective, as_json=call.as_json)
+            fetching.run_best(report.best["id"], folder)
     except KeyboardInterrupt:
         raise Interrupted("interrupted; downloaded files are kept", "run the same command again to resume") from None
     return report.answer(had_files=fetching.had_files)
+
+
+def _wait_for(ask: Ask, ids: list[str]) -> None:
+    with terminal.progress("waiting", None) as bar:
+        for id in ids:
+            while not outcome.is_over(record := record_of(ask, id)):
+                bar.say(outcome.counts(record) if "counts" in record else record["state"])
+                time.sleep(LOOK_SECONDS)
 
 
 def _sorted_out(words: list[str], find: Callable[[str], str]) -> tuple[list[str], Path | None]:
@@ -159,6 +190,7 @@ class _Fetching:
         self._fetched: dict[str, tuple[object, ...]] = {}  # job -> the version that its folder has
         self._with_checkpoints: dict[str, list[tuple[str, str | None]]] = {}  # job -> roots of checkpoints and outputs
         self._final: dict[str, FinalResult] = {}  # job -> its final result
+        self._best_folder: Path | None = None
         self.had_files = False
 
     def run(self, where: list[Place]) -> None:
@@ -169,6 +201,10 @@ class _Fetching:
                 self._report.unmatched_patterns(" so far")
             self._bring(self._wait(followed))
         self._mention_checkpoints()
+
+    def run_best(self, id: str, folder: Path | None) -> None:
+        self._best_folder = folder
+        self.run(places([id], None))
 
     def _wait(self, followed: list[tuple[JobChanges, Path]]) -> list[Left]:
         """Returns when there are new files, or all jobs have finished."""
@@ -187,7 +223,7 @@ class _Fetching:
         for changes, folder in followed:
             members = {}
             for record in changes.changed() if self._watch else changes.all():
-                self._folders[record["id"]] = folder_of(record, folder)
+                self._folders[record["id"]] = self._best_folder or folder_of(record, folder)
                 members[record["id"]] = self._choose(record)
             found |= sorted(members.items(), key=lambda member: (len(member[0]), member[0]))
         return [left for left in found.values() if left and self._fetched.get(left.job) != left.version]
@@ -230,7 +266,7 @@ class _Fetching:
         if found:
             transfers.fetch_all(
                 self._client,
-                [left.wanted(self._selection, overwrite=self._overwrite) for left in found],
+                [self._wanted(left) for left in found],
                 came,
                 patience=PATIENCE_SECONDS if self._watch else BRIEF_SECONDS,
                 is_superseded=lambda number: self._is_superseded(found[number]),
@@ -239,6 +275,11 @@ class _Fetching:
             for body in request_bodies(complete, self._client.way):
                 self._client.post("/retention/fetched", body)
         return superseded
+
+    def _wanted(self, left: Left) -> Wanted:
+        """The folder of the best run is never final, because the next fetch may find a better run to replace it."""
+        wanted = left.wanted(self._selection, overwrite=self._overwrite)
+        return wanted._replace(owner=BEST_OWNER, is_final=False) if self._best_folder else wanted
 
     def _is_superseded(self, left: Left) -> bool:
         """Runs on the thread of a failed transfer. If the node is down, the request also makes a watch fail over."""

@@ -32,6 +32,7 @@ class FetchReport:
         self._warnings: dict[str, list[str]] = {}
         self._said: set[str] = set()
         self._dropped = False
+        self.best: JsonObject | None = None  # the run that --best has chosen
 
     def saw(self, record: JsonObject, left: Left | None) -> None:
         """Notes a job's record, and what will be fetched of it."""
@@ -134,6 +135,7 @@ class FetchReport:
             ],
             "warnings": [{"job": job, "warning": one} for job, some in self._warnings.items() for one in some],
             "unmatched_patterns": [pattern for _, pattern in self._selection.unmatched()],
+            **({"best": self.best} if self.best else {}),
         }
 
     def _row(self, left: Left, part: Part, landed: Landed) -> JsonObject:

@@ -1,0 +1,205 @@
+"""Combines runs (`coordination.reads.runs`) into a sorted table. Pure."""
+
+from __future__ import annotations
+
+import difflib
+import re
+from collections import Counter
+from collections.abc import Collection, Iterable, Sequence
+from operator import itemgetter
+from typing import Any, NamedTuple
+
+from coordination.errors import InvalidInput
+from coordination.jobs.job import JobState
+from coordination.jobs.result_rows import NUMBER, UNFINISHED
+from coordination.reads.curves import STEPS, TOTALS
+from coordination.reads.runs import Run
+
+MOST_SUMMARIES = 1_000_000  # runs times metrics, which bounds the memory of one request
+MOST_NAMED = 30
+FIELDS = {"duration": "duration_seconds", "gpu_hours": "gpu_hours", "state": "state", "name": "name"}
+_VALUES = ("min", "max", "last")
+_HELD_OUT = re.compile(r"(?<![a-z])(val|valid|validation|eval|test|dev)(?![a-z])")
+_LOWER = re.compile(r"loss|err|perplexity|(?<![a-z])(ppl|mse|rmse|mae|wer|cer|fid)(?![a-z])")
+_HIGHER = re.compile(
+    r"accuracy|precision|recall|reward|bleu|rouge|(?<![a-z])(acc|f1|auc|auroc|m?ap|m?iou|dice|r2|psnr|ssim|score)(?![a-z])"
+)
+_BOOKKEEPING = re.compile(r"runtime|per_second|flos|hp_metric")
+
+
+class Order(NamedTuple):
+    """What to sort by. `kind` is ``metric``, ``param`` or ``field``. `value` says which value of a metric counts."""
+
+    kind: str
+    name: str
+    value: str | None
+    descending: bool
+
+    def of(self, run: Run) -> Any:
+        """The run's value, or None."""
+        if self.kind == "metric":
+            return run["metrics"].get(self.name, {}).get(self.value)
+        return run["params"].get(self.name) if self.kind == "param" else run[FIELDS[self.name]]
+
+
+class Table:
+    """Collects runs. It keeps the values of the `metrics` that are named, or of the `most_metrics` most informative
+    ones, or of all. The metric to sort by is always kept."""
+
+    def __init__(self, sort: str | None, *, desc: bool, metrics: Sequence[str], most_metrics: int | None) -> None:
+        self._sort, self._desc, self._named, self._most = sort, desc, metrics, most_metrics
+        self._runs: list[Run] = []
+        self._ranks: dict[str, tuple[int, list[Any], str]] = {}  # of all metrics
+        self._summaries = 0
+
+    def add(self, runs: Iterable[Run]) -> None:
+        """Raises InvalidInput if the table becomes too large."""
+        runs = list(runs)
+        for name in set().union(*(run["metrics"] for run in runs)) - self._ranks.keys():
+            self._ranks[name] = self._rank(name), _natural(name), name
+        self._summaries += _keep(runs, self._included())
+        if self._summaries > MOST_SUMMARIES:
+            raise InvalidInput("metrics", f"the runs have more than {MOST_SUMMARIES:,} metrics in all; choose some")
+        self._runs += runs
+
+    def _rank(self, name: str) -> int:
+        if self._sort is not None and name in (self._sort, _split(self._sort)[0]):
+            return -2
+        if self._named:
+            return self._named.index(name) if name in self._named else len(self._named)
+        lower = name.lower()
+        if name in STEPS or name in TOTALS or _BOOKKEEPING.search(lower):
+            return 3
+        return 0 if _HELD_OUT.search(lower) else 1 if _LOWER.search(lower) or _HIGHER.search(lower) else 2
+
+    def _metrics(self) -> list[str]:
+        return [name for *_, name in sorted(self._ranks.values())]
+
+    def _included(self) -> list[str]:
+        names = self._metrics()
+        if self._named:
+            names = [name for name in names if self._ranks[name][0] < len(self._named)]
+        return names[: self._most]
+
+    def page(self, offset: int, limit: int | None) -> dict[str, Any]:
+        """The response of ``GET /results``. Raises InvalidInput for a name that no run has."""
+        runs, metrics, included = self._runs, self._metrics(), self._included()
+        _keep(runs, included)  # a later run may have had a more informative metric
+        params = list(dict.fromkeys(name for run in runs for name in run["params"]))
+        states = Counter(run["state"] for run in runs)
+        is_early = not metrics and any(states[state] for state in UNFINISHED)  # a metric may still appear
+        for name in () if is_early else self._named:
+            if name not in metrics:
+                raise _unknown("metrics", name, metrics=metrics)
+        order = None if self._sort is None else _order(self._sort, self._desc, params, metrics, is_early=is_early)
+        runs = runs if order is None else in_order(runs, order)
+        changing = {
+            name for run in runs for name, one in run["metrics"].items() if not one["min"] == one["max"] == one["last"]
+        }
+        return {
+            "runs": runs[offset:][:limit],
+            "total": len(runs),
+            "counts": {state.value: states[state] for state in JobState if states[state]},
+            "stopped_early": sum(run["stopped_early"] for run in runs),
+            "gpu_hours": round(sum(run["gpu_hours"] for run in runs), 6),
+            "params": params,
+            "common_params": _common_params(runs),
+            "metrics": [_described(name, order, included, changing) for name in metrics],
+            "sort": order and order._asdict(),
+            "best": order and _best(self._runs, order),
+            "warnings": [f"no run has reported {order.name} yet"] if is_early and order and order.value else [],
+        }
+
+
+def _keep(runs: Iterable[Run], names: Iterable[str]) -> int:
+    """Deletes the other metrics of the runs, and returns how many are left."""
+    kept, left = set(names), 0
+    for run in runs:
+        if not run["metrics"].keys() <= kept:
+            run["metrics"] = {name: one for name, one in run["metrics"].items() if name in kept}
+        left += len(run["metrics"])
+    return left
+
+
+def _split(text: str) -> tuple[str, str | None]:
+    """``val:max`` as (``val``, ``max``). Any other colon is part of the name."""
+    name, _, value = text.rpartition(":")
+    return (name, value) if name and value in _VALUES else (text, None)
+
+
+def _order(text: str, desc: bool, params: Collection[str], metrics: Collection[str], *, is_early: bool) -> Order:
+    """A plain name is a parameter, else a metric, else a field. ``params.NAME``, ``NAME:min`` and ``run.NAME`` choose
+    among these."""
+    name, value = _split(text)
+    if value is None and name in params:
+        return Order("param", name, None, desc)
+    if name not in metrics and value is None:
+        if (param := name.removeprefix("params.")) in params:
+            return Order("param", param, None, desc)
+        if (field := name.removeprefix("run.").removesuffix("_seconds")) in FIELDS:
+            return Order("field", field, None, desc)
+    if name not in metrics and not is_early:
+        if value is not None:
+            raise _unknown("sort", name, metrics=metrics)
+        raise _unknown("sort", name, metrics=metrics, parameters=params, fields=FIELDS)
+    return Order("metric", name, value or ("max" if desc else "min"), desc or value == "max")
+
+
+def _unknown(field: str, name: str, **known: Collection[str]) -> InvalidInput:
+    def listed(names: Collection[str]) -> str:
+        more = f" and {len(names) - MOST_NAMED:,} more" if len(names) > MOST_NAMED else ""
+        return ", ".join(list(names)[:MOST_NAMED]) + more or "none"
+
+    names = [one for some in known.values() for one in some]
+    near = "".join(f" (did you mean {one}?)" for one in difflib.get_close_matches(name[:200], names, 1))
+    lists = "; ".join(f"{kind}: {listed(some)}" for kind, some in known.items())
+    what = "metric or parameter" if len(known) > 1 else "metric"
+    return InvalidInput(field, f"no run has a {what} {name[:80]!r}{near}; {lists}")
+
+
+def in_order(runs: Sequence[Run], order: Order) -> list[Run]:
+    """Numbers come first, then text, then runs without a value, in both directions. Equal runs keep their order."""
+    numbers: list[tuple[Any, Run]] = []
+    texts: list[tuple[Any, Run]] = []
+    missing = []
+    for run in runs:
+        value = order.of(run)
+        if value is None:
+            missing.append(run)
+        elif type(value) in (int, float) or NUMBER.fullmatch(str(value)):
+            numbers.append((float(value), run))
+        else:
+            texts.append((_natural(str(value)), run))
+    return [
+        run for some in (numbers, texts) for _, run in sorted(some, key=itemgetter(0), reverse=order.descending)
+    ] + missing
+
+
+def _natural(text: str) -> list[Any]:
+    """A key by which ``resnet18`` comes before ``resnet101``."""
+    return [float(part) if n % 2 else part for n, part in enumerate(re.split(r"([0-9]+)", text.casefold()))]
+
+
+def _best(runs: Iterable[Run], order: Order) -> Run | None:
+    if order.value not in ("min", "max"):
+        return None
+    sign = 1 if order.value == "min" else -1
+    scored = (run for run in runs if run["state"] == "completed" and order.of(run) is not None)
+    return min(scored, key=lambda run: (sign * order.of(run), run["number"]), default=None)
+
+
+def _common_params(runs: Sequence[Run]) -> dict[str, Any]:
+    first = runs[0]["params"] if len(runs) > 1 else {}
+    return {name: value for name, value in first.items() if all(run["params"].get(name) == value for run in runs)}
+
+
+def _described(name: str, order: Order | None, included: Collection[str], changing: Collection[str]) -> dict[str, Any]:
+    is_higher = bool(_HIGHER.search(name.lower()) and not _LOWER.search(name.lower()))
+    is_sorted = order is not None and order.name == name and order.value in ("min", "max")
+    return {
+        "name": name,
+        "included": name in included,
+        "changes": name in changing,
+        "higher_is_better": is_higher,
+        "best": order.value if order and is_sorted else "max" if is_higher else "min",
+    }

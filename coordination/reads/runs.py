@@ -1,0 +1,180 @@
+"""Reads jobs as the runs of an experiment: their parameters, metrics, duration and GPU hours.
+
+A request is divided into `Span`s of job numbers, and each span is one query. Other reads can then run in between.
+`coordination.reads.results` combines the runs into a table.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import lru_cache
+from typing import Any, NamedTuple
+
+from config import json_text
+from coordination.jobs import grids
+from coordination.jobs.indexes import PLACEHOLDER, parse
+from coordination.reads.curves import numbers_of
+from coordination.reads.masking import masked
+from coordination.reads.numbers import JobNumbers
+
+Run = dict[str, Any]
+SPAN = 1_000  # jobs per query
+MAX_DIGITS = 18
+_HELD = ("claimed", "running")
+_JOBS = """
+SELECT j.seq, id, state, attempt, claimed_ms, started_ms, finished_ms, requires,
+       json_extract(CAST(spec AS TEXT), '$.name', '$.params'), state = 'completed' AND reason IS NOT NULL, result
+FROM jobs j JOIN shapes USING (shape) WHERE j.seq BETWEEN ? AND ?"""
+# The row of a job has the times of its only attempt, unless the job was requeued or cancelled.
+_HISTORIES = """
+SELECT h.seq, n, at_ms, h.state, h.attempt FROM jobs j CROSS JOIN history h ON h.seq = j.seq
+WHERE j.seq BETWEEN ? AND ? AND (j.attempt > 1 OR (j.attempt = 1 AND j.state IN ('waiting', 'pending', 'cancelled')))
+ORDER BY h.seq, n"""
+
+
+class Span(NamedTuple):
+    """The jobs with the numbers `first` to `last`. If they are members, `array` is the record of their array."""
+
+    first: int
+    last: int
+    array: Mapping[str, Any] | None
+
+
+class Stored(NamedTuple):
+    """What the queue has of a span. `to_come` are the numbers of members that have not been created, and `to_come_as`
+    is their state. `cut_short` counts the runs whose history has lost some attempts."""
+
+    runs: list[Run]
+    to_come: range
+    to_come_as: str
+    deleted: int
+    cut_short: int
+
+
+class Attempt(NamedTuple):
+    """When an attempt got its resources, started and ended, in unix milliseconds."""
+
+    claimed: int
+    started: int | None
+    ended: int
+
+
+class RunReads:
+    """Runs on the thread of its `QueueReader`."""
+
+    def __init__(self, execute: Callable[[str, Any], Any], array: Callable[[str], dict[str, Any] | None]) -> None:
+        self._execute, self._array, self._numbers = execute, array, JobNumbers(execute)
+
+    def spans(self, ids: Iterable[str]) -> list[Span]:
+        """The spans of these jobs, arrays and members, without duplicates. Each is given by its id or its number.
+        Raises KeyError."""
+        found = dict(self._span(text) for text in ids)
+        spans = [span for id, span in found.items() if "." not in id or id.partition(".")[0] not in found]
+        return [
+            Span(start, min(start + SPAN - 1, last), array)
+            for first, last, array in spans
+            for start in range(first, last + 1, SPAN)
+        ]
+
+    def _span(self, text: str) -> tuple[str, Span]:
+        id = (self._numbers.id_of(int(text)) or "") if _is_number(text) else text
+        parent, dot, index = id.partition(".")
+        array = self._array(parent)
+        if array is None and (number := self._numbers.of(id)) is not None:
+            return id, Span(number, number, None)
+        if array is not None and not dot:
+            return id, Span(array["number"] + 1, array["number"] + array["count"], array)
+        if array is not None and _is_number(index) and (at := parse(array["array"]).position(int(index))) is not None:
+            return f"{parent}.{int(index)}", Span(array["number"] + 1 + at, array["number"] + 1 + at, array)
+        raise KeyError(text)
+
+    def stored(self, span: Span, now_ms: int) -> Stored:
+        bounds = span.first, span.last
+        histories = defaultdict(list)
+        for seq, *step in self._execute(_HISTORIES, bounds):
+            histories[seq].append(step)
+        runs = []
+        for row in self._execute(_JOBS, bounds).fetchall():
+            seq, id, state, attempt, claimed, started, finished, requires, described, is_stopped, result = row
+            if seq in histories:
+                attempts = _attempts(histories[seq], now_ms, newest=attempt, started=started)
+            else:
+                attempts = [Attempt(claimed, started, finished or now_ms)] if claimed else []
+            run = _run(id, seq, state, *json_text.read(described))
+            run |= {"stopped_early": bool(is_stopped), "attempts": attempt, "metrics": _of_result(result)}
+            runs.append(run | _cost(attempts, _gpus(requires)))
+        to_come, to_come_as = self._to_come(span)
+        deleted = span.last - span.first + 1 - len(runs) - len(to_come)
+        return Stored(
+            runs, to_come, to_come_as, deleted, sum(steps[-1][0] > len(steps) for steps in histories.values())
+        )
+
+    def _to_come(self, span: Span) -> tuple[range, str]:
+        query = "SELECT seq + made + 1, closed OR state <> '' FROM arrays WHERE seq = ?"
+        for first, is_closed in self._execute(query, (span.array["number"],)).fetchall() if span.array else ():
+            return range(max(first, span.first), span.last + 1), "cancelled" if is_closed else "waiting"
+        return range(0), ""
+
+
+def runs_to_come(array: Mapping[str, Any], numbers: range, state: str) -> Iterator[Run]:
+    """The runs of members that have not been created. Drawing many samples of a grid is slow."""
+    indexes = parse(array["array"])
+    grid = grids.Grid(array["grid"], array.get("samples"), array.get("seed")) if array.get("grid") else None
+    for number in numbers:
+        index = indexes.at(number - array["number"] - 1)
+        name = array["name"] and array["name"].replace(PLACEHOLDER, str(index))
+        row = grid.row(index) if grid else {}
+        name = grids.member_name(name, row) if grid else name
+        yield _run(f"{array['id']}.{index}", number, state, name, {**array["params"], **row})
+
+
+def _run(id: str, number: int, state: str, name: str | None, params: dict[str, Any] | None) -> Run:
+    return {
+        "id": id,
+        "number": number,
+        "name": name,
+        "state": state,
+        "stopped_early": False,
+        "attempts": 0,
+        "params": masked({"params": params})["params"] if params and "@" in repr(params) else params or {},
+        "metrics": {},
+        "duration_seconds": None,
+        "gpu_hours": 0.0,
+    }
+
+
+def _of_result(result: bytes | None) -> dict[str, Any]:
+    """The numbers in a job's result, as summaries."""
+    numbers = numbers_of(json_text.read(result)) if result else {}
+    return {name: {"last": one, "min": one, "max": one, "step": None} for name, one in numbers.items()}
+
+
+def _is_number(text: str) -> bool:
+    return text.isascii() and text.isdigit() and len(text) <= MAX_DIGITS
+
+
+def _attempts(steps: Sequence[Sequence[Any]], now_ms: int, *, newest: int, started: int | None) -> list[Attempt]:
+    """The attempts in a history. The journal learns of a start with a delay, and only the newest attempt has its exact
+    time in `started`. Earlier attempts count from their claim."""
+    found: dict[int, Attempt] = {}
+    for (n, at, state, attempt), following in zip(steps, [*steps[1:], None], strict=True):
+        if state in _HELD and (following is None or following[0] == n + 1):
+            claimed, has_started, _ = found.get(attempt, (at, None, 0))
+            start = started if attempt == newest and started else claimed if state == "running" else has_started
+            found[attempt] = Attempt(claimed, start, following[1] if following else now_ms)
+    return list(found.values())
+
+
+def _cost(attempts: Sequence[Attempt], gpus: float) -> dict[str, float | None]:
+    """A start is on the worker's clock and an end on the leader's, so a difference may be negative."""
+    ran = [max(ended - started, 0) for _, started, ended in attempts if started]
+    held = sum(max(ended - claimed, 0) for claimed, _, ended in attempts) if gpus else 0
+    return {"duration_seconds": sum(ran) / 1000 if ran else None, "gpu_hours": round(held * gpus / 3_600_000, 6)}
+
+
+@lru_cache(maxsize=256)
+def _gpus(requires: str) -> float:
+    """The GPUs of all nodes of a job. A shared GPU counts with the job's share."""
+    lane = json_text.read(requires)
+    return float(lane.get("gpus", 0) * lane.get("gpu_share", 1) * lane.get("nodes", 1))

@@ -1,0 +1,102 @@
+"""``/results``: the runs of an experiment as a table. `coordination.reads.runs` reads them, and
+`coordination.reads.results` sorts them."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from functools import partial
+
+from aiohttp import web
+
+from coordination.errors import InvalidInput, Refused
+from coordination.jobs.indexes import MAX_MEMBERS
+from coordination.jobs.result_rows import MOST_IDS
+from coordination.operations import check_text
+from coordination.reads.reader import QueueReader
+from coordination.reads.results import Table
+from coordination.reads.runs import Span, Stored, runs_to_come
+from coordination.wording import count
+from p2p.api.responses.results import Results
+from p2p.api.server.bodies import ids_in
+from p2p.api.server.context import Context, answer, context
+from p2p.api.server.operation import FRESHNESS, flag, fresh, integer, operation, string
+
+routes = web.RouteTableDef()
+
+MOST_RUNS = MAX_MEMBERS
+JOBS = replace(
+    string("jobs", "comma-separated job ids or numbers; an array selects its members", more={"minLength": 1}),
+    required=True,
+)
+SORT = string(
+    "sort",
+    "a parameter, a metric, `duration`, `gpu_hours`, `state` or `name`. A metric counts with its lowest value; "
+    "`NAME:max` sorts by its highest, in descending order, and `NAME:last` by its last. If a name is ambiguous, "
+    "write `params.NAME`, `NAME:min` or `run.NAME`",
+)
+DESC = flag("desc", "sort in descending order; a metric without a suffix then counts with its highest value")
+METRICS = string("metrics", "comma-separated metrics to include, in addition to that of `sort`; by default all")
+MOST_METRICS = integer("most_metrics", "maximum number of metrics to include", least=1, most=10_000)
+LIMIT = integer("limit", "maximum number of runs; by default all", least=0, most=MOST_RUNS)
+OFFSET = integer("offset", "number of runs to skip", least=0, most=MOST_RUNS, default=0)
+
+
+@routes.get("/results")
+@operation(
+    "getResults",
+    fresh(Results),
+    query=(JOBS, SORT, DESC, METRICS, MOST_METRICS, LIMIT, OFFSET, *FRESHNESS),
+    problems=(404,),
+    beyond={
+        "jobs": f"there are at most {MOST_IDS} ids and {MOST_RUNS:,} runs, and all of them exist",
+        "sort": "a run has this name",
+        "desc": "it requires sort",
+        "metrics": "a run has each of them",
+    },
+)
+async def results(request: web.Request) -> web.Response:
+    """Returns one row for each run, with its parameters, metrics, state, duration and GPU hours. Members that their
+    array has not created yet have rows too, and deleted members are counted."""
+    node_context, sort, desc = context(request), SORT.of(request), DESC.of(request)
+    if desc and sort is None:
+        raise InvalidInput("desc", "requires sort")
+    table = Table(sort, desc=desc, metrics=ids_in(METRICS.of(request) or ""), most_metrics=MOST_METRICS.of(request))
+    as_of = await node_context.read_point(request)
+    spans, now_ms = await _spans(node_context, JOBS.of(request) or ""), node_context.dispatcher.now_ms()
+    deleted = cut_short = 0
+    for span in spans:
+        stored = await node_context.dispatcher.ask(partial(_read, span, now_ms))
+        deleted, cut_short = deleted + stored.deleted, cut_short + stored.cut_short
+        table.add(stored.runs)
+        if span.array is not None and stored.to_come:
+            await asyncio.to_thread(table.add, runs_to_come(span.array, stored.to_come, stored.to_come_as))
+    body = await asyncio.to_thread(table.page, OFFSET.of(request), LIMIT.of(request))
+    if deleted:
+        body["warnings"].append(f"the results omit {count(deleted, 'deleted run')}; to retain runs: p2pctl keep ID")
+    if cut_short:
+        body["warnings"].append(
+            f"the duration and GPU hours of {count(cut_short, 'run')} are too low, because the history of a job "
+            "does not keep all attempts"
+        )
+    return answer(request, {**body, "deleted": deleted, "as_of": as_of}, as_of=as_of)
+
+
+def _read(span: Span, now_ms: int, reader: QueueReader) -> Stored:
+    return reader.runs.stored(span, now_ms)
+
+
+async def _spans(node_context: Context, text: str) -> list[Span]:
+    """Raises InvalidInput and Refused (404)."""
+    ids = ids_in(text)
+    if not 0 < len(ids) <= MOST_IDS:
+        raise InvalidInput("jobs", f"must be 1 to {MOST_IDS} ids, separated by commas")
+    for id in ids:
+        check_text("jobs", id, most=200)
+    try:
+        spans = await node_context.dispatcher.ask(lambda reader: reader.runs.spans(ids))
+    except KeyError as error:
+        raise Refused(404, f"there is no job {error.args[0][:80]!r}", field="jobs") from None
+    if (total := sum(span.last - span.first + 1 for span in spans)) > MOST_RUNS:
+        raise InvalidInput("jobs", f"have {total:,} runs, but the limit is {MOST_RUNS:,}")
+    return spans

@@ -1,0 +1,78 @@
+"""Requests the results of runs, and chooses the best run for ``fetch --best``."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from coordination.errors import InvalidInput
+from coordination.jobs import result_rows
+from coordination.wording import count
+from p2p.cli.call import JsonObject, warn
+from p2p.cli.client import Client
+from p2p.cli.output import terminal
+from p2p.cli.output.results import winner
+from p2p.errors import Failed, Usage
+
+
+def objective(text: str, *, desc: bool) -> str:
+    """The value of ``--best`` with ``--desc`` applied. Raises Usage."""
+    if text.endswith(":last") or not text:
+        raise Usage("--best takes the name of a metric, for its lowest value, or NAME:max for its highest")
+    if desc and text.endswith(":min"):
+        raise Usage(f"--desc contradicts --best {terminal.plain(text)}")
+    return f"{text}:max" if desc and not text.endswith(":max") else text
+
+
+def choose(client: Client, ids: Sequence[str], objective: str, *, as_json: bool) -> JsonObject:
+    """Print and return the best completed run, with a warning if that may still change. Raises CliError."""
+    is_explicit = objective.endswith((":min", ":max"))
+    found = read(client, ids, sort=objective if is_explicit else f"{objective}:min", limit=0, most=1)
+    sort, left = found["sort"], result_rows.unfinished(found)
+    unfinished = f"{left:,} of {count(found['total'], 'run')} {'has' if left == 1 else 'have'} not finished"
+    if found["best"] is None:
+        hint = f"{unfinished}; add --watch to wait" if left else f"see the runs: p2pctl results {' '.join(ids)}"
+        raise Failed(f"no completed run has a value of {sort['name'][:80]!r}", hint)
+    if not as_json:
+        terminal.show([terminal.plain(winner(found))])
+    for warning in found["warnings"]:
+        warn(terminal.plain(warning))
+    if left:
+        warn(f"{unfinished}, so the best may change; add --watch to wait")
+    hint_at_direction(found, "--best", is_explicit=is_explicit)
+    score = found["best"]["metrics"][sort["name"]][sort["value"]]
+    return {**found["best"], "objective": f"{sort['name']}:{sort['value']}", "score": score, "unfinished": left}
+
+
+def read(
+    client: Client,
+    ids: Sequence[str],
+    *,
+    sort: str | None,
+    desc: bool = False,
+    metrics: Sequence[str] = (),
+    limit: int | None = None,
+    most: int | None = None,
+) -> JsonObject:
+    """Request the results. Raises CliError."""
+    try:
+        path = result_rows.path(ids, sort=sort, desc=desc, metrics=metrics, limit=limit, most_metrics=most)
+    except InvalidInput as error:
+        raise Usage(f"ID: {error.detail}") from None
+    try:
+        return client.read(path)
+    except Failed as error:
+        if error.field in ("sort", "metrics"):
+            raise Failed(error.sentence.removeprefix(f"{error.field}: "), status=error.status) from None
+        if error.status == 404 and error.field != "jobs":
+            raise Failed("the cluster's leader runs a release without results", "upgrade the cluster") from None
+        raise
+
+
+def hint_at_direction(found: JsonObject, option: str, *, is_explicit: bool) -> None:
+    """Point out that the lowest value was used of a metric whose name suggests that higher is better."""
+    sort = found["sort"]
+    if is_explicit or sort["value"] != "min":
+        return
+    if any(metric["name"] == sort["name"] and metric["higher_is_better"] for metric in found["metrics"]):
+        name = terminal.plain(sort["name"])
+        terminal.err(f"p2pctl: this uses the lowest {name}; if higher is better, use {option} {name}:max")

@@ -1,0 +1,84 @@
+"""``results``: compares runs in a table, or prints them as CSV or JSON."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import sys
+from typing import Annotated
+
+import typer
+
+from coordination.jobs import result_rows
+from p2p.cli.best_run import hint_at_direction, read
+from p2p.cli.call import Answer, Call, JsonObject, command, warn
+from p2p.cli.commands.jobs import Ids
+from p2p.cli.ids import full_ids
+from p2p.cli.output import results as output
+from p2p.cli.output import terminal
+from p2p.errors import Usage
+
+app = typer.Typer()
+PIPE_COLUMNS = 100
+NARROWEST_COLUMN = 8  # with its gap
+
+
+@command(app, "results")
+def results(
+    call: Call,
+    ids: Ids,
+    sort: Annotated[
+        str | None,
+        typer.Option(
+            "--sort",
+            metavar="NAME",
+            help="Metric, parameter, `duration` or `gpu_hours` to sort by, in ascending order. A metric counts with "
+            "its lowest value; NAME:max sorts by its highest, and NAME:last by its last.",
+        ),
+    ] = None,
+    desc: Annotated[
+        bool, typer.Option("--desc", help="Sort in descending order. A metric then counts with its highest value.")
+    ] = False,
+    metric: Annotated[
+        list[str] | None,
+        typer.Option("--metric", "-m", metavar="NAME", help="Metric to show (default: all that fit). Repeatable."),
+    ] = None,
+    limit: Annotated[
+        int | None, typer.Option("--limit", "-n", metavar="N", min=1, help="Maximum number of runs (default: all).")
+    ] = None,
+    as_csv: Annotated[bool, typer.Option("--csv", help="Print CSV with all columns instead of a table.")] = False,
+) -> Answer | None:
+    """Compare runs in a table: their parameters, best and last metrics, state, duration and GPU hours.
+
+    An array stands for its members. Runs without the value to sort by come last. The duration and the GPU hours cover
+    all attempts. The table names the columns that do not fit; --csv and --json have all of them.
+    """
+    if as_csv and call.as_json:
+        raise Usage("--csv and --json exclude each other")
+    if desc and sort is None:
+        raise Usage("--desc needs --sort", "name a metric or a parameter, as in --sort accuracy --desc")
+    client, room = call.client(), shutil.get_terminal_size((PIPE_COLUMNS, 0)).columns
+    most = None if as_csv or call.as_json or metric else max(room // NARROWEST_COLUMN - 3, 1)
+    found = read(client, full_ids(client, ids), sort=sort, desc=desc, metrics=metric or (), limit=limit, most=most)
+    if call.as_json:
+        terminal.out(_json(found))
+        return None
+    for warning in found["warnings"]:
+        warn(terminal.plain(warning))
+    if not as_csv:
+        hint_at_direction(found, "--sort", is_explicit=sort is None or sort.endswith(":min"))
+        return Answer(found, output.table(found, room, all_metrics=bool(metric)))
+    head, rows = result_rows.flat(found)
+    lines = [result_rows.csv_line(head), *map(result_rows.csv_line, rows)]
+    if terminal.is_terminal(sys.stdout):
+        terminal.show(lines)
+    else:
+        terminal.out("\n".join(lines))
+    return None
+
+
+def _json(found: JsonObject) -> str:
+    """The response with one line for each run. Indenting every value would take seconds for a large sweep."""
+    runs = ",".join(f"\n    {json.dumps(run)}" for run in found["runs"])
+    rest = json.dumps({name: value for name, value in found.items() if name != "runs"}, indent=2)
+    return f'{{\n  "runs": [{runs}\n  ],{rest[1:]}'

@@ -1,0 +1,156 @@
+"""Formats the response of ``GET /results`` as a table, followed by a summary of what it shows and what it hides."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from textwrap import TextWrapper
+from typing import Any, NamedTuple
+
+from coordination.jobs.result_rows import unfinished
+from coordination.wording import count, plain, span
+from p2p.cli.output.chart import figure
+from p2p.cli.output.terminal import GAP, NOTHING, Table
+from p2p.cli.output.widths import both_ends, told_apart, width
+
+Json = Mapping[str, Any]
+WIDEST_CELL = 24
+MOST_NAMED = 8
+WORDS = {"min": "lowest", "max": "highest", "last": "last"}
+STOPPED = "stopped early"
+# The order in which columns get a place. Those of rank ALWAYS are shown even if the lines wrap.
+ALWAYS, PARAMETER, FIRST_METRIC, COST, METRIC = range(5)
+
+
+class Column(NamedTuple):
+    """`subject` names what the column shows, in the list of hidden columns."""
+
+    head: str
+    subject: str
+    rank: int
+    cell: Callable[[Json], str]
+
+
+def table(results: Json, room: int, *, all_metrics: bool) -> list[str | Table]:
+    """The table, with as many columns as fit into `room` characters. `all_metrics`: no metric is hidden for space."""
+    runs, line = results["runs"], room
+    columns = list(_columns(results, all_metrics=all_metrics))
+    cells: dict[Column, list[str]] = {}
+    hidden: list[str] = []
+    for column in sorted(columns, key=lambda column: column.rank):
+        if column.rank == ALWAYS or room >= width(column.head):
+            texts = _shortened([column.cell(run) for run in runs], is_id=column is columns[0])
+            needed = max(map(width, [column.head, *texts]))
+            if column.rank == ALWAYS or needed <= room:
+                cells[column], room = texts, room - needed - GAP
+                continue
+        hidden.append(column.subject)
+        room = 0  # a less important column must not take the place of this one
+    shown = [column for column in columns if column in cells]
+    hidden += [] if all_metrics else [metric["name"] for metric in results["metrics"] if not metric["included"]]
+    rows = list(zip(*(cells[column] for column in shown), strict=True))
+    wrapper = TextWrapper(line, subsequent_indent="  ", break_long_words=False, break_on_hyphens=False)
+    summary = [wrapper.fill(plain(text)) for text in _summary(results, hidden)]
+    return [Table([column.head for column in shown], rows), "", *summary]
+
+
+def _columns(results: Json, *, all_metrics: bool) -> Iterator[Column]:
+    sort, runs = results["sort"] or {}, results["runs"]
+
+    def rank(kind: str, name: str, otherwise: int) -> int:
+        return ALWAYS if (sort.get("kind"), sort.get("name")) == (kind, name) else otherwise
+
+    yield Column("ID", "id", ALWAYS, lambda run: run["id"])
+    if len({run["name"] for run in runs}) > 1 and not all(map(_is_named_by_params, runs)):
+        yield Column("NAME", "name", rank("field", "name", COST), lambda run: run["name"] or NOTHING)
+    yield Column("STATE", "state", ALWAYS, lambda run: STOPPED if run["stopped_early"] else run["state"])
+    for name in results["params"]:
+        if name not in results["common_params"]:
+            yield _param_column(name, rank("param", name, PARAMETER))
+    for number, metric in enumerate(metric for metric in results["metrics"] if metric["included"]):
+        usual = ALWAYS if all_metrics else METRIC if number else FIRST_METRIC
+        yield from _metric_columns(metric, rank("metric", metric["name"], usual), results)
+    yield Column("DURATION", "duration", rank("field", "duration", COST), _duration)
+    if results["gpu_hours"]:
+        yield Column("GPU HOURS", "GPU hours", rank("field", "gpu_hours", COST), lambda run: _hours(run["gpu_hours"]))
+
+
+def _is_named_by_params(run: Json) -> bool:
+    return any(f"{name}=" in (run["name"] or "") for name in run["params"])
+
+
+def _param_column(name: str, rank: int) -> Column:
+    head = both_ends(plain(name), WIDEST_CELL)
+    return Column(head, name, rank, lambda run: str(run["params"].get(name, NOTHING)))
+
+
+def _metric_columns(metric: Json, rank: int, results: Json) -> Iterator[Column]:
+    """The best and the last value, or one column if no run has reported different values."""
+    name = metric["name"]
+    short = both_ends(plain(name), WIDEST_CELL)
+
+    def cell(part: str) -> Callable[[Json], str]:
+        return lambda run: value(run["metrics"][name][part]) if name in run["metrics"] else NOTHING
+
+    if metric["changes"]:
+        yield Column(f"{WORDS[metric['best']]} {short}", name, rank, cell(metric["best"]))
+    head = f"last {short}" if metric["changes"] or name in results["params"] else short
+    is_sorted = results["sort"] is not None and results["sort"]["value"] == "last"
+    is_optional = metric["changes"] and rank != ALWAYS and not is_sorted
+    yield Column(
+        head, f"last {name}" if metric["changes"] else name, max(rank, COST) if is_optional else rank, cell("last")
+    )
+
+
+def value(number: float | None) -> str:
+    return "nan" if number is None else figure(number)
+
+
+def _duration(run: Json) -> str:
+    return NOTHING if run["duration_seconds"] is None else span(run["duration_seconds"])
+
+
+def _hours(hours: float) -> str:
+    return f"{hours:,.2f}" if hours >= 0.1 else f"{hours:.2g}"
+
+
+def _shortened(texts: list[str], *, is_id: bool) -> list[str]:
+    if is_id:
+        return texts
+    distinct = {text: plain(text) for text in set(texts)}
+    short = told_apart([text for text in distinct.values() if width(text) > WIDEST_CELL], WIDEST_CELL)
+    return [short.get(distinct[text], distinct[text]) for text in texts]
+
+
+def _summary(results: Json, hidden: Sequence[str]) -> Iterator[str]:
+    total, shown = results["total"], len(results["runs"])
+    states = ", ".join(f"{n:,} {state}" for state, n in results["counts"].items())
+    stopped = f" ({results['stopped_early']:,} stopped early)" if results["stopped_early"] else ""
+    hours = f"; {_hours(results['gpu_hours'])} GPU hours" if results["gpu_hours"] else ""
+    runs = f"{total:,} run{'s' * (total != 1)}"
+    yield f"{f'the first {shown:,} of ' if shown < total else ''}{runs}: {states}{stopped}{hours}"
+    if results["common_params"]:
+        yield f"all runs have {assignments(results['common_params'])}"
+    if results["best"]:
+        yield winner(results)
+    if hidden:
+        names = [name for name in hidden if name.removeprefix("last ") == name or name[5:] not in hidden]
+        more = f" and {len(names) - MOST_NAMED:,} more" if len(names) > MOST_NAMED else ""
+        yield f"not shown: {', '.join(both_ends(name, WIDEST_CELL) for name in names[:MOST_NAMED])}{more}"
+        yield "choose metrics with --metric NAME, or get all columns with --csv"
+    if not results["metrics"] and not unfinished(results):
+        yield "no run has reported metrics; to read one from stdout, submit with --metric 'NAME=PATTERN'"
+
+
+def assignments(params: Json) -> str:
+    """``lr=1e-3 bs=32``."""
+    return " ".join(f"{name}={both_ends(str(text), 2 * WIDEST_CELL)}" for name, text in params.items())
+
+
+def winner(results: Json) -> str:
+    """``lowest val of 12 completed runs: 0.25 in ID (lr=1e-3 bs=32)``."""
+    run, sort = results["best"], results["sort"]
+    own = {name: text for name, text in run["params"].items() if name not in results["common_params"]}
+    label = assignments(own) or run["name"]
+    among = count(results["counts"]["completed"], "completed run")
+    score = value(run["metrics"][sort["name"]][sort["value"]])
+    return f"{WORDS[sort['value']]} {sort['name']} of {among}: {score} in {run['id']}{f' ({label})' if label else ''}"

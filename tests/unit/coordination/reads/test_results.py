@@ -1,0 +1,217 @@
+"""The table of runs: what is read from the queue, how it is sorted, and its flat form."""
+
+from __future__ import annotations
+
+import csv
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from coordination.errors import InvalidInput
+from coordination.jobs import result_rows
+from coordination.queue import commands as c
+from coordination.reads import results, runs
+from coordination.reads.reader import QueueReader
+from tests.unit.coordination.drive import Queue, new_job
+
+HOUR = 3_600_000
+
+
+class Stored(Queue):
+    def __init__(self, path: Path) -> None:
+        super().__init__(str(path))
+        self.reader = QueueReader(str(path))
+
+    def read(self, *ids: str) -> tuple[list[dict], int]:
+        """The runs, and the number of deleted ones."""
+        found, deleted = [], 0
+        for span in self.reader.runs.spans(ids):
+            stored = self.reader.runs.stored(span, self.now)
+            found += [*stored.runs, *(runs.runs_to_come(span.array, *stored[1:3]) if span.array else ())]
+            deleted += stored.deleted
+        return found, deleted
+
+    def cost(self, id: str) -> tuple[float | None, float]:
+        [run], _ = self.read(id)
+        return run["duration_seconds"], run["gpu_hours"]
+
+
+@pytest.fixture
+def queue(tmp_path: Path) -> Iterator[Stored]:
+    made = Stored(tmp_path / "state.db")
+    yield made
+    made.reader.close()
+    made.state.close()
+
+
+def test_every_member_of_a_grid_has_a_row_or_counts_as_deleted(queue: Stored, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(runs, "SPAN", 3)
+    spec = {"command": ["true"], "params": {"db": "pg://u:pw@host"}, "grid": {"lr": ["a", "b", "c", "d"]}}
+    queue.submit(new_job("g", array="1-4%1", spec=json.dumps(spec).encode()))
+    queue.claim("g.1")
+    queue.finish("g.1")
+    queue.prune()
+    found, deleted = queue.read("g")
+    assert deleted == 1
+    assert [(run["id"], run["state"], run["name"], run["params"]["lr"]) for run in found] == [
+        ("g.2", "pending", "lr=b", "b"),
+        ("g.3", "waiting", "lr=c", "c"),
+        ("g.4", "waiting", "lr=d", "d"),
+    ]
+    assert "pw" not in json.dumps(found)
+    queue.cancel("g")
+    assert [run["state"] for run in queue.read("g")[0]] == ["cancelled"] * 3
+
+
+def test_jobs_arrays_and_members_are_found_by_id_or_number_and_listed_once(queue: Stored) -> None:
+    queue.submit(new_job("j"), new_job("a", array="3,5%1"))
+    assert [run["id"] for run in queue.read("a.5", "j", "1", "4")[0]] == ["a.5", "j"]
+    assert [run["id"] for run in queue.read("a.5", "2")[0]] == ["a.3", "a.5"]
+    for unknown in ("b", "a.4", "a.", "j.1", "9", "9" * 30):
+        with pytest.raises(KeyError):
+            queue.read("j", unknown)
+
+
+def test_duration_and_gpu_hours_cover_all_attempts_but_no_waiting(queue: Stored) -> None:
+    queue.submit(new_job("j", requires='{"gpus":2}'))
+    assert queue.cost("j") == (None, 0)
+    queue.claim("j")
+    queue.begin("j")
+    queue.now += HOUR
+    assert queue.cost("j") == (3_600, 2)
+    queue.finish("j", ok=False)
+    queue.now += 5 * HOUR
+    queue.wake()
+    assert queue.cost("j") == (3_600, 2)
+    queue.claim("j")
+    queue.now += HOUR  # the GPUs are allocated while the inputs are downloaded
+    queue.begin("j", attempt=2)
+    queue.now += HOUR
+    queue.finish("j", attempt=2)
+    queue.now += HOUR
+    assert queue.cost("j") == (7_200, 6)
+
+
+def test_gpu_hours_count_all_nodes_and_a_share_of_a_gpu(queue: Stored) -> None:
+    queue.submit(new_job("gang", requires='{"gpus":4,"nodes":2}'), new_job("s", requires='{"gpu_share":0.25,"gpus":1}'))
+    queue.apply(c.ClaimGang(queue.now, 1, (c.Place("w1", None), c.Place("w2", None))))
+    queue.claim("s")
+    queue.now += HOUR
+    queue.cancel("gang", "s")
+    queue.now += HOUR
+    assert [queue.cost("gang")[1], queue.cost("s")[1]] == [8, 0.25]
+
+
+def run(number: int, params: dict | None = None, state: str = "completed", **series: list) -> dict:
+    metrics = {name: summary(values) for name, values in series.items()}
+    fields = {"id": f"r{number}", "number": number, "name": None, "state": state, "stopped_early": False, "attempts": 1}
+    return fields | {"params": params or {}, "metrics": metrics, "duration_seconds": 9 - number, "gpu_hours": 0}
+
+
+def summary(values: list) -> dict:
+    finite = [value for value in values if value is not None]
+    return {"last": values[-1], "min": min(finite, default=None), "max": max(finite, default=None), "step": None}
+
+
+def page(some: list[dict], sort: str | None = None, *, desc=False, metrics=(), most=None, offset=0, limit=None) -> dict:
+    table = results.Table(sort, desc=desc, metrics=metrics, most_metrics=most)
+    for one in some:
+        table.add([dict(one)])
+    return table.page(offset, limit)
+
+
+def order(found: dict) -> str:
+    return "".join(str(one["number"]) for one in found["runs"])
+
+
+SWEEP = [
+    run(1, {"lr": "1e-2", "net": "net101"}, val=[None]),
+    run(2, {"lr": "auto", "net": "net18"}, val=[5, 2, 3], lr=[2]),
+    run(3, {"lr": "0.1"}, "failed", val=[1, 9], lr=[1]),
+    run(4, {"lr": "5e-3", "net": "net50"}, val=[2, 4]),
+    run(5, {}, "pending"),
+]
+
+
+@pytest.mark.parametrize(
+    ("sort", "desc", "expected", "best"),
+    [
+        ("val", False, "32415", 2),
+        ("val", True, "32415", 2),
+        ("val:max", False, "32415", 2),
+        ("val:min", True, "24315", 2),
+        ("val:last", False, "24315", None),
+        ("lr", False, "41325", None),
+        ("params.lr", True, "31425", None),
+        ("lr:min", False, "32145", 2),
+        ("lr:max", True, "23145", 2),
+        ("net", False, "24135", None),
+        ("duration", False, "54321", None),
+        ("run.state", True, "53124", None),
+    ],
+)
+def test_runs_are_sorted_and_the_best_has_completed(sort: str, desc: bool, expected: str, best: int | None) -> None:
+    found = page(SWEEP, sort, desc=desc)
+    assert (order(found), found["best"] and found["best"]["number"]) == (expected, best)
+
+
+def test_descending_order_uses_the_highest_value() -> None:
+    some = [run(1, acc=[0.5, 0.6]), run(2, acc=[0.1, 0.9])]
+    assert [order(page(some, "acc", desc=True)), page(some, "acc", desc=True)["best"]["id"]] == ["21", "r2"]
+
+
+def test_page_reports_the_totals_of_all_runs() -> None:
+    found = page(SWEEP, "val", offset=2, limit=2)
+    assert (order(found), found["total"], found["best"]["id"]) == ("41", 5, "r2")
+    assert found["counts"] == {"pending": 1, "completed": 3, "failed": 1}
+
+
+def test_unknown_name_lists_the_known_ones_unless_nothing_was_reported_yet() -> None:
+    with pytest.raises(InvalidInput, match=r"'vall' \(did you mean val\?\); metrics: val, lr; parameters: lr, net; "):
+        page(SWEEP, "vall")
+    with pytest.raises(InvalidInput, match="metrics: no run has a metric 'net'; metrics: "):
+        page(SWEEP, metrics=["net"])
+    assert page(SWEEP[4:], "val")["warnings"] == ["no run has reported val yet"]
+
+
+def test_only_the_chosen_or_most_informative_metrics_are_kept(monkeypatch: pytest.MonkeyPatch) -> None:
+    some = [run(1, epoch=[1], a=[1]), run(2, loss=[1], val_acc=[1], z=[1])]
+    found = page(some, "z", most=2)
+    assert [one["name"] for one in found["metrics"]] == ["z", "val_acc", "loss", "a", "epoch"]
+    assert [list(one["metrics"]) for one in found["runs"]] == [["val_acc", "z"], []]
+    monkeypatch.setattr(results, "MOST_SUMMARIES", 4)
+    assert [list(one["metrics"]) for one in page(some, "z", metrics=["a"])["runs"]] == [["z"], ["a"]]
+    with pytest.raises(InvalidInput, match="choose some"):
+        page(some)
+
+
+def test_flat_columns_are_distinct_when_names_collide() -> None:
+    params = {"lr": "1", "state": "2", "params.state": "3", "lr_min": "4"}
+    columns, rows = result_rows.flat(page([run(1, params, lr=[6, 5, 7]), run(2)]))
+    first, second = (dict(zip(columns, row, strict=True)) for row in rows)
+    assert len(first) == len(columns)
+    wanted = ("state", "lr", "params.params.state", "params.state", "params.lr_min", "lr_min", "lr_last")
+    assert [first[name] for name in wanted] == ["completed", "1", "2", "3", "4", 5, 7]
+    assert (second["lr"], second["lr_min"]) == (None, None)
+
+
+def test_csv_keeps_formulas_as_text_and_signed_numbers_as_numbers() -> None:
+    formulas = [
+        "=1+1",
+        "+A1",
+        "-2+3",
+        "@SUM(A1)",
+        "--flag",
+        " =1",
+        "\t1",
+        "\r1",
+        "\n=1",
+        '=A("b,c")',
+        "\uff1d1",
+        "-1\n",
+    ]
+    others = ["-1e-3", "+5", "-.5", "a=b", 'a,"b"\nc', "a;=1", ""]
+    [cells] = csv.reader([result_rows.csv_line([*formulas, *others, -0.5, None, False])])
+    assert cells == [*(f"'{text}" for text in formulas), *others, "-0.5", "", "False"]
