@@ -22,15 +22,15 @@ PER_REQUEST = [name for name, field in DECLARED.items() if field.per_request]
 CHECKED = {name: field.checked for name, field in DECLARED.items() if field.checked}
 
 # These use the names that the fields have in a spec.
-_STORED = {field.stored_as or name: name for name, field in DECLARED.items() if field.route is not Route.QUEUE}
-STORED_DEFAULTS = {key: DEFAULTS[name] for key, name in _STORED.items()}
-SENT = [key for key, name in _STORED.items() if DECLARED[name].route is not Route.RECORD]
-ALWAYS_SENT = {key: DEFAULTS[name] for key, name in _STORED.items() if DECLARED[name].route is Route.WORKER_ALWAYS}
+STORED = {field.stored_as or name: name for name, field in DECLARED.items() if field.route is not Route.QUEUE}
+STORED_DEFAULTS = {key: DEFAULTS[name] for key, name in STORED.items()}
+SENT = [key for key, name in STORED.items() if DECLARED[name].route is not Route.RECORD]
+ALWAYS_SENT = {key: DEFAULTS[name] for key, name in STORED.items() if DECLARED[name].route is Route.WORKER_ALWAYS}
 
 
 def to_store(values: Mapping[str, Any]) -> dict[str, Any]:
     """The part of a spec that holds these values, which are keyed by the names of `JobSpec`."""
-    return {key: values[name] for key, name in _STORED.items() if values[name] != DEFAULTS[name]}
+    return {key: values[name] for key, name in STORED.items() if values[name] != DEFAULTS[name]}
 
 
 def with_defaults(spec: Mapping[str, Any], keys: Iterable[str] = STORED_DEFAULTS) -> dict[str, Any]:
@@ -47,4 +47,4 @@ def type_if_set(name: str) -> Any:
 
 def stored_type(key: str) -> Any:
     """The type of a value in a spec, without the validators and limits that apply to input."""
-    return get_type_hints(SimpleNamespace(__annotations__={key: type_if_set(_STORED[key])}))[key]
+    return get_type_hints(SimpleNamespace(__annotations__={key: type_if_set(STORED[key])}))[key]

@@ -23,6 +23,7 @@ from pydantic import (
     WithJsonSchema,
     model_validator,
 )
+from typing_extensions import TypedDict
 
 from config import secret_names
 from config.submitter import MAX_CHARS as MAX_USER_CHARS
@@ -399,6 +400,14 @@ class SlurmBatch(StrictModel):
         return self
 
 
+class GitState(TypedDict, total=False):
+    """The state of a git checkout. A value is omitted if it does not exist or is unknown."""
+
+    commit: Annotated[str, Field(pattern=r"^[0-9a-f]{7,64}$", description="hash of HEAD")]
+    branch: Annotated[Text, Field(min_length=1, max_length=255, description="name of the current branch")]
+    dirty: Annotated[bool, Field(description="whether tracked files have uncommitted changes")]
+
+
 def _has_paths(outputs: list[Any]) -> bool:
     """Whether `outputs` is the submitted field. In a job's record, the same key lists the published trees."""
     return any(isinstance(item, str) for item in outputs)
@@ -557,6 +566,14 @@ class JobSpec(StrictModel):
         dict,
         max_length=100,
         checked="there is a `working_dir`; it has at most 4,000 characters",
+    )
+    # This and `rerun_of` need no feature, because clients omit them if the leader does not know them.
+    git: GitState | None = job_field(
+        "the checkout that the job was submitted from, which it gets as `P2P_GIT_` variables; `p2pctl` and `Client` "
+        "set it"
+    )
+    rerun_of: ShortWord | None = job_field(
+        "id of the job that this one was derived from; `p2pctl rerun` sets it", route=Route.RECORD
     )
     inputs: Annotated[dict[InputPath, InputName], BeforeValidator(_by_path)] = job_field(
         "files to place in the job's folder, by path: a name, `name@3` for that version, or a URL; a list puts each at "

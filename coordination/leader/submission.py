@@ -16,7 +16,7 @@ from pydantic import ValidationError
 
 from config import json_text
 from coordination.errors import InvalidInput
-from coordination.jobs import fields, links, output_paths
+from coordination.jobs import fields, links, output_paths, provenance
 from coordination.jobs.features import needed_by
 from coordination.jobs.ids import new_ids
 from coordination.jobs.indexes import MAX_ARRAY_BYTES, PLACEHOLDER, parse
@@ -151,6 +151,8 @@ class Submission:
         carried["grace_seconds"] = values["grace_seconds"]  # released builds expect it even if it is the default
         if grid is not None:
             carried |= grid.stored
+        elif template := provenance.template_of(spec, values):
+            carried[provenance.TEMPLATE] = template
         if carried.pop("inputs", None):  # `finish` adds them, with their versions
             self._inputs[len(self._jobs)] = spec.inputs
         # The nodes of a Slurm script are idle whenever its steps run elsewhere, which must not count as being stuck.

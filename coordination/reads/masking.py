@@ -28,6 +28,20 @@ def masked(job: dict[str, Any]) -> dict[str, Any]:
     return job
 
 
+def masked_body(body: dict[str, Any], owner: str | None) -> tuple[dict[str, Any], list[str]]:
+    """Masks the body of a submission like the record of `owner`'s job, and removes its batch script. Also returns the
+    parts that are hidden, such as ``env.HF_TOKEN``."""
+    shown = masked({**body, "user": owner})
+    shown = {name: shown[name] for name in body if name != "slurm"}
+    hidden = []
+    for name, value in body.items():
+        if isinstance(value, dict) and name in shown:
+            hidden += [f"{name}.{key}" for key in value if shown[name][key] != value[key]]
+        elif shown.get(name) != value:
+            hidden.append(name)
+    return shown, hidden
+
+
 def _masked_value(value: Any, *, is_url: bool) -> Any:
     """Unless a text `is_url` as a whole, its URLs end at white space."""
     if isinstance(value, dict):

@@ -22,7 +22,7 @@ from typing import Any, NamedTuple
 from config import documents, json_text
 from config.documents import Document, Unreadable
 from p2p.cli.client import Client
-from p2p.cli.submission import folder_of
+from p2p.cli.submission import folder_of, post_jobs
 from p2p.errors import CliError, Failed, Usage
 from p2p.files.tree import ROOT
 
@@ -72,7 +72,7 @@ def submit(
     for batch in batches(jobs):
         bodies = [_linked(job.body, ids) for job in batch]
         try:
-            response = client.post_once("/jobs", {"jobs": bodies})
+            response = post_jobs(client, {"jobs": bodies})
         except CliError as error:
             raise _located(error, batch, len(ids), len(jobs), path) from None
         ids += response["ids"]

@@ -12,9 +12,10 @@ from typing import IO, Any
 from config import secret_names
 from config.documents import Unreadable, decode
 from p2p import portable
+from p2p.cli.client import Client
 from p2p.cli.output import terminal
 from p2p.engines import exposure
-from p2p.errors import Usage
+from p2p.errors import Failed, Usage
 
 MAX_STDIN_BYTES = 256 << 10
 SHELLS = ("sh", "bash", "dash", "ksh", "zsh", "fish")
@@ -24,6 +25,18 @@ _IN_JOB_FOLDER = (
     "the new job starts in this job's folder, which exists only on this node and is deleted later; "
     "add --working-dir . to upload it, or use `p2pctl submit --no-cwd`"
 )
+
+
+def post_jobs(client: Client, body: dict[str, Any], **options: str) -> dict[str, Any]:
+    """Submits a job or a batch, without the field `git` if the leader is too old to know it. `options` are those of
+    `Client.post_once`."""
+    try:
+        return client.post_once("/jobs", body, **options)
+    except Failed as error:
+        if not re.fullmatch(r"(jobs\[\d+\]\.)?git", error.field):
+            raise
+    jobs = [{name: value for name, value in job.items() if name != "git"} for job in body.get("jobs", [body])]
+    return client.post_once("/jobs", {"jobs": jobs} if "jobs" in body else jobs[0], **options)
 
 
 def declared_outputs(paths: Sequence[str], cwd: str | None, command: Sequence[str], uploaded: Path | None) -> list[str]:

@@ -17,6 +17,7 @@ else:
 # The client sets these fields itself.
 NOT_KEYWORDS = {
     "kind", "command", "params", "requires", "array", "cwd", "stdin", "working_dir", "links", "not_sent", "slurm",
+    "git", "rerun_of",
 }  # fmt: skip
 
 

@@ -1,4 +1,4 @@
-"""Runs git to list a folder's tracked and unignored files, and to find the rule that ignores a path."""
+"""Runs git: to list a folder's tracked and unignored files, to find the rule that ignores a path, and for queries."""
 
 from __future__ import annotations
 
@@ -16,6 +16,10 @@ _ELSEWHERE = (
 
 class GitFails(Exception):
     """Git is missing or failed. The message is its error output."""
+
+
+class GitTooSlow(GitFails):
+    """Git was killed at its time limit."""
 
 
 def checkout_of(folder: Path) -> Path | None:
@@ -48,20 +52,34 @@ def rules(folder: Path, paths: Sequence[str], top: Path) -> list[str | None]:
     ]
 
 
+def output(folder: Path, arguments: Sequence[str], *, seconds: float | None = None) -> str:
+    """What git prints for these arguments. Raises GitFails, and GitTooSlow after `seconds`."""
+    return _call(folder, arguments, b"", (0,), seconds)[0]
+
+
 def _run(
     folder: Path, arguments: Sequence[str], given: bytes = b"", *, accepted: Sequence[int] = (0,)
 ) -> tuple[list[str], list[str]]:
     """The NUL-terminated fields that git prints, and its warnings."""
+    text, warnings = _call(folder, arguments, given, accepted, None)
+    return text.split("\0")[:-1], warnings
+
+
+def _call(
+    folder: Path, arguments: Sequence[str], given: bytes, accepted: Sequence[int], seconds: float | None
+) -> tuple[str, list[str]]:
     environment = {name: value for name, value in os.environ.items() if name not in _ELSEWHERE}
     # The repository's config may name an fsmonitor program, which must not be run.
     command = ["git", "-c", "core.fsmonitor=false", "-C", os.fspath(folder), *arguments]
     try:
         found = subprocess.run(
-            command, input=given, capture_output=True, check=False, env=environment | {"LC_ALL": "C"}
+            command, input=given, capture_output=True, check=False, env=environment | {"LC_ALL": "C"}, timeout=seconds
         )
+    except subprocess.TimeoutExpired:
+        raise GitTooSlow(f"git did not finish within {seconds:g} s") from None
     except OSError as error:
         raise GitFails(f"git cannot be run: {error.strerror}") from None
     said = [line for line in found.stderr.decode(errors="replace").splitlines() if line.strip()]
     if found.returncode not in accepted:
         raise GitFails(said[0] if said else f"git exited with code {found.returncode}")
-    return os.fsdecode(found.stdout).split("\0")[:-1], said
+    return os.fsdecode(found.stdout), said

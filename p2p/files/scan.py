@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import os
 import stat
+from collections import ChainMap
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import cast
 
 from p2p.files.content import CHUNK_BYTES, digest_of, hash_file, read_fully
 from p2p.files.remembered import RememberedFolder
@@ -141,6 +143,13 @@ def scan(
     if remembered is not None:
         remembered.save()
     return Scanned(tree_of(entries), Places(folder, files), skipped + problems)
+
+
+def merged(first: Scanned, second: Scanned) -> Scanned:
+    """Both folders as one. An entry of `second` replaces that of `first` with the same path."""
+    entries = {entry.path: entry for entry in (*first.tree.entries, *second.tree.entries)}
+    files = ChainMap(dict(second.files), cast("dict[str, Path]", first.files))
+    return Scanned(tree_of(entries.values()), files, first.skipped + second.skipped)
 
 
 def _single(path: Path, done: Callable[[int], None]) -> Scanned:

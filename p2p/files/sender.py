@@ -6,8 +6,9 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import AbstractContextManager, closing, nullcontext, suppress
+import tempfile
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from heapq import nlargest
 from pathlib import Path
@@ -15,9 +16,10 @@ from typing import Any, NamedTuple, Protocol
 
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused
 from coordination.wording import files_of, size_of
+from p2p.files import scm_version
 from p2p.files.choose import Chosen
 from p2p.files.remembered import RememberedFolder, usual_place
-from p2p.files.scan import Scanned, scan
+from p2p.files.scan import Scanned, merged, scan
 from p2p.files.tree import Tree
 from p2p.files.upload import Changed, await_copies, upload
 from p2p.files.working_dir import WorkingDir
@@ -67,29 +69,34 @@ class Sender:
         self._warn_all(directory.notices())
         if chosen.size > LARGE_BYTES:
             confirm(chosen.size)
-        sent = self.send(directory.top, directory.paths)
+        paths = directory.paths
+        with _as_folder(scm_version.added_files(directory.top, set(paths))) as added:
+            sent = self.send(directory.top, paths, added=added)
         self._warn_all(directory.dangling_links(sent.tree))
         fields = directory.job_fields(sent.tree.root, sent.kept)
         if sent.uploaded < sent.tree.size:
             self.info(f"{size_of(sent.uploaded)} sent; the cluster had the rest")
         return fields
 
-    def send(self, folder: Path, paths: Sequence[bytes] | None = None, *, copies: int = 0) -> Sent:
+    def send(
+        self, folder: Path, paths: Sequence[bytes] | None = None, *, copies: int = 0, added: Scanned | None = None
+    ) -> Sent:
         """Sends a file, a folder or those `paths` in it to as many nodes as the settings require, or to `copies`. The
-        folder is read again if a file changes during the upload."""
+        folder is read again if a file changes during the upload. It arrives with the `added` files in it."""
         with closing(Link(self.address())) as link:
-            scanned = self._read(folder, paths)
+            scanned = self._read(folder, paths, added)
             self._warn_all([f"{problem}, and is not sent" for problem in scanned.skipped])
             for _ in range(READS - 1):
                 with suppress(Changed):
                     return self._upload(link, scanned, copies)
                 self.info("a file changed during the upload; reading it again")
-                scanned = self._read(folder, paths)
+                scanned = self._read(folder, paths, added)
             return self._upload(link, scanned, copies)
 
-    def _read(self, folder: Path, paths: Sequence[bytes] | None) -> Scanned:
+    def _read(self, folder: Path, paths: Sequence[bytes] | None, added: Scanned | None) -> Scanned:
         with self.meter("reading") as meter:
-            return scan(folder, paths, meter.add, remembered=RememberedFolder(folder, usual_place()))
+            scanned = scan(folder, paths, meter.add, remembered=RememberedFolder(folder, usual_place()))
+        return scanned if added is None else merged(scanned, added)
 
     def _upload(self, link: Link, scanned: Scanned, copies: int) -> Sent:
         def begin(size: int) -> Callable[[int], None]:
@@ -117,6 +124,21 @@ class Sender:
             self.warn(warning)
         if len(warnings) > MAX_WARNINGS:
             self.warn(f"and {len(warnings) - MAX_WARNINGS} more of that kind")
+
+
+@contextmanager
+def _as_folder(files: Mapping[bytes, bytes]) -> Iterator[Scanned | None]:
+    """These contents in a temporary folder, or None if there are none."""
+    if not files:
+        yield None
+        return
+    with tempfile.TemporaryDirectory(prefix="p2p-") as place:
+        for name, content in files.items():
+            path = Path(place, os.fsdecode(name))
+            path.parent.mkdir(parents=True, exist_ok=True)
+            path.write_bytes(content)
+            path.chmod(0o644)
+        yield scan(Path(place))
 
 
 def announcement(scanned: Scanned, size: int) -> str:

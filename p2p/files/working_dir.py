@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from coordination.job_warnings import MOST_NAMED, first_of
-from p2p.files import credentials, outside_links
+from p2p.files import credentials, git_state, outside_links
 from p2p.files.choose import OWN, choose, folders_above
 from p2p.files.not_sent import NotSent
 from p2p.files.omitted import CREDENTIAL, Omitted, as_line
@@ -102,7 +102,8 @@ class WorkingDir:
                 f"{path!r} is a link to {target!r}, which leads out of the folder; to keep such links, upgrade this "
                 f"node and every voter, or else list the link in {OWN}"
             )
-        optional = {"links": self.links, "not_sent": self._not_sent.job_field()}
+        optional: dict[str, Any] = {"links": self.links, "not_sent": self._not_sent.job_field()}
+        optional["git"] = git_state.state_of(self.top) if "git" in accepted else None
         return {"working_dir": root, **{name: value for name, value in optional.items() if value and name in accepted}}
 
 

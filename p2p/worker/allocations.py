@@ -17,6 +17,7 @@ from typing import Any
 
 from config import secret_names, submitter
 from config.settings import WorkerSettings
+from coordination.jobs import provenance
 from coordination.jobs.validation import MAX_DEPTH, nested_deeper
 from coordination.leader.job_secrets import SecretValues
 from coordination.reads import trace
@@ -375,6 +376,8 @@ class Allocations:
             env["P2P_MEMORY_MB"] = str(job.shape["memory_mb"])
         if description.get("setup"):
             env |= job_environment.venv_variables(description["setup"], job.work, self._environment | env)
+        if description.get("git"):
+            env |= provenance.variables(description["git"])
         if description.get("inputs"):
             env["P2P_INPUT_DIR"] = str(job.work)
         if self.credential is not None:

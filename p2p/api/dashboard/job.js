@@ -308,6 +308,8 @@ function factsOf(job) {
     ["Array", job.array?.id ? h("span", {}, link("jobs", job.array.id), ` member ${job.array.index}`) : ""],
     ["Depends on", job.depends_on?.length ? h("span", {}, job.depends_on.slice(0, 50).map((one) => [link("jobs", one.split(":")[0], one), " "])) : ""],
     ["Working folder", [job.working_dir ? `a copy of ${job.working_dir.slice(0, 12)}` : "", job.cwd ?? ""].filter(Boolean).join(", subfolder ")],
+    ["Git", job.git ? gitState(job.git) : ""],
+    ["Rerun of", job.rerun_of ? link("jobs", job.rerun_of) : ""],
     ["Links", Object.entries(job.links ?? {}).map(([path, target]) => `${path} → ${target}`).join(", ")],
     ["Setup", job.setup ?? ""],
     ["Inputs", Object.entries(job.inputs ?? {}).map(([path, one]) => `${path}: ${one.url ?? `${one.name}@${one.version}`}`).join(", ")],
@@ -317,6 +319,11 @@ function factsOf(job) {
     ["Environment", Object.entries(job.env ?? {}).map(([key, value]) => `${key}=${value}`).join(" ")],
   ];
   return rows.filter(([, value]) => value !== "");
+}
+
+function gitState({ commit, branch, dirty }) {
+  const changes = dirty === undefined ? ", not checked for changes" : dirty ? ", with uncommitted changes" : "";
+  return `${commit?.slice(0, 12) ?? "no commit"} ${branch ? `on ${branch}` : "(detached HEAD)"}${changes}`;
 }
 
 /** The age and size of the latest snapshot. A completed job has its result instead. Arrays and older nodes have no such field. */

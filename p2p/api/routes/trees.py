@@ -16,6 +16,7 @@ from aiohttp import web
 
 from coordination.errors import Refused
 from coordination.http.link import BYTES
+from coordination.jobs import provenance
 from coordination.queue.commands import SNAPSHOTS
 from p2p.api.routes import archived
 from p2p.api.server.bodies import check_query, query_int, query_text
@@ -223,6 +224,7 @@ async def keep(request: web.Request) -> web.Response:
     except TimeoutError:
         pass  # replication continues
     fields = [] if voters_below(node_context.cluster, SNAPSHOTS) else ["links", "not_sent"]
+    fields += [] if voters_below(node_context.cluster, provenance.LEVEL) else ["git"]
     return answer(request, {"nodes": nodes, "wanted": copies, "done": done, "refused": refused, "job_fields": fields})
 
 

@@ -23,6 +23,7 @@ from p2p.cli.ids import dependency
 from p2p.cli.output import terminal
 from p2p.cli.units import listed
 from p2p.errors import CliError, Failed, Unknown, Usage
+from p2p.files import git_state
 
 app = typer.Typer()
 NEEDS, LIFE, PLACE = "Resources and placement", "Scheduling and retries", "Environment and files"
@@ -362,6 +363,7 @@ def submit(
         if working_dir is None:
             flags["cwd"] = submission.folder_of(cwd, no_cwd=no_cwd, has_command=bool(command) and not input)
             body = job_of(flags, started)
+            git_state.add_to([body])
             if not no_cwd and (note := submission.note_on_inputs(body)):
                 terminal.err(terminal.plain(f"p2pctl: {note}"))
         else:
@@ -444,7 +446,7 @@ def _full_ids(client: Client, depends_on: list[str] | None) -> list[str] | None:
 
 def _submit_one(client: Client, body: dict[str, Any], flags: Mapping[str, Any], key: str) -> tuple[list[str], Any]:
     try:
-        response = client.post_once("/jobs", body, key=key)
+        response = submission.post_jobs(client, body, key=key)
     except Unknown as error:
         error.hint = f"to repeat it without creating a duplicate, add --idempotency-key {key}"
         raise
@@ -461,6 +463,7 @@ def _submit_file(client: Client, file: Path, *, yes: bool) -> tuple[list[str], A
     from p2p.cli import jobs_file, jobs_folders
 
     jobs = jobs_folders.send_folders(client, jobs_file.read(file), file, yes=yes)
+    git_state.add_to([job.body for job in jobs])
     with terminal.progress("submitting", total=len(jobs)) as bar:
         response = jobs_file.submit(client, jobs, file, bar.done)
     submission.warn_about_open_ports(job.body for job in jobs)

@@ -9,7 +9,7 @@ import time
 from collections.abc import Iterator
 from typing import Any
 
-from coordination.jobs import outcome
+from coordination.jobs import outcome, provenance
 from coordination.reads.progress import WAITS_FOR_UPGRADE
 from coordination.wording import clock, files_of, last_line, size_of, span
 from p2p.cli.output.arrays import grid_of, members, name_of, time_left
@@ -180,6 +180,8 @@ def _facts(record: JsonObject, now: float) -> list[str]:
         ("secrets", " ".join(to if to == name else f"{to}={name}" for to, name in record.get("secrets", {}).items())),
         ("cwd", record.get("cwd")),
         ("working dir", (record.get("working_dir") or "")[:12]),
+        ("git", provenance.in_words(record["git"]) if record.get("git") else None),
+        ("rerun of", record.get("rerun_of")),
         ("links", ", ".join(f"{path} -> {target}" for path, target in (record.get("links") or {}).items())),
         ("setup", record.get("setup")),
         ("inputs", _inputs(record.get("inputs") or {})),

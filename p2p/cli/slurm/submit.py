@@ -22,6 +22,7 @@ from p2p.cli.slurm.options import Options
 from p2p.cli.slurm.request import Request, labels_of
 from p2p.cli.slurm.script import Script
 from p2p.errors import CliError, Failed
+from p2p.files import git_state
 from p2p.slurm import file_names, lists, values
 from p2p.slurm.spec import NOWHERE, PROGRAM, Batch
 
@@ -137,7 +138,9 @@ def _placed(client: Client, job: Options, flags: dict[str, Any], command: list[s
         flags["cwd"] = job.text("chdir")
         return with_folder(client, flags, command, upload, no_cwd=False, yes=job.text("yes") is not None)
     flags["cwd"] = submission.folder_of(job.text("chdir"), no_cwd=False, has_command=True)
-    return job_of(flags, command)
+    body = job_of(flags, command)
+    git_state.add_to([body])
+    return body
 
 
 def _files(job: Options, here: str | None, *, uploaded: bool) -> dict[str, Any]:
@@ -201,7 +204,7 @@ def _unfinished(client: Client, name: str) -> list[str]:
 def submit(client: Client, body: dict[str, Any]) -> dict[str, Any]:
     """Submit the job. An error about a field names the corresponding option. Raises CliError."""
     try:
-        return client.post_once("/jobs", body)
+        return submission.post_jobs(client, body)
     except Failed as error:
         for field, option in OPTIONS_OF_FIELDS.items():
             if re.match(rf"{re.escape(field)}(?:[.\[]|$)", error.field):

@@ -1,0 +1,36 @@
+"""What a job records about its origin, for `p2pctl rerun` and `p2pctl diff`. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
+
+if TYPE_CHECKING:
+    from coordination.jobs.job import JobSpec
+
+LEVEL = 12  # the first `commands.LEVEL` whose leader accepts the fields `git` and `rerun_of`
+TEMPLATE = "template"  # in a job's spec: the fields that `params` have changed, as they were submitted
+
+
+def template_of(spec: JobSpec, values: Mapping[str, Any]) -> dict[str, Any]:
+    """The value of `TEMPLATE`. `values` has the job's fields with its params filled in."""
+    if not spec.params:
+        return {}
+    given = {"command": spec.command, "outputs": spec.outputs}
+    return {name: value for name, value in given.items() if value and value != values[name]}
+
+
+def variables(git: Mapping[str, Any]) -> dict[str, str]:
+    """The environment variables for the field `git`. An unknown value has none."""
+    return {
+        f"P2P_GIT_{name.upper()}": str(int(value)) if isinstance(value, bool) else value
+        for name in ("commit", "branch", "dirty")
+        if (value := git.get(name)) is not None
+    }
+
+
+def in_words(git: Mapping[str, Any]) -> str:
+    """Such as ``3f9a1c2e77b0 on main, with uncommitted changes``."""
+    branch = f"on {git['branch']}" if git.get("branch") else "(detached HEAD)"
+    changes = {True: ", with uncommitted changes", False: "", None: ", not checked for changes"}[git.get("dirty")]
+    return f"{(git.get('commit') or 'no commit')[:12]} {branch}{changes}"
