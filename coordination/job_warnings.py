@@ -23,6 +23,7 @@ NOT_RESTORED = "the next attempt does not get the last files of the one that was
 SNAPSHOT_RESTORED = "its files were restored "
 OUTPUT_ABSENT = "it did not write a declared output: "
 CURVES_INCOMPLETE = "its curves are incomplete: "
+METRICS = "its metrics: "
 FILES_NOT_KEPT = "not kept from its working directory: "
 FEW_COPIES = "its outputs lacked copies when it finished: "
 FEW_LOG_COPIES = "its logs lacked copies when it finished: "
@@ -40,6 +41,7 @@ _OTHERS = (
     SNAPSHOT_RESTORED,
     OUTPUT_ABSENT,
     CURVES_INCOMPLETE,
+    METRICS,
     FILES_NOT_KEPT,
     FEW_COPIES,
     FEW_LOG_COPIES,

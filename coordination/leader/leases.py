@@ -52,6 +52,8 @@ class Lease:
     progress_at: int = 0  # when `progress` arrived
     first_progress: bytes | None = None  # the first report to this leader, for measuring the rate
     first_progress_at: int = 0
+    metrics: bytes | None = None  # its summary so far, see `live_metrics`
+    metric_warnings: tuple[str, ...] = ()
     stalled: bool = False  # WORK_STALLED was published
     began_at: int | None = None  # monotonic: when its process started
     moves_files: bool = False  # its worker is fetching inputs or storing outputs, which may take long

@@ -33,8 +33,9 @@ UNCONFIRMED = 7  # `Lapse.may_have_started` and `Begin.claims`
 SNAPSHOTS = 8  # snapshots and declared outputs
 KEEPING = 9  # stored logs, pinned jobs and deleted outputs
 TEAMS = 10  # users, quotas, secrets and the audit log
+METRICS = 12  # `AttemptDone.metrics`
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
-LEVEL = max(TEAMS, *(feature.level for feature in FEATURES.values()))
+LEVEL = max(METRICS, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
     "Submit": {"ask": 2, "bounded": BOUNDED, "lists": BOUNDED, "asked_ms": 3, "at_once": IN_PARTS},
     "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5},
@@ -49,7 +50,7 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
     "PutFiles": {"user": TEAMS, "only_own": TEAMS},
     "DropFiles": {"user": TEAMS, "only_own": TEAMS},
     "NewJob": {"files": FILES},
-    "AttemptDone": {"outputs": FILES, "saved": FILES},
+    "AttemptDone": {"outputs": FILES, "saved": FILES, "metrics": METRICS},
 }
 # Causes that stop an attempt for the sake of other jobs. They do not count towards `max_attempts`.
 UNSPENT = frozenset({"preempted", "drained"})
@@ -123,6 +124,7 @@ class AttemptDone(NamedTuple):
     checkpoint: bytes | None = None  # JSON, for the attempt that follows
     outputs: bytes | None = None  # JSON: the tree of its outputs; see `file_table.Outputs`
     saved: bytes | None = None  # as in `Began`
+    metrics: bytes | None = None  # JSON: see `metric_summary.packed`
 
 
 class Began(NamedTuple):

@@ -105,6 +105,7 @@ CREATE TABLE IF NOT EXISTS rungs (
     PRIMARY KEY (seq, reports)
 ) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS rungs_by_reports ON rungs (reports, seq, value);
+CREATE TABLE IF NOT EXISTS metrics (seq INTEGER NOT NULL, attempt INTEGER NOT NULL, body BLOB NOT NULL, PRIMARY KEY (seq, attempt));
 CREATE TABLE IF NOT EXISTS kept_jobs (
     seq INTEGER PRIMARY KEY, pinned INTEGER NOT NULL DEFAULT 0, fetched_ms INTEGER,
     warned_ms INTEGER

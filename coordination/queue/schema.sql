@@ -164,6 +164,9 @@ CREATE TABLE rungs (
 ) WITHOUT ROWID;
 CREATE INDEX rungs_by_reports ON rungs (reports, seq, value);
 
+-- The summary of the metrics of each attempt that reported any (coordination/queue/metric_table). `body` is JSON.
+CREATE TABLE metrics (seq INTEGER NOT NULL, attempt INTEGER NOT NULL, body BLOB NOT NULL, PRIMARY KEY (seq, attempt));
+
 -- Jobs and arrays that are pinned, and when their outputs were fetched. An array's pin covers its members.
 CREATE TABLE kept_jobs (
     seq INTEGER PRIMARY KEY, pinned INTEGER NOT NULL DEFAULT 0, fetched_ms INTEGER,

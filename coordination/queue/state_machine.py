@@ -28,7 +28,7 @@ from coordination.events import Event
 from coordination.events import EventType as E
 from coordination.jobs.job import FINISHED, IN_PROGRESS, NOT_STARTED, JobState, is_exit_code_of
 from coordination.jobs.lane import Head
-from coordination.queue import access_table, audit_table, deleted_files, kept_jobs, log_table, rung_table
+from coordination.queue import access_table, audit_table, deleted_files, kept_jobs, log_table, metric_table, rung_table
 from coordination.queue import commands as c
 from coordination.queue.arrays import MOST_AT_ONCE, UNFINISHED, Array, ArrayTable
 from coordination.queue.bulk import Bulk, are_alike
@@ -997,6 +997,7 @@ class QueueState:
         return {"ran_ms": max(self.now_ms - row.started_ms, 0)}
 
     def _on_finish(self, index: int, command: c.Finish) -> list[Refused | None]:
+        metric_table.add(self._run, command.items)
         results: list[Refused | None] = []
         plain: dict[str, tuple[_Row, c.AttemptDone]] = {}  # consecutive completions that are written together
         for item in command.items:

@@ -1,4 +1,4 @@
-"""Curves of the numbers that jobs report in ``progress.json`` and ``result.json``. Pure.
+"""Curves of the numbers that jobs report while they run, and in ``result.json``. Pure.
 
 A number is named by its path in the JSON value, such as ``train.loss``. It is plotted against the step that was
 reported with it, or otherwise against time. `of_job` builds the curves of one job, and `laid_over` overlays several
@@ -8,7 +8,7 @@ jobs.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any, NamedTuple
 
@@ -52,9 +52,9 @@ class Chart(NamedTuple):
     lines: list[Line]
 
 
-def numbers_of(value: Any) -> dict[str, float]:
+def numbers_of(value: Any, *, finite: bool = True, most: int | None = MOST_NUMBERS) -> dict[str, float]:
     """The numbers in a JSON value, by name. For numbers in lists, see `lists_of`."""
-    return dict(islice(_numbers("", value), MOST_NUMBERS))
+    return dict(islice(_numbers("", value, finite), most))
 
 
 def has_too_many(value: Any) -> bool:
@@ -62,11 +62,11 @@ def has_too_many(value: Any) -> bool:
     return next(islice(_numbers("", value), MOST_NUMBERS, None), None) is not None
 
 
-def _numbers(name: str, value: Any) -> Iterator[tuple[str, float]]:
+def _numbers(name: str, value: Any, finite: bool = True) -> Iterator[tuple[str, float]]:
     if isinstance(value, dict):
         for key, inner in value.items():
-            yield from _numbers(f"{name}.{key}" if name else str(key), inner)
-    elif _is_number(value) and len(name) <= LONGEST_NAME:
+            yield from _numbers(f"{name}.{key}" if name else str(key), inner, finite)
+    elif (_is_number(value) or (not finite and isinstance(value, float))) and len(name) <= LONGEST_NAME:
         yield name or WHOLE, value
 
 
@@ -116,21 +116,32 @@ def of_job(
 
 
 def _continued(attempts: Sequence[Sequence[Sample]]) -> list[Sample]:
-    """Concatenates the samples of all attempts. Steps that a later attempt repeats replace the earlier ones."""
+    """Concatenates the samples of all attempts. Steps that a later attempt repeats replace the earlier ones. Metrics
+    from different sources count their steps differently, so each metric is replaced from its own first step."""
     story: list[Sample] = []
     for samples in attempts:
-        first = next((sample for sample in samples if _step(sample) is not None), None)
-        if first is not None:
-            step = _step(first)
-            assert step is not None
-            while story and story[-1].numbers.get(step, -math.inf) >= first.numbers[step]:
-                story.pop()
-        story += samples
+        starts: dict[tuple[str, str], float] = {}  # by the name of the step and of the metric
+        for sample in samples if story else ():
+            for name in sample.numbers if (step := _step(sample)) is not None else ():
+                starts.setdefault((str(step), name), sample.numbers[str(step)])
+        story = [*(sample for sample in story if not _is_repeated(sample, starts)), *samples]
     return story
 
 
+def _is_repeated(sample: Sample, starts: Mapping[tuple[str, str], float]) -> bool:
+    if (step := _step(sample)) is None:
+        return False
+    known = [starts[step, name] for name in sample.numbers if name != step and (step, name) in starts]
+    return sample.numbers[step] >= max(known, default=starts.get((step, step), math.inf))
+
+
+def step_name(names: Collection[str]) -> str | None:
+    """The one of these names that counts the steps."""
+    return next((name for name in STEPS if name in names), None)
+
+
 def _step(sample: Sample) -> str | None:
-    return next((name for name in STEPS if name in sample.numbers), None)
+    return step_name(sample.numbers)
 
 
 def _curves(samples: Sequence[Sample], over: str | None, *, otherwise: str = TIME) -> list[Curve]:

@@ -37,6 +37,7 @@ from coordination.reads.error_groups import FailedJob, error_key
 from coordination.reads.failed_attempts import FailedAttempt, failed_attempts
 from coordination.reads.files import FileReads
 from coordination.reads.job_list import JobList
+from coordination.reads.metrics import MetricReads
 from coordination.reads.numbers import JobNumbers
 from coordination.reads.owners import OwnedJobs, condition, owners
 from coordination.reads.runs import RunReads
@@ -138,6 +139,7 @@ class QueueReader:
         self.files = FileReads(self._execute)
         self.audit = partial(audit_table.newest, self._execute)
         self.access = AccessReads(self._execute)
+        self.metrics = MetricReads(self._execute)
         self.numbers = JobNumbers(self._execute)
         self.by_owner = OwnedJobs(self._execute)
         self.retention = RetentionReads(self._execute)

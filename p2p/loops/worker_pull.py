@@ -36,6 +36,7 @@ from p2p.worker.agent.job_files import JobFiles, has_files
 from p2p.worker.agent.job_logs import JobLogs
 from p2p.worker.agent.job_secrets import JobSecrets
 from p2p.worker.agent.job_snapshots import TURN_SECONDS
+from p2p.worker.agent.metric_watch import MetricWatch
 from p2p.worker.allocations import Allocations, Key, LocalJob, write_input_files
 
 log = logging.getLogger(__name__)
@@ -69,6 +70,7 @@ class WorkerPullLoop(Loop):
         pause: Callable[[float], Awaitable[Any]] = asyncio.sleep,
         files: JobFiles | None = None,
         logs: JobLogs | None = None,
+        stores_metrics: Callable[[], bool] = lambda: True,
     ) -> None:
         """`pause` sleeps for up to the given seconds, and may return early when the leader changes."""
         super().__init__(RETRY_SECONDS)
@@ -94,7 +96,8 @@ class WorkerPullLoop(Loop):
             files.fetch_secrets = self._secrets.fetch
             files.snapshots.runner_pid = lambda: self.runner.runner_pid
         self._folders = asyncio.Lock()  # one thread at a time deletes job folders
-        self._outbox = ResultOutbox(dispatcher, allocations, self.stats, files, logs)
+        self.metrics = MetricWatch(allocations, dispatcher, stores_metrics)
+        self._outbox = ResultOutbox(dispatcher, allocations, self.stats, files, logs, self.metrics)
         self._lost = asyncio.Event()
         # Whether the runner is connected and the leader knows its attempts, which are then all attempts of this node.
         self._synced = False
@@ -179,6 +182,7 @@ class WorkerPullLoop(Loop):
                         ("save", self._save_checkpoints),
                         ("snapshot", self._take_snapshots),
                         ("warn", self._warn_of_unprotected_files),
+                        ("metrics", lambda: self.metrics.run(self._heartbeat_seconds)),
                         ("report", self._report),
                         ("logs", self._store_logs),
                         ("tidy", self._prune_folders),

@@ -8,7 +8,7 @@ from typing import Any
 
 from coordination.daemon_types import DaemonType
 from coordination.errors import Refused
-from coordination.queue.commands import KEEPING
+from coordination.queue.commands import KEEPING, METRICS
 from p2p.access.job_credentials import JobCredentials, load_key
 from p2p.cluster.releases import voters_below
 from p2p.loops.gpu_recorder import GpuRecorderLoop
@@ -83,6 +83,7 @@ def build(node: NodeParts) -> None:
         pause=node.leadership.change,
         files=_make_job_files(node, allocations),
         logs=JobLogs(node.files, allocations, leader.keep_logs, lambda: not voters_below(node.cluster, KEEPING)),
+        stores_metrics=lambda: not voters_below(node.cluster, METRICS),
     )
     node.add_daemon(DaemonType.WORKER_PULL, worker)
     node.add_daemon(DaemonType.GPU_RECORDER, GpuRecorderLoop(node.gpu_record, allocations, gpu_reading))

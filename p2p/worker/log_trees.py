@@ -37,12 +37,13 @@ PACK = b"pack"
 SEGMENT_BYTES = 1 << 20
 SMALL_BYTES = 4_096  # such a file has no hole, and is read without the checks of `Stream`
 STREAMS = ("stdout", "stderr")
-CURVES = (progress_log.FILE, progress_log.PROGRESS, report_file.REPORTS)
+CURVES = (progress_log.FILE, progress_log.PROGRESS, report_file.REPORTS, progress_log.COLLECTED)
 # The runner caps the streams. Readers of the other files use at most this many bytes at the end.
 _MOST_BYTES = {
     progress_log.FILE: 2 * progress_log.MOST_BYTES,
     progress_log.PROGRESS: MAX_PROGRESS_BYTES,
     report_file.REPORTS: report_file.MOST_BYTES,
+    progress_log.COLLECTED: report_file.MOST_BYTES,
     python_stack.FILE: 2 * python_stack.MOST_BYTES,
 }
 _NAMES = frozenset((*STREAMS, *_MOST_BYTES))

@@ -2,7 +2,8 @@
 
 When the log exceeds `MOST_BYTES` it is thinned by half, which preserves the shape of the curve. ``progress.json`` is
 read only once per heartbeat. A job that needs every report kept writes ``reports.jsonl`` (`p2p.client.in_job`), which
-is then used instead (`report_file`).
+is then used instead (`report_file`). Charts also get the metrics that were read from a job's other files and its output
+(`p2p.worker.job_metrics`).
 """
 
 from __future__ import annotations
@@ -15,11 +16,13 @@ from typing import Any, NamedTuple
 
 from coordination.reads.curves import Sample, has_too_many, numbers_of
 from p2p.worker.allocations import MAX_PROGRESS_BYTES, read_json
-from p2p.worker.report_file import FLAGS, TICK_SECONDS, TOO_MANY, ReportFiles, Window, gaps_in
+from p2p.worker.report_file import FLAGS, TICK_SECONDS, TOO_LARGE, TOO_MANY, ReportFiles, Window, gaps_in
 
 FILE = ".progress.jsonl"
 MOST_BYTES = 1 << 20
 PROGRESS = "progress.json"
+COLLECTED = ".metrics.jsonl"
+TOO_MANY_COLLECTED = "it has too many values of metrics, so the beginning of some curves is missing"
 
 
 class Reported(NamedTuple):
@@ -64,10 +67,20 @@ def _thin_out(file: Path) -> None:
 
 def read(folder: Path, files: ReportFiles | None = None, wanted: Window | None = None) -> Reported | None:
     """Reads an attempt's reports, or returns None if its folder is gone. `files` is a cache. Without a window, the
-    samples may be thinned for a chart. Blocks."""
+    samples are those for a chart: they may be thinned, and they include the collected metrics. Blocks."""
     if not folder.is_dir():
         return None
-    samples, skipped = (files or ReportFiles()).read(folder, wanted)
+    files = files or ReportFiles()
+    own = _own_reports(folder, files, wanted)
+    collected, skipped = files.read(folder, None, COLLECTED) if wanted is None else (None, [])
+    if collected is None:
+        return own
+    samples = sorted([*own.samples, *collected], key=lambda sample: sample.at)
+    return Reported(samples, own.last, (*own.gaps, *([TOO_MANY_COLLECTED] if TOO_LARGE in skipped else [])))
+
+
+def _own_reports(folder: Path, files: ReportFiles, wanted: Window | None) -> Reported:
+    samples, skipped = files.read(folder, wanted)
     if samples is not None:
         return Reported(samples, samples[-1].numbers if samples else None, tuple(skipped))
     samples, file = _samples(folder / FILE), folder / PROGRESS

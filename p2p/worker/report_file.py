@@ -122,7 +122,7 @@ class ReportFile:
                 self._add(line)
             else:
                 with suppress(ValueError):
-                    unfinished = _sample(_parse(line), self._at)
+                    unfinished = _sample(parse(line), self._at)
         self._checked = _before(handle, self._offset)
         self.weight = sum(len(series.kept) * len(series.last.numbers) for series in self._series.values())
         return [unfinished] if unfinished is not None else []
@@ -133,7 +133,7 @@ class ReportFile:
         is_cut = self._lines == 0 and self._offset > 0  # reading started in the middle of this line
         self._lines, self._offset = self._lines + 1, self._offset + len(line)
         try:
-            report = _parse(line)
+            report = parse(line)
         except ValueError:
             if line.strip() and not is_cut:
                 self.gaps.add(NOT_JSON)
@@ -160,24 +160,24 @@ class ReportFiles:
         self._files: dict[Path, tuple[threading.Lock, ReportFile]] = {}  # the most recently used last
         self._lock = threading.Lock()
 
-    def read(self, folder: Path, wanted: Window | None) -> tuple[list[Sample] | None, list[str]]:
+    def read(self, folder: Path, wanted: Window | None, name: str = REPORTS) -> tuple[list[Sample] | None, list[str]]:
         """The samples in the window, or without one a selection for drawing, and what was skipped. The samples are None
         if the file has none at all."""
-        with opened(folder / REPORTS) as handle:
+        with opened(folder / name) as handle:
             if handle is None:
                 return None, []
-            lock, file = self._file_in(folder)
+            lock, file = self._file_at(folder / name)
             with lock:
                 samples = file.thinned(handle) if wanted is None else file.window(handle, wanted)
                 return samples if samples or file.has_samples else None, sorted(file.gaps)
 
-    def _file_in(self, folder: Path) -> tuple[threading.Lock, ReportFile]:
+    def _file_at(self, path: Path) -> tuple[threading.Lock, ReportFile]:
         with self._lock:
-            found = self._files.pop(folder, None) or (threading.Lock(), ReportFile())
+            found = self._files.pop(path, None) or (threading.Lock(), ReportFile())
             weight = sum(file.weight for _, file in self._files.values())
             while weight > MOST_CACHED or len(self._files) >= MOST_FILES:
                 weight -= self._files.pop(next(iter(self._files)))[1].weight
-            self._files[folder] = found
+            self._files[path] = found
             return found
 
 
@@ -194,7 +194,7 @@ def gaps_in(folder: str) -> list[str] | None:
             is_wide = TOO_MANY not in gaps and line.count(b":") > MOST_NUMBERS
             is_odd = NOT_JSON not in gaps and line and not (line.startswith(b'{"') and line.endswith(b"}"))
             try:
-                report = _parse(line) if is_wide or is_odd else None
+                report = parse(line) if is_wide or is_odd else None
             except ValueError:
                 gaps.add(NOT_JSON)
                 continue
@@ -237,7 +237,7 @@ def _samples_from(handle: int, start: _Bookmark) -> Iterator[Sample]:
     at = start.at
     for line in _lines(handle, start.offset):
         try:
-            sample = _sample(_parse(line), at)
+            sample = _sample(parse(line), at)
         except ValueError:
             continue
         if sample is not None:
@@ -245,7 +245,8 @@ def _samples_from(handle: int, start: _Bookmark) -> Iterator[Sample]:
             yield sample
 
 
-def _parse(line: bytes) -> Any:
+def parse(line: bytes) -> Any:
+    """Raises ValueError."""
     try:
         report = json.loads(line)
     except RecursionError:

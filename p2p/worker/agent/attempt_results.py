@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import os
+import time
 from collections import Counter
+from collections.abc import Mapping
 from functools import partial
 from typing import NamedTuple
 
@@ -20,6 +22,7 @@ from p2p.worker.agent.dispatcher_client import LeaderDispatcher
 from p2p.worker.agent.job_files import JobFiles, completed
 from p2p.worker.agent.job_logs import JobLogs, is_long
 from p2p.worker.agent.job_secrets import SECRET_MISSING, mask_report_files
+from p2p.worker.agent.metric_watch import NOTHING, SLICE_SECONDS, Collected, MetricWatch
 from p2p.worker.agent.pending_logs import LogSource
 from p2p.worker.allocations import (
     CHECKPOINT_FILE,
@@ -47,6 +50,7 @@ class _Looked(NamedTuple):
     logs: list[LogSource]  # seen for the first time
     urgent: set[Key]  # whose results wait for these logs
     items: tuple[AttemptDone, ...]  # results that wait for nothing
+    unread: list[Key]  # have metrics that are not read yet, and are looked at again
 
 
 class ResultOutbox:
@@ -59,9 +63,10 @@ class ResultOutbox:
         stats: Counter[str],
         files: JobFiles | None = None,
         logs: JobLogs | None = None,
+        metrics: MetricWatch | None = None,
     ) -> None:
         self._dispatcher, self._allocations, self._stats = dispatcher, allocations, stats
-        self._files, self._logs = files, logs
+        self._files, self._logs, self._metrics = files, logs, metrics
         self._logs_seen: set[Key] = set()
         # Results that wait for their logs. The report is here once it waits for nothing else.
         self._awaiting_logs: dict[Key, AttemptReport | None] = {}
@@ -107,13 +112,28 @@ class ResultOutbox:
                 mask_report_files(job)
         with_folder = [(job, report) for report, job in ended if job.has_folder]
         left = {job.key: report for job, report in with_folder if files is not None and files.has_left(job, report)}
-        unseen = [(job, report) for job, report in with_folder if job.key not in self._logs_seen]
+        metrics, unread = self._read_metrics(with_folder, left)  # before the logs are stored, which include the curves
+        left = {key: report for key, report in left.items() if key in metrics}
+        unseen = [(job, report) for job, report in with_folder if job.key in metrics and job.key not in self._logs_seen]
         sources = logs.note(unseen) if logs is not None else []
         urgent = {job.key for job, report in unseen if job.key in left or is_long(report)}
         urgent &= {source.key for source in sources}
-        waiting = {*left, *urgent, *list(self._awaiting_logs)}
+        waiting = {*left, *urgent, *unread, *list(self._awaiting_logs)}
         ready = [(report, job) for report, job in ended if job.key not in waiting]
-        return _Looked(list(left.values()), sources, urgent, collect_results(self._allocations, ready))
+        return _Looked(list(left.values()), sources, urgent, collect_results(self._allocations, ready, metrics), unread)
+
+    def _read_metrics(
+        self, ended: list[tuple[LocalJob, AttemptReport]], with_outputs: Mapping[Key, object]
+    ) -> tuple[dict[Key, Collected], list[Key]]:
+        """Returns the metrics of the attempts that could be read in one slice of time, and the other attempts."""
+        if self._metrics is None:
+            return {job.key: NOTHING for job, _ in ended}, []
+        finish, until = self._metrics.finish, time.monotonic() + SLICE_SECONDS
+        found = {
+            job.key: finish(job, until, completed=completed(report), has_outputs=job.key in with_outputs)
+            for job, report in ended
+        }
+        return {key: one for key, one in found.items() if one}, [key for key, one in found.items() if one is None]
 
     async def deliver(self, runner: RunnerClient) -> None:
         """Reports a batch to the leader, then acknowledges it to the runner. On any error it stays in the outbox."""
@@ -126,7 +146,11 @@ class ResultOutbox:
                 self._save_files(files, report)
         if logs is not None:
             self._save_logs(logs, looked, keys)
+        for key in self._reports.keys() & looked.unread:
+            self._reports[key] = self._reports.pop(key)  # behind the others
         items = looked.items
+        if self._metrics is not None and any(item.metrics for item in items) and not self._metrics.is_stored():
+            items = tuple(item._replace(metrics=None) for item in items)
         keys = [(item.id, item.attempt) for item in items]
         if not keys:
             return
@@ -139,25 +163,31 @@ class ResultOutbox:
         for key in keys:
             if files is not None:
                 files.snapshots.reported(self._allocations.jobs[key])
+            if self._metrics is not None:
+                self._metrics.forget(key)
             self._logs_seen.discard(key)
             del self._reports[key]
             del self._allocations.jobs[key]
         self.delivered.set()
 
 
-def collect_results(allocations: Allocations, ended: list[tuple[AttemptReport, LocalJob]]) -> tuple[AttemptDone, ...]:
+def collect_results(
+    allocations: Allocations, ended: list[tuple[AttemptReport, LocalJob]], metrics: Mapping[Key, Collected]
+) -> tuple[AttemptDone, ...]:
     """As many results as one journal entry should carry; at least one. Blocks."""
     items: list[AttemptDone] = []
     size = 0
     for report, job in ended:
-        items.append(item := result_of(allocations, report, job))
-        size += len(item.result or b"") + len(item.checkpoint or b"")
+        items.append(item := result_of(allocations, report, job, metrics.get(job.key, NOTHING)))
+        size += len(item.result or b"") + len(item.checkpoint or b"") + len(item.metrics or b"")
         if size >= REPORT_BYTES:
             break
     return tuple(items)
 
 
-def result_of(allocations: Allocations, report: AttemptReport, job: LocalJob) -> AttemptDone:
+def result_of(
+    allocations: Allocations, report: AttemptReport, job: LocalJob, metrics: Collected = NOTHING
+) -> AttemptDone:
     """Builds an attempt's result. Reads ``result.json``, and ``checkpoint.json`` if the attempt did not complete."""
     ok = completed(report) and not job.storage_failure
     error = job.storage_failure or report.error
@@ -177,6 +207,8 @@ def result_of(allocations: Allocations, report: AttemptReport, job: LocalJob) ->
             warnings.append(f"{job_warnings.CHECKPOINT_DROPPED}{problem}")
         if ok and (gaps := progress_log.gaps(job.directory)):
             warnings.append(job_warnings.CURVES_INCOMPLETE + ", ".join(gaps))
+    warnings += metrics.warnings
+    result = result and job.mask.json(result)
     if not ok and error is None:
         error = f"it finished with {report.reason}"
     if not ok and report.reason == "exit" and _has_merged_output(job):
@@ -208,7 +240,7 @@ def result_of(allocations: Allocations, report: AttemptReport, job: LocalJob) ->
         attempt=report.attempt,
         worker=allocations.node,
         ok=ok,
-        result=result and job.mask.json(result),
+        result=result,
         error=error and job.mask.text(error),
         exit_code=code,
         retryable=cause != SECRET_MISSING,
@@ -218,6 +250,7 @@ def result_of(allocations: Allocations, report: AttemptReport, job: LocalJob) ->
         checkpoint=checkpoint and job.mask.json(checkpoint),
         outputs=job.outputs or None,
         saved=job.saved or None,
+        metrics=None if job.rank else metrics.summary(result),
     )
 
 

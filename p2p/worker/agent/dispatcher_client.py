@@ -13,12 +13,14 @@ from typing import Any, Protocol
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.features import FIRST_RELEASE, SECOND_RELEASE
+from coordination.leader import live_metrics
 from coordination.leader.departures import DepartureOrder, Remaining
 from coordination.leader.dispatcher import Beat, Dispatcher, WorkerCapacity
 from coordination.leader.file_holders import FilesReport
 from coordination.leader.file_reports import surplus_on
 from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import ActivityReport, AttemptId, Notice
+from coordination.leader.live_metrics import LiveMetrics
 from coordination.leader.log_keeper import keep_logs
 from coordination.leader.lost_files import Absence
 from coordination.leader.snapshot_keeper import SnapshotReceipt
@@ -42,6 +44,7 @@ class LeaderDispatcher(Protocol):
         self, worker: str, beats: list[Beat], *, first: bool, whole: bool = False, moving: Collection[AttemptId] = ()
     ) -> Awaitable[tuple[list[AttemptId], list[AttemptId]]]: ...
     def keep(self, worker: str, saved: tuple[Began, ...]) -> Awaitable[None]: ...
+    def send_metrics(self, items: Sequence[LiveMetrics]) -> Awaitable[None]: ...
     def offer_snapshots(self, offers: Sequence[SnapshotOffer]) -> Awaitable[SnapshotReceipt]: ...
     def describe(self, keys: list[Key]) -> Awaitable[dict[Key, dict[str, Any]]]: ...
     def secrets_of(self, job: str, attempt: int, worker: str) -> Awaitable[SecretValues]: ...
@@ -133,6 +136,13 @@ class DispatcherClient:
             return
         await self._call("keep", {"worker": worker, "saved": [_shortened(item, 1) for item in saved]}, FINISH_SECONDS)
 
+    async def send_metrics(self, items: Sequence[LiveMetrics]) -> None:
+        """Updates the metrics of running attempts. An older leader responds with 404."""
+        if self._local.leads:
+            live_metrics.note(self._local.leases, items)
+            return
+        await self._call("metrics", {"items": list(items)}, CALL_SECONDS)
+
     async def offer_snapshots(self, offers: Sequence[SnapshotOffer]) -> SnapshotReceipt:
         """See `SnapshotKeeper.offer`."""
         if self._local.leads:
@@ -215,7 +225,7 @@ class DispatcherClient:
     async def finish(self, items: tuple[AttemptDone, ...]) -> list[Refused | None]:
         if self._local.leads:
             return await self._local.finish(items)
-        packed = [_shortened(item, 2) for item in items]
+        packed = [_shortened(item, 3) for item in items]
         response = await self._call("finish", {"items": packed}, FINISH_SECONDS, "answers")
         return [Refused(no[0], no[1], field=no[2]) if no is not None else None for no in response["answers"]]
 
@@ -342,6 +352,11 @@ async def _keep(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
     return {}
 
 
+async def _metrics(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
+    live_metrics.note(dispatcher.leases, [LiveMetrics(*item) for item in body["items"]])
+    return {}
+
+
 async def _snapshots(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
     offers = [
         SnapshotOffer(
@@ -424,6 +439,7 @@ _HANDLERS: dict[str, Handler] = {
     "room": _update_capacity,
     "heartbeat": _heartbeat,
     "keep": _keep,
+    "metrics": _metrics,
     "snapshots": _snapshots,
     "logs": _logs,
     "describe": _describe,

@@ -42,6 +42,7 @@ TABLES = (
     "snapshot_trees",
     "needed_files",
     "stored_logs",
+    "metrics",
     "rungs",
     "kept_jobs",
     "deleted_files",

@@ -121,7 +121,10 @@ def test_a_later_field_is_written_once_every_voter_reads_it(monkeypatch: pytest.
     monkeypatch.setattr(
         c,
         "LATER",
-        {"AttemptDone": {"checkpoint": 2, "outputs": 2, "saved": 2}, "Cancel": {"key": 3, "ask": 3, "asked_ms": 3}},
+        {
+            "AttemptDone": {"checkpoint": 2, "outputs": 2, "saved": 2, "metrics": 2},
+            "Cancel": {"key": 3, "ask": 3, "asked_ms": 3},
+        },
     )
     done = c.AttemptDone("a", 1, "w", False, None, "boom", 1, True, 3, "cuda_oom", 8_000, b"{}")
     entry = c.Finish(5, (done,))

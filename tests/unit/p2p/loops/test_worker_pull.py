@@ -117,6 +117,8 @@ class FakeDispatcher:
 
     async def keep(self, worker: str, saved: tuple[Began, ...]) -> None: ...
 
+    async def send_metrics(self, items: Any) -> None: ...
+
     async def describe(self, keys: list[Key]) -> dict[Key, dict[str, Any]]:
         await self.describing.wait()
         return {key: {"id": key[0], "attempt": key[1], "requires": {}} for key in keys}

@@ -82,4 +82,4 @@ def test_least_recently_read_files_are_forgotten(tmp_path: Path, monkeypatch: py
         (tmp_path / name).mkdir()
         (tmp_path / name / REPORTS).write_bytes(lines(range(10)))
         assert steps_of(files, tmp_path / name) == list(range(10))
-    assert [folder.name for folder in files._files] == ["c", "d", "e"]
+    assert [file.parent.name for file in files._files] == ["c", "d", "e"]

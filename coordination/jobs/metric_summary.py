@@ -1,0 +1,83 @@
+"""The summary of a job's metrics, and the form in which the summary of one attempt is sent and stored. Pure."""
+
+from __future__ import annotations
+
+import json
+import math
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, replace
+
+from typing_extensions import TypedDict
+
+MOST_METRICS = 100  # of one job
+READ_RESULT_BYTES = 4_096  # the numbers of a larger result.json are added by the worker, and not at each read
+
+
+class MetricSummary(TypedDict):
+    """The values of one metric of a job. `last` is null if it was NaN or infinite, and `min` and `max` are null if all
+    values were. `step` is that of the last value, or null for a number that is only in the job's result."""
+
+    last: float | None
+    min: float | None
+    max: float | None
+    step: float | None
+
+
+Summary = dict[str, MetricSummary]
+
+
+@dataclass(slots=True)
+class Extent:
+    """A `MetricSummary` of one attempt, with the step of its first value."""
+
+    last: float | None = None
+    min: float | None = None
+    max: float | None = None
+    step: float | None = None
+    first_step: float | None = None
+
+    def add(self, step: float | None, value: float) -> None:
+        if step is not None:
+            self.step = step
+            if self.first_step is None:
+                self.first_step = step
+        self.last = None if math.isnan(value) else value
+        self._widen(self.last)
+
+    def _widen(self, value: float | None) -> None:
+        if value is not None:
+            if self.min is None or value < self.min:
+                self.min = value
+            if self.max is None or value > self.max:
+                self.max = value
+
+    def after(self, earlier: Extent) -> Extent:
+        """This attempt's extent, joined with that of an earlier attempt if this one resumed from a later step."""
+        if self.first_step is None or earlier.first_step is None or self.first_step <= earlier.first_step:
+            return self
+        joined = replace(self, first_step=earlier.first_step)
+        joined._widen(earlier.min)
+        joined._widen(earlier.max)
+        return joined
+
+
+def packed(extents: Mapping[str, Extent]) -> bytes | None:
+    """JSON: ``{name: [last, min, max, step, first step]}``. None if there are no metrics."""
+    rows = {name: (one.last, one.min, one.max, one.step, one.first_step) for name, one in extents.items()}
+    return json.dumps(rows, separators=(",", ":")).encode() if rows else None
+
+
+def add_result(extents: dict[str, Extent], numbers: Mapping[str, float]) -> None:
+    """Adds the numbers of a job's result as the last values of their metrics."""
+    for name, value in numbers.items():
+        extents.setdefault(name, Extent()).add(None, value)
+
+
+def of_job(attempts: Iterable[bytes], result: Mapping[str, float]) -> Summary:
+    """Joins the `packed` summaries of a job's attempts, oldest first, and the numbers of its result."""
+    extents: dict[str, Extent] = {}
+    for body in attempts:
+        for name, row in json.loads(body).items():
+            extents[name] = Extent(*row[:5]).after(extents[name]) if name in extents else Extent(*row[:5])
+    add_result(extents, result)
+    return {name: {"last": one.last, "min": one.min, "max": one.max, "step": one.step} for name, one in extents.items()}

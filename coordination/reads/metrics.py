@@ -1,0 +1,66 @@
+"""Reads the summaries of jobs' metrics: those that their attempts reported, and the numbers in their results."""
+
+from __future__ import annotations
+
+import json
+from collections import defaultdict
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+from coordination.jobs import metric_summary
+from coordination.jobs.metric_summary import READ_RESULT_BYTES, Summary
+from coordination.jobs.objective import Objective
+from coordination.reads.curves import numbers_of
+
+_ATTEMPTS = "SELECT seq, body FROM metrics WHERE seq BETWEEN ? AND ? ORDER BY seq, attempt"
+_RESULTS = "SELECT seq, result FROM jobs WHERE seq BETWEEN ? AND ? AND length(result) <= ?"
+_COMPLETED = "SELECT seq, id FROM jobs WHERE seq BETWEEN ? AND ? AND +state = 'completed' ORDER BY seq"
+_NUMBERS = "SELECT seq + 1, seq + size FROM arrays WHERE id = ?1 UNION ALL SELECT seq, seq FROM jobs WHERE id = ?1"
+
+
+class Best(NamedTuple):
+    id: str
+    number: int
+    score: float
+
+
+class MetricReads:
+    def __init__(self, run: Callable[[str, Any], Any]) -> None:
+        self._run = run
+
+    def of(self, id: str, live: Mapping[int, bytes] | None = None) -> dict[int, Summary]:
+        """The summary of a job, or those of an array's members. See `between`."""
+        return self.between(*self._numbers(id), live)
+
+    def between(self, first: int, last: int, live: Mapping[int, bytes] | None = None) -> dict[int, Summary]:
+        """The summaries of the jobs with these numbers that have metrics, by number. `live` has the summaries of
+        running attempts, from `coordination.leader.live_metrics`."""
+        attempts = defaultdict(list)
+        for seq, body in self._run(_ATTEMPTS, (first, last)):
+            attempts[seq].append(body)
+        rows = self._run(_RESULTS, (first, last, READ_RESULT_BYTES))
+        results = {seq: numbers for seq, result in rows if (numbers := result_numbers(result))}
+        for seq, body in (live or {}).items():
+            if first <= seq <= last:
+                attempts[seq].append(body)
+                results.pop(seq, None)  # of an earlier attempt
+        return {
+            seq: metric_summary.of_job(attempts[seq], results.get(seq, {})) for seq in sorted({*attempts, *results})
+        }
+
+    def best(self, id: str, objective: Objective) -> Best | None:
+        """The best completed member of an array, and the first on a tie. None if none has a value of the metric."""
+        numbers = self._numbers(id)
+        summaries = self.between(*numbers)
+        found = objective.best(((job, seq), summaries.get(seq)) for seq, job in self._run(_COMPLETED, numbers))
+        return None if found is None else Best(*found[0], found[1])
+
+    def _numbers(self, id: str) -> tuple[int, int]:
+        rows = list(self._run(_NUMBERS, (id,)))
+        return rows[0] if rows else (0, -1)
+
+
+def result_numbers(result: bytes | str) -> dict[str, float]:
+    """The numbers in a job's result. A result that is a bare number has the name ``result``."""
+    value = json.loads(result)
+    return numbers_of(value if isinstance(value, dict) else {"result": value})

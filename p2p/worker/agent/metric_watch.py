@@ -1,0 +1,189 @@
+"""Reads the metrics of this node's attempts while they run, and to the end when they have exited.
+
+`p2p.worker.job_metrics` does the reading, in slices of time so that one job's large files delay no other job. The
+summaries of running attempts go to the leader's memory, and the last one is part of the attempt's result. Of a gang,
+only rank 0 is read.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+import threading
+import time
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from coordination.errors import OutcomeUnknown, Refused
+from coordination.jobs import metric_summary
+from coordination.jobs.metric_summary import Extent
+from coordination.leader.live_metrics import LiveMetrics
+from coordination.reads.metrics import result_numbers
+from p2p.worker.agent import changes, metric_files
+from p2p.worker.agent.dispatcher_client import LeaderDispatcher
+from p2p.worker.allocations import CHECKPOINTS, OUTPUTS, Allocations, Key, LocalJob
+from p2p.worker.job_metrics.collector import Collector, Point
+from p2p.worker.job_metrics.patterns import Matcher
+
+log = logging.getLogger(__name__)
+
+SLICE_SECONDS = 0.1  # of reading at a time
+BUSY_SHARE = 0.25  # of the time is spent on reading while some running attempt has unread data
+FIRST_SECONDS = 1.0  # the age of an attempt before which it is not read periodically
+SEARCH_SECONDS = 30.0  # the longest interval between searches for new files; it is shorter for a young attempt
+SEARCH_CPU_SHARE = 0.0025  # of one core for all attempts: large directories lengthen the interval
+FINAL_SECONDS = 60.0  # of reading after the exit, for which the result waits
+RESEND_SECONDS = 20.0  # an unchanged summary is sent again, because a new leader has none
+# An attempt that has no outputs and only these in its folder has no metrics.
+_USUAL = frozenset({"stdout", "stderr", "result.json", "work", OUTPUTS, CHECKPOINTS, changes.MANIFEST})
+
+
+class Collected(NamedTuple):
+    """The metrics of a finished attempt, and the warnings about them."""
+
+    extents: Mapping[str, Extent] = {}
+    warnings: Sequence[str] = ()
+
+    def summary(self, result: bytes | None) -> bytes | None:
+        """The value of `AttemptDone.metrics`."""
+        if result is None or len(result) <= metric_summary.READ_RESULT_BYTES:
+            return metric_summary.packed(self.extents)
+        extents = dict(self.extents)
+        metric_summary.add_result(extents, result_numbers(result))
+        return metric_summary.packed(extents)
+
+
+NOTHING = Collected()
+
+
+@dataclass(slots=True)
+class _Attempt:
+    collector: Collector
+    lock: threading.Lock = field(default_factory=threading.Lock)
+    search_at: float = 0.0  # monotonic
+    final_seconds: float | None = None  # spent since the exit
+    collected: Collected | None = None  # once everything is read
+    sent: LiveMetrics | None = None
+    sent_at: float = 0.0
+
+
+class MetricWatch:
+    """The methods that block may be called from any thread."""
+
+    def __init__(
+        self, allocations: Allocations, dispatcher: LeaderDispatcher, is_stored: Callable[[], bool] = lambda: True
+    ) -> None:
+        """`is_stored` returns whether all voters can read a result that has a summary."""
+        self._allocations, self._dispatcher, self.is_stored = allocations, dispatcher, is_stored
+        self._attempts: dict[Key, _Attempt] = {}
+        self._matcher = Matcher()
+
+    def series(self, job: LocalJob, name: str) -> list[Point]:
+        """Reads what is new, and returns all values of a metric so far. Only a job with ``stop_early`` has series.
+        Blocks."""
+        attempt = self._attempt(job)
+        with attempt.lock:
+            self._read(job, attempt, time.monotonic() + SLICE_SECONDS)
+            return attempt.collector.series(name)
+
+    def _attempt(self, job: LocalJob) -> _Attempt:
+        if (attempt := self._attempts.get(job.key)) is None:
+            collector = Collector(job, self._matcher, keeps_series=bool(job.description.get("stop_early")))
+            attempt = self._attempts.setdefault(job.key, _Attempt(collector))
+        return attempt
+
+    def _read(self, job: LocalJob, attempt: _Attempt, until: float) -> bool:
+        """Returns whether the running attempt has nothing unread."""
+        if attempt.final_seconds is not None or job.started_ms is None:
+            return True
+        if time.monotonic() >= attempt.search_at:
+            cpu_before, age = time.thread_time(), time.time() - job.started_ms / 1000
+            attempt.collector.add_files(metric_files.find(job))
+            affordable = (time.thread_time() - cpu_before) * len(self._attempts) / SEARCH_CPU_SHARE
+            is_urgent = job.description.get("stop_early") and not attempt.collector.extents()
+            attempt.search_at = time.monotonic() + (
+                affordable / 20 if is_urgent else max(min(age / 4, SEARCH_SECONDS), affordable)
+            )
+        return attempt.collector.read(until)
+
+    # -- running attempts ----------------------------------------------------------------------------------------------
+
+    async def run(self, interval_seconds: float) -> None:
+        is_behind = False
+        try:
+            while True:
+                await asyncio.sleep(SLICE_SECONDS / BUSY_SHARE if is_behind else interval_seconds)
+                jobs, started_by_ms = self._allocations.jobs, (time.time() - FIRST_SECONDS) * 1000
+                for key in set(self._attempts).difference(jobs):  # read once more just as they were reported
+                    self.forget(key)
+                running = [job for job in jobs.values() if _is_read(job) and (job.started_ms or 0) <= started_by_ms]
+                is_behind, changed = await asyncio.to_thread(self._read_all, running) if running else (False, [])
+                if changed:
+                    await self._send_changed(changed)
+                if self._matcher.is_running and not any(job.description.get("metrics") for job in jobs.values()):
+                    await asyncio.to_thread(self._matcher.close)
+        finally:
+            if self._matcher.is_running:
+                await asyncio.to_thread(self._matcher.close)
+
+    def _read_all(self, jobs: list[LocalJob]) -> tuple[bool, list[LiveMetrics]]:
+        """Returns whether some attempt has unread data, and the summaries to send. Blocks."""
+        is_behind, changed = False, []
+        for job in jobs:
+            attempt = self._attempt(job)
+            with attempt.lock:
+                is_behind |= not self._read(job, attempt, time.monotonic() + SLICE_SECONDS / len(jobs))
+                summary, warnings = metric_summary.packed(attempt.collector.extents()), attempt.collector.warnings()
+            live, now = LiveMetrics(job.id, job.attempt, summary, tuple(warnings)), time.monotonic()
+            if (summary or warnings) and (live != attempt.sent or now - attempt.sent_at >= RESEND_SECONDS):
+                attempt.sent, attempt.sent_at = live, now
+                changed.append(live)
+        return is_behind, changed
+
+    async def _send_changed(self, changed: list[LiveMetrics]) -> None:
+        try:
+            await self._dispatcher.send_metrics(changed)
+        except (Refused, OutcomeUnknown) as error:  # there is no leader, or it runs an older release
+            log.debug("the metrics of running jobs will be sent again: %s", error)
+
+    # -- finished attempts ---------------------------------------------------------------------------------------------
+
+    def finish(self, job: LocalJob, until: float, *, completed: bool, has_outputs: bool) -> Collected | None:
+        """Reads the rest of an attempt's metrics until a monotonic time. Returns None if it must be called again.
+        Blocks."""
+        if job.rank or job.started_ms is None or not job.has_folder:
+            return NOTHING
+        if job.key not in self._attempts and not (has_outputs or job.description.get("metrics") or _has_more(job)):
+            return NOTHING
+        attempt = self._attempt(job)
+        with attempt.lock:
+            if attempt.collected is None and self._read_rest(job, attempt, until):
+                collector = attempt.collector
+                attempt.collected = Collected(collector.extents(), collector.warnings(complete=completed))
+            return attempt.collected
+
+    def _read_rest(self, job: LocalJob, attempt: _Attempt, until: float) -> bool:
+        started = time.monotonic()
+        if attempt.final_seconds is None:
+            attempt.collector.add_files(metric_files.find(job))
+        is_read = attempt.collector.read(until, final=True)
+        attempt.final_seconds = (attempt.final_seconds or 0.0) + time.monotonic() - started
+        if not is_read and attempt.final_seconds >= FINAL_SECONDS:
+            attempt.collector.warn(f"the last values are missing, because reading took over {FINAL_SECONDS:.0f} s")
+        return is_read or attempt.final_seconds >= FINAL_SECONDS
+
+    def forget(self, key: Key) -> None:
+        self._attempts.pop(key, None)
+
+
+def _is_read(job: LocalJob) -> bool:
+    return job.started_ms is not None and not job.ended and job.gets_folder and not job.rank
+
+
+def _has_more(job: LocalJob) -> bool:
+    try:
+        return not _USUAL.issuperset(os.listdir(job.directory))  # noqa: PTH208 - once per job: a Path costs more
+    except OSError:
+        return False

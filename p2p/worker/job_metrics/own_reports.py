@@ -1,0 +1,84 @@
+"""The source for ``reports.jsonl`` and ``progress.json``, which a job writes for the cluster.
+
+As in `progress_log`, ``progress.json`` is used only while ``reports.jsonl`` has no samples.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from contextlib import suppress
+from typing import Any
+
+from coordination.reads.curves import TOTALS, Sample, numbers_of, step_name
+from p2p.worker import progress_log
+from p2p.worker.allocations import MAX_PROGRESS_BYTES, read_json
+from p2p.worker.job_metrics.source import Lines
+from p2p.worker.report_file import REPORTS, parse
+
+
+class OwnReports:
+    kind = "reports"
+
+    def __init__(self, folder: str) -> None:
+        self._reports, self._logged = Lines(f"{folder}/{REPORTS}"), Lines(f"{folder}/{progress_log.FILE}")
+        self._progress_path = f"{folder}/{progress_log.PROGRESS}"
+        self._has_reports = False
+        self._progress_ms = 0  # the time of the newest progress that was returned
+        self._last_progress: Sample | None = None
+
+    def read(self, *, final: bool) -> list[Sample] | None:
+        if (lines := self._reports.read(final=final)) is not None:
+            return self._reported(lines)
+        if self._has_reports:
+            return None
+        if (lines := self._logged.read(final=False)) is not None:
+            return [sample for line in lines for sample in self._logged_progress(line)]
+        before, samples = self._last_progress, self._current_progress()
+        if samples and (lines := self._reports.read(final=final)) is not None:  # both files were written meanwhile
+            self._last_progress = before
+            return self._reported(lines)
+        return samples or None
+
+    def _reported(self, lines: list[bytes]) -> list[Sample]:
+        samples = []
+        for line in lines:
+            with suppress(ValueError):  # `report_file` warns about such lines
+                if isinstance(report := parse(line), dict):
+                    report.pop("at", None)
+                samples += _samples(report)
+        if samples and not self._has_reports:
+            self._has_reports = True
+            if samples[0] == self._last_progress:  # a job may write each report to both files
+                del samples[0]
+        return samples
+
+    def _logged_progress(self, line: bytes) -> list[Sample]:
+        try:
+            at_ms, numbers = parse(line)
+            return self._progress(at_ms, numbers) if at_ms > self._progress_ms else []
+        except (ValueError, TypeError):
+            return []
+
+    def _current_progress(self) -> list[Sample]:
+        try:
+            at_ms = os.lstat(self._progress_path).st_mtime_ns // 1_000_000
+            body = read_json(self._progress_path, MAX_PROGRESS_BYTES)
+        except (OSError, ValueError):
+            return []  # absent or half-written
+        return self._progress(at_ms, json.loads(body or b"null"))
+
+    def _progress(self, at_ms: int, report: Any) -> list[Sample]:
+        samples = _samples(report)
+        if not samples or (at_ms <= self._progress_ms and samples[0] == self._last_progress):
+            return []
+        self._progress_ms, self._last_progress = at_ms, samples[0]
+        return samples
+
+
+def _samples(report: Any) -> list[Sample]:
+    """The report as one sample or none. Its time is not needed, because curves are drawn from the original file."""
+    numbers = numbers_of(report, finite=False)
+    if step_name(numbers) is not None:
+        numbers = {name: value for name, value in numbers.items() if name not in TOTALS}
+    return [Sample(0.0, numbers)] if numbers else []

@@ -1,0 +1,164 @@
+"""The source for the scalars in a TensorBoard event file.
+
+The file is a sequence of TFRecords: a 64-bit length, the length's checksum, an ``Event`` in protobuf encoding, and the
+event's checksum. The field numbers are those of ``event.proto``, ``summary.proto`` and ``tensor.proto`` in TensorBoard.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+from collections.abc import Iterator
+from functools import lru_cache
+from typing import Any
+
+from coordination.reads.curves import Sample
+from p2p.files.content import read_fully
+from p2p.worker.job_metrics.source import BLOCK_BYTES, Unreadable
+from p2p.worker.report_file import opened
+
+IN_NAME = "tfevents"  # the rule by which TensorBoard recognizes its files
+LARGEST_EVENT = 4 << 20  # a larger one is an image, a graph or similar, and is skipped unread
+SPLITS = frozenset({"train", "training", "val", "valid", "validation", "eval", "test"})
+_HEADER, _CHECKSUM_BYTES = struct.Struct("<QI"), 4
+_WALL_TIME, _STEP, _SUMMARY = 1, 2, 5  # of Event
+_TAG, _SIMPLE_VALUE, _TENSOR, _METADATA = 1, 2, 8, 9  # of Summary.Value
+_DTYPE, _SHAPE, _CONTENT = 1, 2, 4  # of TensorProto
+# By dtype: the format of the tensor's raw content, and the field that has the value otherwise.
+_DTYPES = {1: ("<f", 5), 2: ("<d", 6), 3: ("<i", 7), 9: ("<q", 10)}
+
+
+class EventFile:
+    kind = "tensorboard"
+
+    def __init__(self, path: str) -> None:
+        self._path, self._folder, self._offset = path, path.rpartition("/")[0], 0
+
+    def read(self, *, final: bool) -> list[Sample] | None:
+        with opened(self._path) as handle:
+            events = self._next_events(handle) if handle is not None else None
+        if events is None:
+            return None
+        samples: list[Sample] = []
+        for event in events:
+            try:
+                at, numbers = self._scalars(event)
+            except (ValueError, TypeError, IndexError, struct.error):
+                continue  # the next record is intact
+            if len(numbers) < 2:
+                continue
+            last = samples[-1].numbers if samples else {}
+            if last.get("step") == numbers["step"] and len(last.keys() & numbers.keys()) == 1:
+                samples[-1] = Sample(at, {**last, **numbers})  # writers use one event for each scalar
+            else:
+                samples.append(Sample(at, numbers))
+        return samples
+
+    def _next_events(self, handle: int) -> list[bytes] | None:
+        """The complete records that start in the next block, or None if there is none."""
+        size, start = os.fstat(handle).st_size, self._offset
+        block, events = os.pread(handle, BLOCK_BYTES, start), []
+        while (at := self._offset - start) + _HEADER.size <= len(block):
+            length, checksum = _HEADER.unpack_from(block, at)
+            if checksum != _checksum(length):
+                if at:
+                    break
+                raise Unreadable(f"is corrupt after {start:,} bytes")
+            at += _HEADER.size
+            if start + at + length + _CHECKSUM_BYTES > size:
+                break
+            if at + length <= len(block):
+                events.append(block[at : at + length])
+            elif length <= LARGEST_EVENT:
+                events.append(read_fully(handle, length, start + at))
+            self._offset = start + at + length + _CHECKSUM_BYTES
+        return events if self._offset > start else None
+
+    def _scalars(self, data: bytes) -> tuple[float, dict[str, float]]:
+        event = dict(_fields(data))
+        numbers: dict[str, float] = {}
+        for _, encoded in _fields(event.get(_SUMMARY, b"")):
+            value = dict(_fields(encoded))
+            tag, number = bytes(value.get(_TAG, b"")).decode(errors="replace"), _scalar(value)
+            if tag and number is not None and (tag, number) != ("hp_metric", -1):  # Lightning's placeholder
+                numbers[metric_name(self._folder, tag)] = number
+        numbers["step"] = _signed(event.get(_STEP, 0))
+        return struct.unpack("<d", event.get(_WALL_TIME, bytes(8)))[0], numbers
+
+
+def metric_name(folder: str, tag: str) -> str:
+    """The tag, with the part of the folder's name that tells curves with the same tag apart. Other parts, such as a
+    time or a version, would give each run different metrics."""
+    parent, _, name = folder.rpartition("/")
+    if name.startswith(prefix := tag.replace("/", "_") + "_") and not name.removeprefix(prefix)[:1].isdigit():
+        return f"{tag}/{name.removeprefix(prefix)}"  # add_scalars of PyTorch
+    if parent.endswith(f"/{tag}"):
+        return f"{tag}/{name}"  # add_scalars of tensorboardX
+    return f"{name}/{tag}" if name in SPLITS and not tag.startswith(name) else tag  # Keras
+
+
+def _scalar(value: dict[int, Any]) -> float | None:
+    if _SIMPLE_VALUE in value:
+        return _number("<f", value[_SIMPLE_VALUE])
+    if _TENSOR not in value:
+        return None
+    plugin = dict(_fields(dict(_fields(value.get(_METADATA, b""))).get(1, b""))).get(1, b"scalars")
+    tensor = dict(_fields(value[_TENSOR]))
+    if plugin != b"scalars" or tensor.get(_SHAPE) or tensor.get(_DTYPE) not in _DTYPES:
+        return None
+    layout, field = _DTYPES[tensor[_DTYPE]]
+    if _CONTENT in tensor or layout in ("<f", "<d"):
+        return _number(layout, tensor.get(_CONTENT) or tensor.get(field) or bytes(struct.calcsize(layout)))
+    packed = tensor.get(field, 0)
+    return _signed(packed if isinstance(packed, int) else _varint(packed, 0)[0])
+
+
+def _number(layout: str, data: bytes) -> float:
+    """A 32-bit float gets the fewest digits that identify it, so that 0.1 is not shown as 0.10000000149."""
+    number: float = struct.unpack(layout, data)[0]
+    if layout == "<f" and abs(number) < 1e38:
+        for digits in (6, 7, 8):
+            if struct.pack(layout, short := float(f"{number:.{digits}g}")) == data:
+                return short
+    return number
+
+
+def _fields(data: bytes) -> Iterator[tuple[int, Any]]:
+    """The fields of a protobuf message: a varint as a number, and anything else as bytes."""
+    at = 0
+    while at < len(data):
+        key, at = _varint(data, at)
+        if key & 7 == 0:
+            number, at = _varint(data, at)
+            yield key >> 3, number
+            continue
+        length, at = _varint(data, at) if key & 7 == 2 else (8 if key & 7 == 1 else 4, at)
+        yield key >> 3, data[at : at + length]
+        at += length
+
+
+def _varint(data: bytes, at: int) -> tuple[int, int]:
+    if data[at] < 0x80:
+        return data[at], at + 1
+    number = 0
+    for n in range(10):
+        number |= (data[at + n] & 0x7F) << (7 * n)
+        if data[at + n] < 0x80:
+            return number, at + n + 1
+    raise ValueError("a varint has at most ten bytes")
+
+
+def _signed(number: int) -> int:
+    return number - (1 << 64) if number >> 63 else number
+
+
+@lru_cache(maxsize=1_024)
+def _checksum(length: int) -> int:
+    """The masked CRC-32C of a record's length."""
+    crc = 0xFFFFFFFF
+    for byte in length.to_bytes(8, "little"):
+        crc ^= byte
+        for _ in range(8):
+            crc = crc >> 1 ^ (0x82F63B78 if crc & 1 else 0)
+    crc ^= 0xFFFFFFFF
+    return ((crc >> 15 | crc << 17) + 0xA282EAD8) & 0xFFFFFFFF

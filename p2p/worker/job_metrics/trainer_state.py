@@ -1,0 +1,79 @@
+"""The source for ``trainer_state.json`` of Hugging Face's Trainer.
+
+Every ``checkpoint-N`` folder has such a file with the whole history so far, and old folders are deleted. One source
+therefore reads all files of a run, and returns the entries that it has not returned yet.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import time
+from typing import Any
+
+from coordination.reads.curves import Sample, numbers_of
+from p2p.files.content import read_fully
+from p2p.worker.job_metrics.source import Unreadable
+from p2p.worker.report_file import opened
+
+FILE = "trainer_state.json"
+MOST_BYTES = 32 << 20
+STEP_ENTRIES = 2_000  # returned in one step
+_CHECKPOINT = re.compile(r"(tmp-)?checkpoint-\d+")
+
+
+def run_folder(path: str) -> str:
+    """The Trainer's ``output_dir`` that has this file."""
+    folder = path.rpartition("/")[0]
+    parent, _, name = folder.rpartition("/")
+    return parent if _CHECKPOINT.fullmatch(name) else folder
+
+
+class TrainerStates:
+    kind = "trainer_state"
+
+    def __init__(self) -> None:
+        self.paths: list[str] = []  # the run's files, oldest first
+        self._versions: dict[str, tuple[int, int]] = {}  # of the files that were parsed, and whether they were valid
+        self._valid = ""  # the newest file that could be parsed
+        self._returned = 0
+        self._pending: list[Any] = []
+
+    def read(self, *, final: bool) -> list[Sample] | None:
+        if not self._pending:
+            self._pending = self._newest_history()[self._returned :]
+            self._returned += len(self._pending)
+        if not self._pending:
+            return None
+        entries, self._pending, now = self._pending[:STEP_ENTRIES], self._pending[STEP_ENTRIES:], time.time()
+        return [Sample(now, numbers_of(entry, finite=False, most=None)) for entry in entries if isinstance(entry, dict)]
+
+    def _newest_history(self) -> list[Any]:
+        """The history in the newest complete file, or nothing if that file has been read before."""
+        self._versions = {path: self._versions[path] for path in self.paths if path in self._versions}
+        for path in reversed(self.paths):
+            history = self._history_if_changed(path)
+            if history is not None:
+                self._valid = path
+            if path == self._valid:
+                return history or []
+        return []
+
+    def _history_if_changed(self, path: str) -> list[Any] | None:
+        with opened(path) as handle:
+            if handle is None:
+                return None
+            status = os.fstat(handle)
+            if self._versions.get(path) == (status.st_size, status.st_mtime_ns):
+                return None
+            if status.st_size > MOST_BYTES:
+                raise Unreadable(f"has a {FILE} that is larger than {MOST_BYTES >> 20} MiB")
+            self._versions[path] = (status.st_size, status.st_mtime_ns)
+            data = read_fully(handle, status.st_size, 0)
+        try:
+            # The hook is Python code, which lets the node's other threads run while a large file is parsed.
+            history = json.loads(data, object_hook=lambda value: value)["log_history"]
+        except (ValueError, RecursionError, KeyError, TypeError):
+            return None  # half-written
+        return history if isinstance(history, list) else None

@@ -1,0 +1,97 @@
+"""The summaries of jobs' metrics in the queue, and the choice of the best run."""
+
+import math
+
+import pytest
+
+from coordination.jobs import metric_summary
+from coordination.jobs.metric_summary import Extent
+from coordination.jobs.objective import Objective
+from coordination.queue import commands as c
+from coordination.reads.metrics import MetricReads
+from tests.unit.coordination.drive import Queue, connection, new_job
+
+
+def packed(first_step=1, **metrics):
+    extents = {name: Extent() for name in metrics}
+    for name, values in metrics.items():
+        for step, value in enumerate(values, first_step):
+            extents[name].add(step, value)
+    return metric_summary.packed(extents)
+
+
+def reads(queue):
+    return MetricReads(connection(queue.state).execute)
+
+
+def summary(queue, id="a", live=None):
+    return next(iter(reads(queue).of(id, live).values()), None)
+
+
+@pytest.fixture
+def queue():
+    queue = Queue()
+    queue.submit(new_job("a"))
+    queue.claim("a")
+    return queue
+
+
+@pytest.mark.parametrize("end", ["completed", "failed", "cancelled"])
+def test_summary_is_stored_however_the_attempt_ends_and_is_pruned_with_the_job(queue, end):
+    if end == "cancelled":
+        queue.cancel("a")
+    queue.finish("a", ok=end == "completed", retryable=False, metrics=packed(loss=[3, 1, 2]))
+    assert queue.states("a") == [end]
+    assert summary(queue) == {"loss": {"last": 2, "min": 1, "max": 3, "step": 3}}
+    queue.prune(end, keep=0)
+    assert queue.rows("metrics") == []
+
+
+def test_numbers_of_the_result_are_the_last_values(queue):
+    queue.finish("a", result=b'{"loss": 0.5, "test": {"acc": 0.9}, "note": "x"}', metrics=packed(loss=[3, 1]))
+    assert summary(queue) == {
+        "loss": {"last": 0.5, "min": 0.5, "max": 3, "step": 2},
+        "test.acc": {"last": 0.9, "min": 0.9, "max": 0.9, "step": None},
+    }
+
+
+@pytest.mark.parametrize(("first_step", "lowest"), [(3, 1), (1, 4)], ids=["resumed", "restarted"])
+def test_an_earlier_attempt_counts_only_if_the_next_one_resumed(queue, first_step, lowest):
+    queue.finish("a", ok=False, metrics=packed(loss=[3, 1]))
+    queue.wake()
+    queue.claim("a")
+    later = packed(first_step, loss=[5, 4])
+    assert summary(queue, live={queue.column("a", "seq"): later})["loss"]["min"] == lowest
+    queue.finish("a", attempt=2, metrics=later)
+    assert summary(queue)["loss"]["min"] == lowest
+
+
+def test_best_member_is_the_first_completed_one_with_the_best_value():
+    queue = Queue()
+    queue.submit(new_job("a", array="1-6", max_attempts=1))
+    runs = [[math.nan], [2, 0.5, 9], [0.5], [0.1], None, [1, math.nan]]
+    for index, values in enumerate(runs, 1):
+        queue.claim(f"a.{index}")
+        queue.finish(f"a.{index}", ok=index != 4, metrics=values and packed(val=values))
+    assert reads(queue).best("a", Objective("val"))[::2] == ("a.2", 0.5)
+    assert reads(queue).best("a", Objective.parse("val:max"))[::2] == ("a.2", 9)
+    assert reads(queue).best("a", Objective("absent")) is None
+    assert summary(queue, "a.6") == {"val": {"last": None, "min": 1, "max": 1, "step": 2}}
+
+
+def test_older_voters_get_results_without_the_summary():
+    item = c.AttemptDone("a", 1, "w", True, None, None, 0, True, 1, "exit", metrics=packed(loss=[1]))
+    assert c.decode(c.encode(c.Finish(1, (item,)), c.METRICS - 1)).items == (item._replace(metrics=None),)
+
+
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [("val", "lowest val"), ("val:min", "lowest val"), ("acc:max", "highest acc"), ("a:b", "lowest a:b")],
+)
+def test_notation_of_an_objective(text, words):
+    assert Objective.parse(text).in_words == words
+
+
+def test_objective_needs_a_metric():
+    with pytest.raises(ValueError, match="must name a metric"):
+        Objective.parse(":max")
