@@ -30,6 +30,7 @@ _COMMA = re.compile(r"[+-]?[0-9]+,[0-9]+(?:[eE][+-]?[0-9]+)?")
 _ONLY_DECIMAL = re.compile(r"[+-]?0,[0-9]{2,}|.*[eE].*")  # unlike 64,128 or 1,000
 _WITHOUT_COMMA = re.compile(r"[+-]?[0-9]*\.?[0-9]*(?:[eE][+-]?[0-9]+)?")
 _GROUPED = re.compile(r"[+-]?[1-9][0-9]{0,2}(?:\.[0-9]{3})+(?:,[0-9]+)?")
+_SPACED = re.compile("[+-]?[0-9]{1,3}(?:[\u00a0\u202f][0-9]{3})+(?:[,.][0-9]+)?")
 
 Note = Callable[[str], None]
 
@@ -143,6 +144,8 @@ def _columns(header: _Row, runs: list[_Row]) -> dict[str, list[str]]:
         if len(run.cells) <= max(named):
             raise Unreadable(f"has no cell for {named[max(named)]}", run.line)
         for at, cell in enumerate(run.cells):
+            if _SPACED.fullmatch(cell):
+                raise Unreadable(f"{cell} has a thousands separator; format the cells without one", run.line)
             if cell and at not in named and not (at == 0 and has_index):
                 advice = "name the column, or put a value that contains the separator in double quotes"
                 raise Unreadable(f"{cell[:40]!r} is in column {at + 1}, which has no name; {advice}", run.line)

@@ -70,6 +70,7 @@ def test_doubtful_cells_get_a_note(tmp_path: Path, text: str, values: list[str],
         (b"a,b\n1,2\n3\n", 3, "no cell for b"),
         (b'a,b\n1,"2\n3,4\n', 2, "is not CSV"),
         (b"a;b\n0,5;1\n0.5;2\n", 3, "same decimal mark"),
+        ("a;b\n1;10\u00a0000\n".encode(), 2, "thousands separator"),
         (b"a;b\n0,5;10.000\n", 2, "thousands separators"),
     ],
 )
