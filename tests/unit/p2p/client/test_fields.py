@@ -23,7 +23,7 @@ def test_no_job_field_has_the_name_of_a_requirement() -> None:
 
 def test_resource_keywords_go_into_requires() -> None:
     assert body_of({"gpus": 1, "group": "sweep"}) == {"group": "sweep", "requires": {"gpus": 1}}
-    with pytest.raises(InvalidInput, match="gpu: there is no such field; there are: anti_affinity, .*cpus"):
+    with pytest.raises(InvalidInput, match=r"gpu: there is no such field; there are: anti_affinity, .*cpus"):
         body_of({"gpu": 1})
 
 
