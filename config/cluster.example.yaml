@@ -92,12 +92,26 @@ alerts:                           # docs/how-to/alerts.md
   webhooks: []                    # URLs that alerts are posted to; they are secrets, so prefer webhook_file
   webhook_file: null              # one URL per line, mode 0600; lines that start with # are skipped
   command: []                     # run for each alert: [/usr/local/bin/page-me, --now]
+  emails: []                      # addresses that alerts are mailed to; needs smtp
+  job_channels: [email, webhooks, command]  # channels for the notifications of jobs (--notify)
   min_severity: warning           # lowest severity that is sent: info, warning or critical
-  timeout_seconds: 10             # timeout of one webhook request or command
+  timeout_seconds: 10             # timeout of one webhook request, command or SMTP response
   give_up_seconds: 600            # retry time, after which a notification is held until its receiver responds
   repeat_seconds: null            # interval for resending active alerts; null: never
   calm_seconds: 60                # how long a problem must be gone before its alert is cleared
   no_leader_seconds: 30           # time without a leader after which a voter raises an alert
+
+smtp:                             # docs/how-to/alerts.md
+  host: null                      # the mail server; null: no e-mail is sent
+  port: null                      # default: 587 for starttls, 465 for tls, 25 for none
+  security: starttls              # starttls, tls or none
+  ca_file: null                   # CA of the server's certificate; default: the system's CAs
+  sender: null                    # the From address; required with host
+  username: null                  # login name; null: no login
+  password_file: null             # the login's password, mode 0600
+  password: null                  # read from password_file; a value here is rejected
+  user_domain: null               # a user without an address gets mail at USER@this domain
+  allowed_domains: []             # domains that users may have mail sent to; empty: all
 
 tracing:                          # docs/how-to/traces.md; needs the extra "traces"
   otlp_endpoint: null             # http://collector:4318, or OTEL_EXPORTER_OTLP_ENDPOINT; null: off

@@ -28,7 +28,7 @@ from pydantic import (
     model_validator,
 )
 
-from config import documents, typed
+from config import documents, email_address, typed
 from config.access import DEFAULT_PORT, SettingsError, read_secrets, read_token, with_home
 from config.documents import Document, Unreadable
 from config.typed import InvalidField
@@ -37,6 +37,7 @@ ROOT = Path(__file__).resolve().parent.parent
 NODE_ID = re.compile(r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$")
 
 ADDRESS = re.compile(r"^(\[[0-9a-fA-F:.]+\]|[A-Za-z0-9._-]+):(\d{1,5})$")
+HOST = re.compile(r"[A-Za-z0-9._-]+|(?:[0-9a-fA-F]*:){2,}[0-9a-fA-F.]*")
 MAX_PEERS = 64
 MAX_WEBHOOKS = 8
 
@@ -60,6 +61,8 @@ def _absolute(path: Path, *, follow_links: bool = False) -> Path:
 # for directories: a link to a file may be repointed later, for example when a certificate is renewed.
 OwnPath = Annotated[Path, AfterValidator(_absolute)]
 OwnFolder = Annotated[Path, AfterValidator(lambda path: _absolute(path, follow_links=True))]
+EmailAddress = Annotated[str, AfterValidator(email_address.checked)]
+Domain = Annotated[str, Field(pattern=f"^{email_address.DOMAIN}$")]
 
 
 class Section(BaseModel):
@@ -206,8 +209,14 @@ class AlertSettings(Section):
     command: tuple[str, ...] = Field(
         (), description="command run for each alert, with JSON on stdin and P2P_ALERT_* set"
     )
+    emails: tuple[EmailAddress, ...] = Field((), description="addresses that alerts are mailed to; needs `smtp`")
+    job_channels: tuple[Literal["email", "webhooks", "command"], ...] = Field(
+        ("email", "webhooks", "command"), description="channels for the notifications of jobs (`--notify`)"
+    )
     min_severity: Literal["info", "warning", "critical"] = Field("warning", description="lowest severity that is sent")
-    timeout_seconds: float = Field(10, gt=0, le=300, description="timeout of one webhook request or command")
+    timeout_seconds: float = Field(
+        10, gt=0, le=300, description="timeout of one webhook request, command or SMTP response"
+    )
     give_up_seconds: float = Field(
         600,
         ge=0,
@@ -234,6 +243,37 @@ class AlertSettings(Section):
         if any("\0" in word for word in value) or (value and not value[0]):
             raise ValueError("must begin with a program, and hold no zero bytes")
         return value
+
+
+class SmtpSettings(Section):
+    """The mail server for alerts and for the notifications of jobs (docs/how-to/alerts.md)."""
+
+    host: str | None = Field(None, description="name or address of the server; null: no e-mail is sent")
+    port: int | None = Field(None, ge=1, le=65_535, description="default: 587 for starttls, 465 for tls, 25 for none")
+    security: Literal["starttls", "tls", "none"] = Field("starttls", description="how the connection is encrypted")
+    ca_file: OwnPath | None = Field(None, description="CA of the server's certificate; default: the system's CAs")
+    sender: EmailAddress | None = Field(None, description="the From address; required with `host`")
+    username: str | None = Field(None, description="login name; null: no login")
+    password_file: OwnPath | None = Field(None, description="file with the login's password, with mode 600")
+    password: SecretStr | None = Field(None, description="the content of `password_file`")
+    user_domain: Domain | None = Field(None, description="a user without an address gets mail at USER@this domain")
+    allowed_domains: tuple[Domain, ...] = Field((), description="domains that users may have mail sent to; empty: all")
+
+    @property
+    def effective_port(self) -> int:
+        return self.port or {"starttls": 587, "tls": 465, "none": 25}[self.security]
+
+    @model_validator(mode="after")
+    def _complete(self) -> SmtpSettings:
+        if self.host is not None and not HOST.fullmatch(self.host):
+            raise ValueError("host: must be a name or an address, without a scheme or a port")
+        if (self.host is None) != (self.sender is None):
+            raise ValueError("host and sender must be set together")
+        if (self.username is None) != (self.password is None):
+            raise ValueError("username and password_file must be set together")
+        if self.username is not None and self.security == "none" and not is_loopback(self.host or ""):
+            raise ValueError("security: none would send the password unencrypted; use starttls or tls")
+        return self
 
 
 class TracingSettings(Section):
@@ -377,6 +417,7 @@ class Settings(Section):
     populator: PopulatorSettings = PopulatorSettings()
     health: HealthSettings = HealthSettings()
     alerts: AlertSettings = AlertSettings()
+    smtp: SmtpSettings = SmtpSettings()
     tracing: TracingSettings = TracingSettings()
     files: FileSettings = FileSettings()
     archive: ArchiveSettings = ArchiveSettings()
@@ -428,6 +469,12 @@ class Settings(Section):
     def _outbound_only_joins(self) -> Settings:
         if self.advertise == "none" and not self.peers:
             raise ValueError("advertise: an outbound-only node needs --peers to connect to")
+        return self
+
+    @model_validator(mode="after")
+    def _emails_need_a_server(self) -> Settings:
+        if self.alerts.emails and self.smtp.host is None:
+            raise ValueError("alerts.emails: needs a mail server; set smtp.host and smtp.sender")
         return self
 
     @model_validator(mode="after")
@@ -569,6 +616,7 @@ def _complete(values: dict[str, Any], env: Mapping[str, str], token_file: Path |
         usual = (Path("config/jobs.yaml"), ROOT / "config/jobs.yaml")
         values["jobs_file"] = next((path for path in usual if path.exists()), None)
     _add_webhooks(values)
+    _add_smtp_password(values)
     _add_collector(values, env)
 
 
@@ -597,6 +645,22 @@ def _add_webhooks(values: dict[str, Any]) -> None:
     given = section.get("webhooks") or []
     if isinstance(given, list):
         values["alerts"] = {**section, "webhooks": [*given, *urls.values()]}
+
+
+def _add_smtp_password(values: dict[str, Any]) -> None:
+    section = values.get("smtp")
+    if not isinstance(section, dict):
+        return  # `build` reports the error
+    if section.get("password") is not None:
+        raise SettingsError("smtp.password: put it in a file, and set smtp.password_file", ("smtp", "password"))
+    if isinstance(file := section.get("password_file"), str | int | float):
+        try:
+            password, *more = read_secrets("smtp.password_file", Path(str(file))).values()
+            if more:
+                raise SettingsError(f"smtp.password_file {file}: must have one line")
+        except SettingsError as error:
+            raise SettingsError(str(error), ("smtp", "password_file")) from None
+        values["smtp"] = {**section, "password": SecretStr(password)}
 
 
 def build(values: dict[str, Any]) -> Settings:

@@ -19,7 +19,7 @@ MIN_TOKEN_CHARS = 8  # a shorter token could be an ordinary line of a file
 RANDOM_TOKEN_CHARS = 32  # a shorter one could be a phrase in a source file
 _BY_PATH = re.compile(
     rb"(?:^|/)(?:[._]netrc|\.git-credentials|\.pgpass|\.pypirc|\.aws/credentials|\.kube/config|\.docker/config\.json"
-    rb"|\.config/p2p/[^/]+|config/token|config/webhooks|cluster\.token)\Z"
+    rb"|\.config/p2p/[^/]+|config/token|config/webhooks|config/smtp-password|cluster\.token)\Z"
 )
 _SUSPECT_NAME = re.compile(
     rb"[^.]+|\.[^.]+|id_.*|.*\.(?:pem|key|p8|ppk|token|bak|old)|.*(?:key|token|secret|credential|account).*\.(?:txt|json|asc)",

@@ -21,7 +21,11 @@ async def start_events_and_alerts(node: NodeParts) -> None:
     node.on_stop.append(node.event_log.close)
     node.bus.subscribe(node.event_log.on_events, joined=True)
     node.notifier = AlertNotifier(
-        settings.alerts, settings.node_id, on_told=node.alerts.mark_notified, standing=node.alerts.standing
+        settings.alerts,
+        settings.node_id,
+        on_told=node.alerts.mark_notified,
+        standing=node.alerts.standing,
+        smtp=settings.smtp,
     )
     await node.notifier.start()
     node.on_stop.append(lambda: _stop_alerts(node))

@@ -1,4 +1,4 @@
-"""A notification that an alert was raised, is still active ("standing") or was cleared."""
+"""A notification that an alert was raised, is still active ("standing") or was cleared, or one about a job."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from coordination.alert_catalogue import SEVERITIES, SHARED
 from coordination.events import Event
 from coordination.events import EventType as E
 
-State = Literal["raised", "standing", "cleared"]
+State = Literal["raised", "standing", "cleared", "job"]
 OF_ALERTS = frozenset({E.ALERT_RAISED, E.ALERT_CLEARED})
 CLUSTER = "cluster/"  # key prefix of the alerts that the leader reports
 
@@ -18,7 +18,7 @@ CLUSTER = "cluster/"  # key prefix of the alerts that the leader reports
 class Notice:
     """`key` identifies the alert across its notices and, for cluster alerts, across leaders. `was` is the previous
     severity if the alert has escalated. `open` counts the channels that have not settled the notice. `void` means that
-    another node is now responsible for it."""
+    another node is now responsible for it. `job` has the further fields of a notice about a job."""
 
     state: State
     key: str
@@ -32,6 +32,7 @@ class Notice:
     was: str = ""
     open: int = field(default=0, compare=False)
     void: bool = field(default=False, compare=False)
+    job: dict[str, str | int] = field(default_factory=dict)
 
     @classmethod
     def of(cls, state: State, fields: dict[str, Any], node: str, at: float) -> Notice:
@@ -75,6 +76,7 @@ class Notice:
             "source": self.source,
             "since": self.since,
             "at": self.at,
+            **self.job,
         }
 
 

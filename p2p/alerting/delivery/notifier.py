@@ -13,10 +13,11 @@ from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from config.settings import AlertSettings
+from config.settings import AlertSettings, SmtpSettings
 from coordination.events import Event
 from p2p.alerting.delivery.channel import FIRST_PAUSE_SECONDS, Channel, Sink
 from p2p.alerting.delivery.command import Command
+from p2p.alerting.delivery.mail import Mail
 from p2p.alerting.delivery.notice import OF_ALERTS, Notice, rank
 from p2p.alerting.delivery.webhook import Webhook
 
@@ -37,6 +38,7 @@ class AlertNotifier:
         on_told: Callable[[str, float, str], None] = lambda name, since, severity: None,
         standing: Callable[[], Iterable[dict[str, Any]]] = lambda: (),
         pause_seconds: float = FIRST_PAUSE_SECONDS,
+        smtp: SmtpSettings | None = None,
     ) -> None:
         self._settings, self._node = settings, node
         self._on_told, self._standing = on_told, standing
@@ -49,7 +51,7 @@ class AlertNotifier:
                 stats=self.stats,
                 pause_seconds=pause_seconds,
             )
-            for sink in _sinks(settings)
+            for sink in (*webhook_sinks(settings), *command_sinks(settings), *_mail_sinks(settings, smtp))
         ]
         self._loop: asyncio.AbstractEventLoop | None = None
         self._tasks: set[asyncio.Task[None]] = set()
@@ -131,11 +133,15 @@ class AlertNotifier:
             self._distribute([Notice.of("standing", row, self._node, now) for row in rows])
 
 
-def _sinks(settings: AlertSettings) -> list[Sink]:
+def webhook_sinks(settings: AlertSettings) -> list[Sink]:
     timeout = settings.timeout_seconds
-    sinks: list[Sink] = [
-        Webhook(url.get_secret_value(), n, timeout_seconds=timeout) for n, url in enumerate(settings.webhooks, 1)
-    ]
-    if settings.command:
-        sinks.append(Command(settings.command, timeout_seconds=timeout))
-    return sinks
+    return [Webhook(url.get_secret_value(), n, timeout_seconds=timeout) for n, url in enumerate(settings.webhooks, 1)]
+
+
+def command_sinks(settings: AlertSettings) -> list[Sink]:
+    return [Command(settings.command, timeout_seconds=settings.timeout_seconds)] if settings.command else []
+
+
+def _mail_sinks(settings: AlertSettings, smtp: SmtpSettings | None) -> list[Sink]:
+    """Each address has its own channel, so that a rejected one does not affect the others."""
+    return [Mail(smtp, to, timeout_seconds=settings.timeout_seconds) for to in settings.emails] if smtp else []

@@ -97,12 +97,20 @@ def text(notice: Notice, *, late_seconds: float = 0.0) -> str:
     """A human-readable line. A message that was delayed states its age."""
     where = f"`{escaped(notice.alert)}` on {escaped(notice.node)}"
     ago = f" ({duration(late_seconds)} ago)" if late_seconds >= LATE_SECONDS else ""
+    if notice.job:
+        return (
+            f"{ICONS[notice.severity]} {_cut(escaped(notice.message), MAX_TEXT - 200)}{ago}\n`{notice.job['command']}`"
+        )
     if notice.state == "cleared":
         return f":white_check_mark: cleared{ago}: {where}, after {duration(notice.at - notice.since)}"
     still = f" (for {duration(notice.at - notice.since)})" if notice.state == "standing" else ago
     worse = f" (was {notice.was})" if notice.was else ""
     line = f"{ICONS[notice.severity]} {notice.severity}{worse}: {where}{still}: {escaped(notice.message)}"
-    return line if len(line) <= MAX_TEXT else re.sub(r"&\w*$", "", line[: MAX_TEXT - 1]) + "…"
+    return _cut(line, MAX_TEXT)
+
+
+def _cut(line: str, limit: int) -> str:
+    return line if len(line) <= limit else re.sub(r"&\w*$", "", line[: limit - 1]) + "…"
 
 
 def escaped(message: str) -> str:

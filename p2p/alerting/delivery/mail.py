@@ -1,0 +1,127 @@
+"""Sends notices as plain-text e-mail through an SMTP server.
+
+A 5xx response to the sender, the recipient or the message is a permanent failure. All other failures are retried,
+including those of TLS and the login, which an operator can repair. TLS is never skipped if the settings ask for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+import hashlib
+import smtplib
+import socket
+import ssl
+from contextlib import closing, suppress
+from email.header import Header
+from email.mime.text import MIMEText
+from email.utils import formatdate
+
+from config.settings import SmtpSettings
+from coordination.wording import plain
+from p2p.alerting.delivery.notice import DeliveryFailed, Notice
+
+MAX_SUBJECT_CHARS = 300
+MAX_RESPONSE_CHARS = 200
+LOGIN_REQUIRED = 530
+
+
+class Mail:
+    """Sends notices to one address."""
+
+    def __init__(self, settings: SmtpSettings, recipient: str, *, timeout_seconds: float) -> None:
+        self.name = f"e-mail to {recipient}"
+        self._settings, self._recipient, self._timeout_seconds = settings, recipient, timeout_seconds
+
+    async def send(self, notice: Notice) -> None:
+        """Raises DeliveryFailed."""
+        await asyncio.to_thread(self._send, compose(notice, self._settings.sender or "", self._recipient))
+
+    async def close(self) -> None:
+        """Each message has its own connection."""
+
+    def _send(self, message: str) -> None:
+        is_ready = False
+        try:
+            with closing(self._connect()) as smtp:
+                self._prepare(smtp)
+                is_ready = True
+                smtp.sendmail(self._settings.sender or "", [self._recipient], message)
+                with suppress(OSError):  # the server has accepted the message
+                    smtp.quit()
+        except smtplib.SMTPRecipientsRefused as error:
+            code, response = error.recipients[self._recipient]
+            why = f"the mail server rejected the address: {_text(code, response)}"
+            raise DeliveryFailed(why, retry=code < 500 or code == LOGIN_REQUIRED) from None
+        except smtplib.SMTPResponseException as error:
+            is_final = is_ready and error.smtp_code >= 500 and error.smtp_code != LOGIN_REQUIRED
+            is_login = isinstance(error, smtplib.SMTPAuthenticationError)  # its text may repeat the credentials
+            said = _text(error.smtp_code, error.smtp_error)
+            why = f"rejected the login ({error.smtp_code})" if is_login else f"responded with {said}"
+            raise DeliveryFailed(f"the mail server {why}", retry=not is_final) from None
+        except (OSError, UnicodeError) as error:
+            why = plain(getattr(error, "strerror", None) or error)[:MAX_RESPONSE_CHARS]
+            text = f"cannot use the mail server {self._settings.host}: {why}"
+            raise DeliveryFailed(text, retry=True, maybe_delivered=is_ready) from None
+
+    def _connect(self) -> smtplib.SMTP:
+        settings, seconds = self._settings, self._timeout_seconds
+        where = (settings.host or "", settings.effective_port, socket.gethostname())
+        if settings.security == "tls":
+            return smtplib.SMTP_SSL(*where, timeout=seconds, context=self._context())
+        return smtplib.SMTP(*where, timeout=seconds)
+
+    def _context(self) -> ssl.SSLContext:
+        return ssl.create_default_context(cafile=self._settings.ca_file)
+
+    def _prepare(self, smtp: smtplib.SMTP) -> None:
+        settings = self._settings
+        if settings.security == "starttls":
+            smtp.starttls(context=self._context())
+        smtp.ehlo_or_helo_if_needed()
+        if settings.username is None or settings.password is None:
+            return
+        user, password = settings.username, settings.password.get_secret_value()
+        if (user + password).isascii():
+            smtp.login(user, password)
+            return
+        # smtplib encodes credentials as ASCII, but RFC 4616 specifies UTF-8.
+        credentials = base64.b64encode(f"\0{user}\0{password}".encode()).decode()
+        code, response = smtp.docmd("AUTH", f"PLAIN {credentials}")
+        if code != 235:
+            raise smtplib.SMTPAuthenticationError(code, response)
+
+
+def compose(notice: Notice, sender: str, recipient: str) -> str:
+    """The message. Its Message-ID is the same on every try and node, so that mail programs drop duplicates."""
+    subject, body = _of_job(notice) if notice.job else _of_alert(notice)
+    message = MIMEText(body.encode(errors="replace").decode(), "plain", "utf-8")
+    message["From"], message["To"] = sender, recipient
+    message["Subject"] = _as_text(f"[p2p] {plain(subject)}"[:MAX_SUBJECT_CHARS])
+    message["Date"] = formatdate(notice.at, usegmt=True)
+    digest = hashlib.sha256(f"{notice.id} {recipient}".encode(errors="replace")).hexdigest()[:32]
+    message["Message-ID"] = f"<{digest}@{sender.partition('@')[2]}>"
+    message["Auto-Submitted"] = "auto-generated"
+    return message.as_string(maxheaderlen=998)
+
+
+def _as_text(subject: str) -> str:
+    """Encodes a subject that is not ASCII, or that a mail program would decode: a job may be named ``=?utf-8?…?=``."""
+    if subject.isascii() and "=?" not in subject:
+        return subject
+    return Header(subject.encode(errors="replace"), "utf-8", header_name="Subject").encode()
+
+
+def _of_job(notice: Notice) -> tuple[str, str]:
+    return str(notice.job["subject"]), f"{notice.message}\n\n    {notice.job['command']}\n"
+
+
+def _of_alert(notice: Notice) -> tuple[str, str]:
+    state = {"raised": notice.severity, "standing": f"still {notice.severity}"}.get(notice.state, notice.state)
+    subject = f"{state}: {notice.alert} on {notice.node}"
+    return subject, f"{subject}\n\n{notice.message}\n\nRaised: {formatdate(notice.since, usegmt=True)}\n"
+
+
+def _text(code: int, response: bytes | str) -> str:
+    words = response.decode(errors="replace") if isinstance(response, bytes) else response
+    return plain(f"{code} {words}")[:MAX_RESPONSE_CHARS]
