@@ -24,6 +24,8 @@ SNAPSHOT_RESTORED = "its files were restored "
 OUTPUT_ABSENT = "it did not write a declared output: "
 CURVES_INCOMPLETE = "its curves are incomplete: "
 METRICS = "its metrics: "
+STOPPED_IN_SAVE = "it was stopped early during a save, which may be incomplete: "
+NOT_COMPARED = "early stopping cannot compare it: "
 FILES_NOT_KEPT = "not kept from its working directory: "
 FEW_COPIES = "its outputs lacked copies when it finished: "
 FEW_LOG_COPIES = "its logs lacked copies when it finished: "
@@ -42,6 +44,8 @@ _OTHERS = (
     OUTPUT_ABSENT,
     CURVES_INCOMPLETE,
     METRICS,
+    STOPPED_IN_SAVE,
+    NOT_COMPARED,
     FILES_NOT_KEPT,
     FEW_COPIES,
     FEW_LOG_COPIES,

@@ -9,7 +9,51 @@ a rung is compared with the runs that reached it earlier, and continues only if 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import re
+from collections.abc import Iterator, Sequence
+from typing import NamedTuple
+
+from coordination.jobs.objective import Objective
+
+# Many programs report once before they train, which is too early to compare them. The rungs 2, 6, 18, 54, … are also
+# rare as a number of epochs, so runs are seldom stopped at their last report.
+AFTER, FACTOR = 2, 3
+MOST_REPORTS = 20_000  # a worker thins out a longer series, so there are no rungs beyond
+_LIMITS = {"after": (1, 10_000), "factor": (2, 100)}
+_OPTION = re.compile(r"\s*,\s*(\w+)\s*=\s*([^,]*?)\s*$")
+
+
+class Halving(NamedTuple):
+    """The parsed value of ``stop_early``."""
+
+    objective: Objective
+    after: int = AFTER  # the first rung
+    factor: int = FACTOR  # the ratio between rungs; one in this many runs passes each
+
+    def rungs(self, reports: int) -> Iterator[int]:
+        """The rungs that a run has reached with this many reports."""
+        rung = self.after
+        while rung <= min(reports, MOST_REPORTS):
+            yield rung
+            rung *= self.factor
+
+
+def parse(text: str) -> Halving:
+    """Parses ``val``, ``acc:max`` or ``acc:max,after=5,factor=2``. Raises ValueError."""
+    options: dict[str, int] = {}
+    while found := _OPTION.search(text):
+        text, (name, value) = text[: found.start()], found.groups()
+        if name not in _LIMITS:
+            raise ValueError(f"has no option {name[:40]!r}; the options are after=N and factor=N")
+        if name in options:
+            raise ValueError(f"has the option {name} twice")
+        low, high = _LIMITS[name]
+        if not (re.fullmatch("[0-9]{1,9}", value) and low <= int(value) <= high):
+            raise ValueError(f"{name} must be a whole number from {low} to {high:,}")
+        options[name] = int(value)
+    if "," in text or "=" in text:
+        raise ValueError("must be one metric and then its options, such as val_loss or acc:max,after=5,factor=2")
+    return Halving(Objective.parse(text), **options)
 
 
 def survivors(runs: int, factor: int) -> int:

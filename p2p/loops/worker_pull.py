@@ -30,6 +30,7 @@ from p2p.worker.agent.attempt_results import ResultOutbox
 from p2p.worker.agent.capacity import CapacityReporter
 from p2p.worker.agent.checkpoints import Checkpoints
 from p2p.worker.agent.dispatcher_client import LeaderDispatcher
+from p2p.worker.agent.early_stops import EarlyStops
 from p2p.worker.agent.gang_ports import GangPorts
 from p2p.worker.agent.heartbeats import Heartbeats
 from p2p.worker.agent.job_files import JobFiles, has_files
@@ -97,6 +98,7 @@ class WorkerPullLoop(Loop):
             files.snapshots.runner_pid = lambda: self.runner.runner_pid
         self._folders = asyncio.Lock()  # one thread at a time deletes job folders
         self.metrics = MetricWatch(allocations, dispatcher, stores_metrics)
+        self._early_stops = EarlyStops(self.metrics, dispatcher, self._stop)
         self._outbox = ResultOutbox(dispatcher, allocations, self.stats, files, logs, self.metrics)
         self._lost = asyncio.Event()
         # Whether the runner is connected and the leader knows its attempts, which are then all attempts of this node.
@@ -183,6 +185,7 @@ class WorkerPullLoop(Loop):
                         ("snapshot", self._take_snapshots),
                         ("warn", self._warn_of_unprotected_files),
                         ("metrics", lambda: self.metrics.run(self._heartbeat_seconds)),
+                        ("stop-early", self._early_stops.run),
                         ("report", self._report),
                         ("logs", self._store_logs),
                         ("tidy", self._prune_folders),
@@ -291,6 +294,7 @@ class WorkerPullLoop(Loop):
                 job.started_ms = report.started_ms
                 self.stats["attempts_started"] += 1
                 self._heartbeats.poke()
+                self._early_stops.watch(job)
             if report.state in ("exited", "forgotten"):
                 if job.gpus and not job.ended:
                     job.ended_ms = report.ended_ms or time.time_ns() // 1_000_000

@@ -108,7 +108,7 @@ export function mount(root, { id }) {
     if (changed(badge, job.state)) place(badge, [pill(job.state)]);
     buttons(job);
     const stale = job.as_of?.consistency === "stale" ? `This is ${copyOf(job.as_of)}. ` : "";
-    const words = job.why_pending ? `Why it has not started: ${job.why_pending}` : OVER.has(job.state) && job.reason && !job.error ? `Reason: ${job.reason}` : "";
+    const words = job.why_pending ? `Why it has not started: ${job.why_pending}` : OVER.has(job.state) && job.reason && (!job.error || job.stopped_early) ? `Reason: ${job.reason}` : "";
     say(why, stale + words);
     why.hidden = !(stale + words);
     drawError(job);
@@ -306,6 +306,7 @@ function factsOf(job) {
     ["Not before", job.not_before ? clock(job.not_before) : ""],
     ["Unique key", job.unique_key ?? ""],
     ["Array", job.array?.id ? h("span", {}, link("jobs", job.array.id), ` member ${job.array.index}`) : ""],
+    ["Stop early", job.stop_early ?? ""],
     ["Depends on", job.depends_on?.length ? h("span", {}, job.depends_on.slice(0, 50).map((one) => [link("jobs", one.split(":")[0], one), " "])) : ""],
     ["Working folder", [job.working_dir ? `a copy of ${job.working_dir.slice(0, 12)}` : "", job.cwd ?? ""].filter(Boolean).join(", subfolder ")],
     ["Git", job.git ? gitState(job.git) : ""],

@@ -267,7 +267,7 @@ def show_to_the_end(client: Client, id: str, within: float | None = None) -> Ans
     if not outcome.is_over(record):
         say(f"{id} is still {record['state']}")
         return Answer({"jobs": [record], "exit_code": outcome.TOO_LATE}, (), outcome.TOO_LATE)
-    if record["state"] != "completed":
+    if record["state"] != "completed" or record.get("stopped_early"):
         say(outcome.sentence(record))
     for warning in outcome.warning_lines(record):
         say(warning)

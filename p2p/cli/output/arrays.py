@@ -25,6 +25,7 @@ class Members:
     counts: Mapping[str, int]
     size: int
     seconds_left: float | None = None
+    stopped_early: int = 0  # of the completed members
 
     def cells(self, room: int) -> list[tuple[str, int]]:
         """Divide `room` cells among the states, in display order."""
@@ -44,7 +45,8 @@ class Members:
 
     def in_words(self, room: int = 1_000) -> str:
         """``312 of 900 done, 4 failed, 30 running, 2 h left``, with parts dropped to fit `room` characters."""
-        parts = [f"{self.counts['completed']} of {self.size} done"]
+        early = f" ({self.stopped_early} stopped early)" if self.stopped_early else ""
+        parts = [f"{self.counts['completed']} of {self.size} done{early}"]
         parts += [f"{n} {state}" for state in ("failed", "running", "cancelled") if (n := self.counts[state])]
         parts += [time_left(self.seconds_left)] if self.seconds_left else []
         while len(parts) > 1 and len(", ".join(parts)) > room:
@@ -65,7 +67,8 @@ def members(record: Mapping[str, Any]) -> Members | None:
         "cancelled": n["cancelled"],
         "failed": n["failed"],
     }
-    return Members(counts, whole(record.get("count")), number(record.get("seconds_left")))
+    stopped = whole(record.get("stopped_early_count"))
+    return Members(counts, whole(record.get("count")), number(record.get("seconds_left")), stopped)
 
 
 def name_of(record: Mapping[str, Any]) -> str:

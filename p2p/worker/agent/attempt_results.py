@@ -11,6 +11,7 @@ from functools import partial
 from typing import NamedTuple
 
 from coordination import job_warnings
+from coordination.causes import STOPPED_EARLY
 from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone
 from coordination.scheduling.cuda_oom import TAIL_BYTES, is_cuda_oom
 from p2p.job_user import acting
@@ -19,7 +20,7 @@ from p2p.runner.logs import tail
 from p2p.worker import input_notes, progress_log
 from p2p.worker.agent import missing_files
 from p2p.worker.agent.dispatcher_client import LeaderDispatcher
-from p2p.worker.agent.job_files import JobFiles, completed
+from p2p.worker.agent.job_files import JobFiles, completed, ran_to_end
 from p2p.worker.agent.job_logs import JobLogs, is_long
 from p2p.worker.agent.job_secrets import SECRET_MISSING, mask_report_files
 from p2p.worker.agent.metric_watch import NOTHING, SLICE_SECONDS, Collected, MetricWatch
@@ -130,7 +131,7 @@ class ResultOutbox:
             return {job.key: NOTHING for job, _ in ended}, []
         finish, until = self._metrics.finish, time.monotonic() + SLICE_SECONDS
         found = {
-            job.key: finish(job, until, completed=completed(report), has_outputs=job.key in with_outputs)
+            job.key: finish(job, until, completed=ran_to_end(report), has_outputs=job.key in with_outputs)
             for job, report in ended
         }
         return {key: one for key, one in found.items() if one}, [key for key, one in found.items() if one is None]
@@ -190,6 +191,8 @@ def result_of(
 ) -> AttemptDone:
     """Builds an attempt's result. Reads ``result.json``, and ``checkpoint.json`` if the attempt did not complete."""
     ok = completed(report) and not job.storage_failure
+    if report.reason == STOPPED_EARLY:  # how the process took the signal is not a result of the job
+        report = report._replace(error=None, exit_code=None, signal=None)
     error = job.storage_failure or report.error
     result: bytes | None = None
     checkpoint: bytes | None = None

@@ -23,9 +23,10 @@ from coordination.leader.leases import ActivityReport, AttemptId, Notice
 from coordination.leader.live_metrics import LiveMetrics
 from coordination.leader.log_keeper import keep_logs
 from coordination.leader.lost_files import Absence
+from coordination.leader.rung_keeper import reach_rungs
 from coordination.leader.snapshot_keeper import SnapshotReceipt
 from coordination.leader.snapshot_offers import Candidate, SnapshotOffer
-from coordination.queue.commands import AttemptDone, AttemptLog, Began
+from coordination.queue.commands import AttemptDone, AttemptLog, Began, Rung
 from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.cluster.leader_tracker import Deposed, LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
@@ -46,6 +47,7 @@ class LeaderDispatcher(Protocol):
     def keep(self, worker: str, saved: tuple[Began, ...]) -> Awaitable[None]: ...
     def send_metrics(self, items: Sequence[LiveMetrics]) -> Awaitable[None]: ...
     def offer_snapshots(self, offers: Sequence[SnapshotOffer]) -> Awaitable[SnapshotReceipt]: ...
+    def reach_rungs(self, job: str, attempt: int, values: Sequence[Rung]) -> Awaitable[bool]: ...
     def describe(self, keys: list[Key]) -> Awaitable[dict[Key, dict[str, Any]]]: ...
     def secrets_of(self, job: str, attempt: int, worker: str) -> Awaitable[SecretValues]: ...
     def finish(self, items: tuple[AttemptDone, ...]) -> Awaitable[list[Refused | None]]: ...
@@ -156,6 +158,13 @@ class DispatcherClient:
             await keep_logs(self._local, worker, root, items)
             return
         await self._call("logs", {"worker": worker, "root": root, "items": list(items)}, FINISH_SECONDS)
+
+    async def reach_rungs(self, job: str, attempt: int, values: Sequence[Rung]) -> bool:
+        """See `rung_keeper.reach_rungs`."""
+        if self._local.leads:
+            return await reach_rungs(self._local, job, attempt, values)
+        body = {"job": job, "attempt": attempt, "values": list(values)}
+        return bool((await self._call("rungs", body, FINISH_SECONDS)).get("stop"))
 
     async def describe(self, keys: list[Key]) -> dict[Key, dict[str, Any]]:
         if self._local.leads:
@@ -372,6 +381,11 @@ async def _logs(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
     return {}
 
 
+async def _rungs(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
+    values = [Rung(*one) for one in body["values"]]
+    return {"stop": await reach_rungs(dispatcher, str(body["job"]), int(body["attempt"]), values)}
+
+
 async def _describe(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
     found = await dispatcher.describe([(str(job), int(attempt)) for job, attempt in body["keys"]])
     return {"jobs": list(found.values())}
@@ -442,6 +456,7 @@ _HANDLERS: dict[str, Handler] = {
     "metrics": _metrics,
     "snapshots": _snapshots,
     "logs": _logs,
+    "rungs": _rungs,
     "describe": _describe,
     "secrets": _secrets,
     "finish": _finish,

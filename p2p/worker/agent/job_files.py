@@ -14,6 +14,7 @@ from functools import partial
 from typing import Any
 
 from coordination import job_warnings
+from coordination.causes import STOPPED_EARLY
 from coordination.leader.older_voters import held_progress
 from coordination.queue.commands import SETUP_FAILED, UNSPENT
 from coordination.queue.file_table import Outputs
@@ -184,12 +185,14 @@ class JobFiles:
         final, warnings = None, []
         if await self._files.run(self.snapshots.has_files, job):
             final = await self.snapshots.finish(job, report, completed=completed(report))
-            if final.interruption and (final.resumes or report.reason in STOPPED_FOR):
+            if final.interruption and report.reason == STOPPED_EARLY:
+                warnings.append(f"{job_warnings.STOPPED_IN_SAVE}{final.interruption}")
+            elif final.interruption and (final.resumes or report.reason in STOPPED_FOR):
                 warnings.append(f"{job_warnings.SAVE_INTERRUPTED}{final.interruption}")
                 log.warning("job %s, attempt %d: %s", *job.key, warnings[0])
         if not _publishes(job, report, final):
             return None, warnings
-        choose = partial(outputs_of, job, final, self.undeclared, self._files.store, completed=completed(report))
+        choose = partial(outputs_of, job, final, self.undeclared, self._files.store, completed=ran_to_end(report))
         outputs, more = await self._files.run(choose)
         if outputs is not None and report.reason in UNSPENT:
             advice = "" if warnings else f"; to continue from them next time, submit with {output_flag(job)}"
@@ -222,6 +225,10 @@ def has_files(job: LocalJob) -> bool:
 
 
 def completed(report: AttemptReport) -> bool:
+    return ran_to_end(report) or report.reason == STOPPED_EARLY
+
+
+def ran_to_end(report: AttemptReport) -> bool:
     return report.reason == "exit" and report.exit_code == 0
 
 

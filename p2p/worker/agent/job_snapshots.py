@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from signal import SIGKILL
 from typing import Any
 
+from coordination.causes import STOPPED_EARLY
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.queue.commands import UNSPENT, Began
 from coordination.queue.snapshot_table import COMPLETED, FAILED, STOPPED
@@ -48,7 +49,7 @@ NO_ANSWER = (Refused, OutcomeUnknown, Overloaded)
 PREDATES_SNAPSHOTS = (404, 409)  # the status from an older leader, and from one that has an older voter
 # The job has not failed, and may continue elsewhere. A released attempt finishes as "cancelled" or "stale".
 STOPPED_FOR = UNSPENT | {"cancelled", "stale", "lease_lost", "runner_stopped"}
-ASKED_FOR = STOPPED_FOR | {"timeout"}
+ASKED_FOR = STOPPED_FOR | {"timeout", STOPPED_EARLY}
 
 
 @dataclass(slots=True)

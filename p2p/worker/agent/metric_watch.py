@@ -24,6 +24,7 @@ from coordination.reads.metrics import result_numbers
 from p2p.worker.agent import changes, metric_files
 from p2p.worker.agent.dispatcher_client import LeaderDispatcher
 from p2p.worker.allocations import CHECKPOINTS, OUTPUTS, Allocations, Key, LocalJob
+from p2p.worker.job_metrics import not_compared
 from p2p.worker.job_metrics.collector import Collector, Point
 from p2p.worker.job_metrics.patterns import Matcher
 
@@ -58,6 +59,11 @@ class Collected(NamedTuple):
 NOTHING = Collected()
 
 
+class Series(NamedTuple):
+    points: list[Point]
+    is_complete: bool  # the attempt has exited, and everything is read
+
+
 @dataclass(slots=True)
 class _Attempt:
     collector: Collector
@@ -80,13 +86,17 @@ class MetricWatch:
         self._attempts: dict[Key, _Attempt] = {}
         self._matcher = Matcher()
 
-    def series(self, job: LocalJob, name: str) -> list[Point]:
-        """Reads what is new, and returns all values of a metric so far. Only a job with ``stop_early`` has series.
-        Blocks."""
+    def follow(self, job: LocalJob, name: str) -> Callable[[], Series]:
+        """Returns a function that reads what is new and returns all values of a metric so far. It blocks, and still
+        works after the attempt has been reported. Only a job with ``stop_early`` has series."""
         attempt = self._attempt(job)
-        with attempt.lock:
-            self._read(job, attempt, time.monotonic() + SLICE_SECONDS)
-            return attempt.collector.series(name)
+
+        def read() -> Series:
+            with attempt.lock:
+                self._read(job, attempt, time.monotonic() + SLICE_SECONDS)
+                return Series(attempt.collector.series(name), attempt.collected is not None)
+
+        return read
 
     def _attempt(self, job: LocalJob) -> _Attempt:
         if (attempt := self._attempts.get(job.key)) is None:
@@ -136,6 +146,7 @@ class MetricWatch:
             with attempt.lock:
                 is_behind |= not self._read(job, attempt, time.monotonic() + SLICE_SECONDS / len(jobs))
                 summary, warnings = metric_summary.packed(attempt.collector.extents()), attempt.collector.warnings()
+                warnings += not_compared.while_running(job, attempt.collector)
             live, now = LiveMetrics(job.id, job.attempt, summary, tuple(warnings)), time.monotonic()
             if (summary or warnings) and (live != attempt.sent or now - attempt.sent_at >= RESEND_SECONDS):
                 attempt.sent, attempt.sent_at = live, now
@@ -161,7 +172,9 @@ class MetricWatch:
         with attempt.lock:
             if attempt.collected is None and self._read_rest(job, attempt, until):
                 collector = attempt.collector
-                attempt.collected = Collected(collector.extents(), collector.warnings(complete=completed))
+                warnings = collector.warnings(complete=completed)
+                warnings += not_compared.at_end(job, collector) if completed else []
+                attempt.collected = Collected(collector.extents(), warnings)
             return attempt.collected
 
     def _read_rest(self, job: LocalJob, attempt: _Attempt, until: float) -> bool:

@@ -261,17 +261,18 @@ class Watcher:
         OSError if the disk is full. May be retried."""
         with self._lock:
             activity = self._activity
-            if ending == COMPLETED and not self._in_gang:
+            ran_to_end = ending == COMPLETED and not end.was_asked  # a job that is stopped early also completes
+            if ran_to_end and not self._in_gang:
                 activity.accept_present()
             else:
                 activity.look(latest=end.at)
-            interruption = "" if ending == COMPLETED else activity.interruption(end)
+            interruption = "" if ran_to_end else activity.interruption(end)
             with self.capture.of(activity.listing) as files:
                 self.capture.link(files, lambda path: activity.log_tail(path) is not None)
                 self.capture.read(files)
                 outputs, checkpoints = files.outputs(), files.checkpoints()
                 taken = None
-                if self._needs_last_snapshot(files, ending) and not interruption:
+                if self._needs_last_snapshot(files, ending) and (ending == COMPLETED or not interruption):
                     drafts = self._drafts(files, all_new=not end.was_asked or end.was_killed)
                     snapshot = self._store(files, ending, () if ending == COMPLETED else drafts, (outputs, checkpoints))
                     is_last_word = ending == COMPLETED or activity.stopped_between_saves(end)

@@ -1,0 +1,32 @@
+"""Writes the rungs that workers report to the journal, where the decision to stop a job early is made."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+
+from coordination.errors import Refused
+from coordination.jobs import halving
+from coordination.leader.dispatcher import Dispatcher
+from coordination.queue import commands as c
+
+MOST_RUNGS = 64
+
+
+async def reach_rungs(dispatcher: Dispatcher, job: str, attempt: int, values: Sequence[c.Rung]) -> bool:
+    """Returns whether the job must stop. Safe to repeat. Raises Refused (422) if no voter could apply the entry."""
+    dispatcher.check_leads()
+    if len(values) > MOST_RUNGS or not all(map(_is_valid, values)):
+        raise Refused(422, "each must be a positive number of reports, and a finite number or null", field="values")
+    record = await dispatcher.ask(lambda reader: reader.job(job, history=False))
+    if record is None or record["attempt"] != attempt or not record["stop_early"]:
+        return False
+    rule = halving.parse(record["stop_early"])
+    metric, highest = rule.objective
+    command = c.ReachRungs(dispatcher.now_ms(), tuple(values), job, attempt, metric, highest, rule.factor)
+    return bool(await dispatcher.propose(command))
+
+
+def _is_valid(rung: c.Rung) -> bool:
+    is_number = rung.value is None or (type(rung.value) is float and math.isfinite(rung.value))
+    return is_number and type(rung.reports) is int and 0 < rung.reports < 1 << 63

@@ -1,0 +1,113 @@
+"""Follows the metric of attempts that have ``stop_early``, reports their rungs to the leader, and stops the losers.
+
+The leader remembers every value and decision (`coordination.queue.rung_table`), so nothing here needs to survive a
+restart. While there is no leader, the attempts keep running and their rungs are reported later.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+
+from coordination.causes import STOPPED_EARLY
+from coordination.errors import OutcomeUnknown, Refused
+from coordination.jobs import halving
+from coordination.leader.leases import Notice
+from coordination.queue.commands import Rung
+from p2p.raft.driver import Overloaded
+from p2p.worker.agent.dispatcher_client import LeaderDispatcher
+from p2p.worker.agent.metric_watch import MetricWatch, Series
+from p2p.worker.allocations import Key, LocalJob
+from p2p.worker.job_metrics.collector import Point
+
+log = logging.getLogger(__name__)
+
+POLL_SECONDS = 1.0
+
+
+@dataclass(slots=True)
+class _Watched:
+    job: LocalJob
+    rule: halving.Halving
+    read: Callable[[], Series]
+    answered: int  # the highest rung that the leader has decided; -1 while an earlier attempt may have lost
+    lost: bool = False
+    is_complete: bool = False  # it has exited, and all its values are read
+
+
+class EarlyStops:
+    """`stop` has the runner stop attempts, and ignores those that have exited or are stopping."""
+
+    def __init__(
+        self, metrics: MetricWatch, dispatcher: LeaderDispatcher, stop: Callable[[list[Notice]], Awaitable[None]]
+    ) -> None:
+        self._metrics, self._dispatcher, self._stop = metrics, dispatcher, stop
+        self._watched: dict[Key, _Watched] = {}
+        self._added = asyncio.Event()
+
+    def watch(self, job: LocalJob) -> None:
+        """Call this when an attempt has started, or has been adopted."""
+        if text := job.description.get("stop_early"):
+            rule = halving.parse(text)
+            read = self._metrics.follow(job, rule.objective.metric)
+            self._watched[job.key] = _Watched(job, rule, read, answered=-1 if job.attempt > 1 else 0)
+            self._added.set()
+
+    async def run(self) -> None:
+        while True:
+            self._added.clear()
+            while self._watched:
+                await self.poll()
+                await asyncio.sleep(POLL_SECONDS)
+            await self._added.wait()
+
+    async def poll(self) -> None:
+        """An attempt that has exited is followed to its last value, which still counts for the other members."""
+        watched = list(self._watched.values())
+        try:
+            for one, rungs in await asyncio.to_thread(_new_rungs, watched):
+                one.lost = await self._dispatcher.reach_rungs(*one.job.key, rungs)
+                one.answered = rungs[-1].reports if rungs else 0
+        except (Refused, OutcomeUnknown, Overloaded) as error:
+            log.info("rungs will be reported again: %s", error)
+        else:
+            for one in watched:
+                if one.is_complete or (one.lost and one.job.ended):
+                    del self._watched[one.job.key]
+        await self._stop([Notice(*one.job.key, STOPPED_EARLY) for one in watched if one.lost])
+
+
+def _new_rungs(watched: list[_Watched]) -> list[tuple[_Watched, list[Rung]]]:
+    """What to report, best values first: a poor run passes a rung if it is judged before the others. Blocks."""
+    news = []
+    for one in (one for one in watched if not one.lost):
+        points, one.is_complete = one.read()
+        rungs = rungs_of(one.rule, points, is_retry=one.job.attempt > 1, beyond=one.answered)
+        if rungs or one.answered < 0:
+            news.append((one, rungs))
+    return sorted(news, key=lambda new: [new[0].rule.objective.rank(rung.value) for rung in new[1]])
+
+
+def rungs_of(rule: halving.Halving, points: Sequence[Point], *, is_retry: bool = False, beyond: int = 0) -> list[Rung]:
+    """The rungs that these reports reach, each with the best value until then, or None if the run has diverged."""
+    earlier = 0
+    if is_retry:
+        points = list({point.step: point for point in points}.values())  # a restored log may have some steps twice
+        earlier = _reports_before(points)
+    rungs = []
+    for rung in rule.rungs(earlier + len(points)):
+        if rung > max(beyond, earlier):
+            values = [point.value for point in points[: rung - earlier]]
+            rungs.append(Rung(rung, float(min(values, key=rule.objective.rank)) if math.isfinite(values[-1]) else None))
+    return rungs
+
+
+def _reports_before(points: Sequence[Point]) -> int:
+    """How many reports earlier attempts made before these, judging by the steps. A resumed run would otherwise be
+    compared with runs that have trained for less long."""
+    if len(points) < 2 or (interval := points[1].step - points[0].step) <= 0:
+        return 0
+    return max(round(min(points[0].step / interval, halving.MOST_REPORTS)) - 1, 0)

@@ -1,0 +1,52 @@
+"""Warnings about an attempt with ``stop_early`` whose metric is missing, which usually means that it is misspelled."""
+
+from __future__ import annotations
+
+import difflib
+import time
+from collections.abc import Collection
+
+from coordination.job_warnings import NOT_COMPARED
+from coordination.jobs import halving
+from p2p.worker.allocations import LocalJob
+from p2p.worker.job_metrics.collector import Collector
+
+PATIENCE_SECONDS = 600.0
+MOST_NAMED = 20
+
+
+def while_running(job: LocalJob, collector: Collector) -> list[str]:
+    """Most programs report other metrics long before their first validation, so at first only a similar name counts."""
+    if not (text := job.description.get("stop_early")):
+        return []
+    metric, names = halving.parse(text).objective.metric, collector.extents()
+    is_late = time.time() - (job.started_ms or 0) / 1000 > PATIENCE_SECONDS
+    return [_missing("has not", metric, names)] if metric not in names and (is_late or _similar(metric, names)) else []
+
+
+def at_end(job: LocalJob, collector: Collector) -> list[str]:
+    """For an attempt that ran to its end. A later attempt may have had only a few reports left to make."""
+    if not (text := job.description.get("stop_early")):
+        return []
+    rule = halving.parse(text)
+    metric = rule.objective.metric
+    if not (count := len(collector.series(metric))):
+        return [_missing("never", metric, collector.extents())]
+    if count < rule.after and job.attempt == 1:
+        times = "once" if count == 1 else f"{count:,} times"
+        return [f"{NOT_COMPARED}it reported {metric!r} only {times}, and the first rung is at {rule.after:,} reports"]
+    return []
+
+
+def _missing(negation: str, metric: str, names: Collection[str]) -> str:
+    start = f"{NOT_COMPARED}it {negation} reported {metric!r}"
+    if not names:
+        return f"{start} or any other metric"
+    ordered = list(dict.fromkeys([*_similar(metric, names), *sorted(names)]))
+    more = f" and {len(ordered) - MOST_NAMED:,} more" if len(ordered) > MOST_NAMED else ""
+    return f"{start}, only {', '.join(ordered[:MOST_NAMED])}{more}"
+
+
+def _similar(metric: str, names: Collection[str]) -> list[str]:
+    close = difflib.get_close_matches(metric, names, cutoff=0.8)
+    return [*close, *(name for name in names if metric.lower() in name.lower())]
