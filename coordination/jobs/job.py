@@ -29,7 +29,7 @@ from config import secret_names
 from config.submitter import MAX_CHARS as MAX_USER_CHARS
 from config.units import LATEST, listed, mib, moment, seconds
 from config.urls import check_http_url
-from coordination.jobs import grid_syntax, output_paths
+from coordination.jobs import grid_syntax, metric_patterns, output_paths
 from coordination.jobs.declaration import Feature, Route, job_field
 from coordination.jobs.file_names import split_version
 from coordination.jobs.grids import Grid
@@ -595,6 +595,19 @@ class JobSpec(StrictModel):
         checked="each is a relative path without `..`, `~`, patterns or variables, and is not inside an input; in an "
         "array with an absolute `cwd`, each has `{array_index}`",
     )
+    metrics: Annotated[
+        dict[str, Annotated[Text, Field(max_length=metric_patterns.LONGEST_PATTERN)]],
+        BeforeValidator(metric_patterns.by_name),
+        AfterValidator(metric_patterns.checked),
+    ] = job_field(
+        "metrics to read from the job's stdout and stderr: by name, a regular expression whose first group is the "
+        "number; a list has `NAME=PATTERN`",
+        dict,
+        json_schema_extra={"x-or": [{"type": "array", "items": {"type": "string"}}, {"type": "string"}]},
+        feature=Feature("metrics", "metrics from a job's output", level=12, when=bool),
+        checked=f"there are at most {metric_patterns.MOST_PATTERNS}; each name has only letters, digits and "
+        "`_./-@`; each pattern is valid and has a group",
+    )
     stdin: Annotated[Text, Field(max_length=MAX_STDIN_CHARS)] | None = job_field(
         "text for the job's standard input, which is otherwise empty",
         route=Route.WORKER_ALWAYS,
@@ -610,7 +623,7 @@ class JobSpec(StrictModel):
         "false is for large numbers of short commands: the job gets no folder, its output is discarded, and without "
         "`cwd` it starts in the home of the node's user",
         True,
-        checked="it is true with `working_dir`, `inputs`, `outputs`, `stdin` or `slurm`",
+        checked="it is true with `working_dir`, `inputs`, `outputs`, `metrics`, `stdin` or `slurm`",
     )
     preemptible: bool | None = job_field(
         "whether more urgent jobs may preempt the job", route=Route.RECORD, kind_default=True
@@ -719,6 +732,8 @@ class JobSpec(StrictModel):
             raise ValueError("folder: working_dir, inputs and stdin are put into the job's folder, so they need one")
         if not self.folder and self.slurm is not None:
             raise ValueError("folder: a Slurm batch script is put into the job's folder, so it needs one")
+        if not self.folder and self.metrics:
+            raise ValueError("metrics: the output of a job without a folder (folder: false, --no-folder) is discarded")
         if not self.folder and self.outputs:
             raise ValueError("outputs: a job without a folder (folder: false, --no-folder) cannot keep files")
         if self.is_array and "array_index" in self.params:

@@ -20,7 +20,7 @@ def by_name(value: Any) -> Any:
     patterns: dict[str, str] = {}
     for name, equals, pattern in (item.partition("=") for item in items):
         if not equals:
-            raise ValueError(f"{name[:60]!r} is not NAME=PATTERN, such as {EXAMPLE!r}")
+            raise ValueError(f"{name[:60]!r} is not NAME=PATTERN, such as {EXAMPLE!r}; files need no pattern")
         if name in patterns:
             raise ValueError(f"{name[:60]!r} is given twice")
         patterns[name] = pattern
@@ -28,6 +28,8 @@ def by_name(value: Any) -> Any:
 
 
 def checked(patterns: dict[str, str]) -> dict[str, str]:
+    if len(patterns) > MOST_PATTERNS:
+        raise ValueError(f"a job has at most {MOST_PATTERNS} patterns")
     for name, pattern in patterns.items():
         if not _NAME.fullmatch(name):
             raise ValueError(

@@ -36,6 +36,7 @@ class Fields(TypedDict, total=False):
     setup: str | float | bool
     inputs: Mapping[str, str] | Sequence[str] | str
     outputs: Sequence[str | PathLike[str]] | str | PathLike[str]
+    metrics: Mapping[str, str] | Sequence[str] | str
     folder: bool
     preemptible: bool
     no_retry_exit_codes: Sequence[int | str] | str | int

@@ -53,8 +53,8 @@ OVER = string("over", "the x axis: `time` or another metric; by default the repo
     beyond={"jobs": f"there are at most {MOST_JOBS} jobs, and all of them exist"},
 )
 async def curves(request: web.Request) -> web.Response:
-    """Returns charts of the metrics in `progress.json` and `result.json`. There is one chart per metric and one line
-    per job. If every job has a single value, one line joins them."""
+    """Returns charts of the metrics that jobs wrote or printed. There is one chart per metric and one line per
+    job. If every job has a single value, one line joins them."""
     node_context = context(request)
     name, over = NAME.of(request), OVER.of(request)
     as_of = await node_context.read_point(request)

@@ -43,7 +43,10 @@ def plot(
         typer.Option("--over", metavar="NAME", help="Value for the x axis: time, or another metric such as epoch."),
     ] = None,
 ) -> Answer | None:
-    """Plot the metrics that jobs report in progress.json and result.json, such as loss and accuracy.
+    """Plot the metrics of jobs, such as loss and accuracy.
+
+    Metrics come from TensorBoard event files, metrics.csv, trainer_state.json, the patterns of `p2pctl submit --metric`
+    and the job's own reports.
 
     Several jobs, or the members of an array, are overlaid. If each has a single value, as after a sweep, one line joins
     the values. To share the charts, use the dashboard: /dashboard#/compare?jobs=ID,ID.
@@ -69,7 +72,8 @@ def plot(
     if not answer["charts"]:
         raise Failed(
             "nothing to draw: no numbers were reported",
-            'a job reports them in $P2P_JOB_DIR/progress.json, such as {"step": 10, "loss": 2.5}',
+            "submit with --metric 'loss=loss ([0-9.]+)' to read the job's output, or with --working-dir . to read its "
+            "TensorBoard, Lightning or Hugging Face files; a program can also write $P2P_JOB_DIR/progress.json",
         )
     _show(answer, all_of_them=bool(metric))
     return None

@@ -22,6 +22,8 @@ from p2p.worker.snapshots.places import DECLARED, Place, Places, list_place
 
 MANIFEST = "metrics.manifest"  # in the attempt's folder: the files that were in its places before it started
 MOST_MANIFEST_BYTES = 16 << 20
+# Where Lightning and PyTorch write their logs by default, and what shows that a folder has some.
+DEFAULT_FOLDERS = {"lightning_logs": "version_*", "runs": "*/*tfevents*"}
 
 Version = tuple[int, int]  # a file's modification time and size
 
@@ -47,6 +49,25 @@ def find(job: LocalJob) -> list[str]:
         for path in sorted(found, key=lambda path: (found[path], path))
         if found[path] != before.get(path)
     ]
+
+
+def in_shared_directory(job: LocalJob) -> str | None:
+    """The warning for a job that runs in a directory of the host, if logs have appeared there since it started. They
+    cannot be told from those of other jobs, so they are not read."""
+    if job.description.get("working_dir") or not job.description.get("cwd") or job.started_ms is None:
+        return None
+    declared = {path.partition("/")[0] for path in job.description.get("output_paths") or ()}
+    for name, pattern in DEFAULT_FOLDERS.items():
+        if declared & {name, "."}:
+            continue
+        with acting(job.user), suppress(OSError):
+            folder = job.cwd / name
+            if folder.stat().st_mtime_ns >= job.started_ms * 1_000_000 and any(folder.glob(pattern)):
+                return (
+                    f"the files in {name}/ are not read, because other jobs may write to the same directory. Submit "
+                    f"with {'--outputs ' + name if job.description.get('slurm') else '--working-dir .'} to read them"
+                )
+    return None
 
 
 def _in_places(places: list[Place]) -> Iterator[bytes]:

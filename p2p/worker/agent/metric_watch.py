@@ -110,7 +110,7 @@ class MetricWatch:
             return True
         if time.monotonic() >= attempt.search_at:
             cpu_before, age = time.thread_time(), time.time() - job.started_ms / 1000
-            attempt.collector.add_files(metric_files.find(job))
+            _search(job, attempt.collector)
             affordable = (time.thread_time() - cpu_before) * len(self._attempts) / SEARCH_CPU_SHARE
             is_urgent = job.description.get("stop_early") and not attempt.collector.extents()
             attempt.search_at = time.monotonic() + (
@@ -180,7 +180,7 @@ class MetricWatch:
     def _read_rest(self, job: LocalJob, attempt: _Attempt, until: float) -> bool:
         started = time.monotonic()
         if attempt.final_seconds is None:
-            attempt.collector.add_files(metric_files.find(job))
+            _search(job, attempt.collector)
         is_read = attempt.collector.read(until, final=True)
         attempt.final_seconds = (attempt.final_seconds or 0.0) + time.monotonic() - started
         if not is_read and attempt.final_seconds >= FINAL_SECONDS:
@@ -189,6 +189,12 @@ class MetricWatch:
 
     def forget(self, key: Key) -> None:
         self._attempts.pop(key, None)
+
+
+def _search(job: LocalJob, collector: Collector) -> None:
+    collector.add_files(paths := metric_files.find(job))
+    if not paths and not job.description.get("metrics") and (warning := metric_files.in_shared_directory(job)):
+        collector.warn(warning)
 
 
 def _is_read(job: LocalJob) -> bool:

@@ -18,13 +18,14 @@ from typing import Any
 TOO_SLOW = "takes too much CPU time"
 MOST_CAPTURED = 40  # characters
 _ESCAPE = re.compile(r"\x1b(?:\[[0-?]{0,40}[ -/]{0,4}[@-~]|\([A-Z])")  # colours and cursor movements
+_ERASED = re.compile(r"\r +\r(?=[^\r\n]*\n)")  # tqdm erases its bar to print an ordinary line
 _LINE_END = re.compile(r"(\r\n|\n|[\r\x08]+)")  # Keras redraws its bar with backspaces
 _WITH_EXPONENT = re.compile(r"([-+]?[0-9.]{1,40})[eE][-+]?[0-9]{1,3}")
 
 
 def lines_of(text: str) -> list[tuple[str, bool]]:
     """Each line without escape sequences, and whether it is part of a progress bar that is drawn repeatedly."""
-    parts = ["\n", *_LINE_END.split(_ESCAPE.sub("", text)), "\n"]
+    parts = ["\n", *_LINE_END.split(_ERASED.sub("\n", _ESCAPE.sub("", text))), "\n"]
     return [
         (parts[at], not (parts[at - 1].endswith("\n") and parts[at + 1].endswith("\n")))
         for at in range(1, len(parts), 2)

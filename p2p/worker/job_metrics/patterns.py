@@ -168,7 +168,7 @@ class Patterns:
 
     def _value(self, name: str, text: str) -> float | None:
         try:
-            return float(text.strip().rstrip(".,;%"))
+            return float(text.strip(" \t'\"()[]{},;%").rstrip("."))
         except ValueError:
             self._problems.setdefault(name, f"captured {text!r}, which is not a number")
             return None
