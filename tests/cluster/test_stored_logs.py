@@ -28,6 +28,7 @@ class Scene(NamedTuple):
     silent: str
     running: str
     last: str
+    measured: str
 
 
 def shell(node: NodeProcess, script: str, on: str | None = "n3", **more: Any) -> str:
@@ -66,10 +67,13 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
         wait_until(lambda: all(copies(via, job) for job in (pruned, running, *(f"{array}.{n}" for n in "123"))))
         shutil.rmtree(via.data / "jobs" / f"{pruned}.1")
         last = shell(via, f"seq 400000; echo oops >&2; {REPORTS}; echo stack > .stack.txt; echo 1 > outputs/model")
-        via.wait_for(last, "completed")
+        script = "echo val 2; echo val 1e-3; printf 'step,acc\\n5,0.5\\n' > outputs/metrics.csv"
+        measured = shell(via, script, metrics={"val": "val ([0-9.]+)"})
+        for job in (last, measured):
+            via.wait_for(job, "completed")
         lost.destroy()
         cluster.leader(other_than=lost)
-        yield Scene(via, pruned, cut_short, gang, array, silent, running, last)
+        yield Scene(via, pruned, cut_short, gang, array, silent, running, last, measured)
 
 
 def test_the_log_of_a_job_with_outputs_is_stored_before_its_result(scene):
@@ -95,6 +99,12 @@ def test_a_node_falls_back_to_the_copy_if_its_folder_is_deleted_or_cut_short(sce
     assert scene.via.request("GET", f"/jobs/{scene.pruned}/logs") == (200, "pruned\n")
     assert scene.via.request("GET", f"/jobs/{scene.cut_short}/logs") == (200, "whole\n")
     assert len(Client(scene.via.url).reports(scene.cut_short)) == 2
+
+
+def test_metrics_from_output_and_files_are_stored(scene):
+    charts = scene.via.request("GET", f"/curves?jobs={scene.measured}")[1]["charts"]
+    points = {chart["name"]: chart["lines"][0]["points"] for chart in charts}
+    assert (points["val"], points["acc"]) == ([[1, 2], [2, 0.001]], [[5, 0.5]])
 
 
 def test_curves_reports_and_stacks_are_stored(scene):

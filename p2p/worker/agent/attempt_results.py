@@ -23,7 +23,7 @@ from p2p.worker.agent.dispatcher_client import LeaderDispatcher
 from p2p.worker.agent.job_files import JobFiles, completed, ran_to_end
 from p2p.worker.agent.job_logs import JobLogs, is_long
 from p2p.worker.agent.job_secrets import SECRET_MISSING, mask_report_files
-from p2p.worker.agent.metric_watch import NOTHING, SLICE_SECONDS, Collected, MetricWatch
+from p2p.worker.agent.metric_watch import NO_REPORTS, NOTHING, SLICE_SECONDS, Collected, MetricWatch
 from p2p.worker.agent.pending_logs import LogSource
 from p2p.worker.allocations import (
     CHECKPOINT_FILE,
@@ -114,10 +114,9 @@ class ResultOutbox:
         with_folder = [(job, report) for report, job in ended if job.has_folder]
         left = {job.key: report for job, report in with_folder if files is not None and files.has_left(job, report)}
         metrics, unread = self._read_metrics(with_folder, left)  # before the logs are stored, which include the curves
-        left = {key: report for key, report in left.items() if key in metrics}
         unseen = [(job, report) for job, report in with_folder if job.key in metrics and job.key not in self._logs_seen]
         sources = logs.note(unseen) if logs is not None else []
-        urgent = {job.key for job, report in unseen if job.key in left or is_long(report)}
+        urgent = {job.key for job, report in unseen if job.key in left or job.outputs or is_long(report)}
         urgent &= {source.key for source in sources}
         waiting = {*left, *urgent, *unread, *list(self._awaiting_logs)}
         ready = [(report, job) for report, job in ended if job.key not in waiting]
@@ -126,15 +125,24 @@ class ResultOutbox:
     def _read_metrics(
         self, ended: list[tuple[LocalJob, AttemptReport]], with_outputs: Mapping[Key, object]
     ) -> tuple[dict[Key, Collected], list[Key]]:
-        """Returns the metrics of the attempts that could be read in one slice of time, and the other attempts."""
+        """Returns the metrics of the attempts that could be read in one slice of time, and the other attempts in the
+        order in which to continue."""
         if self._metrics is None:
             return {job.key: NOTHING for job, _ in ended}, []
-        finish, until = self._metrics.finish, time.monotonic() + SLICE_SECONDS
-        found = {
-            job.key: finish(job, until, completed=ran_to_end(report), has_outputs=job.key in with_outputs)
-            for job, report in ended
-        }
-        return {key: one for key, one in found.items() if one}, [key for key, one in found.items() if one is None]
+        found: dict[Key, Collected] = {}
+        skipped: list[Key] = []
+        interrupted: list[Key] = []
+        until = time.monotonic() + SLICE_SECONDS
+        for job, report in ended:
+            if not self._metrics.may_have_any(job, has_outputs=job.key in with_outputs or job.outputs is not None):
+                found[job.key] = NO_REPORTS
+            elif interrupted:
+                skipped.append(job.key)
+            elif (collected := self._metrics.finish(job, until, completed=ran_to_end(report))) is None:
+                interrupted.append(job.key)
+            else:
+                found[job.key] = collected
+        return found, skipped + interrupted
 
     async def deliver(self, runner: RunnerClient) -> None:
         """Reports a batch to the leader, then acknowledges it to the runner. On any error it stays in the outbox."""
@@ -147,7 +155,7 @@ class ResultOutbox:
                 self._save_files(files, report)
         if logs is not None:
             self._save_logs(logs, looked, keys)
-        for key in self._reports.keys() & looked.unread:
+        for key in filter(self._reports.__contains__, looked.unread):
             self._reports[key] = self._reports.pop(key)  # behind the others
         items = looked.items
         if self._metrics is not None and any(item.metrics for item in items) and not self._metrics.is_stored():
@@ -208,7 +216,7 @@ def result_of(
                 checkpoint = read_json(f"{job.directory}/{CHECKPOINT_FILE}", MAX_CHECKPOINT_BYTES, warnings)
         except ValueError as problem:
             warnings.append(f"{job_warnings.CHECKPOINT_DROPPED}{problem}")
-        if ok and (gaps := progress_log.gaps(job.directory)):
+        if ok and metrics.may_have_reports and (gaps := progress_log.gaps(job.directory)):
             warnings.append(job_warnings.CURVES_INCOMPLETE + ", ".join(gaps))
     warnings += metrics.warnings
     result = result and job.mask.json(result)

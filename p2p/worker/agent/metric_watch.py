@@ -21,9 +21,11 @@ from coordination.jobs import metric_summary
 from coordination.jobs.metric_summary import Extent
 from coordination.leader.live_metrics import LiveMetrics
 from coordination.reads.metrics import result_numbers
+from p2p.worker import progress_log, report_file
 from p2p.worker.agent import changes, metric_files
 from p2p.worker.agent.dispatcher_client import LeaderDispatcher
 from p2p.worker.allocations import CHECKPOINTS, OUTPUTS, Allocations, Key, LocalJob
+from p2p.worker.job_environment import STDIN_FILE
 from p2p.worker.job_metrics import not_compared
 from p2p.worker.job_metrics.collector import Collector, Point
 from p2p.worker.job_metrics.patterns import Matcher
@@ -37,8 +39,8 @@ SEARCH_SECONDS = 30.0  # the longest interval between searches for new files; it
 SEARCH_CPU_SHARE = 0.0025  # of one core for all attempts: large directories lengthen the interval
 FINAL_SECONDS = 60.0  # of reading after the exit, for which the result waits
 RESEND_SECONDS = 20.0  # an unchanged summary is sent again, because a new leader has none
-# An attempt that has no outputs and only these in its folder has no metrics.
-_USUAL = frozenset({"stdout", "stderr", "result.json", "work", OUTPUTS, CHECKPOINTS, changes.MANIFEST})
+_REPORTS = frozenset({report_file.REPORTS, progress_log.PROGRESS, progress_log.FILE})
+_USUAL = frozenset({"stdout", "stderr", "result.json", STDIN_FILE, OUTPUTS, CHECKPOINTS})  # in an attempt's folder
 
 
 class Collected(NamedTuple):
@@ -46,6 +48,7 @@ class Collected(NamedTuple):
 
     extents: Mapping[str, Extent] = {}
     warnings: Sequence[str] = ()
+    may_have_reports: bool = True  # False saves looking for its report files again
 
     def summary(self, result: bytes | None) -> bytes | None:
         """The value of `AttemptDone.metrics`."""
@@ -56,7 +59,7 @@ class Collected(NamedTuple):
         return metric_summary.packed(extents)
 
 
-NOTHING = Collected()
+NOTHING, NO_REPORTS = Collected(), Collected(may_have_reports=False)
 
 
 class Series(NamedTuple):
@@ -161,12 +164,22 @@ class MetricWatch:
 
     # -- finished attempts ---------------------------------------------------------------------------------------------
 
-    def finish(self, job: LocalJob, until: float, *, completed: bool, has_outputs: bool) -> Collected | None:
+    def may_have_any(self, job: LocalJob, *, has_outputs: bool) -> bool:
+        """Whether a finished attempt needs `finish`. For most short jobs this is the only cost of metrics. Blocks."""
+        if has_outputs or job.key in self._attempts or job.description.get("metrics"):
+            return True
+        try:
+            names = os.listdir(job.directory)  # noqa: PTH208 - once per job: a Path costs more
+        except OSError:
+            return False
+        if job.description.get("cwd") or changes.has_work_folder(job):
+            return not _REPORTS.isdisjoint(names)
+        return not _USUAL.issuperset(names)  # the job ran in this folder
+
+    def finish(self, job: LocalJob, until: float, *, completed: bool) -> Collected | None:
         """Reads the rest of an attempt's metrics until a monotonic time. Returns None if it must be called again.
         Blocks."""
-        if job.rank or job.started_ms is None or not job.has_folder:
-            return NOTHING
-        if job.key not in self._attempts and not (has_outputs or job.description.get("metrics") or _has_more(job)):
+        if job.rank or job.started_ms is None:
             return NOTHING
         attempt = self._attempt(job)
         with attempt.lock:
@@ -199,10 +212,3 @@ def _search(job: LocalJob, collector: Collector) -> None:
 
 def _is_read(job: LocalJob) -> bool:
     return job.started_ms is not None and not job.ended and job.gets_folder and not job.rank
-
-
-def _has_more(job: LocalJob) -> bool:
-    try:
-        return not _USUAL.issuperset(os.listdir(job.directory))  # noqa: PTH208 - once per job: a Path costs more
-    except OSError:
-        return False

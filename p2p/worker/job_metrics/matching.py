@@ -1,8 +1,8 @@
 """The program that matches the patterns of jobs against their output. It imports only the standard library.
 
 A regular expression can take exponential time, and holds the interpreter's lock meanwhile, so the node never runs one
-itself. Each line of stdin is a request, ``{"patterns": {name: [pattern, CPU seconds]}, "text": …}``. The response has
-an entry for each name: ``{"found": [[line, is redrawn, text], …], "seconds": …}`` or ``{"problem": …}``.
+itself. Each line of stdin is a request, ``[pattern, CPU seconds, text]``. The response is
+``{"found": [[line, is redrawn, text], …], "seconds": …}`` or ``{"problem": …}``.
 """
 
 from __future__ import annotations
@@ -67,10 +67,8 @@ def main() -> None:
     warnings.simplefilter("ignore")
     signal.signal(signal.SIGPROF, _interrupt)
     for line in sys.stdin:
-        request = json.loads(line)
-        lines = lines_of(request["text"])
-        response = {name: search(pattern, seconds, lines) for name, (pattern, seconds) in request["patterns"].items()}
-        sys.stdout.write(json.dumps(response) + "\n")
+        pattern, seconds, text = json.loads(line)
+        sys.stdout.write(json.dumps(search(pattern, seconds, lines_of(text))) + "\n")
         sys.stdout.flush()
 
 

@@ -22,11 +22,14 @@ from coordination.reads.curves import Sample, step_name
 from p2p.job_user import as_node
 from p2p.runner.stream import Stream
 from p2p.worker.job_metrics import matching
-from p2p.worker.job_metrics.source import BLOCK_BYTES, Unreadable
+from p2p.worker.job_metrics.source import Unreadable
 
+BLOCK_BYTES = 32 << 10  # of output; a longer line is searched in pieces
 ALLOWANCE_SECONDS = 1.0  # of CPU time that a pattern can save up
 SECONDS_PER_BYTE = 5e-6  # added to the allowance; an ordinary pattern needs a hundredth of this
 RESPONSE_SECONDS = 60.0  # then the process is killed, in case its own timer has failed
+
+_Match = tuple[str, bool, str]  # the metric, whether its line is redrawn, and the captured text
 
 
 class Matcher:
@@ -41,9 +44,9 @@ class Matcher:
     def is_running(self) -> bool:
         return self._process is not None
 
-    def search(self, patterns: Mapping[str, tuple[str, float]], text: str) -> dict[str, Any]:
+    def search(self, pattern: str, seconds: float, text: str) -> dict[str, Any]:
         """See `matching`. Raises Unreadable."""
-        request = json.dumps({"patterns": patterns, "text": text}).encode() + b"\n"
+        request = json.dumps([pattern, seconds, text]).encode() + b"\n"
         with self._lock, as_node():
             for _ in range(2):  # the process may have been killed since the last request
                 try:
@@ -124,31 +127,41 @@ class Patterns:
         self._matches: Counter[str] = Counter()
         self._last: dict[str, tuple[float, str]] = {}  # the step and the text of each pattern's last match
         self._problems: dict[str, str] = {}
-        self._turn = 0
+        self._block, self._waiting = b"", list[str]()  # the current block, and the patterns that have not seen it
+        self._found: defaultdict[int, list[_Match]] = defaultdict(list)  # in that block, by line
 
     def read(self, *, final: bool) -> list[Sample] | None:
+        """Each call applies one pattern to the current block, so that no call takes much longer than one allowance."""
+        if not self._waiting:
+            with as_node():  # the runner creates the logs, and the job's user may be unable to open them
+                block = self._next_block(final)
+            if block is None:
+                return None
+            self._block, self._waiting = block, list(self._allowance)
+        self._search(self._waiting.pop(0))
+        if self._waiting:
+            return []
+        lines, self._found = self._found, defaultdict(list)
+        return self._samples([lines[line] for line in sorted(lines)])
+
+    def _next_block(self, final: bool) -> bytes | None:
         for _ in self._outputs if self._allowance else ():
-            self._turn += 1  # a stream that never pauses must not hide the other one
-            if (data := self._outputs[self._turn % 2 - 1].read(final=final)) is not None:
-                return self._samples(self._search(data))
+            self._outputs.reverse()  # a stream that never pauses must not hide the other one
+            if (block := self._outputs[-1].read(final=final)) is not None:
+                return block
         return None
 
-    def _search(self, data: bytes) -> list[list[tuple[str, bool, str]]]:
-        """The matches of each line that has any: the metric, whether the line is redrawn, and the captured text."""
-        earned = len(data) * SECONDS_PER_BYTE
-        request = {name: (self._patterns[name], saved + earned) for name, saved in self._allowance.items()}
-        lines = defaultdict(list)
-        for name, response in self._matcher.search(request, data.decode(errors="replace")).items():
-            left = request[name][1] - response.get("seconds", 0.0)
-            self._allowance[name] = min(left, ALLOWANCE_SECONDS)
-            if "problem" in response or left <= 0:
-                self._problems[name] = f"{response.get('problem', matching.TOO_SLOW)}, and was dropped"
-                del self._allowance[name]
-            for line, is_redrawn, text in response.get("found", ()):
-                lines[line].append((name, is_redrawn, text))
-        return [lines[line] for line in sorted(lines)]
+    def _search(self, name: str) -> None:
+        seconds = self._allowance[name] + len(self._block) * SECONDS_PER_BYTE
+        response = self._matcher.search(self._patterns[name], seconds, self._block.decode(errors="replace"))
+        self._allowance[name] = min(seconds - response.get("seconds", 0.0), ALLOWANCE_SECONDS)
+        if "problem" in response or self._allowance[name] <= 0:
+            self._problems[name] = f"{response.get('problem', matching.TOO_SLOW)}, and was dropped"
+            del self._allowance[name]
+        for line, is_redrawn, text in response.get("found", ()):
+            self._found[line].append((name, is_redrawn, text))
 
-    def _samples(self, lines: list[list[tuple[str, bool, str]]]) -> list[Sample]:
+    def _samples(self, lines: list[list[_Match]]) -> list[Sample]:
         samples, now = [], time.time()
         for matches in lines:
             for name, is_redrawn, text in sorted(matches, key=lambda match: match[0] != self._step_name):

@@ -79,7 +79,7 @@ class Worker:
 
     def finish(self, job, *, completed=True):
         job.ended = True
-        collected = self.metrics.finish(job, math.inf, completed=completed, has_outputs=False)
+        collected = self.metrics.finish(job, math.inf, completed=completed)
         self.metrics.forget(job.key)
         return collected.warnings
 

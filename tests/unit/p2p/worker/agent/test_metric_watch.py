@@ -25,6 +25,7 @@ from p2p.worker.agent.attempt_results import ResultOutbox
 from p2p.worker.agent.metric_watch import MetricWatch
 from p2p.worker.allocations import Allocations
 from p2p.worker.job_metrics import patterns, source, tensorboard
+from p2p.worker.job_metrics.collector import Collector
 
 SAMPLES = Path(__file__).parents[4] / "data/metrics"
 EVENTS = next((SAMPLES / "torch").glob("*tfevents*"))
@@ -39,7 +40,7 @@ class Node:
         self.watch, self.results = MetricWatch(self.allocations, self), []
 
     def start(self, id="a", uploaded=None, **fields):
-        job = self.job = self.allocations.add({"id": id, "attempt": 1, "stop_early": "x", **fields})
+        job = self.job = self.allocations.add({"id": id, "attempt": 1, **fields})
         job.outputs_folder.mkdir(parents=True)
         if uploaded is not None:
             shutil.copytree(uploaded, job.work)
@@ -57,14 +58,14 @@ class Node:
         self.write(stream, text, "ab")
 
     def series(self, name):
-        return [tuple(point) for point in self.watch.series(self.job, name)]
+        return [tuple(point) for point in self.watch.follow(self.job, name)().points]
 
     def values(self, name):
         return [value for _, value in self.series(name)]
 
     def end(self, completed=True):
         """Returns the summary and the warnings."""
-        collected = self.watch.finish(self.job, math.inf, completed=completed, has_outputs=True)
+        collected = self.watch.finish(self.job, math.inf, completed=completed)
         body = collected.summary(None)
         return metric_summary.of_job([body] if body else [], {}), "; ".join(collected.warnings)
 
@@ -88,6 +89,7 @@ def matcher():
 @pytest.fixture
 def node(tmp_path, matcher, monkeypatch):
     monkeypatch.setattr(metric_watch, "Matcher", lambda: matcher)
+    monkeypatch.setattr(metric_watch, "Collector", lambda job, matcher, **_: Collector(job, matcher, keeps_series=True))
     for name, value in {"SLICE_SECONDS": math.inf, "SEARCH_SECONDS": 0, "SEARCH_CPU_SHARE": math.inf}.items():
         monkeypatch.setattr(metric_watch, name, value)
     return Node(tmp_path)
@@ -399,10 +401,12 @@ def test_invalid_patterns_are_rejected(fields, words):
 @pytest.mark.parametrize("is_stored", [True, False], ids=["upgraded", "older voter"])
 async def test_result_waits_for_its_metrics_without_delaying_other_results(node, monkeypatch, is_stored):
     monkeypatch.setattr(attempt_results, "SLICE_SECONDS", 0)
+    monkeypatch.setattr(source, "BLOCK_BYTES", 100)
     node.watch.is_stored = lambda: is_stored
     outbox = ResultOutbox(node, node.allocations, Counter(), metrics=node.watch)
     for id, file, text in (
-        ("reports", "reports.jsonl", '{"loss": 1}\n'),
+        ("long", "reports.jsonl", '{"loss": 1}\n' * 100),
+        ("short", "reports.jsonl", '{"loss": 3}\n'),
         ("large result", "result.json", json.dumps({"loss": 2, "text": "x" * 5_000})),
     ):
         job = node.start(id)
@@ -411,13 +415,15 @@ async def test_result_waits_for_its_metrics_without_delaying_other_results(node,
         job.ended = True
     while outbox:
         await outbox.deliver(node)
-    assert [item.id for item in node.results] == ["large result", "reports"]
+    assert [item.id for item in node.results] == ["large result", "short", "long"]
     lasts = [item.metrics and json.loads(item.metrics)["loss"][0] for item in node.results]
-    assert lasts == ([2, 1] if is_stored else [None, None])
+    assert lasts == ([2, 3, 1] if is_stored else [None] * 3)
 
 
-def test_job_without_outputs_or_reports_is_not_searched(node, monkeypatch):
-    monkeypatch.setattr(metric_files, "find", None)
-    job = node.start()
+@pytest.mark.parametrize("fields", [{}, {"cwd": "/"}, {"working_dir": "root"}], ids=str)
+def test_job_without_outputs_or_reports_is_not_searched(node, fields):
+    job = node.start(**fields)
     node.print("text\n")
-    assert node.watch.finish(job, math.inf, completed=True, has_outputs=False) is metric_watch.NOTHING
+    assert not node.watch.may_have_any(job, has_outputs=False)
+    node.write("reports.jsonl", "1\n")
+    assert node.watch.may_have_any(job, has_outputs=False)
