@@ -41,6 +41,7 @@ from coordination.reads.metrics import MetricReads
 from coordination.reads.numbers import JobNumbers
 from coordination.reads.owners import OwnedJobs, condition, owners
 from coordination.reads.runs import RunReads
+from coordination.reads.specs import StoredJobs
 from coordination.reads.tries import CompletedJob, HistoryStep, TriedJob
 
 MAX_PAGE = 1_000
@@ -54,6 +55,7 @@ ENTRIES_READ: ContextVar[list[tuple[int, int]] | None] = ContextVar("seen", defa
 # The summary of an array shows these fields of its spec. The records of its members show all of them.
 _IN_ARRAY_RECORDS = (
     "name", "user", "command", "params", "env", "working_dir", "setup", "links", "inputs", "output_paths", "slurm",
+    "git", "rerun_of",
 )  # fmt: skip
 _BEHIND_ALL = "\x7f"  # sorts behind all characters of ids
 _AS_STORED = re.compile(r"[!#-\[\]-~]+")  # characters that JSON does not escape
@@ -137,6 +139,7 @@ class QueueReader:
         self._q = statements()
         self._open()
         self.files = FileReads(self._execute)
+        self.stored = StoredJobs(self._execute, self.files)
         self.audit = partial(audit_table.newest, self._execute)
         self.access = AccessReads(self._execute)
         self.metrics = MetricReads(self._execute)

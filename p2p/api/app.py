@@ -44,6 +44,7 @@ from p2p.api.routes import (
     schedules,
     secrets,
     signals,
+    specs,
     stacks,
     trees,
     users,
@@ -165,7 +166,7 @@ def routes() -> list[web.RouteDef]:
         node, history, gpus, gpu_times, events, jobs, curves, reports, logs, processes, ports, stacks, outputs, files,
         signals, retention, removal, cluster_token, authority,
         worker, queue, alerts, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
-        results, job_space, audit, quotas, users, invites, dashboard,
+        results, job_space, audit, quotas, users, invites, specs, dashboard,
     )  # fmt: skip
     return [route for part in parts for route in part.routes if isinstance(route, web.RouteDef)]
 

@@ -63,6 +63,8 @@ COMMANDS: dict[str, Place] = {
     "cancel": Place(module=_JOBS, panel=JOBS, help="Cancel jobs, arrays or array members."),
     "keep": Place(module="p2p.cli.commands.keep", panel=JOBS, help="Pin jobs against automatic deletion."),
     "retry": Place(module=_JOBS, panel=JOBS, help="Requeue failed or cancelled jobs with a full set of attempts."),
+    "rerun": Place(module="p2p.cli.commands.rerun", panel=JOBS, help="Submit a job again, with changes."),
+    "diff": Place(module="p2p.cli.commands.diff", panel=JOBS, help="Show how two jobs differ, including their code."),
     "release": Place(module=_JOBS, panel=JOBS, help="Stop running jobs and requeue them."),
     "sbatch": Place(
         module=_SBATCH,

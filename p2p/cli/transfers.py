@@ -41,7 +41,8 @@ class Stopped(Exception):
 
 
 @contextmanager
-def _errors() -> Iterator[None]:
+def errors() -> Iterator[None]:
+    """Raises the errors of a transfer as CliError."""
     try:
         yield
     except BadTree as error:
@@ -68,7 +69,7 @@ def sending(client: Client) -> Iterator[Sender]:
         client.check_listens()
         return client.way()
 
-    with _errors():
+    with errors():
         yield Sender(address=address, info=_report, warn=_report, meter=partial(counting, quiet=client.quiet))
 
 
@@ -152,7 +153,7 @@ def _fetch(
     contact = Contact(_report, patience)
     while True:
         try:
-            with _errors():
+            with errors():
                 return land(way.address, wanted, begin)
         except Unreachable as error:
             way.check()

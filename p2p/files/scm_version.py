@@ -8,6 +8,7 @@ rules, the version is computed here and put in `PKG_INFO`. Blocks.
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import time
@@ -18,10 +19,13 @@ from pathlib import Path
 from p2p.files import git
 
 ARCHIVAL, PKG_INFO = b".git_archival.txt", b"PKG-INFO"
+FILE_LIST = b"scm_file_list.json"  # from this, setuptools-scm 10 takes the data files of a package
+GENERATED = (ARCHIVAL, PKG_INFO, FILE_LIST)
 MOST_PROJECTS = 100  # in one upload
 MOST_BYTES = 1 << 20  # of a project's configuration
 _CONFIGURATIONS = (b"pyproject.toml", b"setup.py", b"setup.cfg")
 _USES_GIT = re.compile(r"setuptools[-_]scm|hatch[-_]vcs|use_scm_version")
+_HATCH = re.compile(r"hatch[-_]vcs")
 _LOOKS_ABOVE = re.compile(r"""search_parent_directories|\broot["']?\s*[=:]\s*["']?\.\.""")
 _OWN_RULES = re.compile(r"version_scheme|local_scheme|tag[-_.](?:regex|pattern)|version_cls|normalize")
 _SAME_RULES = re.compile(r"""\w+_scheme["']?\s*[=:]\s*["'](?:guess-next-dev|node-and-date|no-local-version)["']""")
@@ -48,6 +52,9 @@ def added_files(top: Path, paths: Collection[bytes]) -> dict[bytes, bytes]:
         if checkout is not None and (checkout == place or _LOOKS_ABOVE.search(text)):
             with suppress(git.GitFails):
                 files = _files(checkout, text, is_top=checkout == place)
+                if not _HATCH.search(text):
+                    own = sorted(os.fsdecode(path[len(prefix) :]) for path in paths if path.startswith(prefix))
+                    files[FILE_LIST] = json.dumps({"files": own}, indent=0) + "\n"
                 added |= {prefix + name: os.fsencode(content) for name, content in files.items()}
     return added
 
@@ -74,5 +81,5 @@ def _files(checkout: Path, configuration: str, *, is_top: bool) -> dict[bytes, s
     name = next(iter(_NAME.findall(configuration)), "unknown")
     return {
         PKG_INFO: f"Metadata-Version: 1.0\nName: {name}\nVersion: {text}\n",
-        ARCHIVAL: "ref-names: \n",  # this gives no version, but makes setuptools-scm include the data files
+        ARCHIVAL: "ref-names: \n",  # this gives no version, but makes older setuptools-scm include the data files
     }

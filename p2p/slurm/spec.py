@@ -3,6 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from coordination.jobs.indexes import Indexes
 
 PROGRAM = "p2p-batch"  # the job's command is ``p2p-batch NAME ARGUMENTS``
 PROGRAMS = ("sbatch", "srun", "squeue", "scancel", "sinfo", "sacct", "sacctmgr", "scontrol", "sshare")
@@ -32,3 +36,14 @@ class Batch:
     signal: int = 0  # sent `signal_seconds` before the time limit; 0: none
     signal_seconds: int = 0
     signal_script: bool = False  # the signal goes to the script instead of the tasks of its steps
+
+
+def array_variables(indexes: Indexes) -> dict[str, str]:
+    """The variables that are the same for all members of an array."""
+    ends = [end for span in indexes.spans for end in (span[0], span[-1])]
+    return {
+        "SLURM_ARRAY_TASK_COUNT": str(indexes.size),
+        "SLURM_ARRAY_TASK_MIN": str(min(ends)),
+        "SLURM_ARRAY_TASK_MAX": str(max(ends)),
+        "SLURM_ARRAY_TASK_STEP": str(indexes.spans[0].step if len(indexes.spans) == 1 else 1),
+    }

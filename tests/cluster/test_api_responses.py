@@ -128,6 +128,7 @@ def test_jobs_in_every_state(api: Described) -> None:
     assert api.ask("GET", f"/jobs/{running}/ports")["ports"] == []
     assert api.ask("GET", f"/jobs/{done}/processes")["processes"] == []
     assert api.ask("POST", f"/jobs/{running}/stack")["text"] == "none of its processes is Python"
+    assert api.ask("GET", f"/jobs/{done}/spec")["spec"]["command"]
     api.ask("POST", f"/jobs/{done}/stack", status=409)
     api.ask("POST", f"/jobs/{running}/signal", {"signal": 10}, status=409)
     api.ask("GET", f"/jobs/{done}/stack", status=404)

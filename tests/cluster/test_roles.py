@@ -190,3 +190,17 @@ def test_responses_match_the_description(team: Team) -> None:
     for path in (f"/users/dan/tokens/{issued['id']}", "/users/dan/tokens", "/users/dan"):
         api.ask("DELETE", path)
     assert api.told["paths"]["/users"]["get"]["x-role"] == "admin"
+
+
+def test_only_the_owner_reads_the_unmasked_spec_of_a_job(team: Team) -> None:
+    tokens = {name: team.add(name, role) for name, role in (("olga", "member"), ("max", "member"), ("amy", "admin"))}
+    job = {"command": ["true"], "env": {"A": "1", "MY_KEY": "2"}, "requires": {"labels": {"zone": "none"}}}
+    id = with_token(team.leader, tokens["olga"]).submit(**job)
+
+    def env(token: str | None, query: str = "?unmasked=1") -> list[str]:
+        return list(with_token(team.leader, token).request("GET", f"/jobs/{id}/spec{query}")[1]["spec"]["env"].values())
+
+    assert env(tokens["olga"]) == env(TOKEN) == ["1", "2"]
+    assert env(tokens["olga"], "") == env(tokens["amy"]) == env(None) == ["1", "***"]
+    assert env(tokens["max"]) == ["***", "***"]
+    team.p2pctl("rerun", id, "--env=A=3", token=tokens["max"]).refused(REFUSED, "only the owner", "env.MY_KEY")

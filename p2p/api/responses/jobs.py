@@ -7,7 +7,7 @@ from typing import Annotated, Any, Literal, NotRequired
 from typing_extensions import TypedDict
 
 from coordination.jobs.fields import STORED_DEFAULTS
-from coordination.jobs.job import JobState
+from coordination.jobs.job import GitState, JobState
 from p2p.api.responses import AsOf, At, says, with_job_fields
 
 
@@ -289,6 +289,8 @@ class ArrayRow(TypedDict):
     setup: Annotated[str | None, says("shell command that prepares `working_dir`, once per node")]
     inputs: Annotated[dict[str, Input], says("input files, by path in each member's folder")]
     output_paths: Annotated[list[str], says("the submitted `outputs`: paths relative to where each job runs")]
+    git: Annotated[GitState | None, says("the checkout that the array was submitted from")]
+    rerun_of: Annotated[str | None, says("the job that the array was derived from")]
     slurm: Annotated[dict[str, Any] | None, says("the submitted `slurm`, without `script` and `environment`")]
     depends_on: list[str]
     unfinished_dependencies: int

@@ -78,6 +78,7 @@ ROLES: dict[str, Permission] = {
     "GET /jobs/{id}/processes": VIEWER,
     "GET /jobs/{id}/reports": VIEWER,
     "POST /jobs/{id}/signal": MEMBER,
+    "GET /jobs/{id}/spec": VIEWER,
     "GET /jobs/{id}/stack": VIEWER,
     "POST /jobs/{id}/stack": MEMBER,
     "POST /jobs/{id}/{verb}": MEMBER,

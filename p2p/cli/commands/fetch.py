@@ -97,6 +97,9 @@ def fetch(
         ),
     ] = None,
     desc: Annotated[bool, typer.Option("--desc", help="With --best, choose the highest value.")] = False,
+    code: Annotated[
+        bool, typer.Option("--code", help="Fetch the directory that --working-dir uploaded instead of the outputs.")
+    ] = False,
 ) -> Answer:
     """Download the outputs of jobs: their --output paths and the contents of $P2P_OUTPUT_DIR.
 
@@ -125,6 +128,12 @@ def fetch(
     contact = Contact(say)
     ask: Ask = (lambda path: get_with_retries(client, path, contact)) if watch else client.read
     ids, folder = _sorted_out(words, lambda text: full_id(client, text, ask=ask))
+    if code:
+        from p2p.cli.commands.fetch_code import fetch_code
+
+        if len(ids) > 1 or watch or checkpoints or completed or failed or attempt is not None or best is not None:
+            raise Usage("--code takes one job, and only the options --include, --exclude and --overwrite")
+        return fetch_code(client, ids[0], folder, Selection(include or (), exclude or ()), overwrite=overwrite)
     choice, selection = Choice(attempt, failed, completed, checkpoints), Selection(include or (), exclude or ())
     report = FetchReport(choice, selection, as_json=call.as_json)
     fetching = _Fetching(client, ask, report, choice, selection, overwrite=overwrite, watch=watch)

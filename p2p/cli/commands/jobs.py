@@ -7,6 +7,7 @@ from typing import Annotated, Any
 from urllib.parse import quote, urlencode
 
 import typer
+import typer.core
 
 from coordination.jobs import outcome
 from p2p.cli import owner_options, pages, processes
@@ -135,15 +136,30 @@ def _failed_there(client: Client, node: str) -> list[str | Table]:
 
 
 @command(app, "job")
-def job(call: Call, id: Id) -> Answer:
+def job(
+    call: Call,
+    id: Id,
+    spec: Annotated[bool, typer.Option("--spec", help="Print the job as a file for `p2pctl submit --file`.")] = False,
+) -> Answer:
     """Show the requirements, state and history of a job or array.
 
     The history lists every state change with its time, node and reason.
     """
     client = call.client()
+    if spec:
+        return _as_file(client, id)
     record = client.read(_path(full_id(client, id, ask=client.read)))
     shown = record | {"reason": errors} if (errors := _member_errors(client, record)) else record
     return Answer(record, show_jobs.job(shown, time.time(), _node_trouble(client, record)))
+
+
+def _as_file(client: Client, id: str) -> Answer:
+    from p2p.cli import job_specs
+
+    body, warnings = job_specs.for_file(job_specs.read(client, id))
+    for warning in warnings:
+        terminal.err(terminal.plain(f"p2pctl: {warning}"))
+    return Answer(body, [*(f"# {terminal.plain(warning)}" for warning in warnings), *job_specs.as_yaml(body)])
 
 
 def _member_errors(client: Client, record: JsonObject) -> str:
@@ -239,13 +255,26 @@ def cancel(call: Call, ids: Ids, reason: Reason = "operator") -> Answer:
     return _for_each(call, ids, "cancel", {"reason": reason})
 
 
-@command(app, "retry")
+class _Retry(typer.core.TyperCommand):
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Points to ``rerun`` if the command line has a change to the job."""
+        own = {name for parameter in self.get_params(ctx) for name in parameter.opts}
+        flags = [word.partition("=")[0] for word in args if word.startswith("-")]
+        change = next((flag for flag in flags if flag not in own and (flag != "--" or args[0] != "--")), None)
+        if change is not None and not ctx.resilient_parsing:
+            what = "a command" if change == "--" else change
+            raise Usage(f"retry repeats a job unchanged, and does not take {what}", "use p2pctl rerun ID with changes")
+        rest: list[str] = super().parse_args(ctx, args)
+        return rest
+
+
+@command(app, "retry", cls=_Retry)
 def retry(call: Call, ids: Ids) -> Answer:
     """Requeue failed or cancelled jobs with a full set of attempts. Also accepts a completed job whose outputs are
     lost.
 
     A job continues from the last saved copy of its checkpoints and declared outputs (--output), if there is one.
-    Otherwise it starts from the beginning.
+    Otherwise it starts from the beginning. To run a job with other options or another command, use `p2pctl rerun`.
     """
     return _for_each(call, ids, "retry", {})
 

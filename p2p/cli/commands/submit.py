@@ -341,16 +341,9 @@ def submit(
     Each submission has an idempotency key. If the response is lost, the request is resent for up to 30 seconds without
     creating a duplicate.
     """
-    flags = {key.replace("_", "-"): value for key, value in locals().items() if key not in NOT_FIELDS}
-    flags["stdin"], flags["no-folder"] = stdin or None, no_folder or None
-    from p2p.cli.commands.logs import time_of
-
-    seconds = time_of("within", within)  # validate before anything is submitted
-    if seconds is not None and not wait:
-        raise Usage("--within: requires --wait")
+    options = dict(locals())
+    flags, seconds = flags_of(options), time_to_wait(options)
     started = submission.under_engine(command or [], cluster=cluster, torchrun=torchrun, per_node=nproc_per_node)
-    if grid and grid_file:
-        raise Usage("--grid: cannot be combined with --grid-file", "add a column to the file")
     client, has_array = call.client(), array is not None
     if file is not None:
         _refuse_beside_file({**flags, "idempotency-key": idempotency_key}, command, no_cwd)
@@ -358,8 +351,7 @@ def submit(
     else:
         if (not command and kind is None) or (command and not command[0]):
             raise Usage("there is no command to submit", "p2pctl submit -- python train.py")
-        flags["stdin"] = submission.standard_input(command or [], wanted=stdin, source=sys.stdin.buffer)
-        flags["depends-on"] = _full_ids(client, depends_on)
+        resolve(client, flags, options)
         if working_dir is None:
             flags["cwd"] = submission.folder_of(cwd, no_cwd=no_cwd, has_command=bool(command) and not input)
             body = job_of(flags, started)
@@ -368,11 +360,37 @@ def submit(
                 terminal.err(terminal.plain(f"p2pctl: {note}"))
         else:
             body = with_folder(client, flags, started, working_dir, no_cwd=no_cwd, yes=yes)
-        ids, response = _submit_one(client, body, flags, idempotency_key or new_key())
+        ids, response = submit_one(client, body, flags, idempotency_key or new_key())
         has_array = has_array or "grid" in body
     if not wait:
         return Answer(response, ids)
-    return _wait(call, client, ids, response, seconds, has_array=has_array)
+    return wait_for(call, client, ids, response, seconds, has_array=has_array)
+
+
+def flags_of(options: Mapping[str, Any]) -> dict[str, Any]:
+    """The flags that set fields, from the arguments of `submit` or ``rerun``. None means not given. Raises Usage."""
+    flags = {key.replace("_", "-"): value for key, value in options.items() if key not in NOT_FIELDS}
+    flags["stdin"], flags["no-folder"] = options["stdin"] or None, options["no_folder"] or None
+    if options["grid"] and options["grid_file"]:
+        raise Usage("--grid: cannot be combined with --grid-file", "add a column to the file")
+    return flags
+
+
+def resolve(client: Client, flags: dict[str, Any], options: Mapping[str, Any]) -> None:
+    """Completes the flags whose values come from standard input or from the cluster. Raises CliError."""
+    words = options["command"] or []
+    flags["stdin"] = submission.standard_input(words, wanted=options["stdin"], source=sys.stdin.buffer)
+    flags["depends-on"] = _full_ids(client, options["depends_on"])
+
+
+def time_to_wait(options: Mapping[str, Any]) -> float | None:
+    """The seconds of ``--within``, which are validated before anything is submitted. Raises Usage."""
+    from p2p.cli.commands.logs import time_of
+
+    seconds = time_of("within", options["within"])
+    if seconds is not None and not options["wait"]:
+        raise Usage("--within: requires --wait")
+    return seconds
 
 
 def _field_of(flag: str) -> tuple[str, Callable[[Any], Any] | None]:
@@ -444,7 +462,7 @@ def _full_ids(client: Client, depends_on: list[str] | None) -> list[str] | None:
         raise
 
 
-def _submit_one(client: Client, body: dict[str, Any], flags: Mapping[str, Any], key: str) -> tuple[list[str], Any]:
+def submit_one(client: Client, body: dict[str, Any], flags: Mapping[str, Any], key: str) -> tuple[list[str], Any]:
     try:
         response = submission.post_jobs(client, body, key=key)
     except Unknown as error:
@@ -480,7 +498,7 @@ def _refuse_beside_file(flags: dict[str, Any], command: list[str] | None, no_cwd
         raise Usage(f"--file: cannot be combined with a command ({command[0]!r})")
 
 
-def _wait(
+def wait_for(
     call: Call, client: Client, ids: list[str], response: Any, within: float | None, *, has_array: bool
 ) -> Answer:
     from p2p.cli.commands.logs import show_to_the_end, until_over

@@ -11,11 +11,13 @@ from datetime import datetime
 from typing import Any
 
 from config.units import mib
+from coordination.jobs.indexes import parse
 from p2p.cli.slurm import exports
 from p2p.cli.slurm.layout import MEMORY_OPTIONS, Layout, Machines, layout_of
 from p2p.cli.slurm.notation import CLUSTER, PARTITION
 from p2p.cli.slurm.options import Given, Options
 from p2p.slurm import lists, values
+from p2p.slurm.spec import array_variables
 
 ANY_CODE = ["1-128", "129-255"]  # Slurm requeues a job after a node failure, never after a job failure
 EXCLUSIVE = "exclusive"
@@ -165,19 +167,11 @@ def _nice(text: str) -> int:
 
 
 def _add_array(request: Request, job: Options) -> None:
-    from coordination.jobs.indexes import parse
-
     indexes = job.read("array", parse)
     if indexes is None:
         return
     request.flags["array"] = job.text("array")
-    ends = [end for span in indexes.spans for end in (span[0], span[-1])]
-    request.variables |= {
-        "SLURM_ARRAY_TASK_COUNT": str(indexes.size),
-        "SLURM_ARRAY_TASK_MIN": str(min(ends)),
-        "SLURM_ARRAY_TASK_MAX": str(max(ends)),
-        "SLURM_ARRAY_TASK_STEP": str(indexes.spans[0].step if len(indexes.spans) == 1 else 1),
-    }
+    request.variables |= array_variables(indexes)
 
 
 def _add_step_defaults(request: Request, job: Options) -> None:

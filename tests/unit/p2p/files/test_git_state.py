@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 import time
 from pathlib import Path
@@ -98,7 +99,8 @@ def test_clean_project_gets_an_archival_file_and_other_projects_get_nothing(repo
     assert added(repo)[".git_archival.txt"].endswith(f"describe-name: 0.0-1-g{head[:9]}\n")
     git(repo, "tag", "v1.2")
     git(repo, "tag", "nightly")
-    assert list(added(repo)) == [".git_archival.txt"]
+    assert list(added(repo)) == [".git_archival.txt", "scm_file_list.json"]
+    assert json.loads(added(repo)["scm_file_list.json"]) == {"files": sorted(["pyproject.toml", *others])}
     assert added(repo)[".git_archival.txt"].endswith(f"describe-name: v1.2-0-g{head[:9]}\n")
 
 

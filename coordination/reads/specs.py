@@ -1,0 +1,135 @@
+"""Turns a stored job back into the body of ``POST /jobs``. This is the inverse of `coordination.leader.submission`.
+
+A field that is stored as it was submitted needs no code here. `tests/unit/coordination/test_specs.py` fails for a field
+that does not survive the round trip.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Any, NamedTuple
+
+import msgpack
+
+from coordination.errors import InvalidInput
+from coordination.jobs import fields, grids
+from coordination.jobs.indexes import PLACEHOLDER, parse
+from coordination.jobs.job import JobSpec
+from coordination.jobs.kinds import Kinds
+from coordination.jobs.lane import shown_requires
+from coordination.jobs.provenance import TEMPLATE
+from coordination.queue import deleted_files
+from coordination.queue.commands import NewJob
+from coordination.reads import trace
+from coordination.reads.files import FileReads
+
+_JOB = (
+    "SELECT seq, id, kind, grp, priority, coalesce(asked, (SELECT requires FROM shapes s WHERE s.shape = j.shape)), "
+    "max_attempts, backoff_ms, timeout_ms, 0, unique_key, NULL, spec, no_retry FROM jobs j WHERE id = ?"
+)
+_ARRAY = "SELECT seq, template, indexes, unique_key FROM arrays WHERE id = ?"
+_INDEX = re.compile(r"0|[1-9][0-9]{0,7}")
+_OWNER = re.compile(r"^@[^/]+/")  # the prefix of a user's unique key
+
+
+class Stored(NamedTuple):
+    """A job or array as the queue has it. For an array member, `job` is the array's template."""
+
+    job: NewJob
+    member: int | None  # its index
+    deleted: dict[str, str]  # field -> why its files are gone
+
+
+class StoredJobs:
+    """On the connection of a `QueueReader`, whose thread it shares. `run` executes a statement there."""
+
+    def __init__(self, run: Callable[..., Any], files: FileReads) -> None:
+        self._run, self._files = run, files
+
+    def find(self, id: str) -> Stored | None:
+        """The job, array or member with this id, without its dependencies. The member need not have a
+        record."""
+        array, dot, index = id.partition(".")
+        if (row := self._run(_ARRAY, (array,)).fetchone()) is not None:
+            job = NewJob(*msgpack.unpackb(row[1], use_list=False))
+            job = job._replace(array=row[2], unique_key=None if dot else row[3])
+            if dot and not (_INDEX.fullmatch(index) and parse(job.array).position(int(index)) is not None):
+                return None
+            return Stored(job, int(index) if dot else None, self._deleted(row[0], job))
+        if (row := self._run(_JOB, (id,)).fetchone()) is None:
+            return None
+        seq, *columns, no_retry = row
+        job = NewJob(*columns)._replace(depends_on=(), no_retry=no_retry or "")
+        return Stored(job, None, self._deleted(seq, job))
+
+    def _deleted(self, seq: int, job: NewJob) -> dict[str, str]:
+        carried, found = json.loads(job.spec), {}
+        if (root := carried.get("working_dir")) and not self._files.needed([root]):
+            deletion = self._files.deletion(seq).get("files_deleted")
+            found["working_dir"] = f"its code was {deleted_files.describe(deletion) if deletion else 'deleted'}"
+        for path, one in carried.get("inputs", {}).items():
+            if "name" in one:
+                version = self._files.find(one["name"], one["version"])
+                if version is None or version.root != one["root"]:  # a dropped name starts again at version 1
+                    found[f"inputs.{path}"] = f"its input {one['name']}@{one['version']} was deleted"
+        return found
+
+
+def body_of(stored: Stored, kinds: Kinds) -> dict[str, Any]:
+    """The body that submits the same job again, with the same versions of its inputs. It has no owner, no earliest
+    start and no field that has its default. An array member becomes an array with one member."""
+    job, carried = stored.job, json.loads(stored.job.spec)
+    values = {name: carried.get(key, fields.DEFAULTS[name]) for key, name in fields.STORED.items()}
+    values |= carried.get(TEMPLATE, {}) | {
+        "kind": job.kind,
+        "group": job.group,
+        "priority": job.priority,
+        "requires": shown_requires(job.requires),
+        "timeout_seconds": job.timeout_ms / 1000 if job.timeout_ms and carried.get("own_limit") else None,
+        "max_attempts": job.max_attempts,
+        "retry_backoff_seconds": job.backoff_ms / 1000,
+        "no_retry_exit_codes": [int(one) if one.isdigit() else one for one in job.no_retry.split(",") if one],
+        "depends_on": list(job.depends_on),
+        "unique_key": job.unique_key and _OWNER.sub("", job.unique_key),
+        "array": (job.array or None) if stored.member is None else str(stored.member),
+        "user": None,
+        "env": {name: value for name, value in values["env"].items() if name != trace.VARIABLE},
+        "inputs": {path: one.get("url") or f"{one['name']}@{one['version']}" for path, one in values["inputs"].items()},
+    }
+    if "grid" in carried:
+        values |= {key: carried.get(key) for key in grids.KEYS} | {"array": None}
+        values["at_once"] = parse(job.array).at_once or None
+        if stored.member is not None:
+            values = _grid_member(values, stored.member)
+    defaults: dict[str, Any] = fields.DEFAULTS | {"requires": {}}
+    if (kind := kinds.by_name.get(job.kind)) is not None:
+        defaults |= {name: getattr(kind, name) for name in fields.KIND_DEFAULTS}
+        defaults["requires"] = defaults["requires"].demands()
+        if kind.command is not None and TEMPLATE not in carried and _has_command_of_kind(values, kinds):
+            values["command"] = None
+    if defaults["requires"]:  # a job's `requires` replaces that of its kind as a whole, so a change must start from it
+        del defaults["requires"]
+    return {name: values[name] for name in JobSpec.model_fields if values.get(name) not in (None, defaults.get(name))}
+
+
+def _grid_member(values: Mapping[str, Any], index: int) -> dict[str, Any]:
+    """A grid with the one run of this index. The run gets the index 1, so its old index is filled in."""
+    row = grids.Grid(values["grid"], values["samples"], values["seed"]).row(index)
+    shared = json.dumps({**values, **dict.fromkeys((*grids.KEYS, "at_once"))})
+    return {**json.loads(shared.replace(PLACEHOLDER, str(index))), "grid": [row]}
+
+
+def _has_command_of_kind(values: Mapping[str, Any], kinds: Kinds) -> bool:
+    """Whether the kind's template still gives the job's command."""
+    with suppress(InvalidInput):
+        spec = JobSpec.model_construct(params=values["params"], array=values["array"])
+        return bool(kinds.command(spec, values["kind"]) == values["command"])
+    return False
+
+
+def input_roots(stored: Stored) -> dict[str, str]:
+    """The root of each named input, by path."""
+    return {path: one["root"] for path, one in json.loads(stored.job.spec).get("inputs", {}).items() if "root" in one}

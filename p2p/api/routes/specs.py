@@ -1,0 +1,49 @@
+"""``GET /jobs/{id}/spec``: a job in the form in which it can be submitted again."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from aiohttp import web
+
+from coordination.access.callers import CALLER
+from coordination.errors import Refused
+from coordination.reads import specs
+from coordination.reads.masking import masked_body
+from coordination.reads.reader import QueueReader
+from p2p.api.responses.specs import SpecOfJob
+from p2p.api.routes.jobs import JOB
+from p2p.api.server.context import answer, context
+from p2p.api.server.operation import FRESHNESS, flag, fresh, operation
+
+routes = web.RouteTableDef()
+
+UNMASKED = flag("unmasked", "1: include credentials and a batch script, if the caller is the job's owner")
+
+
+@routes.get("/jobs/{id}/spec")
+@operation("getJobSpec", fresh(SpecOfJob), query=(UNMASKED, *FRESHNESS), path=JOB, problems=(404,))
+async def spec(request: web.Request) -> web.Response:
+    """Returns the body that submits a job again, with the same code and input versions. Values are masked as in the
+    job's record, unless its owner or a caller with the cluster token asks for `unmasked`."""
+    node_context, id, unmasked = context(request), request.match_info["id"], UNMASKED.of(request)
+    as_of = await node_context.read_point(request)
+    stored, owner = await node_context.dispatcher.ask(lambda reader: _read(reader, id))
+    body, hidden = specs.body_of(stored, node_context.dispatcher.kinds), list[str]()
+    caller = CALLER.get()
+    if not (unmasked and (caller.via in ("local", "cluster") or (caller.via == "token" and caller.name == owner))):
+        body, hidden = masked_body(body, owner)
+    found: dict[str, Any] = {"id": id, "spec": body, "hidden": hidden, "deleted": stored.deleted}
+    return answer(request, {**found, "input_roots": specs.input_roots(stored), "as_of": as_of}, as_of=as_of)
+
+
+def _read(reader: QueueReader, id: str) -> tuple[specs.Stored, str | None]:
+    """The job with those of its dependencies that still exist, and its owner. Raises Refused (404)."""
+    stored = reader.stored.find(id)
+    if stored is None:
+        raise Refused(404, f"there is no job {id[:80]!r}", field="id")
+    record = reader.array_row(stored.job.id) or reader.job(id, history=False)
+    assert record is not None
+    known = reader.states([one.partition(":")[0] for one in record["depends_on"]])
+    depends_on = tuple(one for one in record["depends_on"] if one.partition(":")[0] in known)
+    return stored._replace(job=stored.job._replace(depends_on=depends_on)), record["user"]

@@ -1,0 +1,137 @@
+"""``diff``: shows how two jobs differ in their fields and their code."""
+
+from __future__ import annotations
+
+import json
+import shlex
+import sys
+from collections.abc import Iterator
+from typing import Annotated, Any
+
+import typer
+
+from coordination.jobs.grids import param_text
+from p2p.cli import code_diff, job_specs, transfers
+from p2p.cli.call import Answer, Call, JsonObject, command
+from p2p.cli.client import Client
+from p2p.cli.complete import a_job
+from p2p.cli.job_specs import Spec
+from p2p.cli.output import terminal
+from p2p.errors import CliError
+
+app = typer.Typer()
+NOT_COMPARED = ("rerun_of", "not_sent", "working_dir")
+AS_TEXT = ("slurm.script", "stdin")  # compared line by line
+MAX_VALUE_CHARS = 300
+_HELP = "Job, array or array member (ARRAY.INDEX)."
+
+
+@command(app, "diff")
+def diff(
+    call: Call,
+    old: Annotated[str, typer.Argument(metavar="OLD", help=_HELP, autocompletion=a_job)],
+    new: Annotated[str, typer.Argument(metavar="NEW", help=_HELP, autocompletion=a_job)],
+) -> Answer:
+    """Show how two jobs differ: fields, params, environment, input versions, git state and code.
+
+    The code is shown as a unified diff if both jobs were submitted with --working-dir. Binary files and files above
+    256 KiB are only named. Values that look like credentials are compared, but not shown.
+
+    The exit code is 0 whether or not the jobs differ.
+    """
+    client = call.client()
+    first, second = job_specs.read(client, old), job_specs.read(client, new)
+    fields = list(_fields(first, second))
+    code, warnings = _code(client, first, second)
+    warnings += [
+        f"{', '.join(one.hidden)} of {one.id}: private, so not compared" for one in (first, second) if one.hidden
+    ]
+    for warning in warnings:
+        terminal.err(terminal.plain(f"p2pctl: {warning}"))
+    data = {
+        "ids": [first.id, second.id],
+        "fields": fields,
+        "code": [one._asdict() for one in code],
+        "warnings": warnings,
+    }
+    if not call.as_json:
+        for line in list(_lines(fields, code)) or ["no differences" + (" in what was compared" if warnings else "")]:
+            terminal.out("\t".join(map(terminal.plain, line.split("\t"))) if terminal.is_terminal(sys.stdout) else line)
+    return Answer(data)
+
+
+def _fields(first: Spec, second: Spec) -> Iterator[JsonObject]:
+    """``{"field", "old", "new"}`` for each value that differs. A value that a job does not set is None."""
+    old, new = _flat(first.body), _flat(second.body)
+    shown_old, shown_new = _flat(first.masked), _flat(second.masked)
+    for name in dict.fromkeys([*old, *new]):
+        if any(f"{name}.".startswith(f"{one}.") for one in (*first.hidden, *second.hidden)):
+            continue
+        path = name.removeprefix("inputs.") if name.startswith("inputs.") else None
+        if old.get(name) != new.get(name):
+            yield {"field": name, "old": shown_old.get(name), "new": shown_new.get(name)}
+        elif path is not None and first.input_roots.get(path) != second.input_roots.get(path):
+            yield {"field": name, "old": shown_old[name], "new": f"{shown_new[name]} (stored again with other content)"}
+
+
+def _flat(body: JsonObject) -> JsonObject:
+    """The values by dotted name. The values of a grid with one run count as params."""
+    body = {name: value for name, value in body.items() if name not in NOT_COMPARED}
+    params = {name: param_text(value) for name, value in body.get("params", {}).items()}
+    if isinstance(body.get("grid"), list) and len(body["grid"]) == 1:
+        params |= body.pop("grid")[0]
+    return dict(_leaves(body | {"params": params}, ""))
+
+
+def _leaves(mapping: JsonObject, prefix: str) -> Iterator[tuple[str, Any]]:
+    for name, value in mapping.items():
+        if isinstance(value, dict):
+            yield from _leaves(value, f"{prefix}{name}.")
+        else:
+            yield prefix + name, value
+
+
+def _code(client: Client, first: Spec, second: Spec) -> tuple[list[code_diff.FileChange], list[str]]:
+    """The changed files, and the reasons why the code is not compared."""
+    old, new = (one.body.get("working_dir") for one in (first, second))
+    if old is None or new is None:
+        local = [
+            one.id for one in (first, second) if "working_dir" not in one.body and (old or new or "cwd" in one.body)
+        ]
+        return [], [f"the code is not compared, because {' and '.join(local)} had no --working-dir"] if local else []
+    if old == new:
+        return [], []
+    if gone := [f"{one.id}: {one.deleted['working_dir']}" for one in (first, second) if "working_dir" in one.deleted]:
+        return [], [f"the code differs, but cannot be compared; {reason}" for reason in gone]
+    try:
+        with transfers.errors():
+            return list(code_diff.compare(client.way(), old, new)), []
+    except CliError as error:
+        return [], [f"the code differs, but cannot be compared: {error.sentence}"]
+
+
+def _lines(fields: list[JsonObject], code: list[code_diff.FileChange]) -> Iterator[str]:
+    texts = [one for one in fields if one["field"] in AS_TEXT and _is_short(one["old"]) and _is_short(one["new"])]
+    for one in fields:
+        if one not in texts:
+            old, new = (_shown(one["field"], one[side]) for side in ("old", "new"))
+            yield terminal.plain(f"{one['field']}: {old} -> {new}" + (" (differs)" if old == new else ""))
+    yield from (terminal.plain(f"{one.change}: {one.path} ({one.note})") for one in code if one.note)
+    for one in texts:
+        yield from code_diff.unified(one["old"] or "", one["new"] or "", f"a/({one['field']})", f"b/({one['field']})")
+    for change in code:
+        yield from change.lines
+
+
+def _is_short(text: str | None) -> bool:
+    """Whether the text has no very long lines, such as those of pickled function calls."""
+    return max(map(len, (text or "").split("\n"))) <= MAX_VALUE_CHARS
+
+
+def _shown(field: str, value: Any) -> str:
+    if value is None:
+        return "(not set)"
+    if field == "command":
+        return shlex.join(value)
+    text = value if isinstance(value, str) and value else json.dumps(value, ensure_ascii=False)
+    return text if len(text) <= MAX_VALUE_CHARS else f"{text[:MAX_VALUE_CHARS]}…"

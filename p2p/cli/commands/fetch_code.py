@@ -1,0 +1,41 @@
+"""``fetch --code``: downloads the working directory that a job was submitted with."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from coordination.jobs import provenance
+from coordination.wording import files_of, size_of
+from p2p.cli import job_specs, transfers
+from p2p.cli.call import Answer
+from p2p.cli.client import Client
+from p2p.cli.output import terminal
+from p2p.errors import Failed
+from p2p.files.landing import Wanted
+from p2p.files.results import differing
+from p2p.files.selection import Selection
+
+
+def fetch_code(client: Client, id: str, folder: Path | None, selection: Selection, *, overwrite: bool) -> Answer:
+    """Raises CliError."""
+    spec = job_specs.read(client, id)
+    root, git = spec.body.get("working_dir"), spec.body.get("git")
+    if root is None:
+        hint = f"it was submitted from {provenance.in_words(git)}" if git else ""
+        raise Failed(f"the cluster does not have the code of {id}, which was submitted without --working-dir", hint)
+    if "working_dir" in spec.deleted:
+        raise Failed(f"{id}: {spec.deleted['working_dir']}")
+    wanted = Wanted({0: root}, folder or Path(f"{id}-code"), selection=selection, overwrite=overwrite, keeps_modes=True)
+    landed = transfers.fetch(client, wanted)
+    warnings = [f"--{kind} {pattern} matches no file" for kind, pattern in selection.unmatched()]
+    warnings += [
+        f"{path} was a link to {to}, which was not uploaded" for path, to in spec.body.get("links", {}).items()
+    ]
+    if landed.differing:
+        warnings.append(f"not overwritten without --overwrite, because it differs: {differing(landed)}")
+    for warning in warnings:
+        terminal.err(terminal.plain(f"p2pctl: {warning}"))
+    what = f"{files_of(landed.files)}, {size_of(landed.size)}" if landed.is_new else "no new files"
+    line = f"{landed.path}: the code of {id}, {what}" + (f"; {provenance.in_words(git)}" if git else "")
+    data = {"id": id, "path": str(landed.path), "root": root, "git": git, "new_files": landed.files}
+    return Answer({**data, "differing": list(landed.differing)}, [terminal.plain(line)], int(bool(landed.differing)))

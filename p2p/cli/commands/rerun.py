@@ -1,0 +1,196 @@
+"""``rerun``: submits an earlier job again, with the changes that the options of ``submit`` describe."""
+
+from __future__ import annotations
+
+import inspect
+import itertools
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager, suppress
+from typing import Annotated, Any
+
+import typer
+import typer.core
+
+from coordination.http.connection import new_key
+from coordination.jobs import provenance
+from p2p.cli import job_specs, spec_changes, submission
+from p2p.cli.call import Answer, Call, JsonObject, command
+from p2p.cli.client import Client
+from p2p.cli.commands import submit as submitting
+from p2p.cli.complete import a_job
+from p2p.cli.job_specs import Spec
+from p2p.cli.output import terminal
+from p2p.errors import CliError, Failed, Usage
+from p2p.files import git_state
+
+app = typer.Typer()
+CALLS = "calls/"  # `p2p.Client` stores large function arguments under such a name, and drops it after the submission
+Id = Annotated[
+    str,
+    typer.Argument(metavar="ID", help="Job, array or array member (ARRAY.INDEX) to run again.", autocompletion=a_job),
+]
+
+
+class _Command(typer.core.TyperCommand):
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Requires ``--`` before a command, because a second id would otherwise be run as a program."""
+        after = args[args.index("--") + 1 :] if "--" in args else []
+        rest: list[str] = super().parse_args(ctx, args)
+        words = list(ctx.params.get("command") or ())
+        if len(words) > len(after) and not ctx.resilient_parsing:
+            raise Usage(f"unexpected argument {words[0][:80]!r}", "rerun takes one id, and a new command after --")
+        return rest
+
+
+def rerun(call: Call, id: str, **options: Any) -> Answer:
+    """Submit a job again with the same code and input versions, and print the new id. Options change the new job.
+
+    An option that is not given keeps its value from the earlier job, so the defaults shown here do not apply.
+    Options such as --env, --param, --grid, --input, --label and --output add to the earlier values, and replace those
+    of the same name. Other options replace the earlier value, and so does a command after --. For a Slurm script, the
+    words after -- replace its arguments. --working-dir uploads new code.
+
+    An array or grid is submitted again as a whole. ARRAY.INDEX submits only that member.
+
+    The cluster has the code only if the job was submitted with --working-dir. Otherwise the new job runs whatever is in
+    its directory now. To continue a failed job from its checkpoint, use `p2pctl retry`.
+    """
+    flags, seconds = submitting.flags_of(options), submitting.time_to_wait(options)
+    client = call.client()
+    earlier = job_specs.read(client, id)
+    submitting.resolve(client, flags, options)
+    changes = _changes(client, earlier.body, flags, options)
+    body = spec_changes.changed(earlier.body, changes) | {"rerun_of": earlier.id}
+    if options["no_cwd"]:
+        body.pop("cwd", None)
+    _check_complete(earlier, body, changes)
+    _check_params(earlier, body, changes)
+    if "working_dir" not in body:
+        body.pop("git", None)
+        git_state.add_to([body])
+    with _function_arguments(client, earlier, body):
+        ids, response = submitting.submit_one(client, body, flags, options["idempotency_key"] or new_key())
+    if not response["created"] and not options["idempotency_key"] and "unique_key" in body:
+        message = f"nothing was submitted, because the unfinished job {ids[0]} has the same unique key"
+        raise Failed(message, "wait for that job, or give another --unique-key")
+    for warning in _differences(earlier, body, changes):
+        _say(warning)
+    if "." in earlier.id and response.get("count") == 1 and "array" not in changes:
+        ids = [f"{ids[0]}.{body.get('array', 1)}"]
+        response = {"id": ids[0], "created": response["created"]}
+    if not options["wait"]:
+        return Answer(response, ids)
+    return submitting.wait_for(call, client, ids, response, seconds, has_array="count" in response)
+
+
+def _changes(client: Client, old: JsonObject, flags: JsonObject, options: Mapping[str, Any]) -> JsonObject:
+    """The fields that the options set. Uploads a new working directory."""
+    words, cwd, no_cwd = _command(old, options), options["cwd"], options["no_cwd"]
+    was_uploaded = "working_dir" in old
+    if options["working_dir"] is not None:
+        if was_uploaded and cwd is None and not no_cwd:
+            flags["cwd"] = old.get("cwd", ".")
+        started = words or old.get("command", [])
+        changes = submitting.with_folder(
+            client, flags, started, options["working_dir"], no_cwd=no_cwd, yes=options["yes"]
+        )
+        return {name: value for name, value in changes.items() if words or name != "command"}
+    if no_cwd or (cwd is not None and not was_uploaded):
+        flags["cwd"] = submission.folder_of(cwd, no_cwd=no_cwd, has_command=True)
+    elif cwd is None and not was_uploaded:
+        flags["cwd"] = old.get("cwd")  # an absolute --output is made relative to it
+    changes = submitting.job_of(flags, words)
+    return {name: value for name, value in changes.items() if cwd is not None or name != "cwd"}
+
+
+def _command(old: JsonObject, options: Mapping[str, Any]) -> list[str]:
+    """The new command, or nothing if it stays. The launcher of --cluster or --torchrun counts as an option."""
+    given, before = options["command"] or [], old.get("command", [])
+    launcher = [*itertools.takewhile(lambda word: word != "--", before), "--"] if before[:1] == ["p2p-engine"] else []
+    engine = {"cluster": options["cluster"], "torchrun": options["torchrun"], "per_node": options["nproc_per_node"]}
+    if not any(engine.values()):
+        return [*launcher, *given] if given else []
+    if "slurm" in old:
+        raise Usage("a Slurm script cannot be run with --cluster or --torchrun")
+    engine["torchrun"] |= options["cluster"] is None and launcher[1:2] == ["torchrun"]
+    return submission.under_engine(given or before[len(launcher) :], **engine)
+
+
+def _check_complete(earlier: Spec, body: JsonObject, changes: JsonObject) -> None:
+    """Raises Failed if the new job needs something of the earlier one that is deleted or private."""
+
+    def is_needed(part: str) -> bool:
+        field, _, key = part.partition(".")
+        return key in body.get(field, {}) and key not in changes.get(field, {}) if key else field not in changes
+
+    for part, reason in earlier.deleted.items():
+        path = part.removeprefix("inputs.")
+        if is_needed(part) and not earlier.body.get("inputs", {}).get(path, "").startswith(CALLS):
+            hint = "upload it again with --working-dir" if path == part else f"name another one: --input NAME:{path}"
+            raise Failed(f"{earlier.id} cannot be run again, because {reason}", hint)
+    if private := list(filter(is_needed, earlier.hidden)):
+        hint = "give your own values, as in --env NAME=VALUE" if "slurm" not in private else ""
+        raise Failed(f"only the owner of {earlier.id} may read {', '.join(private)}", hint)
+
+
+def _check_params(earlier: Spec, body: JsonObject, changes: JsonObject) -> None:
+    """A param without a placeholder is only a label, which is a mistake unless something else changes too."""
+    for name in spec_changes.unused_params(body, changes):
+        problem = f"--param: the command of {earlier.id} has no {{{name}}}"
+        if len(changes) == 1 or (name not in earlier.body.get("params", {}) and "command" not in changes):
+            raise Usage(problem, f"give the command again after --, with {{{name}}} in it")
+        _say(f"{problem}, so the param only labels the job")
+
+
+@contextmanager
+def _function_arguments(client: Client, earlier: Spec, body: JsonObject) -> Iterator[None]:
+    """Gives the stored arguments of a function call their temporary name again."""
+    inputs = body.get("inputs", {})
+    path = next(
+        (path for path in inputs if f"inputs.{path}" in earlier.deleted and inputs[path].startswith(CALLS)), None
+    )
+    if path is None:
+        yield
+        return
+    from p2p.cli import transfers
+    from p2p.files.download import fetch_tree
+
+    with transfers.errors():
+        tree = fetch_tree(earlier.input_roots[path], [client.way()])
+    name = inputs[path] = CALLS + new_key()[-16:].lower()
+    client.post_once(
+        "/files", {"name": name, "root": tree.root, "size": tree.size, "files": tree.files, "kind": "calls"}
+    )
+    try:
+        yield
+    finally:
+        with suppress(CliError):  # this must not replace the outcome of the submission
+            client.delete(f"/files/{name}")
+
+
+def _differences(earlier: Spec, body: JsonObject, changes: JsonObject) -> Iterator[str]:
+    """Warnings about the ways in which the new job may differ although no option says so."""
+    if "working_dir" not in body and "cwd" in body and "cwd" not in changes:
+        then, now = (one.get("git") and provenance.in_words(one["git"]) for one in (earlier.body, body))
+        state = f" (then {then}; now {now or 'unknown'})" if then and then != now else ""
+        yield f"{earlier.id} ran in {body['cwd']} on its node's disk, so the code may differ{state}"
+    for path, name in body.get("inputs", {}).items():
+        if "://" in name and path not in changes.get("inputs", {}):
+            yield f"the input {path} is a URL, so its content may differ"
+    if "." in earlier.id and "array" in body and "array" not in changes and "slurm" not in body:
+        yield "the new job has the same index, but P2P_ARRAY_SIZE is 1"
+
+
+def _say(text: str) -> None:
+    terminal.err(terminal.plain(f"p2pctl: {text}"))
+
+
+def _register() -> None:
+    """Gives `rerun` all parameters of ``submit`` except ``--file``."""
+    call, *options = inspect.signature(submitting.submit, eval_str=True).parameters.values()
+    id = inspect.Parameter("id", call.kind, annotation=Id)
+    rerun.__signature__ = inspect.Signature([call, id, *(one for one in options if one.name != "file")])  # type: ignore[attr-defined]
+    command(app, "rerun", cls=_Command)(rerun)
+
+
+_register()

@@ -1,0 +1,98 @@
+"""Reads a job in the form in which it can be submitted again, for ``rerun``, ``diff`` and ``job --spec``."""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Any, NamedTuple
+from urllib.parse import quote
+
+from p2p.cli.client import Client
+from p2p.cli.ids import full_id
+from p2p.errors import Failed
+
+_PLAIN = re.compile(r"[A-Za-z_/][A-Za-z0-9_./@=-]*")
+_NOT_TEXT = ("true", "false", "null", "yes", "no", "on", "off", "inf", "nan")
+WIDTH = 100
+
+
+class Spec(NamedTuple):
+    """The response of ``GET /jobs/{id}/spec``."""
+
+    id: str
+    body: dict[str, Any]
+    hidden: list[str]
+    deleted: dict[str, str]
+    input_roots: dict[str, str]
+
+    @property
+    def masked(self) -> dict[str, Any]:
+        """The body for display: without credentials, but with the text of a batch script."""
+        from coordination.reads.masking import masked, masked_body
+
+        shown, _ = masked_body(self.body, None)
+        if batch := self.body.get("slurm"):
+            shown["slurm"] = batch | {"environment": masked({"env": batch["environment"]})["env"]}
+        return shown
+
+
+def read(client: Client, text: str) -> Spec:
+    """The job with this id or prefix, unmasked if the caller owns it. Raises CliError."""
+    id = full_id(client, text, ask=client.read)
+    path = f"/jobs/{quote(id, safe='')}"
+    try:
+        found = client.read(f"{path}/spec?unmasked=1")
+    except Failed as error:
+        if error.status not in (404, 405):
+            raise
+        client.read(path)  # raises the usual error if the job does not exist
+        raise Failed("the cluster runs an older release, which cannot return a job's spec", "upgrade it") from None
+    return Spec(id, found["spec"], found["hidden"], found["deleted"], found["input_roots"])
+
+
+def for_file(spec: Spec) -> tuple[dict[str, Any], list[str]]:
+    """The body for a job file, and warnings about how that job would differ. A masked variable is left out, because
+    the job would get the mask as its value."""
+    body, warnings = spec.masked, list(spec.deleted.values())
+    body.pop("rerun_of", None)
+    if "working_dir" not in body:
+        body.pop("git", None)  # `submit` records the state that the directory has then
+    for given, shown in zip(_environments(spec.body), _environments(body), strict=True):
+        for name in [name for name in given if shown[name] != given[name] or f"env.{name}" in spec.hidden]:
+            del shown[name]
+            warnings.append(f"the variable {name} is left out, because its value is private")
+    masked = [name for name in body if body[name] != spec.body[name]] + [one.split(".")[0] for one in spec.hidden]
+    warnings += [f"a password in {name} is masked" for name in dict.fromkeys(masked) if name not in ("env", "slurm")]
+    if "slurm" in spec.hidden:
+        warnings.append("the batch script is left out, because only its owner may read it")
+    return body, warnings
+
+
+def _environments(body: dict[str, Any]) -> tuple[dict[str, str], dict[str, str]]:
+    return body.get("env", {}), body.get("slurm", {}).get("environment", {})
+
+
+def as_yaml(value: dict[str, Any], indent: str = "") -> list[str]:
+    """The lines of a mapping in YAML. Text is quoted unless no parser can take it for another type."""
+    lines = []
+    for key, item in value.items():
+        start = f"{indent}{_flow(key)}:"
+        line = f"{start} {_flow(item)}"
+        if isinstance(item, dict) and item:
+            lines += [start, *as_yaml(item, f"{indent}  ")]
+        elif isinstance(item, list) and len(line) > WIDTH:
+            lines += [start, *(f"{indent}  - {_flow(one)}" for one in item)]
+        else:
+            lines.append(line)
+    return lines
+
+
+def _flow(value: Any) -> str:
+    if isinstance(value, dict):
+        return f"{{{', '.join(f'{_flow(key)}: {_flow(item)}' for key, item in value.items())}}}"
+    if isinstance(value, list):
+        return f"[{', '.join(map(_flow, value))}]"
+    if isinstance(value, str) and _PLAIN.fullmatch(value) and value.lower() not in _NOT_TEXT:
+        return value
+    text = json.dumps(value, ensure_ascii=False)
+    return text if text.isprintable() else "".join(one if one.isprintable() else f"\\U{ord(one):08x}" for one in text)
