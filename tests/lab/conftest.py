@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shlex
 from collections.abc import Iterator
 
 import pytest
@@ -12,6 +13,8 @@ from tests.lab.lab import Lab, why_not
 from tests.lab.machine import Folder
 from tests.support import garbage
 from tests.support.programs import lack
+
+FRAMEWORKS = ("lightning==2.6.6", "transformers==5.27.1", "accelerate==1.16.0")
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -59,3 +62,12 @@ def torch_python(shared_lab: Lab) -> str:
     for host in shared_lab.hosts.values():
         host.write({f"{site}/{garbage.PTH_NAME}": garbage.PTH_LINE})
     return "'~/venvs/torch/bin/python'"
+
+
+@pytest.fixture(scope="session")
+def frameworks_python(shared_lab: Lab, torch_python: str) -> str:
+    """The same Python, with Lightning and Hugging Face Transformers."""
+    packages.download(*packages.PYTORCH, *FRAMEWORKS)
+    install = f"p2p-fleet/current/bin/uv pip install --python venvs/torch {' '.join(FRAMEWORKS)}"
+    shared_lab.laptop.run(f"p2pctl fleet run -- {shlex.quote(install)}")
+    return torch_python

@@ -20,7 +20,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.lab import packages
 from tests.lab.lab import eventually
 from tests.lab.trainers.pace import STEPS_PER_SAVE
 
@@ -31,7 +30,6 @@ WEIGHTS = {
     "with_transformers.py": "out/model.safetensors",
     "with_torch.py": "out/final.pt",
 }
-FRAMEWORKS = ("lightning==2.6.6", "transformers==5.27.1", "accelerate==1.16.0")
 MAX_SAVES_LOST = 2
 # Far more than the programs reach before the first cut and between two cuts, so none finishes early.
 SAVES_AT_FIRST, SAVES_PER_CUT = 50, 8
@@ -85,14 +83,6 @@ class Run:
             time.sleep(1)  # each request starts p2pctl, which competes with the programs for the CPU
 
         return eventually(reached)[0]
-
-
-@pytest.fixture(scope="session")
-def frameworks_python(shared_lab, torch_python):
-    packages.download(*packages.PYTORCH, *FRAMEWORKS)
-    install = f"p2p-fleet/current/bin/uv pip install --python venvs/torch {' '.join(FRAMEWORKS)}"
-    shared_lab.laptop.run(f"p2pctl fleet run -- {shlex.quote(install)}")
-    return torch_python
 
 
 @pytest.fixture

@@ -101,6 +101,10 @@ CAMPAIGNS = {
         "commands. Job steps survive node restarts, and a power cut requeues the job.",
         "p2p/slurm/* p2p/steps/* tests/lab/test_slurm_clients.py",
     ),
+    "experiments": Campaign(
+        "In the lab: the best run of a grid is fetched, and early stopping saves steps even if the leader is killed.",
+        "coordination/jobs/halving.py p2p/worker/agent/early_stops.py tests/lab/test_experiments.py",
+    ),
     "churn": Campaign(
         "In the lab: every machine is replaced three times with a spot notice, and three times without.",
         "p2p/cluster/autopilot.py p2p/node/shutdown.py p2p/loops/file_copies.py tests/lab/test_churn.py",
