@@ -51,6 +51,7 @@ nav:
       - Lock out a node or a token: how-to/lock-out.md
       - The dashboard: how-to/dashboard.md
       - Alerts: how-to/alerts.md
+      - Job notifications: how-to/notify.md
       - Prometheus and Grafana: monitoring.md
       - Tracing jobs: how-to/traces.md
   - Runbooks:

@@ -246,7 +246,7 @@ class AlertSettings(Section):
 
 
 class SmtpSettings(Section):
-    """The mail server for alerts and for the notifications of jobs (docs/how-to/alerts.md)."""
+    """The mail server for alerts and for the notifications of jobs (docs/how-to/notify.md)."""
 
     host: str | None = Field(None, description="name or address of the server; null: no e-mail is sent")
     port: int | None = Field(None, ge=1, le=65_535, description="default: 587 for starttls, 465 for tls, 25 for none")

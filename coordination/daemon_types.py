@@ -30,6 +30,7 @@ class DaemonType(StrEnum):
     ACCESS_SYNC = "access_sync"
     AUDIT_LOG = "audit_log"
     LOCK_OUT = "lock_out"
+    JOB_NOTIFICATIONS = "job_notifications"
     TOKEN_WATCH = "token_watch"  # noqa: S105 - a name
 
 

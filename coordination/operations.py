@@ -31,6 +31,7 @@ from coordination.leader.queue_stats import MINUTES, QueueStats, history
 from coordination.leader.recurring import Scheduler
 from coordination.leader.stalls import Stalls
 from coordination.queue.keys import new_key
+from coordination.reads import notifications
 from coordination.reads.ended_jobs import Mark
 from coordination.reads.error_groups import MOST_NAMED, ErrorGroup, error_groups
 from coordination.reads.failed_attempts import FailedAttempt, NodeFailures, by_node
@@ -303,6 +304,8 @@ class Operations:
         def read(reader: QueueReader) -> tuple[dict[str, Any] | None, int | None]:
             record = reader.job(id)
             kept.update(reader.retention.fields(id))
+            if sent := reader.notifications.of_job(id, notifications.MOST_OF_JOB):
+                kept["notifications"] = [notifications.shown(one) for one in sent]
             if limit is not None and any(j.has_unfetched and not j.is_pinned for j in reader.retention.finished([id])):
                 kept["files_expire_after_jobs"] = limit
             pending = record is not None and record["state"] == "pending"
@@ -484,6 +487,7 @@ class Operations:
             return answer
         id = answer["ids"][0]
         result = {"id": id, "number": await self._dispatcher.number_of(id), "created": answer["created"][0]}
+        result |= {name: answer[name] for name in ("notify_channels", "warnings") if name in answer}
         return {**result, "count": answer["counts"][0]} if "counts" in answer else result
 
     async def cancel(self, id: str, reason: Any = "operator", *, key: str = "") -> dict[str, Any]:

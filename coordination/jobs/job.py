@@ -34,6 +34,7 @@ from coordination.jobs.declaration import Feature, Route, job_field
 from coordination.jobs.file_names import split_version
 from coordination.jobs.grids import Grid
 from coordination.jobs.indexes import MAX_MEMBERS, parse
+from coordination.jobs.notify import normalize as normalize_notify
 
 MAX_JOB_BYTES = 1 << 20
 MAX_STDIN_CHARS = 256 << 10
@@ -671,6 +672,17 @@ class JobSpec(StrictModel):
     )
     at_once: Annotated[Whole, Field(ge=1, le=MAX_MEMBERS)] | None = job_field(
         "maximum number of concurrent runs of `grid`", route=Route.QUEUE, feature=_GRIDS, checked="there is a `grid`"
+    )
+    notify: Annotated[list[str], BeforeValidator(listed), AfterValidator(normalize_notify)] = job_field(
+        "events that send a notification: `begin`, `end` (any result) and `fail` (the final failure); e-mail addresses "
+        "in the list replace the user's own; an array sends one message per event",
+        list,
+        max_length=20,
+        json_schema_extra={"x-or": [{"type": "string"}]},
+        route=Route.RECORD,
+        feature=Feature("notify", "notifications", level=12, when=bool),
+        per_request=True,
+        checked="each is an event or an e-mail address; with an address there is an event; at most 5 are addresses",
     )
     name: Annotated[str, Field(min_length=1, max_length=200), AfterValidator(_shown)] | None = job_field(
         "a name for display only; it need not be unique",

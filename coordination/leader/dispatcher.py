@@ -131,6 +131,7 @@ class Dispatcher:
         self.voters_below: Callable[[int], Sequence[str]] = lambda level: ()  # those known to read a lower level
         self.members: Callable[[], Iterable[str]] = lambda: ()  # includes nodes that have not requested work yet
         self.secrets: job_secrets.SecretStore = job_secrets.NoSecrets()
+        self.describe_notify: Callable[[Any], dict[str, Any]] = lambda wanted: {}  # for a submission's response
         self.on_waiting: Callable[[], None] = lambda: None  # called when a job starts to wait: see `wake_due`
         self.on_completed: Callable[[str], None] = lambda job: None
         self._steady_offset = clock.now_ms() - clock.mono_ms()
@@ -400,7 +401,7 @@ class Dispatcher:
             await self._finish_batches()
         except Refused as refused:  # the next leader has the jobs, and creates them
             raise OutcomeUnknown("the jobs are still being created; retry with the same idempotency key") from refused
-        return result
+        return {**result, **self.describe_notify(submission.notify)} if submission.notify else result
 
     async def number_of(self, id: str) -> int | None:
         """The number of a submitted job or array, or None if its record has been deleted."""

@@ -69,6 +69,7 @@ class Submission:
         self._ids_ahead: list[str] = []
         self._inputs: dict[int, dict[str, str]] = {}  # position of a job -> its inputs, by path
         self.secrets: dict[tuple[str | None, str], str] = {}  # see `job_secrets.Wanted`
+        self.notify: dict[tuple[str | None, tuple[str, ...]], None] = {}  # the distinct (user, `notify`)
         self._pattern: Pattern | None = None  # the job before this one
         self._lanes: dict[tuple[Any, ...], str] = {}  # texts of lanes: most jobs of a batch have one in common
 
@@ -139,6 +140,8 @@ class Submission:
         values["user"] = spec.user or self._user or None
         values["env"] = {**self._env, **kind.env, **spec.env}
         values["command"] = kinds.command(spec, name) if grid is None else grid.command(values["env"])
+        if spec.notify:
+            self.notify[values["user"], tuple(spec.notify)] = None
         for variable, secret in spec.secrets.items():
             self.secrets.setdefault((values["user"], secret), join(self._prefix(len(self._jobs)), "secrets", variable))
         if grid is not None:

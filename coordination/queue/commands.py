@@ -34,6 +34,7 @@ SNAPSHOTS = 8  # snapshots and declared outputs
 KEEPING = 9  # stored logs, pinned jobs and deleted outputs
 TEAMS = 10  # users, quotas, secrets and the audit log
 METRICS = 12  # `AttemptDone.metrics`
+NOTIFICATIONS = 12  # `SettleNotifications`
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
 LEVEL = max(METRICS, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
@@ -560,15 +561,34 @@ class Audit:
     records: tuple[AuditRecord, ...]
 
 
+class Settled(NamedTuple):
+    """The state of a job's `n`-th notification. `deliveries` is JSON; see `notification_table.Notification`."""
+
+    seq: int
+    n: int
+    state: str
+    deliveries: str
+
+
+@dataclass(frozen=True, slots=True)
+class SettleNotifications:
+    """Records the outcome of attempts to deliver notifications."""
+
+    at_ms: int
+    items: tuple[Settled, ...]
+
+
 _COMMANDS = (
     Submit, Claim, Begin, Finish, Expire, Release, Cancel, Retry, Wake, Clear, Prune, ForgetWorkers,
     ClaimGang, MarkNode, RetryMany, PutSchedule, DropSchedule, RunSchedule, Lay, PutFiles, DropFiles, KeepSnapshots,
     KeepLogs, MarkJobs, DeleteFiles, ChangeAccess, Audit, ReachRungs,
+    SettleNotifications,
 )  # fmt: skip
 Command = (
     Submit | Claim | Begin | Finish | Expire | Release | Cancel | Retry | Wake | Clear | Prune | ForgetWorkers
     | ClaimGang | MarkNode | RetryMany | PutSchedule | DropSchedule | RunSchedule | Lay | PutFiles | DropFiles
     | KeepSnapshots | KeepLogs | MarkJobs | DeleteFiles | ChangeAccess | Audit | ReachRungs
+    | SettleNotifications
 )  # fmt: skip
 _TYPES: dict[str, type[Any]] = {kind.__name__: kind for kind in _COMMANDS}
 _ITEMS: dict[str, tuple[int, type[Any]]] = {
@@ -584,6 +604,7 @@ _ITEMS: dict[str, tuple[int, type[Any]]] = {
     "RunSchedule": (4, NewJob),
     "ChangeAccess": (1, AccessChange),
     "Audit": (1, AuditRecord),
+    "SettleNotifications": (1, Settled),
 }
 _DEFAULTS: dict[str, list[tuple[str, Any]]] = {  # command or item -> its fields, each with its default
     **{name: [(field.name, field.default) for field in fields(kind)] for name, kind in _TYPES.items()},

@@ -124,3 +124,17 @@ CREATE TABLE IF NOT EXISTS audit (
     action TEXT NOT NULL, target TEXT NOT NULL, status INTEGER NOT NULL
 );
 CREATE INDEX IF NOT EXISTS audit_by_age ON audit (is_submit, n);
+-- Jobs and arrays that have `notify`, and their notifications (coordination/queue/notification_table).
+CREATE TABLE IF NOT EXISTS watched (
+    seq INTEGER PRIMARY KEY, id TEXT NOT NULL UNIQUE, began INTEGER NOT NULL DEFAULT 0, facts TEXT NOT NULL
+);
+CREATE TABLE IF NOT EXISTS notifications (
+    seq INTEGER NOT NULL, n INTEGER NOT NULL, user TEXT NOT NULL, at_ms INTEGER NOT NULL, state TEXT NOT NULL,
+    facts TEXT NOT NULL, deliveries TEXT NOT NULL,
+    PRIMARY KEY (seq, n)
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS notifications_pending ON notifications (at_ms, seq, n) WHERE state = 'pending';
+CREATE INDEX IF NOT EXISTS notifications_of_user ON notifications (user, at_ms, seq, n);
+CREATE TRIGGER IF NOT EXISTS notifications_follow_their_job AFTER DELETE ON watched BEGIN
+    DELETE FROM notifications WHERE seq = old.seq AND state <> 'pending';
+END;

@@ -48,6 +48,7 @@ from coordination.queue.dependencies import (
 from coordination.queue.entry_events import EntryEvents
 from coordination.queue.file_table import FileTable, Saved
 from coordination.queue.keys import REFUSED
+from coordination.queue.notification_table import NotificationTable
 from coordination.queue.parts import Made, Parts, cut, is_blind, made_of, not_made, share_keys, without
 from coordination.queue.pending_lanes import ChangedLanes as ChangedLanes
 from coordination.queue.pending_lanes import GivenUp as GivenUp
@@ -162,6 +163,8 @@ class _Hints(NamedTuple):
 class QueueState:
     """Owns the tables of ``schema.sql`` on the writing connection. Only the apply thread may call it."""
 
+    on_notification: Callable[[], None] | None = None  # called after a commit that added one; survives `replace`
+
     def __init__(self, path: str) -> None:
         """Opens or creates the database file at `path`."""
         self._path = path
@@ -208,6 +211,7 @@ class QueueState:
             c.KeepSnapshots: self._on_keep_snapshots,
             c.KeepLogs: lambda index, command: log_table.add(self._run, command),
             c.ReachRungs: lambda _, command: rung_table.reach(self._run, self._arrays, command),
+            c.SettleNotifications: lambda _, command: self._notifications.settle(command),
             c.Audit: lambda _, command: audit_table.add(self._run, command),
             c.ChangeAccess: lambda _, command: access_table.change(self._run, command),
             c.DeleteFiles: lambda _, command: deleted_files.delete(self._run, self._arrays, command, self.now_ms),
@@ -220,6 +224,7 @@ class QueueState:
         self._arrays = ArrayTable(self._run, self._q)
         self._deps = Dependencies(self._run, self._db.executemany, self._q, self._arrays, self._new)
         self.parts = Parts(self._run)
+        self._notifications = NotificationTable(self._run)
         # `applied_index` and `applied_term` are committed. `_index` and `_term` include the current batch.
         self.applied_index = self._index = meta["applied"]
         self.applied_term = self._term = meta["term"]
@@ -293,6 +298,8 @@ class QueueState:
             raise
         self.applied_index, self.applied_term, self.mark = self._index, self._term, self._mark
         self.parts.committed()
+        if self._notifications.take_added() and self.on_notification is not None:
+            self.on_notification()
         return results
 
     def _apply(self, index: int, term: int, body: bytes) -> tuple[Any, list[Event]]:
@@ -316,6 +323,7 @@ class QueueState:
                 self._history.clear()
         self._index, self._term = index, term
         events, self._digest = self._events.take(self.now_ms, index, self._digest)
+        self._notifications.on_entry(events, self.now_ms)
         sums = f"{index} {self.now_ms} {self._seq} {self.unfinished_total} {self.pending_total} {self.waiting_total}"
         sums += f" {self._arrays.to_come}"
         self._digest = crc32(sums.encode(), self._digest)
@@ -613,6 +621,7 @@ class QueueState:
         first, many, ids = jobs[0], len(jobs), [job.id for job in jobs]
         shape = self._lanes.add_job(first.requires, many)
         self._bulk.insert_alike(self._seq + 1, jobs, shape, self.now_ms)
+        self._notifications.watch(self._seq + 1, jobs)
         self._seq += many
         self._count_new(first.kind, first.group, "pending", shape, many)
         self._events.tell_all(E.WORK_QUEUED, ids, {"kind": first.kind, "priority": first.priority, "state": "pending"})
@@ -705,6 +714,7 @@ class QueueState:
         if not seq:
             self._seq += 1
             seq = self._seq
+            self._notifications.watch(seq, (job,))
         broken, waits = found
         if job.files:
             self._files.need(seq, job.files)
@@ -780,6 +790,7 @@ class QueueState:
         self._seq += 1
         array = self._arrays.add(self._seq, job, self.now_ms)
         self._files.need(array.seq, job.files)
+        self._notifications.watch(array.seq, (job,))
         self._seq += array.size
         broken, waits = self._deps.of(job.depends_on)
         if broken is not None:
@@ -807,6 +818,7 @@ class QueueState:
             array.state, array.finished_ms, array.blockers = array.outcome(), self.now_ms, 0
             self._run("DELETE FROM deps WHERE seq = ?", (array.seq,))
             self._arrays.save(array)
+            self._notifications.on_array_finished(array)
             self._settle_dependents(array.seq, array.id, S(array.state))
         self._arrays.note_work(array)
 
@@ -1509,6 +1521,7 @@ class QueueState:
     def _on_prune(self, index: int, command: c.Prune) -> int:
         self._flush()  # pruning reads the counters
         old, gone = self._pruning.prune(command, self.now_ms)
+        self._notifications.refresh()
         for state_kind_group in gone:
             self._counts[state_kind_group] -= 1
         return old

@@ -31,6 +31,7 @@ from coordination.queue.arrays import STATES, standing
 from coordination.queue.commands import NewJob
 from coordination.queue.dependencies import LIST
 from coordination.queue.kept_jobs import RetentionReads
+from coordination.queue.notification_table import NotificationReads
 from coordination.queue.sql import statements
 from coordination.reads.ended_jobs import EndedJobs, Mark
 from coordination.reads.error_groups import FailedJob, error_key
@@ -54,6 +55,7 @@ T = TypeVar("T")
 ENTRIES_READ: ContextVar[list[tuple[int, int]] | None] = ContextVar("seen", default=None)
 # The summary of an array shows these fields of its spec. The records of its members show all of them.
 _IN_ARRAY_RECORDS = (
+    "notify",
     "name", "user", "command", "params", "env", "working_dir", "setup", "links", "inputs", "output_paths", "slurm",
     "git", "rerun_of",
 )  # fmt: skip
@@ -142,6 +144,7 @@ class QueueReader:
         self.stored = StoredJobs(self._execute, self.files)
         self.audit = partial(audit_table.newest, self._execute)
         self.access = AccessReads(self._execute)
+        self.notifications = NotificationReads(self._execute)
         self.metrics = MetricReads(self._execute)
         self.numbers = JobNumbers(self._execute)
         self.by_owner = OwnedJobs(self._execute)

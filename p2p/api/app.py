@@ -31,6 +31,7 @@ from p2p.api.routes import (
     jobs,
     logs,
     node,
+    notifications,
     outputs,
     peer,
     ports,
@@ -166,7 +167,7 @@ def routes() -> list[web.RouteDef]:
         node, history, gpus, gpu_times, events, jobs, curves, reports, logs, processes, ports, stacks, outputs, files,
         signals, retention, removal, cluster_token, authority,
         worker, queue, alerts, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
-        results, job_space, audit, quotas, users, invites, specs, dashboard,
+        results, job_space, audit, quotas, users, invites, specs, notifications, dashboard,
     )  # fmt: skip
     return [route for part in parts for route in part.routes if isinstance(route, web.RouteDef)]
 

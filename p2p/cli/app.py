@@ -65,6 +65,7 @@ COMMANDS: dict[str, Place] = {
     "retry": Place(module=_JOBS, panel=JOBS, help="Requeue failed or cancelled jobs with a full set of attempts."),
     "rerun": Place(module="p2p.cli.commands.rerun", panel=JOBS, help="Submit a job again, with changes."),
     "diff": Place(module="p2p.cli.commands.diff", panel=JOBS, help="Show how two jobs differ, including their code."),
+    "notify": Place(module="p2p.cli.commands.notify", panel=JOBS, help="Show or set where your notifications go."),
     "release": Place(module=_JOBS, panel=JOBS, help="Stop running jobs and requeue them."),
     "sbatch": Place(
         module=_SBATCH,

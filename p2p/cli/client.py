@@ -8,6 +8,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
+from functools import cache
 from typing import Any
 
 from coordination.errors import CoordinationError, InvalidInput, NodeUnreachable, OutcomeUnknown, Refused
@@ -15,6 +16,7 @@ from coordination.http.connection import Connection, NotANode, Policy, new_key
 from coordination.http.endpoint import UNTRUSTED
 from coordination.http.link import Address
 from coordination.http.target import ContextUnreachable, Target
+from coordination.wording import plain
 from p2p.errors import CliError, Failed, Unknown, Unreachable, Usage
 from p2p.startup.start_line import FLEET_HINT, is_fleet_node
 
@@ -75,6 +77,7 @@ class Client:
         connect_seconds: float = CONNECT_SECONDS,
         slack_seconds: float = SLACK_SECONDS,
     ) -> None:
+        self._warn_once = cache(say)  # a file of jobs takes several requests
         policy = Policy(
             connect=connect_seconds,
             read=READ_SECONDS if seconds is None else seconds + slack_seconds,
@@ -137,7 +140,10 @@ class Client:
 
     def post_once(self, path: str, body: dict[str, Any], *, key: str | None = None) -> dict[str, Any]:
         """Send an idempotent write (see `Connection.post`), and resend it while its outcome is unknown."""
-        return self._request("POST", path, body, new_key() if key is None else key)
+        response = self._request("POST", path, body, new_key() if key is None else key)
+        for warning in response.get("warnings", ()) if path == "/jobs" else ():
+            self._warn_once(plain(f"p2pctl: {warning}"))
+        return response
 
     def delete(self, path: str) -> dict[str, Any]:
         return self._request("DELETE", path, {})

@@ -124,7 +124,7 @@ class Client:
             log.warning("%s", warning)
         if body.get("folder", True):
             body |= self._in_folder(self.send_folder(fields))
-        id = self.connection.post("/jobs", body, key=idempotency_key)["id"]
+        id = self._post_job(body, idempotency_key)["id"]
         return self._followed(id, is_call=False) if body.get("grid") is None else self.job(id)
 
     def map(
@@ -215,14 +215,14 @@ class Client:
             body["array"] = f"0-{len(members) - 1}"
             body["env"] = {**body.get("env", {}), CALLS: str(sum(map(len, members)))}
         if not pickled.files:
-            return self.connection.post("/jobs", body, key=key)
+            return self._post_job(body, key)
         # The name follows from the key, so that a repeated submit has the same body.
         tree, name = send_files(self.connection, pickled.files), f"calls/{sha256(key.encode()).hexdigest()[:16]}"
         named = {"name": name, "root": tree.root, "size": tree.size, "files": tree.files, "kind": "calls"}
         self.connection.post("/files", named)
         try:
             inputs = {**body.get("inputs", {}), Path(cwd, FOLDER).as_posix(): name}
-            return self.connection.post("/jobs", {**body, "inputs": inputs}, key=key)
+            return self._post_job({**body, "inputs": inputs}, key)
         finally:
             try:
                 self.connection.delete(f"/files/{name}")  # the jobs keep what they need
@@ -259,6 +259,12 @@ class Client:
             offers = ((node.get("resources") or {}).get("cpus", 0) for node in nodes if node["state"] == "alive")
             self._places[key] = (time.monotonic(), max(sum(int(offer / cpus) for offer in offers), 1))
         return self._places[key][1]
+
+    def _post_job(self, body: Record, key: str | None) -> Record:
+        response = self.connection.post("/jobs", body, key=key)
+        for warning in response.get("warnings", ()):
+            log.warning("%s", warning)
+        return response
 
     def _followed(self, id: str, *, is_call: bool) -> Job[Any]:
         job: Job[Any] = Job(self, id, is_call=is_call)

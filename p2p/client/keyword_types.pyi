@@ -44,5 +44,6 @@ class Fields(TypedDict, total=False):
     samples: int
     seed: int
     at_once: int
+    notify: Sequence[str] | str
     name: str
     user: str

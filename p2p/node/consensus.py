@@ -48,6 +48,7 @@ async def open_queue(node: NodeParts) -> None:
     node.journal, loaded, state = await asyncio.to_thread(
         open_stores, settings.data_dir, NodeId(settings.node_id), adopt=settings.adopt
     )
+    node.state = state
     node.queue_stats = QueueStats(lambda: state.pending_total, node.clock.now_ms)
     node.bus.subscribe(node.queue_stats.on_events, joined=True)
     node.cluster = _make_cluster(node, loaded)

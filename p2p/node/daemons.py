@@ -17,6 +17,7 @@ from p2p.alerting.detectors.last_signs import LastSigns
 from p2p.alerting.detectors.no_leader import no_leader_text
 from p2p.alerting.detectors.odd_nodes import OddNodes
 from p2p.alerting.detectors.repair_lines import RepairLines
+from p2p.alerting.jobs import destinations
 from p2p.filestore.archive import Archive
 from p2p.loops.access_sync import AccessSyncLoop
 from p2p.loops.alert_watch import AlertWatchLoop
@@ -28,6 +29,7 @@ from p2p.loops.file_copies import FileCopiesLoop
 from p2p.loops.file_keeper import FileKeeperLoop
 from p2p.loops.file_report import FileReportLoop
 from p2p.loops.health_monitor import HealthMonitorLoop
+from p2p.loops.job_notifications import JobNotificationsLoop
 from p2p.loops.job_reaper import JobReaperConfig, JobReaperLoop
 from p2p.loops.lock_out import LockOutLoop
 from p2p.loops.node_history import NodeHistoryLoop
@@ -50,6 +52,7 @@ def build(node: NodeParts) -> None:
     history = NodeHistoryLoop(node.history, settings.data_dir, running_jobs=info.running_jobs, gpus=info.gpu_reading)
     node.add_daemon(DaemonType.NODE_HISTORY, history)
     _add_alert_watch(node, repair)
+    _add_job_notifications(node)
     _add_file_loops(node)
     node.audit = AuditLogLoop(node.dispatcher, node.leadership, node.peers)
     node.add_daemon(DaemonType.AUDIT_LOG, node.audit)
@@ -149,6 +152,16 @@ def _add_alert_watch(node: NodeParts, repair: RepairLines) -> None:
         long_pause=lambda: node.metrics.lag.long_pause(),  # noqa: PLW0108 - the metrics are created later
     )
     node.add_daemon(DaemonType.ALERT_WATCH, watch)
+
+
+def _add_job_notifications(node: NodeParts) -> None:
+    routes = destinations.Destinations(node.settings, lambda user: node.access.get(destinations.KIND, user))
+    loop = JobNotificationsLoop(node.dispatcher, routes, node.settings.node_id)
+    node.dispatcher.describe_notify, node.state.on_notification = routes.describe, loop.on_added
+    node.leadership_change.on_leading = loop.poke
+    node.access.subscribe(loop.poke)  # a user may have added an address
+    node.on_stop.append(routes.close)
+    node.add_daemon(DaemonType.JOB_NOTIFICATIONS, loop)
 
 
 def _add_token_watch(node: NodeParts) -> None:

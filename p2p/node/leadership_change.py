@@ -38,6 +38,7 @@ class LeadershipChange:
         self._driver, self._dispatcher, self._leadership = driver, dispatcher, leadership
         self._alerts, self._alert_sender, self._now_ms = alerts, alert_sender, now_ms
         self._has_led = asyncio.Event()
+        self.on_leading: Callable[[], None] = lambda: None
 
     async def on_gained(self) -> None:
         caught_up = asyncio.wrap_future(self._driver.read_index())
@@ -59,6 +60,7 @@ class LeadershipChange:
         self._clear_old_cordon_alerts()
         self._leadership.wake_waiting()
         self._has_led.set()
+        self.on_leading()
 
     async def on_lost(self) -> None:
         """Hands over the alerts first, because the next leader reports whatever the end of the term clears."""

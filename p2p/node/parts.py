@@ -19,6 +19,7 @@ from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.leader_events import LeaderEvents
 from coordination.leader.queue_stats import QueueStats
 from coordination.operations import Operations
+from coordination.queue.state_machine import QueueState
 from p2p.access.cluster_token import ClusterToken
 from p2p.access.job_credentials import JobCredentials
 from p2p.access.records import AccessRecords
@@ -72,6 +73,7 @@ class NodeParts:
     queue_stats: QueueStats
     cluster: Cluster
     driver: Driver
+    state: QueueState
     read: AskReader
     dispatcher: Dispatcher
     access: AccessRecords

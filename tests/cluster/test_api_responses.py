@@ -245,6 +245,15 @@ def test_backup(api: Described) -> None:
     assert api.ask("GET", "/admin/archive")["url"] is None
 
 
+def test_notifications(api: Described) -> None:
+    assert api.ask("POST", "/notifications/address", {"user": "ann", "email": "ann@example.org"})["problems"]
+    id = api.ask(
+        "POST", "/jobs", {"command": ["true"], "user": "ann", "notify": "end", "not_before": "+1h"}, status=201
+    )["id"]
+    api.ask("POST", f"/jobs/{id}/cancel", {})
+    assert api.ask("GET", "/notifications?user=ann")["notifications"]
+
+
 def test_quotas(api: Described) -> None:
     assert api.ask("POST", "/quotas", {"user": "ann", "gpus": 0.5, "jobs": "unlimited"})["users"]
     api.ask("GET", "/quotas")

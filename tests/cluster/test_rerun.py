@@ -71,7 +71,7 @@ def examples(node: NodeProcess, project: Path) -> list[dict[str, Any]]:
         "working_dir": spec_of(node, before)["working_dir"], "links": {"mnt": "/mnt"}, "not_sent": {"rule": ["x"]},
         "git": {"commit": "1" * 40, "dirty": True}, "inputs": {"data": "example@1"}, "outputs": ["out-{lr}"],
         "stdin": "", "preemptible": False, "no_retry_exit_codes": [2, "64-78"], "name": "every field",
-        "metrics": {"val": r"val\s([0-9.]+)"},
+        "metrics": {"val": r"val\s([0-9.]+)"}, "notify": ["end", "ann@example.org"],
     }  # fmt: skip
     base = {"command": ["echo", "{lr}", "{array_index}"], "requires": NOWHERE}
     grid = {"grid": {"lr": "loguniform(1e-5,1e-2)"}, "samples": 3, "seed": 0, "at_once": 2}

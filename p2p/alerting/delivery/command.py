@@ -50,7 +50,7 @@ class Command:
             await _end(process)
         if code:
             reason = f"exit code {code}" if code > 0 else f"killed by signal {-code}"
-            raise DeliveryFailed(reason, retry=code == RETRY_EXIT_CODE, maybe_delivered=False)
+            raise DeliveryFailed(reason, retry=code == RETRY_EXIT_CODE, only_this=True)
 
     @staticmethod
     async def _communicate(process: asyncio.subprocess.Process, stdin: bytes) -> int:

@@ -52,13 +52,14 @@ class Mail:
         except smtplib.SMTPRecipientsRefused as error:
             code, response = error.recipients[self._recipient]
             why = f"the mail server rejected the address: {_text(code, response)}"
-            raise DeliveryFailed(why, retry=code < 500 or code == LOGIN_REQUIRED) from None
+            raise DeliveryFailed(why, retry=code < 500 or code == LOGIN_REQUIRED, only_this=True) from None
         except smtplib.SMTPResponseException as error:
             is_final = is_ready and error.smtp_code >= 500 and error.smtp_code != LOGIN_REQUIRED
             is_login = isinstance(error, smtplib.SMTPAuthenticationError)  # its text may repeat the credentials
+            is_data = isinstance(error, smtplib.SMTPDataError)
             said = _text(error.smtp_code, error.smtp_error)
             why = f"rejected the login ({error.smtp_code})" if is_login else f"responded with {said}"
-            raise DeliveryFailed(f"the mail server {why}", retry=not is_final) from None
+            raise DeliveryFailed(f"the mail server {why}", retry=not is_final, only_this=is_data) from None
         except (OSError, UnicodeError) as error:
             why = plain(getattr(error, "strerror", None) or error)[:MAX_RESPONSE_CHARS]
             text = f"cannot use the mail server {self._settings.host}: {why}"

@@ -86,8 +86,12 @@ def rank(severity: str) -> int:
 
 class DeliveryFailed(Exception):
     """A notice was not delivered. The message is logged and must not contain a secret. `retry` means that a retry may
-    help, `maybe_delivered` that the notice may have arrived, and `retry_after` is the requested pause in seconds."""
+    help, `maybe_delivered` that the notice may have arrived, and `retry_after` is the requested pause in seconds.
+    `only_this` means that the receiver may accept other notices meanwhile."""
 
-    def __init__(self, why: str, *, retry: bool, maybe_delivered: bool = False, retry_after: float = 0.0) -> None:
+    def __init__(
+        self, why: str, *, retry: bool, maybe_delivered: bool = False, retry_after: float = 0.0, only_this: bool = False
+    ) -> None:
         super().__init__(why)
         self.retry, self.maybe_delivered, self.retry_after = retry, maybe_delivered, retry_after
+        self.only_this = only_this

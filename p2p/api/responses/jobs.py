@@ -9,6 +9,7 @@ from typing_extensions import TypedDict
 from coordination.jobs.fields import STORED_DEFAULTS
 from coordination.jobs.job import GitState, JobState
 from p2p.api.responses import AsOf, At, says, with_job_fields
+from p2p.api.responses.notifications import JobNotification
 
 
 class Submitted(TypedDict):
@@ -18,6 +19,10 @@ class Submitted(TypedDict):
     number: Annotated[int | None, says("number of the job or array; null if its record has been deleted since")]
     created: Annotated[bool, says("false if a job with this unique_key or Idempotency-Key already existed")]
     count: NotRequired[Annotated[int, says("number of members, for an array")]]
+    notify_channels: NotRequired[
+        Annotated[list[str], says("with `notify`: which of email, webhooks and command apply")]
+    ]
+    warnings: NotRequired[Annotated[list[str], says("problems that did not prevent the submission")]]
 
 
 class SubmittedBatch(TypedDict):
@@ -26,6 +31,10 @@ class SubmittedBatch(TypedDict):
     ids: Annotated[list[str], says("in the order of submission")]
     created: list[bool]
     counts: NotRequired[Annotated[list[int | None], says("number of members of each array, if the batch has arrays")]]
+    notify_channels: NotRequired[
+        Annotated[list[str], says("with `notify`: which of email, webhooks and command apply")]
+    ]
+    warnings: NotRequired[Annotated[list[str], says("problems that did not prevent the submission")]]
 
 
 class ArrayPlace(TypedDict):
@@ -237,6 +246,7 @@ class JobRecord(TypedDict):
     last_sign_of_life_seconds: NotRequired[Annotated[float, says("time since the last activity of a job in progress")]]
     members: NotRequired[Annotated[list[Member], says("for a gang, the members of its newest attempt")]]
     missing_files: NotRequired[Annotated[list[MissingTree], says("files that no live node has; omitted in lists")]]
+    notifications: NotRequired[Annotated[list[JobNotification], says("the 10 newest, if any; omitted in lists")]]
     history: NotRequired[Annotated[list[Transition], says("state changes, oldest first; omitted in lists")]]
     as_of: NotRequired[AsOf]
 
@@ -292,6 +302,7 @@ class ArrayRow(TypedDict):
     git: Annotated[GitState | None, says("the checkout that the array was submitted from")]
     rerun_of: Annotated[str | None, says("the job that the array was derived from")]
     slurm: Annotated[dict[str, Any] | None, says("the submitted `slurm`, without `script` and `environment`")]
+    notify: list[str]
     depends_on: list[str]
     unfinished_dependencies: int
     unique_key: str | None
@@ -317,6 +328,7 @@ class ArrayRecord(ArrayRow):
         Annotated[dict[str, list[str] | str] | list[dict[str, str]], says("the submitted `grid`, with values as text")]
     ]
     left: LeftByMembers
+    notifications: NotRequired[Annotated[list[JobNotification], says("the 10 newest, if any; omitted in lists")]]
     pinned: NotRequired[Annotated[bool, says("only if the array is pinned against automatic deletion")]]
     files_deleted: NotRequired[Annotated[FilesDeleted, says("only if its files were deleted")]]
     missing_files: NotRequired[Annotated[list[MissingTree], says("only if its inputs are missing")]]

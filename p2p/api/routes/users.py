@@ -13,6 +13,8 @@ from coordination.errors import Refused
 from coordination.http import authority
 from coordination.jobs.job import Number, StrictModel
 from p2p.access import users
+from p2p.access.records import Change
+from p2p.alerting.jobs import destinations
 from p2p.api.responses.users import IssuedToken, RemovedUser, RevokedTokens, RoleName, UserList, UserRecord, WhoAmI
 from p2p.api.routes.queue import Nothing
 from p2p.api.server.context import Context, answer, context
@@ -97,11 +99,13 @@ async def set_role(request: web.Request, body: NewRole) -> web.Response:
 @routes.delete("/users/{name}")
 @operation("removeUser", RemovedUser, body=Nothing, path=NAME, problems=(404, 409))
 async def remove(request: web.Request, body: Nothing) -> web.Response:
-    """Deletes a user with all of the user's tokens and secrets. The user's jobs, files and schedules remain."""
+    """Deletes a user with all of the user's tokens, secrets and e-mail address. The user's jobs, files and schedules
+    remain."""
     name = request.match_info["name"]
     rows = (await context(request).operations.schedules())["schedules"]
     schedules = [row["name"] for row in rows if row["schedule"]["job"].get("user") == name and row["next_due_at"]]
-    revoked = await request.app[USERS].remove(name, *await context(request).secrets.deletions_for(name))
+    secrets = await context(request).secrets.deletions_for(name)
+    revoked = await request.app[USERS].remove(name, *secrets, Change(destinations.KIND, name, None))
     return answer(request, {"user": name, "revoked": revoked, "schedules": schedules})
 
 

@@ -94,6 +94,8 @@ ROLES: dict[str, Permission] = {
     "POST /nodes/{id}/readmit": ADMIN,
     "POST /nodes/{id}/remove": ADMIN,
     "POST /nodes/{id}/{verb}": ADMIN,
+    "GET /notifications": VIEWER,
+    "POST /notifications/address": MEMBER,
     "GET /openapi.json": VIEWER,
     "GET /peer/access": NODE,
     "GET /peer/alerts": NODE,

@@ -54,6 +54,7 @@ FIELDS: dict[str, tuple[str, Callable[[Any], Any] | None]] = {
     "retry-backoff": ("retry_backoff_seconds", units.seconds),
     "no-retry-on": ("no_retry_exit_codes", units.listed),
     "depends-on": ("depends_on", units.listed),
+    "notify": ("notify", units.listed),
     "not-before": ("not_before", lambda word: units.moment(word, time.time())),
     "env": ("env", units.environment),
     "secret": ("secrets", units.secrets),
@@ -225,6 +226,16 @@ def submit(
             "Job or array that must complete first. ID:ended accepts any result, ID:failed only a failure. Repeatable.",
             LIFE,
             a_job,
+        ),
+    ] = None,
+    notify: Annotated[
+        list[str] | None,
+        _flag(
+            "notify",
+            "EVENTS",
+            "Events that send a notification: begin, end (any result) or fail, such as end,fail. An e-mail address in "
+            "the list replaces your own (see `p2pctl notify`).",
+            LIFE,
         ),
     ] = None,
     not_before: Annotated[

@@ -14,6 +14,7 @@ from coordination.reads.progress import WAITS_FOR_UPGRADE
 from coordination.wording import clock, files_of, last_line, size_of, span
 from p2p.cli.output.arrays import grid_of, members, name_of, time_left
 from p2p.cli.output.cluster import age
+from p2p.cli.output.notifications import delivery
 from p2p.cli.output.terminal import Table, plain
 from p2p.files.results import deletion
 
@@ -125,6 +126,7 @@ def job(record: JsonObject, now: float, node_trouble: str = "") -> list[str | Ta
     if hint := stderr_hint(record):
         lines.append(_fact("details", hint))
     lines += [_fact("warning", warning) for warning in outcome.warnings(record)]
+    lines += [_fact("notified", f"{one['event']}: {delivery(one)}") for one in record.get("notifications", ())[::-1]]
     if record.get("pinned"):
         lines.append(_fact("pinned", "never deleted automatically (p2pctl keep --undo removes the pin)"))
     elif (expires := record.get("files_expire_at")) and "files_deleted" not in record:
@@ -186,6 +188,7 @@ def _facts(record: JsonObject, now: float) -> list[str]:
         ("setup", record.get("setup")),
         ("inputs", _inputs(record.get("inputs") or {})),
         ("outputs", shlex.join(record.get("output_paths") or ())),
+        ("notify", ",".join(record.get("notify") or ())),
         ("depends on", " ".join(record.get("depends_on") or ())),
         ("members", f"{record['count']}: {outcome.counts(record)}" if "counts" in record else None),
         ("how far", details(record) if "counts" in record else far(record)),

@@ -30,16 +30,16 @@ IMPLEMENTED = table_of("""
     gpus-per-task= gres= input/i= job-name/J= kill-on-bad-exit/K? label/l mem= mem-per-cpu= mem-per-gpu= mincpus=
     nice? no-requeue nodelist/w= nodes/N= ntasks/n= ntasks-per-gpu= ntasks-per-node= open-mode= output/o= overcommit/O
     parsable partition/p= priority= qos/q= quiet/Q requeue secret= signal= time/t= tmp= unbuffered/u wait/W wckey=
-    working-dir= wrap= yes
+    working-dir= wrap= yes mail-type= mail-user=
 """) | _exact("outputs=")
 # These ask for what happens anyway, or permit something that never happens.
 SATISFIED = table_of("""
     get-user-env? ignore-pbs oversubscribe/s share time-min= use-min-nodes verbose/v wait-all-nodes=
 """)
-# These affect only speed, accounting or notifications.
+# These affect only speed or accounting.
 IGNORED = table_of("""
     acctg-freq= contiguous core-spec/S= cores-per-socket= cpu-bind= cpu-freq= delay-boot= extra-node-info/B= gpu-freq=
-    gres-flags= hint= kill-on-invalid-dep? mail-type= mail-user= mcs-label= mem-bind= network= ntasks-per-core=
+    gres-flags= hint= kill-on-invalid-dep? mcs-label= mem-bind= network= ntasks-per-core=
     ntasks-per-socket= power= profile= sockets-per-node= spread-job switches= thread-spec= threads-per-core=
 """)
 _REASONS = {
@@ -125,6 +125,8 @@ class Given:
             self.outputs.append(value)
         elif name == "secret":
             self.secrets.append(value)
+        elif name == "mail-type" and name in self.values:
+            self.values[name] += f",{value}"
         else:
             self.values.pop(name, None)  # keep the dict in order of last occurrence
             self.values[name] = value

@@ -12,7 +12,7 @@ from typing import Any
 
 from config.units import mib
 from coordination.jobs.indexes import parse
-from p2p.cli.slurm import exports
+from p2p.cli.slurm import exports, mail
 from p2p.cli.slurm.layout import MEMORY_OPTIONS, Layout, Machines, layout_of
 from p2p.cli.slurm.notation import CLUSTER, PARTITION
 from p2p.cli.slurm.options import Given, Options
@@ -56,6 +56,7 @@ def request_of(job: Options, name: str, now: datetime, machines: Machines) -> Re
     _add_step_defaults(request, job)
     request.flags["name"] = request.variables["SLURM_JOB_NAME"] = job.text("job-name") or name
     request.flags["output"] = [_output_path(one, path, request.flags["name"]) for one, path in job.outputs()]
+    request.flags["notify"] = mail.notify_of(job, request.notes)
     request.flags["secret"] = [word for one in job.given for word in one.secrets]
     for option, variable in _VARIABLES.items():
         if value := job.text(option) or ("1" if option in _SWITCHES and job.has(option) else ""):

@@ -24,7 +24,7 @@ from p2p.cli.slurm.request import request_of
 from p2p.cli.slurm.submit import Source, body_of, machines_of, say, submit, unknown_nodes
 from p2p.cli.submission import MAX_STDIN_BYTES, hint_at_secrets
 from p2p.engines import exposure
-from p2p.errors import Usage
+from p2p.errors import Failed, Usage
 from p2p.slurm.spec import NOWHERE
 
 app = typer.Typer()
@@ -45,11 +45,11 @@ def sbatch(
 
     These options and their short forms are supported, in #SBATCH lines and before the script's name: --account --array
     --begin --chdir --comment --constraint --cpus-per-gpu --cpus-per-task --dependency --distribution --error --exclude
-    --exclusive --export --export-file --gpu-bind --gpus --gpus-per-node --gpus-per-task --gres --input --job-name --mem
-    --mem-per-cpu --mem-per-gpu --mincpus --nice --nodelist --nodes --ntasks --ntasks-per-gpu --ntasks-per-node
-    --open-mode --output --overcommit --parsable --partition --priority --qos --quiet --requeue --no-requeue --signal
-    --time --tmp --wait --wckey --wrap. SBATCH_ variables work too. Options that cannot change the result, such as
-    --mail-type, are ignored with a warning, and the others are rejected.
+    --exclusive --export --export-file --gpu-bind --gpus --gpus-per-node --gpus-per-task --gres --input --job-name
+    --mail-type --mail-user --mem --mem-per-cpu --mem-per-gpu --mincpus --nice --nodelist --nodes --ntasks
+    --ntasks-per-gpu --ntasks-per-node --open-mode --output --overcommit --parsable --partition --priority --qos --quiet
+    --requeue --no-requeue --signal --time --tmp --wait --wckey --wrap. SBATCH_ variables work too. Options that cannot
+    change the result, such as --hint, are ignored with a warning, and the others are rejected.
 
     The job gets your environment, except for credentials and variables that describe this machine.
 
@@ -116,8 +116,22 @@ def _submit(client: Client, job: Options, source: Source, arguments: Sequence[st
     body = body_of(client, job, request, source, arguments)
     if warning := exposure.warning([body]):
         say(warning)
-    response = submit(client, body)
+    response = _submit_with_mail(client, body) if "notify" in body else submit(client, body)
     hint_at_secrets([{"env": body["slurm"]["environment"]}])
+    return response
+
+
+def _submit_with_mail(client: Client, body: dict[str, Any]) -> dict[str, Any]:
+    """Submit a job that has `notify`. A cluster that cannot send e-mail still runs it. Raises CliError."""
+    try:
+        response = submit(client, body)
+    except Failed as error:
+        if error.field != "notify" and "no support for notifications" not in error.sentence:
+            raise
+        say("--mail-type is ignored until the cluster is upgraded")
+        return submit(client, {name: value for name, value in body.items() if name != "notify"})
+    if "email" not in response.get("notify_channels", ["email"]) and not response["warnings"]:
+        say("--mail-type: the cluster has no mail server; the notifications go to its alert channels")
     return response
 
 

@@ -46,6 +46,8 @@ TABLES = (
     "rungs",
     "kept_jobs",
     "deleted_files",
+    "watched",
+    "notifications",
 )
 
 

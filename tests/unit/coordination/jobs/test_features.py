@@ -41,6 +41,7 @@ EXAMPLES: dict[str, dict[str, Any]] = {  # a job that needs each feature
     "snapshots": {"outputs": "out"},
     "links": {"working_dir": ROOT, "links": {"data": "/mnt/data"}},
     "not_nodes": {"requires": {"not_nodes": ["elsewhere"]}},
+    "notify": {"notify": ["end"]},
     "slurm": {"slurm": {"script": "#!/bin/sh\n"}},
 }
 WITHOUT_FEATURE = {

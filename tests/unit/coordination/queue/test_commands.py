@@ -30,6 +30,7 @@ EVERY_COMMAND = [
     c.Clear(1, 5, True, 10),
     c.Prune(1, ("failed",), 5, -1, 10),
     c.ChangeAccess(1, (c.AccessChange("user", "ann", "{}", ""), c.AccessChange("user", "bob", "", None))),
+    c.SettleNotifications(1, (c.Settled(3, 1, "sent", "{}"),)),
     c.Audit(1, (c.AuditRecord("1", 1, None, "cluster", "::1", "n", "POST /clean", "", 200),)),
     c.MarkJobs(1, ("a",), "pin"),
     c.ForgetWorkers(1, ("w",), "why"),

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from coordination.jobs.features import upgrade_first
 from p2p.cli.client import Client
 from p2p.errors import Failed
 from tests.support.cli import DONE, REFUSED, USAGE
@@ -77,19 +78,56 @@ def queue(monkeypatch: pytest.MonkeyPatch) -> Queue:
 
 
 def test_sbatch_prints_a_numeric_job_id_and_submits_the_script(queue: Queue, tmp_path: Path) -> None:
-    (tmp_path / "a.sh").write_bytes("#!/bin/bash\r\n#SBATCH -J é --mail-type=END\r\nmodule load x\r\n".encode("utf-16"))
+    (tmp_path / "a.sh").write_bytes(
+        "#!/bin/bash\r\n#SBATCH -J é --hint=nomultithread\r\nmodule load x\r\n".encode("utf-16")
+    )
     said = p2pctl("sbatch", "-p", "gpu", "a.sh", "--lr", "a b", cwd=tmp_path)
     assert (said.code, said.out) == (DONE, f"Submitted batch job {NUMBERS[ONE]}\n")
-    assert said.err.splitlines()[0] == "p2pctl: ignored options: --mail-type"
+    assert said.err.splitlines()[0] == "p2pctl: ignored options: --hint"
     assert "module load works on nodes that have environment modules" in said.err
     [(path, body)] = queue.posted
     assert path == "/jobs"
-    assert body.pop("slurm")["script"] == "#!/bin/bash\n#SBATCH -J é --mail-type=END\nmodule load x\n"
+    assert body.pop("slurm")["script"] == "#!/bin/bash\n#SBATCH -J é --hint=nomultithread\nmodule load x\n"
     assert body == {
         "name": "é", "group": "gpu", "cwd": str(tmp_path), "command": ["p2p-batch", "a.sh", "--lr", "a b"],
         "requires": {"cpus": 1}, "no_retry_exit_codes": ["1-128", "129-255"], "signal": "group",
     }  # fmt: skip
     assert p2pctl("sbatch", "--parsable", "--wrap=true").out == f"{NUMBERS[ONE]}\n"
+
+
+@pytest.mark.parametrize(
+    ("lines", "notify", "warning"),
+    [
+        (["--mail-type=END,FAIL", "--mail-user=a@b.org,c@d.org"], ["end", "fail", "a@b.org", "c@d.org"], ""),
+        (["--mail-type=fail", "--mail-type=Begin --mail-type=END"], ["begin", "end", "fail"], ""),
+        (["--mail-type=ALL"], ["begin", "end", "fail"], ""),
+        (["--mail-type=ALL", "--mail-type=NONE", "--mail-user=a@b.org"], None, ""),
+        (["--mail-type=END,TIME_LIMIT_90,ARRAY_TASKS"], ["end"], "TIME_LIMIT_90, ARRAY_TASKS is not sent"),
+        (["--mail-type=END", "--mail-user=$USER@b.org"], ["end"], "'$USER@b.org' is ignored"),
+    ],
+)
+def test_mail_options_become_notify(
+    queue: Queue, tmp_path: Path, lines: list[str], notify: list[str] | None, warning: str
+) -> None:
+    said = p2pctl("sbatch", stdin="#!/bin/sh\n" + "".join(f"#SBATCH {line}\n" for line in lines), cwd=tmp_path)
+    assert (said.code, queue.posted[0][1].get("notify")) == (DONE, notify)
+    assert warning in said.err and ("--mail" in said.err) == bool(warning)
+
+
+@pytest.mark.parametrize(
+    "error", [Failed("unknown", status=422, field="notify"), Failed(upgrade_first("notify", ["n2"]), status=409)]
+)
+def test_script_with_mail_options_runs_on_an_older_cluster(
+    queue: Queue, monkeypatch: pytest.MonkeyPatch, error: Failed
+) -> None:
+    def post(_: Client, path: str, body: dict[str, Any]) -> dict[str, Any]:
+        if "notify" in body:
+            raise error
+        return queue.post(path, body)
+
+    monkeypatch.setattr(Client, "post_once", post)
+    said = p2pctl("sbatch", "--mail-type=END", "--wrap=true")
+    assert (said.code, len(queue.posted)) == (DONE, 1) and "--mail-type is ignored" in said.err
 
 
 def test_a_script_may_come_from_standard_input(queue: Queue, tmp_path: Path) -> None:

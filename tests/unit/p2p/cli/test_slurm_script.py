@@ -85,8 +85,8 @@ def test_the_command_line_ends_with_the_script() -> None:
 
 
 def test_ignored_options_are_listed_once() -> None:
-    lines = ("-A lab --mail-type=END --no-kill=off", "--hint=x --mail-type=ALL -v")
-    assert options.ignored(options.parse(words.split())[0] for words in lines) == ["--mail-type", "--hint"]
+    lines = ("-A lab --network=a --no-kill=off", "--hint=x --network=b -v")
+    assert options.ignored(options.parse(words.split())[0] for words in lines) == ["--network", "--hint"]
 
 
 def test_docs_list_every_option() -> None:

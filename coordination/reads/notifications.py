@@ -1,0 +1,57 @@
+"""The text of a job's notification, and how the API shows its delivery."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from coordination.jobs import notify, outcome
+from coordination.queue.notification_table import Notification
+from coordination.reads.masking import masked_text
+from coordination.wording import plain, span
+
+MOST_OF_JOB = 10  # notifications in a job's record
+MAX_REASON_CHARS = 600
+
+
+def subject(one: Notification) -> str:
+    """``Job 1ma… (train) of ann failed``, on one line."""
+    facts = one.facts
+    name = f" ({facts['name']})" if facts["name"] else ""
+    owner = f" of {facts['user']}" if facts["user"] else ""
+    what = {"running": "started", "cancelled": "was cancelled"}.get(facts["state"], facts["state"])
+    return plain(f"{'Array' if facts.get('array') else 'Job'} {facts['id']}{name}{owner} {what}")
+
+
+def summary(one: Notification) -> str:
+    """The subject with the counts of an array, or with the node, run time and error of a job."""
+    facts = one.facts
+    text = subject(one)
+    if facts.get("worker") and facts["state"] != "cancelled":
+        text += f" on {facts['worker']}"
+    if facts.get("started_ms") and facts["event"] != notify.BEGIN:
+        text += f" after {span(max(one.at_ms - facts['started_ms'], 0) / 1000)}"
+    if "counts" in facts:
+        text += f": {outcome.counts(facts)}" + (f" ({facts['reason']})" if facts["reason"] else "")
+    elif facts["state"] in ("failed", "cancelled"):
+        text += f": {masked_text(outcome.why(facts))[:MAX_REASON_CHARS]}"
+    return plain(text)
+
+
+def next_step(one: Notification) -> str:
+    """The command that shows more."""
+    facts = one.facts
+    if facts.get("array"):
+        return f"p2pctl results {facts['id']}"
+    verb = {"running": "logs --follow", "completed": "results", "failed": "logs"}.get(facts["state"], "job")
+    return f"p2pctl {verb} {facts['id']}"
+
+
+def shown(one: Notification) -> dict[str, Any]:
+    return {
+        "job": one.facts["id"],
+        "event": one.facts["event"],
+        "at": one.at_ms / 1000,
+        "message": summary(one),
+        "state": one.state,
+        "deliveries": [{"to": to, "state": state, "error": why or None} for to, (state, why) in one.deliveries.items()],
+    }

@@ -1,0 +1,94 @@
+"""``/notifications``: a user's e-mail address, and the delivery of the user's notifications."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any
+
+from aiohttp import web
+from pydantic import AfterValidator, Field
+
+from config import email_address
+from config.submitter import MAX_CHARS
+from coordination.access.callers import CALLER
+from coordination.errors import InvalidInput, Refused
+from coordination.jobs.job import StrictModel, Text
+from coordination.operations import check_text
+from coordination.reads.notifications import shown
+from p2p.access.records import Change
+from p2p.alerting.jobs.destinations import KIND, Destinations
+from p2p.api.responses.notifications import UserNotifications
+from p2p.api.server import ownership
+from p2p.api.server.context import answer, context
+from p2p.api.server.operation import FRESHNESS, fresh, integer, operation, string
+
+routes = web.RouteTableDef()
+
+USUAL_LIMIT = 20
+USER = string("user", "the user; by default the caller; another user's needs the role admin")
+LIMIT = integer("limit", "maximum number of notifications", least=1, most=1_000, default=USUAL_LIMIT)
+
+
+class NewAddress(StrictModel):
+    """The address for notifications of jobs that name none."""
+
+    email: Annotated[str, AfterValidator(email_address.checked)] | None = Field(
+        description="the address; null deletes the stored one"
+    )
+    user: Annotated[Text, Field(min_length=1, max_length=MAX_CHARS)] | None = Field(
+        None, description="by default the caller; another user's needs the role admin"
+    )
+
+
+@routes.get("/notifications")
+@operation("listNotifications", fresh(UserNotifications), query=(USER, LIMIT, *FRESHNESS))
+async def listing(request: web.Request) -> web.Response:
+    """Returns where a user's notifications are sent, and the newest ones with the state of their delivery."""
+    as_of = await context(request).read_point(request)
+    report = await _report(request, _user(USER.of(request)), LIMIT.of(request))
+    return answer(request, {**report, "as_of": as_of}, as_of=as_of)
+
+
+@routes.post("/notifications/address")
+@operation(
+    "setNotificationAddress",
+    UserNotifications,
+    body=NewAddress,
+    example={"email": "ann@example.org", "user": "ann"},
+    problems=(409,),
+    beyond={
+        "email": "it is a valid address, in a domain that the cluster allows",
+        "user": "it has printable characters only, and is given if the caller has no name",
+    },
+)
+async def set_address(request: web.Request, body: NewAddress) -> web.Response:
+    """Sets or deletes a user's e-mail address."""
+    if (user := _user(body.user and check_text("user", body.user))) is None:
+        raise InvalidInput("user", "is required, because the caller has no name")
+    if body.email is not None and (rejection := _destinations(request).rejection(body.email)):
+        raise InvalidInput("email", rejection)
+    await context(request).access.change(Change(KIND, user, {"address": body.email} if body.email else None))
+    return answer(request, await _report(request, user, USUAL_LIMIT))
+
+
+def _user(named: str | None) -> str | None:
+    """Raises Refused (403)."""
+    name = CALLER.get().name
+    if ownership.is_restricted() and named not in (None, name):
+        raise Refused(403, "the notifications of another user need the role admin", field="user")
+    return named or name
+
+
+def _destinations(request: web.Request) -> Destinations:
+    return Destinations(context(request).settings, lambda user: context(request).access.get(KIND, user))
+
+
+async def _report(request: web.Request, user: str | None, limit: int) -> dict[str, Any]:
+    node_context, routes = context(request), _destinations(request).of(user)
+    newest = await node_context.dispatcher.ask(lambda reader: reader.notifications.of_user(user or "", limit))
+    return {
+        "user": user,
+        "email": (node_context.access.get(KIND, user or "") or {}).get("address"),
+        "destinations": [one.sink.name for one in routes.destinations],
+        "problems": routes.problems,
+        "notifications": [shown(one) for one in newest],
+    }

@@ -1,0 +1,48 @@
+"""``notify``: a user's e-mail address, and the delivery of the user's notifications."""
+
+from __future__ import annotations
+
+from typing import Annotated
+from urllib.parse import urlencode
+
+import typer
+
+from coordination.wording import clock, plain
+from p2p.cli.call import Answer, Call, command
+from p2p.cli.output.notifications import delivery
+from p2p.cli.output.terminal import Table
+from p2p.errors import Usage
+
+app = typer.Typer()
+
+
+@command(app, "notify")
+def notify(
+    call: Call,
+    email: Annotated[
+        str | None, typer.Option("--email", metavar="ADDRESS", help="Address to store for your notifications.")
+    ] = None,
+    no_email: Annotated[bool, typer.Option("--no-email", help="Delete the stored address.")] = False,
+    user: Annotated[
+        str | None, typer.Option("--user", metavar="NAME", help="User to act for, as an admin (default: you).")
+    ] = None,
+) -> Answer:
+    """Show or set where your notifications go, and list their delivery.
+
+    `p2pctl submit --notify end` requests a notification. The 20 newest are listed.
+    """
+    if email is not None and no_email:
+        raise Usage("--email: cannot be combined with --no-email")
+    whose = {} if user is None else {"user": user}
+    if email is not None or no_email:
+        response = call.client().post("/notifications/address", {"email": email, **whose})
+    else:
+        response = call.client().read("/notifications" + f"?{urlencode(whose)}" * bool(whose))
+    lines: list[str | Table] = [
+        plain(f"user:     {response['user'] or '-'}"),
+        plain(f"sent by:  {', '.join(response['destinations']) or 'nothing'}"),
+        *(plain(f"warning:  {problem}") for problem in response["problems"]),
+    ]
+    if rows := [[clock(one["at"]), one["job"], one["event"], delivery(one)] for one in response["notifications"]]:
+        lines += ["", Table(("WHEN", "JOB", "EVENT", "DELIVERY"), rows, wide=("DELIVERY",))]
+    return Answer(response, lines)
