@@ -60,6 +60,7 @@ FIELDS: dict[str, tuple[str, Callable[[Any], Any] | None]] = {
     "secret": ("secrets", units.secrets),
     "input": ("inputs", units.inputs),
     "output": ("outputs", None),
+    "metric": ("metrics", None),
     "no-folder": ("folder", operator.not_),
 }
 NOT_FIELDS = {  # the parameters of `submit` that set no field
@@ -311,6 +312,16 @@ def submit(
             "PATH",
             "File or directory to keep, relative to where the job runs. It is replicated while the job runs, restored "
             "before a retry, and downloaded by `p2pctl fetch`. Repeatable.",
+            PLACE,
+        ),
+    ] = None,
+    metric: Annotated[
+        list[str] | None,
+        _flag(
+            "metric",
+            "NAME=PATTERN",
+            "Metric to read from the job's output, as the first group of a regular expression: 'val=val loss "
+            "([0-9.]+)'. Repeatable. TensorBoard, Lightning and Hugging Face files need no pattern.",
             PLACE,
         ),
     ] = None,

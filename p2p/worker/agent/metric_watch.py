@@ -124,15 +124,17 @@ class MetricWatch:
     # -- running attempts ----------------------------------------------------------------------------------------------
 
     async def run(self, interval_seconds: float) -> None:
-        is_behind = False
+        pause = interval_seconds
         try:
             while True:
-                await asyncio.sleep(SLICE_SECONDS / BUSY_SHARE if is_behind else interval_seconds)
+                await asyncio.sleep(pause)
                 jobs, started_by_ms = self._allocations.jobs, (time.time() - FIRST_SECONDS) * 1000
                 for key in set(self._attempts).difference(jobs):  # read once more just as they were reported
                     self.forget(key)
                 running = [job for job in jobs.values() if _is_read(job) and (job.started_ms or 0) <= started_by_ms]
+                started = time.monotonic()
                 is_behind, changed = await asyncio.to_thread(self._read_all, running) if running else (False, [])
+                pause = (time.monotonic() - started) * (1 / BUSY_SHARE - 1) if is_behind else interval_seconds
                 if changed:
                     await self._send_changed(changed)
                 if self._matcher.is_running and not any(job.description.get("metrics") for job in jobs.values()):
@@ -147,7 +149,7 @@ class MetricWatch:
         for job in jobs:
             attempt = self._attempt(job)
             with attempt.lock:
-                is_behind |= not self._read(job, attempt, time.monotonic() + SLICE_SECONDS / len(jobs))
+                is_behind |= not self._read(job, attempt, time.monotonic() + SLICE_SECONDS)
                 summary, warnings = metric_summary.packed(attempt.collector.extents()), attempt.collector.warnings()
                 warnings += not_compared.while_running(job, attempt.collector)
             live, now = LiveMetrics(job.id, job.attempt, summary, tuple(warnings)), time.monotonic()
