@@ -6,7 +6,7 @@ from typing import Any
 
 RETRY = "retry: "  # before the cause, if another attempt follows
 STOPPED_EARLY = "stopped_early"  # the cause of an attempt that was stopped by `stop_early`, and completes its job
-STOPPED_EARLY_REASON = "stopped early"  # the start of that job's reason; no other completed job has a reason
+STOPPED_EARLY_REASON = "stopped early"  # the start of that job's reason
 CAUSES = {
     "exit": "its process failed",
     "timeout": "it reached its time limit",

@@ -455,7 +455,6 @@ class Operations:
             record["how_far"] = _how_far(lease, record["progress"], self._dispatcher.mono_ms())
             record["last_sign_of_life_seconds"] = max((self._dispatcher.mono_ms() - lease.alive_at) / 1000, 0.0)
             record["warnings"] += snapshot_warnings.of_job(self._dispatcher.leases, record["id"])
-            record["warnings"] += lease.metric_warnings
         return record
 
     # -- changes -------------------------------------------------------------------------------------------------------

@@ -29,7 +29,7 @@ from config import secret_names
 from config.submitter import MAX_CHARS as MAX_USER_CHARS
 from config.units import LATEST, listed, mib, moment, seconds
 from config.urls import check_http_url
-from coordination.jobs import grid_syntax, metric_patterns, output_paths
+from coordination.jobs import grid_syntax, halving, metric_patterns, output_paths
 from coordination.jobs.declaration import Feature, Route, job_field
 from coordination.jobs.file_names import split_version
 from coordination.jobs.grids import Grid
@@ -303,6 +303,11 @@ def _how_many(value: Any) -> Any:
 def _indexes(text: str) -> str:
     parse(text)
     return text.replace(" ", "")
+
+
+def _halving(text: str) -> str:
+    halving.parse(text)
+    return text
 
 
 class StrictModel(BaseModel):
@@ -693,6 +698,12 @@ class JobSpec(StrictModel):
         "the owner; with a user's token always that user, and otherwise by default the P2P-User header",
         route=Route.WORKER_ALWAYS,
     )
+    stop_early: Annotated[Text, Field(max_length=300), AfterValidator(_halving)] | None = job_field(
+        "the metric by which poor members of an array or a grid are stopped early: `val` if lower is better, or "
+        "`acc:max`; options may follow, as in `val,after=5,factor=2`",
+        feature=Feature("stop_early", "early stopping", level=12),
+        checked="it names one metric and valid options; the job is an array or a grid, with one node and a folder",
+    )
 
     @property
     def is_array(self) -> bool:
@@ -752,4 +763,15 @@ class JobSpec(StrictModel):
             raise ValueError("params: array_index is set by the array and cannot be given")
         if self.kind == "command" and self.command is None:
             raise ValueError("command: a job of kind 'command' needs a command")
+        return self
+
+    @model_validator(mode="after")
+    def _check_stop_early(self) -> JobSpec:
+        if self.stop_early is not None:
+            if not self.is_array:
+                raise ValueError("stop_early: compares runs with each other, so it needs an array or a grid")
+            if self.nodes > 1:
+                raise ValueError("stop_early: is not supported for jobs with several nodes")
+            if not self.folder:
+                raise ValueError("stop_early: a job without a folder (folder: false, --no-folder) has no metrics")
         return self

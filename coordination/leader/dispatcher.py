@@ -19,6 +19,7 @@ from functools import partial
 from itertools import product
 from typing import Any, NamedTuple, Protocol, TypeVar, cast
 
+from coordination.causes import STOPPED_EARLY
 from coordination.clock import Clock
 from coordination.errors import InvalidInput, OutcomeUnknown, Refused
 from coordination.events import Event, EventBus
@@ -730,7 +731,7 @@ class Dispatcher:
             if refusal is not None and refusal.status == 409:
                 attempt = AttemptId(item.id, item.attempt)
                 self.leases.unconfirmed.get(item.worker, set()).discard(attempt)
-                if item.cause == "exit" and item.started_ms and self.level() >= c.UNCONFIRMED:
+                if item.cause in ("exit", STOPPED_EARLY) and item.started_ms and self.level() >= c.UNCONFIRMED:
                     by_worker.setdefault(item.worker, {})[attempt] = item.started_ms
                     late.append(n)
         for worker, attempts in by_worker.items():

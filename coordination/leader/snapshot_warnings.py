@@ -1,4 +1,4 @@
-"""Warnings about running jobs whose recent work is in no snapshot or checkpoint.
+"""Warnings about running jobs whose recent work is in no snapshot or checkpoint, and about their metrics.
 
 A worker reports the problem as ``checkpoint_error`` in the job's progress, so only the leases have it, and the warning
 disappears when the problem is solved. The warnings of finished attempts are `coordination.job_warnings`.
@@ -20,7 +20,7 @@ def of_job(leases: LeaseTable, job: str) -> list[str]:
         f"on {lease.worker}: {PREFIX}{error}" if lease.gang else f"{PREFIX}{error}"
         for lease in leases.members(job)
         if (error := _checkpoint_error(lease))
-    ][:MOST_NAMED]
+    ][:MOST_NAMED] + list(leases.by_job[job].metric_warnings if job in leases.by_job else ())
 
 
 def of_array(leases: LeaseTable, array: str) -> list[str]:

@@ -18,7 +18,7 @@ MOST_COMPARED = 1_000  # members, so that the work of an entry is bounded
 _EARLIER = "SELECT value FROM rungs WHERE reports = ? AND seq > ? AND seq <= ? ORDER BY seq DESC LIMIT ?"
 _COUNT_STOPPED = (
     "SELECT count(*) FROM jobs INDEXED BY jobs_by_state "
-    "WHERE state = 'completed' AND seq > ? AND seq <= ? AND reason IS NOT NULL"
+    "WHERE state = 'completed' AND seq > ? AND seq <= ? AND reason GLOB ?"
 )
 
 Run = Callable[..., Any]  # executes a statement
@@ -76,4 +76,4 @@ def of_job(run: Run, seq: int) -> list[dict[str, Any]]:
 
 def count_stopped(run: Run, array_seq: int, size: int) -> int:
     """How many members of an array were stopped early. No other completed job has a reason."""
-    return int(run(_COUNT_STOPPED, (array_seq, array_seq + size)).fetchone()[0])
+    return int(run(_COUNT_STOPPED, (array_seq, array_seq + size, f"{STOPPED_EARLY_REASON}*")).fetchone()[0])

@@ -21,11 +21,12 @@ import apsw
 import msgpack
 
 from coordination import job_warnings
+from coordination.causes import STOPPED_EARLY_REASON
 from coordination.jobs import grids
 from coordination.jobs.fields import with_defaults
 from coordination.jobs.indexes import parse
 from coordination.jobs.lane import shown_hints, shown_requires
-from coordination.queue import audit_table
+from coordination.queue import audit_table, rung_table
 from coordination.queue.access_table import AccessReads
 from coordination.queue.arrays import STATES, standing
 from coordination.queue.commands import NewJob
@@ -58,6 +59,7 @@ _IN_ARRAY_RECORDS = (
     "notify",
     "name", "user", "command", "params", "env", "working_dir", "setup", "links", "inputs", "output_paths", "slurm",
     "git", "rerun_of",
+    "stop_early",
 )  # fmt: skip
 _BEHIND_ALL = "\x7f"  # sorts behind all characters of ids
 _AS_STORED = re.compile(r"[!#-\[\]-~]+")  # characters that JSON does not escape
@@ -227,6 +229,8 @@ class QueueReader:
         self._add_list(record)
         if record["array"]:
             record["array"]["number"] = self.numbers.of(record["array"]["id"])
+        if record["stop_early"]:
+            record["rungs"] = rung_table.of_job(self._execute, row[0])
         if record["nodes"] > 1:
             record["members"] = [
                 {
@@ -295,6 +299,8 @@ class QueueReader:
         if row is None:
             return None
         record = _array_record(row)
+        if record["stop_early"]:
+            record["stopped_early_count"] = rung_table.count_stopped(self._execute, row[0], row[2])
         return {**record, "seconds_left": self._seconds_left(record, row[0] + 1, row[0] + row[2])}
 
     def _seconds_left(self, array: dict[str, Any], first: int, last: int) -> float | None:
@@ -703,6 +709,7 @@ def _record(row: tuple[Any, ...]) -> dict[str, Any]:
         "started_at": _seconds(started),
         "finished_at": _seconds(finished),
         "reason": reason,
+        "stopped_early": state == "completed" and (reason or "").startswith(STOPPED_EARLY_REASON),
         "error": error,
         "warnings": job_warnings.split(error, completed=state == "completed").warnings if error else [],
         "exit_code": exit_code,

@@ -47,3 +47,4 @@ class Fields(TypedDict, total=False):
     notify: Sequence[str] | str
     name: str
     user: str
+    stop_early: str

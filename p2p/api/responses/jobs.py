@@ -67,6 +67,14 @@ class Member(TypedDict):
     started_at: At | None
 
 
+class Rung(TypedDict):
+    """A point at which early stopping compared a job with the other members of its array."""
+
+    reports: Annotated[int, says("number of reports of the metric")]
+    value: Annotated[float | None, says("the job's best value until then; null if that report was not finite")]
+    passed: bool
+
+
 class Input(TypedDict):
     """Input files that are placed in a job's folder."""
 
@@ -227,6 +235,8 @@ class JobRecord(TypedDict):
     started_at: At | None
     finished_at: At | None
     reason: Annotated[str | None, says("reason for the current state, if any")]
+    stopped_early: Annotated[bool, says("whether `stop_early` cut this completed job short; `reason` says why")]
+    rungs: NotRequired[Annotated[list[Rung], says("only with `stop_early`: the comparisons so far")]]
     error: Annotated[str | None, says("error of the newest failed attempt, including the text of the warnings")]
     warnings: Annotated[
         list[str],
@@ -311,6 +321,8 @@ class ArrayRow(TypedDict):
     created_at: At
     finished_at: At | None
     reason: str | None
+    stop_early: str | None
+    stopped_early_count: NotRequired[Annotated[int, says("only with `stop_early`: completed members that it stopped")]]
     seconds_left: Annotated[
         float | None,
         says("estimated remaining time, from the run times of other members; null if unknown"),

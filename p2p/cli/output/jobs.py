@@ -78,7 +78,8 @@ def details(record: JsonObject) -> str:
     all_ = members(record)
     if all_ is None:
         warnings = [f"warning: {one}" for one in outcome.warnings(record)]
-        return _held(record) or short_why(record) or "; ".join(filter(None, [*warnings, far(record)]))
+        early = record["reason"] if record.get("stopped_early") else ""
+        return _held(record) or short_why(record) or "; ".join(filter(None, [early, *warnings, far(record)]))
     waits = short_why({**record, "state": "pending"}) if record.get("why_pending") else ""
     if waits and not any(all_.counts[state] for state in ("completed", "failed", "running")):
         return f"{waits}; array of {all_.size}"
@@ -119,6 +120,8 @@ def job(record: JsonObject, now: float, node_trouble: str = "") -> list[str | Ta
     lines = [line(head), *_facts(record, now)]
     if outcome.is_over(record) and record["state"] != "completed":
         lines.append(_fact("why", outcome.why(record)))
+    elif record.get("stopped_early"):
+        lines.append(_fact("why", record["reason"]))
     elif record.get("why_pending"):
         lines.append(_fact("why", record["why_pending"]))
     if not over and outcome.cause(record):
@@ -190,6 +193,8 @@ def _facts(record: JsonObject, now: float) -> list[str]:
         ("outputs", shlex.join(record.get("output_paths") or ())),
         ("notify", ",".join(record.get("notify") or ())),
         ("depends on", " ".join(record.get("depends_on") or ())),
+        ("stop early", record.get("stop_early")),
+        ("rungs", ", ".join(map(_rung, record.get("rungs", ())))),
         ("members", f"{record['count']}: {outcome.counts(record)}" if "counts" in record else None),
         ("how far", details(record) if "counts" in record else far(record)),
         ("node", record.get("worker")),
@@ -203,6 +208,11 @@ def _facts(record: JsonObject, now: float) -> list[str]:
         ("took" if outcome.is_over(record) else "runs for", span(taken(record, now)) if has_run(record) else None),
     ]  # fmt: skip
     return [_fact(name, value) for name, value in facts if value not in (None, "", [])]
+
+
+def _rung(rung: JsonObject) -> str:
+    value = "NaN" if rung["value"] is None else f"{rung['value']:.4g}"
+    return f"{value} at report {rung['reports']}"
 
 
 def _snapshot(record: JsonObject, now: float) -> str:
@@ -268,6 +278,8 @@ def stderr_hint(record: JsonObject) -> str:
 
 def _why(record: JsonObject, now: float) -> str:
     match record["state"]:
+        case "completed" if record.get("stopped_early"):
+            return f"it was {record['reason']}"
         case "completed" if "counts" not in record:
             how = "it exited with code 0, but with warnings," if outcome.warnings(record) else "it exited with code 0"
             return f"{how} on {record.get('worker') or 'its node'}, {age(now - (record['finished_at'] or now))}"

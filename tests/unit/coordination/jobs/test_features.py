@@ -40,6 +40,7 @@ EXAMPLES: dict[str, dict[str, Any]] = {  # a job that needs each feature
     "secrets": {"secrets": ["HF_TOKEN"]},
     "snapshots": {"outputs": "out"},
     "links": {"working_dir": ROOT, "links": {"data": "/mnt/data"}},
+    "stop_early": {"array": 1, "stop_early": "val"},
     "not_nodes": {"requires": {"not_nodes": ["elsewhere"]}},
     "notify": {"notify": ["end"]},
     "slurm": {"slurm": {"script": "#!/bin/sh\n"}},
@@ -120,6 +121,7 @@ async def test_the_members_of_a_grid_run_on_every_release(leader: Leader) -> Non
 @pytest.mark.parametrize("name", [name for name in EXAMPLES if name != "grids"])
 async def test_a_job_waits_for_a_worker_with_its_feature(leader: Leader, name: str) -> None:
     job, plain = await leader.post(EXAMPLES[name], {})
+    job += ".1" * ("array" in EXAMPLES[name])
     others = frozenset(FEATURES) - {name}
     assert await leader.claim("n1", others) == [plain]
     assert await leader.claim("n2", others) == []
