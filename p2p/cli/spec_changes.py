@@ -18,7 +18,7 @@ from p2p.slurm.spec import array_variables
 
 Body = dict[str, Any]
 ADDED_TO = ("outputs", "not_nodes")
-OF_UPLOAD = ("working_dir", "links", "not_sent", "git")
+OF_UPLOAD = ("working_dir", "cwd", "links", "not_sent", "git")
 OF_GRID = ("grid", "samples", "seed", "at_once")
 _RIVALS = (("env", "secrets"), ("secrets", "env"), ("inputs", "from"), ("from", "inputs"), ("grid", "params"))
 

@@ -37,6 +37,7 @@ def test_rerun_has_the_options_of_submit_and_none_of_them_changes_a_job_by_defau
             {"requires": {"gpus": 1, "labels": {"a": "1", "b": "2"}, "not_nodes": ["m", "n"]}},
         ),
         ({"working_dir": "a", "links": {"x": "/"}, "git": {"dirty": True}}, {"working_dir": "b"}, {"working_dir": "b"}),
+        ({"cwd": "/project"}, {"working_dir": "b"}, {"working_dir": "b"}),
         ({"array": "1-3", "params": {"lr": 1}}, {"grid": {"lr": "1,2"}}, {"params": {}, "grid": {"lr": "1,2"}}),
         ({"grid": {"lr": ["1"]}, "samples": 1, "seed": 1}, {"array": "1-3"}, {"array": "1-3"}),
         ({"grid": {"lr": ["1"]}, "samples": 1, "seed": 1}, {"grid": ROWS}, {"grid": ROWS}),
