@@ -22,6 +22,7 @@ nav:
       - A sweep from your laptop: how-to/sweep.md
       - Grids and random search: how-to/grids.md
       - Rerun and compare jobs: how-to/rerun.md
+      - Stopping poor runs early: how-to/stop-early.md
       - Slurm scripts: how-to/slurm.md
       - Slurm options: how-to/slurm-options.md
       - Slurm commands: how-to/slurm-commands.md

@@ -131,6 +131,16 @@ def submit(
     at_once: Annotated[
         int | None, _flag("at-once", "N", "Maximum number of concurrent runs of the grid.", GRID)
     ] = None,
+    stop_early: Annotated[
+        str | None,
+        _flag(
+            "stop-early",
+            "METRIC",
+            "Metric by which poor runs are stopped early: val if lower is better, or acc:max. Runs are compared after "
+            "2, 6, 18, … reports, and the best third continues. To change that: val,after=5,factor=2.",
+            GRID,
+        ),
+    ] = None,
     cpus: Annotated[
         float | None, _flag("cpus", "N", "Number of CPU cores, which may be a fraction (default: 1).", NEEDS)
     ] = None,
