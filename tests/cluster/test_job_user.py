@@ -106,6 +106,16 @@ def test_checkpoints_are_restored_for_the_user(node: NodeProcess) -> None:
 
 
 @needs_root
+def test_metrics_are_read_with_the_permissions_of_the_user(node: NodeProcess, public: Path) -> None:
+    (public / "private/metrics.csv").write_text("step,private\n1,1\n")
+    script = f"""printf 'step,own\\n1,2\\n' > outputs/metrics.csv; echo 3
+        rmdir checkpoints; ln -s {public}/private checkpoints"""
+    job = run(node, script, metrics={"printed": r"(\d)"})
+    charts = node.request("GET", f"/curves?jobs={job['id']}")[1]["charts"]
+    assert {chart["name"] for chart in charts} == {"step", "own", "printed"}
+
+
+@needs_root
 def test_job_cannot_read_the_files_of_the_node(node: NodeProcess) -> None:
     paths = [node.settings["auth_token_file"], node.settings["tls_key"], *node.data.glob("*.*")]
     paths.append(node.data / "runner/runner.sock")
