@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from contextlib import suppress
 from copy import deepcopy
 from typing import Any
 
+from coordination.jobs import metric_patterns
 from coordination.jobs.grids import names_in, param_text
 from coordination.jobs.indexes import parse
 from p2p.errors import Usage
@@ -36,6 +38,9 @@ def changed(original: Body, changes: Body) -> Body:
         given = changes.get(field, {})
         for key in given[0] if isinstance(given, list) else given:
             body.get(rival, {}).pop(key, None)
+    if "metrics" in changes:
+        with suppress(ValueError):  # the leader reports it
+            changes["metrics"] = metric_patterns.by_name(changes["metrics"])
     if "slurm" in body:
         _change_batch(body, changes)
     return _merged(body, changes)

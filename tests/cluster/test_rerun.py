@@ -74,7 +74,7 @@ def examples(node: NodeProcess, project: Path) -> list[dict[str, Any]]:
         "metrics": {"val": r"val\s([0-9.]+)"}, "notify": ["end", "ann@example.org"],
     }  # fmt: skip
     base = {"command": ["echo", "{lr}", "{array_index}"], "requires": NOWHERE}
-    grid = {"grid": {"lr": "loguniform(1e-5,1e-2)"}, "samples": 3, "seed": 0, "at_once": 2}
+    grid = {"grid": {"lr": "loguniform(1e-5,1e-2)"}, "samples": 3, "seed": 0, "at_once": 2, "stop_early": "val"}
     script = done(node, "sbatch", "--export=A=1", "-C", "absent", "-D/", "--wrap=echo {array_index}", "--json").json
     return [single, {**base, "array": "1-9:2%2", "folder": False}, {**base, **grid}, spec_of(node, script["id"])]
 

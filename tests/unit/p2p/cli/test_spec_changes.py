@@ -30,6 +30,7 @@ def test_rerun_has_the_options_of_submit_and_none_of_them_changes_a_job_by_defau
         ({"env": {"A": "1", "B": "1"}}, {"env": {"B": "2"}}, {"env": {"A": "1", "B": "2"}}),
         ({"env": {"A": "1"}}, {"secrets": {"A": "A"}}, {"env": {}, "secrets": {"A": "A"}}),
         ({"outputs": ["a", "b"]}, {"outputs": ["b", "c"]}, {"outputs": ["a", "b", "c"]}),
+        ({"metrics": {"a": "(1)", "b": "(1)"}}, {"metrics": ["b=(2)"]}, {"metrics": {"a": "(1)", "b": "(2)"}}),
         ({"depends_on": ["a"]}, {"depends_on": ["b"]}, {"depends_on": ["b"]}),
         (
             {"requires": {"gpus": 1, "labels": {"a": "1"}, "not_nodes": ["m"]}},
