@@ -98,7 +98,8 @@ class WorkerPullLoop(Loop):
             files.snapshots.runner_pid = lambda: self.runner.runner_pid
         self._folders = asyncio.Lock()  # one thread at a time deletes job folders
         self.metrics = MetricWatch(allocations, dispatcher, stores_metrics)
-        self._early_stops = EarlyStops(self.metrics, dispatcher, self._stop)
+        is_saving = files.snapshots.is_saving if files is not None else lambda job: False
+        self._early_stops = EarlyStops(self.metrics, dispatcher, self._stop, is_saving)
         self._outbox = ResultOutbox(dispatcher, allocations, self.stats, files, logs, self.metrics)
         self._lost = asyncio.Event()
         # Whether the runner is connected and the leader knows its attempts, which are then all attempts of this node.

@@ -62,6 +62,16 @@ def test_misspelled_metric_is_reported_with_the_names_that_exist(running_node: N
     assert "it never reported 'vall', only val" in p2pctl("wait", array, via=running_node).out
 
 
+def test_save_that_outlasts_the_grace_period_is_kept_with_a_warning(running_node: NodeProcess) -> None:
+    script = r"""exec 3> "$P2P_OUTPUT_DIR/model.pt"; printf 'PK\3\4%99s' >&3; echo "loss nan"; exec sleep 600"""
+    fields = {"array": 1, "metrics": {"val": r"loss (\S+)"}, "stop_early": "val,after=1", "grace_seconds": 0}
+    array = running_node.submit(command=["sh", "-c", script], **fields)
+    record = running_node.wait_for(f"{array}.1", "completed")
+    assert record["reason"] == "stopped early at report 1 of val: it was not a finite number"
+    assert record["outputs"][0]["files"] == 1
+    assert any(warning.startswith("it was stopped early during a save") for warning in record["warnings"])
+
+
 def test_example_of_the_docs_runs_as_written(running_node: NodeProcess, tmp_path: Path) -> None:
     with Page("docs/how-to/stop-early.md") as page:
         output = run("\n".join(page.take("bash")), tmp_path, P2P_URL=running_node.url)

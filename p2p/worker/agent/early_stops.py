@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
+import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
@@ -35,16 +36,21 @@ class _Watched:
     read: Callable[[], Series]
     answered: int  # the highest rung that the leader has decided; -1 while an earlier attempt may have lost
     lost: bool = False
+    stop_by: float | None = None  # monotonic; until then, a save in progress delays its stop
     is_complete: bool = False  # it has exited, and all its values are read
 
 
 class EarlyStops:
-    """`stop` has the runner stop attempts, and ignores those that have exited or are stopping."""
+    """`stop` has the runner stop attempts, and ignores those that have exited or are stopping. `is_saving` blocks."""
 
     def __init__(
-        self, metrics: MetricWatch, dispatcher: LeaderDispatcher, stop: Callable[[list[Notice]], Awaitable[None]]
+        self,
+        metrics: MetricWatch,
+        dispatcher: LeaderDispatcher,
+        stop: Callable[[list[Notice]], Awaitable[None]],
+        is_saving: Callable[[LocalJob], bool],
     ) -> None:
-        self._metrics, self._dispatcher, self._stop = metrics, dispatcher, stop
+        self._metrics, self._dispatcher, self._stop, self._is_saving = metrics, dispatcher, stop, is_saving
         self._watched: dict[Key, _Watched] = {}
         self._added = asyncio.Event()
 
@@ -77,7 +83,15 @@ class EarlyStops:
             for one in watched:
                 if one.is_complete or (one.lost and one.job.ended):
                     del self._watched[one.job.key]
-        await self._stop([Notice(*one.job.key, STOPPED_EARLY) for one in watched if one.lost])
+        if losers := [one for one in watched if one.lost and not one.job.stop_requested]:
+            due = await asyncio.to_thread(list, filter(self._may_stop, losers))
+            await self._stop([Notice(*one.job.key, STOPPED_EARLY) for one in due])
+
+    def _may_stop(self, loser: _Watched) -> bool:
+        """Most programs save a checkpoint right after they report, and SIGTERM would truncate it. Blocks."""
+        if loser.stop_by is None:
+            loser.stop_by = time.monotonic() + loser.job.description.get("grace_seconds", 30.0)
+        return time.monotonic() >= loser.stop_by or not self._is_saving(loser.job)
 
 
 def _new_rungs(watched: list[_Watched]) -> list[tuple[_Watched, list[Rung]]]:

@@ -30,10 +30,12 @@ from p2p.worker.agent import snapshot_restore
 from p2p.worker.agent.snapshot_copies import SnapshotCopies
 from p2p.worker.allocations import CHECKPOINTS, OUTPUTS, Key, LocalJob
 from p2p.worker.inspection import processes as job_processes
+from p2p.worker.snapshots import names
 from p2p.worker.snapshots.activity import Activity, End
 from p2p.worker.snapshots.capture import STAGING, Capture
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.watcher import Final, Taken, Watcher
+from p2p.worker.snapshots.weights import is_weights
 from p2p.worker.snapshots.writers import JobWriters
 
 log = logging.getLogger(__name__)
@@ -143,6 +145,11 @@ class JobSnapshots:
         if job.key in self._attempts or job.nodes > 1 or job.description.get("output_paths"):
             return True
         return _has_entries(f"{job.directory}/{OUTPUTS}") or _has_entries(f"{job.directory}/{CHECKPOINTS}")
+
+    def is_saving(self, job: LocalJob) -> bool:
+        """Whether the job has weights or a temporary file open for writing among the files that it keeps. Blocks."""
+        paths = JobWriters(lambda: self._processes(job)).open_files(Places(job))
+        return any(is_weights(path) or names.is_draft(path) for path in paths)
 
     def _show_problem(self, attempt: _Attempt, now: float) -> None:
         problem = attempt.copy_problem or attempt.watcher.problem

@@ -54,7 +54,8 @@ class Worker:
     def __init__(self, folder):
         self.folder, self.has_leader, self.losers, self.sent, self.stopped = folder, True, set(), [], set()
         self.metrics = MetricWatch(SimpleNamespace(jobs={}), self)
-        self.stops = EarlyStops(self.metrics, self, self.stop)
+        self.saving = set()
+        self.stops = EarlyStops(self.metrics, self, self.stop, lambda job: job.id in self.saving)
 
     async def reach_rungs(self, job, attempt, values):
         if not self.has_leader:
@@ -99,6 +100,17 @@ async def test_rungs_wait_for_a_leader_and_are_then_sent_once_with_the_best_firs
     await worker.stops.poll()
     await worker.stops.poll()
     assert (worker.sent, worker.stopped) == ([("good", [(2, 1)]), ("poor", [(2, 8)])], {"poor"})
+
+
+async def test_save_in_progress_delays_the_stop_for_at_most_the_grace_period(worker):
+    worker.losers, worker.saving = {"a", "b"}, {"a", "b"}
+    worker.start("a", 9, 8).description["grace_seconds"] = 3_600
+    worker.start("b", 9, 8).description["grace_seconds"] = 0
+    await worker.stops.poll()
+    assert worker.stopped == {"b"}
+    worker.saving = set()
+    await worker.stops.poll()
+    assert worker.stopped == {"a", "b"}
 
 
 async def test_last_values_of_a_finished_attempt_are_still_sent(worker):
