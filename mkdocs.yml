@@ -23,6 +23,7 @@ nav:
       - Grids and random search: how-to/grids.md
       - Rerun and compare jobs: how-to/rerun.md
       - Stopping poor runs early: how-to/stop-early.md
+      - Pipelines: how-to/pipelines.md
       - Slurm scripts: how-to/slurm.md
       - Slurm options: how-to/slurm-options.md
       - Slurm commands: how-to/slurm-commands.md

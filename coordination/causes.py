@@ -26,6 +26,8 @@ CAUSES = {
     "drained": "its node was drained",
     "files_missing": "its files were unavailable",
     "outputs_not_stored": "its outputs could not be stored",
+    "no_source_files": "it cannot get the files of another job",
+    "not_published": "its outputs could not be published",
     "secret_missing": "one of its secrets was unavailable",
     "setup_failed": "its setup failed",
 }

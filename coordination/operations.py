@@ -757,6 +757,8 @@ def _why_waiting(record: dict[str, Any], now_ms: int) -> str:
     if record["unfinished_dependencies"]:
         n = record["unfinished_dependencies"]
         return f"waits for {n} unfinished dependenc{'ies' if n > 1 else 'y'}"
+    if record.get("awaits"):
+        return f"waits for the files of {', '.join(record['awaits'][:3])}"
     left = max((record["not_before"] or 0) - now_ms / 1000, 0.0)
     why = in_words(record["reason"]) if record["reason"] else "scheduled for later"
     return f"{why}; due in {left:.0f} s"

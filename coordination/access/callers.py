@@ -38,6 +38,11 @@ class Caller(NamedTuple):
         forms = {"token": "{}", "job": "a job of {}", "cluster": "{} with the cluster token"}
         return forms.get(self.via, "").format(self.name) if self.name else ""
 
+    @property
+    def owner(self) -> str:
+        """The owner of the names that this caller creates. A cluster without a token records no owners."""
+        return self.name or "" if self.via != "local" else ""
+
     def signed(self, reason: str) -> str:
         """The reason for a job's history, with the caller's name. With the cluster token, a reason other than the
         default stays unchanged, because programs written for earlier releases read it back."""

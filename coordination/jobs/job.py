@@ -31,10 +31,13 @@ from config.units import LATEST, listed, mib, moment, seconds
 from config.urls import check_http_url
 from coordination.jobs import grid_syntax, halving, metric_patterns, output_paths
 from coordination.jobs.declaration import Feature, Route, job_field
-from coordination.jobs.file_names import split_version
+from coordination.jobs.file_names import NAME as FILE_NAME
+from coordination.jobs.file_names import check_name, split_version
 from coordination.jobs.grids import Grid
 from coordination.jobs.indexes import MAX_MEMBERS, parse
 from coordination.jobs.notify import normalize as normalize_notify
+from coordination.jobs.objective import Objective
+from coordination.jobs.sources import MAX_SOURCES, by_path
 
 MAX_JOB_BYTES = 1 << 20
 MAX_STDIN_CHARS = 256 << 10
@@ -377,6 +380,28 @@ class Requires(StrictModel):
         return tuple([tuple(value.items()) if type(value) is dict else value for value in values])
 
 
+class Source(StrictModel):
+    """A job or an array whose outputs another job receives."""
+
+    job: str = Field(min_length=1, max_length=64, description="its id; in a batch, #0 is the first job")
+    best: Annotated[str, Field(min_length=1, max_length=200), AfterValidator(_objective)] | None = Field(
+        None, description="take only the array's member with the lowest value of this metric; `acc:max`: the highest"
+    )
+
+
+def _objective(text: str) -> str:
+    Objective.parse(text)
+    return text
+
+
+def _source(value: Any) -> Any:
+    return {"job": str(value)} if isinstance(value, str | int) else value
+
+
+_Source = Annotated[Source, BeforeValidator(_source), Field(json_schema_extra={"x-or": [{"type": "string"}]})]
+_Published = Annotated[str, Field(json_schema_extra={"pattern": f"^{FILE_NAME.pattern}$"}), AfterValidator(check_name)]
+
+
 class SlurmBatch(StrictModel):
     """A Slurm batch script and its options, for the program `p2p-batch`. `p2pctl sbatch` sets it."""
 
@@ -590,6 +615,26 @@ class JobSpec(StrictModel):
         feature=_FILES,
         checked="the named files exist",
     )
+    # `from` is a keyword of Python. An alias would have to be named wherever a job is dumped or its fields are listed.
+    __annotations__["from"] = Annotated[dict[InputPath, _Source], BeforeValidator(by_path)]
+    vars()["from"] = job_field(
+        "jobs and arrays to wait for, by the path in the job's folder that gets their outputs; an array gives one "
+        "folder per member, or only its `best` member; a list has `JOB` or `JOB:PATH`",
+        dict,
+        max_length=MAX_SOURCES,
+        json_schema_extra={"x-or": [{"type": "array", "items": {"type": "string"}}, {"type": "string"}]},
+        feature=Feature("job_sources", "files from other jobs", level=12, when=bool),
+        per_request=True,
+        checked="these jobs exist; `best` is for arrays; an array without it has at most 1,000 members; no path is "
+        "also that of an input",
+    )
+    publish: _Published | None = job_field(
+        "a file name; when the job completes, its outputs become the newest version of that name",
+        route=Route.RECORD,
+        feature=Feature("publish_outputs", "publishing outputs", level=12),
+        per_request=True,
+        checked="the name does not belong to another user; the job is neither an array nor a gang",
+    )
     outputs: Annotated[list[OutputPath], BeforeValidator(_one_or_many)] = job_field(
         "files and directories to keep, relative to where the job runs; they are replicated while it runs and restored "
         "before a retry; the job's record lists them as `output_paths`",
@@ -708,6 +753,31 @@ class JobSpec(StrictModel):
     @property
     def is_array(self) -> bool:
         return self.array is not None or self.grid is not None
+
+    @property
+    def sources(self) -> dict[str, dict[str, Any]]:
+        """The field `from`, as plain data."""
+        return {path: source.model_dump(exclude_none=True) for path, source in getattr(self, "from").items()}
+
+    @property
+    def input_paths(self) -> list[str]:
+        """The paths in the job's folder at which files are placed: those of `inputs` and of `from`."""
+        return [*self.inputs, *getattr(self, "from")]
+
+    @model_validator(mode="after")
+    def _check_pipeline(self) -> JobSpec:
+        sources = getattr(self, "from")
+        if sources and (both := sources.keys() & self.inputs.keys()):
+            raise ValueError(f"from: {min(both)[:80]!r} is also the path of an input")
+        if not self.folder and (sources or self.publish):
+            raise ValueError(f"{'from' if sources else 'publish'}: a job without a folder has no files")
+        if self.publish is not None and (self.is_array or self.nodes > 1):
+            what, best = ("an array", " --best METRIC") if self.is_array else ("a job on several nodes", "")
+            raise ValueError(
+                f"publish: {what} has several sets of outputs; publish them from a following job: "
+                f"--from JOB:in{best} --publish {self.publish} -- sh -c 'cp -R in/. \"$P2P_OUTPUT_DIR\"'"
+            )
+        return self
 
     @model_validator(mode="after")
     def _check_grid(self) -> JobSpec:

@@ -75,8 +75,8 @@ class Schedule(StrictModel):
 
     @model_validator(mode="after")
     def _job_has_no_time_of_its_own(self) -> Schedule:
-        for name in ("not_before", "depends_on"):
-            if getattr(self.job, name) not in (None, []):
+        for name in ("not_before", "depends_on", "from"):
+            if getattr(self.job, name) not in (None, [], {}):
                 raise ValueError(f"job: {name} cannot be given: the schedule determines when runs start")
             self.job.model_fields_set.discard(name)  # older nodes reject a stored schedule that has the default
         if self.overlap and self.job.unique_key is not None:

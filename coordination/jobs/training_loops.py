@@ -42,7 +42,7 @@ class TrainingLoop(StrictModel):
             for name, why in DECIDED.items():
                 if name in job.model_fields_set:
                     raise ValueError(f"jobs: {name} cannot be given: {why}")
-            if any(path.split("/")[0] == STATE for path in job.inputs):
+            if any(path.split("/")[0] == STATE for path in job.input_paths):
                 raise ValueError(f"jobs: no input can be at {STATE!r}, where the state of the loop is")
             try:
                 output_paths.check_inputs(job.outputs, job.cwd, (STATE,))

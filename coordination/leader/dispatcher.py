@@ -28,7 +28,7 @@ from coordination.jobs.fields import DEFAULTS, SENT
 from coordination.jobs.file_names import split_version
 from coordination.jobs.indexes import parse
 from coordination.jobs.kinds import Kinds
-from coordination.leader import job_secrets, older_voters, quota_rules
+from coordination.leader import binding, job_secrets, older_voters, quota_rules
 from coordination.leader.another_try import decide_retries
 from coordination.leader.batches import MOST_ENDS, MOST_ITEMS, entry_slices, laid_out, parts_of
 from coordination.leader.endings import Ending
@@ -380,6 +380,8 @@ class Dispatcher:
                     await asyncio.sleep(0)
         self._precedent, level = submission.precedent, self.level()
         bounded = level >= c.BOUNDED
+        if submission.steps:
+            await self.ask(submission.steps.check)
         jobs, lists = submission.finish(lists=bounded, files=await self.versions_of(submission))
         if level < c.LEVEL:
             older_voters.check_jobs(jobs, level, self.voters_below)
@@ -803,10 +805,13 @@ class Dispatcher:
     @property
     def anything_waits(self) -> bool:
         """Whether `wake_due` may find something, now or later."""
-        return self.leads and (self._state.waiting_total > 0 or self._state.is_behind)
+        return self.leads and (self._state.waiting_total > 0 or self._state.is_behind or self._state.gates.exist)
 
     async def wake_due(self, limit: int = 1_000) -> int:
-        """Makes due jobs pending, and creates the array members that earlier entries deferred."""
+        """Binds jobs to the files of their sources, makes due jobs pending, and creates the array members that earlier
+        entries deferred."""
+        if self._state.gates.exist:
+            await binding.bind_ready(self, await self.ask_again(binding.ready))
         while self._state.is_behind:
             await self.propose(c.Wake(self._clock.now_ms(), limit))
         if not self._state.waiting_total:

@@ -61,7 +61,7 @@ class GridJob:
                 raise InvalidInput("grid", f"{name}: {odd[:40]!r} cannot be part of a path; use {PLACEHOLDER} there")
         try:
             self._check_outputs(self._longest)
-            for name in sorted(names_in(" ".join(spec.outputs)) & self._longest.keys()) if spec.inputs else ():
+            for name in sorted(names_in(" ".join(spec.outputs)) & self._longest.keys()) if spec.input_paths else ():
                 for value in self._grid.values(name)[:MAX_COMPARED]:
                     self._check_outputs({**self._longest, name: value})
             filled = self._kinds.outputs(self._with_params(spec.params | _unfilled(*self._longest)), self._kind)
@@ -91,7 +91,7 @@ class GridJob:
         kind_params = self._kinds.by_name[self._kind].params if spec.command is None else {}
         texts = {name: param_text(value) for name, value in {**kind_params, **spec.params, **row}.items()}
         paths = [fill(path, texts) for path in spec.outputs]
-        output_paths.resolve(paths, cwd=spec.cwd and fill(spec.cwd, row), inputs=spec.inputs, members=1)
+        output_paths.resolve(paths, cwd=spec.cwd and fill(spec.cwd, row), inputs=spec.input_paths, members=1)
 
     def _check_separate(self, path: str) -> None:
         """Raises InvalidInput if two members would write this output in a directory that they share."""

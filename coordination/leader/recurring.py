@@ -19,6 +19,7 @@ from coordination.jobs.schedules import Schedule
 from coordination.jobs.validation import first_problem, join
 from coordination.leader import older_voters
 from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.steps import Publisher
 from coordination.leader.submission import Submission
 from coordination.queue import commands as c
 from coordination.reads.reader import QueueReader
@@ -60,6 +61,8 @@ class Scheduler:
         if origin == API and schedule.enabled:  # any voter may be the leader when the schedule is due
             submission = self._submission(name, schedule)
             older_voters.check_jobs(submission.finish()[0], self._dispatcher.level(), self._dispatcher.voters_below)
+            if submission.steps:
+                await self._dispatcher.ask(submission.steps.check)
             await self._dispatcher.secrets.check({key: join("job", at) for key, at in submission.secrets.items()})
         now = self._dispatcher.now_ms()
         text = json.dumps(schedule.model_dump(mode="json", exclude_unset=True), sort_keys=True)
@@ -95,6 +98,7 @@ class Scheduler:
             nodes=self._dispatcher.nodes(),
             lanes_by_user=self._dispatcher.lanes_by_user,
             user=f"schedule {name}",
+            publisher=Publisher(schedule.job.user or "", only_own=schedule.job.user is not None),
         )
         submission.add(schedule.job.model_dump(exclude_unset=True))
         return submission

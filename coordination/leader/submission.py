@@ -16,7 +16,7 @@ from pydantic import ValidationError
 
 from config import json_text
 from coordination.errors import InvalidInput
-from coordination.jobs import fields, links, output_paths, provenance
+from coordination.jobs import fields, links, output_paths, provenance, sources
 from coordination.jobs.features import needed_by
 from coordination.jobs.ids import new_ids
 from coordination.jobs.indexes import MAX_ARRAY_BYTES, PLACEHOLDER, parse
@@ -27,6 +27,7 @@ from coordination.jobs.names import NameIndex
 from coordination.jobs.validation import first_problem, join
 from coordination.leader.alike import OWN, Pattern, pattern_of
 from coordination.leader.grid_jobs import GridJob
+from coordination.leader.steps import Publisher, Steps
 from coordination.queue.commands import Needs, NewJob
 from coordination.reads.files import Version
 
@@ -55,9 +56,11 @@ class Submission:
         nodes: Iterable[str] = (),
         user: str | None = None,
         lanes_by_user: bool = True,
+        publisher: Publisher | None = None,
     ) -> None:
         """`env` and `user` are defaults for jobs that do not set them. `nodes` has the names of the known nodes.
-        `lanes_by_user` is whether every voter can read a lane that names a user."""
+        `lanes_by_user` is whether every voter can read a lane that names a user. `publisher` is by default the
+        caller."""
         self._user, self._lanes_by_user = user, lanes_by_user
         self._nodes = nodes
         self._kinds = kinds
@@ -65,6 +68,7 @@ class Submission:
         self._now_ms = now_ms
         self._batch = batch
         self._jobs: list[NewJob] = []
+        self.steps = Steps(self._jobs, self._prefix, publisher)
         self._named: dict[tuple[str, ...], tuple[str, ...]] = {}  # one shared copy of each list of dependencies
         self._ids_ahead: list[str] = []
         self._inputs: dict[int, dict[str, str]] = {}  # position of a job -> its inputs, by path
@@ -101,7 +105,7 @@ class Submission:
         found: dict[str, str] = {}
         for n, inputs in self._inputs.items():
             for path, name in inputs.items():
-                if "://" not in name:
+                if "://" not in name and path not in self.steps.awaited.get(n, ()):
                     found.setdefault(name, join(*(("jobs", n) if self._batch else ()), "inputs", path))
         return found
 
@@ -156,6 +160,7 @@ class Submission:
             carried |= grid.stored
         elif template := provenance.template_of(spec, values):
             carried[provenance.TEMPLATE] = template
+        self.steps.add(spec, carried)
         if carried.pop("inputs", None):  # `finish` adds them, with their versions
             self._inputs[len(self._jobs)] = spec.inputs
         # The nodes of a Slurm script are idle whenever its steps run elsewhere, which must not count as being stuck.
@@ -177,7 +182,8 @@ class Submission:
             text = lane_text(demands, key, nodes=spec.nodes, prefer=kind.prefer)
             shape = self._lanes[same] = with_features(text, features)
         encoded = json_text.compact(carried) if spec.slurm is None else _with_script(carried)
-        size = len(encoded) + ID_BYTES * len(spec.depends_on)
+        named = sources.dependencies(spec.depends_on, carried.get("from", {}).values())
+        size = len(encoded) + ID_BYTES * len(named)
         if size > MAX_JOB_BYTES:
             field = "" if grid is None else "grid"
             raise InvalidInput(field, f"a job is at most {MAX_JOB_BYTES >> 20} MiB; this one has {size:,} bytes")
@@ -201,7 +207,7 @@ class Submission:
             timeout_ms=timeout_ms,
             not_before_ms=round(spec.not_before * 1000) if spec.not_before is not None else 0,
             unique_key=spec.unique_key,
-            depends_on=self._named.setdefault(named := tuple(spec.depends_on), named),
+            depends_on=self._named.setdefault(named, named),
             spec=encoded,
             no_retry=exit_codes(values["no_retry_exit_codes"]),
             array=spec.array or "",
@@ -212,7 +218,7 @@ class Submission:
         members = parse(spec.array).size if spec.array is not None else None
         filled = self._kinds.outputs(spec, kind)
         try:
-            return output_paths.resolve(filled, cwd=spec.cwd, inputs=spec.inputs, members=members)
+            return output_paths.resolve(filled, cwd=spec.cwd, inputs=spec.input_paths, members=members)
         except ValueError as error:
             raise InvalidInput("outputs", str(error)) from None
 
@@ -227,7 +233,8 @@ class Submission:
         acyclic graph can be written so, and no cyclic one can. Raises InvalidInput otherwise."""
         jobs = list(self._jobs)
         for n, inputs in self._inputs.items():
-            jobs[n] = _with_inputs(jobs[n], inputs, files)
+            jobs[n] = _with_inputs(jobs[n], inputs, files, self.steps.awaited.get(n, {}))
+        gated = self.steps.gated(jobs)
         naming: dict[tuple[str, ...], list[int]] = {}
         for n, job in enumerate(jobs):
             if job.depends_on:
@@ -235,7 +242,8 @@ class Submission:
         needs = []
         for named, places in naming.items():
             ids = self._ids(places[0], named)
-            sharing = [n for n in places if not jobs[n].array] if lists and len(ids) >= LISTED else []
+            plain = (n for n in places if not jobs[n].array and n not in gated)
+            sharing = list(plain) if lists and len(ids) >= LISTED else []
             for n in sharing:
                 jobs[n] = jobs[n]._replace(depends_on=())
             if sharing:
@@ -282,22 +290,28 @@ def _with_script(carried: dict[str, Any]) -> bytes:
 
 def _check_links(spec: JobSpec, outputs: Collection[str]) -> None:
     try:
-        links.check(spec.links, cwd=spec.cwd, inputs=spec.inputs, outputs=outputs)
+        links.check(spec.links, cwd=spec.cwd, inputs=spec.input_paths, outputs=outputs)
     except ValueError as error:
         raise InvalidInput("links", str(error)) from None
 
 
-def _with_inputs(job: NewJob, inputs: Mapping[str, str], files: Mapping[str, Version]) -> NewJob:
-    """Pins the job's inputs to their current versions, so that every attempt finds the same files."""
+def _with_inputs(
+    job: NewJob, inputs: Mapping[str, str], files: Mapping[str, Version], awaited: Mapping[str, Any]
+) -> NewJob:
+    """Pins the job's inputs to their current versions, so that every attempt finds the same files. Those that are
+    `awaited` from a dependency are pinned when it has finished."""
     carried: dict[str, Any] = {}
     for path, name in inputs.items():
-        if "://" in name:
+        if path in awaited:
+            carried[path] = awaited[path]
+        elif "://" in name:
             carried[path] = {"url": name}
         elif name in files:
             found = files[name]
             carried[path] = {"name": found.name, "version": found.version, "root": found.root}
     roots = (one["root"] for one in carried.values() if "root" in one)
-    large = {files[name].root for name in inputs.values() if name in files and files[name].size >= LARGE_BYTES}
+    pinned = (files[name] for path, name in inputs.items() if name in files and path not in awaited)
+    large = {one.root for one in pinned if one.size >= LARGE_BYTES}
     requires = beside_files(job.requires, large) if large else job.requires
     spec = job.spec[:-1] + b',"inputs":' + json.dumps(carried, separators=(",", ":")).encode() + b"}"
     return job._replace(requires=requires, spec=spec, files=tuple(dict.fromkeys((*job.files, *roots))))

@@ -236,6 +236,11 @@ class ArrayTable:
             template = self._templates[array.seq] = NewJob(*msgpack.unpackb(packed, use_list=False))
         return template
 
+    def set_spec(self, array: Array, spec: bytes) -> None:
+        """Replaces the spec in the template of an array that has no members yet."""
+        template = self._templates[array.seq] = self.template(array)._replace(spec=spec)
+        self._run("UPDATE arrays SET template = ? WHERE seq = ?", (msgpack.packb(template[:-1]), array.seq))
+
     def next_member(self, array: Array) -> tuple[int, NewJob]:
         """The number and job of the next member to create. Depends only on the array's row."""
         template = self.template(array)

@@ -369,6 +369,20 @@ class Wake:
 
 
 @dataclass(frozen=True, slots=True)
+class Bind:
+    """Releases job or array number `seq`, which awaits the files of other jobs (`gates`). `spec` replaces its spec, and
+    `files` are the roots that it needs from now on. With a `problem`, a job fails instead. It is cancelled if `cancel`
+    is set, and an array always is. The entry is ignored if the job is bound already, or waits for a dependency."""
+
+    at_ms: int
+    seq: int
+    spec: bytes
+    files: tuple[str, ...]
+    problem: str = ""
+    cancel: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class Clear:
     """Cancels jobs that were submitted up to `upto_seq`, at most `limit` at a time. Repeated until the result is 0."""
 
@@ -581,13 +595,13 @@ class SettleNotifications:
 _COMMANDS = (
     Submit, Claim, Begin, Finish, Expire, Release, Cancel, Retry, Wake, Clear, Prune, ForgetWorkers,
     ClaimGang, MarkNode, RetryMany, PutSchedule, DropSchedule, RunSchedule, Lay, PutFiles, DropFiles, KeepSnapshots,
-    KeepLogs, MarkJobs, DeleteFiles, ChangeAccess, Audit, ReachRungs,
+    KeepLogs, MarkJobs, DeleteFiles, ChangeAccess, Audit, Bind, ReachRungs,
     SettleNotifications,
 )  # fmt: skip
 Command = (
     Submit | Claim | Begin | Finish | Expire | Release | Cancel | Retry | Wake | Clear | Prune | ForgetWorkers
     | ClaimGang | MarkNode | RetryMany | PutSchedule | DropSchedule | RunSchedule | Lay | PutFiles | DropFiles
-    | KeepSnapshots | KeepLogs | MarkJobs | DeleteFiles | ChangeAccess | Audit | ReachRungs
+    | KeepSnapshots | KeepLogs | MarkJobs | DeleteFiles | ChangeAccess | Audit | Bind | ReachRungs
     | SettleNotifications
 )  # fmt: skip
 _TYPES: dict[str, type[Any]] = {kind.__name__: kind for kind in _COMMANDS}

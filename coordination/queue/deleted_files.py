@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from coordination.queue import commands as c
 from coordination.queue.arrays import ArrayTable
+from coordination.queue.gates import awaited_by
 
 UNKNOWN, UNFINISHED, PINNED = "unknown", "unfinished", "pinned"
 
@@ -55,7 +56,9 @@ def _with_array(arrays: ArrayTable, seq: int) -> tuple[int, int]:
 
 
 def _is_pinned(run: Callable[..., Any], seqs: tuple[int, int]) -> bool:
-    return run("SELECT 1 FROM kept_jobs WHERE seq IN (?, ?) AND pinned", seqs).fetchone() is not None
+    """A job whose files another job awaits counts as pinned."""
+    pin = run("SELECT 1 FROM kept_jobs WHERE seq IN (?, ?) AND pinned", seqs).fetchone()
+    return pin is not None or awaited_by(run, seqs) is not None
 
 
 def _forget(run: Callable[..., Any], seq: int, command: c.DeleteFiles) -> set[str]:

@@ -8,6 +8,7 @@ A row ``(dep, seq)`` means that number `seq` waits for number `dep`. Besides job
   and afternotok). The number is the job's plus `ANY_END` or `NO_SUCCESS`.
 - `UNREAD`. Jobs wait for it until their own dependencies have been looked up.
 - `UNSETTLED`. Finished jobs "wait" for it until all their dependents have been released.
+- `UNBOUND`, or a job's number plus `HELD`. These belong to jobs that await the files of others (`gates`).
 - The negated number of an array. Its members wait for it until a slot is free (`arrays`).
 
 One entry looks up about `MOST_READ` dependencies and releases `MOST_RELEASED` dependents at most. The following
@@ -24,6 +25,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from hashlib import blake2b
 from typing import Any, NamedTuple, cast
 
+from coordination.queue import specs
 from coordination.queue.arrays import ArrayTable
 from coordination.queue.commands import NewJob
 
@@ -35,6 +37,8 @@ ANY_END = 1 << 42
 NO_SUCCESS = 1 << 43
 UNREAD = 1 << 50
 UNSETTLED = UNREAD + 1
+UNBOUND = UNREAD + 2
+HELD = 1 << 51
 _NAMES_LIST = re.compile(rb',"depends_on_list":([0-9]+)}$')  # the end of a job's spec, see `naming`
 _OVER = ("completed", "failed", "cancelled")
 _ENDS = {"ended": ANY_END, "failed": NO_SUCCESS}
@@ -67,6 +71,11 @@ def stands_for(dep: str, instead: Mapping[str, str]) -> str:
 def renamed(job: NewJob, instead: Mapping[str, str]) -> NewJob:
     """The job with its dependencies replaced as `stands_for` says, in its spec too."""
     deps = tuple(stands_for(dep, instead) for dep in job.depends_on) if instead else job.depends_on
+    if instead and (sources := specs.awaited(job.spec)) is not None:
+        spec = job.spec  # it names its sources in several places
+        for id in {*sources, *(split(dep)[0] for dep in job.depends_on)} & instead.keys():
+            spec = spec.replace(id.encode(), instead[id].encode())
+        return job._replace(depends_on=deps, spec=spec)
     if deps == job.depends_on:
         return job
     carried = {**json.loads(job.spec), "depends_on": deps}
@@ -350,6 +359,8 @@ class Dependencies:
                     known = {}  # the states change: the broken dependency cancels its dependents
                     found = Found(found.broken, (*found.waits, found.broken.seq))
                 self.wait(seq, found.waits)
+                if self._run("SELECT 1 FROM deps WHERE dep = ? AND seq = ?", (UNBOUND, seq)).fetchone():
+                    found = Found(found.broken, (*found.waits, UNBOUND))
                 yield seq, found
                 break
             else:

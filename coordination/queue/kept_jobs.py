@@ -11,14 +11,16 @@ from typing import Any, NamedTuple
 
 from coordination.jobs.job import FINISHED
 from coordination.queue import commands as c
+from coordination.queue.dependencies import HELD
 
 PIN, UNPIN, FETCHED, WARN, UNWARN = "pin", "unpin", "fetched", "warn", "unwarn"
 WARNING_MS = 86_400_000
 
-# A condition on the job `j`. The id of a member is ARRAY.INDEX.
+# Conditions on the job `j`. The id of a member is ARRAY.INDEX. A job whose files another job awaits counts as pinned.
+_ITS_ARRAY = "(SELECT a.seq FROM arrays a WHERE a.id = substr(j.id, 1, instr(j.id, '.') - 1))"
 IS_PINNED = (
-    "EXISTS (SELECT 1 FROM kept_jobs p WHERE p.pinned AND p.seq IN "
-    "(j.seq, (SELECT a.seq FROM arrays a WHERE a.id = substr(j.id, 1, instr(j.id, '.') - 1))))"
+    f"(EXISTS (SELECT 1 FROM kept_jobs p WHERE p.pinned AND p.seq IN (j.seq, {_ITS_ARRAY})) "  # noqa: S608 - constants
+    f"OR EXISTS (SELECT 1 FROM deps WHERE dep IN ({HELD} + j.seq, {HELD} + {_ITS_ARRAY})))"
 )
 _FIND = "SELECT seq FROM jobs WHERE id = ?1 UNION ALL SELECT seq FROM arrays WHERE id = ?1"
 _CHANGES = {

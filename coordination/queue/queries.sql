@@ -243,10 +243,12 @@ SELECT j.seq FROM json_each(?) e CROSS JOIN jobs j ON j.seq = e.value WHERE j.st
 SELECT id FROM jobs j INDEXED BY jobs_held WHERE worker = ? AND state IN ('claimed', 'running')
 AND NOT EXISTS (SELECT 1 FROM members m WHERE m.seq = j.seq AND m.attempt = j.attempt) ORDER BY seq
 
--- name: done_before | unpinned finished jobs that are old enough to delete
+-- name: done_before | finished jobs that are old enough to delete, unless pinned or awaited (dependencies.HELD)
 SELECT seq, finished_ms FROM jobs j INDEXED BY jobs_done WHERE state = ? AND state IN ('completed', 'failed', 'cancelled') AND finished_ms < ?
 AND NOT EXISTS (SELECT 1 FROM kept_jobs p WHERE p.pinned AND p.seq IN
     (j.seq, (SELECT a.seq FROM arrays a WHERE a.id = substr(j.id, 1, instr(j.id, '.') - 1))))
+AND NOT EXISTS (SELECT 1 FROM deps WHERE dep IN
+    ((1 << 51) + j.seq, (1 << 51) + (SELECT a.seq FROM arrays a WHERE a.id = substr(j.id, 1, instr(j.id, '.') - 1))))
 ORDER BY finished_ms, seq LIMIT ?
 
 -- name: forgotten_jobs | the counted columns of these jobs (a JSON list of numbers), and the end of each spec, which may name a list

@@ -28,7 +28,16 @@ from coordination.events import Event
 from coordination.events import EventType as E
 from coordination.jobs.job import FINISHED, IN_PROGRESS, NOT_STARTED, JobState, is_exit_code_of
 from coordination.jobs.lane import Head
-from coordination.queue import access_table, audit_table, deleted_files, kept_jobs, log_table, metric_table, rung_table
+from coordination.queue import (
+    access_table,
+    audit_table,
+    deleted_files,
+    kept_jobs,
+    log_table,
+    metric_table,
+    publishing,
+    rung_table,
+)
 from coordination.queue import commands as c
 from coordination.queue.arrays import MOST_AT_ONCE, UNFINISHED, Array, ArrayTable
 from coordination.queue.bulk import Bulk, are_alike
@@ -47,6 +56,7 @@ from coordination.queue.dependencies import (
 )
 from coordination.queue.entry_events import EntryEvents
 from coordination.queue.file_table import FileTable, Saved
+from coordination.queue.gates import NO_FILES, Gates
 from coordination.queue.keys import REFUSED
 from coordination.queue.notification_table import NotificationTable
 from coordination.queue.parts import Made, Parts, cut, is_blind, made_of, not_made, share_keys, without
@@ -84,6 +94,7 @@ EDGES: dict[tuple[JobState | None, JobState], str] = {
     (None, S.CANCELLED): "submitted after a dependency had failed",
     (S.WAITING, S.PENDING): "its start time arrived, or its last dependency completed",
     (S.WAITING, S.CANCELLED): "cancelled, or a dependency failed",
+    (S.WAITING, S.FAILED): "a job whose files it needs has none",
     (
         S.PENDING,
         S.CLAIMED,
@@ -195,6 +206,7 @@ class QueueState:
             c.Cancel: self._on_cancel,
             c.Retry: self._on_retry,
             c.Wake: self._on_wake,
+            c.Bind: self._on_bind,
             c.Clear: self._on_clear,
             c.Prune: self._on_prune,
             c.MarkJobs: self._on_mark_jobs,
@@ -223,6 +235,7 @@ class QueueState:
         self._new: dict[str, tuple[Any, ...]] = {}  # id -> row, for new jobs that `_write_new` has yet to write
         self._arrays = ArrayTable(self._run, self._q)
         self._deps = Dependencies(self._run, self._db.executemany, self._q, self._arrays, self._new)
+        self.gates = Gates(self._run, self._deps)
         self.parts = Parts(self._run)
         self._notifications = NotificationTable(self._run)
         # `applied_index` and `applied_term` are committed. `_index` and `_term` include the current batch.
@@ -311,6 +324,7 @@ class QueueState:
             command = c.decode(body)
             self._keep_time(command.at_ms)
             self._deps.begin()
+            self.gates.recheck()
             while self.parts.left:
                 self._make_part()
                 if is_blind(command):
@@ -721,9 +735,9 @@ class QueueState:
         state, reason, blockers, finished_ms = "pending", None, 0, None
         if broken is not None:
             state, reason, finished_ms = "cancelled", f"dependency {broken.id} {broken.state}", self.now_ms
-        elif waits:
+        elif (gated := self.gates.close(seq, job.spec) if job.depends_on else 0) or waits:
             state, reason = "waiting", "waits for dependencies"
-            blockers = self._deps.wait(seq, waits)
+            blockers = self._deps.wait(seq, waits) + gated
         elif job.not_before_ms > self.now_ms:
             state, reason = "waiting", "not before its time"
         self._new[job.id] = (
@@ -795,7 +809,8 @@ class QueueState:
         broken, waits = self._deps.of(job.depends_on)
         if broken is not None:
             self._arrays.close(array, cancel=True, reason=f"dependency {broken.id} {broken.state}")
-        array.blockers = self._deps.wait(array.seq, waits) if broken is None else 0
+        else:
+            array.blockers = self._deps.wait(array.seq, waits) + self.gates.close(array.seq, job.spec)
         return array.size
 
     def _tend_arrays(self) -> None:
@@ -1040,6 +1055,7 @@ class QueueState:
             and row.state in IN_PROGRESS
             and row.moves < MAX_HISTORY - 1
             and GANG not in self._lanes.requires[row.shape]
+            and publishing.IN_LANE not in self._lanes.requires[row.shape]
         )
 
     def _finish_attempt(self, row: _Row | None, item: c.AttemptDone, command: c.Finish) -> Refused | None:
@@ -1064,6 +1080,8 @@ class QueueState:
             row = self._begin(row, item.started_ms)
         if state == "ended":
             return None  # a repeated report
+        if item.ok and publishing.IN_LANE in self._lanes.requires[row.shape]:
+            item = publishing.publish(self._run, self._files, row.seq, item, self.now_ms)
         if not item.ok and item.checkpoint is not None and (rank <= 0 or not command.inherits):
             self._run(self._q["leave_checkpoint"], (item.checkpoint, row.seq))
         if not item.ok and item.saved is not None and rank <= 0:
@@ -1447,8 +1465,8 @@ class QueueState:
                 waits = (*waits, -array.seq)
                 array.parked += 1
             self._arrays.reopen(array)
-        state = S.WAITING if waits else S.PENDING
-        blockers = self._deps.wait(row.seq, waits)
+        blockers = self._deps.wait(row.seq, waits) + self.gates.close(row.seq, spec)
+        state = S.WAITING if blockers else S.PENDING
         if asked is not None:
             row = self._reshape(row, asked, asked=None, failed_on=None)
         self._files.forget_lost(row.seq, command.lost)
@@ -1495,6 +1513,29 @@ class QueueState:
             reason=None,
         )
         self._tell(E.WORK_QUEUED, job_id, kind, state="pending")
+
+    def _on_bind(self, index: int, command: c.Bind) -> None:
+        seq, problem = command.seq, command.problem
+        if not self.gates.open(seq):
+            return
+        self._files.need(seq, command.files)
+        if seq in self._arrays:
+            array = self._arrays.at(seq)
+            if problem:
+                self._arrays.close(array, cancel=True, reason=problem)
+            else:
+                self._arrays.set_spec(array, command.spec)
+                self._settle_array(array, Dependency(seq, "", S.COMPLETED.value))
+            return
+        row = self._row_by_seq(seq)
+        if command.cancel:
+            self._cancel(row, problem)
+        elif problem:
+            self._end(row, S.FAILED, error=problem, failures=row.failures, reason=NO_FILES)
+            self._tell(E.WORK_FAILED, row.id, row.kind, attempt=0, worker="", error=problem, cause=NO_FILES)
+        else:
+            self._run("UPDATE jobs SET spec = ? WHERE seq = ?", (command.spec, seq))
+            self._unblock(row)
 
     def _on_clear(self, index: int, command: c.Clear) -> int:
         n, unfinished = 0, self.unfinished_total + self._arrays.to_come

@@ -113,12 +113,13 @@ class FileReads:
 
     def superseded_inputs(self, record: dict[str, Any]) -> list[str]:
         """Warnings about the inputs of a job or array with dependencies, if they got a newer version while it waited.
-        The user may have expected the version that a dependency stores."""
-        warnings = []
+        The user may have expected the version that a dependency stores. Also about sources of which it got a part."""
+        sources = record["from"].items()
+        warnings = [f"{job_warnings.INPUTS}{path!r} {one['warning']}" for path, one in sources if "warning" in one]
         since = record["created_at"] * 1000
         until = (record.get("claimed_at") or record["finished_at"] or math.inf) * 1000  # an array is never claimed
         for path, one in record["inputs"].items() if record["depends_on"] else ():
-            if "name" in one:
+            if "name" in one and "published_by" not in one:
                 rows = self._run(
                     "SELECT version, at_ms FROM files WHERE name = ? AND version > ? ORDER BY version LIMIT 1",
                     (one["name"], one["version"]),

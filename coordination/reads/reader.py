@@ -43,6 +43,7 @@ from coordination.reads.metrics import MetricReads
 from coordination.reads.numbers import JobNumbers
 from coordination.reads.owners import OwnedJobs, condition, owners
 from coordination.reads.runs import RunReads
+from coordination.reads.sources import SourceReads, shown_pipeline
 from coordination.reads.specs import StoredJobs
 from coordination.reads.tries import CompletedJob, HistoryStep, TriedJob
 
@@ -151,6 +152,7 @@ class QueueReader:
         self.numbers = JobNumbers(self._execute)
         self.by_owner = OwnedJobs(self._execute)
         self.retention = RetentionReads(self._execute)
+        self.sources = SourceReads(self._execute)
         self.list = JobList(self._execute, lambda id: self.job(id, history=False), self.array_row)
         self.runs = RunReads(self._execute, self.array_row)
         self._ended = EndedJobs(self._execute, lambda id: self.job(id, history=False))
@@ -701,7 +703,7 @@ def _record(row: tuple[Any, ...]) -> dict[str, Any]:
         "gpus": json.loads(gpus) if gpus else [],
         "depends_on": carried.get("depends_on", []),
         "depends_on_list": carried.get("depends_on_list"),
-        "unfinished_dependencies": blockers,
+        **shown_pipeline(carried, blockers),
         "unique_key": unique_key,
         "not_before": _seconds(ready) if ready else None,
         "created_at": _seconds(created),
@@ -742,7 +744,7 @@ def _array_record(row: tuple[Any, ...]) -> dict[str, Any]:
         **{key: carried[key] for key in grids.KEYS if key in carried},
         "requires": shown_requires(job.requires),
         "depends_on": carried.get("depends_on", []),
-        "unfinished_dependencies": blockers,
+        **shown_pipeline(carried, blockers),
         "unique_key": unique_key,
         "max_attempts": job.max_attempts,
         "timeout_seconds": job.timeout_ms / 1000 if job.timeout_ms else None,

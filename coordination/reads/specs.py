@@ -71,7 +71,7 @@ class StoredJobs:
             deletion = self._files.deletion(seq).get("files_deleted")
             found["working_dir"] = f"its code was {deleted_files.describe(deletion) if deletion else 'deleted'}"
         for path, one in carried.get("inputs", {}).items():
-            if "name" in one:
+            if "root" in one:
                 version = self._files.find(one["name"], one["version"])
                 if version is None or version.root != one["root"]:  # a dropped name starts again at version 1
                     found[f"inputs.{path}"] = f"its input {one['name']}@{one['version']} was deleted"
@@ -97,8 +97,10 @@ def body_of(stored: Stored, kinds: Kinds) -> dict[str, Any]:
         "array": (job.array or None) if stored.member is None else str(stored.member),
         "user": None,
         "env": {name: value for name, value in values["env"].items() if name != trace.VARIABLE},
-        "inputs": {path: one.get("url") or f"{one['name']}@{one['version']}" for path, one in values["inputs"].items()},
+        "inputs": {path: _input(one) for path, one in values["inputs"].items()},
+        "from": {path: _source(one) for path, one in values["from"].items()},
     }
+    values["depends_on"] += [dep for dep in _needed_for_files(carried) if dep not in job.depends_on]
     if "grid" in carried:
         values |= {key: carried.get(key) for key in grids.KEYS} | {"array": None}
         values["at_once"] = parse(job.array).at_once or None
@@ -113,6 +115,24 @@ def body_of(stored: Stored, kinds: Kinds) -> dict[str, Any]:
     if defaults["requires"]:  # a job's `requires` replaces that of its kind as a whole, so a change must start from it
         del defaults["requires"]
     return {name: values[name] for name in JobSpec.model_fields if values.get(name) not in (None, defaults.get(name))}
+
+
+def _input(stored: Mapping[str, Any]) -> str:
+    if "url" in stored:
+        return str(stored["url"])
+    return f"{stored['name']}@{stored['version']}" if stored["version"] else str(stored["name"])
+
+
+def _source(stored: Mapping[str, Any]) -> dict[str, str]:
+    return {key: stored[key] for key in ("job", "best") if key in stored}
+
+
+def _needed_for_files(carried: Mapping[str, Any]) -> list[str]:
+    """The dependencies that decide which files a job gets: the jobs that have yet to publish one of its inputs, and
+    the sources that need not succeed."""
+    awaited = [one["published_by"] for one in carried.get("inputs", {}).values() if one.get("version") == 0]
+    lenient = {f"{one['job']}:ended" for one in carried.get("from", {}).values() if "best" not in one}
+    return sorted(lenient.intersection(carried.get("depends_on", ())).union(*awaited))
 
 
 def _grid_member(values: Mapping[str, Any], index: int) -> dict[str, Any]:

@@ -2,7 +2,8 @@
 
 The file is YAML or JSON with one job, a list of jobs or ``{"jobs": […]}``, JSON Lines, or one command per line. Jobs
 have the fields of ``POST /jobs``. Errors name the file and line. Values such as ``2h`` and ``16G`` are sent as numbers,
-which nodes of every release accept. ``"#n"`` in `depends_on` refers to job n of the file, in any batch.
+which nodes of every release accept. ``"#n"`` in `depends_on` and `from` refers to job n of the file, in any batch.
+Jobs may also refer to each other by name (`steps`).
 
 A job's `working_dir` is a local folder, relative to the file, or the root of a tree that the cluster already has.
 `jobs_folders` uploads the folders after validation.
@@ -21,6 +22,7 @@ from typing import Any, NamedTuple
 
 from config import documents, json_text
 from config.documents import Document, Unreadable
+from p2p.cli import steps
 from p2p.cli.client import Client
 from p2p.cli.submission import folder_of, post_jobs
 from p2p.errors import CliError, Failed, Usage
@@ -43,20 +45,23 @@ _SINGLE = re.compile(r"'[^']*'")
 
 
 class FileJob(NamedTuple):
-    """A job, a function that maps its fields to line numbers, and the `folder` to upload as its `working_dir`."""
+    """A job, a function that maps its fields to line numbers, and the `folder` to upload as its `working_dir`.
+    `step` is its position in the file if the jobs refer to each other by name, and may have been reordered."""
 
     body: dict[str, Any]
     line_of: Callable[..., int]
     folder: Path | None = None
+    step: int | None = None
 
 
 def read(path: Path) -> list[FileJob]:
-    """Every job of the file, checked. Raises Usage naming file and line."""
+    """Every job of the file, checked and in the order of submission. Raises Usage naming file and line."""
     try:
         found = _jobs(documents.read(path, MOST_BYTES), path.suffix.lower())
         if not found:
             raise Unreadable("contains no jobs")
-        return _checked(found, Path() if path.is_relative_to("/dev") or path.is_relative_to("/proc") else path.parent)
+        beside = Path() if path.is_relative_to("/dev") or path.is_relative_to("/proc") else path.parent
+        return _in_order(_checked(found, beside))
     except Unreadable as error:
         raise Usage(f"--file: {error.at(path)}") from None
     except OSError as error:
@@ -66,7 +71,7 @@ def read(path: Path) -> list[FileJob]:
 def submit(
     client: Client, jobs: Sequence[FileJob], path: Path, done: Callable[[int], None] = lambda n: None
 ) -> dict[str, Any]:
-    """Return ``{"ids", "created"}`` for all jobs. A CliError reports how many jobs were accepted before it."""
+    """Return ``{"ids", "created"}`` in the file's order. A CliError reports how many jobs were accepted before."""
     ids: list[str] = []
     created: list[bool] = []
     for batch in batches(jobs):
@@ -78,7 +83,8 @@ def submit(
         ids += response["ids"]
         created += response["created"]
         done(len(ids))
-    return {"ids": ids, "created": created}
+    order = sorted(range(len(jobs)), key=lambda at: jobs[at].step or 0)
+    return {"ids": [ids[at] for at in order], "created": [created[at] for at in order]}
 
 
 def batches(jobs: Sequence[FileJob]) -> Iterator[list[FileJob]]:
@@ -97,11 +103,8 @@ def batches(jobs: Sequence[FileJob]) -> Iterator[list[FileJob]]:
 
 
 def _linked(body: dict[str, Any], ids: Sequence[str]) -> dict[str, Any]:
-    """Translate ``"#n"`` in `depends_on` to an id if job n was in an earlier batch, else to an index in this batch."""
-    deps = body.get("depends_on")
-    if not deps:
-        return body
-    return {**body, "depends_on": [_link(dep, ids) for dep in deps]}
+    """Translate ``"#n"`` to an id if job n was in an earlier batch, else to an index in this batch."""
+    return steps.linked(body, lambda job, field: _link(job, ids))
 
 
 def _link(dep: str, ids: Sequence[str]) -> str:
@@ -129,9 +132,10 @@ def _located(error: CliError, batch: Sequence[FileJob], before: int, of: int, pa
 
 def problem_of(job: FileJob, number: int, of: int, field: str, sentence: str) -> Unreadable:
     """The error for a field of job `number` out of `of`."""
-    steps = _steps(job.body, field)
     which = f"job #{number}" if of > 1 else ""
-    return Unreadable(": ".join(filter(None, (which, field, sentence))), job.line_of(*steps))
+    if job.step is not None:
+        which = f"step {job.body['name']}" if job.body.get("name") else f"job #{job.step}"
+    return Unreadable(": ".join(filter(None, (which, field, sentence))), job.line_of(*_steps(job.body, field)))
 
 
 def _steps(body: Any, field: str) -> list[str | int]:
@@ -245,10 +249,9 @@ def _job(text: _Text, at: tuple[str | int, ...], body: Any) -> FileJob:
     for name in ("cwd", "working_dir", "outputs"):
         if text.is_tilde(*at, name):
             body[name] = "~"  # YAML reads a bare ~ as null; here it means the home directory
-    if "depends_on" in body and body["depends_on"] is None:
-        raise Unreadable(
-            'depends_on: is empty; # starts a comment, so put "#0" in quotes', text.line_of(*at, "depends_on")
-        )
+    for name in ("depends_on", "from"):
+        if name in body and body[name] is None:
+            raise Unreadable(f'{name}: is empty; # starts a comment, so put "#0" in quotes', text.line_of(*at, name))
     for name in ("env", "params", "inputs", "outputs"):
         if name in body and body[name] is None:
             del body[name]  # all its lines are commented out
@@ -286,6 +289,15 @@ def _command(line: int, row: str) -> FileJob:
     return FileJob({"command": command, "cwd": folder_of(None, no_cwd=False, has_command=True)}, lambda *_: line)
 
 
+def _in_order(jobs: list[FileJob]) -> list[FileJob]:
+    """Resolve the names of steps. Raises Unreadable."""
+    try:
+        ordered = steps.in_order([job.body for job in jobs], lambda number: jobs[number].line_of("name"))
+    except steps.BadReference as error:
+        raise problem_of(jobs[error.number], error.number, len(jobs), error.field, error.sentence) from None
+    return jobs if ordered is None else [jobs[number]._replace(body=body, step=number) for number, body in ordered]
+
+
 def _checked(jobs: Sequence[FileJob], beside: Path) -> list[FileJob]:
     """Validate every job against `JobSpec` and normalize its values. Folders are relative to `beside`. Raises
     Unreadable."""
@@ -315,10 +327,6 @@ def _checked(jobs: Sequence[FileJob], beside: Path) -> list[FileJob]:
             if sentence.startswith("unknown key") and sentence.endswith("`") and "." not in field:
                 sentence += f"; keys for anchors and notes must start with {FREE}"
             raise problem_of(job, number, len(jobs), field, sentence) from None
-        for dep in spec.depends_on:
-            earlier = dep[1:].partition(":")[0]
-            if dep.startswith("#") and not (earlier.isdigit() and int(earlier) < number):
-                raise problem_of(job, number, len(jobs), "depends_on", f"{dep!r} is not an earlier job of the file")
         folder = folders.get(given) if isinstance(given, str) else None
         found.append(job._replace(body=spec.model_dump(exclude_unset=True), folder=folder))
     return found

@@ -157,7 +157,7 @@ def _notify_once(text: str) -> None:
 
 def note_on_inputs(body: Mapping[str, Any]) -> str | None:
     """A warning for a job without a working directory, if it may miss files where it starts."""
-    inputs = body.get("inputs") or {}
+    inputs = [*body.get("inputs", ()), *body.get("from", ())]
     if not inputs and (portable.LINUX or "cwd" in body):
         return None
     if "cwd" in body:

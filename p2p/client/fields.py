@@ -26,7 +26,7 @@ def keywords() -> dict[str, bool]:
     """Maps each keyword to whether it belongs in ``requires``."""
     from coordination.jobs.job import JobSpec, Requires  # pydantic is slow to import
 
-    own = [name for name in JobSpec.model_fields if name not in NOT_KEYWORDS]
+    own = ["from_" if name == "from" else name for name in JobSpec.model_fields if name not in NOT_KEYWORDS]
     return dict.fromkeys(Requires.model_fields, True) | dict.fromkeys(own, False)
 
 
@@ -38,6 +38,8 @@ def body_of(fields: Mapping[str, Any]) -> dict[str, Any]:
         if name not in keywords():
             raise InvalidInput(name, f"there is no such field; there are: {', '.join(sorted(keywords()))}")
         (requires if keywords()[name] else body)[name] = value
+    if "from_" in body:
+        body["from"] = body.pop("from_")
     if "outputs" in body:
         body["outputs"] = _paths(body["outputs"])
     if body.get("grid") is not None:

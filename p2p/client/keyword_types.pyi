@@ -35,6 +35,7 @@ class Fields(TypedDict, total=False):
     cuda_devices: str
     setup: str | float | bool
     inputs: Mapping[str, str] | Sequence[str] | str
+    publish: str
     outputs: Sequence[str | PathLike[str]] | str | PathLike[str]
     metrics: Mapping[str, str] | Sequence[str] | str
     folder: bool
@@ -48,3 +49,4 @@ class Fields(TypedDict, total=False):
     name: str
     user: str
     stop_early: str
+    from_: Mapping[str, Mapping[str, str] | str] | Sequence[str] | str

@@ -18,12 +18,14 @@ class Fields(TypedDict, total=False):
 """
 _SCALARS = {"string": "str", "integer": "int", "number": "float", "boolean": "bool"}
 _PATHS = "Sequence[str | PathLike[str]] | str | PathLike[str]"
+_SOURCES = "Mapping[str, Mapping[str, str] | str] | Sequence[str] | str"
 
 
 def stub() -> str:
     job = JobSpec.model_json_schema()
     schemas = job["properties"] | job["$defs"]["Requires"]["properties"]
-    types = {name: _type(schemas[name]) for name in keywords()} | {"outputs": _PATHS}
+    types = {name: _type(schemas[name]) for name in keywords() if name in schemas}
+    types |= {"outputs": _PATHS, "from_": _SOURCES}
     return _HEAD + "".join(f"    {name}: {text}\n" for name, text in types.items())
 
 

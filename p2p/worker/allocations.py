@@ -29,7 +29,7 @@ from p2p.runner.client import StartSpec
 from p2p.runner.environment import Environment
 from p2p.runner.masking import Mask
 from p2p.slurm import spec as slurm_spec
-from p2p.worker import experiment_trackers, job_environment, overlays, user_processes
+from p2p.worker import experiment_trackers, job_environment, overlays, sources, user_processes
 from p2p.worker.gpu.accounting import CpuWork, GpuGrant, ownership
 from p2p.worker.gpu.devices import Gpu, Reading, free_mb, unattributed_mb
 from p2p.worker.job_folders import JobFolders
@@ -98,6 +98,7 @@ class LocalJob:
     gets_folder: bool = field(init=False)  # if False, its process may still create one, which is then used as usual
 
     def __post_init__(self) -> None:
+        self.description = sources.as_inputs(self.description)
         get = self.description.get
         self.key, self.gpus, self.gang = (self.id, self.attempt), tuple(get("gpus", ())), get("gang")
         self.shape, self.gets_folder = with_defaults(get("requires", {})), bool(get("folder", True))
@@ -380,6 +381,8 @@ class Allocations:
             env |= provenance.variables(description["git"])
         if description.get("inputs"):
             env["P2P_INPUT_DIR"] = str(job.work)
+        if description.get("from"):
+            env |= sources.variables(description["from"])
         if self.credential is not None:
             env["P2P_TOKEN"] = self.credential(description)
         if self.tls_ca is not None:

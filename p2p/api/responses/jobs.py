@@ -79,9 +79,35 @@ class Input(TypedDict):
     """Input files that are placed in a job's folder."""
 
     name: NotRequired[str]
-    version: NotRequired[int]
+    version: NotRequired[Annotated[int, says("0 until the jobs in `published_by` have finished")]]
+    published_by: NotRequired[Annotated[list[str], says("the dependencies that publish this name")]]
     root: NotRequired[Annotated[str, says("digest of the file listing")]]
     url: NotRequired[str]
+
+
+class ReceivedSource(TypedDict):
+    """A job or an array whose outputs a job receives. The keys after `best` are added when it has finished."""
+
+    job: str
+    best: NotRequired[Annotated[str, says("the metric that chooses one member of the array")]]
+    member: NotRequired[Annotated[str, says("id of the best member")]]
+    params: NotRequired[Annotated[dict[str, Any], says("params of the best member")]]
+    score: NotRequired[Annotated[float, says("its best value of the metric")]]
+    trees: NotRequired[
+        Annotated[dict[str, dict[str, str]], says("roots of the outputs, by subfolder (or the empty string) and rank")]
+    ]
+    rank_folders: NotRequired[Annotated[bool, says("whether each rank's files are also below `rank-N`")]]
+    warning: NotRequired[Annotated[str, says("why some members of the array were left out")]]
+
+
+# `from` is a keyword, so it cannot be declared in a class.
+_InPipeline = TypedDict(
+    "_InPipeline",
+    {
+        "from": Annotated[dict[str, ReceivedSource], says("the jobs whose outputs it receives, by path")],
+        "awaits": NotRequired[Annotated[list[str], says("the jobs whose files it has not been given yet")]],
+    },
+)
 
 
 class LeftFiles(TypedDict):
@@ -175,7 +201,7 @@ class MissingTree(TypedDict):
 
 
 @with_job_fields(STORED_DEFAULTS, defaults=STORED_DEFAULTS)
-class JobRecord(TypedDict):
+class JobRecord(_InPipeline):
     """A job with all its details."""
 
     id: str
@@ -214,6 +240,7 @@ class JobRecord(TypedDict):
     inputs: Annotated[dict[str, Input], says("input files, by path in the job's folder")]
     output_paths: Annotated[list[str], says("the submitted `outputs`: paths relative to where the job runs")]
     slurm: Annotated[dict[str, Any] | None, says("the submitted `slurm`, without `script` and `environment`")]
+    published: NotRequired[Annotated[int, says("the version of the name `publish` that holds its outputs")]]
     outputs: Annotated[list[LeftFiles], says("outputs of each attempt, newest first")]
     snapshot: Annotated[
         JobSnapshot | None, says("the newest snapshot; a completed job keeps one only for its checkpoints")
@@ -281,7 +308,7 @@ class StateCounts(TypedDict):
     cancelled: int
 
 
-class ArrayRow(TypedDict):
+class ArrayRow(_InPipeline):
     """An array in a list, in place of its members."""
 
     id: str

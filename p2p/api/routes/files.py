@@ -141,9 +141,8 @@ async def put(request: web.Request, body: NewFiles) -> web.Response:
 
 
 def _acting() -> dict[str, Any]:
-    """The fields of a command that say who changes a name. A cluster without a token records no owners."""
-    caller = CALLER.get()
-    return {"user": caller.name or "" if caller.via != "local" else "", "only_own": ownership.is_restricted()}
+    """The fields of a command that say who changes a name."""
+    return {"user": CALLER.get().owner, "only_own": ownership.is_restricted()}
 
 
 def _check_there(node_context: Context, root: str) -> None:

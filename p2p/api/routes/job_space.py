@@ -112,7 +112,8 @@ async def delete(request: web.Request, body: JobsToClear) -> web.Response:
     """Deletes the outputs, snapshots, checkpoints and logs of finished jobs on all nodes. The records stay, and get the
     field `files_deleted`. Content that another job or a name needs stays too.
 
-    Nothing is deleted if one of the jobs is unknown, unfinished, or pinned without `force`. Safe to repeat."""
+    Nothing is deleted if one of the jobs is unknown or unfinished. Without `force`, that also holds if one is pinned,
+    or if another job waits for its outputs. Safe to repeat."""
     node_context = context(request)
     dispatcher = node_context.dispatcher
     dispatcher.check_leads()
@@ -123,6 +124,8 @@ async def delete(request: web.Request, body: JobsToClear) -> web.Response:
     reason = f"requested by {CALLER.get().name or 'a user'}"
     found = await dispatcher.ask(lambda reader: {id: reader.files.targets(id) for id in body.ids})
     targets = _checked(found, body)
+    if not body.force and (awaited := await dispatcher.ask(lambda reader: reader.sources.first_awaited(body.ids))):
+        raise Refused(409, "{1} waits for the outputs of {0}; nothing was deleted".format(*awaited), field="force")
     ids, roots, skipped = list(targets), set[str](), dict[str, str]()
     for at in range(0, len(ids), JOBS_PER_ENTRY):
         some = tuple(ids[at : at + JOBS_PER_ENTRY])

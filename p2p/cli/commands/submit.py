@@ -65,7 +65,7 @@ FIELDS: dict[str, tuple[str, Callable[[Any], Any] | None]] = {
 }
 NOT_FIELDS = {  # the parameters of `submit` that set no field
     "call", "command", "wait", "within", "file", "yes", "no_cwd", "cluster", "torchrun", "nproc_per_node",
-    "idempotency_key",
+    "idempotency_key", "best",
 }  # fmt: skip
 
 
@@ -315,6 +315,30 @@ def submit(
             a_file,
         ),
     ] = None,
+    from_: Annotated[
+        list[str] | None,
+        _flag(
+            "from",
+            "JOB[:PATH]",
+            "Job or array to wait for. Its outputs are placed at PATH (default: JOB) in the job's folder, an array's "
+            "at PATH/INDEX. Repeatable.",
+            PLACE,
+            a_job,
+        ),
+    ] = None,
+    best: Annotated[
+        str | None,
+        _flag(
+            "best",
+            "METRIC",
+            "Take only the best member of each array in --from: the lowest METRIC, or the highest with METRIC:max.",
+            PLACE,
+        ),
+    ] = None,
+    publish: Annotated[
+        str | None,
+        _flag("publish", "NAME", "Named file that gets the job's outputs as a new version when it completes.", PLACE),
+    ] = None,
     output: Annotated[
         list[str] | None,
         _flag(
@@ -352,8 +376,8 @@ def submit(
     --working-dir uploads a directory, without the files that git ignores (outside a repository, those that .gitignore
     files list). Rules in .p2pignore take precedence: for example, !/data/ includes an ignored folder. A symbolic link
     that points outside the directory stays a link. The job starts in its copy at --cwd, or at your current directory if
-    that is inside the upload, or at the top with --no-cwd. With --input and neither --working-dir nor --cwd, the job
-    starts in a folder that holds only its inputs.
+    that is inside the upload, or at the top with --no-cwd. With --input or --from, and neither --working-dir nor --cwd,
+    the job starts in a folder that holds only its inputs.
 
     --output names a file or directory that the program writes, such as its checkpoint directory. It is not the job's
     log file. The path may contain {array_index} and the names of params in braces. An array without --working-dir
@@ -376,16 +400,16 @@ def submit(
     options = dict(locals())
     flags, seconds = flags_of(options), time_to_wait(options)
     started = submission.under_engine(command or [], cluster=cluster, torchrun=torchrun, per_node=nproc_per_node)
-    client, has_array = call.client(), array is not None
+    client, has_array, names = call.client(), array is not None, list[str]()
     if file is not None:
-        _refuse_beside_file({**flags, "idempotency-key": idempotency_key}, command, no_cwd)
-        ids, response, has_array = _submit_file(client, file, yes=yes)
+        _refuse_beside_file({**flags, "idempotency-key": idempotency_key, "best": best}, command, no_cwd)
+        ids, response, has_array, names = _submit_file(client, file, yes=yes)
     else:
         if (not command and kind is None) or (command and not command[0]):
             raise Usage("there is no command to submit", "p2pctl submit -- python train.py")
         resolve(client, flags, options)
         if working_dir is None:
-            flags["cwd"] = submission.folder_of(cwd, no_cwd=no_cwd, has_command=bool(command) and not input)
+            flags["cwd"] = submission.folder_of(cwd, no_cwd=no_cwd, has_command=bool(command) and not (input or from_))
             body = job_of(flags, started)
             git_state.add_to([body])
             if not no_cwd and (note := submission.note_on_inputs(body)):
@@ -394,14 +418,18 @@ def submit(
             body = with_folder(client, flags, started, working_dir, no_cwd=no_cwd, yes=yes)
         ids, response = submit_one(client, body, flags, idempotency_key or new_key())
         has_array = has_array or "grid" in body
+    named = [terminal.plain(f"{id}  {name}") for id, name in zip(ids, names, strict=False)]
+    if named and (wait or not terminal.is_terminal(sys.stdout)):  # scripts read the ids from standard output
+        terminal.err("\n".join(named))
+        named = []
     if not wait:
-        return Answer(response, ids)
+        return Answer(response, named or ids)
     return wait_for(call, client, ids, response, seconds, has_array=has_array)
 
 
 def flags_of(options: Mapping[str, Any]) -> dict[str, Any]:
     """The flags that set fields, from the arguments of `submit` or ``rerun``. None means not given. Raises Usage."""
-    flags = {key.replace("_", "-"): value for key, value in options.items() if key not in NOT_FIELDS}
+    flags = {key.rstrip("_").replace("_", "-"): value for key, value in options.items() if key not in NOT_FIELDS}
     flags["stdin"], flags["no-folder"] = options["stdin"] or None, options["no_folder"] or None
     if options["grid"] and options["grid_file"]:
         raise Usage("--grid: cannot be combined with --grid-file", "add a column to the file")
@@ -413,6 +441,10 @@ def resolve(client: Client, flags: dict[str, Any], options: Mapping[str, Any]) -
     words = options["command"] or []
     flags["stdin"] = submission.standard_input(words, wanted=options["stdin"], source=sys.stdin.buffer)
     flags["depends-on"] = _full_ids(client, options["depends_on"])
+    if options["from_"] or options["best"] is not None:
+        from p2p.cli import source_options
+
+        flags["from"] = source_options.field_of(client, options["from_"], options["best"])
 
 
 def time_to_wait(options: Mapping[str, Any]) -> float | None:
@@ -508,18 +540,20 @@ def submit_one(client: Client, body: dict[str, Any], flags: Mapping[str, Any], k
     return [response["id"]], response
 
 
-def _submit_file(client: Client, file: Path, *, yes: bool) -> tuple[list[str], Any, bool]:
-    """The ids, the response, and whether one of the jobs is an array."""
+def _submit_file(client: Client, file: Path, *, yes: bool) -> tuple[list[str], Any, bool, list[str]]:
+    """The ids, the response, whether one of the jobs is an array, and the jobs' names if they are named steps."""
     from p2p.cli import jobs_file, jobs_folders
 
     jobs = jobs_folders.send_folders(client, jobs_file.read(file), file, yes=yes)
     git_state.add_to([job.body for job in jobs])
     with terminal.progress("submitting", total=len(jobs)) as bar:
         response = jobs_file.submit(client, jobs, file, bar.done)
+    jobs.sort(key=lambda job: job.step or 0)
     submission.warn_about_open_ports(job.body for job in jobs)
     submission.hint_at_secrets((job.body for job in jobs), in_file=True)
     grid_options.print_seeds(client, (job.body for job in jobs), response["ids"])
-    return response["ids"], response, any(job.body.get("array") or job.body.get("grid") for job in jobs)
+    names = [job.body.get("name") or "" for job in jobs if job.step is not None]
+    return response["ids"], response, any(job.body.get("array") or job.body.get("grid") for job in jobs), names
 
 
 def _refuse_beside_file(flags: dict[str, Any], command: list[str] | None, no_cwd: bool) -> None:

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from typing import Any
 
 from coordination.jobs import outcome, provenance
+from coordination.jobs.objective import Objective
 from coordination.reads.progress import WAITS_FOR_UPGRADE
 from coordination.wording import clock, files_of, last_line, size_of, span
 from p2p.cli.output.arrays import grid_of, members, name_of, time_left
@@ -190,7 +191,10 @@ def _facts(record: JsonObject, now: float) -> list[str]:
         ("links", ", ".join(f"{path} -> {target}" for path, target in (record.get("links") or {}).items())),
         ("setup", record.get("setup")),
         ("inputs", _inputs(record.get("inputs") or {})),
+        *(("from", _source(path, one)) for path, one in record.get("from", {}).items()),
         ("outputs", shlex.join(record.get("output_paths") or ())),
+        ("published", f"{record['publish']}@{record['published']}") if "published" in record
+        else ("publishes", record.get("publish")),
         ("notify", ",".join(record.get("notify") or ())),
         ("depends on", " ".join(record.get("depends_on") or ())),
         ("stop early", record.get("stop_early")),
@@ -256,9 +260,19 @@ def _inputs(inputs: JsonObject) -> str:
     """``data/images@3``, followed by its path if that differs from the name."""
     shown = []
     for path, one in inputs.items():
-        name = one.get("url") or f"{one['name']}@{one['version']}"
+        name = one.get("url") or f"{one['name']}@{one['version'] or 'next'}"
         shown.append(name if path == one.get("name") else f"{name} at {path}")
     return ", ".join(shown)
+
+
+def _source(path: str, source: JsonObject) -> str:
+    """``ID.3 at model (lowest val: 0.25; lr=1e-3)``."""
+    text = f"{source.get('member', source['job'])} at {path}"
+    if "best" not in source:
+        return text
+    goal = Objective.parse(source["best"]).in_words
+    score = f": {source['score']:g}" if "score" in source else ""
+    return f"{text} ({'; '.join(filter(None, [f'{goal}{score}', _named(source.get('params'))]))})"
 
 
 def why(record: JsonObject, now: float) -> str:

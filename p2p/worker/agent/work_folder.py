@@ -28,7 +28,7 @@ from p2p.filestore.store import Missing
 from p2p.filestore.unpack import unpack
 from p2p.job_user import acting
 from p2p.worker import input_notes, overlays
-from p2p.worker.agent import input_copies
+from p2p.worker.agent import input_copies, source_trees
 from p2p.worker.agent.input_copies import InputCopies, disk_bytes
 from p2p.worker.agent.job_setup import JobSetup
 from p2p.worker.agent.remote_inputs import RemoteInputs
@@ -64,7 +64,10 @@ class WorkFolders:
         if job.user is not None:
             _check_urls(job)
         brought = await self._remote.brought(job.description.get("inputs") or {})
-        inputs = {path: one["root"] for path, one in sorted(brought.items())}  # a directory before what is inside it
+        inputs = {
+            path: await source_trees.root_of(self._files, one) if "trees" in one else one["root"]
+            for path, one in sorted(brought.items())  # a directory before what is inside it
+        }
         if root is None and not inputs:
             return
         for more_tries in (True, True, False):

@@ -42,6 +42,8 @@ EXAMPLES: dict[str, dict[str, Any]] = {  # a job that needs each feature
     "links": {"working_dir": ROOT, "links": {"data": "/mnt/data"}},
     "stop_early": {"array": 1, "stop_early": "val"},
     "not_nodes": {"requires": {"not_nodes": ["elsewhere"]}},
+    "job_sources": {"from": "source"},
+    "publish_outputs": {"publish": "models/best"},
     "notify": {"notify": ["end"]},
     "slurm": {"slurm": {"script": "#!/bin/sh\n"}},
 }
@@ -83,6 +85,14 @@ class Leader(LeaderWithWorkers):
     def why(self, job: str) -> str:
         return self.dispatcher.why_pending(self.record(job))
 
+    async def add_source(self) -> None:
+        """Adds the completed job `source`, which has outputs."""
+        self.give("source", "n0")
+        outputs = Outputs(ROOT, 1, 1).packed()
+        await self.dispatcher.finish(
+            (c.AttemptDone("source", 1, "n0", True, None, None, 0, True, 1, "exit", outputs=outputs),)
+        )
+
     def has_an_old_voter(self) -> None:
         self.dispatcher.level, self.dispatcher.voters_below = lambda: 1, lambda level: ["n2"]
 
@@ -120,7 +130,9 @@ async def test_the_members_of_a_grid_run_on_every_release(leader: Leader) -> Non
 
 @pytest.mark.parametrize("name", [name for name in EXAMPLES if name != "grids"])
 async def test_a_job_waits_for_a_worker_with_its_feature(leader: Leader, name: str) -> None:
+    await leader.add_source()
     job, plain = await leader.post(EXAMPLES[name], {})
+    await leader.dispatcher.wake_due()
     job += ".1" * ("array" in EXAMPLES[name])
     others = frozenset(FEATURES) - {name}
     assert await leader.claim("n1", others) == [plain]
@@ -156,6 +168,7 @@ async def test_a_job_from_an_older_leader_is_not_sent_to_a_worker_that_lacks_its
 
 @pytest.mark.parametrize("name", EXAMPLES)
 async def test_a_field_that_an_older_leader_would_drop_is_rejected_while_it_votes(leader: Leader, name: str) -> None:
+    await leader.add_source()
     leader.has_an_old_voter()
     if not FEATURES[name].all_voters:
         assert await leader.post(EXAMPLES[name])

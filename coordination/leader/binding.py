@@ -1,0 +1,182 @@
+"""Chooses the files of jobs that await other jobs' outputs, once their dependencies have finished (`queue.gates`).
+
+The choice is journaled and becomes part of the job's spec, so every attempt and every later leader sees the same files.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any
+
+from coordination import job_warnings
+from coordination.jobs.indexes import MAX_ARRAY_BYTES
+from coordination.jobs.job import FINISHED, MAX_JOB_BYTES
+from coordination.jobs.objective import Objective
+from coordination.leader.batches import entry_slices
+from coordination.leader.operator_orders import OrderedQueue
+from coordination.queue import commands as c
+from coordination.queue import deleted_files, specs
+from coordination.reads.reader import QueueReader
+from coordination.reads.sources import Unbound
+
+JsonObject = dict[str, Any]
+AT_ONCE = 50  # jobs per query
+
+
+class NoFiles(Exception):
+    """The job cannot get its files. The message is for its author."""
+
+
+class _Abandoned(Exception):
+    """The source array was cancelled or has no completed member, so the job is cancelled like any dependent."""
+
+
+class _Unfinished(Exception):
+    """The source was retried after it had released the job."""
+
+
+def ready(reader: QueueReader) -> list[int]:
+    """The numbers for `bind_ready`."""
+    return reader.sources.ready()
+
+
+async def bind_ready(leader: OrderedQueue, numbers: Sequence[int]) -> None:
+    """Binds these jobs and arrays, or ends those that cannot get their files."""
+    for some in entry_slices(tuple(numbers), AT_ONCE):
+        commands = await leader.ask(partial(_decide, some, leader.now_ms()))
+        for result in await asyncio.gather(*map(leader.propose, commands), return_exceptions=True):
+            if isinstance(result, BaseException):
+                raise result
+
+
+def _decide(numbers: Sequence[int], now_ms: int, reader: QueueReader) -> list[c.Bind]:
+    sources, commands = _Sources(reader), []
+    for job in filter(None, map(reader.sources.unbound, numbers)):
+        try:
+            commands.append(c.Bind(now_ms, job.seq, *_bound(job, sources)))
+        except NoFiles as error:
+            commands.append(c.Bind(now_ms, job.seq, b"", (), str(error)))
+        except _Abandoned as error:
+            commands.append(c.Bind(now_ms, job.seq, b"", (), str(error), cancel=True))
+        except _Unfinished:
+            continue
+    return commands
+
+
+def _bound(job: Unbound, sources: _Sources) -> tuple[bytes, tuple[str, ...]]:
+    """The job's new spec, and the roots of the trees that it needs."""
+    carried = json.loads(job.spec)
+    received = _each(carried.get("from", {}), partial(sources.outputs, job))
+    inputs = _each(carried.get("inputs", {}), sources.version)
+    spec = specs.changed(job.spec, {"from": received or None, "inputs": inputs or None, specs.AWAITS: None})
+    if len(spec) > 2 * MAX_JOB_BYTES or len(spec) * job.size > 2 * MAX_ARRAY_BYTES:
+        raise NoFiles("the list of its sources' outputs is too long; collect them in a single job first")
+    roots = {root for one in received.values() for ranks in one["trees"].values() for root in ranks.values()}
+    return spec, tuple(sorted(roots | {one["root"] for one in inputs.values() if "root" in one}))
+
+
+def _each(by_path: Mapping[str, JsonObject], bind: Callable[[JsonObject], JsonObject]) -> dict[str, JsonObject]:
+    bound = {}
+    for path, one in by_path.items():
+        try:
+            bound[path] = one | bind(one)
+        except NoFiles as error:
+            raise NoFiles(f"there are no files for {path!r}: {error}") from None
+    return bound
+
+
+class _Sources:
+    """Reads sources from one snapshot of the queue. Each method returns the keys to add to the source in the spec."""
+
+    def __init__(self, reader: QueueReader) -> None:
+        self._reader = reader
+        self._of_arrays: dict[tuple[str, str | None], JsonObject] = {}
+
+    def version(self, input: JsonObject) -> JsonObject:
+        """The version that the dependencies have published. If none did, the job accepts their failure (``:ended``),
+        and gets the newest version."""
+        if "published_by" not in input:
+            return {}
+        name, records = input["name"], [self._reader.job(id, history=False) or {} for id in input["published_by"]]
+        versions = [one["published"] for one in records if one.get("publish") == name and "published" in one]
+        found = self._reader.files.find(name, max(versions, default=0))
+        if found is None and versions:
+            raise NoFiles(f"{name}@{max(versions)} was dropped")
+        if found is None:
+            raise NoFiles(f"{', '.join(input['published_by'])} did not publish {name}")
+        return {"version": found.version, "root": found.root}
+
+    def outputs(self, job: Unbound, source: JsonObject) -> JsonObject:
+        id, best = source["job"], source.get("best")
+        array = self._reader.array_row(id)
+        if array is None:
+            return _placed({"": self._record(id)})
+        if array["state"] not in FINISHED:
+            raise _Unfinished
+        # A job that is submitted or retried after the cancellation of an array is meant to use what is there.
+        was_cancelled = array["reason"] and array["finished_at"] * 1000 > job.since_ms
+        if not array["counts"]["completed"] or (was_cancelled and array["state"] != "completed"):
+            raise _Abandoned(f"dependency {id} {array['state']}")
+        if (id, best) not in self._of_arrays:
+            self._of_arrays[id, best] = self._best(array, best) if best else self._members(array)
+        return self._of_arrays[id, best]
+
+    def _record(self, id: str) -> JsonObject:
+        record = self._reader.job(id, history=False)
+        if record is None:
+            raise NoFiles(f"the record of {id} was deleted")
+        if record["state"] not in FINISHED:
+            raise _Unfinished
+        if record["state"] != "completed":
+            raise NoFiles(f"{id} did not complete")
+        return record
+
+    def _members(self, array: JsonObject) -> JsonObject:
+        ids = self._reader.sources.completed_members(array["number"], array["count"]).values()
+        if len(ids) < array["counts"]["completed"]:
+            raise NoFiles(f"the records of some members of {array['id']} were deleted")
+        placed = _placed({id.rpartition(".")[2]: self._record(id) for id in ids})
+        if len(ids) < array["count"]:
+            placed["warning"] = f"has only the {len(ids):,} of {array['count']:,} members that completed"
+        return placed
+
+    def _best(self, array: JsonObject, best: str) -> JsonObject:
+        goal, size, completed = Objective.parse(best), array["count"], array["counts"]["completed"]
+        members = self._reader.sources.completed_members(array["number"], size)
+        summaries = self._reader.metrics.of(array["id"])
+        runs = [(id, summaries.get(seq)) for seq, id in members.items()]
+        if (found := goal.best(runs)) is None:
+            names = sorted({name for _, summary in runs for name in summary or ()})
+            known = f"they have {job_warnings.first_of(names)}" if names else "they have no metrics"
+            raise NoFiles(f"no completed member of {array['id']} has a value of {goal.metric!r}; {known}")
+        record = self._record(found[0])
+        chosen = _placed({"": record}) | {"member": record["id"], "params": record["params"], "score": found[1]}
+        ranked = sum(goal.score(summary) is not None for _, summary in runs)
+        if ranked < size:
+            left_out = {
+                "did not complete": size - completed,
+                "had been deleted": completed - len(runs),
+                f"had no value of {goal.metric}": len(runs) - ranked,
+            }
+            why = " and ".join(f"{n:,} {what}" for what, n in left_out.items() if n)
+            chosen["warning"] = f"is the best of only {ranked:,} of {size:,} members, because {why}"
+        return chosen
+
+
+def _placed(records: Mapping[str, JsonObject]) -> JsonObject:
+    """The trees of completed jobs, by folder and rank. `rank_folders` is as in `p2p.files.results.left_by`."""
+    some = next(iter(records.values()))
+    trees = {"trees": {folder: _trees(record) for folder, record in records.items()}}
+    return trees | ({"rank_folders": True} if some["nodes"] > 1 and not some["output_paths"] else {})
+
+
+def _trees(record: JsonObject) -> dict[str, str]:
+    left = [one for one in record["outputs"] if one["attempt"] == record["attempt"]]
+    if any(one["files"] for one in left):
+        return {str(one["rank"]): one["root"] for one in left}
+    if "files_deleted" in record:
+        raise NoFiles(f"the outputs of {record['id']} were {deleted_files.describe(record['files_deleted'])}")
+    raise NoFiles(f"{record['id']} left no outputs; it must write to $P2P_OUTPUT_DIR or declare them with --output")

@@ -1,0 +1,156 @@
+"""The part of a submission that connects jobs through files: `from`, `publish`, and inputs that a dependency publishes.
+
+It rejects what can be known to fail, and marks the jobs that `binding` has to complete later.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Any, NamedTuple
+
+from coordination.access.callers import CALLER, Role
+from coordination.errors import InvalidInput, not_owner
+from coordination.jobs.indexes import parse
+from coordination.jobs.job import JobSpec
+from coordination.jobs.sources import MAX_FOLDERS
+from coordination.jobs.validation import join
+from coordination.leader.iterations import name_of
+from coordination.queue import specs
+from coordination.queue.commands import NewJob
+from coordination.queue.dependencies import no_job, split
+from coordination.reads.reader import QueueReader
+
+Publishers = dict[str, frozenset[str]]  # name -> the jobs that will publish it
+
+
+class Publisher(NamedTuple):
+    """On whose behalf jobs publish. The fields are those of `commands.PutFiles`."""
+
+    user: str
+    only_own: bool
+
+
+class Steps:
+    """`jobs` is the growing list of the submission's jobs, and `prefix` gives the field of one of them in errors."""
+
+    def __init__(self, jobs: Sequence[NewJob], prefix: Callable[[int], str], publisher: Publisher | None) -> None:
+        caller = CALLER.get()
+        self._jobs, self._prefix = jobs, prefix
+        self._publisher = publisher or Publisher(caller.owner, caller.role < Role.ADMIN)
+        # All of these are by the position of the job.
+        self._sources: dict[int, dict[str, dict[str, Any]]] = {}
+        self._names: dict[int, str] = {}  # what it publishes
+        self._unversioned: dict[int, dict[str, str]] = {}  # its inputs that a dependency might publish, by path
+        self.awaited: dict[int, dict[str, dict[str, Any]]] = {}  # those that a dependency does publish, as stored
+
+    def __bool__(self) -> bool:
+        """Whether `check` has anything to do."""
+        return bool(self._sources or self._names or self._unversioned)
+
+    def add(self, spec: JobSpec, carried: dict[str, Any]) -> None:
+        """Notes the next job, and completes the fields that will be stored for it."""
+        n = len(self._jobs)
+        if spec.sources:
+            carried["from"] = self._sources[n] = spec.sources
+        if spec.publish is not None:
+            self._names[n], carried["publisher"] = spec.publish, self._publisher._asdict()
+        if spec.inputs and (spec.depends_on or spec.sources):
+            self._unversioned[n] = {path: name for path, name in spec.inputs.items() if not {"@", ":"} & set(name)}
+
+    def check(self, reader: QueueReader) -> None:
+        """Fills `awaited`. Raises InvalidInput, or Refused (403) for a name of another user."""
+        for n, name in self._names.items():
+            self._check_owner(reader, name, join(self._prefix(n), "publish"))
+        for n, sources in self._sources.items():
+            for path, source in sources.items():
+                self._check_source(reader, source, join(self._prefix(n), "from", path))
+        if self._unversioned and (self._names or reader.sources.any_publishes()):
+            self._find_publishers(reader)
+
+    def _check_owner(self, reader: QueueReader, name: str, field: str) -> None:
+        if not self._publisher.only_own:
+            return
+        if name.startswith(name_of("")):
+            raise not_owner(f"the state of a training loop ({name})", None, field=field)
+        owner = reader.files.users_of([name]).get(name, "")
+        if owner != self._publisher.user and reader.files.find(name, 0) is not None:
+            raise not_owner(f"the name {name}", owner, field=field)
+
+    def _check_source(self, reader: QueueReader, source: Mapping[str, Any], field: str) -> None:
+        job = source["job"]
+        if job.startswith("#") and self._in_batch(job) is None:
+            raise InvalidInput(field, f"{job[:20]!r} is not a job of this batch")
+        if (at := self._in_batch(job)) is not None:
+            size = parse(self._jobs[at].array).size if self._jobs[at].array else 0
+        elif (array := reader.array_row(job)) is not None:
+            size = array["count"]
+        elif reader.states([job]):
+            size = 0
+        else:
+            to_come = reader.member_to_come(job)
+            raise InvalidInput(field, no_job(job, to_come["array"]["id"] if to_come else None))
+        if "best" in source and not size:
+            raise InvalidInput(field, "best chooses a member of an array, but the source is a single job")
+        if "best" not in source and size > MAX_FOLDERS:
+            raise InvalidInput(
+                field, f"the array has {size:,} members, and the limit is {MAX_FOLDERS:,}; take only the best one"
+            )
+
+    def _in_batch(self, dep: str) -> int | None:
+        """The position of the job that ``#n`` names."""
+        is_number = dep.startswith("#") and dep[1:].isascii() and dep[1:].isdigit()
+        return int(dep[1:]) if is_number and int(dep[1:]) < len(self._jobs) else None
+
+    def _find_publishers(self, reader: QueueReader) -> None:
+        """Follows dependencies through all jobs that have not completed, and takes the nearest publishers of a name."""
+        names = {name for inputs in self._unversioned.values() for name in inputs.values()}
+        upstream: dict[str, Publishers] = {}  # by job, including what it publishes itself
+        for n, inputs in self._unversioned.items():
+            todo = [(f"#{n}", False)]
+            while todo:  # depth first, without recursion, because a chain may be long
+                job, is_expanded = todo.pop()
+                if job in upstream and not is_expanded:
+                    continue
+                id, name, deps = self._step(reader, job)
+                if is_expanded:
+                    own = {name: frozenset([id])} if name in names else {}
+                    upstream[job] = _merged([upstream[dep] for dep in deps]) | own
+                else:
+                    upstream[job] = {}
+                    todo += [(job, True), *((dep, False) for dep in deps)]
+            found = _merged([upstream[dep] for dep in self._step(reader, f"#{n}")[2]])
+            if awaited := {path: name for path, name in inputs.items() if name in found}:
+                self.awaited[n] = {
+                    path: {"name": name, "version": 0, "published_by": sorted(found[name])}
+                    for path, name in awaited.items()
+                }
+
+    def _step(self, reader: QueueReader, job: str) -> tuple[str, str, list[str]]:
+        """A job's id, the name that it has yet to publish, and its dependencies."""
+        if (at := self._in_batch(job)) is not None:
+            job, name, deps = self._jobs[at].id, self._names.get(at, ""), list(self._jobs[at].depends_on)
+        else:
+            name, deps = reader.sources.unfinished_step(job)
+        return job, name, [split(dep)[0] for dep in deps]
+
+    def gated(self, jobs: list[NewJob]) -> set[int]:
+        """Replaces the jobs that await files by ones whose specs say so, and returns their positions."""
+        positions = self._sources.keys() | self.awaited.keys()
+        for n in positions:
+            sources = {path: {**one, "job": self._id(one["job"])} for path, one in self._sources.get(n, {}).items()}
+            ids = {one["job"] for one in sources.values()}
+            ids.update(id for one in self.awaited.get(n, {}).values() for id in one["published_by"])
+            changes = {"from": sources or None, specs.AWAITS: sorted(ids)}
+            jobs[n] = jobs[n]._replace(spec=specs.changed(jobs[n].spec, changes))
+        return positions
+
+    def _id(self, job: str) -> str:
+        return job if (at := self._in_batch(job)) is None else self._jobs[at].id
+
+
+def _merged(parts: Sequence[Publishers]) -> Publishers:
+    merged: Publishers = {}
+    for part in parts:
+        for name, ids in part.items():
+            merged[name] = merged.get(name, frozenset()) | ids
+    return merged

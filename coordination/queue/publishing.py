@@ -1,0 +1,40 @@
+"""Makes the outputs of a job with `publish` the newest version of that name.
+
+This is part of the entry that completes the job. It therefore happens exactly once, and before any dependent starts.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import Any
+
+from coordination.errors import Refused
+from coordination.queue import commands as c
+from coordination.queue import specs
+from coordination.queue.file_table import FileTable, Outputs
+
+# The job's feature, as it appears in the text of its lane. Checking for it saves a query for every other job.
+IN_LANE = '"publish_outputs"'
+CAUSE = "not_published"
+_NEWEST = "SELECT root, kind, tags, copies FROM files WHERE name = ? ORDER BY version DESC LIMIT 1"
+
+
+def publish(run: Callable[..., Any], files: FileTable, seq: int, item: c.AttemptDone, now_ms: int) -> c.AttemptDone:
+    """Publishes the outputs of a successful attempt, and notes the version in its job's spec. Returns the result to
+    record: `item`, or a failure without a retry if nothing could be published."""
+    (spec,) = run("SELECT spec FROM jobs WHERE seq = ?", (seq,)).fetchone()
+    job = json.loads(spec)
+    if (name := job.get("publish")) is None:
+        return item
+    problem = "it left no outputs"
+    if item.outputs is not None and (left := Outputs.unpacked(item.outputs)).files:
+        root, kind, tags, copies = run(_NEWEST, (name,)).fetchone() or ("", "data", "", 0)
+        tags = tuple(tags.split()) if root == left.root else (f"job-{item.id}",)
+        made = files.put(c.PutFiles(now_ms, name, *left, kind, tags, copies, 0, **job["publisher"]), now_ms)
+        if not isinstance(made, Refused):
+            run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(spec, {"published": made["version"]}), seq))
+            return item
+        problem = made.detail
+    error = "; ".join(filter(None, [f"its process succeeded, but {name} was not published: {problem}", item.error]))
+    return item._replace(ok=False, retryable=False, error=error, cause=CAUSE)

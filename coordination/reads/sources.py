@@ -1,0 +1,83 @@
+"""Queries about jobs that await the files of other jobs, and about those sources (see `coordination.queue.gates`)."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, NamedTuple
+
+import msgpack
+
+from coordination.queue import gates, publishing
+from coordination.queue.commands import NewJob
+from coordination.queue.specs import AWAITS
+from coordination.reads.numbers import JobNumbers
+
+
+class Unbound(NamedTuple):
+    """A job or an array that awaits files."""
+
+    seq: int
+    spec: bytes
+    size: int  # of an array; otherwise 1
+    since_ms: int  # when it was submitted or retried
+
+
+class SourceReads:
+    """On the connection of a `QueueReader`. `run` executes a statement there."""
+
+    def __init__(self, run: Callable[..., Any]) -> None:
+        self._run = run
+
+    def ready(self) -> list[int]:
+        """The numbers of the jobs and arrays whose dependencies have finished, and that are not bound yet."""
+        return [seq for (seq,) in self._run(gates.READY, ())]
+
+    def unbound(self, seq: int) -> Unbound | None:
+        of_job = "SELECT spec, (SELECT max(at_ms) FROM history WHERE seq = ?1) FROM jobs WHERE seq = ?1"
+        for spec, since_ms in self._run(of_job, (seq,)).fetchall():
+            return Unbound(seq, spec, 1, since_ms)
+        of_array = "SELECT template, size, created_ms FROM arrays WHERE seq = ?"
+        for template, size, created_ms in self._run(of_array, (seq,)).fetchall():
+            return Unbound(seq, _spec_of(template), size, created_ms)
+        return None
+
+    def completed_members(self, number: int, size: int) -> dict[int, str]:
+        """The ids of the completed members of the array with this number, by their numbers."""
+        query = "SELECT seq, id FROM jobs WHERE state = 'completed' AND seq > ? AND seq <= ? ORDER BY seq"
+        return dict(self._run(query, (number, number + size)))
+
+    def first_awaited(self, ids: Iterable[str]) -> tuple[str, str | None] | None:
+        """The first of these jobs and arrays whose outputs another job awaits, and that job."""
+        numbers = JobNumbers(self._run)
+        for id in ids:
+            own = filter(None, map(numbers.of, {id, id.partition(".")[0]}))
+            if (waiting := gates.awaited_by(self._run, own)) is not None:
+                return id, numbers.id_of(waiting)
+        return None
+
+    def any_publishes(self) -> bool:
+        """False if no job in the queue has `publish`."""
+        query = "SELECT 1 FROM shapes WHERE instr(requires, ?) LIMIT 1"
+        return bool(self._run(query, (publishing.IN_LANE,)).fetchall())
+
+    def unfinished_step(self, id: str) -> tuple[str, list[str]]:
+        """The name that a job or an array publishes, and its dependencies. Both are empty once it has completed."""
+        query = "SELECT {} FROM {} WHERE id = ? AND state <> 'completed'"
+        found = [spec for (spec,) in self._run(query.format("spec", "jobs"), (id,))]
+        found = found or [_spec_of(one) for (one,) in self._run(query.format("template", "arrays"), (id,))]
+        carried = json.loads(found[0]) if found else {}
+        for (ids,) in self._run("SELECT ids FROM lists WHERE list = ?", (carried.get("depends_on_list"),)).fetchall():
+            carried["depends_on"] = json.loads(ids)
+        return carried.get("publish", ""), carried.get("depends_on", [])
+
+
+def _spec_of(template: bytes) -> bytes:
+    return NewJob(*msgpack.unpackb(template, use_list=False)).spec
+
+
+def shown_pipeline(carried: Mapping[str, Any], blockers: int) -> dict[str, Any]:
+    """The fields of a job's or an array's record that connect it with other jobs. `carried` is its spec."""
+    unfinished = max(blockers - (AWAITS in carried), 0)  # the gate is not a dependency
+    later = {key: carried[key] for key in (AWAITS, "published") if key in carried}
+    return {"unfinished_dependencies": unfinished, "from": carried.get("from", {}), **later}

@@ -1,0 +1,51 @@
+"""Builds one tree of the outputs that a job receives from a source, in the layout that ``p2pctl fetch`` gives them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import ExitStack
+from typing import Any
+
+from p2p.files.download import Unavailable
+from p2p.files.layout import lay_out
+from p2p.files.tree import BadTree, tree_of
+from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.store import Store
+
+AT_ONCE = 8  # downloads
+
+
+async def root_of(files: NodeFiles, source: Mapping[str, Any]) -> str:
+    """The root of a bound source's tree. If that combines several trees, they are downloaded and it is added to this
+    node's store. Raises Unavailable."""
+    trees, rank_folders = source["trees"], source.get("rank_folders", False)
+    roots = list({root for ranks in trees.values() for root in ranks.values()})
+    if "" in trees and len(roots) == 1 and not rank_folders:
+        return str(roots[0])
+    for at in range(0, len(roots), AT_ONCE):
+        for result in await asyncio.gather(*map(files.ensure, roots[at : at + AT_ONCE]), return_exceptions=True):
+            if result is not None:
+                raise result
+    try:
+        return await files.run(combine, files.store, trees, rank_folders)
+    except BadTree as error:
+        raise Unavailable(f"the folder with the outputs of {source['job']} {error}") from None
+
+
+def combine(store: Store, trees: Mapping[str, Mapping[str, str]], rank_folders: bool) -> str:
+    """Blocks. The store already has the content of every file."""
+    entries = []
+    with ExitStack() as using:
+        for folder, roots in trees.items():
+            ranks = {int(rank): list(using.enter_context(store.using(root)).entries) for rank, root in roots.items()}
+            prefix = f"{folder}/".encode() if folder else b""
+            layout = lay_out(ranks, rank_folders=rank_folders)
+            above = {path.rpartition(b"/")[0] for path in (*layout.placed, *layout.folders)}
+            # A tree lists only the folders that are empty.
+            entries += [
+                one.entry._replace(path=prefix + path) for path, one in layout.placed.items() if path not in above
+            ]
+        tree = tree_of(entries)
+        store.add(tree, {}, link=False)
+    return tree.root
