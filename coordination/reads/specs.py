@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 import msgpack
 
 from coordination.errors import InvalidInput
-from coordination.jobs import fields, grids
+from coordination.jobs import fields, grids, sources
 from coordination.jobs.indexes import PLACEHOLDER, parse
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
@@ -92,7 +92,6 @@ def body_of(stored: Stored, kinds: Kinds) -> dict[str, Any]:
         "max_attempts": job.max_attempts,
         "retry_backoff_seconds": job.backoff_ms / 1000,
         "no_retry_exit_codes": [int(one) if one.isdigit() else one for one in job.no_retry.split(",") if one],
-        "depends_on": list(job.depends_on),
         "unique_key": job.unique_key and _OWNER.sub("", job.unique_key),
         "array": (job.array or None) if stored.member is None else str(stored.member),
         "user": None,
@@ -100,7 +99,8 @@ def body_of(stored: Stored, kinds: Kinds) -> dict[str, Any]:
         "inputs": {path: _input(one) for path, one in values["inputs"].items()},
         "from": {path: _source(one) for path, one in values["from"].items()},
     }
-    values["depends_on"] += [dep for dep in _needed_for_files(carried) if dep not in job.depends_on]
+    implied = sources.dependencies((), values["from"].values())
+    values["depends_on"] = [dep for dep in job.depends_on if dep not in implied]
     if "grid" in carried:
         values |= {key: carried.get(key) for key in grids.KEYS} | {"array": None}
         values["at_once"] = parse(job.array).at_once or None
@@ -125,14 +125,6 @@ def _input(stored: Mapping[str, Any]) -> str:
 
 def _source(stored: Mapping[str, Any]) -> dict[str, str]:
     return {key: stored[key] for key in ("job", "best") if key in stored}
-
-
-def _needed_for_files(carried: Mapping[str, Any]) -> list[str]:
-    """The dependencies that decide which files a job gets: the jobs that have yet to publish one of its inputs, and
-    the sources that need not succeed."""
-    awaited = [one["published_by"] for one in carried.get("inputs", {}).values() if one.get("version") == 0]
-    lenient = {f"{one['job']}:ended" for one in carried.get("from", {}).values() if "best" not in one}
-    return sorted(lenient.intersection(carried.get("depends_on", ())).union(*awaited))
 
 
 def _grid_member(values: Mapping[str, Any], index: int) -> dict[str, Any]:
