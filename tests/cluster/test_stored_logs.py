@@ -45,7 +45,7 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
     with ClusterProcesses(tmp_path_factory.mktemp("logs"), flags=["--no-populate"]) as cluster:
         cluster.start(voters=3)
         via, other, lost = cluster.all
-        running = shell(via, f"echo so far; {REPORTS}; sleep 600", lost_after_seconds=600)
+        running = shell(via, f"echo so far; {REPORTS}; sleep 600", lost_after_seconds=600, metrics="word=so (far)")
         gang = shell(via, "echo member on $P2P_NODE_ID", None, nodes=3)
         array = shell(via, "echo member $P2P_ARRAY_INDEX", array="1-3")
         silent, pruned = shell(via, "true"), shell(via, "echo pruned", "n1")
@@ -65,6 +65,7 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
 
         wait_until(lambda: len(copies(via, gang)) == 3)
         wait_until(lambda: all(copies(via, job) for job in (pruned, running, *(f"{array}.{n}" for n in "123"))))
+        wait_until(lambda: "captured 'far'" in str(via.job(running)["warnings"]))  # of a running job, from the leader
         shutil.rmtree(via.data / "jobs" / f"{pruned}.1")
         last = shell(via, f"seq 400000; echo oops >&2; {REPORTS}; echo stack > .stack.txt; echo 1 > outputs/model")
         script = "echo val 2; echo val 1e-3; printf 'step,acc\\n5,0.5\\n' > outputs/metrics.csv"

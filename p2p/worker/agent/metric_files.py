@@ -53,7 +53,7 @@ def find(job: LocalJob) -> list[str]:
 
 def in_shared_directory(job: LocalJob) -> str | None:
     """The warning for a job that runs in a directory of the host, if logs have appeared there since it started. They
-    cannot be told from those of other jobs, so they are not read."""
+    may belong to other jobs, so they are not read."""
     if job.description.get("working_dir") or not job.description.get("cwd") or job.started_ms is None:
         return None
     declared = {path.partition("/")[0] for path in job.description.get("output_paths") or ()}

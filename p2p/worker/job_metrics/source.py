@@ -21,7 +21,7 @@ class Source(Protocol):
 
 
 class Unreadable(Exception):
-    """A source cannot be read any further. The message completes a sentence that starts with the source's name."""
+    """A source cannot be read any further. The warning is its name and this text; without a text there is none."""
 
 
 class Lines:
