@@ -31,6 +31,7 @@ _JOB = (
     "max_attempts, backoff_ms, timeout_ms, 0, unique_key, NULL, spec, no_retry FROM jobs j WHERE id = ?"
 )
 _ARRAY = "SELECT seq, template, indexes, unique_key FROM arrays WHERE id = ?"
+_NUMBER = "SELECT seq FROM jobs WHERE id = ?1 UNION ALL SELECT seq FROM arrays WHERE id = ?1"
 _INDEX = re.compile(r"0|[1-9][0-9]{0,7}")
 _OWNER = re.compile(r"^@[^/]+/")  # the prefix of a user's unique key
 
@@ -75,6 +76,12 @@ class StoredJobs:
                 version = self._files.find(one["name"], one["version"])
                 if version is None or version.root != one["root"]:  # a dropped name starts again at version 1
                     found[f"inputs.{path}"] = f"its input {one['name']}@{one['version']} was deleted"
+        for path, one in carried.get("from", {}).items():
+            source = one.get("member", one["job"])
+            if (row := self._run(_NUMBER, (source,)).fetchone()) is None:
+                found[f"from.{path}"] = f"the record of {source} was deleted"
+            elif deletion := self._files.deletion(row[0]).get("files_deleted"):
+                found[f"from.{path}"] = f"the outputs of {source} were {deleted_files.describe(deletion)}"
         return found
 
 

@@ -158,6 +158,17 @@ def test_members_are_rerun_with_their_values_from_the_nodes_disk(node: NodeProce
     assert done(node, "rerun", f"{array}.5", "--env=A=2", "--memory=300", "--wait").out == f"2 5 300 {head}\n"
 
 
+def test_sources_are_received_again_unless_their_outputs_were_deleted(node: NodeProcess) -> None:
+    write = 'echo $0 > "$P2P_OUTPUT_DIR/n"; echo "{\\"val\\": $0}" > "$P2P_JOB_DIR/result.json"'
+    array = node.submit(command=["sh", "-c", write, "{array_index}"], array="1-2")
+    step = done(node, "submit", f"--from={array}:in", "--best=val", "cat", "in/n").id
+    assert done(node, "rerun", step, "--wait").out == "1\n"
+    assert done(node, "rerun", step, "--best=val:max", "--wait").out == "2\n"
+    node.wait_for(step, "completed")
+    done(node, "rm", f"{array}.1")
+    p2pctl("rerun", step, via=node).refused(REFUSED, f"the outputs of {array}.1 were deleted on", "--from JOB:in")
+
+
 def test_function_call_with_stored_arguments_is_rerun(node: NodeProcess, project: Path) -> None:
     job = Client(node.url, working_dir=project).submit(len, os.urandom(400_000), labels=NOWHERE["labels"])
     again = done(node, "rerun", job.id).id

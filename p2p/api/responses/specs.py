@@ -15,6 +15,6 @@ class SpecOfJob(TypedDict):
     id: str
     spec: Annotated[dict[str, Any], says("a body for POST /jobs, without `user`, `not_before` and default values")]
     hidden: Annotated[list[str], says("the masked or omitted parts of `spec`, such as `env.HF_TOKEN` or `slurm`")]
-    deleted: Annotated[dict[str, str], says("a message for `working_dir` and each `inputs.PATH` that was deleted")]
+    deleted: Annotated[dict[str, str], says("a message for each deleted `working_dir`, `inputs.PATH` or `from.PATH`")]
     input_roots: Annotated[dict[str, str], says("the root of each named input, by path")]
     as_of: AsOf

@@ -58,6 +58,8 @@ def rerun(call: Call, id: str, **options: Any) -> Answer:
     flags, seconds = submitting.flags_of(options), submitting.time_to_wait(options)
     client = call.client()
     earlier = job_specs.read(client, id)
+    if options["best"] is not None and not options["from_"]:
+        options["from_"] = [f"{source['job']}:{path}" for path, source in earlier.body.get("from", {}).items()]
     submitting.resolve(client, flags, options)
     changes = _changes(client, earlier.body, flags, options)
     body = spec_changes.changed(earlier.body, changes) | {"rerun_of": earlier.id}
@@ -124,10 +126,10 @@ def _check_complete(earlier: Spec, body: JsonObject, changes: JsonObject) -> Non
         return key in body.get(field, {}) and key not in changes.get(field, {}) if key else field not in changes
 
     for part, reason in earlier.deleted.items():
-        path = part.removeprefix("inputs.")
+        field, _, path = part.partition(".")
         if is_needed(part) and not earlier.body.get("inputs", {}).get(path, "").startswith(CALLS):
-            hint = "upload it again with --working-dir" if path == part else f"name another one: --input NAME:{path}"
-            raise Failed(f"{earlier.id} cannot be run again, because {reason}", hint)
+            flag = {"inputs": f"--input NAME:{path}", "from": f"--from JOB:{path}"}.get(field, "--working-dir DIR")
+            raise Failed(f"{earlier.id} cannot be run again, because {reason}", f"give a replacement with {flag}")
     if private := list(filter(is_needed, earlier.hidden)):
         hint = "give your own values, as in --env NAME=VALUE" if "slurm" not in private else ""
         raise Failed(f"only the owner of {earlier.id} may read {', '.join(private)}", hint)
