@@ -69,4 +69,6 @@ def last_line(text: str) -> str:
 
 def plain(text: object) -> str:
     """Untrusted text on one line, with control characters escaped."""
+    if isinstance(text, str) and text.isprintable():
+        return str(text)
     return _STEERING.sub(lambda m: " " if m[0] in "\n\t" else repr(m[0])[1:-1], str(text))

@@ -9,6 +9,8 @@ from dataclasses import dataclass, replace
 
 from typing_extensions import TypedDict
 
+from config import json_text
+
 MOST_METRICS = 100  # of one job
 READ_RESULT_BYTES = 4_096  # the numbers of a larger result.json are added by the worker, and not at each read
 
@@ -77,7 +79,7 @@ def of_job(attempts: Iterable[bytes], result: Mapping[str, float]) -> Summary:
     """Joins the `packed` summaries of a job's attempts, oldest first, and the numbers of its result."""
     extents: dict[str, Extent] = {}
     for body in attempts:
-        for name, row in json.loads(body).items():
+        for name, row in json_text.read(body).items():
             extents[name] = Extent(*row[:5]).after(extents[name]) if name in extents else Extent(*row[:5])
     add_result(extents, result)
     return {name: {"last": one.last, "min": one.min, "max": one.max, "step": one.step} for name, one in extents.items()}

@@ -8,6 +8,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from coordination.errors import InvalidInput
+from coordination.jobs.objective import Objective
 
 MOST_IDS = 250  # they must fit into a request line
 FIELDS = ("id", "name", "state", "stopped_early", "attempts", "duration_seconds", "gpu_hours")
@@ -27,6 +28,18 @@ def path(ids: Sequence[str], *, desc: bool = False, metrics: Sequence[str] = (),
         raise InvalidInput("jobs", f"must be 1 to {MOST_IDS} jobs or arrays, not {len(ids)}")
     query = {"jobs": ",".join(ids), "desc": 1 if desc else None, "metrics": ",".join(metrics) or None, **query}
     return f"/results?{urlencode({name: value for name, value in query.items() if value is not None}, safe=',')}"
+
+
+def split_sort(text: str) -> tuple[str, str | None]:
+    """The name in a value of `sort`, and its suffix: ``min``, ``max``, ``last`` or None. Raises InvalidInput."""
+    name, _, suffix = text.strip().rpartition(":")
+    if name and suffix.lower() == "last":
+        return name, "last"
+    try:
+        name = Objective.parse(text).metric
+    except ValueError as error:
+        raise InvalidInput("sort", str(error)) from None
+    return name, None if name == text.strip() else suffix.lower()
 
 
 def unfinished(results: Mapping[str, Any]) -> int:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import json
 from collections import defaultdict
 from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
+from config import json_text
 from coordination.jobs import metric_summary
 from coordination.jobs.metric_summary import READ_RESULT_BYTES, Summary
 from coordination.jobs.objective import Objective
@@ -62,5 +62,5 @@ class MetricReads:
 
 def result_numbers(result: bytes | str) -> dict[str, float]:
     """The numbers in a job's result. A result that is a bare number has the name ``result``."""
-    value = json.loads(result)
+    value = json_text.read(result)
     return numbers_of(value if isinstance(value, dict) else {"result": value})

@@ -11,14 +11,14 @@ from typing import Any, NamedTuple
 
 from coordination.errors import InvalidInput
 from coordination.jobs.job import JobState
-from coordination.jobs.result_rows import NUMBER, UNFINISHED
+from coordination.jobs.objective import Objective
+from coordination.jobs.result_rows import NUMBER, UNFINISHED, split_sort
 from coordination.reads.curves import STEPS, TOTALS
 from coordination.reads.runs import Run
 
 MOST_SUMMARIES = 1_000_000  # runs times metrics, which bounds the memory of one request
 MOST_NAMED = 30
 FIELDS = {"duration": "duration_seconds", "gpu_hours": "gpu_hours", "state": "state", "name": "name"}
-_VALUES = ("min", "max", "last")
 _HELD_OUT = re.compile(r"(?<![a-z])(val|valid|validation|eval|test|dev)(?![a-z])")
 _LOWER = re.compile(r"loss|err|perplexity|(?<![a-z])(ppl|mse|rmse|mae|wer|cer|fid)(?![a-z])")
 _HIGHER = re.compile(
@@ -47,7 +47,9 @@ class Table:
     ones, or of all. The metric to sort by is always kept."""
 
     def __init__(self, sort: str | None, *, desc: bool, metrics: Sequence[str], most_metrics: int | None) -> None:
-        self._sort, self._desc, self._named, self._most = sort, desc, metrics, most_metrics
+        """Raises InvalidInput."""
+        self._sort = None if sort is None else split_sort(sort)
+        self._desc, self._named, self._most = desc, metrics, most_metrics
         self._runs: list[Run] = []
         self._ranks: dict[str, tuple[int, list[Any], str]] = {}  # of all metrics
         self._summaries = 0
@@ -63,7 +65,7 @@ class Table:
         self._runs += runs
 
     def _rank(self, name: str) -> int:
-        if self._sort is not None and name in (self._sort, _split(self._sort)[0]):
+        if self._sort is not None and name == self._sort[0]:
             return -2
         if self._named:
             return self._named.index(name) if name in self._named else len(self._named)
@@ -91,11 +93,14 @@ class Table:
         for name in () if is_early else self._named:
             if name not in metrics:
                 raise _unknown("metrics", name, metrics=metrics)
-        order = None if self._sort is None else _order(self._sort, self._desc, params, metrics, is_early=is_early)
+        order = None if self._sort is None else _order(*self._sort, self._desc, params, metrics, is_early=is_early)
         runs = runs if order is None else in_order(runs, order)
         changing = {
             name for run in runs for name, one in run["metrics"].items() if not one["min"] == one["max"] == one["last"]
         }
+        best, warnings = _best(self._runs, order)
+        if is_early and order and order.value:
+            warnings.append(f"no run has reported {order.name} yet")
         return {
             "runs": runs[offset:][:limit],
             "total": len(runs),
@@ -106,8 +111,8 @@ class Table:
             "common_params": _common_params(runs),
             "metrics": [_described(name, order, included, changing) for name in metrics],
             "sort": order and order._asdict(),
-            "best": order and _best(self._runs, order),
-            "warnings": [f"no run has reported {order.name} yet"] if is_early and order and order.value else [],
+            "best": best,
+            "warnings": warnings,
         }
 
 
@@ -121,16 +126,11 @@ def _keep(runs: Iterable[Run], names: Iterable[str]) -> int:
     return left
 
 
-def _split(text: str) -> tuple[str, str | None]:
-    """``val:max`` as (``val``, ``max``). Any other colon is part of the name."""
-    name, _, value = text.rpartition(":")
-    return (name, value) if name and value in _VALUES else (text, None)
-
-
-def _order(text: str, desc: bool, params: Collection[str], metrics: Collection[str], *, is_early: bool) -> Order:
+def _order(
+    name: str, value: str | None, desc: bool, params: Collection[str], metrics: Collection[str], *, is_early: bool
+) -> Order:
     """A plain name is a parameter, else a metric, else a field. ``params.NAME``, ``NAME:min`` and ``run.NAME`` choose
     among these."""
-    name, value = _split(text)
     if value is None and name in params:
         return Order("param", name, None, desc)
     if name not in metrics and value is None:
@@ -180,12 +180,15 @@ def _natural(text: str) -> list[Any]:
     return [float(part) if n % 2 else part for n, part in enumerate(re.split(r"([0-9]+)", text.casefold()))]
 
 
-def _best(runs: Iterable[Run], order: Order) -> Run | None:
-    if order.value not in ("min", "max"):
-        return None
-    sign = 1 if order.value == "min" else -1
-    scored = (run for run in runs if run["state"] == "completed" and order.of(run) is not None)
-    return min(scored, key=lambda run: (sign * order.of(run), run["number"]), default=None)
+def _best(runs: Iterable[Run], order: Order | None) -> tuple[Run | None, list[str]]:
+    """The best completed run, and a warning if others could not be compared with it."""
+    if order is None or order.value not in ("min", "max"):
+        return None, []
+    completed = sorted((run for run in runs if run["state"] == "completed"), key=itemgetter("number"))
+    found = Objective(order.name, order.value == "max").best((run, run["metrics"]) for run in completed)
+    unscored = sum(order.of(run) is None for run in completed) if found else 0
+    warning = f"no value of {order.name} in {unscored:,} of {len(completed):,} completed runs"
+    return found[0] if found else None, [warning] if unscored else []
 
 
 def _common_params(runs: Sequence[Run]) -> dict[str, Any]:

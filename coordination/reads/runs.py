@@ -14,8 +14,8 @@ from typing import Any, NamedTuple
 from config import json_text
 from coordination.jobs import grids
 from coordination.jobs.indexes import PLACEHOLDER, parse
-from coordination.reads.curves import numbers_of
 from coordination.reads.masking import masked
+from coordination.reads.metrics import MetricReads
 from coordination.reads.numbers import JobNumbers
 
 Run = dict[str, Any]
@@ -24,7 +24,7 @@ MAX_DIGITS = 18
 _HELD = ("claimed", "running")
 _JOBS = """
 SELECT j.seq, id, state, attempt, claimed_ms, started_ms, finished_ms, requires,
-       json_extract(CAST(spec AS TEXT), '$.name', '$.params'), state = 'completed' AND reason IS NOT NULL, result
+       json_extract(CAST(spec AS TEXT), '$.name', '$.params'), state = 'completed' AND reason IS NOT NULL
 FROM jobs j JOIN shapes USING (shape) WHERE j.seq BETWEEN ? AND ?"""
 # The row of a job has the times of its only attempt, unless the job was requeued or cancelled.
 _HISTORIES = """
@@ -89,20 +89,23 @@ class RunReads:
             return f"{parent}.{int(index)}", Span(array["number"] + 1 + at, array["number"] + 1 + at, array)
         raise KeyError(text)
 
-    def stored(self, span: Span, now_ms: int) -> Stored:
+    def stored(self, span: Span, now_ms: int, live: Mapping[int, bytes]) -> Stored:
+        """`live` has the summaries of the attempts that were running at `now_ms`. Some may have finished since."""
         bounds = span.first, span.last
         histories = defaultdict(list)
         for seq, *step in self._execute(_HISTORIES, bounds):
             histories[seq].append(step)
-        runs = []
-        for row in self._execute(_JOBS, bounds).fetchall():
-            seq, id, state, attempt, claimed, started, finished, requires, described, is_stopped, result = row
+        runs, rows = [], self._execute(_JOBS, bounds).fetchall()
+        running = {seq: live[seq] for seq, _, state, *_ in rows if state in _HELD and seq in live}
+        summaries = MetricReads(self._execute).between(*bounds, running)
+        for row in rows:
+            seq, id, state, attempt, claimed, started, finished, requires, described, is_stopped = row
             if seq in histories:
                 attempts = _attempts(histories[seq], now_ms, newest=attempt, started=started)
             else:
                 attempts = [Attempt(claimed, started, finished or now_ms)] if claimed else []
             run = _run(id, seq, state, *json_text.read(described))
-            run |= {"stopped_early": bool(is_stopped), "attempts": attempt, "metrics": _of_result(result)}
+            run |= {"stopped_early": bool(is_stopped), "attempts": attempt, "metrics": summaries.get(seq, {})}
             runs.append(run | _cost(attempts, _gpus(requires)))
         to_come, to_come_as = self._to_come(span)
         deleted = span.last - span.first + 1 - len(runs) - len(to_come)
@@ -142,12 +145,6 @@ def _run(id: str, number: int, state: str, name: str | None, params: dict[str, A
         "duration_seconds": None,
         "gpu_hours": 0.0,
     }
-
-
-def _of_result(result: bytes | None) -> dict[str, Any]:
-    """The numbers in a job's result, as summaries."""
-    numbers = numbers_of(json_text.read(result)) if result else {}
-    return {name: {"last": one, "min": one, "max": one, "step": None} for name, one in numbers.items()}
 
 
 def _is_number(text: str) -> bool:

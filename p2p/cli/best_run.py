@@ -9,24 +9,34 @@ from coordination.jobs import result_rows
 from coordination.wording import count
 from p2p.cli.call import JsonObject, warn
 from p2p.cli.client import Client
+from p2p.cli.ids import LISTING
 from p2p.cli.output import terminal
 from p2p.cli.output.results import winner
 from p2p.errors import Failed, Usage
 
 
-def objective(text: str, *, desc: bool) -> str:
-    """The value of ``--best`` with ``--desc`` applied. Raises Usage."""
-    if text.endswith(":last") or not text:
+def parse(option: str, text: str) -> tuple[str, str | None]:
+    """See `result_rows.split_sort`. Raises Usage."""
+    try:
+        return result_rows.split_sort(text)
+    except InvalidInput as error:
+        raise Usage(f"{option}: {error.detail}") from None
+
+
+def objective(text: str, *, desc: bool) -> tuple[str, str | None]:
+    """The metric of ``--best``, and ``min`` or ``max`` if the user has chosen one. Raises Usage."""
+    name, suffix = parse("--best", text)
+    if suffix == "last":
         raise Usage("--best takes the name of a metric, for its lowest value, or NAME:max for its highest")
-    if desc and text.endswith(":min"):
+    if desc and suffix == "min":
         raise Usage(f"--desc contradicts --best {terminal.plain(text)}")
-    return f"{text}:max" if desc and not text.endswith(":max") else text
+    return name, "max" if desc else suffix
 
 
-def choose(client: Client, ids: Sequence[str], objective: str, *, as_json: bool) -> JsonObject:
+def choose(client: Client, ids: Sequence[str], objective: tuple[str, str | None], *, as_json: bool) -> JsonObject:
     """Print and return the best completed run, with a warning if that may still change. Raises CliError."""
-    is_explicit = objective.endswith((":min", ":max"))
-    found = read(client, ids, sort=objective if is_explicit else f"{objective}:min", limit=0, most=1)
+    name, suffix = objective
+    found = read(client, ids, sort=f"{name}:{suffix or 'min'}", limit=0, most=1)
     sort, left = found["sort"], result_rows.unfinished(found)
     unfinished = f"{left:,} of {count(found['total'], 'run')} {'has' if left == 1 else 'have'} not finished"
     if found["best"] is None:
@@ -38,7 +48,7 @@ def choose(client: Client, ids: Sequence[str], objective: str, *, as_json: bool)
         warn(terminal.plain(warning))
     if left:
         warn(f"{unfinished}, so the best may change; add --watch to wait")
-    hint_at_direction(found, "--best", is_explicit=is_explicit)
+    hint_at_direction(found, "--best", is_explicit=suffix is not None)
     score = found["best"]["metrics"][sort["name"]][sort["value"]]
     return {**found["best"], "objective": f"{sort['name']}:{sort['value']}", "score": score, "unfinished": left}
 
@@ -63,7 +73,9 @@ def read(
     except Failed as error:
         if error.field in ("sort", "metrics"):
             raise Failed(error.sentence.removeprefix(f"{error.field}: "), status=error.status) from None
-        if error.status == 404 and error.field != "jobs":
+        if error.status == 404 and error.field == "jobs":
+            raise Failed(error.sentence, LISTING, status=404) from None
+        if error.status == 404:
             raise Failed("the cluster's leader runs a release without results", "upgrade the cluster") from None
         raise
 

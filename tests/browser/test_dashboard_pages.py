@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from playwright.sync_api import Route, expect
 
-from tests.browser.conftest import IMAGE, REFUSED, Watched, hide, quiet
+from tests.browser.conftest import IMAGE, REFUSED, SCRIPT, Watched, hide, quiet
 from tests.support.nodes import NodeProcess
 
 MEMBERS = 120
@@ -136,7 +136,7 @@ def test_curves_of_one_job_and_of_several_overlaid(tab: Watched, node: NodeProce
     page.get_by_role("button", name="Add").click()
     expect(page).to_have_url(re.compile(rf"#/compare\?jobs={first}%2C{second}$"))
     expect(curves.locator("figure")).to_have_count(2)
-    rows = page.get_by_role("region", name="Jobs and their latest metrics").locator("tbody tr")
+    rows = page.get_by_role("region", name="Runs with their parameters and metrics").locator("tbody tr")
     expect(rows.filter(has_text="run 1")).to_contain_text("0.1")
     plot = curves.locator("figure", has_text="losses")
     assert plot.locator("path.line").count() == 2
@@ -144,6 +144,41 @@ def test_curves_of_one_job_and_of_several_overlaid(tab: Watched, node: NodeProce
     expect(plot.locator(".reading")).to_have_text(re.compile("^run [01]: 3 at 0$"))
     page.get_by_role("button", name="Remove run 1").click()
     expect(rows).to_have_count(1)
+
+
+def test_results_of_a_grid_are_sorted_by_any_column_and_label_the_curves(tab: Watched, node: NodeProcess) -> None:
+    line = 'printf \'{"val": -%s, "losses": [3, 2, %s], "%s": 1}\' "$0" "$0" "$2" > $P2P_JOB_DIR/result.json'
+    rows = [{"lr": "0.1", "constructor": IMAGE}, {"lr": "1e-3", "constructor": "b"}, {"lr": "0.5", "constructor": "c"}]
+    grid = node.submit(command=["sh", "-c", line, "{lr}", "{constructor}", SCRIPT], grid=rows)
+    node.wait_for(grid, "completed")
+    page = tab.go(f"#/compare?jobs={grid}")
+    table = page.get_by_role("region", name="Runs with their parameters and metrics")
+    rates = table.locator("tbody td:nth-child(3)")
+    expect(rates).to_have_text(["0.1", "1e-3", "0.5"])
+    expect(table).to_contain_text(IMAGE)
+    expect(table.get_by_role("columnheader", name=SCRIPT)).to_be_visible()
+    table.get_by_role("button", name="lr").click()
+    expect(rates).to_have_text(["1e-3", "0.1", "0.5"])
+    page.keyboard.press("Enter")  # the heading has kept the focus
+    expect(rates).to_have_text(["0.5", "0.1", "1e-3"])
+    expect(table.get_by_role("columnheader", name="lr")).to_have_attribute("aria-sort", "descending")
+    page.get_by_label("Metric to sort by").select_option("by val")
+    expect(page.get_by_text("The lowest val of 3 completed runs is -0.5, in lr=0.5 constructor=c.")).to_be_visible()
+    curves = page.get_by_role("region", name="Curves")
+    expect(curves.locator(".legend a")).to_have_text(["lr=0.5 constructor=c", re.compile("<img"), re.compile("1e-3")])
+    expect(curves.locator("figure", has_text="losses").locator("path.line")).to_have_count(3)
+
+
+def test_results_of_a_large_array_are_paged(tab: Watched, node: NodeProcess) -> None:
+    grid = node.submit(command=["echo", "{n}"], grid={"n": list(range(250))}, requires={"gpus": 64}, at_once=1)
+    try:
+        page = tab.go(f"#/compare?jobs={grid}&sort=n&desc=1&offset=100")
+        expect(page.get_by_text("Runs 101 to 200 of 250")).to_be_visible()
+        page.get_by_role("button", name="Next").click()
+        expect(page.locator(".results tbody td:nth-child(3)")).to_have_text([str(n) for n in range(49, -1, -1)])
+        expect(page.get_by_role("button", name="Next")).to_be_disabled()
+    finally:
+        node.request("POST", f"/jobs/{grid}/cancel", {})
 
 
 def test_output_files_are_listed_and_downloaded(tab: Watched, node: NodeProcess) -> None:

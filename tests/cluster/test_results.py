@@ -40,13 +40,14 @@ def sweep(node: NodeProcess) -> str:
 def test_table_fits_100_columns_and_names_the_best_run_and_the_hidden_metrics(node: NodeProcess, sweep: str) -> None:
     said = p2pctl("results", sweep, "--sort", "val", via=node, COLUMNS="100")
     head, *lines = said.out.splitlines()
-    assert head.split()[:4] == ["ID", "STATE", "lr", "val"]
+    assert head.split()[:4] == ["INDEX", "STATE", "lr", "val"]
     assert [line.split()[2:4] for line in lines[:3]] == [["0.5", "-0.5"], ["0.1", "-0.1"], ["1e-3", "-0.001"]]
     assert max(map(len, [head, *lines])) <= 100
     assert f"lowest val of 3 completed runs: -0.5 in {sweep}.3 (lr=0.5)" in lines
     assert "all runs have tag==1+1\\x1b[2J" in lines
     assert "not shown: layer_" in said.out
-    assert "layer_9_norm" in p2pctl("results", sweep, "-m", "layer_9_norm", via=node).out.splitlines()[0]
+    head, first, *_ = p2pctl("results", sweep, "-m", "layer_9_norm", via=node, COLUMNS="100").out.splitlines()
+    assert (head.split(), first.split()[0]) == (["ID", "STATE", "lr", "layer_9_norm", "DURATION"], f"{sweep}.1")
     p2pctl("results", sweep, "--sort", "loss", via=node).refused(REFUSED, "metrics: val, acc", "parameters: lr, tag")
 
 

@@ -21,12 +21,15 @@ export function plots() {
   const node = h("div", { class: "charts small" });
   let label = null;
   let number = null;
+  const made = new WeakMap(); // each chart by its element
   const show = list(node, (chart) => `${chart.name} ${chart.over}`, () => {
     const one = plot();
-    return { node: one.node, update: (chart) => changed(one.node, chart) && one.update(chart, (job) => label(job), (job) => number(job)) };
+    made.set(one.node, one);
+    return { node: one.node, update: (chart) => changed(one.node, chart, chart.lines.map(({ jobs }) => [label(jobs[0]), number(jobs[0])])) && one.update(chart, (job) => label(job), (job) => number(job)) };
   });
   return {
     node,
+    point: (job) => [...node.children].forEach((child) => made.get(child).point(job)),
     update(charts, named, numbered) {
       label = named;
       number = numbered;

@@ -15,7 +15,6 @@ import { answered } from "./source.js";
 import { now, refresh, state } from "./store.js";
 
 const EVERY_MS = 2_000;
-const MOST_COMPARED = 100;
 const OVER = new Set(["completed", "failed", "cancelled"]);
 
 const ORDERS = {
@@ -254,7 +253,7 @@ export function mount(root, { id }) {
       h("h2", {}, `Array of ${plural(job.count ?? 0, "job")}`),
       howFar(farOf(job)),
       h("p", { class: "badges" }, Object.entries(job.counts).filter(([, n]) => n).map(([name, n]) => h("a", { href: `#/jobs?${new URLSearchParams({ array: id, state: name })}` }, pill(name, `${n} ${name}`)))),
-      h("p", {}, h("a", { href: `#/jobs?${new URLSearchParams({ array: id })}` }, "All members"), job.to_come ? ` (${plural(job.to_come, "member")} not created yet)` : "", " · ", h("a", { href: `#/compare?jobs=${encodeURIComponent(id)}`, onclick: (event) => job.count > MOST_COMPARED && some.ids().length && event.currentTarget.setAttribute("href", `#/compare?jobs=${some.ids().join()}`) }, job.count > MOST_COMPARED ? "Curves of the listed members" : "Curves of all members")),
+      h("p", {}, h("a", { href: `#/jobs?${new URLSearchParams({ array: id })}` }, "All members"), job.to_come ? ` (${plural(job.to_come, "member")} not created yet)` : "", " · ", h("a", { href: `#/compare?jobs=${encodeURIComponent(id)}` }, "Compare results and curves")),
       some.node,
     ]);
   }

@@ -275,13 +275,12 @@ export function jobsPart(title, path, signal, chosen = (jobs) => jobs) {
   const show = list(rows.body, (job) => job.id, jobRow);
   const trouble = h("p", { class: "banner warn", role: "status", hidden: true });
   const node = h("div", { hidden: true }, trouble, rows.node);
-  let some = [];
   const draw = ({ jobs }) => {
-    some = chosen(jobs);
+    const some = chosen(jobs);
     show(some);
     node.hidden = !some.length;
   };
-  return { node, ids: () => some.map((job) => job.id), look: source({ name: title, path: () => [path(), `${path()}&consistency=stale`], draw, trouble, signal }).look };
+  return { node, look: source({ name: title, path: () => [path(), `${path()}&consistency=stale`], draw, trouble, signal }).look };
 }
 
 function offer(where, names) {

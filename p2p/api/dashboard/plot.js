@@ -5,7 +5,7 @@ import { NONE, duration } from "./format.js";
 
 const W = 600;
 const H = 150;
-const KINDS = 8; // number of line styles in app.css
+export const KINDS = 8; // number of line styles in app.css; further lines are grey
 const NEAR = 0.15; // maximum distance from the pointer to a line, as a fraction of the plot
 const WORDS = { time: "time", index: "the list index", job: "the jobs in order" };
 
@@ -17,7 +17,7 @@ export function figure(n) {
 }
 
 export function lineKind(n) {
-  return `line l${n % KINDS}`;
+  return n < KINDS ? `line l${n}` : "line rest";
 }
 
 /** Creates a chart. In `update({name, over, lines}, label, number)`, the data comes from /curves, `label(job)` names a job, and `number(job)` selects
@@ -58,13 +58,22 @@ export function plot() {
       }
     }
     attr(at, "d", near ? `M${near.across * W} ${near.down * H}h0` : null);
-    for (const { mark, line } of drawn) mark.classList.toggle("faint", near !== null && line !== near.line.line);
+    stress(near?.line);
     if (near) say(reading, `${label(near.job)}: ${figure(near.y)} at ${across(near.x)}`);
     else say(reading, drawn.length === 1 ? figure(drawn[0].points.at(-1).y) : "");
   }
 
+  function stress(chosen) {
+    for (const one of drawn) {
+      one.mark.classList.toggle("faint", Boolean(chosen) && one !== chosen);
+      one.mark.classList.toggle("chosen", one === chosen && drawn.length > 1);
+    }
+  }
+
   return {
     node,
+    /** Highlights the line of a job, or none. */
+    point: (job) => stress(drawn.find(({ line }) => line.jobs.includes(job))),
     update(chart, named, number) {
       label = named;
       across = chart.over === "time" ? duration : figure;
@@ -77,7 +86,7 @@ export function plot() {
         const kind = line.jobs.length > 1 ? lineKind(0) : lineKind(number(line.jobs[0]));
         return { line, points, mark: svg("path", { class: kind, d: points.length > 1 ? path : `${path}h0`, "vector-effect": "non-scaling-stroke" }) };
       });
-      place(marks, drawn.map(({ mark }) => mark));
+      place(marks, drawn.map(({ mark }) => mark).reverse()); // the first line is on top
       say(title, chart.name);
       say(over, `over ${WORDS[chart.over] ?? chart.over}`);
       say(top, figure(high));

@@ -12,6 +12,7 @@ from aiohttp import web
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs.indexes import MAX_MEMBERS
 from coordination.jobs.result_rows import MOST_IDS
+from coordination.leader import live_metrics
 from coordination.operations import check_text
 from coordination.reads.reader import QueueReader
 from coordination.reads.results import Table
@@ -64,9 +65,9 @@ async def results(request: web.Request) -> web.Response:
     table = Table(sort, desc=desc, metrics=ids_in(METRICS.of(request) or ""), most_metrics=MOST_METRICS.of(request))
     as_of = await node_context.read_point(request)
     spans, now_ms = await _spans(node_context, JOBS.of(request) or ""), node_context.dispatcher.now_ms()
-    deleted = cut_short = 0
+    live, deleted, cut_short = live_metrics.summaries(node_context.dispatcher.leases), 0, 0
     for span in spans:
-        stored = await node_context.dispatcher.ask(partial(_read, span, now_ms))
+        stored = await node_context.dispatcher.ask(partial(_read, span, now_ms, live))
         deleted, cut_short = deleted + stored.deleted, cut_short + stored.cut_short
         table.add(stored.runs)
         if span.array is not None and stored.to_come:
@@ -82,8 +83,8 @@ async def results(request: web.Request) -> web.Response:
     return answer(request, {**body, "deleted": deleted, "as_of": as_of}, as_of=as_of)
 
 
-def _read(span: Span, now_ms: int, reader: QueueReader) -> Stored:
-    return reader.runs.stored(span, now_ms)
+def _read(span: Span, now_ms: int, live: dict[int, bytes], reader: QueueReader) -> Stored:
+    return reader.runs.stored(span, now_ms, live)
 
 
 async def _spans(node_context: Context, text: str) -> list[Span]:

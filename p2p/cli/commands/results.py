@@ -10,9 +10,9 @@ from typing import Annotated
 import typer
 
 from coordination.jobs import result_rows
-from p2p.cli.best_run import hint_at_direction, read
+from p2p.cli.best_run import hint_at_direction, parse, read
 from p2p.cli.call import Answer, Call, JsonObject, command, warn
-from p2p.cli.commands.jobs import Ids
+from p2p.cli.complete import a_job
 from p2p.cli.ids import full_ids
 from p2p.cli.output import results as output
 from p2p.cli.output import terminal
@@ -20,13 +20,16 @@ from p2p.errors import Usage
 
 app = typer.Typer()
 PIPE_COLUMNS = 100
-NARROWEST_COLUMN = 8  # with its gap
+USUAL_COLUMN = 10  # with its gap; metrics that cannot fit are not requested
 
 
 @command(app, "results")
 def results(
     call: Call,
-    ids: Ids,
+    ids: Annotated[
+        list[str],
+        typer.Argument(metavar="ID…", help="Jobs, arrays or members (ARRAY.INDEX).", autocompletion=a_job),
+    ],
     sort: Annotated[
         str | None,
         typer.Option(
@@ -57,8 +60,9 @@ def results(
         raise Usage("--csv and --json exclude each other")
     if desc and sort is None:
         raise Usage("--desc needs --sort", "name a metric or a parameter, as in --sort accuracy --desc")
+    is_explicit = sort is None or parse("--sort", sort)[1] is not None
     client, room = call.client(), shutil.get_terminal_size((PIPE_COLUMNS, 0)).columns
-    most = None if as_csv or call.as_json or metric else max(room // NARROWEST_COLUMN - 3, 1)
+    most = None if as_csv or call.as_json or metric else max(room // USUAL_COLUMN - 3, 1)
     found = read(client, full_ids(client, ids), sort=sort, desc=desc, metrics=metric or (), limit=limit, most=most)
     if call.as_json:
         terminal.out(_json(found))
@@ -66,7 +70,7 @@ def results(
     for warning in found["warnings"]:
         warn(terminal.plain(warning))
     if not as_csv:
-        hint_at_direction(found, "--sort", is_explicit=sort is None or sort.endswith(":min"))
+        hint_at_direction(found, "--sort", is_explicit=is_explicit)
         return Answer(found, output.table(found, room, all_metrics=bool(metric)))
     head, rows = result_rows.flat(found)
     lines = [result_rows.csv_line(head), *map(result_rows.csv_line, rows)]

@@ -7,7 +7,7 @@ from textwrap import TextWrapper
 from typing import Any, NamedTuple
 
 from coordination.jobs.result_rows import unfinished
-from coordination.wording import count, plain, span
+from coordination.wording import plain, span
 from p2p.cli.output.chart import figure
 from p2p.cli.output.terminal import GAP, NOTHING, Table
 from p2p.cli.output.widths import both_ends, told_apart, width
@@ -16,7 +16,7 @@ Json = Mapping[str, Any]
 WIDEST_CELL = 24
 MOST_NAMED = 8
 WORDS = {"min": "lowest", "max": "highest", "last": "last"}
-STOPPED = "stopped early"
+STOPPED, INDEX = "stopped early", "INDEX"
 # The order in which columns get a place. Those of rank ALWAYS are shown even if the lines wrap.
 ALWAYS, PARAMETER, FIRST_METRIC, COST, METRIC = range(5)
 
@@ -31,26 +31,37 @@ class Column(NamedTuple):
 
 
 def table(results: Json, room: int, *, all_metrics: bool) -> list[str | Table]:
-    """The table, with as many columns as fit into `room` characters. `all_metrics`: no metric is hidden for space."""
-    runs, line = results["runs"], room
-    columns = list(_columns(results, all_metrics=all_metrics))
-    cells: dict[Column, list[str]] = {}
-    hidden: list[str] = []
-    for column in sorted(columns, key=lambda column: column.rank):
-        if column.rank == ALWAYS or room >= width(column.head):
-            texts = _shortened([column.cell(run) for run in runs], is_id=column is columns[0])
-            needed = max(map(width, [column.head, *texts]))
-            if column.rank == ALWAYS or needed <= room:
-                cells[column], room = texts, room - needed - GAP
-                continue
-        hidden.append(column.subject)
-        room = 0  # a less important column must not take the place of this one
-    shown = [column for column in columns if column in cells]
+    """The table, with as many columns as fit into `room` characters. `all_metrics`: no metric is hidden for space.
+    If the runs are members of one array, their ids are the first to give up space, and become indexes."""
+    runs, columns = results["runs"], list(_columns(results, all_metrics=all_metrics))
+    ids = [run["id"] for run in runs]
+    array = ids[0].partition(".")[0] if ids else ""
+    is_one_array = bool(ids) and all(id.startswith(f"{array}.") for id in ids)
+    indexes = [id[len(array) + 1 :] for id in ids] if is_one_array else ids
+    cells, left = _fitted(columns, runs, room - max(map(len, [INDEX, *indexes])) - GAP)
+    hidden = [column.subject for column in columns if column not in cells]
     hidden += [] if all_metrics else [metric["name"] for metric in results["metrics"] if not metric["included"]]
-    rows = list(zip(*(cells[column] for column in shown), strict=True))
-    wrapper = TextWrapper(line, subsequent_indent="  ", break_long_words=False, break_on_hyphens=False)
-    summary = [wrapper.fill(plain(text)) for text in _summary(results, hidden)]
-    return [Table([column.head for column in shown], rows), "", *summary]
+    has_indexes = is_one_array and left < len(array)
+    shown = {INDEX: indexes} if has_indexes else {"ID": ids}
+    head = [*shown, *(column.head for column in columns if column in cells)]
+    rows = list(zip(*shown.values(), *(cells[column] for column in columns if column in cells), strict=True))
+    wrapper = TextWrapper(room, subsequent_indent="  ", break_long_words=False, break_on_hyphens=False)
+    summary = _summary(results, hidden, array if has_indexes else None)
+    return [Table(head, rows), "", *(wrapper.fill(plain(text)) for text in summary)]
+
+
+def _fitted(columns: Sequence[Column], runs: Sequence[Json], room: int) -> tuple[dict[Column, list[str]], int]:
+    """The cells of the most important columns that fit, and the space that is left."""
+    cells = {}
+    for column in sorted(columns, key=lambda column: column.rank):
+        if column.rank != ALWAYS and width(column.head) > room:
+            break
+        texts = _shortened([column.cell(run) for run in runs])
+        needed = max(map(width, {column.head, *texts}))
+        if column.rank != ALWAYS and needed > room:
+            break
+        cells[column], room = texts, room - needed - GAP
+    return cells, room
 
 
 def _columns(results: Json, *, all_metrics: bool) -> Iterator[Column]:
@@ -59,7 +70,6 @@ def _columns(results: Json, *, all_metrics: bool) -> Iterator[Column]:
     def rank(kind: str, name: str, otherwise: int) -> int:
         return ALWAYS if (sort.get("kind"), sort.get("name")) == (kind, name) else otherwise
 
-    yield Column("ID", "id", ALWAYS, lambda run: run["id"])
     if len({run["name"] for run in runs}) > 1 and not all(map(_is_named_by_params, runs)):
         yield Column("NAME", "name", rank("field", "name", COST), lambda run: run["name"] or NOTHING)
     yield Column("STATE", "state", ALWAYS, lambda run: STOPPED if run["stopped_early"] else run["state"])
@@ -113,20 +123,21 @@ def _hours(hours: float) -> str:
     return f"{hours:,.2f}" if hours >= 0.1 else f"{hours:.2g}"
 
 
-def _shortened(texts: list[str], *, is_id: bool) -> list[str]:
-    if is_id:
+def _shortened(texts: list[str]) -> list[str]:
+    together = "".join(texts)
+    if together.isascii() and together.isprintable() and max(map(len, texts), default=0) <= WIDEST_CELL:
         return texts
     distinct = {text: plain(text) for text in set(texts)}
     short = told_apart([text for text in distinct.values() if width(text) > WIDEST_CELL], WIDEST_CELL)
     return [short.get(distinct[text], distinct[text]) for text in texts]
 
 
-def _summary(results: Json, hidden: Sequence[str]) -> Iterator[str]:
+def _summary(results: Json, hidden: Sequence[str], array: str | None) -> Iterator[str]:
     total, shown = results["total"], len(results["runs"])
     states = ", ".join(f"{n:,} {state}" for state, n in results["counts"].items())
     stopped = f" ({results['stopped_early']:,} stopped early)" if results["stopped_early"] else ""
     hours = f"; {_hours(results['gpu_hours'])} GPU hours" if results["gpu_hours"] else ""
-    runs = f"{total:,} run{'s' * (total != 1)}"
+    runs = _runs(total, "run") + (f" of array {array}" if array else "")
     yield f"{f'the first {shown:,} of ' if shown < total else ''}{runs}: {states}{stopped}{hours}"
     if results["common_params"]:
         yield f"all runs have {assignments(results['common_params'])}"
@@ -141,6 +152,10 @@ def _summary(results: Json, hidden: Sequence[str]) -> Iterator[str]:
         yield "no run has reported metrics; to read one from stdout, submit with --metric 'NAME=PATTERN'"
 
 
+def _runs(number: int, noun: str) -> str:
+    return f"{number:,} {noun}{'s' * (number != 1)}"
+
+
 def assignments(params: Json) -> str:
     """``lr=1e-3 bs=32``."""
     return " ".join(f"{name}={both_ends(str(text), 2 * WIDEST_CELL)}" for name, text in params.items())
@@ -151,6 +166,6 @@ def winner(results: Json) -> str:
     run, sort = results["best"], results["sort"]
     own = {name: text for name, text in run["params"].items() if name not in results["common_params"]}
     label = assignments(own) or run["name"]
-    among = count(results["counts"]["completed"], "completed run")
+    among = _runs(results["counts"]["completed"], "completed run")
     score = value(run["metrics"][sort["name"]][sort["value"]])
     return f"{WORDS[sort['value']]} {sort['name']} of {among}: {score} in {run['id']}{f' ({label})' if label else ''}"

@@ -172,25 +172,27 @@ def aligned(
     Without `room`, a very long cell shifts only its own line."""
     if room is not None:
         table = table.without(left_out(table, room))
-    rows = [[plain(cell) for cell in line] for line in (table.head, *table.rows)]
-    widths = _widths(rows, min_widths)
+    columns = list(zip(table.head, *table.rows, strict=True))
+    escaped = [{cell: plain(cell) for cell in set(column)} for column in columns]  # a long table repeats most cells
+    widths = [max(map(_width, texts.values())) for texts in escaped]
+    widths = [max(pair) for pair in zip(widths, min_widths, strict=True)] if min_widths else widths
     if room is not None:
         widths = _cut(table, widths, room)
-    short = {
-        name: told_apart({row[at] for row in rows[1:]}, widths[at])
-        for at, name in enumerate(table.head)
-        if name in NAMES and room is not None
-    }
-    shown = []
-    for number, row in enumerate(rows):
-        cells = []
-        for name, cell, width in zip(table.head, row, widths, strict=True):
-            text = cell if _width(cell) <= width else short.get(name, {}).get(cell) or beginning(cell, width)
-            code = _code(name, text, table, number == 0) if coloured else ""
+
+    def formatted(column: Sequence[str], texts: Mapping[str, str], width: int) -> list[str]:
+        name, *cells = column
+        short = told_apart({texts[cell] for cell in cells}, width) if name in NAMES and room is not None else {}
+
+        def padded(cell: str, *, is_head: bool = False) -> str:
+            text = cell if _width(cell) <= width else short.get(cell) or beginning(cell, width)
+            code = _code(name, text, table, is_head) if coloured else ""
             pad = " " * ((width if room is not None else min(width, MOST_PADDING)) - _width(text))
-            cells.append(f"\x1b[{code}m{text}\x1b[0m{pad}" if code else text + pad)
-        shown.append((" " * GAP).join(cells).rstrip())
-    return shown
+            return f"\x1b[{code}m{text}\x1b[0m{pad}" if code else text + pad
+
+        shown = {cell: padded(text) for cell, text in texts.items()}
+        return [padded(texts[name], is_head=True), *map(shown.__getitem__, cells)]
+
+    return [(" " * GAP).join(cells).rstrip() for cells in zip(*map(formatted, columns, escaped, widths), strict=True)]
 
 
 def _least(table: Table, name: str, width: int) -> int:

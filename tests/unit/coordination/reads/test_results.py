@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from coordination.causes import STOPPED_EARLY
 from coordination.errors import InvalidInput
 from coordination.jobs import result_rows
 from coordination.queue import commands as c
@@ -22,13 +23,13 @@ HOUR = 3_600_000
 class Stored(Queue):
     def __init__(self, path: Path) -> None:
         super().__init__(str(path))
-        self.reader = QueueReader(str(path))
+        self.reader, self.live = QueueReader(str(path)), {}
 
     def read(self, *ids: str) -> tuple[list[dict], int]:
         """The runs, and the number of deleted ones."""
         found, deleted = [], 0
         for span in self.reader.runs.spans(ids):
-            stored = self.reader.runs.stored(span, self.now)
+            stored = self.reader.runs.stored(span, self.now, self.live)
             found += [*stored.runs, *(runs.runs_to_come(span.array, *stored[1:3]) if span.array else ())]
             deleted += stored.deleted
         return found, deleted
@@ -104,6 +105,27 @@ def test_gpu_hours_count_all_nodes_and_a_share_of_a_gpu(queue: Stored) -> None:
     assert [queue.cost("gang")[1], queue.cost("s")[1]] == [8, 0.25]
 
 
+def test_run_that_was_stopped_early_is_marked(queue: Stored) -> None:
+    queue.submit(new_job("a", array="1-2"))
+    queue.claim("a.1", "a.2")
+    queue.apply(c.ReachRungs(queue.now, (c.Rung(1, None),), "a.1", 1, "val", False, 3))
+    queue.finish("a.1", cause=STOPPED_EARLY)
+    queue.finish("a.2")
+    assert [(run["state"], run["stopped_early"]) for run in queue.read("a")[0]] == [
+        ("completed", True),
+        ("completed", False),
+    ]
+
+
+def test_live_metrics_count_only_while_the_job_is_running(queue: Stored) -> None:
+    queue.submit(new_job("j"))
+    queue.claim("j")
+    queue.live = {1: b'{"val":[3,3,4,2,1]}'}
+    assert queue.read("j")[0][0]["metrics"] == {"val": {"last": 3, "min": 3, "max": 4, "step": 2}}
+    queue.finish("j", metrics=b'{"val":[2,1,4,9,1]}')
+    assert queue.read("j")[0][0]["metrics"] == {"val": {"last": 2, "min": 1, "max": 4, "step": 9}}
+
+
 def run(number: int, params: dict | None = None, state: str = "completed", **series: list) -> dict:
     metrics = {name: summary(values) for name, values in series.items()}
     fields = {"id": f"r{number}", "number": number, "name": None, "state": state, "stopped_early": False, "attempts": 1}
@@ -166,6 +188,7 @@ def test_page_reports_the_totals_of_all_runs() -> None:
     found = page(SWEEP, "val", offset=2, limit=2)
     assert (order(found), found["total"], found["best"]["id"]) == ("41", 5, "r2")
     assert found["counts"] == {"pending": 1, "completed": 3, "failed": 1}
+    assert found["warnings"] == ["no value of val in 1 of 3 completed runs"]
 
 
 def test_unknown_name_lists_the_known_ones_unless_nothing_was_reported_yet() -> None:
