@@ -487,6 +487,8 @@ class Operations:
         id = answer["ids"][0]
         result = {"id": id, "number": await self._dispatcher.number_of(id), "created": answer["created"][0]}
         result |= {name: answer[name] for name in ("notify_channels", "warnings") if name in answer}
+        if "cached" in answer:
+            result["cached"] = answer["cached"][0]
         return {**result, "count": answer["counts"][0]} if "counts" in answer else result
 
     async def cancel(self, id: str, reason: Any = "operator", *, key: str = "") -> dict[str, Any]:

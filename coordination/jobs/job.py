@@ -507,6 +507,14 @@ class JobSpec(StrictModel):
         "gets the prefix `@USER/`",
         route=Route.QUEUE,
     )
+    cache: bool = job_field(
+        "if a job with the same code, command, environment, inputs and dependencies has completed and still has its "
+        "outputs, or is unfinished, its id is returned and no job is created",
+        False,
+        route=Route.RECORD,
+        feature=Feature("cache", "cached steps", level=12),
+        checked="there is no `unique_key`, no `cwd` on the node, no URL input, and no `samples` without a `seed`",
+    )
     not_before: Annotated[Number, BeforeValidator(_unix_seconds), Field(ge=0, le=LATEST), _TIME] | None = job_field(
         "earliest start: unix seconds, an ISO 8601 time with its UTC offset, or a delay such as `+2h`",
         route=Route.QUEUE,
@@ -777,6 +785,20 @@ class JobSpec(StrictModel):
                 f"publish: {what} has several sets of outputs; publish them from a following job: "
                 f"--from JOB:in{best} --publish {self.publish} -- sh -c 'cp -R in/. \"$P2P_OUTPUT_DIR\"'"
             )
+        return self
+
+    @model_validator(mode="after")
+    def _check_cache(self) -> JobSpec:
+        if not self.cache:
+            return self
+        if self.working_dir is None and self.cwd is not None:
+            raise ValueError("cache: cannot detect changes to a directory on the node; upload it with --working-dir")
+        if any("://" in name for name in self.inputs.values()):
+            raise ValueError("cache: cannot detect changes behind a URL; store the files with `p2pctl files put`")
+        if self.samples is not None and self.seed is None:
+            raise ValueError("cache: samples differ in each submission unless there is a seed; give one")
+        if self.unique_key is not None:
+            raise ValueError("cache: cannot be combined with a unique_key; it prevents duplicates in the same way")
         return self
 
     @model_validator(mode="after")

@@ -31,6 +31,7 @@ from coordination.jobs.kinds import Kinds
 from coordination.leader import binding, job_secrets, older_voters, quota_rules
 from coordination.leader.another_try import decide_retries
 from coordination.leader.batches import MOST_ENDS, MOST_ITEMS, entry_slices, laid_out, parts_of
+from coordination.leader.cache import Reuse
 from coordination.leader.endings import Ending
 from coordination.leader.file_holders import FileHolders, FilesReport
 from coordination.leader.leases import ActivityReport, AttemptId, Lease, LeaseTable, Notice, Verdict, lost_after_ms
@@ -393,6 +394,15 @@ class Dispatcher:
             raise Refused(
                 503, "a voter runs an earlier version that does not support :ended and :failed; upgrade it first"
             )
+        reuse = Reuse(self, jobs, submission.with_cache) if submission.with_cache else None
+        result = await self._create(await reuse.remaining() if reuse else jobs, lists, key, digest, bounded=bounded)
+        if submission.notify:
+            result = {**result, **self.describe_notify(submission.notify)}
+        return reuse.response(result) if reuse else result
+
+    async def _create(
+        self, jobs: tuple[c.NewJob, ...], lists: tuple[c.Needs, ...], key: str, digest: str, *, bounded: bool
+    ) -> Any:
         unfinished = self._state.unfinished_total + self._state.array_backlog
         if unfinished + sum(parse(job.array).size if job.array else 1 for job in jobs) > self._max_unfinished:
             raise Refused(429, f"the queue holds {unfinished} unfinished jobs; try again later")
@@ -404,7 +414,7 @@ class Dispatcher:
             await self._finish_batches()
         except Refused as refused:  # the next leader has the jobs, and creates them
             raise OutcomeUnknown("the jobs are still being created; retry with the same idempotency key") from refused
-        return {**result, **self.describe_notify(submission.notify)} if submission.notify else result
+        return result
 
     async def number_of(self, id: str) -> int | None:
         """The number of a submitted job or array, or None if its record has been deleted."""

@@ -74,6 +74,7 @@ class Submission:
         self._inputs: dict[int, dict[str, str]] = {}  # position of a job -> its inputs, by path
         self.secrets: dict[tuple[str | None, str], str] = {}  # see `job_secrets.Wanted`
         self.notify: dict[tuple[str | None, tuple[str, ...]], None] = {}  # the distinct (user, `notify`)
+        self.with_cache: set[int] = set()  # positions
         self._pattern: Pattern | None = None  # the job before this one
         self._lanes: dict[tuple[Any, ...], str] = {}  # texts of lanes: most jobs of a batch have one in common
 
@@ -127,6 +128,8 @@ class Submission:
             self._jobs.append(self._resolve(spec))
         except InvalidInput as error:
             raise InvalidInput(join(self._prefix(n), error.field), error.detail) from None
+        if spec.cache:
+            self.with_cache.add(n)
         self._pattern = pattern_of(body, spec, self._jobs[-1])
 
     def _prefix(self, n: int) -> str:
@@ -243,7 +246,7 @@ class Submission:
         for named, places in naming.items():
             ids = self._ids(places[0], named)
             plain = (n for n in places if not jobs[n].array and n not in gated)
-            sharing = list(plain) if lists and len(ids) >= LISTED else []
+            sharing = list(plain) if lists and len(ids) >= LISTED and not self.with_cache else []
             for n in sharing:
                 jobs[n] = jobs[n]._replace(depends_on=())
             if sharing:

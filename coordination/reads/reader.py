@@ -34,6 +34,7 @@ from coordination.queue.dependencies import LIST
 from coordination.queue.kept_jobs import RetentionReads
 from coordination.queue.notification_table import NotificationReads
 from coordination.queue.sql import statements
+from coordination.reads.cached import CachedReads
 from coordination.reads.ended_jobs import EndedJobs, Mark
 from coordination.reads.error_groups import FailedJob, error_key
 from coordination.reads.failed_attempts import FailedAttempt, failed_attempts
@@ -149,6 +150,7 @@ class QueueReader:
         self.access = AccessReads(self._execute)
         self.notifications = NotificationReads(self._execute)
         self.metrics = MetricReads(self._execute)
+        self.cached = CachedReads(self._execute)
         self.numbers = JobNumbers(self._execute)
         self.by_owner = OwnedJobs(self._execute)
         self.retention = RetentionReads(self._execute)

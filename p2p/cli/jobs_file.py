@@ -24,7 +24,7 @@ from config import documents, json_text
 from config.documents import Document, Unreadable
 from p2p.cli import steps
 from p2p.cli.client import Client
-from p2p.cli.submission import folder_of, post_jobs
+from p2p.cli.submission import folder_of, post_jobs, report_reuse
 from p2p.errors import CliError, Failed, Usage
 from p2p.files.tree import ROOT
 
@@ -74,6 +74,7 @@ def submit(
     """Return ``{"ids", "created"}`` in the file's order. A CliError reports how many jobs were accepted before."""
     ids: list[str] = []
     created: list[bool] = []
+    cached: list[bool] = []
     for batch in batches(jobs):
         bodies = [_linked(job.body, ids) for job in batch]
         try:
@@ -82,9 +83,14 @@ def submit(
             raise _located(error, batch, len(ids), len(jobs), path) from None
         ids += response["ids"]
         created += response["created"]
+        cached += response.get("cached") or [False] * len(batch)
+        report_reuse(bodies, response)
         done(len(ids))
     order = sorted(range(len(jobs)), key=lambda at: jobs[at].step or 0)
-    return {"ids": [ids[at] for at in order], "created": [created[at] for at in order]}
+    columns: dict[str, Sequence[Any]] = {"ids": ids, "created": created}
+    if any(job.body.get("cache") for job in jobs):
+        columns["cached"] = cached
+    return {name: [column[at] for at in order] for name, column in columns.items()}
 
 
 def batches(jobs: Sequence[FileJob]) -> Iterator[list[FileJob]]:

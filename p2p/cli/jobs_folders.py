@@ -11,6 +11,7 @@ from p2p.cli.client import Client
 from p2p.cli.jobs_file import FileJob, problem_of
 from p2p.cli.working_folder import WorkingFolder
 from p2p.errors import Usage
+from p2p.files.omitted import JOB_FILE
 
 
 def send_folders(client: Client, jobs: Sequence[FileJob], path: Path, *, yes: bool) -> list[FileJob]:
@@ -32,6 +33,9 @@ def send_folders(client: Client, jobs: Sequence[FileJob], path: Path, *, yes: bo
         place = posixpath.normpath(job.body.get("cwd") or ".")
         if place != "." and not found[folder].has(place):
             raise refused(number, "cwd", Usage(f"nothing in {place} is uploaded with working_dir"))
+    if any(job.body.get("cache") for job in jobs):  # otherwise an edit of one step would change the code of all
+        for working in found.values():
+            working.leave_out(path, JOB_FILE)
     for number, _, folder in uploads:
         try:
             sent[folder] = sent.get(folder) or found[folder].send(client, yes=yes)

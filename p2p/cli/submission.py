@@ -18,6 +18,7 @@ from p2p.engines import exposure
 from p2p.errors import Failed, Usage
 
 MAX_STDIN_BYTES = 256 << 10
+MOST_REUSED = 20  # jobs that are reported individually
 SHELLS = ("sh", "bash", "dash", "ksh", "zsh", "fish")
 CLUSTERS = ("dask", "ray")
 INTERPRETERS = re.compile(r"python[0-9.]*|perl|ruby|node|R|Rscript|julia")
@@ -85,6 +86,16 @@ def hint_at_secrets(jobs: Iterable[Mapping[str, Any]], *, in_file: bool = False)
         use = f"`secrets: [{name}]`" if in_file else f"--secret {name}"
         hint = f"{name} looks like a credential and is stored in clear; use `p2pctl secrets set {name}` and {use}"
         terminal.err(terminal.plain(f"p2pctl: {hint}"))
+
+
+def report_reuse(jobs: Sequence[Mapping[str, Any]], response: Mapping[str, Any]) -> None:
+    """Prints which jobs of a batch were not created because of `cache`."""
+    rows = zip(jobs, response["ids"], response.get("cached", ()), strict=False)
+    reused = [f"{job.get('name') or 'the job'} is unchanged, so {id} is reused" for job, id, cached in rows if cached]
+    if len(reused) > MOST_REUSED:
+        reused = [f"{len(reused):,} of {len(jobs):,} jobs are unchanged, so earlier ones are reused"]
+    for line in reused:
+        terminal.err(terminal.plain(f"p2pctl: {line}"))
 
 
 def warn_about_open_ports(jobs: Iterable[Mapping[str, Any]]) -> None:

@@ -262,6 +262,8 @@ class Client:
 
     def _post_job(self, body: Record, key: str | None) -> Record:
         response = self.connection.post("/jobs", body, key=key)
+        if response.get("cached"):
+            log.info("the job is unchanged, so %s is reused", response["id"])
         for warning in response.get("warnings", ()):
             log.warning("%s", warning)
         return response

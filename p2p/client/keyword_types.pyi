@@ -24,6 +24,7 @@ class Fields(TypedDict, total=False):
     retry_backoff_seconds: float | str
     depends_on: Sequence[str] | str
     unique_key: str
+    cache: bool
     not_before: float | str
     nodes: int
     env: Mapping[str, str | float | bool]

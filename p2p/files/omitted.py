@@ -16,7 +16,7 @@ MAX_LISTED = 8  # similar paths that are listed individually
 MAX_SAMPLES = 1_000  # paths that are remembered per group
 MAX_PATTERNS = 300
 # A rule is ``FILE:LINE:PATTERN`` as `git check-ignore -v` prints it, or one of these.
-UNKNOWN, ENVIRONMENT, LFS, CREDENTIAL = "", "environment", "git-lfs", "credential"
+UNKNOWN, ENVIRONMENT, LFS, CREDENTIAL, JOB_FILE = "", "environment", "git-lfs", "credential", "job-file"
 _EXTENSION = re.compile(r"(?<=.)\.[A-Za-z][A-Za-z0-9]{0,11}$")
 
 

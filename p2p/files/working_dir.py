@@ -6,6 +6,7 @@ from __future__ import annotations
 import os
 import posixpath
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -31,14 +32,25 @@ class WorkingDir:
         """Removes the credentials that ``.p2pignore`` does not include. `token` is the one that the client uses."""
         chosen = self.chosen
         found = [path for path in credentials.find(self.top, chosen.sizes, token) if path not in chosen.included]
+        self._omit(found, CREDENTIAL)
+        self._withheld += found
+
+    def leave_out(self, file: Path, rule: str) -> None:
+        """Removes this file, unless ``.p2pignore`` includes it. `rule` explains that to a job that misses it."""
+        with suppress(ValueError):
+            path = os.fsencode(file.resolve().relative_to(self.top.resolve()).as_posix())
+            if path in self.chosen.sizes and path not in self.chosen.included:
+                self._omit([path], rule)
+
+    def _omit(self, found: list[bytes], rule: str) -> None:
+        chosen = self.chosen
         for path in found:
             del chosen.sizes[path]
         names = [os.fsdecode(path) for path in found]
         emptied = {name.rpartition("/")[0] for name in names} - folders_above(map(os.fsdecode, chosen.sizes)) - {""}
         chosen.sizes.update(dict.fromkeys(map(os.fsencode, emptied), 0))
         chosen.files -= len(found)
-        chosen.omitted[:0] = [Omitted(name, CREDENTIAL, [name], 1) for name in names[:MOST_NAMED]]
-        self._withheld += found
+        chosen.omitted[:0] = [Omitted(name, rule, [name], 1) for name in names[:MOST_NAMED]]
 
     @property
     def paths(self) -> list[bytes]:

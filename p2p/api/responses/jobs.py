@@ -19,6 +19,7 @@ class Submitted(TypedDict):
     number: Annotated[int | None, says("number of the job or array; null if its record has been deleted since")]
     created: Annotated[bool, says("false if a job with this unique_key or Idempotency-Key already existed")]
     count: NotRequired[Annotated[int, says("number of members, for an array")]]
+    cached: NotRequired[Annotated[bool, says("only with `cache`: whether `id` is that of an earlier job")]]
     notify_channels: NotRequired[
         Annotated[list[str], says("with `notify`: which of email, webhooks and command apply")]
     ]
@@ -31,6 +32,7 @@ class SubmittedBatch(TypedDict):
     ids: Annotated[list[str], says("in the order of submission")]
     created: list[bool]
     counts: NotRequired[Annotated[list[int | None], says("number of members of each array, if the batch has arrays")]]
+    cached: NotRequired[Annotated[list[bool], says("if any job has `cache`: whether each id is of an earlier job")]]
     notify_channels: NotRequired[
         Annotated[list[str], says("with `notify`: which of email, webhooks and command apply")]
     ]

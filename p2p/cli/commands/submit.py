@@ -256,6 +256,10 @@ def submit(
         str | None,
         _flag("unique-key", "TEXT", "If an unfinished job has this key, return its id and submit nothing.", LIFE),
     ] = None,
+    cache: Annotated[
+        bool | None,
+        _switch("--cache", "Reuse an earlier job with the same code, command, environment and inputs.", LIFE),
+    ] = None,
     idempotency_key: Annotated[
         str | None, _flag("idempotency-key", "KEY", "Key of an earlier submission to repeat without a duplicate.", LIFE)
     ] = None,
@@ -537,6 +541,7 @@ def submit_one(client: Client, body: dict[str, Any], flags: Mapping[str, Any], k
     submission.warn_about_open_ports([body])
     submission.hint_at_secrets([body])
     grid_options.print_seeds(client, [body], [response["id"]])
+    submission.report_reuse([body], {"ids": [response["id"]], "cached": [response.get("cached")]})
     return [response["id"]], response
 
 

@@ -205,7 +205,7 @@ def _facts(record: JsonObject, now: float) -> list[str]:
         ("gpus", " ".join(record.get("gpus") or ())),
         ("attempt", _attempt_details(record) if "number" in record else None),
         ("time limit", span(record["timeout_seconds"]) if record.get("timeout_seconds") else None),
-        ("unique key", record.get("unique_key")),
+        ("cache key" if str(record.get("unique_key")).startswith("cache:") else "unique key", record.get("unique_key")),
         ("submitted", _when(record.get("created_at"), now)),
         ("started", _when(record.get("started_at"), now)),
         ("ended", _when(record.get("finished_at"), now)),

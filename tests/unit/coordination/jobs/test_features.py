@@ -31,6 +31,7 @@ EXAMPLES: dict[str, dict[str, Any]] = {  # a job that needs each feature
     "outputs": {"command": ["sh", "-c", 'date > "$P2P_OUTPUT_DIR/date"']},
     "checkpoint_files": {"command": ["sh", "-c", "ls ${P2P_CHECKPOINT_DIR}"]},
     "stdin": {"stdin": ""},
+    "cache": {"cache": True},
     "metrics": {"metrics": "val=val loss ([0-9.]+)"},
     "grids": {"command": ["echo", "{n}"], "grid": {"n": [1]}},
     "gpu_indexes": {"cuda_devices": "index"},

@@ -1,0 +1,45 @@
+"""What identifies the result of a job with `cache`, and what such a key cannot see. Pure."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Mapping
+from hashlib import sha256
+from typing import Any
+
+from coordination.job_warnings import first_of
+
+# The keys of a spec that do not affect a job's outputs. Any other key counts, so a new field never gives stale results.
+NOT_IN_KEY = frozenset({
+    "name", "git", "rerun_of", "template", "not_sent", "notify", "publish", "publisher", "awaits",
+    "grace_seconds", "lost_after_seconds", "own_limit", "fence", "signal", "preemptible", "cuda_devices",
+})  # fmt: skip
+PREFIX = "cache:"  # of the unique key of a job with `cache`
+TRACE_VARIABLE = "TRACEPARENT"  # differs in each request
+_ON_NODE = re.compile(r"""(?:^|[\s="'])(~?/(?!dev/)\w[^\s"';|&)]*)""")
+
+
+def key_of(spec: Mapping[str, Any], array: str) -> str:
+    """The unique key for a stored spec, in which other jobs are named by their ids. `array` is its indexes, if any."""
+    parts = {key: value for key, value in spec.items() if key not in NOT_IN_KEY}
+    parts["env"] = {name: text for name, text in spec.get("env", {}).items() if name != TRACE_VARIABLE}
+    parts["inputs"] = {
+        path: one.get("root") or [one["name"], *sorted(one["published_by"])]
+        for path, one in spec.get("inputs", {}).items()
+    }
+    parts["depends_on"] = sorted(set(spec.get("depends_on", ())))
+    parts["array"] = array.partition("%")[0]
+    if isinstance(spec.get("grid"), dict):  # the order of its names decides which member has which values
+        parts["grid"] = list(spec["grid"].items())
+    return PREFIX + sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()[:40]
+
+
+def not_compared(spec: Mapping[str, Any]) -> str:
+    """A warning about the files on the node that a reused job may have read. Empty if its spec shows none."""
+    command = spec["command"]
+    arguments = command[2:] if command[0] == "p2p-call" else command  # `Client` names the interpreter by its path
+    paths = [*spec.get("links", {}).values(), *(path for part in arguments for path in _ON_NODE.findall(part))]
+    if paths:
+        return f"changes to {first_of([path[:100] for path in dict.fromkeys(paths)])} on the nodes are not detected"
+    return "" if "working_dir" in spec else "it has no working_dir, so changes to its program are not detected"

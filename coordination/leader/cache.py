@@ -1,0 +1,145 @@
+"""Leaves the jobs with `cache` out of a submission if an earlier job has the same key (`jobs.cache_keys`).
+
+The key becomes the job's `unique_key`, so the queue itself keeps two concurrent submissions from both creating it. Jobs
+are looked up in their order, because the key of each includes the ids that its dependencies have after their lookup.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Collection, Mapping, Sequence
+from functools import partial
+from typing import Any, Protocol, TypeVar
+
+from coordination.errors import Refused
+from coordination.jobs import cache_keys
+from coordination.jobs.indexes import parse
+from coordination.leader.file_holders import FileHolders
+from coordination.leader.lost_files import LOST
+from coordination.queue import commands as c
+from coordination.queue import specs
+from coordination.queue.dependencies import renamed, split
+from coordination.reads.cached import Earlier
+from coordination.reads.reader import QueueReader
+
+T = TypeVar("T")
+JsonObject = dict[str, Any]
+MOST_WARNINGS = 10
+
+
+class Leader(Protocol):
+    files: FileHolders
+
+    async def ask(self, question: Callable[[QueueReader], T]) -> T: ...
+    async def propose(self, command: c.Command) -> Any: ...
+    def now_ms(self) -> int: ...
+
+
+class Reuse:
+    """The lookups of one submission. `positions` are those of its jobs with `cache`."""
+
+    def __init__(self, leader: Leader, jobs: Sequence[c.NewJob], positions: Collection[int]) -> None:
+        self._leader, self._jobs, self._positions = leader, jobs, positions
+        self._instead: dict[str, str] = {}  # the id that a job would have had -> the id that stands for it
+        self._first: dict[str, str] = {}  # key -> the job of this submission that is created with it
+        self._reused: dict[int, str] = {}  # by position
+        self._published: dict[str, JsonObject] = {}  # by reused job: the version that now has its outputs
+        self._warnings: dict[int, list[str]] = {}
+
+    async def remaining(self) -> tuple[c.NewJob, ...]:
+        """The jobs to create. Also publishes the outputs of the reused ones. Raises Refused."""
+        remaining, to_publish = [], []
+        for n, given in enumerate(self._jobs):
+            job = renamed(given, self._instead)
+            if n in self._positions:
+                spec = json.loads(job.spec)
+                key = cache_keys.key_of(spec, job.array)
+                if earlier := await self._earlier(key, job):
+                    self._instead[job.id] = self._reused[n] = earlier.id
+                    self._warnings[n] = [cache_keys.not_compared(spec), await self._not_notified(earlier, spec)]
+                    to_publish += [(earlier.id, spec)] if "publish" in spec else []
+                    continue
+                if self._first.setdefault(key, job.id) != job.id:
+                    self._instead[job.id] = self._first[key]
+                job = job._replace(unique_key=key)
+            remaining.append(job)
+        for id, spec in to_publish:
+            await self._publish(id, spec)
+        return tuple(_with_versions(job, self._published) for job in remaining)
+
+    def response(self, made: Mapping[str, Any]) -> JsonObject:
+        """The response to the whole submission, from the queue's response to the `remaining` jobs."""
+        # A repeated request finds the jobs that its first copy has created, and gets the response to that copy.
+        own = set(made["ids"])
+        reused = {n: id for n, id in self._reused.items() if id not in own}
+        if len(reused) + len(made["ids"]) != len(self._jobs):
+            raise Refused(409, "this request was accepted before, but the cached jobs have changed; use a new key")
+        rest = zip(made["ids"], made["created"], strict=True)
+        ids, created = zip(
+            *((reused[n], False) if n in reused else next(rest) for n in range(len(self._jobs))), strict=True
+        )
+        response = {"ids": list(ids), "created": list(created), "cached": [n in reused for n in range(len(ids))]}
+        if any(job.array for job in self._jobs):
+            response["counts"] = [parse(job.array).size if job.array else None for job in self._jobs]
+        warnings = [f"{id} is reused, but {one}" for n, id in reused.items() for one in self._warnings[n] if one]
+        if len(warnings) > MOST_WARNINGS:
+            warnings[MOST_WARNINGS:] = [f"there are {len(warnings) - MOST_WARNINGS:,} more such warnings"]
+        return {**made, **response, "warnings": [*made.get("warnings", ()), *warnings]}
+
+    async def _earlier(self, key: str, job: c.NewJob) -> Earlier | None:
+        dependencies = [split(dep)[0] for dep in job.depends_on]
+        for earlier in await self._leader.ask(lambda reader: reader.cached.with_key(key, dependencies)):
+            absences = filter(None, map(self._leader.files.absence, earlier.roots))
+            if not any(absence.state == LOST for absence in absences):
+                return earlier
+        return None
+
+    async def _not_notified(self, earlier: Earlier, spec: JsonObject) -> str:
+        """A warning if the user may wait for a notification that an unfinished job will not send."""
+        if earlier.is_completed or "notify" not in spec:
+            return ""
+        record = await self._leader.ask(lambda reader: reader.job(earlier.id) or reader.array_row(earlier.id) or {})
+        return "" if record.get("notify") == spec["notify"] else "it keeps its own `notify`"
+
+    async def _publish(self, id: str, spec: JsonObject) -> None:
+        """Makes the outputs of a reused job the newest version of the name, unless the job has yet to do that."""
+        command = await self._leader.ask(partial(_publication, id, spec, self._leader.now_ms()))
+        if command is not None:
+            made = await self._leader.propose(command)
+            self._published[id] = {"name": command.name, "version": made["version"], "root": command.root}
+
+
+def _publication(id: str, spec: JsonObject, now_ms: int, reader: QueueReader) -> c.PutFiles | None:
+    """Raises Refused if the job cannot publish this name."""
+    name, record = spec["publish"], reader.job(id, history=False) or {}
+    if record.get("state") != "completed":
+        if record.get("publish") != name:
+            raise Refused(
+                409, f"the same step is queued or running as {id}, without {name}; wait for it", field="publish"
+            )
+        return None
+    left = next((one for one in record["outputs"] if one["attempt"] == record["attempt"] and one["files"]), None)
+    if left is None:
+        raise Refused(409, f"the same step has run as {id}, and left no outputs to publish", field="publish")
+    newest = reader.files.find(name, 0)
+    kind, copies = (newest.kind, newest.copies) if newest else ("data", 0)
+    tags = tuple(newest.tags.split()) if newest and newest.root == left["root"] else (f"job-{id}",)
+    return c.PutFiles(
+        now_ms, name, left["root"], left["size"], left["files"], kind, tags, copies, 0, **spec["publisher"]
+    )
+
+
+def _with_versions(job: c.NewJob, published: Mapping[str, JsonObject]) -> c.NewJob:
+    """Pins the inputs that only reused jobs publish. The versions in the records of those jobs may be gone."""
+    if not published or not job.depends_on:
+        return job
+    inputs, roots = json.loads(job.spec).get("inputs", {}), []
+    for path, one in inputs.items():
+        if (by := one.get("published_by")) and all(id in published for id in by):
+            inputs[path] = max((published[id] for id in by), key=lambda version: version["version"])
+            roots.append(inputs[path]["root"])
+    if not roots:
+        return job
+    return job._replace(
+        spec=specs.changed(job.spec, {"inputs": inputs}), files=tuple(dict.fromkeys((*job.files, *roots)))
+    )

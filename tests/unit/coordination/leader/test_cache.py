@@ -1,0 +1,187 @@
+"""Steps with `cache`: which earlier jobs are reused, and what later steps then refer to."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from coordination.errors import InvalidInput, Refused
+from coordination.jobs.job import JobSpec
+from coordination.jobs.schedules import Schedule
+from coordination.leader.lost_files import LOST, Absence
+from coordination.queue import commands as c
+from tests.unit.coordination.leader import test_pipelines
+from tests.unit.coordination.leader.test_new_leader import leading
+from tests.unit.coordination.leader.test_pipelines import root_of
+
+STEP = {"command": ["run"], "working_dir": "a" * 64, "cache": True, "max_attempts": 1}
+GRID = {"command": ["run", "{a}", "{b}"], "grid": {"a": [1, 2], "b": [3]}}
+
+
+class Leader(test_pipelines.Leader):
+    async def send(self, *steps: dict[str, Any], key: str = "", **more: Any) -> dict[str, Any]:
+        return await self.dispatcher.submit([STEP | one for one in steps], batch=True, key=key, digest="", **more)
+
+    async def ran(self, *steps: dict[str, Any]) -> list[str]:
+        """Submits the steps, and completes those that are new."""
+        response = await self.send(*steps)
+        for id, created in zip(response["ids"], response["created"], strict=True):
+            record = await self.settled(id)
+            for job in [f"{id}.{n + 1}" for n in range(record["count"])] if "count" in record else [id]:
+                if created:
+                    self.complete(job, val=1)
+        return response["ids"]
+
+
+@pytest.fixture
+async def leader(tmp_path: Path) -> AsyncIterator[Leader]:
+    async with leading(Leader(str(tmp_path / "state.db"))) as made:
+        yield made
+
+
+async def test_only_the_changed_step_and_those_after_it_run(leader: Leader) -> None:
+    steps = [{}, GRID | {"from": "#0:data"}, {"from": {"model": {"job": "#1", "best": "val"}}}]
+    first = await leader.ran(*steps)
+    again = await leader.send(*steps)
+    assert (again["ids"], again["cached"], again["created"]) == (first, [True] * 3, [False] * 3)
+    assert (again["counts"], again["warnings"]) == ([None, 2, None], [])
+    last = await leader.send(*steps[:2], steps[2] | {"command": ["other"]})
+    assert last["cached"] == [True, True, False]
+    assert (await leader.settled(last["ids"][2]))["from"]["model"]["member"] == f"{first[1]}.1"
+    middle = await leader.send(steps[0], steps[1] | {"env": {"A": "1"}}, steps[2])
+    assert middle["cached"] == [True, False, False]
+
+
+async def test_key_has_what_affects_the_outputs_and_nothing_else(leader: Leader) -> None:
+    await leader.ran(GRID)
+    same = {"name": "x", "priority": 9, "requires": {"gpus": 1}, "timeout_seconds": 5, "at_once": 1, "group": "g"}
+    same["git"] = {"commit": "b" * 40}
+    assert (await leader.send(GRID | same, env={"TRACEPARENT": "1"}))["cached"] == [True]
+    leader.put("data")
+    changes = [
+        {"working_dir": "b" * 64}, {"setup": "make"}, {"cwd": "sub"}, {"env": {"A": "1"}}, {"params": {"c": 1}},
+        {"grid": {"a": [1, 2], "b": [4]}}, {"grid": {"b": [3], "a": [1, 2]}}, {"samples": 2, "seed": 1},
+        {"outputs": "out"}, {"stdin": "x"}, {"user": "bob"}, {"inputs": ["data"]},
+    ]  # fmt: skip
+    assert (await leader.send(*(GRID | change for change in changes)))["created"] == [True] * len(changes)
+
+
+async def test_new_version_of_an_input_runs_the_step_again(leader: Leader) -> None:
+    leader.put("data")
+    step = {"inputs": ["data"]}
+    assert await leader.ran(step) == await leader.ran(step)
+    leader.apply(c.PutFiles(leader.clock.now, "data", root_of("new"), 1, 1, "data", (), 0, 0))
+    assert (await leader.send(step))["cached"] == [False]
+
+
+async def test_unfinished_and_concurrent_and_repeated_steps_are_created_once(leader: Leader) -> None:
+    steps = [{}, {}, {"from": "#1:data"}]
+    one, other = await asyncio.gather(leader.send(*steps[:2]), leader.send(*steps[:2]))
+    assert len({*one["ids"], *other["ids"]}) == 1
+    assert (await leader.send(*steps))["cached"] == [True, True, False]
+    assert (await leader.send(*steps))["cached"] == [True, True, True]
+
+
+@pytest.mark.parametrize("step", [{}, GRID], ids=["job", "array"])
+@pytest.mark.parametrize("how", ["deleted", "lost", "pruned"])
+async def test_step_whose_outputs_are_gone_runs_again(leader: Leader, step: dict[str, Any], how: str) -> None:
+    (id,) = await leader.ran(step)
+    job = f"{id}.1" if step else id
+    if how == "deleted":
+        leader.apply(c.DeleteFiles(leader.clock.now, (job,), "rm"))
+    elif how == "lost":
+        leader.dispatcher.files.note_survey({root_of(job): Absence(LOST)}, set(), {})
+    else:
+        leader.apply(c.Prune(leader.clock.now, ("completed",), leader.clock.now + 1, -1, 1))
+    assert (await leader.send(step))["created"] == [True]
+
+
+async def test_reuse_of_an_unfinished_step_warns_that_its_notifications_stay(leader: Leader) -> None:
+    await leader.send(GRID | {"notify": "fail"})
+    assert not (await leader.send(GRID | {"notify": "fail"}))["warnings"]
+    assert "keeps its own `notify`" in (await leader.send(GRID | {"notify": "end"}))["warnings"][0]
+
+
+async def test_failed_step_runs_again(leader: Leader) -> None:
+    leader.complete((await leader.send({}))["ids"][0], ok=False)
+    assert (await leader.send({}))["created"] == [True]
+
+
+async def test_step_runs_again_after_its_dependency_was_retried(leader: Leader) -> None:
+    steps = [{}, {"from": "#0:data"}]
+    source, _ = await leader.ran(*steps)
+    await leader.dispatcher.retry(source, key="", completed=True)
+    leader.complete(source)
+    assert (await leader.send(*steps))["cached"] == [True, False]
+
+
+async def test_reused_step_publishes_again_and_its_dependents_get_that_version(leader: Leader) -> None:
+    steps = [{"publish": "model"}, {"depends_on": ["#0"], "inputs": ["model"]}]
+    train, _ = await leader.ran(*steps)
+    leader.put("model")
+    leader.apply(c.DropFiles(leader.clock.now, "model", 1))
+    assert (await leader.send(*steps))["cached"] == [True, True]
+    assert leader.versions("model") == [root_of("old"), root_of(train)]
+    _, use = (await leader.send(steps[0], steps[1] | {"command": ["other"]}))["ids"]
+    record = await leader.settled(use)
+    assert (record["state"], record["inputs"]["model"]["root"]) == ("pending", root_of(train))
+
+
+async def test_publish_can_be_added_to_a_step_once_it_has_completed(leader: Leader) -> None:
+    (train,) = (await leader.send({}))["ids"]
+    with pytest.raises(Refused, match=f"queued or running as {train}"):
+        await leader.send({"publish": "model"})
+    leader.complete(train)
+    assert (await leader.send({"publish": "model"}))["cached"] == [True]
+    assert leader.versions("model") == [root_of(train)]
+
+
+async def test_repeated_request_gets_the_same_ids(leader: Leader) -> None:
+    await leader.ran({})
+    steps = [{}, {"command": ["new"]}, {"cache": False}, {"depends_on": ["#2"]}]
+    first, second = await leader.send(*steps, key="k"), await leader.send(*steps, key="k")
+    assert (second["ids"], second["cached"]) == (first["ids"], [True, False, False, False])
+
+
+async def test_large_batch_reuses_its_steps(leader: Leader) -> None:
+    steps = [{"command": ["run", str(n)]} for n in range(520)] + [{"depends_on": [f"#{n}" for n in range(20)]}]
+    first = await leader.send(*steps[:10])
+    assert (await leader.send(*steps))["ids"][:10] == first["ids"]
+    assert (await leader.send(*steps[:20], steps[-1]))["cached"] == [True] * 21
+
+
+@pytest.mark.parametrize(
+    ("step", "words"),
+    [
+        ({"working_dir": None}, "it has no working_dir"),
+        ({"command": ["run", "--data=/mnt/x"]}, "changes to /mnt/x on the nodes"),
+        ({"links": {"data": "/mnt/x"}}, "changes to /mnt/x on the nodes"),
+    ],
+)
+async def test_reuse_warns_about_files_outside_the_key(leader: Leader, step: dict[str, Any], words: str) -> None:
+    await leader.ran(step)
+    assert words in (await leader.send(step))["warnings"][0]
+
+
+@pytest.mark.parametrize(
+    ("step", "words"),
+    [
+        ({"working_dir": None, "cwd": "/shared"}, "--working-dir"),
+        ({"inputs": {"data": "https://example.org/data"}}, "URL"),
+        (GRID | {"samples": 1}, "seed"),
+        ({"unique_key": "k"}, "unique_key"),
+    ],
+)
+async def test_step_without_a_reliable_key_is_rejected(leader: Leader, step: dict[str, Any], words: str) -> None:
+    with pytest.raises(InvalidInput, match=words) as refused:
+        await leader.send(step)
+    assert refused.value.field == "jobs[0].cache"
+
+
+def test_schedule_cannot_have_cache() -> None:
+    with pytest.raises(ValueError, match="cache cannot be given"):
+        Schedule(cron="@daily", job=JobSpec.model_validate(STEP))
