@@ -383,7 +383,8 @@ class Dispatcher:
         bounded = level >= c.BOUNDED
         if submission.steps:
             await self.ask(submission.steps.check)
-        jobs, lists = submission.finish(lists=bounded, files=await self.versions_of(submission))
+        shares = bounded and not submission.with_cache  # `Reuse` reads the dependencies from each job
+        jobs, lists = submission.finish(lists=shares, files=await self.versions_of(submission))
         if level < c.LEVEL:
             older_voters.check_jobs(jobs, level, self.voters_below)
         if submission.secrets:

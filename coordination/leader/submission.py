@@ -246,7 +246,7 @@ class Submission:
         for named, places in naming.items():
             ids = self._ids(places[0], named)
             plain = (n for n in places if not jobs[n].array and n not in gated)
-            sharing = list(plain) if lists and len(ids) >= LISTED and not self.with_cache else []
+            sharing = list(plain) if lists and len(ids) >= LISTED else []
             for n in sharing:
                 jobs[n] = jobs[n]._replace(depends_on=())
             if sharing:

@@ -99,7 +99,7 @@ def body_of(stored: Stored, kinds: Kinds) -> dict[str, Any]:
         "max_attempts": job.max_attempts,
         "retry_backoff_seconds": job.backoff_ms / 1000,
         "no_retry_exit_codes": [int(one) if one.isdigit() else one for one in job.no_retry.split(",") if one],
-        "unique_key": job.unique_key and _OWNER.sub("", job.unique_key),
+        "unique_key": None if carried.get("cache") else job.unique_key and _OWNER.sub("", job.unique_key),
         "array": (job.array or None) if stored.member is None else str(stored.member),
         "user": None,
         "env": {name: value for name, value in values["env"].items() if name != trace.VARIABLE},

@@ -75,7 +75,7 @@ def examples(node: NodeProcess, project: Path) -> list[dict[str, Any]]:
     }  # fmt: skip
     base = {"command": ["echo", "{lr}", "{array_index}"], "requires": NOWHERE}
     grid = {"grid": {"lr": "loguniform(1e-5,1e-2)"}, "samples": 3, "seed": 0, "at_once": 2, "stop_early": "val"}
-    step = {**base, "from": {"model": {"job": before, "best": "val"}}, "publish": "models/best"}
+    step = {**base, "from": {"model": {"job": before, "best": "val"}}, "publish": "models/best", "cache": True}
     script = done(node, "sbatch", "--export=A=1", "-C", "absent", "-D/", "--wrap=echo {array_index}", "--json").json
     return [single, step, {**base, "array": "1-9:2%2", "folder": False}, {**base, **grid}, spec_of(node, script["id"])]
 
@@ -90,6 +90,7 @@ def test_every_field_survives_rerun_and_a_spec_file(node: NodeProcess, project: 
         first = node.submit(**body)
         assert spec_of(node, first) == body
         done(node, "cancel", first)  # frees the unique key
+        body.pop("cache", None)  # a rerun runs, even if the earlier job could be reused
         second = done(node, "rerun", first).id
         assert spec_of(node, second) == {**body, "rerun_of": first}
         done(node, "cancel", second)

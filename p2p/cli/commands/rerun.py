@@ -50,7 +50,8 @@ def rerun(call: Call, id: str, **options: Any) -> Answer:
     of the same name. Other options replace the earlier value, and so does a command after --. For a Slurm script, the
     words after -- replace its arguments. --working-dir uploads new code.
 
-    An array or grid is submitted again as a whole. ARRAY.INDEX submits only that member.
+    An array or grid is submitted again as a whole. ARRAY.INDEX submits only that member. The new job runs even if
+    the earlier one had --cache.
 
     The cluster has the code only if the job was submitted with --working-dir. Otherwise the new job runs whatever is in
     its directory now. To continue a failed job from its checkpoint, use `p2pctl retry`.
@@ -65,6 +66,8 @@ def rerun(call: Call, id: str, **options: Any) -> Answer:
     body = spec_changes.changed(earlier.body, changes) | {"rerun_of": earlier.id}
     if options["no_cwd"]:
         body.pop("cwd", None)
+    if "cache" not in changes:  # the earlier job would be reused instead of run again
+        body.pop("cache", None)
     _check_complete(earlier, body, changes)
     _check_params(earlier, body, changes)
     if "working_dir" not in body:
