@@ -193,7 +193,7 @@ def test_responses_match_the_description(team: Team) -> None:
 
 
 def test_only_the_owner_reads_the_unmasked_spec_of_a_job(team: Team) -> None:
-    tokens = {name: team.add(name, role) for name, role in (("olga", "member"), ("max", "member"), ("amy", "admin"))}
+    tokens = {name: team.add(name, role) for name, role in (("olga", "member"), ("milo", "member"), ("amy", "admin"))}
     job = {"command": ["true"], "env": {"A": "1", "MY_KEY": "2"}, "requires": {"labels": {"zone": "none"}}}
     id = with_token(team.leader, tokens["olga"]).submit(**job)
 
@@ -202,5 +202,15 @@ def test_only_the_owner_reads_the_unmasked_spec_of_a_job(team: Team) -> None:
 
     assert env(tokens["olga"]) == env(TOKEN) == ["1", "2"]
     assert env(tokens["olga"], "") == env(tokens["amy"]) == env(None) == ["1", "***"]
-    assert env(tokens["max"]) == ["***", "***"]
-    team.p2pctl("rerun", id, "--env=A=3", token=tokens["max"]).refused(REFUSED, "only the owner", "env.MY_KEY")
+    assert env(tokens["milo"]) == ["***", "***"]
+    team.p2pctl("rerun", id, "--env=A=3", token=tokens["milo"]).refused(REFUSED, "only the owner", "env.MY_KEY")
+
+
+def test_only_an_admin_reads_or_sets_the_address_of_another_user(team: Team) -> None:
+    nora = team.add("nora", "member")
+    assert team.p2pctl("notify", "--email", "nora@example.org", "--json", token=nora).json["user"] == "nora"
+    for words in (("--user", "ann"), ("--user", "ann", "--email", "nora@example.org")):
+        team.p2pctl("notify", *words, token=nora).refused(REFUSED, "role admin")
+    assert team.leader.request("GET", "/notifications?user=nora")[1]["email"] == "nora@example.org"
+    team.leader.request("DELETE", "/users/nora", {})
+    assert team.leader.request("GET", "/notifications?user=nora")[1]["email"] is None
