@@ -90,11 +90,11 @@ def test_every_field_survives_rerun_and_a_spec_file(node: NodeProcess, project: 
         first = node.submit(**body)
         assert spec_of(node, first) == body
         done(node, "cancel", first)  # frees the unique key
-        body.pop("cache", None)  # a rerun runs, even if the earlier job could be reused
+        repeated = {name: value for name, value in body.items() if name != "cache"}  # a rerun always runs
         second = done(node, "rerun", first).id
-        assert spec_of(node, second) == {**body, "rerun_of": first}
+        assert spec_of(node, second) == {**repeated, "rerun_of": first}
         done(node, "cancel", second)
-        (tmp_path / "job.yaml").write_text(done(node, "job", "--spec", second).out)
+        (tmp_path / "job.yaml").write_text(done(node, "job", "--spec", first).out)
         assert spec_of(node, done(node, "submit", "--file", tmp_path / "job.yaml").id) == body
 
 
