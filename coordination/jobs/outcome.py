@@ -43,7 +43,7 @@ def sentence(record: JsonObject) -> str:
     """``ID completed on n1 after 3.2 s``, ``ID failed: exit code 3: …``."""
     text = f"{record['id']} {record['state']}"
     if "counts" in record:
-        return plain(f"{text}: {counts(record)}")
+        return plain(f"{text}: {array_result(record)}")
     if record["state"] == "completed":
         where = f" on {record['worker']}" if record.get("worker") else ""
         taken = (record.get("finished_at") or 0) - (record.get("started_at") or record.get("finished_at") or 0)
@@ -104,6 +104,12 @@ def code_name(code: int | None) -> str | None:
     if code >= 0:
         return f"exit code {code}"
     return f"signal {-code} (SIG{_SIGNALS[-code - 1]})" if -code <= len(_SIGNALS) else f"signal {-code}"
+
+
+def array_result(record: JsonObject) -> str:
+    """The `counts` of a finished array. If it was cancelled before it had members, only its own reason says why."""
+    has_reason = record.get("made") == 0 and record.get("reason")
+    return f"{counts(record)} ({record['reason']})" if has_reason else counts(record)
 
 
 def counts(record: JsonObject) -> str:

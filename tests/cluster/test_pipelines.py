@@ -54,3 +54,5 @@ def test_steps_of_a_file_are_printed_with_their_names_and_missing_outputs_fail_t
     waited = p2pctl("wait", use, via=running_node)
     assert waited.code == 120
     assert f"{make} left no outputs" in waited.out + waited.err
+    array = p2pctl("submit", "--wait", "--array", "1-2", "--from", make, "--", "ls", via=running_node)
+    assert (array.code, f"{make} left no outputs" in array.out) == (121, True)

@@ -105,6 +105,11 @@ CAMPAIGNS = {
         "In the lab: the best run of a grid is fetched, and early stopping saves steps even if the leader is killed.",
         "coordination/jobs/halving.py p2p/worker/agent/early_stops.py tests/lab/test_experiments.py",
     ),
+    "pipelines": Campaign(
+        "In the lab: a pipeline passes files between three hosts, and only a changed step runs again.",
+        "coordination/leader/binding.py coordination/leader/steps.py coordination/queue/gates.py "
+        "p2p/worker/agent/source_trees.py p2p/cli/steps.py tests/lab/test_pipelines.py",
+    ),
     "churn": Campaign(
         "In the lab: every machine is replaced three times with a spot notice, and three times without.",
         "p2p/cluster/autopilot.py p2p/node/shutdown.py p2p/loops/file_copies.py tests/lab/test_churn.py",
