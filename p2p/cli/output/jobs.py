@@ -298,7 +298,7 @@ def _why(record: JsonObject, now: float) -> str:
             how = "it exited with code 0, but with warnings," if outcome.warnings(record) else "it exited with code 0"
             return f"{how} on {record.get('worker') or 'its node'}, {age(now - (record['finished_at'] or now))}"
         case "failed" | "cancelled":
-            return outcome.counts(record) if "counts" in record else outcome.why(record)
+            return outcome.array_result(record) if "counts" in record else outcome.why(record)
         case "claimed" | "running" if held := _held(record):
             return held
         case "claimed":
