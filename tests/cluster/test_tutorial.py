@@ -13,8 +13,9 @@ README = ("42\n", "three nodes run", " passed", "alive")
 TUTORIAL = (
     "42\n",
     "alive",
-    "step 10 loss",
-    '"loss"',
+    "trained with lr 0.01 and width 64",
+    "params.width: 64 -> 128",
+    "is reused",
     "no such data set",
     "it ended with 3",
     "fits on no node",
