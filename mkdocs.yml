@@ -21,6 +21,7 @@ nav:
       - Security: security.md
       - A sweep from your laptop: how-to/sweep.md
       - Grids and random search: how-to/grids.md
+      - Metrics: how-to/metrics.md
       - Results and the best run: how-to/results.md
       - Rerun and compare jobs: how-to/rerun.md
       - Stopping poor runs early: how-to/stop-early.md

@@ -181,6 +181,22 @@ def test_results_of_a_large_array_are_paged(tab: Watched, node: NodeProcess) -> 
         node.request("POST", f"/jobs/{grid}/cancel", {})
 
 
+@pytest.mark.parametrize(
+    ("script", "metrics"),
+    [
+        ("""printf '{"step": 1, "val": 3}\\n{"step": 2, "val": 2}\\n' > reports.jsonl""", {}),
+        ("echo val 3; echo val 2", {"val": "val ([0-9.]+)"}),
+    ],
+    ids=["reports", "output"],
+)
+def test_job_without_progress_or_result_has_curves(
+    tab: Watched, node: NodeProcess, script: str, metrics: dict[str, str]
+) -> None:
+    job = node.submit(command=["sh", "-c", script], metrics=metrics)
+    node.wait_for(job, "completed")
+    expect(tab.go(f"#/jobs/{job}").get_by_role("region", name="Curves").locator("figure")).to_contain_text("val")
+
+
 def test_output_files_are_listed_and_downloaded(tab: Watched, node: NodeProcess) -> None:
     line = 'mkdir $P2P_OUTPUT_DIR/d; printf weights > "$P2P_OUTPUT_DIR/d/$1"'
     job = node.submit(command=["sh", "-c", line, "sh", IMAGE])

@@ -1,8 +1,10 @@
-// Charts of the metrics in progress.json and result.json, for the job page and the Compare page.
+// Charts of jobs' metrics, for the job page and the Compare page.
 
 import { changed, h, list, say } from "./dom.js";
 import { plot } from "./plot.js";
 import { answered } from "./source.js";
+
+const REFRESH_MS = 5000; // a node reads a running job's metrics this often
 
 /** The API paths of these jobs' charts, for `source` and `answered`. */
 export function curvePaths(jobs, over) {
@@ -45,9 +47,10 @@ export function curvesOf(job, signal) {
   const node = h("section", { class: "card", "aria-labelledby": "curves-title", hidden: true }, h("div", { class: "row" }, h("h2", { id: "curves-title" }, "Curves"), told, h("span", { class: "push" }), h("a", { href: `#/compare?jobs=${encodeURIComponent(job)}` }, "Compare with other jobs")), drawn.node);
   return {
     node,
-    /** Fetches the charts again if the job's record has changed. */
+    /** Fetches the charts again if the job's record has changed, and periodically while the job runs. */
     async update({ progress, result, state, attempt }) {
-      if (!attempt || (progress ?? result ?? null) === null || !changed(node, progress, result, state)) return;
+      const period = state === "running" ? Math.floor(performance.now() / REFRESH_MS) : null;
+      if (!attempt || !changed(node, progress, result, state, period)) return;
       try {
         const { charts, missing, warnings = [] } = (await answered(curvePaths([job]), signal)).body;
         const some = telling(charts);
