@@ -39,6 +39,7 @@ from coordination.reads.ended_jobs import EndedJobs, Mark
 from coordination.reads.error_groups import FailedJob, error_key
 from coordination.reads.failed_attempts import FailedAttempt, failed_attempts
 from coordination.reads.files import FileReads
+from coordination.reads.graph import Graphs
 from coordination.reads.job_list import JobList
 from coordination.reads.metrics import MetricReads
 from coordination.reads.numbers import JobNumbers
@@ -152,6 +153,7 @@ class QueueReader:
         self.metrics = MetricReads(self._execute)
         self.cached = CachedReads(self._execute)
         self.numbers = JobNumbers(self._execute)
+        self.graphs = Graphs(self._execute, self.array_row)
         self.by_owner = OwnedJobs(self._execute)
         self.retention = RetentionReads(self._execute)
         self.sources = SourceReads(self._execute)

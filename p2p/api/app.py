@@ -25,6 +25,7 @@ from p2p.api.routes import (
     files,
     gpu_times,
     gpus,
+    graph,
     history,
     invites,
     job_space,
@@ -165,7 +166,7 @@ async def _compressed(request: web.Request, response: web.StreamResponse) -> web
 def routes() -> list[web.RouteDef]:
     parts = (
         node, history, gpus, gpu_times, events, jobs, curves, reports, logs, processes, ports, stacks, outputs, files,
-        signals, retention, removal, cluster_token, authority,
+        graph, signals, retention, removal, cluster_token, authority,
         worker, queue, alerts, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
         results, job_space, audit, quotas, users, invites, specs, notifications, dashboard,
     )  # fmt: skip

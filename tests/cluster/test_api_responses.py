@@ -254,6 +254,14 @@ def test_notifications(api: Described) -> None:
     assert api.ask("GET", "/notifications?user=ann")["notifications"]
 
 
+def test_graph(api: Described) -> None:
+    jobs = [{"command": ["true"], "not_before": "+1h"}, {"command": ["true"], "array": 2, "depends_on": ["#0"]}]
+    first, _ = api.ask("POST", "/jobs", {"jobs": jobs}, status=201)["ids"]
+    api.ask("POST", f"/jobs/{first}/cancel", {})
+    assert api.ask("GET", f"/jobs/{first}/graph")["edges"]
+    api.ask("GET", "/jobs/nothing/graph", status=404)
+
+
 def test_quotas(api: Described) -> None:
     assert api.ask("POST", "/quotas", {"user": "ann", "gpus": 0.5, "jobs": "unlimited"})["users"]
     api.ask("GET", "/quotas")

@@ -11,6 +11,7 @@ import { icon, pill } from "./icons.js";
 import { farBar, farOf, jobsPart, nameOf } from "./jobs.js";
 import { logView } from "./logs.js";
 import { outputs } from "./outputs.js";
+import { pipelineOf } from "./pipeline.js";
 import { answered } from "./source.js";
 import { now, refresh, state } from "./store.js";
 
@@ -56,8 +57,9 @@ export function mount(root, { id }) {
 
   const left = outputs(id, going.signal);
   const curves = curvesOf(id, going.signal);
+  const pipeline = pipelineOf(id, going.signal);
   const doings = doing(id, going.signal);
-  const head = [h("p", { class: "crumbs" }, h("a", { href: "#/jobs" }, "Jobs"), " / ", id), h("div", { class: "row" }, title, badge, h("span", { class: "push" }), actions), why, error, warnings, array, doings.node];
+  const head = [h("p", { class: "crumbs" }, h("a", { href: "#/jobs" }, "Jobs"), " / ", id), h("div", { class: "row" }, title, badge, h("span", { class: "push" }), actions), why, error, warnings, pipeline.node, array, doings.node];
   const both = h("div", { class: "two" }, facing, h("div", { class: "stack" }, telling, outcome));
   /** Arranges the cards. For a failed job the log comes first. */
   const arrange = (failed) => place(root, failed ? [...head, logCard, both, curves.node, gang, left.node] : [...head, both, curves.node, gang, left.node, logCard]);
@@ -112,6 +114,7 @@ export function mount(root, { id }) {
     why.hidden = !(stale + words);
     drawError(job);
     drawWarnings(job.warnings ?? []);
+    pipeline.update();
     if (changed(logCard, job.state === "failed")) {
       arrange(job.state === "failed");
       logCard.classList.toggle("brief", job.state === "failed");
@@ -303,6 +306,8 @@ function factsOf(job) {
     ["Exit code", job.exit_code ?? ""],
     ["Timeout", job.timeout_seconds ? duration(job.timeout_seconds) : ""],
     ["Not before", job.not_before ? clock(job.not_before) : ""],
+    ["Notify", (job.notify ?? []).join(", ")],
+    ["Notifications", (job.notifications ?? []).map(deliveryOf).reverse().join(" · ")],
     ["Unique key", job.unique_key ?? ""],
     ["Array", job.array?.id ? h("span", {}, link("jobs", job.array.id), ` member ${job.array.index}`) : ""],
     ["Stop early", job.stop_early ?? ""],
@@ -324,6 +329,12 @@ function factsOf(job) {
 function gitState({ commit, branch, dirty }) {
   const changes = dirty === undefined ? ", not checked for changes" : dirty ? ", with uncommitted changes" : "";
   return `${commit?.slice(0, 12) ?? "no commit"} ${branch ? `on ${branch}` : "(detached HEAD)"}${changes}`;
+}
+
+function deliveryOf({ event, state: overall, deliveries }) {
+  const words = { sent: "sent", pending: "not delivered yet", failed: "not delivered" };
+  const each = deliveries.map((one) => `${words[one.state]}${one.to === "-" ? "" : ` (${one.to})`}${one.error ? `: ${one.error}` : ""}`);
+  return `${event}: ${each.join("; ") || words[overall]}`;
 }
 
 /** The age and size of the latest snapshot. A completed job has its result instead. Arrays and older nodes have no such field. */

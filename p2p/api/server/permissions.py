@@ -73,6 +73,7 @@ ROLES: dict[str, Permission] = {
     "GET /jobs/{id}": VIEWER,
     "GET /jobs/{id}/files": MEMBER,
     "GET /jobs/{id}/files/{path}": MEMBER,
+    "GET /jobs/{id}/graph": VIEWER,
     "GET /jobs/{id}/logs": VIEWER,
     "GET /jobs/{id}/ports": VIEWER,
     "GET /jobs/{id}/processes": VIEWER,

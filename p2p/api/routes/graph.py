@@ -1,0 +1,24 @@
+"""``/jobs/{id}/graph``: the pipeline that a job is part of."""
+
+from __future__ import annotations
+
+from aiohttp import web
+
+from coordination.errors import Refused
+from p2p.api.responses.graph import JobGraph
+from p2p.api.routes.jobs import JOB
+from p2p.api.server.context import answer, context
+from p2p.api.server.operation import FRESHNESS, fresh, operation
+
+routes = web.RouteTableDef()
+
+
+@routes.get("/jobs/{id}/graph")
+@operation("getJobGraph", fresh(JobGraph), query=FRESHNESS, path=JOB, problems=(404,))
+async def graph(request: web.Request) -> web.Response:
+    """Returns the jobs and arrays that dependencies connect to this one, with their states, including finished ones."""
+    as_of, id = await context(request).read_point(request), request.match_info["id"]
+    found = await context(request).dispatcher.ask(lambda reader: reader.graphs.around(id, reader.last_seq()))
+    if found is None:
+        raise Refused(404, f"there is no job {id[:80]!r}", field="id")
+    return answer(request, {**found, "as_of": as_of}, as_of=as_of)
