@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 from aiohttp import web
@@ -58,6 +59,8 @@ USER = Header(
     f"{submitter.MAX_CHARS} characters",
     schema={"type": "string"},
 )
+# Clients add this field by themselves, so a submission that is repeated after a commit or an edit is still the same.
+_GIT = re.compile(rb', ?"git": ?\{(?:"(?:commit|branch|dirty)": ?(?:"(?:[^"\\]|\\.){0,3000}+"|true|false),? ?){1,3}\}')
 STATE = string("state", "only jobs in this state", tuple(JobState))
 KIND = string("kind", "only jobs of this kind, given by name or alias", more={"x-kind": True})
 GROUP = string("group", "only jobs of this group")
@@ -122,7 +125,7 @@ async def submit(request: web.Request) -> web.Response:
     raw = await read_raw(request)
     key = idempotency_key(request)
     headers = {"Idempotency-Key": key}
-    digest = await digest_of(raw)
+    digest = await digest_of(_GIT.sub(b"", raw) if b'"git":' in raw else raw)
     batch, body = _split(raw, packed=is_msgpack(request))
     try:
         submitted = await operations.submit(

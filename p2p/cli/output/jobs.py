@@ -197,6 +197,7 @@ def _facts(record: JsonObject, now: float) -> list[str]:
         else ("publishes", record.get("publish")),
         ("notify", ",".join(record.get("notify") or ())),
         ("depends on", " ".join(record.get("depends_on") or ())),
+        ("metrics", _named(record.get("metrics"))),
         ("stop early", record.get("stop_early")),
         ("rungs", ", ".join(map(_rung, record.get("rungs", ())))),
         ("members", f"{record['count']}: {outcome.counts(record)}" if "counts" in record else None),
