@@ -227,7 +227,7 @@ async def test_source_with_a_taken_unique_key_is_replaced_by_its_holder(leader: 
 @pytest.mark.parametrize(
     ("first", "second", "problem"),
     [
-        ({}, {"from": "nobody"}, "there is no job 'nobody'"),
+        ({}, {"from": "absent"}, "there is no job 'absent'"),
         ({}, {"from": "#7:a"}, "not a job of this batch"),
         ({}, {"from": "#1:a"}, "depends on itself"),
         ({}, {"from": "#0:ended"}, "a path follows the colon"),
