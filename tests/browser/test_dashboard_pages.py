@@ -292,6 +292,7 @@ def test_gang_members_have_own_logs_and_none_runs_after_a_failure(
     page.route("**/jobs/gang", lambda route: route.fulfill(json=gang))
     page.route("**/jobs/gang/logs?*", log)
     page.route("**/jobs/gang/graph", lambda route: route.fulfill(json={"edges": []}))
+    page.route("**/curves?jobs=gang*", lambda route: route.fulfill(json={"charts": [], "jobs": []}))
     tab.go("#/jobs/gang")
     expect(page.locator(".log")).to_have_text("I am 0 on n1\n")
     page.get_by_label("Member", exact=True).select_option("1")

@@ -359,7 +359,7 @@ def submit(
             "metric",
             "NAME=PATTERN",
             "Metric to read from the job's output, as the first group of a regular expression: 'val=val loss "
-            "([0-9.]+)'. Repeatable. TensorBoard, Lightning and Hugging Face files need no pattern.",
+            r"(\S+)'. Repeatable. TensorBoard, Lightning and Hugging Face files need no pattern.",
             PLACE,
         ),
     ] = None,
