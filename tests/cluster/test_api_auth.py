@@ -89,6 +89,15 @@ def test_without_a_token_any_local_user_reads_and_only_the_owner_writes(idle_nod
 
 
 @needs_root
+def test_without_a_token_only_the_owner_reads_the_credentials_of_a_job(idle_node: NodeProcess) -> None:
+    path = f"/jobs/{idle_node.submit(command=['true'], env={'HF_TOKEN': 'very-private'})}/spec"
+    assert "very-private" in str(ask(idle_node.port, "GET", f"{path}?unmasked=1", {})[1])
+    for query, expected in (("", 200), ("?unmasked=1", 401)):
+        status, body, _ = as_user(NOBODY, lambda query=query: ask(idle_node.port, "GET", path + query, {}))
+        assert (status, "very-private" in str(body)) == (expected, False)
+
+
+@needs_root
 async def test_node_of_another_user_accepts_writes_from_that_user_and_root(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -86,7 +86,8 @@ class Gate:
             self._check_certificate(request)
         reading = request.method in SAFE_METHODS and needed is VIEWER
         if self._token.current is None:
-            return await self._local_caller(request, reading=reading)
+            # A job's credentials are not for the other users of this machine.
+            return await self._local_caller(request, reading=reading and "unmasked" not in request.query)
         if (given := bearer_token(request)) is not None:
             caller = await self._authenticate(request, given)
             _check_role(caller, needed)
@@ -222,8 +223,8 @@ class Gate:
             self._owners[connection] = await asyncio.to_thread(socket_owner, *ends)
         if self._owners[connection] not in (os.getuid(), 0):
             raise _unauthorized(
-                f"without a token, writes are accepted only from the node's own user (uid {os.getuid()}) "
-                "or root; start the node with --auth-token-file to write as another user"
+                f"without a token, only the node's own user (uid {os.getuid()}) or root may write, or read a job's "
+                "credentials; start the node with --auth-token-file to let other users do that"
             )
 
 
