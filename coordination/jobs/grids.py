@@ -10,7 +10,7 @@ from __future__ import annotations
 import json
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 from decimal import ROUND_HALF_EVEN, Context, Decimal
 from hashlib import sha256
 from typing import Any
@@ -73,6 +73,7 @@ class Template:
 
     def __init__(self, spec: Mapping[str, Any]) -> None:
         self._grid = Grid(*(spec.get(key) for key in KEYS))  # type: ignore[arg-type]
+        self._labels = labels_of(spec)
         self._shared = json.dumps({key: value for key, value in spec.items() if key not in KEYS})
 
     @classmethod
@@ -83,16 +84,16 @@ class Template:
 
     def member(self, index: int) -> bytes:
         shared = json.loads(self._shared.replace(PLACEHOLDER, str(index)))
-        return json.dumps(with_values(shared, self._grid.row(index)), separators=(",", ":")).encode()
+        return json.dumps(with_values(shared, self._grid.row(index), self._labels), separators=(",", ":")).encode()
 
 
-def with_values(spec: Mapping[str, Any], row: Mapping[str, str]) -> dict[str, Any]:
+def with_values(spec: Mapping[str, Any], row: Mapping[str, str], labels: Container[str]) -> dict[str, Any]:
     """The spec of one run. Its command is filled from `params` and `row` in one pass, so no value is read again."""
     params = spec.get("params", {})
     texts = {name: param_text(value) for name, value in params.items() if name.isidentifier()} | dict(row)
     own = {
         "command": [fill(part, texts) for part in spec["command"]],
-        "name": member_name(spec.get("name"), row),
+        "name": member_name(spec.get("name"), row, labels),
         "params": {**params, **row},
     }
     if spec.get("env"):
@@ -104,9 +105,17 @@ def with_values(spec: Mapping[str, Any], row: Mapping[str, str]) -> dict[str, An
     return {**spec, **own}
 
 
-def member_name(name: str | None, row: Mapping[str, str]) -> str:
+def labels_of(array: Mapping[str, Any]) -> set[str]:
+    """The columns of a list of rows that nothing uses, from the spec or the record of an array."""
+    if not isinstance(array.get("grid"), list):
+        return set()
+    texts = [*array["command"], *(array.get("output_paths") or ()), *(array.get("env") or {}).values()]
+    return set(array["grid"][0]) - names_in(" ".join([*texts, array.get("name") or "", array.get("cwd") or ""]))
+
+
+def member_name(name: str | None, row: Mapping[str, str], labels: Container[str]) -> str:
     """``lr=1e-3 bs=32`` after the array's name, or that name filled in if it has placeholders for the grid."""
-    shown = {key: without_passwords(value) if "@" in value else value for key, value in row.items()}
+    shown = {key: without_passwords(text) if "@" in text else text for key, text in row.items() if key not in labels}
     if name and names_in(name) & row.keys():
         text = fill(name, shown)
     else:
@@ -120,7 +129,8 @@ def name_to_come(array: Mapping[str, Any], index: int) -> str | None:
     name: str | None = array["name"] and array["name"].replace(PLACEHOLDER, str(index))
     if not array.get("grid"):
         return name
-    return member_name(name, Grid(array["grid"], array.get("samples"), array.get("seed")).row(index))
+    row = Grid(array["grid"], array.get("samples"), array.get("seed")).row(index)
+    return member_name(name, row, labels_of(array))
 
 
 def fill(text: str, values: Mapping[str, str]) -> str:

@@ -12,7 +12,8 @@ from typing import Any
 
 from config import json_text
 from coordination.errors import InvalidInput
-from coordination.jobs import output_paths
+from coordination.job_warnings import first_of
+from coordination.jobs import output_paths, placeholders
 from coordination.jobs.grids import KEYS, MAX_NAME_CHARS, Grid, fill, names_in, param_text
 from coordination.jobs.indexes import PLACEHOLDER
 from coordination.jobs.job import MAX_JOB_BYTES, JobSpec
@@ -32,6 +33,7 @@ class GridJob:
         limit = f"%{spec.at_once}" if spec.at_once else ""
         self.spec = spec.model_copy(update={"array": f"1-{self._grid.size}{limit}", "seed": seed})
         self._longest = {name: max(self._grid.values(name), key=len) for name in self._grid.names}
+        self.warnings: list[str] = []  # filled by `command`
 
     @property
     def stored(self) -> dict[str, Any]:
@@ -41,16 +43,29 @@ class GridJob:
     def command(self, env: Mapping[str, str]) -> list[str]:
         """The command, with the placeholders of the grid and of the job's params still in it. Raises InvalidInput."""
         spec, names = self.spec, self._grid.names
+        is_rows, kind, passed = isinstance(spec.grid, list), self._kinds.by_name[self._kind], names
+        if is_rows and spec.command is None:  # a kind rejects other params
+            known = {*kind.params, *names_in(" ".join(kind.command or ()))}
+            passed = [name for name in names if name in known]
         try:
-            command = self._kinds.command(self._with_params(_unfilled(*spec.params, *names)), self._kind)
+            command = self._kinds.command(self._with_params(_unfilled(*spec.params, *passed)), self._kind)
         except InvalidInput as error:
             if (name := error.field.removeprefix("params.")) in names:
                 raise InvalidInput("grid", f"{name}: {error.detail}") from None
             raise
         used = names_in(" ".join([*command, *spec.outputs, *env.values(), spec.name or "", spec.cwd or ""]))
-        if unused := next((name for name in names if name not in used), None):
-            where = "the command, an output, the name, `env` or `cwd`"
-            raise InvalidInput("grid", f"nothing uses {unused}; put {{{unused}}} in {where}, or remove it")
+        if unused := [name for name in names if name not in used]:
+            problem, where = f"nothing uses {first_of(unused)}", "the command, an output, the name, `env` or `cwd`"
+            if not is_rows or unused == names:
+                raise InvalidInput("grid", f"{problem}; put {{{unused[0]}}} in {where}, or remove it")
+            self.warnings.append(f"grid: {problem}; unused columns only label the runs, in their params and results")
+        filled = {*names, *filter(str.isidentifier, spec.params), "array_index"}
+        meant = dict.fromkeys(placeholders.meant_in(spec.command or ()))
+        if left := [f"{{{name[:64]}}}" for name in meant if name not in filled]:
+            self.warnings.append(
+                f"grid: nothing fills {first_of(left)} in the command, so the runs receive the braces as written; "
+                f"the grid has {first_of(names)}"
+            )
         return command
 
     def outputs(self) -> list[str]:

@@ -65,7 +65,7 @@ class Scheduler:
                 await self._dispatcher.ask(submission.steps.check)
             await self._dispatcher.secrets.check({key: join("job", at) for key, at in submission.secrets.items()})
         now = self._dispatcher.now_ms()
-        text = json.dumps(schedule.model_dump(mode="json", exclude_unset=True), sort_keys=True)
+        text = json.dumps(schedule.model_dump(mode="json", exclude_unset=True))  # a grid needs its keys unsorted
         await self._dispatcher.propose(c.PutSchedule(now, name, text, origin, schedule.due_after(now)))
         return await self.row(name)
 
@@ -117,7 +117,7 @@ class Scheduler:
         for name, schedule in from_file.items():
             body = schedule.model_dump(mode="json", exclude_unset=True)
             known = existing.get(name)
-            if known is None or known["origin"] != FILE or known["schedule"] != body:
+            if known is None or known["origin"] != FILE or not _is_same(known["schedule"], body):
                 try:
                     await self.put(name, body, origin=FILE)
                 except (InvalidInput, Refused) as error:
@@ -157,3 +157,8 @@ class Scheduler:
             log.error("schedule %s %s", name, note)
         submitted = await self._dispatcher.propose(c.RunSchedule(now, name, due_ms, next_ms, jobs, note))
         return int(submitted)
+
+
+def _is_same(stored: Mapping[str, Any], body: Mapping[str, Any]) -> bool:
+    """Whether two schedules are equal, including the order of the names of their grids."""
+    return stored == body and json.dumps(stored["job"].get("grid")) == json.dumps(body["job"].get("grid"))

@@ -33,6 +33,7 @@ from coordination.reads.files import Version
 
 LISTED = 10  # a list of at least this many dependencies is stored once for all jobs that share it
 LARGE_BYTES = 64 << 20  # from this size, a job prefers nodes that already have the input
+MOST_WARNINGS = 10
 ID_BYTES = 24  # the size of one id in a JSON list
 
 
@@ -74,6 +75,7 @@ class Submission:
         self._inputs: dict[int, dict[str, str]] = {}  # position of a job -> its inputs, by path
         self.secrets: dict[tuple[str | None, str], str] = {}  # see `job_secrets.Wanted`
         self.notify: dict[tuple[str | None, tuple[str, ...]], None] = {}  # the distinct (user, `notify`)
+        self.warnings: dict[str, None] = {}  # an ordered set
         self.with_cache: set[int] = set()  # positions
         self._pattern: Pattern | None = None  # the job before this one
         self._lanes: dict[tuple[Any, ...], str] = {}  # texts of lanes: most jobs of a batch have one in common
@@ -135,6 +137,12 @@ class Submission:
     def _prefix(self, n: int) -> str:
         return join("jobs", n) if self._batch else ""
 
+    def _warn(self, warnings: list[str]) -> None:
+        for warning in warnings:
+            is_full = len(self.warnings) >= MOST_WARNINGS
+            text = f"{self._prefix(len(self._jobs))}.{warning}" if self._batch else warning
+            self.warnings["more jobs of the batch have warnings" if is_full else text] = None
+
     def _resolve(self, spec: JobSpec) -> NewJob:
         kinds = self._kinds
         name = kinds.canonical(spec.kind)
@@ -153,6 +161,7 @@ class Submission:
             self.secrets.setdefault((values["user"], secret), join(self._prefix(len(self._jobs)), "secrets", variable))
         if grid is not None:
             values["outputs"] = grid.outputs()
+            self._warn(grid.warnings)
         elif spec.outputs:
             values["outputs"] = self._output_paths(spec, name)
         if spec.links:

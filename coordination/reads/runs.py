@@ -124,11 +124,12 @@ def runs_to_come(array: Mapping[str, Any], numbers: range, state: str) -> Iterat
     """The runs of members that have not been created. Drawing many samples of a grid is slow."""
     indexes = parse(array["array"])
     grid = grids.Grid(array["grid"], array.get("samples"), array.get("seed")) if array.get("grid") else None
+    labels = grids.labels_of(array)
     for number in numbers:
         index = indexes.at(number - array["number"] - 1)
         name = array["name"] and array["name"].replace(PLACEHOLDER, str(index))
         row = grid.row(index) if grid else {}
-        name = grids.member_name(name, row) if grid else name
+        name = grids.member_name(name, row, labels) if grid else name
         yield _run(f"{array['id']}.{index}", number, state, name, {**array["params"], **row})
 
 

@@ -1,4 +1,4 @@
-"""The differences between two uploaded folders. Only the text files that differ are downloaded."""
+"""The differences between two uploaded folders. Only changed text files are downloaded."""
 
 from __future__ import annotations
 
@@ -49,10 +49,8 @@ def compare(way: Address, old_root: str, new_root: str) -> Iterator[FileChange]:
                 if texts[0] is None or texts[1] is None:
                     note = f"binary, {_sizes(before, after)}"
                 else:
-                    lines = unified(
-                        texts[0], texts[1], f"a/{name}" if before else os.devnull, f"b/{name}" if after else os.devnull
-                    )
-                    note = _mode(before, after) if lines else "empty"
+                    lines = unified(texts[0], texts[1], f"a/{name}", f"b/{name}")
+                    note = _mode(before, after)
             yield FileChange(name, change, note, lines)
 
 
@@ -73,7 +71,9 @@ def _without_content(before: Entry | None, after: Entry | None) -> str:
     both = [entry for entry in (before, after) if entry is not None]
     if any(entry.is_link for entry in both):
         return " -> ".join(f"link to {os.fsdecode(one.content)}" if one.is_link else "file" for one in both)
-    if before is not None and after is not None and before.content == after.content:
+    if before is None or after is None:
+        return _sizes(before, after)
+    if before.content == after.content:
         return _mode(before, after)
     return f"too large to compare, {_sizes(before, after)}" if any(one.size > MAX_FILE_BYTES for one in both) else ""
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import csv
 import io
 import re
+import unicodedata
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
@@ -18,7 +19,7 @@ from typing import NamedTuple
 
 from config import documents
 from config.documents import Unreadable
-from coordination.jobs.grid_syntax import NAME, Rows, check_names
+from coordination.jobs.grid_syntax import MAX_NAMES, NAME, Rows, check_names
 
 MOST_BYTES = 4 << 20
 SEPARATORS = ",;\t|"
@@ -56,7 +57,7 @@ def read(path: Path, note: Note) -> Rows:
     header, *runs = rows[(titles := _title_rows(rows)) :]
     for title in rows[:titles]:
         note(f"line {title.line} is above the header and was skipped")
-    columns = _columns(header, runs)
+    columns = _columns(header, runs, note)
     _use_decimal_points(columns, runs, separator, note)
     for name, cells in columns.items():
         if "" in cells:
@@ -105,14 +106,17 @@ def _cell(text: str) -> str:
 
 
 def _separator(text: str) -> str:
-    """The separator that splits a line into the most names. Names contain no separator, unlike values."""
+    """The separator that splits a line into the most names. Names contain no separator, unlike values. A line
+    above a row that is as wide is preferred, because a title may contain commas."""
 
     def names(separator: str) -> int:
         for limit in (LOOKED_AT, 1):  # a quoting error further down is reported later
             with suppress(Unreadable):
                 rows = _rows(text.lstrip(), separator, limit)
-                header = rows[_title_rows(rows)].cells if rows else []
-                return sum(bool(NAME.fullmatch(cell)) for cell in header) + (len(header) > 1)
+                header, below, *_ = [row.cells for row in rows[_title_rows(rows) if rows else 0 :]] + [[], []]
+                found = sum(bool(NAME.fullmatch(_name(cell))) for cell in header if set(cell).isdisjoint(SEPARATORS))
+                is_table = found and 1 < len(header) <= len(below)
+                return found + (len(header) > 1) + (MAX_NAMES if is_table else 0)
         return 0
 
     best = max(SEPARATORS, key=names)
@@ -123,13 +127,23 @@ def _separator(text: str) -> str:
 def _title_rows(rows: list[_Row]) -> int:
     """The number of rows above the header. A title has a single cell, which is not the only name of the table."""
     wide = next((at for at, row in enumerate(rows) if row.filled > 1), 0)
-    is_header = all(NAME.fullmatch(cell) for cell in rows[wide].cells if cell)
+    is_header = all(NAME.fullmatch(_name(cell)) for cell in rows[wide].cells if cell)
     return wide if is_header and wide < len(rows) - 1 else 0
 
 
-def _columns(header: _Row, runs: list[_Row]) -> dict[str, list[str]]:
+def _name(heading: str) -> str:
+    """``Learning Rate`` -> ``Learning_Rate``. A heading that cannot become a name is returned as it is."""
+    if NAME.fullmatch(heading):
+        return heading
+    decomposed = unicodedata.normalize("NFKD", heading.replace("ß", "ss"))
+    unaccented = "".join(char for char in decomposed if not unicodedata.combining(char))
+    name = "_".join(re.findall(r"[A-Za-z0-9_.-]+", unaccented))[:64]
+    return name if NAME.fullmatch(name) else heading
+
+
+def _columns(header: _Row, runs: list[_Row], note: Note) -> dict[str, list[str]]:
     """The cells of each named column."""
-    named = {at: name for at, name in enumerate(header.cells) if name}
+    named = {at: _name(heading) for at, heading in enumerate(header.cells) if heading}
     try:
         check_names(list(named.values()))
     except ValueError as error:
@@ -139,6 +153,9 @@ def _columns(header: _Row, runs: list[_Row]) -> dict[str, list[str]]:
         raise Unreadable(f"has two columns named {name}", header.line)
     if not runs:
         raise Unreadable("has a header but no runs", header.line)
+    for at, name in named.items():
+        if name != header.cells[at]:
+            note(f"the column {header.cells[at][:80]!r} is {{{name}}}")
     has_index = all(run.cells[0] == str(number) for number, run in enumerate(runs))  # as pandas writes it
     for run in runs:
         if len(run.cells) <= max(named):

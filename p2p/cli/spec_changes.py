@@ -13,7 +13,7 @@ from copy import deepcopy
 from typing import Any
 
 from coordination.jobs import metric_patterns
-from coordination.jobs.grids import names_in, param_text
+from coordination.jobs.grids import labels_of, names_in, param_text
 from coordination.jobs.indexes import parse
 from p2p.errors import Usage
 from p2p.slurm.spec import array_variables
@@ -71,7 +71,11 @@ def _change_grid(body: Body, changes: Body) -> None:
     if is_rows and isinstance(changes.get("grid"), dict):
         if len(body["grid"]) > 1:
             raise Usage("--grid: cannot change a grid that is a list of runs", "give a new list with --grid-file")
-        body["grid"] = {name: [value] for name, value in body["grid"][0].items()}
+        row = body["grid"][0]
+        labels = labels_of({**body, "output_paths": body.get("outputs")}) if "command" in body else set()
+        body["grid"] = {name: [value] for name, value in row.items() if name not in labels}
+        if labels:  # only a list of rows may have unused names
+            body["params"] = body.get("params", {}) | {name: row[name] for name in row if name in labels}
     elif isinstance(changes.get("grid"), list):  # new rows are all run, unless --samples is given again
         body.pop("samples", None)
         body.pop("seed", None)

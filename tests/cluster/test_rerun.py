@@ -117,10 +117,11 @@ def test_rerun_has_the_old_code_and_inputs_and_diff_shows_the_new(node: NodeProc
         "inputs.data: data@1 -> data@2",
         "changed: large (too large to compare, 400 kB -> 400 kB)",
         "changed: weights (binary, 2 B -> 3 B)",
+        "added: ö ?.txt (2 B)",
         *("--- a/train.sh", "+++ b/train.sh", "@@ -1 +1 @@", f"-{TRAIN[:-1]}", "+echo new"),
         "\\ No newline at end of file",
-        *("--- /dev/null", "+++ b/ö ?.txt", "@@ -0,0 +1 @@", "+x"),
     ]
+    assert "removed: ö ?.txt (2 B)" in done(node, "diff", second, first).out
     printed = done(node, "job", "--spec", first)
     assert "private-1" not in printed.out and "***" not in printed.out and "MY_KEY is left out" in printed.err
 
@@ -157,6 +158,13 @@ def test_members_are_rerun_with_their_values_from_the_nodes_disk(node: NodeProce
     script = "--wrap=echo $A $SLURM_ARRAY_TASK_ID $SLURM_MEM_PER_NODE $P2P_GIT_COMMIT"
     array = done(node, "sbatch", "--export=A=1", "--array=4-5", "-o/dev/null", script, "--json", cwd=project).json["id"]
     assert done(node, "rerun", f"{array}.5", "--env=A=2", "--memory=300", "--wait").out == f"2 5 300 {head}\n"
+
+
+def test_wait_points_to_why_for_an_array_with_failed_members(node: NodeProcess) -> None:
+    array = node.submit(command=["test", "{n}", "=", "1"], grid={"n": [1, 2]}, max_attempts=1)
+    said = p2pctl("wait", array, via=node)
+    assert said.out == f"{array} failed: 1 completed, 1 failed\n" and f"p2pctl why {array}" in said.err
+    assert "why" not in done(node, "wait", f"{array}.1").err
 
 
 def test_sources_are_received_again_unless_their_outputs_were_deleted(node: NodeProcess) -> None:

@@ -209,6 +209,9 @@ def test_only_the_owner_reads_the_unmasked_spec_of_a_job(team: Team) -> None:
 def test_only_an_admin_reads_or_sets_the_address_of_another_user(team: Team) -> None:
     nora = team.add("nora", "member")
     assert team.p2pctl("notify", "--email", "nora@example.org", "--json", token=nora).json["user"] == "nora"
+    assert "e-mail:   nora@example.org\n" in team.p2pctl("notify", token=nora).out
+    assert "address was deleted" in team.p2pctl("notify", "--no-email", token=nora).out
+    assert "nora@example.org (saved)" in team.p2pctl("notify", "--email", "nora@example.org", token=nora).out
     for words in (("--user", "ann"), ("--user", "ann", "--email", "nora@example.org")):
         team.p2pctl("notify", *words, token=nora).refused(REFUSED, "role admin")
     assert team.leader.request("GET", "/notifications?user=nora")[1]["email"] == "nora@example.org"

@@ -34,8 +34,9 @@ def diff(
 ) -> Answer:
     """Show how two jobs differ: fields, params, environment, input versions, git state and code.
 
-    The code is shown as a unified diff if both jobs were submitted with --working-dir. Binary files and files above
-    256 KiB are only named. Values that look like credentials are compared, but not shown.
+    The code is shown as a unified diff if both jobs were submitted with --working-dir. Added, removed and binary files
+    and files above 256 KiB are only named, with their size. Values that look like credentials are compared, but not
+    shown.
 
     The exit code is 0 whether or not the jobs differ.
     """

@@ -236,6 +236,10 @@ def until_over(client: Client, ids: Sequence[str], within: float | None = None) 
         ended = outcome.is_over(record)
         lines.append(outcome.sentence(record) if ended else f"{record['id']} is still {record['state']}")
         lines += outcome.warning_lines(record)
+    failed = [record["id"] for record in records if record.get("counts", {}).get("failed")]
+    if failed:
+        others = f" (also for {len(failed) - 1:,} more)" if failed[1:] else ""
+        say(f"to see the errors of the failed members: p2pctl why {failed[0]}{others}")
     code = next((code for code in codes if code), 0)
     return Answer({"jobs": records, "unfinished": late, "exit_code": code}, lines, code)
 

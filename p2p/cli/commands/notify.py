@@ -38,8 +38,10 @@ def notify(
         response = call.client().post("/notifications/address", {"email": email, **whose})
     else:
         response = call.client().read("/notifications" + f"?{urlencode(whose)}" * bool(whose))
+    change = " (saved)" if email else " (the stored address was deleted)" if no_email else ""
     lines: list[str | Table] = [
         plain(f"user:     {response['user'] or '-'}"),
+        plain(f"e-mail:   {response['email'] or '-'}{change}"),
         plain(f"sent by:  {', '.join(response['destinations']) or 'nothing'}"),
         *(plain(f"warning:  {problem}") for problem in response["problems"]),
     ]

@@ -88,6 +88,11 @@ def test_grid_fills_the_command_of_a_kind(grids: Grids) -> None:
     assert [one["command"] for one in members] == [["play", "go", "1"], ["play", "go", "2"]]
 
 
+def test_column_that_is_not_a_param_of_the_kind_is_a_label(grids: Grids) -> None:
+    (member,) = grids.members(kind="play", grid=[{"n": 1, "notes": "x"}])
+    assert (member["command"], member["name"], member["params"]["notes"]) == (["play", "go", "1"], "n=1", "x")
+
+
 def test_limit_holds_back_members_which_already_have_their_names(grids: Grids) -> None:
     array = grids.submit(command=["x", "{n}"], grid={"n": [5, 6, 7]}, at_once=2)
     assert (array["made"], array["at_once"], array["grid"]) == (2, 2, {"n": ["5", "6", "7"]})
@@ -167,6 +172,7 @@ def test_huge_product_can_be_sampled() -> None:
         ({"grid": {"a": "[1,2"}}, "grid", "unclosed bracket"),
         ({"grid": {"a b": [1]}}, "grid", "is not a name"),
         ({"grid": {"a": [1], "b": [1]}}, "grid", "nothing uses b"),
+        ({"grid": [{"b": 1, "c": 1}]}, "grid", "nothing uses b, c; put {b}"),
         ({"grid": {"a": [1]}, "params": {"a": 1}}, "grid", "also a param"),
         ({"grid": {"a": [1]}, "array": "1-2"}, "grid", "cannot be combined"),
         ({"grid": [{"a": 1}, {"a": "1"}]}, "grid", "rows 1 and 2 are the same"),

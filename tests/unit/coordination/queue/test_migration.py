@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -10,16 +13,30 @@ import pytest
 
 from config.settings import ROOT
 from coordination.errors import Refused
+from coordination.jobs.metric_summary import Extent, packed
+from coordination.queue import commands as c
 from coordination.queue.sql import migrations
 from coordination.queue.state_machine import SCHEMA_VERSION, QueueState
 from coordination.reads.reader import QueueReader
-from tests.unit.coordination.drive import T0, Queue, connection, dump
+from tests.support.builds import FIRST_RELEASE, SECOND_RELEASE, unpack
+from tests.unit.coordination.drive import T0, Queue, connection, dump, new_job
 
 DATA = ROOT / "tests/data"
 JOB = (
     "INSERT INTO jobs (seq, id, kind, grp, state, priority, shape, max_attempts, backoff_ms, timeout_ms, moves,"
     " created_ms, spec) VALUES (1, 'a', 'command', 'default', 'pending', 50, 1, 3, 0, 0, 1, ?, ?)"
 )
+# Runs with the modules of a release, and applies the entry on standard input to a new queue file.
+WRITE = """
+import sys
+try:
+    from coordination.queue.state_machine import QueueState
+except ImportError:  # the first release
+    from coordination.queue_state import QueueState
+state = QueueState(sys.argv[1])
+state.apply_batch([(1, 1, sys.stdin.buffer.read())])
+state.close()
+"""
 
 
 def old_file(folder: Path, version: int = 1) -> Path:
@@ -66,6 +83,36 @@ def test_jobs_in_a_migrated_file_can_run(tmp_path: Path) -> None:
     record = QueueReader(str(tmp_path / "state.db")).job("a")
     assert record is not None
     assert (record["state"], record["requires"], record["no_retry_exit_codes"]) == ("completed", {"cpus": 1.0}, [])
+
+
+@pytest.mark.parametrize("release", [FIRST_RELEASE, SECOND_RELEASE])
+def test_file_of_a_release_stores_metrics_rungs_notifications_and_cache_keys(tmp_path: Path, release: str) -> None:
+    path, entry = str(tmp_path / "state.db"), c.encode(c.Submit(T0, (new_job("old", array="1-2"),), "", ""))
+    env = {**os.environ, "PYTHONPATH": str(unpack(release, tmp_path / "build"))}
+    subprocess.run([sys.executable, "-P", "-c", WRITE, path], input=entry, env=env, check=True)
+    queue, reader = Queue(path), QueueReader(path)
+    queue.entries.append((1, 1, entry))
+    assert layout(connection(queue.state)) == layout(connection(QueueState(":memory:")))
+
+    queue.claim("old.1", "old.2")
+    for id, value, stops in (("old.1", 1.0, False), ("old.2", 2.0, True)):
+        assert bool(queue.apply(c.ReachRungs(T0, (c.Rung(2, value),), id, 1, "val", False, 3))) == stops
+    (extent := Extent()).add(2, 1.0)
+    queue.finish("old.1", metrics=packed({"val": extent}))
+    assert [summary["val"]["min"] for summary in reader.metrics.of("old.1").values()] == [1.0]
+
+    watched = new_job("new", unique_key="cache:job", spec=b'{"command":["true"],"notify":["end"]}')
+    queue.submit(watched, new_job("many", array="1-2", unique_key="cache:array"))
+    queue.claim("new")
+    queue.finish("new")
+    assert len(queue.rows("watched")) == len(reader.notifications.of_job("new", 10)) == 1
+    for table, id in (("jobs", "new"), ("arrays", "many")):
+        cached = (
+            f"SELECT id FROM {table} INDEXED BY {table}_cached WHERE unique_key >= 'cache:' AND unique_key < 'cache;'"
+        )
+        assert connection(queue.state).execute(cached).fetchall() == [(id,)]
+    reader.close()
+    queue.state.close()
 
 
 def test_second_opening_changes_nothing(tmp_path: Path) -> None:

@@ -55,6 +55,14 @@ def test_doubtful_cells_get_a_note(tmp_path: Path, text: str, values: list[str],
     assert note in notes if note else not notes
 
 
+@pytest.mark.parametrize("title", ["", "Runs, second try, May\n"])
+@pytest.mark.parametrize("separator", ";\t")
+def test_headings_become_names(tmp_path: Path, title: str, separator: str) -> None:
+    runs, notes = read(tmp_path, f"{title}Learning Rate;Durée (s)\n0,01;2\n".replace(";", separator).encode())
+    assert runs == [{"Learning_Rate": "0.01", "Duree_s": "2"}]
+    assert "'Learning Rate' is {Learning_Rate}" in notes
+
+
 @pytest.mark.parametrize(
     ("raw", "line", "words"),
     [
@@ -62,7 +70,8 @@ def test_doubtful_cells_get_a_note(tmp_path: Path, text: str, values: list[str],
         (b" \n,,\n", 0, "is empty"),
         (b"a,b\n", 1, "no runs"),
         (b"0.1,32\n0.2,64\n", 1, "header must name the columns"),
-        (b"learning rate;b\n1;2\n", 1, "'learning rate' is not a name"),
+        (b"2nd rate;b\n1;2\n", 1, "'2nd rate' is not a name"),
+        (b"a b,a_b\n1,2\n", 1, "two columns named a_b"),
         (b"a,a\n1,2\n", 1, "two columns named a"),
         (b"a,b\n1,2\n\n1,2\n", 4, "same as line 2"),
         (b"a,b\n1,2\na,b\n", 3, "repeats the header"),

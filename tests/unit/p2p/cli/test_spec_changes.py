@@ -70,3 +70,8 @@ def test_git_is_left_out_if_the_leader_rejects_it(is_batch: bool) -> None:
     job, client = {"command": ["true"]}, SimpleNamespace(post_once=post_once)
     sent = {**job, "git": {"dirty": False}}
     assert post_jobs(client, {"jobs": [sent]} if is_batch else sent) == ({"jobs": [job]} if is_batch else job)
+
+
+def test_label_of_a_run_becomes_a_param_of_a_grid_around_it() -> None:
+    new = changed({"command": ["x", "{a}"], "grid": [{"a": "1", "notes": "n"}]}, {"grid": {"a": "2,3"}})
+    assert (new["grid"], new["params"]) == ({"a": "2,3"}, {"notes": "n"})
