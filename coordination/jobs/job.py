@@ -37,7 +37,7 @@ from coordination.jobs.grids import Grid
 from coordination.jobs.indexes import MAX_MEMBERS, parse
 from coordination.jobs.notify import normalize as normalize_notify
 from coordination.jobs.objective import Objective
-from coordination.jobs.sources import MAX_SOURCES, by_path
+from coordination.jobs.sources import MAX_SOURCES, by_path, is_in_place
 
 MAX_JOB_BYTES = 1 << 20
 MAX_STDIN_CHARS = 256 << 10
@@ -398,7 +398,16 @@ def _source(value: Any) -> Any:
     return {"job": str(value)} if isinstance(value, str | int) else value
 
 
-_Source = Annotated[Source, BeforeValidator(_source), Field(json_schema_extra={"x-or": [{"type": "string"}]})]
+def _source_path(path: str) -> str:
+    return path if is_in_place(path) else _path_inside(path)
+
+
+_SourcePath = Annotated[
+    str, Field(min_length=1, max_length=1_000), AfterValidator(_plain), AfterValidator(_source_path)
+]
+_Source = Annotated[
+    Source, BeforeValidator(_source), Field(json_schema_extra={"x-or": [{"type": "string"}, {"type": "array"}]})
+]
 _Published = Annotated[str, Field(json_schema_extra={"pattern": f"^{FILE_NAME.pattern}$"}), AfterValidator(check_name)]
 
 
@@ -600,8 +609,8 @@ class JobSpec(StrictModel):
     )
     # This needs no feature, because clients omit it while a voter does not know it.
     not_sent: Annotated[dict[Text, list[Text]], AfterValidator(_short)] = job_field(
-        "the paths that were left out of `working_dir`, by the rule that ignores them; only used to explain a failure; "
-        "`p2pctl` and `Client` set it",
+        "the paths that were left out of `working_dir`, by the rule that ignores them; used to explain a failure, and "
+        "to create the directories of declared outputs; `p2pctl` and `Client` set it",
         dict,
         max_length=100,
         checked="there is a `working_dir`; it has at most 4,000 characters",
@@ -624,17 +633,19 @@ class JobSpec(StrictModel):
         checked="the named files exist",
     )
     # `from` is a keyword of Python. An alias would have to be named wherever a job is dumped or its fields are listed.
-    __annotations__["from"] = Annotated[dict[InputPath, _Source], BeforeValidator(by_path)]
+    __annotations__["from"] = Annotated[dict[_SourcePath, _Source], BeforeValidator(by_path)]
     vars()["from"] = job_field(
         "jobs and arrays to wait for, by the path in the job's folder that gets their outputs; an array gives one "
-        "folder per member, or only its `best` member; a list has `JOB` or `JOB:PATH`",
+        "folder per member, or only its `best` member; the path `.` puts outputs at their own paths, and takes a list "
+        "of sources; a list has `JOB` or `JOB:PATH`",
         dict,
         max_length=MAX_SOURCES,
         json_schema_extra={"x-or": [{"type": "array", "items": {"type": "string"}}, {"type": "string"}]},
         feature=Feature("job_sources", "files from other jobs", level=12, when=bool),
         per_request=True,
         checked="these jobs exist; `best` is for arrays; an array without it has at most 1,000 members; no path is "
-        "also that of an input",
+        "also that of an input, or of a declared output of its source; `.` is not for a whole array or a `cwd` on the "
+        "node",
     )
     publish: _Published | None = job_field(
         "a file name; when the job completes, its outputs become the newest version of that name",
@@ -769,14 +780,20 @@ class JobSpec(StrictModel):
 
     @property
     def input_paths(self) -> list[str]:
-        """The paths in the job's folder at which files are placed: those of `inputs` and of `from`."""
-        return [*self.inputs, *getattr(self, "from")]
+        """The paths in the job's folder at which files are placed: those of `inputs` and of `from`. Sources at ``.``
+        are left out, because their files become part of the working directory."""
+        return [*self.inputs, *(path for path in getattr(self, "from") if not is_in_place(path))]
 
     @model_validator(mode="after")
     def _check_pipeline(self) -> JobSpec:
         sources = getattr(self, "from")
         if sources and (both := sources.keys() & self.inputs.keys()):
             raise ValueError(f"from: {min(both)[:80]!r} is also the path of an input")
+        if output_paths.is_on_host(self.cwd or "") and any(map(is_in_place, sources)):
+            raise ValueError(
+                "from: the path '.' needs a directory of the job's own, but its cwd is on the node; "
+                "upload a working directory (--working-dir), or use another path"
+            )
         if not self.folder and (sources or self.publish):
             raise ValueError(f"{'from' if sources else 'publish'}: a job without a folder has no files")
         if self.publish is not None and (self.is_array or self.nodes > 1):

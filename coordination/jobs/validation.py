@@ -17,6 +17,14 @@ _PARSED = {
     "float_parsing": "must be a number",
     "bool_parsing": "must be true or false",
 }
+# The flags of `p2pctl submit` whose fields have a dissimilar name.
+_FLAGS = {
+    "memory": "memory_mb",
+    "disk": "disk_mb",
+    "time_limit": "timeout_seconds",
+    "grace": "grace_seconds",
+    "no_retry_on": "no_retry_exit_codes",
+}
 _SHOULD = re.compile(r"^(?:Input|String|List|Dictionary|Value|Tuple|Set) should ")
 
 
@@ -28,8 +36,8 @@ def first_problem(error: ValidationError, model: type[BaseModel], *, prefix: str
     sentence = _sentence(problem)
     if problem["type"] == "extra_forbidden":
         name = str(location[-1])
-        near = difflib.get_close_matches(name, fields_at(model, location[:-1]), 1)
-        sentence = f"unknown key `{name[:80]}`" + (f"; did you mean `{near[0]}`?" if near else "")
+        near = _nearest(name, model, location[:-1])
+        sentence = f"unknown key `{name[:80]}`" + (f"; did you mean `{near}`?" if near else "")
     elif problem["type"] == "missing":
         sentence = "is required"
     elif sentence.partition(": ")[0] in fields_at(model, location):
@@ -37,6 +45,18 @@ def first_problem(error: ValidationError, model: type[BaseModel], *, prefix: str
         name, _, sentence = sentence.partition(": ")
         location = (*location, name)
     return join(prefix, *location) or "(body)", sentence
+
+
+def _nearest(name: str, model: type[BaseModel], location: tuple[int | str, ...]) -> str | None:
+    """What to write instead of an unknown key. In a job, the key may belong in `requires` or be the name of a flag."""
+    known = {field: field for field in fields_at(model, location)}
+    if required := fields_at(model, (*location, "requires")):
+        if "from" in known:
+            known["best"] = "from: {PATH: {job: …, best: …}}"
+        known |= {field: f"requires: {{{field}: …}}" for field in required}
+    known |= {flag: known[field] for flag, field in _FLAGS.items() if field in known}
+    near = difflib.get_close_matches(name.lstrip("-").replace("-", "_"), known, 1)
+    return known[near[0]] if near else None
 
 
 def _sentence(problem: Any) -> str:

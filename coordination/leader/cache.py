@@ -17,7 +17,7 @@ from coordination.jobs.indexes import parse
 from coordination.leader.file_holders import FileHolders
 from coordination.leader.lost_files import LOST
 from coordination.queue import commands as c
-from coordination.queue import specs
+from coordination.queue import publishing, specs
 from coordination.queue.dependencies import renamed, split
 from coordination.reads.cached import Earlier
 from coordination.reads.reader import QueueReader
@@ -118,6 +118,8 @@ def _publication(id: str, spec: JsonObject, now_ms: int, reader: QueueReader) ->
                 409, f"the same step is queued or running as {id}, without {name}; wait for it", field="publish"
             )
         return None
+    if warning := publishing.missing_output(record["warnings"]):
+        raise Refused(409, f"the same step has run as {id}, and {warning}", field="publish")
     left = next((one for one in record["outputs"] if one["attempt"] == record["attempt"] and one["files"]), None)
     if left is None:
         raise Refused(409, f"the same step has run as {id}, and left no outputs to publish", field="publish")

@@ -5,6 +5,7 @@ It rejects what can be known to fail, and marks the jobs that `binding` has to c
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -12,7 +13,8 @@ from coordination.access.callers import CALLER, Role
 from coordination.errors import InvalidInput, not_owner
 from coordination.jobs.indexes import parse
 from coordination.jobs.job import JobSpec
-from coordination.jobs.sources import MAX_FOLDERS
+from coordination.jobs.output_paths import contains
+from coordination.jobs.sources import MAX_FOLDERS, is_in_place
 from coordination.jobs.validation import join
 from coordination.leader.iterations import name_of
 from coordination.queue import specs
@@ -63,7 +65,8 @@ class Steps:
             self._check_owner(reader, name, join(self._prefix(n), "publish"))
         for n, sources in self._sources.items():
             for path, source in sources.items():
-                self._check_source(reader, source, join(self._prefix(n), "from", path))
+                field = join(self._prefix(n), "from")
+                self._check_source(reader, path, source, field if is_in_place(path) else join(field, path))
         if self._unversioned and (self._names or reader.sources.any_publishes()):
             self._find_publishers(reader)
 
@@ -76,16 +79,15 @@ class Steps:
         if owner != self._publisher.user and reader.files.find(name, 0) is not None:
             raise not_owner(f"the name {name}", owner, field=field)
 
-    def _check_source(self, reader: QueueReader, source: Mapping[str, Any], field: str) -> None:
+    def _check_source(self, reader: QueueReader, path: str, source: Mapping[str, Any], field: str) -> None:
         job = source["job"]
         if job.startswith("#") and self._in_batch(job) is None:
             raise InvalidInput(field, f"{job[:20]!r} is not a job of this batch")
         if (at := self._in_batch(job)) is not None:
             size = parse(self._jobs[at].array).size if self._jobs[at].array else 0
-        elif (array := reader.array_row(job)) is not None:
-            size = array["count"]
-        elif reader.states([job]):
-            size = 0
+            outputs = json.loads(self._jobs[at].spec).get("output_paths", ())
+        elif (record := reader.array_row(job) or reader.job(job, history=False)) is not None:
+            size, outputs = record.get("count", 0), record["output_paths"]
         else:
             to_come = reader.member_to_come(job)
             raise InvalidInput(field, no_job(job, to_come["array"]["id"] if to_come else None))
@@ -94,6 +96,17 @@ class Steps:
         if "best" not in source and size > MAX_FOLDERS:
             raise InvalidInput(
                 field, f"the array has {size:,} members, and the limit is {MAX_FOLDERS:,}; take only the best one"
+            )
+        if size and "best" not in source:
+            if is_in_place(path):
+                raise InvalidInput(
+                    field, "the members of an array would overwrite each other at '.'; name a folder, or take the best"
+                )
+        elif not is_in_place(path) and (output := next((one for one in outputs if contains(path, one)), None)):
+            raise InvalidInput(
+                field,
+                f"the source's output {output[:80]!r} would arrive at {f'{path}/{output}'[:160]!r}; "
+                f"use the path '.' to get it at {output[:80]!r}, or a folder with another name",
             )
 
     def _in_batch(self, dep: str) -> int | None:

@@ -6,9 +6,10 @@ This is part of the entry that completes the job. It therefore happens exactly o
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
+from coordination import job_warnings
 from coordination.errors import Refused
 from coordination.queue import commands as c
 from coordination.queue import specs
@@ -28,7 +29,9 @@ def publish(run: Callable[..., Any], files: FileTable, seq: int, item: c.Attempt
     if (name := job.get("publish")) is None:
         return item
     problem = "it left no outputs"
-    if item.outputs is not None and (left := Outputs.unpacked(item.outputs)).files:
+    if missing_output(job_warnings.split(item.error, completed=True).warnings):
+        problem = "a declared output is missing"
+    elif item.outputs is not None and (left := Outputs.unpacked(item.outputs)).files:
         root, kind, tags, copies = run(_NEWEST, (name,)).fetchone() or ("", "data", "", 0)
         tags = tuple(tags.split()) if root == left.root else (f"job-{item.id}",)
         made = files.put(c.PutFiles(now_ms, name, *left, kind, tags, copies, 0, **job["publisher"]), now_ms)
@@ -38,3 +41,8 @@ def publish(run: Callable[..., Any], files: FileTable, seq: int, item: c.Attempt
         problem = made.detail
     error = "; ".join(filter(None, [f"its process succeeded, but {name} was not published: {problem}", item.error]))
     return item._replace(ok=False, retryable=False, error=error, cause=CAUSE)
+
+
+def missing_output(warnings: Iterable[str]) -> str | None:
+    """The warning that a job did not write a declared output. Such a job publishes nothing."""
+    return next((one for one in warnings if one.startswith(job_warnings.OUTPUT_ABSENT)), None)

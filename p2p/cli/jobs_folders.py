@@ -33,9 +33,10 @@ def send_folders(client: Client, jobs: Sequence[FileJob], path: Path, *, yes: bo
         place = posixpath.normpath(job.body.get("cwd") or ".")
         if place != "." and not found[folder].has(place):
             raise refused(number, "cwd", Usage(f"nothing in {place} is uploaded with working_dir"))
-    if any(job.body.get("cache") for job in jobs):  # otherwise an edit of one step would change the code of all
-        for working in found.values():
+    if any(job.body.get("cache") for job in jobs):  # otherwise an edit of one step, or a fetch, would run all again
+        for folder, working in found.items():
             working.leave_out(path, JOB_FILE)
+            working.leave_out_outputs([job.body for job in jobs if job.folder == folder])
     for number, _, folder in uploads:
         try:
             sent[folder] = sent.get(folder) or found[folder].send(client, yes=yes)

@@ -42,6 +42,7 @@ class Chosen:
 
     `files` counts regular files and `links` lists symlinks. `warnings` are the `notes` about doubtful ignore lines.
     `included` are the files that a ``!`` line of ``.p2pignore`` matches directly, and not through their folder.
+    The others are `included_by_folder`.
     """
 
     sizes: dict[bytes, int] = field(default_factory=dict)
@@ -51,6 +52,7 @@ class Chosen:
     omitted: list[Omitted] = field(default_factory=list)
     links: list[str] = field(default_factory=list)
     included: set[bytes] = field(default_factory=set)
+    included_by_folder: set[bytes] = field(default_factory=set)
 
     @property
     def size(self) -> int:
@@ -261,6 +263,8 @@ class _Choice:
             own = folder.level.says(one, name, is_folder=is_folder) if folder.level is not None else None
             if own is False and not is_folder:
                 self._chosen.included.add(os.fsencode(one))
+            elif own is None and folder.own is False and not is_folder:
+                self._chosen.included_by_folder.add(os.fsencode(one))
             own = folder.own if own is None else own
             takes = own is False or (own is None and folder.judge.takes(one, name, is_folder=is_folder))
             if is_folder:

@@ -20,7 +20,7 @@ from typing import NamedTuple
 from coordination.job_warnings import MOST_NAMED, first_of
 from coordination.wording import size_of
 from p2p.files.choose import MADE_ANEW, MARKS, OF_ENVIRONMENT, OWN, Chosen
-from p2p.files.omitted import ENVIRONMENT, LFS, Collector, Ignored, Omitted, as_line
+from p2p.files.omitted import ENVIRONMENT, LFS, STEP_OUTPUT, Collector, Ignored, Omitted, as_line
 from p2p.portable import READ_NO_FOLLOW
 
 LARGE_BYTES = 10_000_000
@@ -90,7 +90,7 @@ class NotSent:
         found = [
             self._measure(omitted, deadline)
             for omitted in self._chosen.omitted
-            if omitted.rule != ENVIRONMENT and not omitted.rule.partition(":")[0].endswith(OWN)
+            if omitted.rule not in (ENVIRONMENT, STEP_OUTPUT) and not omitted.rule.partition(":")[0].endswith(OWN)
         ]
         large = [one for one in found if one.size >= LARGE_BYTES or (not one.is_complete and one.files >= 1_000)]
         return sorted(large, key=lambda one: (one.is_complete, -one.size))

@@ -17,6 +17,7 @@ MAX_SAMPLES = 1_000  # paths that are remembered per group
 MAX_PATTERNS = 300
 # A rule is ``FILE:LINE:PATTERN`` as `git check-ignore -v` prints it, or one of these.
 UNKNOWN, ENVIRONMENT, LFS, CREDENTIAL, JOB_FILE = "", "environment", "git-lfs", "credential", "job-file"
+STEP_OUTPUT = "step-output"  # the node creates the directories of these patterns
 _EXTENSION = re.compile(r"(?<=.)\.[A-Za-z][A-Za-z0-9]{0,11}$")
 
 

@@ -5,17 +5,17 @@ from __future__ import annotations
 
 import os
 import posixpath
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 from typing import Any
 
 from coordination.job_warnings import MOST_NAMED, first_of
-from p2p.files import credentials, git_state, outside_links
+from p2p.files import credentials, git_state, outside_links, step_outputs
 from p2p.files.choose import OWN, choose, folders_above
 from p2p.files.not_sent import NotSent
-from p2p.files.omitted import CREDENTIAL, Omitted, as_line
+from p2p.files.omitted import CREDENTIAL, STEP_OUTPUT, Omitted, as_line
 from p2p.files.tree import BadTree, Tree, shown
 
 
@@ -27,6 +27,7 @@ class WorkingDir:
         self.links = outside_links.find(top, self.chosen.links)
         self._not_sent = NotSent(top, self.chosen)
         self._withheld: list[bytes] = []
+        self._outputs: list[str] = []  # that are left out, and are more than an empty directory
 
     def withhold_credentials(self, token: str | None) -> None:
         """Removes the credentials that ``.p2pignore`` does not include. `token` is the one that the client uses."""
@@ -41,6 +42,18 @@ class WorkingDir:
             path = os.fsencode(file.resolve().relative_to(self.top.resolve()).as_posix())
             if path in self.chosen.sizes and path not in self.chosen.included:
                 self._omit([path], rule)
+
+    def leave_out_outputs(self, steps: Sequence[Mapping[str, Any]]) -> None:
+        """Removes the declared outputs of the jobs that run in this directory. The node creates their directories, so
+        the tree is the same before and after they are fetched."""
+        chosen = self.chosen
+        for output, paths in step_outputs.find(self.top, chosen, steps).items():
+            for path in paths:
+                del chosen.sizes[path]
+            chosen.omitted.insert(0, Omitted(output, STEP_OUTPUT, [output], 1))
+            if not output.endswith("/") or paths != [os.fsencode(output[:-1])]:
+                chosen.files -= len(paths)
+                self._outputs.append(output)
 
     def _omit(self, found: list[bytes], rule: str) -> None:
         chosen = self.chosen
@@ -83,12 +96,15 @@ class WorkingDir:
         ]
 
     def notices(self) -> list[str]:
-        """One line each, where it applies, about large ignored files and Git LFS pointers, credentials, ``.env`` files
-        and links."""
+        """One line each, where it applies, about large ignored files and Git LFS pointers, credentials,
+        declared outputs, ``.env`` files and links."""
         lines = [self._not_sent.line()]
         if self._withheld:
             line = as_line(os.fsdecode(self._withheld[0]))
             lines.append(f"credentials not sent: {_named(self._withheld)} (to send one, add {line} to {OWN})")
+        if self._outputs:
+            line = as_line(self._outputs[0])
+            lines.append(f"declared outputs not sent: {first_of(self._outputs)} (to send one, add {line} to {OWN})")
         if dotenv := sorted(
             path
             for path, size in self.chosen.sizes.items()

@@ -134,7 +134,7 @@ class LocalJob:
         cwd = job_environment.folder(get("cwd"), self.home)
         if get("working_dir"):
             return str(self.work / (cwd or ""))
-        if cwd is None and (get("inputs") or get("output_paths")):
+        if cwd is None and (get("inputs") or get("from") or get("output_paths")):
             return str(self.work)
         return cwd
 
@@ -379,7 +379,7 @@ class Allocations:
             env |= job_environment.venv_variables(description["setup"], job.work, self._environment | env)
         if description.get("git"):
             env |= provenance.variables(description["git"])
-        if description.get("inputs"):
+        if description.get("inputs") or description.get("from"):
             env["P2P_INPUT_DIR"] = str(job.work)
         if description.get("from"):
             env |= sources.variables(description["from"])

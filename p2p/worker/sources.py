@@ -7,14 +7,22 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
+from coordination.jobs.sources import is_in_place
+
 _DESCRIBED = ("job", "best", "member", "params", "score")
 
 
 def as_inputs(description: dict[str, Any]) -> dict[str, Any]:
-    """The description of a job, with its sources among its inputs."""
+    """The description of a job, with its sources among its inputs, except those that are `in_place`."""
     if not description.get("from"):
         return description
-    return {**description, "inputs": {**(description.get("inputs") or {}), **description["from"]}}
+    in_folders = {path: one for path, one in description["from"].items() if not is_in_place(path)}
+    return {**description, "inputs": {**(description.get("inputs") or {}), **in_folders}}
+
+
+def in_place(description: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """The sources at ``.``, whose files become part of the job's working directory."""
+    return [one for path, one in (description.get("from") or {}).items() if is_in_place(path)]
 
 
 def variables(sources: Mapping[str, Mapping[str, Any]]) -> dict[str, str]:

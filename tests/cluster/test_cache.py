@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 from pathlib import Path
 
 from tests.support.inside import p2pctl
@@ -26,3 +27,30 @@ def test_editing_one_step_runs_only_that_step_and_editing_the_code_runs_all(
     assert cached("ls", "true") == [False, False]
     assert cached("du", "true") == [False, True]
     assert cached("du", "true; true") == [False, False]
+
+
+WRITERS = """
+- {cache: true, working_dir: ., outputs: [data, runs, db, kept, .], command: [sh, -c, "wc data/raw.csv"]}
+- {cache: true, working_dir: ., cwd: sub, outputs: [report.txt], command: [sh, -c, "date > report.txt"]}
+"""
+
+
+def test_fetched_outputs_are_left_out_of_the_upload_but_inputs_are_not(idle_node: NodeProcess, tmp_path: Path) -> None:
+    def submit_with(*paths: str) -> tuple[list[bool], str]:
+        for path in paths:
+            (tmp_path / path).parent.mkdir(parents=True, exist_ok=True)
+            (tmp_path / path).write_text(f"{path}\n")
+        said = p2pctl("submit", "--json", "--file", tmp_path / "steps.yaml", via=idle_node)
+        return said.json["cached"], " ".join(said.err.split())
+
+    (tmp_path / "steps.yaml").write_text(WRITERS)
+    (tmp_path / ".p2pignore").write_text("!/kept/\n")
+    submit_with("sub/code.py", "db/tracked")
+    for words in (["init", "-q"], ["add", "db"]):
+        subprocess.run(["git", "-C", tmp_path, *words], check=True)
+    submit_with()
+    cached, said = submit_with("sub/report.txt", "runs/1/model", "data/train.csv")
+    assert cached == [True, True]
+    assert "declared outputs not sent: data/, runs/, sub/report.txt (to send one, add !/data/ to .p2pignore)" in said
+    for path in ("data/raw.csv", "db/new", "kept/model", "report.txt"):
+        assert submit_with(path)[0] == [False, False], path

@@ -46,7 +46,7 @@ SAID = {
     "docs/how-to/grids.md": ("lr=1e-2bs=64", "train--lr1e-3--bs64", "largeat0.001", "[1,4,9]"),
     "docs/how-to/results.md": ("lowestvalof3completedruns:0.2in", "highestacc", "trainedat0.01", "thebestrateis0.02"),
     "docs/how-to/metrics.md": ("completed", "valoverepoch"),
-    "docs/how-to/pipelines.md": ("5data/numbers", "guess6:error1", "newweights", "countisunchanged"),
+    "docs/how-to/pipelines.md": ("5data/numbers", "thebestguessis6", "newweights", "trainisunchanged"),
     "docs/how-to/slurm.md": ("NODELIST(REASON)", "Submittedbatchjob", "rate0.1runtwo", "rate0.4runtwo"),
     "docs/how-to/programs.md": ('"created":true', "\n42\n", '"state":"completed"', '"created":true', '"created":false'),
 }

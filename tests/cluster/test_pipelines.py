@@ -56,3 +56,38 @@ def test_steps_of_a_file_are_printed_with_their_names_and_missing_outputs_fail_t
     assert f"{make} left no outputs" in waited.out + waited.err
     array = p2pctl("submit", "--wait", "--array", "1-2", "--from", make, "--", "ls", via=running_node)
     assert (array.code, f"{make} left no outputs" in array.out) == (121, True)
+
+
+IN_PLACE = """
+- {name: a, outputs: [data], command: [sh, -c, 'mkdir data; echo new > data/a; echo top > "$P2P_OUTPUT_DIR/top"']}
+- {name: b, outputs: [data], command: [sh, -c, 'mkdir data; echo b > data/b']}
+- {name: use, working_dir: ., cwd: sub, from: {.: [a, b]}, command: [sh, -c, 'cat data/* top > all']}
+- {name: last, from: "use:.", command: [sh, -c, 'ls; cat all']}
+- {name: other, outputs: [data], command: [sh, -c, 'mkdir data; echo other > data/a']}
+- {name: clash, from: ["a:.", "other:."], max_attempts: 1, command: [ls]}
+"""
+
+
+def test_sources_at_dot_replace_uploaded_files_and_must_not_collide(running_node: NodeProcess, tmp_path: Path) -> None:
+    (tmp_path / "sub/data").mkdir(parents=True)
+    (tmp_path / "sub/data/a").write_text("stale\n")
+    (tmp_path / "sub/data/c").write_text("uploaded\n")
+    (tmp_path / "p.yaml").write_text(IN_PLACE)
+    said = p2pctl("submit", "--file", tmp_path / "p.yaml", via=running_node)
+    assert said.code == DONE, said.err
+    a, _, _, last, other, clash = said.out.split()
+    assert p2pctl("wait", last, via=running_node).code == DONE
+    assert p2pctl("logs", last, via=running_node).out.split() == ["all", "new", "b", "uploaded", "top"]
+    waited = p2pctl("wait", clash, via=running_node)
+    assert f"{a} and {other} have different outputs at 'data/a'" in " ".join((waited.out + waited.err).split())
+
+
+def test_cached_step_finds_the_directory_of_an_output_that_was_left_out(
+    running_node: NodeProcess, tmp_path: Path
+) -> None:
+    (tmp_path / "out").mkdir()
+    (tmp_path / "out/old").write_text("fetched")
+    step = "{cache: true, working_dir: ., outputs: [out], command: [sh, -c, 'cd out && touch new && ls']}"
+    (tmp_path / "p.yaml").write_text(step)
+    said = p2pctl("submit", "--wait", "--file", tmp_path / "p.yaml", via=running_node)
+    assert (said.code, said.out.split()) == (DONE, ["new"]), said.err

@@ -325,7 +325,7 @@ def submit(
             "from",
             "JOB[:PATH]",
             "Job or array to wait for. Its outputs are placed at PATH (default: JOB) in the job's folder, an array's "
-            "at PATH/INDEX. Repeatable.",
+            "at PATH/INDEX. With JOB:. they are at the paths where JOB wrote them. Repeatable.",
             PLACE,
             a_job,
         ),

@@ -11,6 +11,7 @@ from typing import Any
 
 from coordination.jobs import outcome, provenance
 from coordination.jobs.objective import Objective
+from coordination.jobs.sources import is_in_place
 from coordination.reads.progress import WAITS_FOR_UPGRADE
 from coordination.wording import clock, files_of, last_line, size_of, span
 from p2p.cli.output.arrays import grid_of, members, name_of, time_left
@@ -262,7 +263,7 @@ def _inputs(inputs: JsonObject) -> str:
     shown = []
     for path, one in inputs.items():
         name = one.get("url") or f"{one['name']}@{one['version'] or 'next'}"
-        shown.append(name if path == one.get("name") else f"{name} at {path}")
+        shown.append(name if path == one.get("name") else f"{name} at {'.' if is_in_place(path) else path}")
     return ", ".join(shown)
 
 

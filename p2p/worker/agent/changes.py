@@ -43,7 +43,7 @@ class Change(NamedTuple):
 
 
 def has_work_folder(job: LocalJob) -> bool:
-    return bool(job.description.get("working_dir") or job.description.get("inputs"))
+    return any(map(job.description.get, ("working_dir", "inputs", "from")))
 
 
 def start_folder(job: LocalJob) -> bytes:

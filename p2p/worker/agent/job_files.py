@@ -38,7 +38,7 @@ from p2p.worker.snapshots.watcher import Final
 
 log = logging.getLogger(__name__)
 
-_IN_FOLDER = ("working_dir", "inputs", *RESTORED)
+_IN_FOLDER = ("working_dir", "inputs", "from", *RESTORED)
 _PREPARED = (*_IN_FOLDER, "secrets")
 AGAIN_SECONDS = 5.0  # between retries to store outputs on a full disk
 TRIES_WITHOUT_ROOM = 7

@@ -17,7 +17,7 @@ from typing import Any
 
 from coordination.job_warnings import BROKEN_LINK, LFS_POINTER, MOST_NAMED, NOT_SENT
 from p2p.files.choose import OWN
-from p2p.files.omitted import CREDENTIAL, ENVIRONMENT, JOB_FILE, LFS, as_line, covers, directory_of
+from p2p.files.omitted import CREDENTIAL, ENVIRONMENT, JOB_FILE, LFS, STEP_OUTPUT, as_line, covers, directory_of
 from p2p.job_user import acting
 from p2p.worker.allocations import LocalJob, read_end
 
@@ -206,7 +206,11 @@ def _why_missing(path: str, pattern: str, rule: str) -> str:
     file, number, text = (*rule.split(":", 2), "", "")[:3]
     subject = "It" if path.rstrip("/") == pattern.rstrip("/") else _quoted(pattern)
     by = f" by {_quoted(text)} (line {number} of {file})" if text else ""
-    reasons = {CREDENTIAL: "contains credentials", JOB_FILE: "is the job file of cached steps"}
+    reasons = {
+        CREDENTIAL: "contains credentials",
+        JOB_FILE: "is the job file of cached steps",
+        STEP_OUTPUT: "is a declared output of a step",
+    }
     reason = reasons.get(rule, f"is ignored{by}")
     if not file.endswith(OWN):
         file = OWN

@@ -8,8 +8,8 @@ from contextlib import ExitStack
 from typing import Any
 
 from p2p.files.download import Unavailable
-from p2p.files.layout import lay_out
-from p2p.files.tree import BadTree, tree_of
+from p2p.files.layout import Layout, Placed, lay_out, parents
+from p2p.files.tree import BadTree, Tree, shown, tree_of
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Store
 
@@ -49,3 +49,22 @@ def combine(store: Store, trees: Mapping[str, Mapping[str, str]], rank_folders: 
         tree = tree_of(entries)
         store.add(tree, {}, link=False)
     return tree.root
+
+
+def collision(trees: Mapping[str, Tree]) -> str:
+    """Why the outputs of these jobs cannot share a directory, or "". Equal files do not collide."""
+    layout, jobs = Layout(), list(trees)
+    for n, tree in enumerate(trees.values() if len(trees) > 1 else ()):
+        for entry in tree.entries:
+            if not layout.fits(entry.path, entry):
+                path = next(
+                    (one for one in parents(entry.path) if one not in layout.folders and one in layout.placed),
+                    entry.path,
+                )
+                other = next(one.rank for at, one in layout.placed.items() if path in (at, *parents(at)))
+                return (
+                    f"{jobs[other]} and {jobs[n]} have different outputs at {shown(path)}; "
+                    "give one of them a path other than '.' in `from`"
+                )
+            layout.add(entry.path, Placed(entry, n))
+    return ""

@@ -8,15 +8,17 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 import threading
 from collections.abc import Mapping
-from contextlib import nullcontext
+from contextlib import ExitStack, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 
 from coordination import job_warnings
 from coordination.jobs.job import INPUT_MODE
 from p2p.files.durable import delete
+from p2p.files.omitted import STEP_OUTPUT
 from p2p.files.tree import Tree
 from p2p.filestore.copy_folder import copy_folder
 from p2p.filestore.input_paths import PathBlocked, make_parents, remove_conflicts
@@ -27,8 +29,9 @@ from p2p.filestore.shared_folder import SINGLE
 from p2p.filestore.store import Missing
 from p2p.filestore.unpack import unpack
 from p2p.job_user import acting
-from p2p.worker import input_notes, overlays
+from p2p.worker import input_notes, overlays, sources
 from p2p.worker.agent import input_copies, source_trees
+from p2p.worker.agent.changes import start_folder
 from p2p.worker.agent.input_copies import InputCopies, disk_bytes
 from p2p.worker.agent.job_setup import JobSetup
 from p2p.worker.agent.remote_inputs import RemoteInputs
@@ -68,14 +71,23 @@ class WorkFolders:
             path: await source_trees.root_of(self._files, one) if "trees" in one else one["root"]
             for path, one in sorted(brought.items())  # a directory before what is inside it
         }
-        if root is None and not inputs:
+        in_place = {
+            one.get("member", one["job"]): await source_trees.root_of(self._files, one)
+            for one in sources.in_place(job.description)
+        }
+        if root is None and not inputs and not in_place:
             return
         for more_tries in (True, True, False):
-            for needed in filter(None, [root, *inputs.values()]):
+            for needed in filter(None, [root, *inputs.values(), *in_place.values()]):
                 await self._files.ensure(needed)
             stop = threading.Event()
             try:
                 await self._files.run(self._lay_out, job, root, await self._setup.folder_for(job))
+                if STEP_OUTPUT in (job.description.get("not_sent") or ()):
+                    await self._files.run(_make_output_folders, job)
+                if in_place:
+                    async with self._large if self._has_large(in_place) else nullcontext():
+                        await self._files.run(self._merge_sources, job, in_place, stop)
                 if inputs:
                     async with self._large if self._has_large(inputs) else nullcontext():
                         await self._files.run(self._place_inputs, job, inputs, stop)
@@ -103,6 +115,25 @@ class WorkFolders:
                 copy_folder(was_set_up, work)
             else:
                 work.mkdir()
+
+    def _merge_sources(self, job: LocalJob, roots: Mapping[str, str], stop: threading.Event) -> None:
+        """Copies the outputs of the sources at ``.`` over the working directory. `roots` are by job. Later jobs do not
+        reuse the copies, because they may become this job's outputs."""
+        try:
+            with ExitStack() as using:
+                trees = {id: using.enter_context(self._files.store.using(root)) for id, root in roots.items()}
+                if problem := source_trees.collision(trees):
+                    raise NotPrepared(problem)
+                with acting(job.user):
+                    target = make_parents(job.work, os.fsdecode(start_folder(job)) + "/.")
+                    for tree in trees.values():
+                        remove_conflicts(tree, target)
+                        self.copies.place(tree, target, None, stop)
+        except BaseException as error:
+            delete(job.work)  # a partial copy may be large
+            if isinstance(error, PathBlocked | NoRoom):
+                raise NotPrepared(f"the outputs of its sources cannot be placed: {error}") from None
+            raise
 
     def _place_inputs(self, job: LocalJob, inputs: Mapping[str, str], stop: threading.Event) -> None:
         notes, job.mounts = InputNotes([], {}), []
@@ -168,6 +199,14 @@ class WorkFolders:
             self.copies.tidy()
         except OSError as error:
             log.warning("cannot tidy the copies of inputs: %s", error)
+
+
+def _make_output_folders(job: LocalJob) -> None:
+    """Creates the directories that were left out of the upload with the declared outputs in them."""
+    with acting(job.user):
+        for pattern in job.description["not_sent"][STEP_OUTPUT]:
+            with suppress(PathBlocked):  # the job's setup has put something else there
+                make_parents(job.work, pattern)
 
 
 def _check_urls(job: LocalJob) -> None:

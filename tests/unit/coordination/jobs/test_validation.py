@@ -78,3 +78,22 @@ def test_model_validator_error_names_its_field() -> None:
 def test_error_without_a_field_is_attributed_to_the_body() -> None:
     assert problem(5)[0] == "(body)"
     assert problem(5, prefix="jobs[1]")[0] == "jobs[1]"
+
+
+@pytest.mark.parametrize(
+    ("key", "field"),
+    [
+        ("cpus", "requires: {cpus: …}"),
+        ("gpu", "requires: {gpus: …}"),
+        ("memory", "requires: {memory_mb: …}"),
+        ("gpu-memory", "requires: {gpu_memory_mb: …}"),
+        ("node", "requires: {node: …}"),
+        ("label", "requires: {labels: …}"),
+        ("time_limit", "timeout_seconds"),
+        ("no-retry-on", "no_retry_exit_codes"),
+        ("grace", "grace_seconds"),
+        ("best", "from: {PATH: {job: …, best: …}}"),
+    ],
+)
+def test_name_of_a_flag_points_to_its_field(key: str, field: str) -> None:
+    assert problem({"command": ["a"], key: 1}) == (key, f"unknown key `{key}`; did you mean `{field}`?")

@@ -14,6 +14,7 @@ import pytest
 from config.settings import QueueSettings
 from coordination.access.callers import CALLER, Caller, Role
 from coordination.errors import InvalidInput, Refused
+from coordination.job_warnings import OUTPUT_ABSENT
 from coordination.leader.recurring import Scheduler
 from coordination.queue import commands as c
 from coordination.queue import dependencies
@@ -51,11 +52,13 @@ class Leader(LeaderWithWorkers):
         await self.dispatcher.wake_due()
         return self.record(job)
 
-    def complete(self, job: str, *, ok: bool = True, files: int = 1, **result: float) -> c.Finish:
+    def complete(
+        self, job: str, *, ok: bool = True, files: int = 1, warning: str | None = None, **result: float
+    ) -> c.Finish:
         """Runs the job, whose outputs have the root `root_of(job)`."""
         self.clock.advance(1)
         ((claimed),) = self.apply(c.Claim(self.clock.now, "w", (c.Pick(self.record(job)["number"], None),)))
-        error, outputs = None if ok else "boom", Outputs(root_of(job), 5, files).packed() if files else None
+        error, outputs = warning if ok else "boom", Outputs(root_of(job), 5, files).packed() if files else None
         done = c.AttemptDone(
             job, claimed.attempt, "w", ok, json.dumps(result).encode(), error, int(not ok), True, 1, "exit"
         )
@@ -236,6 +239,13 @@ async def test_source_with_a_taken_unique_key_is_replaced_by_its_holder(leader: 
         ({}, {"from": "#0:a", "inputs": {"a": "name"}}, "also the path of an input"),
         ({}, {"from": "#0:a", "outputs": "a/b"}, "inside the input"),
         ({}, {"from": "#0:a", "folder": False}, "without a folder"),
+        ({"outputs": "data"}, {"from": "#0:data"}, "would arrive at 'data/data'; use the path '.'"),
+        ({"outputs": "data/a.csv"}, {"from": "#0:data"}, "would arrive at 'data/data/a.csv'"),
+        ({"outputs": "model", "array": 2}, BEST, "would arrive at 'model/model'"),
+        ({"array": 2}, {"from": "#0:."}, "the members of an array would overwrite each other"),
+        ({}, {"from": "#0:.", "cwd": "/srv"}, "needs a directory of the job's own"),
+        ({}, {"from": "#0:/"}, "not a path inside"),
+        ({}, {"from": {".": []}}, "must be"),
         ({}, BEST, "the source is a single job"),
         ({"array": 1_001}, {"from": "#0:a"}, "the limit is 1,000"),
         ({}, {"publish": "m", "array": 2}, "--from JOB:in --best METRIC --publish m"),
@@ -247,6 +257,35 @@ async def test_source_with_a_taken_unique_key_is_replaced_by_its_holder(leader: 
 async def test_invalid_submission_is_rejected(leader: Leader, first: Any, second: Any, problem: str) -> None:
     with pytest.raises(InvalidInput, match=problem):
         await leader.post(first, second)
+
+
+@pytest.mark.parametrize(("fields", "best"), [({}, {}), ({"array": 2}, {"best": "val"})])
+async def test_doubled_folder_is_rejected_for_an_earlier_source(leader: Leader, fields: Any, best: Any) -> None:
+    (source,) = await leader.post({"outputs": "data", **fields})
+    with pytest.raises(InvalidInput, match="would arrive at 'data/data'"):
+        await leader.post({"from": {"data": {"job": source, **best}}})
+
+
+@pytest.mark.parametrize("sources", [["#0:.", "#1:./", "#0:."], {".": ["#0", "#1"]}, {"./.": "#0", ".": "#1"}])
+async def test_several_sources_can_be_placed_where_the_job_runs(leader: Leader, sources: Any) -> None:
+    first, second, job = await leader.post({}, {}, {"from": sources, "outputs": "runs"})
+    assert leader.record(job)["from"] == {".": {"job": first}, "./.": {"job": second}}
+
+
+async def test_job_that_did_not_write_a_declared_output_publishes_nothing(leader: Leader) -> None:
+    (job,) = await leader.post({"publish": "m", "outputs": "reports.txt"})
+    leader.complete(job, warning=f"{OUTPUT_ABSENT}reports.txt")
+    record = leader.record(job)
+    assert (record["state"], record["reason"], leader.versions("m")) == ("failed", "not_published", [])
+    assert "reports.txt" in record["error"]
+
+
+async def test_reused_job_that_did_not_write_a_declared_output_publishes_nothing(leader: Leader) -> None:
+    step = {"cache": True, "outputs": "reports.txt"}
+    (job,) = await leader.post(step)
+    leader.complete(job, warning=f"{OUTPUT_ABSENT}reports.txt")
+    with pytest.raises(Refused, match="did not write a declared output"):
+        await leader.post({**step, "publish": "m"})
 
 
 async def test_outputs_are_published_once_with_the_completion(leader: Leader) -> None:
