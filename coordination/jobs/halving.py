@@ -13,7 +13,7 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from coordination.jobs.objective import Objective
+from coordination.jobs.objective import Objective, check_direction
 
 # Many programs report once before they train, which is too early to compare them. The rungs 2, 6, 18, 54, … are also
 # rare as a number of epochs, so runs are seldom stopped at their last report.
@@ -54,6 +54,13 @@ def parse(text: str) -> Halving:
     if "," in text or "=" in text:
         raise ValueError("must be one metric and then its options, such as val_loss or acc:max,after=5,factor=2")
     return Halving(Objective.parse(text), **options)
+
+
+def check(text: str) -> None:
+    """Validates a submitted value. Raises ValueError."""
+    if parse(text).objective.last:
+        raise ValueError("compares the best values so far, so write the metric without :last")
+    check_direction(text.partition(",")[0])
 
 
 def survivors(runs: int, factor: int) -> int:

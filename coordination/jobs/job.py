@@ -36,7 +36,7 @@ from coordination.jobs.file_names import check_name, split_version
 from coordination.jobs.grids import Grid
 from coordination.jobs.indexes import MAX_MEMBERS, parse
 from coordination.jobs.notify import normalize as normalize_notify
-from coordination.jobs.objective import Objective
+from coordination.jobs.objective import check_direction
 from coordination.jobs.sources import MAX_SOURCES, by_path, is_in_place
 
 MAX_JOB_BYTES = 1 << 20
@@ -309,7 +309,7 @@ def _indexes(text: str) -> str:
 
 
 def _halving(text: str) -> str:
-    halving.parse(text)
+    halving.check(text)
     return text
 
 
@@ -385,12 +385,14 @@ class Source(StrictModel):
 
     job: str = Field(min_length=1, max_length=64, description="its id; in a batch, #0 is the first job")
     best: Annotated[str, Field(min_length=1, max_length=200), AfterValidator(_objective)] | None = Field(
-        None, description="take only the array's member with the lowest value of this metric; `acc:max`: the highest"
+        None,
+        description="take only the array's member with the lowest value of this metric; `acc:max`: the highest; "
+        "`val:last` or `acc:last:max`: by the last value. A name such as `acc` needs `:max` or `:min`",
     )
 
 
 def _objective(text: str) -> str:
-    Objective.parse(text)
+    check_direction(text)
     return text
 
 

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import difflib
 import re
 import warnings
+from collections.abc import Collection
 from re import _parser  # type: ignore[attr-defined]
 from typing import Any
 
@@ -38,6 +40,19 @@ def checked(patterns: dict[str, str]) -> dict[str, str]:
         if not _groups(name, pattern):
             raise ValueError(f"the pattern of {name!r} needs parentheses around the number, as in {EXAMPLE!r}")
     return patterns
+
+
+def similar(metric: str, names: Collection[str]) -> list[str]:
+    """The names that `metric` may be a misspelling or an abbreviation of, the closest first."""
+    close = difflib.get_close_matches(metric, names, cutoff=0.8)
+    return [*close, *(name for name in names if metric.lower() in name.lower())]
+
+
+def misspelled(field: str, metric: str, patterns: Collection[str]) -> list[str]:
+    """A warning if the metric has no pattern but resembles one. It is no error, because a file may have that metric."""
+    if metric in patterns or not (close := similar(metric, patterns)):
+        return []
+    return [f"{field}: no pattern is named {metric!r} (did you mean {close[0]}?), so it must come from a file"]
 
 
 def _groups(name: str, pattern: str) -> int:

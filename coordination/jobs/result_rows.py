@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from coordination.errors import InvalidInput
-from coordination.jobs.objective import Objective
+from coordination.jobs.objective import Notation
 
 MOST_IDS = 250  # they must fit into a request line
 FIELDS = ("id", "name", "state", "stopped_early", "attempts", "duration_seconds", "gpu_hours")
@@ -30,16 +30,12 @@ def path(ids: Sequence[str], *, desc: bool = False, metrics: Sequence[str] = (),
     return f"/results?{urlencode({name: value for name, value in query.items() if value is not None}, safe=',')}"
 
 
-def split_sort(text: str) -> tuple[str, str | None]:
-    """The name in a value of `sort`, and its suffix: ``min``, ``max``, ``last`` or None. Raises InvalidInput."""
-    name, _, suffix = text.strip().rpartition(":")
-    if name and suffix.lower() == "last":
-        return name, "last"
+def parse_sort(text: str) -> Notation:
+    """Raises InvalidInput."""
     try:
-        name = Objective.parse(text).metric
+        return Notation.parse(text)
     except ValueError as error:
         raise InvalidInput("sort", str(error)) from None
-    return name, None if name == text.strip() else suffix.lower()
 
 
 def unfinished(results: Mapping[str, Any]) -> int:

@@ -145,24 +145,27 @@ class _Sources:
 
     def _best(self, array: JsonObject, best: str) -> JsonObject:
         goal, size, completed = Objective.parse(best), array["count"], array["counts"]["completed"]
-        members = self._reader.sources.completed_members(array["number"], size)
-        summaries = self._reader.metrics.of(array["id"])
-        runs = [(id, summaries.get(seq)) for seq, id in members.items()]
+        runs = self._reader.metrics.candidates(array["id"])
         if (found := goal.best(runs)) is None:
-            names = sorted({name for _, summary in runs for name in summary or ()})
+            names = sorted({name for run in runs for name in run.metrics})
             known = f"they have {job_warnings.first_of(names)}" if names else "they have no metrics"
+            known = "it ended as NaN or infinite" if goal.metric in names else known
             raise NoFiles(f"no completed member of {array['id']} has a value of {goal.metric!r}; {known}")
-        record = self._record(found[0])
-        chosen = _placed({"": record}) | {"member": record["id"], "params": record["params"], "score": found[1]}
-        ranked = sum(goal.score(summary) is not None for _, summary in runs)
+        record = self._record(found.id)
+        chosen = _placed({"": record}) | {"member": record["id"], "params": record["params"], "score": found.score}
+        ranked, warnings = len(runs) - found.unscored, found.notes
         if ranked < size:
             left_out = {
                 "did not complete": size - completed,
                 "had been deleted": completed - len(runs),
-                f"had no value of {goal.metric}": len(runs) - ranked,
+                f"had no value of {goal.metric}": found.unscored,
             }
             why = " and ".join(f"{n:,} {what}" for what, n in left_out.items() if n)
-            chosen["warning"] = f"is the best of only {ranked:,} of {size:,} members, because {why}"
+            warnings = [f"is the best of only {ranked:,} of {size:,} members, because {why}", *warnings]
+        elif warnings:
+            warnings = [f"is from {found.id}", *warnings]
+        if warnings:
+            chosen["warning"] = "; ".join(warnings)
         return chosen
 
 
@@ -179,4 +182,6 @@ def _trees(record: JsonObject) -> dict[str, str]:
         return {str(one["rank"]): one["root"] for one in left}
     if "files_deleted" in record:
         raise NoFiles(f"the outputs of {record['id']} were {deleted_files.describe(record['files_deleted'])}")
+    if record["stopped_early"]:
+        raise NoFiles(f"{record['id']} was stopped early, before it had saved any outputs")
     raise NoFiles(f"{record['id']} left no outputs; it must write to $P2P_OUTPUT_DIR or declare them with --output")

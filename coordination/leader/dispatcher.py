@@ -399,8 +399,8 @@ class Dispatcher:
         result = await self._create(await reuse.remaining() if reuse else jobs, lists, key, digest, bounded=bounded)
         if submission.notify:
             result = {**result, **self.describe_notify(submission.notify)}
-        if submission.warnings:
-            result = {**result, "warnings": [*submission.warnings, *result.get("warnings", ())]}
+        if warnings := [*submission.warnings, *submission.steps.warnings]:
+            result = {**result, "warnings": [*warnings, *result.get("warnings", ())]}
         return reuse.response(result) if reuse else result
 
     async def _create(

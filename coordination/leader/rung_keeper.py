@@ -22,7 +22,7 @@ async def reach_rungs(dispatcher: Dispatcher, job: str, attempt: int, values: Se
     if record is None or record["attempt"] != attempt or not record["stop_early"]:
         return False
     rule = halving.parse(record["stop_early"])
-    metric, highest = rule.objective
+    metric, highest = rule.objective.metric, rule.objective.maximize
     command = c.ReachRungs(dispatcher.now_ms(), tuple(values), job, attempt, metric, highest, rule.factor)
     return bool(await dispatcher.propose(command))
 

@@ -13,6 +13,8 @@ from coordination.access.callers import CALLER, Role
 from coordination.errors import InvalidInput, not_owner
 from coordination.jobs.indexes import parse
 from coordination.jobs.job import JobSpec
+from coordination.jobs.metric_patterns import misspelled
+from coordination.jobs.objective import Objective
 from coordination.jobs.output_paths import contains
 from coordination.jobs.sources import MAX_FOLDERS, is_in_place
 from coordination.jobs.validation import join
@@ -22,6 +24,7 @@ from coordination.queue.commands import NewJob
 from coordination.queue.dependencies import no_job, split
 from coordination.reads.reader import QueueReader
 
+MOST_WARNINGS = 10
 Publishers = dict[str, frozenset[str]]  # name -> the jobs that will publish it
 
 
@@ -39,6 +42,7 @@ class Steps:
         caller = CALLER.get()
         self._jobs, self._prefix = jobs, prefix
         self._publisher = publisher or Publisher(caller.owner, caller.role < Role.ADMIN)
+        self.warnings: list[str] = []
         # All of these are by the position of the job.
         self._sources: dict[int, dict[str, dict[str, Any]]] = {}
         self._names: dict[int, str] = {}  # what it publishes
@@ -60,13 +64,15 @@ class Steps:
             self._unversioned[n] = {path: name for path, name in spec.inputs.items() if not {"@", ":"} & set(name)}
 
     def check(self, reader: QueueReader) -> None:
-        """Fills `awaited`. Raises InvalidInput, or Refused (403) for a name of another user."""
+        """Fills `awaited` and `warnings`. Raises InvalidInput, or Refused (403) for a name of another user."""
         for n, name in self._names.items():
             self._check_owner(reader, name, join(self._prefix(n), "publish"))
         for n, sources in self._sources.items():
             for path, source in sources.items():
                 field = join(self._prefix(n), "from")
                 self._check_source(reader, path, source, field if is_in_place(path) else join(field, path))
+                if "best" in source and len(self.warnings) < MOST_WARNINGS:
+                    self._check_metric(reader, source, join(self._prefix(n), "from", path, "best"))
         if self._unversioned and (self._names or reader.sources.any_publishes()):
             self._find_publishers(reader)
 
@@ -108,6 +114,13 @@ class Steps:
                 f"the source's output {output[:80]!r} would arrive at {f'{path}/{output}'[:160]!r}; "
                 f"use the path '.' to get it at {output[:80]!r}, or a folder with another name",
             )
+
+    def _check_metric(self, reader: QueueReader, source: Mapping[str, Any], field: str) -> None:
+        if (at := self._in_batch(source["job"])) is not None:
+            patterns = json.loads(self._jobs[at].spec).get("metrics", ())
+        else:
+            patterns = reader.sources.patterns(source["job"])
+        self.warnings += misspelled(field, Objective.parse(source["best"]).metric, patterns)
 
     def _in_batch(self, dep: str) -> int | None:
         """The position of the job that ``#n`` names."""

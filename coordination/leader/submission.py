@@ -16,13 +16,14 @@ from pydantic import ValidationError
 
 from config import json_text
 from coordination.errors import InvalidInput
-from coordination.jobs import fields, links, output_paths, provenance, sources
+from coordination.jobs import fields, halving, links, output_paths, provenance, sources
 from coordination.jobs.features import needed_by
 from coordination.jobs.ids import new_ids
 from coordination.jobs.indexes import MAX_ARRAY_BYTES, PLACEHOLDER, parse
 from coordination.jobs.job import MAX_BATCH_JOBS, MAX_JOB_BYTES, JobSpec, exit_codes
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.lane import LaneKey, beside_files, lane_text, with_features
+from coordination.jobs.metric_patterns import misspelled
 from coordination.jobs.names import NameIndex
 from coordination.jobs.validation import first_problem, join
 from coordination.leader.alike import OWN, Pattern, pattern_of
@@ -155,6 +156,8 @@ class Submission:
         values["user"] = spec.user or self._user or None
         values["env"] = {**self._env, **kind.env, **spec.env}
         values["command"] = kinds.command(spec, name) if grid is None else grid.command(values["env"])
+        if spec.stop_early is not None:
+            self._warn(misspelled("stop_early", halving.parse(spec.stop_early).objective.metric, spec.metrics))
         if spec.notify:
             self.notify[values["user"], tuple(spec.notify)] = None
         for variable, secret in spec.secrets.items():

@@ -4,24 +4,19 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Mapping
-from typing import Any, NamedTuple
+from typing import Any
 
 from config import json_text
+from coordination.causes import STOPPED_EARLY_REASON
 from coordination.jobs import metric_summary
 from coordination.jobs.metric_summary import READ_RESULT_BYTES, Summary
-from coordination.jobs.objective import Objective
+from coordination.jobs.objective import Candidate
 from coordination.reads.curves import numbers_of
 
 _ATTEMPTS = "SELECT seq, body FROM metrics WHERE seq BETWEEN ? AND ? ORDER BY seq, attempt"
 _RESULTS = "SELECT seq, result FROM jobs WHERE seq BETWEEN ? AND ? AND length(result) <= ?"
-_COMPLETED = "SELECT seq, id FROM jobs WHERE seq BETWEEN ? AND ? AND +state = 'completed' ORDER BY seq"
+_COMPLETED = "SELECT seq, id, reason GLOB ? FROM jobs WHERE seq BETWEEN ? AND ? AND +state = 'completed' ORDER BY seq"
 _NUMBERS = "SELECT seq + 1, seq + size FROM arrays WHERE id = ?1 UNION ALL SELECT seq, seq FROM jobs WHERE id = ?1"
-
-
-class Best(NamedTuple):
-    id: str
-    number: int
-    score: float
 
 
 class MetricReads:
@@ -48,12 +43,11 @@ class MetricReads:
             seq: metric_summary.of_job(attempts[seq], results.get(seq, {})) for seq in sorted({*attempts, *results})
         }
 
-    def best(self, id: str, objective: Objective) -> Best | None:
-        """The best completed member of an array, and the first on a tie. None if none has a value of the metric."""
+    def candidates(self, id: str) -> list[Candidate]:
+        """The completed members of an array, in the order of their indexes."""
         numbers = self._numbers(id)
-        summaries = self.between(*numbers)
-        found = objective.best(((job, seq), summaries.get(seq)) for seq, job in self._run(_COMPLETED, numbers))
-        return None if found is None else Best(*found[0], found[1])
+        summaries, rows = self.between(*numbers), self._run(_COMPLETED, (f"{STOPPED_EARLY_REASON}*", *numbers))
+        return [Candidate(job, summaries.get(seq, {}), bool(is_stopped)) for seq, job, is_stopped in rows.fetchall()]
 
     def _numbers(self, id: str) -> tuple[int, int]:
         rows = list(self._run(_NUMBERS, (id,)))

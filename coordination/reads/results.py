@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 
 from coordination.errors import InvalidInput
 from coordination.jobs.job import JobState
-from coordination.jobs.objective import Objective
-from coordination.jobs.result_rows import NUMBER, UNFINISHED, split_sort
+from coordination.jobs.objective import Candidate, Objective, higher_is_better, lower_is_better
+from coordination.jobs.result_rows import NUMBER, UNFINISHED, parse_sort
 from coordination.reads.curves import STEPS, TOTALS
 from coordination.reads.runs import Run
 
@@ -20,10 +20,6 @@ MOST_SUMMARIES = 1_000_000  # runs times metrics, which bounds the memory of one
 MOST_NAMED = 30
 FIELDS = {"duration": "duration_seconds", "gpu_hours": "gpu_hours", "state": "state", "name": "name"}
 _HELD_OUT = re.compile(r"(?<![a-z])(val|valid|validation|eval|test|dev)(?![a-z])")
-_LOWER = re.compile(r"loss|err|perplexity|(?<![a-z])(ppl|mse|rmse|mae|wer|cer|fid)(?![a-z])")
-_HIGHER = re.compile(
-    r"accuracy|precision|recall|reward|bleu|rouge|(?<![a-z])(acc|f1|auc|auroc|m?ap|m?iou|dice|r2|psnr|ssim|score)(?![a-z])"
-)
 _BOOKKEEPING = re.compile(r"runtime|per_second|flos|hp_metric")
 
 
@@ -48,7 +44,10 @@ class Table:
 
     def __init__(self, sort: str | None, *, desc: bool, metrics: Sequence[str], most_metrics: int | None) -> None:
         """Raises InvalidInput."""
-        self._sort = None if sort is None else split_sort(sort)
+        self._sort: tuple[str, str | None] | None = None
+        if sort is not None:
+            name, direction, last = parse_sort(sort)
+            self._sort, desc = (name, "last" if last else direction), desc or direction == "max"
         self._desc, self._named, self._most = desc, metrics, most_metrics
         self._runs: list[Run] = []
         self._ranks: dict[str, tuple[int, list[Any], str]] = {}  # of all metrics
@@ -72,7 +71,7 @@ class Table:
         lower = name.lower()
         if name in STEPS or name in TOTALS or _BOOKKEEPING.search(lower):
             return 3
-        return 0 if _HELD_OUT.search(lower) else 1 if _LOWER.search(lower) or _HIGHER.search(lower) else 2
+        return 0 if _HELD_OUT.search(lower) else 1 if lower_is_better(name) or higher_is_better(name) else 2
 
     def _metrics(self) -> list[str]:
         return [name for *_, name in sorted(self._ranks.values())]
@@ -98,7 +97,7 @@ class Table:
         changing = {
             name for run in runs for name, one in run["metrics"].items() if not one["min"] == one["max"] == one["last"]
         }
-        best, warnings = _best(self._runs, order)
+        best, passed_over, warnings = _best(self._runs, order)
         if is_early and order and order.value:
             warnings.append(f"no run has reported {order.name} yet")
         return {
@@ -112,6 +111,7 @@ class Table:
             "metrics": [_described(name, order, included, changing) for name in metrics],
             "sort": order and order._asdict(),
             "best": best,
+            "passed_over": passed_over,
             "warnings": warnings,
         }
 
@@ -142,7 +142,7 @@ def _order(
         if value is not None:
             raise _unknown("sort", name, metrics=metrics)
         raise _unknown("sort", name, metrics=metrics, parameters=params, fields=FIELDS)
-    return Order("metric", name, value or ("max" if desc else "min"), desc or value == "max")
+    return Order("metric", name, value or ("max" if desc else "min"), desc)
 
 
 def _unknown(field: str, name: str, **known: Collection[str]) -> InvalidInput:
@@ -180,15 +180,17 @@ def _natural(text: str) -> list[Any]:
     return [float(part) if n % 2 else part for n, part in enumerate(re.split(r"([0-9]+)", text.casefold()))]
 
 
-def _best(runs: Iterable[Run], order: Order | None) -> tuple[Run | None, list[str]]:
-    """The best completed run, and a warning if others could not be compared with it."""
-    if order is None or order.value not in ("min", "max"):
-        return None, []
-    completed = sorted((run for run in runs if run["state"] == "completed"), key=itemgetter("number"))
-    found = Objective(order.name, order.value == "max").best((run, run["metrics"]) for run in completed)
-    unscored = sum(order.of(run) is None for run in completed) if found else 0
-    warning = f"no value of {order.name} in {unscored:,} of {len(completed):,} completed runs"
-    return found[0] if found else None, [warning] if unscored else []
+def _best(runs: Iterable[Run], order: Order | None) -> tuple[Run | None, int, list[str]]:
+    """The best completed run, the number of runs that were passed over, and warnings."""
+    if order is None or order.value is None:
+        return None, 0, []
+    completed = {run["id"]: run for run in sorted(runs, key=itemgetter("number")) if run["state"] == "completed"}
+    goal = Objective.of_sort(order.name, order.value, order.descending)
+    best = goal.best(Candidate(id, run["metrics"], run["stopped_early"]) for id, run in completed.items())
+    if best is None:
+        return None, 0, []
+    unscored = f"no value of {order.name} in {best.unscored:,} of {len(completed):,} completed runs"
+    return completed[best.id], best.passed_over, best.notes + ([unscored] if best.unscored else [])
 
 
 def _common_params(runs: Sequence[Run]) -> dict[str, Any]:
@@ -197,7 +199,7 @@ def _common_params(runs: Sequence[Run]) -> dict[str, Any]:
 
 
 def _described(name: str, order: Order | None, included: Collection[str], changing: Collection[str]) -> dict[str, Any]:
-    is_higher = bool(_HIGHER.search(name.lower()) and not _LOWER.search(name.lower()))
+    is_higher = higher_is_better(name)
     is_sorted = order is not None and order.name == name and order.value in ("min", "max")
     return {
         "name": name,

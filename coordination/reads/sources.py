@@ -47,6 +47,11 @@ class SourceReads:
         query = "SELECT seq, id FROM jobs WHERE state = 'completed' AND seq > ? AND seq <= ? ORDER BY seq"
         return dict(self._run(query, (number, number + size)))
 
+    def patterns(self, array: str) -> list[str]:
+        """The names in the field `metrics` of an array."""
+        rows = self._run("SELECT template FROM arrays WHERE id = ?", (array,)).fetchall()
+        return [name for (template,) in rows for name in json.loads(_spec_of(template)).get("metrics", ())]
+
     def first_awaited(self, ids: Iterable[str]) -> tuple[str, str | None] | None:
         """The first of these jobs and arrays whose outputs another job awaits, and that job."""
         numbers = JobNumbers(self._run)

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from coordination.errors import InvalidInput
 from coordination.jobs import result_rows
+from coordination.jobs.objective import Notation
 from coordination.wording import count
 from p2p.cli.call import JsonObject, warn
 from p2p.cli.client import Client
@@ -15,42 +16,40 @@ from p2p.cli.output.results import winner
 from p2p.errors import Failed, Usage
 
 
-def parse(option: str, text: str) -> tuple[str, str | None]:
-    """See `result_rows.split_sort`. Raises Usage."""
+def parse(option: str, text: str) -> Notation:
+    """Raises Usage."""
     try:
-        return result_rows.split_sort(text)
-    except InvalidInput as error:
-        raise Usage(f"{option}: {error.detail}") from None
+        return Notation.parse(text)
+    except ValueError as error:
+        raise Usage(f"{option}: {error}") from None
 
 
-def objective(text: str, *, desc: bool) -> tuple[str, str | None]:
-    """The metric of ``--best``, and ``min`` or ``max`` if the user has chosen one. Raises Usage."""
-    name, suffix = parse("--best", text)
-    if suffix == "last":
-        raise Usage("--best takes the name of a metric, for its lowest value, or NAME:max for its highest")
-    if desc and suffix == "min":
+def objective(text: str, *, desc: bool) -> Notation:
+    """The value of ``--best``, with the direction of ``--desc``. Raises Usage."""
+    written = parse("--best", text)
+    if desc and written.direction == "min":
         raise Usage(f"--desc contradicts --best {terminal.plain(text)}")
-    return name, "max" if desc else suffix
+    return written._replace(direction="max") if desc else written
 
 
-def choose(client: Client, ids: Sequence[str], objective: tuple[str, str | None], *, as_json: bool) -> JsonObject:
+def choose(client: Client, ids: Sequence[str], objective: Notation, *, as_json: bool) -> JsonObject:
     """Print and return the best completed run, with a warning if that may still change. Raises CliError."""
-    name, suffix = objective
-    found = read(client, ids, sort=f"{name}:{suffix or 'min'}", limit=0, most=1)
+    goal = f"{objective.stem}:{objective.direction or 'min'}"
+    found = read(client, ids, sort=goal, limit=0, most=1)
     sort, left = found["sort"], result_rows.unfinished(found)
     unfinished = f"{left:,} of {count(found['total'], 'run')} {'has' if left == 1 else 'have'} not finished"
     if found["best"] is None:
         hint = f"{unfinished}; add --watch to wait" if left else f"see the runs: p2pctl results {' '.join(ids)}"
-        raise Failed(f"no completed run has a value of {sort['name'][:80]!r}", hint)
+        raise Failed(f"no completed run has a finite value of {sort['name'][:80]!r}", hint)
     if not as_json:
         terminal.show([terminal.plain(winner(found))])
     for warning in found["warnings"]:
         warn(terminal.plain(warning))
     if left:
         warn(f"{unfinished}, so the best may change; add --watch to wait")
-    hint_at_direction(found, "--best", is_explicit=suffix is not None)
+    hint_at_direction(found, "--best", is_explicit=objective.direction is not None)
     score = found["best"]["metrics"][sort["name"]][sort["value"]]
-    return {**found["best"], "objective": f"{sort['name']}:{sort['value']}", "score": score, "unfinished": left}
+    return {**found["best"], "objective": goal, "score": score, "unfinished": left}
 
 
 def read(
@@ -83,8 +82,9 @@ def read(
 def hint_at_direction(found: JsonObject, option: str, *, is_explicit: bool) -> None:
     """Point out that the lowest value was used of a metric whose name suggests that higher is better."""
     sort = found["sort"]
-    if is_explicit or sort["value"] != "min":
+    if is_explicit or sort["value"] is None or sort["descending"]:
         return
     if any(metric["name"] == sort["name"] and metric["higher_is_better"] for metric in found["metrics"]):
         name = terminal.plain(sort["name"])
-        terminal.err(f"p2pctl: this uses the lowest {name}; if higher is better, use {option} {name}:max")
+        stem = f"{name}:last" if sort["value"] == "last" else name
+        terminal.err(f"p2pctl: this uses the lowest {name}; if higher is better, use {option} {stem}:max")

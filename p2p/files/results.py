@@ -175,12 +175,14 @@ class Nothing(NamedTuple):
     has_left: bool
     output_paths: tuple[str, ...] = ()
     files_deleted: JsonObject | None = None
+    stopped_early: bool = False
 
     @classmethod
     def of(cls, record: JsonObject) -> Nothing:
         has_left = bool(record.get("outputs") or record.get("snapshot"))
         output_paths = tuple(record.get("output_paths") or ())
-        return cls(record["id"], record["state"], has_left, output_paths, record.get("files_deleted"))
+        is_stopped = bool(record.get("stopped_early"))
+        return cls(record["id"], record["state"], has_left, output_paths, record.get("files_deleted"), is_stopped)
 
 
 def why_nothing(jobs: Iterable[Nothing], choice: Choice) -> list[tuple[str, str]]:
@@ -201,6 +203,8 @@ def _why(job: Nothing, choice: Choice) -> tuple[str, str]:
         return f"{job.state}, and has no snapshot of $P2P_CHECKPOINT_DIR", "see what it has: p2pctl job {id}"
     if choice.attempt is not None:
         return f"attempt {choice.attempt} left no files", "see which attempts did: p2pctl job {id}"
+    if job.stopped_early:
+        return "stopped early, before it had saved any files", "run it to its end: p2pctl rerun {id}"
     if job.state == "completed" and job.output_paths:
         return f"completed, and left no files in {named(job.output_paths)}", "check that --output names where it writes"
     if job.state == "completed":

@@ -71,6 +71,8 @@ def test_fetch_best_names_the_run_and_replaces_an_earlier_best(node: NodeProcess
     assert (tmp_path / "best/model").read_text() == "0.5\n"
     best = p2pctl("fetch", "--best", "acc:max", sweep, "--json", via=node, cwd=tmp_path).json["best"]
     assert (best["id"], best["score"], (tmp_path / sweep / "3/model").exists()) == (f"{sweep}.3", 0.5, True)
+    said = p2pctl("fetch", "--best", "acc:last:max", sweep, "./best", via=node, cwd=tmp_path)
+    assert (said.out.startswith(f"highest last acc of 3 completed runs: 0.5 in {sweep}.3"), said.err) == (True, "")
     p2pctl("fetch", "--best", "acc:min", "--desc", sweep, via=node).refused(USAGE, "contradicts")
 
 

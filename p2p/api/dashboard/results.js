@@ -27,11 +27,12 @@ export function runLink(id, text) {
 }
 
 /** The paragraphs above the table: the best run, the common parameters, and the metrics that have no column. */
-export function summary({ best, sort, counts, common_params, metrics }) {
+export function summary({ best, passed_over, sort, counts, common_params, metrics }) {
   const hidden = metrics.filter((one) => !one.included).length;
   const common = assignments(common_params);
+  const goal = sort?.value === "last" ? `${sort.descending ? "highest" : "lowest"} last` : WORDS[sort?.value];
   return [
-    best && h("p", {}, `The ${WORDS[sort.value]} ${sort.name} of ${plural(counts.completed, "completed run")} is `, h("strong", {}, figure(best.metrics[sort.name][sort.value])), ", in ", runLink(best.id, assignments(best.params, common_params) || best.name || best.id), "."),
+    best && h("p", {}, `The ${goal} ${sort.name} of ${plural(counts.completed, "completed run")}${passed_over ? ` (${count(passed_over)} passed over)` : ""} is `, h("strong", {}, figure(best.metrics[sort.name][sort.value])), ", in ", runLink(best.id, assignments(best.params, common_params) || best.name || best.id), "."),
     common && h("p", { class: "dim" }, `All runs have ${common}.`),
     hidden && h("p", { class: "dim" }, `${plural(hidden, "more metric has", "more metrics have")} no column. Sort by a metric to show it.`),
   ];

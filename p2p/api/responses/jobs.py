@@ -94,7 +94,7 @@ class ReceivedSource(TypedDict):
     best: NotRequired[Annotated[str, says("the metric that chooses one member of the array")]]
     member: NotRequired[Annotated[str, says("id of the best member")]]
     params: NotRequired[Annotated[dict[str, Any], says("params of the best member")]]
-    score: NotRequired[Annotated[float, says("its best value of the metric")]]
+    score: NotRequired[Annotated[float, says("the value by which it was chosen")]]
     trees: NotRequired[
         Annotated[dict[str, dict[str, str]], says("roots of the outputs, by subfolder (or the empty string) and rank")]
     ]

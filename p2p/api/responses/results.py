@@ -66,6 +66,7 @@ class Results(TypedDict):
     common_params: Annotated[dict[str, Any], says("parameters with the same value in all runs, if there are several")]
     metrics: Annotated[list[ResultMetric], says("all metrics: the one to sort by, then validation metrics and losses")]
     sort: ResultOrder | None
-    best: Annotated[Run | None, says("the best completed run, if `sort` is a metric's lowest or highest value")]
+    best: Annotated[Run | None, says("the best completed run, if `sort` is a metric")]
+    passed_over: Annotated[int, says("number of diverged or stopped runs that `best` ignores; see `warnings`")]
     warnings: list[str]
     as_of: AsOf

@@ -33,8 +33,8 @@ JOBS = replace(
 SORT = string(
     "sort",
     "a parameter, a metric, `duration`, `gpu_hours`, `state` or `name`. A metric counts with its lowest value; "
-    "`NAME:max` sorts by its highest, in descending order, and `NAME:last` by its last. If a name is ambiguous, "
-    "write `params.NAME`, `NAME:min` or `run.NAME`",
+    "`NAME:max` sorts by its highest, in descending order, and `NAME:last` or `NAME:last:max` by its last. "
+    "If a name is ambiguous, write `params.NAME`, `NAME:min` or `run.NAME`",
 )
 DESC = flag("desc", "sort in descending order; a metric without a suffix then counts with its highest value")
 METRICS = string("metrics", "comma-separated metrics to include, in addition to that of `sort`; by default all")

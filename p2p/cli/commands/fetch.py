@@ -93,7 +93,8 @@ def fetch(
             "--best",
             metavar="METRIC",
             help="Fetch only the completed run with the lowest value of this metric, or with the highest for "
-            "METRIC:max. With --watch, wait until all runs have finished.",
+            "METRIC:max. METRIC:last and METRIC:last:max compare the last values. With --watch, wait until all runs "
+            "have finished.",
         ),
     ] = None,
     desc: Annotated[bool, typer.Option("--desc", help="With --best, choose the highest value.")] = False,

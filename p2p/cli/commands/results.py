@@ -36,7 +36,7 @@ def results(
             "--sort",
             metavar="NAME",
             help="Metric, parameter, `duration` or `gpu_hours` to sort by, in ascending order. A metric counts with "
-            "its lowest value; NAME:max sorts by its highest, and NAME:last by its last.",
+            "its lowest value; NAME:max sorts by its highest, and NAME:last or NAME:last:max by its last.",
         ),
     ] = None,
     desc: Annotated[
@@ -60,7 +60,7 @@ def results(
         raise Usage("--csv and --json exclude each other")
     if desc and sort is None:
         raise Usage("--desc needs --sort", "name a metric or a parameter, as in --sort accuracy --desc")
-    is_explicit = sort is None or parse("--sort", sort)[1] is not None
+    is_explicit = sort is None or parse("--sort", sort).direction is not None
     client, room = call.client(), shutil.get_terminal_size((PIPE_COLUMNS, 0)).columns
     most = None if as_csv or call.as_json or metric else max(room // USUAL_COLUMN - 3, 1)
     found = read(client, full_ids(client, ids), sort=sort, desc=desc, metrics=metric or (), limit=limit, most=most)

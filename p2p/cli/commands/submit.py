@@ -335,7 +335,8 @@ def submit(
         _flag(
             "best",
             "METRIC",
-            "Take only the best member of each array in --from: the lowest METRIC, or the highest with METRIC:max.",
+            "Take only the best member of each array in --from: the lowest METRIC, or the highest with METRIC:max. "
+            "METRIC:last and METRIC:last:max compare the last values.",
             PLACE,
         ),
     ] = None,

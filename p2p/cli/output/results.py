@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from textwrap import TextWrapper
 from typing import Any, NamedTuple
 
+from coordination.jobs.objective import Objective
 from coordination.jobs.result_rows import unfinished
 from coordination.wording import plain, span
 from p2p.cli.output.chart import figure
@@ -18,7 +19,7 @@ MOST_NAMED = 8
 WORDS = {"min": "lowest", "max": "highest", "last": "last"}
 STOPPED, INDEX = "stopped early", "INDEX"
 # The order in which columns get a place. Those of rank ALWAYS are shown even if the lines wrap.
-ALWAYS, PARAMETER, FIRST_METRIC, COST, METRIC = range(5)
+ALWAYS, PARAMETER, FIRST_METRIC, COST, METRIC, SECOND_COLUMN = range(6)
 
 
 class Column(NamedTuple):
@@ -78,7 +79,8 @@ def _columns(results: Json, *, all_metrics: bool) -> Iterator[Column]:
             yield _param_column(name, rank("param", name, PARAMETER))
     for number, metric in enumerate(metric for metric in results["metrics"] if metric["included"]):
         usual = ALWAYS if all_metrics else METRIC if number else FIRST_METRIC
-        yield from _metric_columns(metric, rank("metric", metric["name"], usual), results)
+        second = ALWAYS if all_metrics else SECOND_COLUMN
+        yield from _metric_columns(metric, rank("metric", metric["name"], usual), second, results)
     yield Column("DURATION", "duration", rank("field", "duration", COST), _duration)
     if results["gpu_hours"]:
         yield Column("GPU HOURS", "GPU hours", rank("field", "gpu_hours", COST), lambda run: _hours(run["gpu_hours"]))
@@ -93,22 +95,28 @@ def _param_column(name: str, rank: int) -> Column:
     return Column(head, name, rank, lambda run: str(run["params"].get(name, NOTHING)))
 
 
-def _metric_columns(metric: Json, rank: int, results: Json) -> Iterator[Column]:
-    """The best and the last value, or one column if no run has reported different values."""
+def _metric_columns(metric: Json, rank: int, second: int, results: Json) -> Iterator[Column]:
+    """The best and the last value, or one column if no run has reported different values. `second` is the rank of the
+    less important of two columns."""
     name = metric["name"]
     short = both_ends(plain(name), WIDEST_CELL)
 
     def cell(part: str) -> Callable[[Json], str]:
-        return lambda run: value(run["metrics"][name][part]) if name in run["metrics"] else NOTHING
+        return lambda run: _metric_cell(run["metrics"][name], part) if name in run["metrics"] else NOTHING
 
-    if metric["changes"]:
-        yield Column(f"{WORDS[metric['best']]} {short}", name, rank, cell(metric["best"]))
-    head = f"last {short}" if metric["changes"] or name in results["params"] else short
-    is_sorted = results["sort"] is not None and results["sort"]["value"] == "last"
-    is_optional = metric["changes"] and rank != ALWAYS and not is_sorted
-    yield Column(
-        head, f"last {name}" if metric["changes"] else name, max(rank, COST) if is_optional else rank, cell("last")
-    )
+    if not metric["changes"]:
+        yield Column(f"last {short}" if name in results["params"] else short, name, rank, cell("last"))
+        return
+    sort, best = results["sort"] or {}, WORDS[metric["best"]]
+    by_last = (sort.get("name"), sort.get("value")) == (name, "last")
+    subject = f"{best} {name}" if by_last else name
+    yield Column(f"{best} {short}", subject, second if by_last else rank, cell(metric["best"]))
+    yield Column(f"last {short}", f"last {name}", rank if by_last else second, cell("last"))
+
+
+def _metric_cell(summary: Json, part: str) -> str:
+    """The best value of a run that diverged is marked, because the column of last values may be hidden."""
+    return value(summary[part]) + (", then nan" if summary["last"] is None and summary[part] is not None else "")
 
 
 def value(number: float | None) -> str:
@@ -167,5 +175,7 @@ def winner(results: Json) -> str:
     own = {name: text for name, text in run["params"].items() if name not in results["common_params"]}
     label = assignments(own) or run["name"]
     among = _runs(results["counts"]["completed"], "completed run")
-    score = value(run["metrics"][sort["name"]][sort["value"]])
-    return f"{WORDS[sort['value']]} {sort['name']} of {among}: {score} in {run['id']}{f' ({label})' if label else ''}"
+    among += f" ({results['passed_over']:,} passed over)" if results["passed_over"] else ""
+    goal = Objective.of_sort(sort["name"], sort["value"], sort["descending"])
+    score = value(goal.score(run["metrics"]))
+    return f"{goal.in_words} of {among}: {score} in {run['id']}{f' ({label})' if label else ''}"

@@ -136,10 +136,10 @@ class Collector:
             metric.count += 1
             value = number if abs(number) < GREATEST else math.nan
             self._record(metric, Point(metric.count if axis is None else at_step[axis], value))
-            if kind == OwnReports.kind:
-                continue
             if math.isnan(value):
                 self._not_finite[name] = None
+            elif kind == OwnReports.kind:
+                continue
             elif (metric.count - 1) % (1 << max((metric.count // DRAWN_POINTS).bit_length() - 1, 0)):
                 metric.undrawn = Sample(sample.at, {**at_step, name: value})
             else:
@@ -195,7 +195,7 @@ class Collector:
             found.append(f"{limit}, so some were left out, such as {', '.join(map(repr, self._left_out))}")
         if self._not_finite:
             names = job_warnings.first_of(list(map(repr, self._not_finite)))
-            found.append(f"values of {names} that are NaN or infinite are not drawn")
+            found.append(f"{names} became NaN or infinite, so the run may have diverged")
         if self._problems:
             found.append(job_warnings.first_of(list(self._problems)))
         return [self._job.mask.text(job_warnings.METRICS + problem) for problem in found]

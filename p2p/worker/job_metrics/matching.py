@@ -21,6 +21,11 @@ _ESCAPE = re.compile(r"\x1b(?:\[[0-?]{0,40}[ -/]{0,4}[@-~]|\([A-Z])")  # colours
 _ERASED = re.compile(r"\r +\r(?=[^\r\n]*\n)")  # tqdm erases its bar to print an ordinary line
 _LINE_END = re.compile(r"(\r\n|\n|[\r\x08]+)")  # Keras redraws its bar with backspaces
 _WITH_EXPONENT = re.compile(r"([-+]?[0-9.]{1,40})[eE][-+]?[0-9]{1,3}")
+# The parts of numbers that a pattern such as [0-9.]+ omits: a whole NaN or infinity, or a sign. A hyphen is no sign.
+_OMITTED = re.compile(
+    r"(?=[-+ni])(?:(?<![\w.])([-+]?(?:nan|inf|infinity))(?!\w)|(?<![\w.)\]+-])[-+](?=\.?[0-9]))", re.IGNORECASE
+)
+_STAND_INS = ("0.000000", "0", "0.0", "0.00", "0.000", "0.0000", "0.0e-00")  # one for each usual format of a number
 
 
 def lines_of(text: str) -> list[tuple[str, bool]]:
@@ -33,14 +38,51 @@ def lines_of(text: str) -> list[tuple[str, bool]]:
     ]
 
 
-def captured(match: re.Match[str]) -> str:
+def captured(pattern: re.Pattern[str], line: str) -> str | None:
+    """The text of the number that the pattern finds in the line, if any.
+
+    A pattern such as ``loss=([0-9.]+)`` would skip ``loss=nan`` and ``loss=-1``, or match another number of that line.
+    So the line is first searched without signs, and with an ordinary number in the place of each NaN and infinity.
+    """
+    omitted = list(_OMITTED.finditer(line))
+    disguised = None
+    for stand_in in _STAND_INS if any(one[1] for one in omitted) else _STAND_INS[: bool(omitted)]:
+        text, places = _replaced(line, omitted, stand_in)
+        if (disguised := pattern.search(text)) is None:
+            continue
+        start, end = _number_span(disguised)
+        for one, at in zip(omitted, places, strict=True):
+            if at <= start < at + len(stand_in) and one[1]:
+                return one[1]
+            if start <= at < end:
+                if not text[start:at].strip(" \t'\"([{"):
+                    return one[1] or one[0] + text[at:end]
+                disguised = None  # its group has a stand-in, or lacks a sign
+                break
+        break
+    match = pattern.search(line) or disguised
+    return None if match is None else match.string[slice(*_number_span(match))]
+
+
+def _replaced(line: str, omitted: list[re.Match[str]], stand_in: str) -> tuple[str, list[int]]:
+    """The line with stand-ins and without signs, and the position of each of `omitted` in it."""
+    text, places, done = "", [], 0
+    for one in omitted:
+        text += line[done : one.start()]
+        places.append(len(text))
+        text += stand_in if one[1] else ""
+        done = one.end()
+    return text + line[done:], places
+
+
+def _number_span(match: re.Match[str]) -> tuple[int, int]:
     """The first group that took part in the match. A pattern such as ``[0-9.]+`` stops before the exponent of
     ``1e-05``, which is added so that the value is not read as 1."""
     start, end = next((span for span in map(match.span, range(1, match.re.groups + 1)) if span[0] >= 0), (0, 0))
     whole = _WITH_EXPONENT.match(match.string, start)
     if whole is not None and whole.end(1) <= end < whole.end():
         end = whole.end()
-    return match.string[start:end][:MOST_CAPTURED]
+    return start, end
 
 
 def search(pattern: str, seconds: float, lines: list[tuple[str, bool]]) -> dict[str, Any]:
@@ -48,8 +90,12 @@ def search(pattern: str, seconds: float, lines: list[tuple[str, bool]]) -> dict[
     try:
         try:
             signal.setitimer(signal.ITIMER_PROF, seconds)
-            find = re.compile(pattern).search
-            found = [(n, redrawn, captured(match)) for n, (line, redrawn) in enumerate(lines) if (match := find(line))]
+            compiled = re.compile(pattern)
+            found = [
+                (n, redrawn, text[:MOST_CAPTURED])
+                for n, (line, redrawn) in enumerate(lines)
+                if (text := captured(compiled, line)) is not None
+            ]
         finally:
             signal.setitimer(signal.ITIMER_PROF, 0)
     except (TimeoutError, MemoryError):

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import difflib
 import time
 from collections.abc import Collection
 
 from coordination.job_warnings import NOT_COMPARED
 from coordination.jobs import halving
+from coordination.jobs.metric_patterns import similar
 from p2p.worker.allocations import LocalJob
 from p2p.worker.job_metrics.collector import Collector
 
@@ -21,7 +21,7 @@ def while_running(job: LocalJob, collector: Collector) -> list[str]:
         return []
     metric, names = halving.parse(text).objective.metric, collector.extents()
     is_late = time.time() - (job.started_ms or 0) / 1000 > PATIENCE_SECONDS
-    return [_missing("has not", metric, names)] if metric not in names and (is_late or _similar(metric, names)) else []
+    return [_missing("has not", metric, names)] if metric not in names and (is_late or similar(metric, names)) else []
 
 
 def at_end(job: LocalJob, collector: Collector) -> list[str]:
@@ -42,11 +42,6 @@ def _missing(negation: str, metric: str, names: Collection[str]) -> str:
     start = f"{NOT_COMPARED}it {negation} reported {metric!r}"
     if not names:
         return f"{start} or any other metric"
-    ordered = list(dict.fromkeys([*_similar(metric, names), *sorted(names)]))
+    ordered = list(dict.fromkeys([*similar(metric, names), *sorted(names)]))
     more = f" and {len(ordered) - MOST_NAMED:,} more" if len(ordered) > MOST_NAMED else ""
     return f"{start}, only {', '.join(ordered[:MOST_NAMED])}{more}"
-
-
-def _similar(metric: str, names: Collection[str]) -> list[str]:
-    close = difflib.get_close_matches(metric, names, cutoff=0.8)
-    return [*close, *(name for name in names if metric.lower() in name.lower())]

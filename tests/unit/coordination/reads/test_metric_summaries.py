@@ -73,9 +73,10 @@ def test_best_member_is_the_first_completed_one_with_the_best_value():
     for index, values in enumerate(runs, 1):
         queue.claim(f"a.{index}")
         queue.finish(f"a.{index}", ok=index != 4, metrics=values and packed(val=values))
-    assert reads(queue).best("a", Objective("val"))[::2] == ("a.2", 0.5)
-    assert reads(queue).best("a", Objective.parse("val:max"))[::2] == ("a.2", 9)
-    assert reads(queue).best("a", Objective("absent")) is None
+    members = reads(queue).candidates("a")
+    assert Objective("val").best(members)[:2] == ("a.2", 0.5)
+    assert Objective.parse("val:max").best(members)[:2] == ("a.2", 9)
+    assert Objective("absent").best(members) is None
     assert summary(queue, "a.6") == {"val": {"last": None, "min": 1, "max": 1, "step": 2}}
 
 
@@ -86,7 +87,15 @@ def test_older_voters_get_results_without_the_summary():
 
 @pytest.mark.parametrize(
     ("text", "words"),
-    [("val", "lowest val"), ("val:min", "lowest val"), ("acc:max", "highest acc"), ("a:b", "lowest a:b")],
+    [
+        ("val", "lowest val"),
+        ("val:min", "lowest val"),
+        ("acc:max", "highest acc"),
+        ("a:b", "lowest a:b"),
+        ("val:last", "lowest last val"),
+        ("a:last:max", "highest last a"),
+        ("a:max:last", "highest last a"),
+    ],
 )
 def test_notation_of_an_objective(text, words):
     assert Objective.parse(text).in_words == words

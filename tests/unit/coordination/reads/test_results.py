@@ -15,6 +15,7 @@ from coordination.jobs import result_rows
 from coordination.queue import commands as c
 from coordination.reads import results, runs
 from coordination.reads.reader import QueueReader
+from p2p.cli.output import results as output
 from tests.unit.coordination.drive import Queue, new_job
 
 HOUR = 3_600_000
@@ -164,7 +165,9 @@ SWEEP = [
         ("val", True, "32415", 2),
         ("val:max", False, "32415", 2),
         ("val:min", True, "24315", 2),
-        ("val:last", False, "24315", None),
+        ("val:last", False, "24315", 2),
+        ("val:last", True, "34215", 4),
+        ("val:last:max", False, "34215", 4),
         ("lr", False, "41325", None),
         ("params.lr", True, "31425", None),
         ("lr:min", False, "32145", 2),
@@ -188,7 +191,58 @@ def test_page_reports_the_totals_of_all_runs() -> None:
     found = page(SWEEP, "val", offset=2, limit=2)
     assert (order(found), found["total"], found["best"]["id"]) == ("41", 5, "r2")
     assert found["counts"] == {"pending": 1, "completed": 3, "failed": 1}
-    assert found["warnings"] == ["no value of val in 1 of 3 completed runs"]
+    assert found["warnings"] == ["r1 was passed over, because its last val is NaN or infinite"]
+    assert page([run(1, val=[1]), run(2)], "val")["warnings"] == ["no value of val in 1 of 2 completed runs"]
+
+
+DIVERGED, STOPPED, WHOLE = run(1, val=[1, None]), run(2, val=[2]) | {"stopped_early": True}, run(3, val=[4, 3])
+
+
+def test_diverged_and_stopped_runs_are_passed_over_with_the_reason() -> None:
+    found = page([DIVERGED, STOPPED, WHOLE, run(4, val=[9]) | {"stopped_early": True}], "val")
+    assert output.winner(found) == "lowest val of 4 completed runs (2 passed over): 3 in r3"
+    assert found["warnings"] == [
+        "r1 was passed over, because its last val is NaN or infinite",
+        "r2 has a lower val (2), but was passed over because it was stopped early; "
+        "to run it to its end: p2pctl rerun r2",
+    ]
+
+
+def test_stopped_or_diverged_run_is_the_best_only_without_a_better_kind_of_run() -> None:
+    found = page([DIVERGED, STOPPED], "val")
+    assert (found["best"]["id"], "r2 was stopped early" in found["warnings"][0]) == ("r2", True)
+    found = page([DIVERGED], "val")
+    assert (found["best"]["id"], "of r1 is NaN or infinite" in found["warnings"][0]) == ("r1", True)
+    assert page([DIVERGED], "val:last")["best"] is None
+
+
+def test_winner_has_a_warning_if_another_of_its_metrics_ended_as_nan() -> None:
+    found = page([run(1, acc=[9, 5], loss=[1, None]), run(2, acc=[8], loss=[2])], "acc:max")
+    assert found["warnings"] == ["r1 may have diverged, because its last loss is NaN or infinite"]
+
+
+def test_divergence_is_visible_without_the_column_of_last_values() -> None:
+    table = output.table(page([DIVERGED, WHOLE]), 36, all_metrics=False)[0]
+    assert [row[2:] for row in table.rows] == [("1, then nan",), ("3",)]
+
+
+def test_winner_by_the_last_value_says_in_which_direction() -> None:
+    some = [run(1, val=[1, 5]), run(2, val=[9, 3])]
+    assert output.winner(page(some, "val:last")) == "lowest last val of 2 completed runs: 3 in r2"
+    assert output.winner(page(some, "val:last:max")) == "highest last val of 2 completed runs: 5 in r1"
+
+
+@pytest.mark.parametrize(
+    ("sort", "heads"),
+    [
+        (None, {"highest val_acc", "lowest val_loss"}),
+        ("val_acc:max", {"highest val_acc", "lowest val_loss"}),
+        ("val_acc:last", {"last val_acc", "lowest val_loss"}),
+    ],
+)
+def test_table_has_one_column_of_each_metric_before_a_second_of_any(sort: str | None, heads: set[str]) -> None:
+    found = page([run(1, val_acc=[1, 2], val_loss=[2, 1])], sort)
+    assert {head for head in output.table(found, 65, all_metrics=False)[0].head if "val" in head} == heads
 
 
 def test_unknown_name_lists_the_known_ones_unless_nothing_was_reported_yet() -> None:

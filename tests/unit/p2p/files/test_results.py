@@ -125,3 +125,10 @@ def test_inputs_are_shown_with_their_version_and_place() -> None:
     named = {"name": "data/x", "version": 3, "root": "0"}
     shown = show_jobs._inputs({"data/x": named, "y": named, "z": {"url": "https://host/z"}})
     assert shown == "data/x@3, data/x@3 at y, https://host/z at z"
+
+
+def test_stopped_run_without_files_is_not_blamed_on_its_output_paths() -> None:
+    stopped = Nothing.of(a_job("completed", stopped_early=True, output_paths=["runs"]))
+    assert why_nothing([stopped], Choice()) == [
+        ("j: stopped early, before it had saved any files", "run it to its end: p2pctl rerun j")
+    ]

@@ -4,6 +4,7 @@ import json
 import math
 import os
 import random
+import re
 import shutil
 import struct
 import time
@@ -24,7 +25,7 @@ from p2p.worker.agent import attempt_results, changes, metric_files, metric_watc
 from p2p.worker.agent.attempt_results import ResultOutbox
 from p2p.worker.agent.metric_watch import MetricWatch
 from p2p.worker.allocations import Allocations
-from p2p.worker.job_metrics import patterns, source, tensorboard
+from p2p.worker.job_metrics import matching, patterns, source, tensorboard
 from p2p.worker.job_metrics.collector import Collector
 
 SAMPLES = Path(__file__).parents[4] / "data/metrics"
@@ -155,11 +156,20 @@ def test_half_written_tail_is_read_once_it_is_complete(node, monkeypatch, seed, 
     assert seen == values
 
 
+DIVERGED = "'loss' became NaN or infinite, so the run may have diverged"
+
+
 def test_nan_is_the_last_value_but_never_the_best(node):
     shutil.copy(EVENTS, node.start().outputs_folder)
     summary, warnings = node.end()
     assert summary["loss"] == {"last": None, "min": 0.01, "max": 1, "step": 300}
-    assert warnings == "its metrics: values of 'loss' that are NaN or infinite are not drawn"
+    assert warnings == f"its metrics: {DIVERGED}"
+
+
+def test_nan_in_the_jobs_own_reports_gives_a_warning(node):
+    node.start()
+    node.write("reports.jsonl", '{"step": 1, "loss": 1}\n{"step": 2, "loss": NaN}\n')
+    assert node.end()[1] == f"its metrics: {DIVERGED}"
 
 
 @pytest.mark.parametrize("tail", [bytes(100), b"\xff" * 100, struct.pack("<QI", 5, 1) + b"x" * 9])
@@ -333,6 +343,39 @@ def test_line_is_matched_only_when_it_is_complete(node):
     assert node.values("m") == [1]
     node.print("5\n")
     assert node.values("m") == [1, 0.25]
+
+
+@pytest.mark.parametrize(
+    ("pattern", "line", "text"),
+    [
+        ("val=([0-9.]+)", "val=nan", "nan"),
+        ("val=([0-9.]+)", "val=-Infinity, acc=1", "-Infinity"),
+        ("val=([0-9.]+)", "a=-1 val=-2.5e-03", "-2.5e-03"),
+        (r"val=(\d+\.\d{4}) ", "val=NaN acc=1", "NaN"),
+        (r"val=(\d+),", "val=inf,", "inf"),
+        (r"val=(\d\.\d+e-\d+)", "val=nan", "nan"),
+        (r"val:(\s*[0-9.]+)", "val:  nan", "nan"),
+        (r"val:(\s*[0-9.]+)", "val:  -1", "-1"),
+        ("train=[0-9.]+ val=([0-9.]+)", "train=nan val=nan", "nan"),
+        ("train=[0-9.]+ val=([0-9.]+)", "train=nan val=2", "2"),
+        ("val.*?([0-9.]+)", "val=nan acc=0.5", "nan"),
+        ("val.*?([0-9.]+)", "val: -0.5", "-0.5"),
+        ("val -([0-9.]+)", "val -0.5", "0.5"),
+        ("val.([0-9.]+)", "val-0.5", "0.5"),
+        ("inf ([0-9.]+)", "inf 3", "3"),
+        ("val ([0-9.]+)", "val info", None),
+        ("val ([0-9.]+)", "train nan", None),
+        ("val (x[0-9.]+|=[0-9.]+)", "val =nan", None),
+    ],
+)
+def test_nan_infinity_and_a_sign_are_read_in_the_place_of_the_number(pattern, line, text):
+    assert matching.captured(re.compile(pattern), line) == text
+
+
+def test_run_that_prints_nan_has_no_last_value_and_a_warning(node):
+    node.start(metrics={"loss": "loss=([0-9.]+)"})
+    node.print("loss=0.2\nloss=0.1\nloss=nan\n")
+    assert node.end() == ({"loss": {"last": None, "min": 0.1, "max": 0.2, "step": 3}}, f"its metrics: {DIVERGED}")
 
 
 def test_pattern_named_epoch_is_the_step_of_the_others(node):
