@@ -79,7 +79,7 @@ def test_same_key_with_another_body_is_rejected_and_adds_nothing(idle_node: Node
 
 
 def test_key_repeats_a_submission_after_the_checkout_has_changed(idle_node: NodeProcess) -> None:
-    """Clients add `git` by themselves, so the user's command is still the same."""
+    """Clients add `git` automatically, so the user's command is still the same."""
     states = [{"git": {"commit": "a" * 40, "branch": 'x"}', "dirty": False}}, {"git": {"dirty": True}}, {}]
     told = [idle_node.request("POST", "/jobs", sh("true", **state), headers=key("moved-on")) for state in states]
     assert [(status, one.get("id")) for status, one in told] == [(code, told[0][1]["id"]) for code in (201, 200, 200)]

@@ -59,7 +59,7 @@ USER = Header(
     f"{submitter.MAX_CHARS} characters",
     schema={"type": "string"},
 )
-# Clients add this field by themselves, so a submission that is repeated after a commit or an edit is still the same.
+# Clients add this field automatically, so a submission that is repeated after a commit or an edit is still the same.
 _GIT = re.compile(rb', ?"git": ?\{(?:"(?:commit|branch|dirty)": ?(?:"(?:[^"\\]|\\.){0,3000}+"|true|false),? ?){1,3}\}')
 STATE = string("state", "only jobs in this state", tuple(JobState))
 KIND = string("kind", "only jobs of this kind, given by name or alias", more={"x-kind": True})
