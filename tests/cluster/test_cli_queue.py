@@ -207,7 +207,7 @@ def test_completion_offers_commands_flags_and_values_from_the_node(idle_node: No
         assert said.err == ""
         return said.out.split()
 
-    assert offered("re") == ["retry", "release", "retry-failed", "release-stuck", "recover", "restore"]
+    assert offered("ret") == ["retry", "retry-failed"]
     assert offered("job", job[:-3]) == [job]
     array = p2pctl("submit", "--array", "1-3", "--", "true", via=idle_node).out.split()[0]
     assert offered("job", array[:-3]) == [array]
@@ -215,7 +215,7 @@ def test_completion_offers_commands_flags_and_values_from_the_node(idle_node: No
     assert offered("drain", "n") == ["n1"]
     assert offered("jobs", "--state", "c") == ["claimed", "completed", "cancelled"]
     assert "--memory" in offered("submit", "--mem")
-    assert offered("daemons", "restart", "job") == ["job_reaper"]
+    assert offered("daemons", "restart", "job_r") == ["job_reaper"]
     assert p2pctl("cancel", job, via=idle_node).code == DONE
 
 

@@ -79,11 +79,11 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
             yield cluster.start(voters=3)["n1"]
 
 
-def left(job: str) -> list[psutil.Process]:
+def left(job: str, **variables: str) -> list[psutil.Process]:
     found = []
     for process in psutil.process_iter():
         try:
-            mine = process.environ().get("P2P_JOB_ID") == job
+            mine = process.environ().items() >= {"P2P_JOB_ID": job, **variables}.items()
             found += [process] if mine and process.status() != psutil.STATUS_ZOMBIE else []
         except psutil.Error:
             pass
@@ -109,9 +109,9 @@ def test_engine_leaves_no_processes_when_its_job_stops_midway(tmp_path: Path, no
     node.request("POST", f"/jobs/{cancelled}/cancel")
     wait_until(lambda: not left(cancelled), seconds=SECONDS)
     assert node.job(other)["state"] == "running"
-    member = next(process for process in left(other) if process.environ()["RANK"] == "1")
-    member.kill()
-    assert node.wait_for(other, "failed", seconds=SECONDS)["reason"]
+    # The engine survives the death of a worker. Pids wrap around, so the main process need not have the lowest.
+    min(left(other, RANK="1"), key=psutil.Process.create_time).kill()
+    assert node.wait_for(other, "failed", "completed", seconds=SECONDS)["state"] == "failed"
     wait_until(lambda: not left(other), seconds=SECONDS)
 
 

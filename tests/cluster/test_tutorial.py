@@ -51,5 +51,5 @@ def test_readme_commands_work(tmp_path: Path) -> None:
 def test_tutorial_commands_work(tmp_path: Path) -> None:
     with Page("docs/tutorial.md") as page, checkout(tmp_path) as here:
         script, url = on_free_ports("\n".join(page.take("bash")))
-        says(TUTORIAL, run(script, here, P2P_URL=url))
+        says(TUTORIAL, run(script.replace("pipeline.yaml --wait", "pipeline.yaml --wait 2>&1"), here, P2P_URL=url))
         assert (here / "data" / socket.gethostname() / "node.lock").exists()
