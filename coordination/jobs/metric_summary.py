@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from typing_extensions import TypedDict
@@ -75,8 +75,13 @@ def add_result(extents: dict[str, Extent], numbers: Mapping[str, float]) -> None
         extents.setdefault(name, Extent()).add(None, value)
 
 
-def of_job(attempts: Iterable[bytes], result: Mapping[str, float]) -> Summary:
+def of_job(attempts: Sequence[bytes], result: Mapping[str, float]) -> Summary:
     """Joins the `packed` summaries of a job's attempts, oldest first, and the numbers of its result."""
+    if not attempts:
+        return {name: {"last": value, "min": value, "max": value, "step": None} for name, value in result.items()}
+    if len(attempts) == 1 and not result:  # like the case above, this is common and takes half the time
+        rows = json_text.read(attempts[0]).items()
+        return {name: {"last": row[0], "min": row[1], "max": row[2], "step": row[3]} for name, row in rows}
     extents: dict[str, Extent] = {}
     for body in attempts:
         for name, row in json_text.read(body).items():

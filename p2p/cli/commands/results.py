@@ -9,6 +9,7 @@ from typing import Annotated
 
 import typer
 
+from config import json_text
 from coordination.jobs import result_rows
 from p2p.cli.best_run import hint_at_direction, parse, read
 from p2p.cli.call import Answer, Call, JsonObject, command, warn
@@ -72,8 +73,7 @@ def results(
     if not as_csv:
         hint_at_direction(found, "--sort", is_explicit=is_explicit)
         return Answer(found, output.table(found, room, all_metrics=bool(metric)))
-    head, rows = result_rows.flat(found)
-    lines = [result_rows.csv_line(head), *map(result_rows.csv_line, rows)]
+    lines = _csv(found)
     if terminal.is_terminal(sys.stdout):
         terminal.show(lines)
     else:
@@ -81,8 +81,19 @@ def results(
     return None
 
 
+def _csv(found: JsonObject) -> list[str]:
+    """The lines of the CSV file. The metrics of a row are formatted as one JSON array, which is much faster."""
+    head, rows = result_rows.flat(found)
+    split = len(result_rows.FIELDS) + len(found["params"])
+    lines = [result_rows.csv_line(head)]
+    for row in rows:
+        numbers = json_text.compact(row[split:]).decode()[1:-1].replace("null", "")
+        lines.append(result_rows.csv_line(row[:split]) + (f",{numbers}" if row[split:] else ""))
+    return lines
+
+
 def _json(found: JsonObject) -> str:
     """The response with one line for each run. Indenting every value would take seconds for a large sweep."""
-    runs = ",".join(f"\n    {json.dumps(run)}" for run in found["runs"])
+    runs = ",".join(f"\n    {json_text.compact(run).decode()}" for run in found["runs"])
     rest = json.dumps({name: value for name, value in found.items() if name != "runs"}, indent=2)
     return f'{{\n  "runs": [{runs}\n  ],{rest[1:]}'

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterator, Sequence
 from itertools import groupby, pairwise
 from operator import itemgetter
@@ -95,8 +94,8 @@ def _coloured(marks: Sequence[tuple[str, int | None]]) -> Iterator[str]:
 
 def figure(value: float) -> str:
     """Format a number as ``12,345``, ``0.0123`` or ``3.1e-05``."""
-    if value == 0 or 1e-3 <= abs(value) < 1e9:
-        digits = max(3 - math.floor(math.log10(abs(value))), 0) if value else 0
-        text = f"{value:,.{digits}f}"
-        return text.rstrip("0").rstrip(".") if "." in text else text
+    if 1e-3 <= abs(value) < 1_000:
+        return f"{value:.4g}"
+    if 1_000 <= abs(value) < 1e9:
+        return f"{value:,.0f}"
     return f"{value:.3g}"
