@@ -52,7 +52,9 @@ SAID = {
 }
 
 
-@pytest.mark.parametrize("name", SAID)
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=[pytest.mark.campaign("demo")] if "training" in name else []) for name in SAID]
+)
 def test_examples_run_as_written(tmp_path: Path, name: str) -> None:
     (tmp_path / "node").mkdir()
     (tmp_path / "config").mkdir()

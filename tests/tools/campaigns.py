@@ -65,8 +65,9 @@ CAMPAIGNS = {
         "tests/tools/regressions.py tests/unit/test_regressions.py",
     ),
     "demo": Campaign(
-        "The complete demo, and the training loop on nodes that are killed.",
-        "examples/* scripts/demo tests/cluster/test_demo.py tests/cluster/test_training_loop.py",
+        "The complete demo, the guide to training loops, and a training loop on nodes that are killed.",
+        "examples/* scripts/demo docs/how-to/training.md tests/cluster/test_demo.py "
+        "tests/cluster/test_training_loop.py tests/cluster/test_docs_pages.py",
     ),
     "runbooks": Campaign(
         "Every section of the runbooks, run as written on nodes that have the fault it describes.",

@@ -180,13 +180,16 @@ def aligned(
         widths = _cut(table, widths, room)
 
     def formatted(column: Sequence[str], texts: Mapping[str, str], width: int) -> list[str]:
+        full = width if room is not None else min(width, MOST_PADDING)
+        if not coloured and "".join(texts.values()).isascii() and max(map(len, texts.values())) <= width:
+            return [texts[cell].ljust(full) for cell in column]  # the usual case, and much faster
         name, *cells = column
         short = told_apart({texts[cell] for cell in cells}, width) if name in NAMES and room is not None else {}
 
         def padded(cell: str, *, is_head: bool = False) -> str:
             text = cell if _width(cell) <= width else short.get(cell) or beginning(cell, width)
             code = _code(name, text, table, is_head) if coloured else ""
-            pad = " " * ((width if room is not None else min(width, MOST_PADDING)) - _width(text))
+            pad = " " * (full - _width(text))
             return f"\x1b[{code}m{text}\x1b[0m{pad}" if code else text + pad
 
         shown = {cell: padded(text) for cell, text in texts.items()}
