@@ -241,6 +241,16 @@ class NodeFiles:
         async with self._explained(root):
             return self._remember(await self.run(fetch_tree, root, await self._ways_to(root))).tree
 
+    async def is_on_a_node(self, root: str) -> bool:
+        """Asks the live nodes for a tree, since the leader learns of a new one only a moment after it is stored."""
+        if self.store.has(root):
+            return True
+        try:
+            await asyncio.wait_for(self.run(fetch_tree, root, self.addresses(self.others())), HOLD_SECONDS)
+        except (Unavailable, TimeoutError):
+            return False
+        return True
+
     def _local(self, root: str) -> _Known:
         known = self._known.get(root)
         return known if known is not None and self.store.has(root) else self._remember(self.store.tree(root))

@@ -130,7 +130,7 @@ async def put(request: web.Request, body: NewFiles) -> web.Response:
     node_context = context(request)
     dispatcher = node_context.dispatcher
     dispatcher.check_leads()
-    _check_there(node_context, body.root)
+    await _check_there(node_context, body.root)
     if dispatcher.level() < c.FILES:
         raise Refused(503, "a voter of an earlier version does not support named files; upgrade it first")
     if body.name.startswith(name_of("")):
@@ -145,13 +145,15 @@ def _acting() -> dict[str, Any]:
     return {"user": CALLER.get().owner, "only_own": ownership.is_restricted()}
 
 
-def _check_there(node_context: Context, root: str) -> None:
+async def _check_there(node_context: Context, root: str) -> None:
     """Raises Refused: 409 if no node has this tree, or 503 while a node has not reported its files to this leader."""
     known = node_context.dispatcher.files
     if not known.holders(root):
         silent = {node_context.settings.node_id, *node_context.files.others()} - known.counts().keys()
         if silent:
             raise Refused(503, f"{min(silent)} has not reported its files yet")
+        if await node_context.files.is_on_a_node(root):
+            raise Refused(503, "the node that has these files has not reported them yet")
         raise Refused(409, "no node has these files; upload and name them with p2pctl files put", field="root")
 
 

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import json
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -145,7 +146,7 @@ async def test_named_files_belong_to_whoever_stored_the_first_version(team: Team
     async def free_nothing(*_):
         return {}
 
-    monkeypatch.setattr(files, "_check_there", lambda *_: None)
+    monkeypatch.setattr(files, "_check_there", AsyncMock())
     monkeypatch.setattr(files, "free_trees", free_nothing)
 
     async def put(who: str, digit: str, name: str = "data") -> int:

@@ -222,3 +222,13 @@ async def test_only_an_uploaded_tree_can_be_named(tmp_path: Path, large: Scanned
         assert (await only.a.ask("POST", "/files", body)).status == 409
         known.report(FilesReport("a", "life", 2, (large.tree.root,)))
         assert (await only.a.ask("POST", "/files", body)).body == {"name": "data/x", "version": 1, "created": True}
+
+
+async def test_tree_whose_report_is_on_its_way_is_not_called_missing(tmp_path: Path, large: Scanned) -> None:
+    body = {"name": "data/x", "root": large.tree.root, "size": 1, "files": 1}
+    async with boxes(tmp_path, "a") as only:
+        await only.elect(only.a)
+        only.a.dispatcher.files.report(FilesReport("a", "life", 1, (), whole=True))
+        only.a.files.store.add(large.tree, large.files, link=False)
+        early = await only.a.ask("POST", "/files", body, headers={"X-P2P-Deadline-Ms": "50"})
+        assert (early.status, "not reported" in json.dumps(early.body)) == (503, True)
