@@ -246,7 +246,8 @@ class NodeFiles:
         if self.store.has(root):
             return True
         try:
-            await asyncio.wait_for(self.run(fetch_tree, root, self.addresses(self.others())), HOLD_SECONDS)
+            async with asyncio.timeout(HOLD_SECONDS):
+                await self.run(fetch_tree, root, self.addresses(self.others()))
         except (Unavailable, TimeoutError):
             return False
         return True
