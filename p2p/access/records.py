@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple
@@ -27,7 +27,7 @@ from p2p.tasks import wait_for_event
 
 log = logging.getLogger(__name__)
 
-LEADER_ONLY = frozenset({"secret", "secret_key", "invite"})
+LEADER_ONLY = frozenset({"secret", "secret_key", "invite", "pool", "machine", "past_machine", "machine_counter"})
 REQUEST_SECONDS = 2.0
 UNREACHED = (PeerUnreachable, PeerRefused, Deposed)
 
@@ -154,6 +154,12 @@ class AccessRecords:
             lambda reader: reader.access.of_kind(kind) if name is None else {name: reader.access.body(kind, name)}
         )
         return {key: json.loads(body) for key, body in bodies.items() if body}
+
+    async def stored_kinds(self, kinds: Iterable[str]) -> dict[str, dict[str, Record]]:
+        """Like `stored`, for several kinds in one read."""
+        self._dispatcher.check_leads()
+        found = await self._dispatcher.ask(lambda reader: {kind: reader.access.of_kind(kind) for kind in kinds})
+        return {kind: {name: json.loads(body) for name, body in bodies.items()} for kind, bodies in found.items()}
 
     def _read_if_changed(self, reader: QueueReader) -> Copy | None:
         version = reader.access.version()

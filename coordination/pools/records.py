@@ -1,0 +1,95 @@
+"""What the journal stores about pools and their machines. Times are unix milliseconds."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import Any
+
+HOUR_MS = 3_600_000
+LABEL = "pool"  # the node label whose value is the name of the node's pool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Resources:
+    """What each machine of a pool is expected to offer. A `disk_mb` or `memory_mb` of 0 means that it is not known."""
+
+    cpus: float
+    memory_mb: int = 0
+    disk_mb: int = 0
+    gpus: int = 0
+    gpu_model: str = ""
+    gpu_memory_mb: int = 0
+    compute_capability: str = ""
+    labels: dict[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Pool:
+    name: str
+    provider: str
+    resources: Resources
+    max_nodes: int
+    options: dict[str, Any] = field(default_factory=dict)  # the provider's own
+    secrets: dict[str, str] = field(default_factory=dict)  # variable for the provider -> name of the secret
+    owner: str | None = None  # the admin whose secrets these are
+    node: dict[str, Any] = field(default_factory=dict)  # how a machine installs and configures its node
+    idle_seconds: float = 600.0
+    join_seconds: float = 900.0  # how long a machine may take to join, without the time in the provider's queue
+    wall_seconds: float | None = None  # how long a machine lasts, if the provider ends it
+    price_per_hour: float = 0.0
+    budget: float | None = None
+    paused: bool = False
+    removing: bool = False
+    # The leader maintains the remaining fields.
+    spent: float = 0.0  # by the machines that were released
+    failures: int = 0  # machines in a row that did not join
+    failed_ms: int = 0
+    error: str = ""  # why the last of them did not
+
+
+class State(StrEnum):
+    REQUESTED = "requested"  # the intent is committed, and the provider may or may not have received it
+    STARTING = "starting"  # the provider has the machine, and its node has not joined
+    READY = "ready"
+    LEAVING = "leaving"  # its node hands over its jobs and files
+    RELEASING = "releasing"  # the provider is asked to delete it, until it is not listed any more
+    RELEASED = "released"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Machine:
+    name: str
+    pool: str
+    state: State = State.REQUESTED
+    requested_ms: int
+    started_ms: int | None = None  # when it began to cost money; None while it is in the provider's queue
+    joined_ms: int | None = None
+    released_ms: int | None = None
+    is_confirmed: bool = False  # the provider has listed it, or its node has joined
+    price_per_hour: float = 0.0
+    gpus: int = 0
+    token_digest: str = ""  # the SHA-256 of its join token, until that is used
+    reason: str = ""  # why it is leaving or was released
+
+    def hours(self, now_ms: int) -> float:
+        if self.started_ms is None:
+            return 0.0
+        return max((now_ms if self.released_ms is None else self.released_ms) - self.started_ms, 0) / HOUR_MS
+
+    def cost(self, now_ms: int) -> float:
+        return self.hours(now_ms) * self.price_per_hour
+
+
+class Presence(StrEnum):
+    QUEUED = "queued"  # the provider has no capacity for it yet
+    RUNNING = "running"
+    ENDED = "ended"  # its node will not run again, but there is something left to delete
+
+
+@dataclass(frozen=True, slots=True)
+class Listed:
+    """A machine as its provider lists it. `message` is the provider's explanation, for users."""
+
+    presence: Presence = Presence.RUNNING
+    message: str = ""

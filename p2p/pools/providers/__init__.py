@@ -1,0 +1,10 @@
+"""The systems that provide a pool's machines. `base.Provider` is their interface."""
+
+from __future__ import annotations
+
+from p2p.pools.providers.base import Provider
+from p2p.pools.providers.command import CommandProvider
+
+PROVIDERS: dict[str, type[Provider]] = {
+    "command": CommandProvider,
+}

@@ -1,0 +1,100 @@
+"""The interface of a provider, and how providers run programs."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from tempfile import TemporaryFile
+from typing import IO, ClassVar, NamedTuple
+
+from coordination.jobs.field_types import StrictModel
+from coordination.pools.records import Listed, Pool
+
+MAX_OUTPUT_BYTES = 16 << 20
+MAX_MESSAGE_CHARS = 1_000
+_NOT_INHERITED = frozenset({"RINGRIFT_CLUSTER_AUTH_TOKEN"})
+
+
+class ProviderError(Exception):
+    """A call failed, and may still have had an effect. The message is for users."""
+
+
+class Provider(ABC):
+    """Starts, lists and deletes the machines of one pool. Any voter may have to, so it keeps no state.
+
+    The caller limits the duration of each call by cancelling it, and masks secrets in error messages.
+    """
+
+    Options: ClassVar[type[StrictModel]]  # validates `Pool.options`
+
+    def __init__(self, pool: Pool, label: str, secrets: Mapping[str, str]) -> None:
+        """`label` identifies the cluster. `secrets` are the values of the pool's secrets, by variable."""
+        self.pool, self.label, self.secrets = pool, label, secrets
+
+    @classmethod  # noqa: B027 - most providers accept every pool
+    def check(cls, pool: Pool) -> None:
+        """Raises InvalidInput if this provider cannot serve a pool whose options are valid."""
+
+    @abstractmethod
+    async def up(self, name: str, join_command: str) -> None:
+        """Requests a machine that runs `join_command`, which is a secret. It is called at most once for a name."""
+
+    @abstractmethod
+    async def down(self, name: str) -> None:
+        """Deletes a machine. It is repeated while the machine is listed."""
+
+    @abstractmethod
+    async def list(self) -> dict[str, Listed]:
+        """All machines of this pool and label, by name. Raises ProviderError unless the list is complete."""
+
+    async def explain(self, name: str) -> str:
+        """The last output of a machine that did not join, if the provider has any."""
+        return ""
+
+    async def run(
+        self, argv: Sequence[str], *, stdin: str = "", env: Mapping[str, str] | None = None, what: str = ""
+    ) -> str:
+        """Runs a program with the pool's secrets and returns its output. Raises ProviderError, which names `what`."""
+        what = what or argv[0]
+        try:
+            result = await _run(argv, stdin, {**self.secrets, **(env or {})})
+        except (OSError, ValueError) as error:
+            raise ProviderError(f"cannot run {what}: {getattr(error, 'strerror', None) or error}") from None
+        if result.code:
+            ended = f"exited with code {result.code}" if result.code > 0 else f"was killed by signal {-result.code}"
+            raise ProviderError(f"{what} {ended}: {result.stderr.strip() or result.stdout.strip() or 'no output'}")
+        return result.stdout
+
+
+class _Result(NamedTuple):
+    code: int
+    stdout: str
+    stderr: str
+
+
+async def _run(argv: Sequence[str], stdin: str, env: Mapping[str, str]) -> _Result:
+    """The streams are files, because a process that the program leaves running would keep a pipe open."""
+    inherited = {name: value for name, value in os.environ.items() if name not in _NOT_INHERITED}
+    with TemporaryFile() as source, TemporaryFile() as out, TemporaryFile() as err:
+        await asyncio.to_thread(os.pwrite, source.fileno(), stdin.encode(), 0)
+        process = await asyncio.create_subprocess_exec(
+            *argv, stdin=source, stdout=out, stderr=err, env={**inherited, **env}, start_new_session=True
+        )
+        try:
+            code = await process.wait()
+        finally:
+            if process.returncode is None:
+                with suppress(ProcessLookupError):
+                    os.killpg(process.pid, signal.SIGKILL)
+        return _Result(code, await asyncio.to_thread(_read, out), await asyncio.to_thread(_read, err))
+
+
+def _read(file: IO[bytes]) -> str:
+    size = os.fstat(file.fileno()).st_size
+    if size > MAX_OUTPUT_BYTES:
+        raise ValueError(f"it printed more than {MAX_OUTPUT_BYTES >> 20} MiB")
+    return os.pread(file.fileno(), size, 0).decode("utf-8-sig", "replace")

@@ -1,0 +1,87 @@
+"""Stores pools and machines as access records, which only the leader reads.
+
+Every change states the record that it replaces, so a decision that is based on outdated records is rejected.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import asdict, fields
+from typing import Any, NamedTuple
+
+from coordination.pools.records import Machine, Pool, Resources, State
+from p2p.access.records import AccessRecords, Change, Record
+
+POOL, MACHINE, PAST_MACHINE, COUNTER = "pool", "machine", "past_machine", "machine_counter"
+
+
+class Stored(NamedTuple):
+    """The pools and the machines that are not released, by name. `records` has their JSON, by kind and name."""
+
+    pools: dict[str, Pool]
+    machines: dict[str, Machine]
+    last_number: int
+    records: dict[str, dict[str, Record]]
+
+
+class PoolStore:
+    """For the leader's event loop. Reads raise Refused (503) elsewhere, and writes also OutcomeUnknown."""
+
+    def __init__(self, access: AccessRecords) -> None:
+        self._access = access
+
+    async def read(self) -> Stored:
+        records = await self._access.stored_kinds((POOL, MACHINE, COUNTER))
+        return Stored(
+            {name: pool_from(record) for name, record in records[POOL].items()},
+            {name: machine_from(record) for name, record in records[MACHINE].items()},
+            records[COUNTER].get("last", {}).get("number", 0),
+            records,
+        )
+
+    async def past_machines(self) -> list[Machine]:
+        """The released machines that are still on record."""
+        return list(map(machine_from, (await self._access.stored(PAST_MACHINE)).values()))
+
+    async def write(
+        self,
+        before: Stored,
+        *,
+        pools: Iterable[Pool] = (),
+        machines: Iterable[Machine] = (),
+        dropped_pools: Iterable[str] = (),
+        last_number: int | None = None,
+    ) -> None:
+        """Journals all changes or none. Raises Refused (409) if one of these records has changed since `before`."""
+
+        def change(kind: str, name: str, body: dict[str, Any] | None) -> Change:
+            known = before.records[kind].get(name)
+            return Change(kind, name, body and {**(known or {}), **body}, known)  # keeps a later release's fields
+
+        changes = [change(POOL, pool.name, asdict(pool)) for pool in pools]
+        changes += [change(POOL, name, None) for name in dropped_pools]
+        for machine in machines:
+            if machine.state is State.RELEASED:
+                changes += [change(MACHINE, machine.name, None), Change(PAST_MACHINE, machine.name, asdict(machine))]
+            else:
+                changes.append(change(MACHINE, machine.name, asdict(machine)))
+        if last_number not in (None, before.last_number):
+            changes.append(change(COUNTER, "last", {"number": last_number}))
+        if changes:
+            await self._access.change(*changes)
+
+    async def forget(self, past_machines: Iterable[str]) -> None:
+        if changes := [Change(PAST_MACHINE, name, None) for name in past_machines]:
+            await self._access.change(*changes)
+
+
+def pool_from(record: Record) -> Pool:
+    return Pool(**{**_known(Pool, record), "resources": Resources(**_known(Resources, record["resources"]))})
+
+
+def machine_from(record: Record) -> Machine:
+    return Machine(**{**_known(Machine, record), "state": State(record["state"])})
+
+
+def _known(kind: type, record: Record) -> dict[str, Any]:
+    return {one.name: record[one.name] for one in fields(kind) if one.name in record}
