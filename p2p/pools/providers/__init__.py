@@ -4,7 +4,9 @@ from __future__ import annotations
 
 from p2p.pools.providers.base import Provider
 from p2p.pools.providers.command import CommandProvider
+from p2p.pools.providers.kubernetes import KubernetesProvider
 
 PROVIDERS: dict[str, type[Provider]] = {
     "command": CommandProvider,
+    "kubernetes": KubernetesProvider,
 }
