@@ -9,6 +9,7 @@ from typing import Annotated, Any
 import yaml
 from pydantic import AfterValidator, BeforeValidator, Field
 
+from config import documents
 from coordination.jobs.field_types import Seconds, StrictModel, Text
 from coordination.pools.records import Pool, Resources
 
@@ -42,7 +43,10 @@ def _parse_template(value: Any) -> Any:
     if len(value) > MAX_TEMPLATE_CHARS:
         raise ValueError(f"must have at most {MAX_TEMPLATE_CHARS:,} characters")
     try:
-        parsed = yaml.safe_load(value)
+        documents.parse(value)  # rejects repeated keys, and anchors that expand without bounds
+        parsed = yaml.safe_load(value)  # reads `0400` and `yes` as kubectl does
+    except documents.Unreadable as error:
+        raise ValueError(f"line {error.line}: {error}" if error.line else str(error)) from None
     except yaml.YAMLError as error:
         raise ValueError(f"is not YAML: {' '.join(str(error).split())}") from None
     if not isinstance(parsed, dict):
@@ -58,10 +62,10 @@ def _check_template(template: Object) -> Object:
     if template.get("kind", "Pod") != "Pod" or template.keys() - {"apiVersion", "kind", "metadata", "spec"}:
         raise ValueError("must be part of a Pod, with only `metadata` and `spec` at the top")
     for path in ("metadata", "metadata.labels", "spec"):
-        if not isinstance(_at(template, path) or {}, dict):
+        if not isinstance(_at(template, path), dict | None):
             raise ValueError(f"{path} must be a mapping")
     for path in ("spec.containers", f"spec.containers.{CONTAINER}.env"):
-        if not _is_named_list(_at(template, path) or []):
+        if (items := _at(template, path)) is not None and not _is_named_list(items):
             raise ValueError(f"{path} must be a list whose items each have a name")
     for container in _at(template, "spec.containers") or []:
         if container["name"] != CONTAINER and "image" not in container:
@@ -156,8 +160,7 @@ def _script(wall_seconds: float | None) -> str:
     """Replaces the shell with the join command, so that it receives SIGTERM. Kubernetes itself interprets ``$(…)``."""
     lines = [f"join=${JOIN_VARIABLE}", f"unset {JOIN_VARIABLE}"]
     if wall_seconds is not None:
-        lines.append(f'set -- "$@" --set work.ends_at=`expr "$now" + {math.floor(wall_seconds)}`')
-        lines.insert(0, "now=`date +%s`")
+        lines += ["now=`date +%s`", f'set -- "$@" --set work.ends_at=`expr "$now" + {math.floor(wall_seconds)}`']
     return "; ".join([*lines, """eval "exec $join" '"$@"'"""])
 
 
