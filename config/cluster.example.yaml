@@ -11,6 +11,7 @@ peers: []                         # cluster members to join through: [a:8770, b:
 # voter: true                     # request a vote; false: never vote; unset: automatic
 priority: 0                       # election priority; the highest is preferred as leader
 spot: false                       # true: a short-lived machine; other nodes are preferred for votes and files
+# pool: slurm                     # the pool that started this node; implies spot, and that it never votes
 adopt: false                      # start from a copied data directory, under a new disk id; use it only once
 # data_dir: data/my-box           # default: data/<node-id>
 log_dir: logs
@@ -36,6 +37,7 @@ cluster:
   snapshot_entries: 50000         # journal entries between snapshots of the queue
   keep_entries: 10000             # entries kept after compaction, for lagging followers
   max_clock_skew_seconds: 30      # largest clock offset with which a node may join
+  lost_seconds: null              # time without the cluster after which the node stops its jobs and exits; null: never
 
 queue:
   lease_seconds: 30               # time without a heartbeat after which a job's lease expires
@@ -52,7 +54,8 @@ work:
   claim_wait_seconds: 20
   log_cap_mb: 16                  # size limit of each job log; beyond it, the newest half is kept
   drain_on_sigterm: false         # treat SIGTERM as a machine shutdown: finish or requeue jobs first
-  notice_seconds: 30              # time limit of that drain
+  notice_seconds: 30              # time limit of that drain, and of the one before ends_at
+  ends_at: null                   # unix time at which this machine ends, such as the end of a Slurm allocation
   memory_policy: kill             # action when a job exceeds its memory limit: kill, warn or off
   memory_headroom: 1.0            # the limit is requires.memory_mb times this factor
   memory_cgroup: true             # enforce limits with cgroups if possible; false: always by polling

@@ -35,6 +35,7 @@ from config.typed import InvalidField
 
 ROOT = Path(__file__).resolve().parent.parent
 NODE_ID = re.compile(r"^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$")
+POOL_NAME = r"^[a-z]([a-z0-9-]{0,22}[a-z0-9])?$"
 
 ADDRESS = re.compile(r"^(\[[0-9a-fA-F:.]+\]|[A-Za-z0-9._-]+):(\d{1,5})$")
 HOST = re.compile(r"[A-Za-z0-9._-]+|(?:[0-9a-fA-F]*:){2,}[0-9a-fA-F.]*")
@@ -117,7 +118,12 @@ class WorkerSettings(Section):
     drain_on_sigterm: bool = Field(
         False, description="treat SIGTERM as a machine shutdown: finish or requeue jobs before the node stops"
     )
-    notice_seconds: float = Field(30, gt=0, le=86_400, description="time limit of the drain with `drain_on_sigterm`")
+    notice_seconds: float = Field(
+        30, gt=0, le=86_400, description="time limit of the drain with `drain_on_sigterm` or before `ends_at`"
+    )
+    ends_at: FiniteFloat | None = Field(
+        None, gt=0, description="unix time at which this machine ends; the node leaves `notice_seconds` earlier"
+    )
     memory_policy: Literal["off", "warn", "kill"] = Field(
         "kill", description="action when a job exceeds its memory limit (see `memory_headroom`)"
     )
@@ -376,6 +382,9 @@ class ClusterSettings(Section):
         None, ge=5, description="time after which an absent voter is replaced; null: 15 s, or 45 s after a clean stop"
     )
     max_clock_skew_seconds: float = Field(30, gt=0, description="largest clock offset with which a node may join")
+    lost_seconds: FiniteFloat | None = Field(
+        None, gt=0, description="time without the cluster after which the node stops its jobs and exits; null: never"
+    )
     snapshot_entries: int = Field(50_000, ge=10, description="number of journal entries between snapshots")
     keep_entries: int = Field(
         10_000,
@@ -402,6 +411,9 @@ class Settings(Section):
     voter: bool | None = Field(None, description="true: request a vote; false: never vote; null: automatic")
     priority: int = Field(0, ge=-1_000, le=1_000, description="election priority; the highest is preferred as leader")
     spot: bool = Field(False, description="a short-lived machine; other nodes are preferred for votes and files")
+    pool: str | None = Field(
+        None, pattern=POOL_NAME, description="the pool that started this node; implies `spot` and `voter: false`"
+    )
     adopt: bool = Field(False, description="allow starting from a copied data directory, under a new disk id")
     data_dir: OwnFolder = Field(description="directory for the journal, queue and jobs; default: data/<node_id>")
     log_dir: OwnFolder = Field(Path("logs"), validate_default=True, description="directory for the node's logs")
@@ -478,6 +490,21 @@ class Settings(Section):
     def _outbound_only_joins(self) -> Settings:
         if self.advertise == "none" and not self.peers:
             raise ValueError("advertise: an outbound-only node needs --peers to connect to")
+        return self
+
+    @model_validator(mode="before")
+    @classmethod
+    def _pool_nodes_are_spot_workers(cls, values: Any) -> Any:
+        if not isinstance(values, dict) or values.get("pool") is None:
+            return values
+        return {**values, "spot": True, "voter": values.get("voter") or False}
+
+    @model_validator(mode="after")
+    def _pool_nodes_join(self) -> Settings:
+        if self.pool is not None and self.voter:
+            raise ValueError("voter: a pool's node never votes; remove `voter` or `pool`")
+        if self.pool is not None and not self.peers:
+            raise ValueError("pool: a pool's node cannot found a cluster; give it --peers")
         return self
 
     @model_validator(mode="after")
