@@ -24,3 +24,7 @@ def machine_name(pool: str, label: str, number: int) -> str:
 def is_ours(name: str, pool: str, label: str) -> bool:
     """Whether the cluster with this label could have requested a machine of this name for this pool."""
     return re.fullmatch(f"{pool}-{label}-[1-9][0-9]{{0,11}}", name) is not None
+
+
+def number_of(name: str) -> int:
+    return int(name.rpartition("-")[2])

@@ -7,6 +7,7 @@ from enum import StrEnum
 from typing import Any
 
 HOUR_MS = 3_600_000
+CALL_SECONDS = 120.0
 LABEL = "pool"  # the node label whose value is the name of the node's pool
 
 
@@ -42,10 +43,17 @@ class Pool:
     paused: bool = False
     removing: bool = False
     # The leader maintains the remaining fields.
+    label: str = ""  # of the cluster that has requested its machines
     spent: float = 0.0  # by the machines that were released
-    failures: int = 0  # machines in a row that did not join
+    start_seconds: float = 0.0  # how long the last machine took to join, without the time in the provider's queue
+    failures: int = 0  # machines in a row that did not join, or could not run the jobs that they were requested for
     failed_ms: int = 0
-    error: str = ""  # why the last of them did not
+    error: str = ""  # why the last of them failed
+
+    @property
+    def up_seconds(self) -> float:
+        """The time limit of a request for a machine. Only a script may wait until the machine has started."""
+        return self.join_seconds if self.provider == "command" else min(self.join_seconds, CALL_SECONDS)
 
 
 class State(StrEnum):
@@ -55,6 +63,10 @@ class State(StrEnum):
     LEAVING = "leaving"  # its node hands over its jobs and files
     RELEASING = "releasing"  # the provider is asked to delete it, until it is not listed any more
     RELEASED = "released"
+
+    @property
+    def is_coming(self) -> bool:
+        return self in (State.REQUESTED, State.STARTING)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -66,7 +78,7 @@ class Machine:
     started_ms: int | None = None  # when it began to cost money; None while it is in the provider's queue
     joined_ms: int | None = None
     released_ms: int | None = None
-    is_confirmed: bool = False  # the provider has listed it, or its node has joined
+    settled_ms: int = 0  # until then, a machine that the provider does not list may still appear
     price_per_hour: float = 0.0
     gpus: int = 0
     token_digest: str = ""  # the SHA-256 of its join token, until that is used

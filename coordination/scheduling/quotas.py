@@ -94,18 +94,18 @@ class Quotas:
         usage = self._usage.get(user)
         return usage.amounts if usage is not None else Amounts(0, 0, 0)
 
-    def _left(self, user: str) -> Amounts:
+    def left(self, user: str) -> Amounts:
         most, used = self.limits(user), self._used(user)
         return Amounts(max(most[0] - used[0], 0), max(most[1] - used[1], 0), max(most[2] - used[2], 0))
 
     def allows(self, user: str, need: Need) -> bool:
         """Whether the user may start a job with this need now."""
-        left, asked = self._left(user), Amounts.of(need)
+        left, asked = self.left(user), Amounts.of(need)
         return asked[0] <= left[0] and asked[1] <= left[1] and asked[2] <= left[2]
 
     def capped(self, user: str, limits: list[Ask]) -> list[Ask]:
         """Lowers upper bounds on a lane's request (`shelves`) to what the user has left."""
-        left = self._left(user)
+        left = self.left(user)
         if left.jobs < WHOLE:
             return []
         most = Ask(cpu_milli=left.cpus, gpus=max(left.gpus // WHOLE, 1), share=left.gpus)
@@ -123,7 +123,7 @@ class Quotas:
         """Why the quota holds back a job now, or None if it does not."""
         if never := self.never_allows(user, need):
             return f"{OVER_QUOTA}, which an admin must raise: {never[1]}"
-        columns = (Amounts._fields, Amounts.of(need), self._left(user), self._used(user), self.limits(user))
+        columns = (Amounts._fields, Amounts.of(need), self.left(user), self._used(user), self.limits(user))
         for resource, asked, left, used, most in zip(*columns, strict=True):
             if asked > left:
                 needs = "" if resource == "jobs" else f", and the job needs {_number(asked)}{_in_all(need)}"

@@ -1,0 +1,120 @@
+"""The state transitions of a machine that follow from what its provider and its node report."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import NamedTuple
+
+from coordination.pools.facts import Facts
+from coordination.pools.records import Machine, Pool, Presence, State
+from coordination.wording import span
+
+SETTLE_SECONDS = 30.0  # how long after a request has ended its machine may appear in the provider's list
+SILENT_SECONDS = 300.0  # how long a node may be out of contact, for example while it restarts
+
+
+class Step(NamedTuple):
+    """A machine's next record. With `failed`, its `reason` counts against the pool."""
+
+    machine: Machine
+    failed: bool = False
+
+
+def settle_ms(pool: Pool) -> int:
+    return round(min(SETTLE_SECONDS, pool.join_seconds) * 1000)
+
+
+def advance(machine: Machine, pool: Pool, facts: Facts, silent_ms: int) -> Step:
+    """`silent_ms` is how long this leader has had no contact with the machine's node."""
+    if machine.state.is_coming:
+        return _while_coming(_with_news(machine, pool, facts), pool, facts)
+    if machine.state is State.RELEASING:
+        return Step(_while_releasing(_with_news(machine, pool, facts), facts))
+    node = facts.node(machine)
+    if node.is_safe_to_stop:
+        return Step(release(machine, machine.reason or "an admin removed its node"))
+    if gone := _why_gone(machine, pool, facts, silent_ms):
+        return Step(release(machine, gone))
+    if node.is_drained and machine.state is State.READY:
+        return Step(leave(machine, "an admin removed its node"))
+    return Step(machine)
+
+
+def leave(machine: Machine, reason: str) -> Machine:
+    """Gives a machine up. One that has joined hands over its jobs and files first."""
+    if machine.state.is_coming:
+        return release(machine, reason)
+    return replace(machine, state=State.LEAVING, reason=reason) if machine.state is State.READY else machine
+
+
+def release(machine: Machine, reason: str) -> Machine:
+    return replace(machine, state=State.RELEASING, reason=reason, token_digest="")
+
+
+def _with_news(machine: Machine, pool: Pool, facts: Facts) -> Machine:
+    """Records that the request has ended or that the provider lists the machine, and when its cost began."""
+    if (result := facts.ups.get(machine.name)) is not None:
+        machine = replace(machine, settled_ms=min(machine.settled_ms, result.at_ms + settle_ms(pool)))
+    if (listed := facts.listed(machine)) is None:
+        return machine
+    machine = replace(machine, settled_ms=min(machine.settled_ms, facts.listings[pool.name].began_ms))
+    if not machine.state.is_coming:
+        return machine
+    if listed.presence is Presence.QUEUED:
+        return replace(machine, started_ms=None)
+    return machine if machine.started_ms is not None else replace(machine, started_ms=facts.now_ms)
+
+
+def _while_coming(machine: Machine, pool: Pool, facts: Facts) -> Step:
+    now, listed, result = facts.now_ms, facts.listed(machine), facts.ups.get(machine.name)
+    if facts.node(machine).is_present:
+        started_ms = now if machine.started_ms is None else machine.started_ms
+        return Step(replace(machine, state=State.READY, started_ms=started_ms, joined_ms=now, token_digest=""))
+    if not facts.knows_workers:
+        return Step(machine)  # it may have joined just before the leader changed
+    if result is not None and result.error:
+        never_ran = machine if listed is not None else replace(machine, started_ms=None)
+        return Step(release(never_ran, result.error), failed=True)
+    if listed is not None and listed.presence is Presence.ENDED:
+        return Step(release(machine, _with_message("it ended before its node joined", listed.message)), failed=True)
+    if machine.name not in facts.calling and facts.is_unlisted(machine, machine.settled_ms):
+        if machine.state is State.REQUESTED and result is None:
+            return Step(release(replace(machine, started_ms=None), "the leader changed before it was requested"))
+        return Step(release(machine, "its node has not joined, and the provider does not list it"), failed=True)
+    is_known = machine.state is State.STARTING or listed is not None or result is not None
+    if is_known and machine.started_ms is not None and now - machine.started_ms > pool.join_seconds * 1000:
+        reason = f"its node did not join within {span(pool.join_seconds)}"
+        return Step(release(machine, _with_message(reason, listed.message if listed else "")), failed=True)
+    return Step(replace(machine, state=State.STARTING) if is_known else machine)
+
+
+def _why_gone(machine: Machine, pool: Pool, facts: Facts, silent_ms: int) -> str:
+    """A list alone never ends a machine whose node is in contact, because a script may print too little."""
+    node, listed = facts.node(machine), facts.listed(machine)
+    if node.is_present or not facts.knows_workers:
+        return ""
+    if node.had_notice:
+        return "the provider reclaimed it"
+    if listed is not None and listed.presence is Presence.ENDED:
+        return _with_message("the provider ended it", listed.message)
+    if node.jobs:
+        return ""  # until their leases expire, the node may return with them
+    if facts.is_unlisted(machine, facts.now_ms - silent_ms):
+        return "the provider does not list it any more"
+    if silent_ms > min(SILENT_SECONDS, pool.join_seconds) * 1000:
+        return f"its node has not responded for {span(silent_ms / 1000)}"
+    return ""
+
+
+def _while_releasing(machine: Machine, facts: Facts) -> Machine:
+    """A machine is gone once a list lacks it, after it was deleted and when it cannot appear any more."""
+    deleted_ms = facts.downs.get(machine.name)
+    if deleted_ms is None or machine.name in facts.calling:
+        return machine
+    if not facts.is_unlisted(machine, max(deleted_ms, machine.settled_ms)):
+        return machine
+    return replace(machine, state=State.RELEASED, released_ms=facts.now_ms)
+
+
+def _with_message(reason: str, message: str) -> str:
+    return f"{reason}: {message}" if message else reason

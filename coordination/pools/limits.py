@@ -1,0 +1,48 @@
+"""How many more machines a pool may request, and which limit applies."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import NamedTuple
+
+from coordination.pools.records import Machine, Pool
+from coordination.wording import count, span
+
+FIRST_BACKOFF_MS, LONGEST_BACKOFF_MS = 10_000, 1_800_000
+NEAR_BUDGET = 0.8
+
+
+class Headroom(NamedTuple):
+    """`limit` completes the sentence "pool NAME ...". It `needs_admin` if waiting does not lift it."""
+
+    machines: int
+    limit: str
+    needs_admin: bool = False
+
+
+def headroom(pool: Pool, machines: Collection[Machine], now_ms: int) -> Headroom:
+    """`machines` are those of the pool. They count until the provider has confirmed that they are gone."""
+    if pool.removing:
+        return Headroom(0, "is being removed", needs_admin=True)
+    if pool.paused:
+        return Headroom(0, "is paused", needs_admin=True)
+    if is_over_budget(pool, machines, now_ms):
+        return Headroom(0, f"has spent its budget of {pool.budget:,.2f}", needs_admin=True)
+    if (wait_ms := retry_ms(pool) - now_ms) > 0:
+        return Headroom(0, f"tries again in {span(wait_ms / 1000)}, after a failure: {pool.error}")
+    return Headroom(max(pool.max_nodes - len(machines), 0), f"is limited to {count(pool.max_nodes, 'node')}")
+
+
+def spent(pool: Pool, machines: Collection[Machine], now_ms: int) -> float:
+    return pool.spent + sum(machine.cost(now_ms) for machine in machines)
+
+
+def is_over_budget(pool: Pool, machines: Collection[Machine], now_ms: int) -> bool:
+    return pool.budget is not None and spent(pool, machines, now_ms) >= pool.budget
+
+
+def retry_ms(pool: Pool) -> int:
+    """When the backoff is over. It doubles with each failure in a row."""
+    if not pool.failures:
+        return 0
+    return pool.failed_ms + min(FIRST_BACKOFF_MS << min(pool.failures - 1, 20), LONGEST_BACKOFF_MS)

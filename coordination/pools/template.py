@@ -1,0 +1,36 @@
+"""The capacity that a new node of a pool is expected to have."""
+
+from __future__ import annotations
+
+from coordination.jobs.features import FEATURES, GANG_KEY, OF_MACHINE
+from coordination.pools.facts import Room
+from coordination.pools.records import LABEL, Pool
+from coordination.scheduling.fit import GpuOffer, Node, Offer
+
+UNKNOWN_MB = 1 << 40
+PLACES = 256  # the default of `work.max_jobs`
+
+
+def template(pool: Pool) -> Room:
+    """What is not known is assumed to suffice. `lifecycle` notices a node that offers less."""
+    resources = pool.resources
+    gpus = tuple(
+        GpuOffer(
+            uuid=str(number),
+            model=resources.gpu_model,
+            memory_mb=resources.gpu_memory_mb,
+            memory_free_mb=resources.gpu_memory_mb,
+            compute_capability=resources.compute_capability or "0.0",
+        )
+        for number in range(resources.gpus)
+    )
+    offer = Offer(
+        node=f"pool {pool.name}",
+        cpus=resources.cpus,
+        memory_mb=resources.memory_mb or UNKNOWN_MB,
+        disk_mb=resources.disk_mb or UNKNOWN_MB,
+        gpus=gpus,
+        labels={**resources.labels, LABEL: pool.name},
+        features=frozenset({*FEATURES, *OF_MACHINE, GANG_KEY}),
+    )
+    return Room(Node.of(offer), PLACES, None)

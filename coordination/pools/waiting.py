@@ -1,0 +1,65 @@
+"""What the pools mean for a pending job, as an addition to its `why_pending`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from coordination.jobs.names import shortened_list
+from coordination.pools.facts import Room, Waiting
+from coordination.pools.limits import Headroom
+from coordination.pools.records import Machine, Pool
+from coordination.scheduling.pending_reasons import NEVER_FITS
+from coordination.scheduling.quotas import OVER_QUOTA
+from coordination.scheduling.reasons import tally
+from coordination.wording import count, span
+
+MOST_POOLS = 3
+
+
+class Outlook(NamedTuple):
+    """A pool after the last decision. `coming` has its machines that have not joined, with the provider's messages."""
+
+    pool: Pool
+    template: Room
+    headroom: Headroom
+    coming: Sequence[tuple[Machine, str]]
+
+
+def explain(reason: str, job: Waiting, outlooks: Sequence[Outlook]) -> str:
+    """`reason` considers only the present nodes."""
+    if reason.startswith(OVER_QUOTA):
+        return reason
+    fitting = [outlook for outlook in outlooks if outlook.template.accepts(job)]
+    if not fitting:
+        misfits = [_misfit(job, outlook) for outlook in outlooks[:MOST_POOLS]] if NEVER_FITS in reason else []
+        return "; ".join([reason, *misfits])
+    fitting.sort(key=lambda outlook: (not outlook.coming, outlook.pool.price_per_hour))
+    notes = "; ".join(_note(job, outlook) for outlook in fitting[:MOST_POOLS])
+    if NEVER_FITS in reason and any(_can_serve(job, outlook) for outlook in fitting):
+        return f"waits for a node of a pool: {notes}"
+    return f"{reason}; {notes}"
+
+
+def _can_serve(job: Waiting, outlook: Outlook) -> bool:
+    return bool(outlook.coming) or (not outlook.headroom.needs_admin and outlook.pool.max_nodes >= job.need.nodes)
+
+
+def _note(job: Waiting, outlook: Outlook) -> str:
+    pool, (machines, limit, _), coming = outlook.pool, outlook.headroom, outlook.coming
+    if coming:
+        names, message = shortened_list(one.name for one, _ in coming), next((text for _, text in coming if text), "")
+        way = "is on its way" if len(coming) == 1 else "are on their way"
+        note = f"{count(len(coming), 'node')} of pool {pool.name} {way}: {names}" + (f" ({message})" if message else "")
+        return note if machines else f"{note}; the pool {limit}"
+    if machines < job.need.nodes:
+        gang = f", and the job needs {job.need.nodes} together" if machines else ""
+        return f"pool {pool.name} {limit}{gang}"
+    return f"pool {pool.name} adds nodes if the present ones are not free soon"
+
+
+def _misfit(job: Waiting, outlook: Outlook) -> str:
+    name, template = outlook.pool.name, outlook.template
+    if template.node.admits(job.need) is not None:
+        return f"pool {name} takes only jobs with a time limit of at most {span((template.longest_ms or 0) / 1000)}"
+    return f"it does not fit pool {name} either: {tally(job.need, [template.node], idle=True)[0]}"
