@@ -1,4 +1,4 @@
-"""The Pod that the Kubernetes provider requests, and how it reads a Pod's status. tests/kubernetes has a real server."""
+"""The Pod that the Kubernetes provider requests, and how it reads a status. tests/kubernetes has a real server."""
 
 from __future__ import annotations
 
