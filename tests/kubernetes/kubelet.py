@@ -47,7 +47,7 @@ class Container:
     folder: Path
     started: float
     hostnames: str
-    kill_at: float | None = None
+    terminated: float | None = None  # when it got SIGTERM
     probe_at: float = 0.0
     is_ready: bool = False
 
@@ -114,11 +114,12 @@ class Kubelet:
     def _supervise(self, pod: Any, container: Container) -> None:
         spec, now, main = pod["spec"], time.monotonic(), container.main()
         is_overdue = now > container.started + spec.get("activeDeadlineSeconds", float("inf"))
-        if container.kill_at is None and main and (is_overdue or "deletionTimestamp" in pod["metadata"]):
-            container.kill_at = now + spec["terminationGracePeriodSeconds"]
+        if container.terminated is None and main and (is_overdue or "deletionTimestamp" in pod["metadata"]):
+            container.terminated = now
             with contextlib.suppress(psutil.Error):
                 main.send_signal(signal.SIGTERM)
-        if container.kill_at is not None and now > container.kill_at:
+        grace = pod["metadata"].get("deletionGracePeriodSeconds", spec["terminationGracePeriodSeconds"])
+        if container.terminated is not None and now > container.terminated + grace:
             container.process.kill()
         probe = spec["containers"][0].get("readinessProbe")
         if probe is None:

@@ -106,7 +106,7 @@ def test_failed_join_is_explained_by_its_output(machine):
 
 def test_evicted_pod_gets_sigterm_and_is_running_until_it_exits(plane, machine):
     code = "import signal as s\ns.signal(s.SIGTERM, lambda n, _: print('notice', flush=True))\n"
-    code += "print('joining', flush=True); s.pause(); s.signal(s.SIGTERM, s.SIG_DFL); s.pause()"
+    code += "print('joining', flush=True); s.pause(); s.pause()"
     one = machine(grace_seconds="10m").up(code)
     wait_until(lambda: one.explain() == "joining", every=0.5)
     assert plane.evict(NAMESPACE, one.name) == 201
