@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import base64
+import shutil
 from collections.abc import Iterator
 
 import pytest
@@ -8,6 +9,7 @@ import pytest
 from tests.cluster import netns
 from tests.kubernetes.control_plane import ControlPlane, control_plane
 from tests.kubernetes.kubelet import Kubelet, running_kubelet
+from tests.lab import packages
 from tests.support.nodes import ROOT, wait_until
 
 
@@ -15,11 +17,15 @@ from tests.support.nodes import ROOT, wait_until
 def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
     if why := netns.why_not():
         pytest.skip(why)
+    if shutil.which("micromamba") is None:
+        pytest.skip("micromamba is not on PATH; it installs Kubernetes from conda-forge")
     folder = tmp_path_factory.mktemp("kubernetes")
-    with control_plane(folder) as started, pytest.MonkeyPatch.context() as patch:
-        patch.setenv("KUBECONFIG", str(started.kubeconfig))  # never the developer's own
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PATH", str(packages.kubernetes()), prepend=":")
         patch.setenv("KUBECACHEDIR", str(folder / "cache"))
-        yield started
+        with control_plane(folder) as started:
+            patch.setenv("KUBECONFIG", str(started.kubeconfig))  # never the developer's own
+            yield started
 
 
 @pytest.fixture(scope="module")

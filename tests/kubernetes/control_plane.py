@@ -7,23 +7,22 @@ import http.client
 import json
 import os
 import secrets
-import shutil
 import ssl
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import pytest
 import yaml
 
 from tests.support.certificates import Authority
 from tests.support.nodes import free_port, wait_until
 from tests.support.patience import HUNG
 
-PROGRAMS = ("etcd", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "kubectl")
-INSTALL = "micromamba create -p DIR -c conda-forge kubernetes-server kubernetes-client etcd, and add DIR/bin to PATH"
-CONTROLLERS = "garbagecollector,statefulset,serviceaccount,serviceaccount-token,root-ca-cert-publisher,disruption"
+CONTROLLERS = (
+    "garbagecollector,statefulset,disruption,persistentvolume-binder,serviceaccount,serviceaccount-token,"
+    "root-ca-cert-publisher"
+)
 
 
 class ControlPlane:
@@ -85,8 +84,7 @@ class ControlPlane:
 
 @contextlib.contextmanager
 def control_plane(folder: Path) -> Iterator[ControlPlane]:
-    if missing := [program for program in PROGRAMS if not shutil.which(program)]:
-        pytest.skip(f"{', '.join(missing)} not installed ({INSTALL})")
+    """Its programs must be on PATH."""
     plane = ControlPlane(folder)
     cert, key = plane.authority.issue("apiserver")
     (folder / "tokens.csv").write_text(f"{plane.token},admin,admin,system:masters\n")

@@ -95,7 +95,9 @@ class Kubelet:
         if container is not None and container.process.poll() is None:
             self._supervise(pod, container)
         elif "deletionTimestamp" in metadata:
-            self.plane.request("DELETE", _path(pod), {"gracePeriodSeconds": 0, "preconditions": {"uid": metadata["uid"]}})
+            self.plane.request(
+                "DELETE", _path(pod), {"gracePeriodSeconds": 0, "preconditions": {"uid": metadata["uid"]}}
+            )
         elif container is not None:
             code = container.process.returncode
             ended = {"exitCode": code, "reason": "Completed"}

@@ -92,6 +92,11 @@ def apptainer() -> Path:
     return _from_conda("apptainer", "--relocate-prefix", APPTAINER_PREFIX, "apptainer=1.4")
 
 
+def kubernetes() -> Path:
+    """Return a folder with the programs of Kubernetes' control plane, kubectl and etcd, from conda-forge."""
+    return _from_conda("kubernetes", "kubernetes-server=1.34", "kubernetes-client=1.34", "etcd") / "bin"
+
+
 def container_tools() -> Path:
     """Return a folder with Debian's Docker, registry and BusyBox. They are only unpacked, so no service is started."""
     folder = CACHE / "container-tools"

@@ -1,0 +1,67 @@
+"""docs/how-to/kubernetes.md: the manifests on a real control plane, and their Pods' commands under the stand-in."""
+
+from __future__ import annotations
+
+import json
+import shutil
+
+import pytest
+
+from tests.support.documents import Page, run
+from tests.support.nodes import ROOT, wait_until
+
+pytestmark = pytest.mark.campaign("pools", long=True)
+
+NODES = ["p2p-0", "p2p-1", "p2p-2"]
+MODES = ("enforce", "warn")  # the second also checks the template of a StatefulSet
+MANIFESTS = ROOT / "config/kubernetes"
+
+
+def provide_volumes(plane):
+    """Stands in for a storage class."""
+    for name in NODES:
+        claim = {"namespace": "p2p", "name": f"data-{name}"}
+        spec = {"capacity": {"storage": "50Gi"}, "accessModes": ["ReadWriteOnce"], "claimRef": claim}
+        volume = {"metadata": {"name": name}, "spec": {**spec, "hostPath": {"path": "/unused"}}}
+        assert plane.request("POST", "/api/v1/persistentvolumes", volume)[0] == 201
+
+
+def test_statefulset_keeps_its_jobs_through_an_eviction_and_a_rolling_restart(plane, kubelet, tmp_path):
+    def p2pctl(*words, pod="p2p-0"):
+        done = kubelet.run_in(kubelet.logs[pod], "p2pctl", *words)
+        assert done.returncode == 0, done.stdout + done.stderr + kubelet.logs[pod].log()[-3_000:]
+        return done.stdout
+
+    def has_three_voters():
+        return len(json.loads(p2pctl("status", "--json"))["voters"]) == 3
+
+    shutil.copytree(MANIFESTS, tmp_path / "config/kubernetes")
+    with Page("docs/how-to/kubernetes.md") as page:
+        prepare, start = page.take("bash")
+    run(prepare, tmp_path)
+    plane.kubectl("label", "namespace", "p2p", *(f"pod-security.kubernetes.io/{how}=restricted" for how in MODES))
+    plane.kubectl("apply", "--kustomize", MANIFESTS, "--dry-run=server", "--validate=strict")
+    provide_volumes(plane)
+    run(start, tmp_path)
+    wait_until(has_three_voters, every=1)
+
+    script = "mkdir -p out; echo 42 > out/result"
+    job = p2pctl("submit", "--output", "out", "--", "sh", "-c", script).strip()
+    p2pctl("wait", job)
+
+    before = dict(kubelet.logs)
+    wait_until(lambda: plane.evict("p2p", "p2p-1") == 201, every=1)
+    assert plane.evict("p2p", "p2p-2") == 429, "the disruption budget"
+    wait_until(lambda: kubelet.logs["p2p-1"] is not before["p2p-1"], seconds=150)
+    assert "safe to stop" in before["p2p-1"].log()
+
+    before = dict(kubelet.logs)
+    plane.kubectl("--namespace=p2p", "rollout", "restart", "statefulset/p2p")
+    wait_until(lambda: all(kubelet.logs[name] is not before[name] for name in NODES), seconds=600)
+    wait_until(lambda: all(kubelet.logs[name].is_ready for name in NODES))
+    wait_until(has_three_voters, every=1)
+    assert [name for name in NODES if "safe to stop" not in before[name].log()] == []
+    p2pctl("fetch", job, str(tmp_path / "fetched"))
+    assert [file.read_text() for file in (tmp_path / "fetched").rglob("result")] == ["42\n"]
+    for name in NODES:
+        assert p2pctl("submit", "--wait", "--node", name, "--", "echo", "again", pod=name).strip().endswith("again")
