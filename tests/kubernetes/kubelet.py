@@ -72,6 +72,7 @@ class Kubelet:
         self.logs: dict[str, Container] = {}
         self._free = list(net.addresses)
         self._reported: dict[str, Any] = {}
+        (folder / "hosts").touch()
         self._write_hosts()
 
     def sync(self) -> None:
@@ -215,7 +216,7 @@ class Kubelet:
     def _write_hosts(self) -> None:
         """In place and never shorter, because the Pods have the file mounted and may be reading it."""
         lines = [f"{self.net.addresses[one.slot]} {one.hostnames}" for one in self.containers.values()]
-        with open(os.open(self.folder / "hosts", os.O_WRONLY | os.O_CREAT, 0o644), "w") as file:
+        with (self.folder / "hosts").open("r+") as file:
             file.write("\n".join(["127.0.0.1 localhost", *lines]).ljust(4_095) + "\n")
 
 

@@ -166,7 +166,7 @@ def test_rejected_pod_is_an_error_with_the_reason(pool_kubeconfig, options, mess
 
 
 def test_list_is_an_error_and_not_empty_when_the_token_is_rejected(plane):
-    with pytest.raises(ProviderError, match="logged in|credentials"):
+    with pytest.raises(ProviderError, match=r"logged in|credentials"):
         Machine({"KUBECONFIG": plane.kubeconfig_with("expired")}).listed()
 
 
