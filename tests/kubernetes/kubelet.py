@@ -10,7 +10,6 @@ import base64
 import contextlib
 import datetime
 import http.server
-import os
 import re
 import shlex
 import signal

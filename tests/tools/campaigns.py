@@ -143,6 +143,10 @@ CAMPAIGNS = {
         "In the lab: every machine is replaced three times with a spot notice, and three times without.",
         "p2p/cluster/autopilot.py p2p/node/shutdown.py p2p/loops/file_copies.py tests/lab/test_churn.py",
     ),
+    "pools": Campaign(
+        "Pools start and release machines. The long tests use a real Kubernetes control plane.",
+        "coordination/pools/* p2p/pools/* config/kubernetes/* tests/kubernetes/*",
+    ),
     "scale": Campaign(
         "Arrays, dependency graphs and queues with thousands of jobs, and longer runs of the property tests.",
         "coordination/* tests/unit/coordination/* tests/cluster/test_dag.py tests/cluster/test_array* "
