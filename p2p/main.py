@@ -1,7 +1,7 @@
 """Parses the settings and runs a node.
 
-Exit codes: 0 stopped on request; 1 could not start (the reason is on stderr); 2 a setting is invalid; 70 the disk or
-the state failed, and the process exited to protect the data.
+Exit codes: 0 stopped on request; 1 could not start (the reason is on stderr); 2 a setting is invalid; 3 the cluster
+was lost (`cluster.lost_seconds`); 70 the disk or the state failed, and the process exited to protect the data.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import TextIO
 from config.access import SettingsError
 from config.settings import Settings, load
 from coordination.errors import CoordinationError
-from p2p.node import Node, StartError, version
+from p2p.node import ClusterLost, Node, StartError, version
 from p2p.patient_loop import PatientLoop
 from p2p.raft.storage import StorageError
 from p2p.raft.storage.room import is_full
@@ -50,6 +50,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except (StartError, StorageError, CoordinationError, ResourcesError) as error:
         print(f"p2p_orchestrator: cannot start: {error}", file=sys.stderr)  # noqa: T201 - a person's terminal
         return 1
+    except ClusterLost as error:
+        print(f"p2p_orchestrator: stopped: {error}", file=sys.stderr)  # noqa: T201 - a person's terminal
+        return 3
     except KeyboardInterrupt:
         return 0
     return 0

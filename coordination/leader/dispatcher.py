@@ -40,7 +40,7 @@ from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.operator_orders import OperatorOrders
 from coordination.leader.proposals import Journal, Proposals
 from coordination.leader.retention import Retention
-from coordination.leader.rounds import ENDS_SLACK_MS, HUNG_UP, PlacementRounds, WorkerCapacity
+from coordination.leader.rounds import HUNG_UP, PlacementRounds, WorkerCapacity
 from coordination.leader.snapshot_keeper import SnapshotKeeper
 from coordination.leader.submission import Precedent, Submission
 from coordination.queue import commands as c
@@ -59,6 +59,7 @@ from coordination.scheduling.pending_reasons import PendingReasons, nobody_asks
 from coordination.scheduling.planner import Planner, PlanPolicy
 from coordination.scheduling.quotas import Records
 from coordination.scheduling.scoring import RoomScoring
+from coordination.scheduling.wall_time import ENDS_SLACK_MS
 
 T = TypeVar("T")
 
@@ -134,6 +135,7 @@ class Dispatcher:
         self.level: Callable[[], int] = lambda: c.LEVEL  # the entry format that all voters read; see `commands.LATER`
         self.voters_below: Callable[[int], Sequence[str]] = lambda level: ()  # those known to read a lower level
         self.members: Callable[[], Iterable[str]] = lambda: ()  # includes nodes that have not requested work yet
+        self.pool_nodes: Callable[[], Mapping[str, float]] = dict  # each with the seconds since it has gone, or 0
         self.secrets: job_secrets.SecretStore = job_secrets.NoSecrets()
         self.describe_notify: Callable[[Any], dict[str, Any]] = lambda wanted: {}  # for a submission's response
         self.on_waiting: Callable[[], None] = lambda: None  # called when a job starts to wait: see `wake_due`
@@ -164,6 +166,7 @@ class Dispatcher:
         self.retention = Retention(self, self._forgetting)
         self.clear_inactive_workers = orders.clear_inactive_workers
         self.forget_machines = orders.forget_machines
+        self.forget_gone = orders.forget_gone
 
     def _new_rounds(self) -> PlacementRounds:
         """The placement state for a new term, with no nodes, running attempts or past usage."""
@@ -857,24 +860,33 @@ class Dispatcher:
             return f"its last attempt is still ending on {', '.join(ending)}"
         planner = self.rounds.planner
         present = [node for name, node in planner.candidates.nodes.items() if self._is_present(name)]
+        marked = [mark for mark in self.maintenance.marked(self.capacities) if not self._is_past_pool_node(mark.node)]
         if not present:
-            return nobody_asks(
-                self.maintenance.marked(self.capacities),
-                len(self.capacities),
-                any(map(self._is_present, self.capacities)),
-            )
-        excluded = sum(not self.maintenance.removal_ms(mark.node) for mark in self.maintenance.marked(self.capacities))
+            known = [name for name in self.capacities if not self._is_past_pool_node(name)]
+            return nobody_asks(marked, len(known), any(map(self._is_present, known)))
+        excluded = sum(not self.maintenance.removal_ms(mark.node) for mark in marked)
         reasons = PendingReasons(planner, present, excluded, self.mono_ms(), self.rounds.late_features, self._absent)
         return reasons.why(record, ahead, {} if cache is None else cache)
 
     def _absent(self) -> Iterator[AbsentNode]:
-        """The known nodes that are currently excluded from placement, except those that are drained for removal."""
+        """The known nodes that are currently excluded from placement, except those that are drained for removal and
+        the pool nodes that will not return."""
+        pooled = self.pool_nodes()
         for name in sorted(name for name in set(self.nodes()) if not self.maintenance.removal_ms(name)):
             present, capacity = self._is_present(name), self.capacities.get(name)
+            if pooled.get(name) or self._is_past_pool_node(name):
+                continue
             if not present or name not in self.rounds.planner.candidates.nodes:
                 total = (capacity.total or capacity.free) if capacity is not None else None
                 silent_ms = 0 if present else self.mono_ms() - self.last_heard_at(name)
                 yield AbsentNode(name, total, silent_ms, self.maintenance.marks.get(name))
+
+    def _is_past_pool_node(self, worker: str) -> bool:
+        """Whether this worker belongs to a pool, and is silent or leaving."""
+        capacity = self.capacities.get(worker)
+        if capacity is None or not capacity.pool:
+            return False
+        return worker in self.leases.gone or bool(self.maintenance.removal_ms(worker)) or not self._is_present(worker)
 
     def _is_present(self, worker: str) -> bool:
         """Whether a worker has a parked claim or has made contact within a lease period."""

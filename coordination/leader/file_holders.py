@@ -45,7 +45,7 @@ class FileHolders:
         self._by_node: defaultdict[str, set[str]] = defaultdict(set)
         self._beginnings: dict[str, set[str]] = {}  # full lists that have only partly arrived
         self._away: frozenset[str] = frozenset()
-        self._safe: Mapping[str, bool] = {}
+        self._safe: Mapping[str, int] = {}
         self.cached = CachedTrees()
         self.free_bytes: dict[str, int] = {}  # for files, by node
         self.lacking_bytes: dict[str, int] = {}  # by node; see `file_expiry`
@@ -105,8 +105,8 @@ class FileHolders:
         """Sets which nodes are dead."""
         self._away = frozenset(nodes)
 
-    def note_safe(self, nodes: Mapping[str, bool]) -> None:
-        """Sets which nodes are alive and not leaving. The value is whether the node is a spot instance."""
+    def note_safe(self, nodes: Mapping[str, int]) -> None:
+        """Sets which nodes are alive and not leaving. The value is higher for a node that is less likely to stay."""
         self._safe = nodes
 
     def note_survey(self, missing: Mapping[str, Absence], short: Set[str], surplus: Mapping[str, int]) -> None:
@@ -126,7 +126,7 @@ class FileHolders:
         if root not in self.surplus or node not in self._safe:
             return False
 
-        def rank(holder: str) -> tuple[bool, bytes]:
+        def rank(holder: str) -> tuple[int, bytes]:
             return self._safe[holder], blake2b(f"{root}{holder}".encode(), digest_size=8).digest()
 
         ahead = [holder for holder in self.holders(root) if holder in self._safe and rank(holder) < rank(node)]

@@ -173,7 +173,7 @@ class OperatorOrders:
     async def clear_inactive_workers(self, threshold_ms: int) -> int:
         """Drops workers that have been silent for `threshold_ms`, and releases their jobs."""
         dispatcher = self._dispatcher
-        now, now_ms = dispatcher.mono_ms(), dispatcher.now_ms()
+        now = dispatcher.mono_ms()
         records = await dispatcher.ask(lambda reader: reader.workers())
         known = (
             {record.worker for record in records} | set(dispatcher.leases.seen_at) | set(dispatcher.rounds.capacities)
@@ -181,15 +181,29 @@ class OperatorOrders:
         # Silence counts from the start of the term at the earliest. Otherwise a new leader would release the jobs of
         # every worker, and they would all run twice.
         inactive = sorted(worker for worker in known if now - dispatcher.last_heard_at(worker) >= threshold_ms)
-        if not inactive:
-            return 0
-        await dispatcher.propose(
-            c.ForgetWorkers(now_ms, tuple(inactive), f"worker silent for {threshold_ms // 1000} s")
-        )
-        for worker in inactive:
+        await self._forget_workers(inactive, f"worker silent for {threshold_ms // 1000} s")
+        return len(inactive)
+
+    async def _forget_workers(self, workers: list[str], reason: str) -> None:
+        dispatcher = self._dispatcher
+        if workers:
+            await dispatcher.propose(c.ForgetWorkers(dispatcher.now_ms(), tuple(workers), reason))
+        for worker in workers:
             dispatcher.leases.forget(worker)
             dispatcher.rounds.forget(worker)
-        return len(inactive)
+
+    async def forget_gone(self, nodes: list[str]) -> None:
+        """Drops the marks and the worker records of nodes that will not return, once they have no attempts."""
+        dispatcher = self._dispatcher
+        if not nodes:
+            return
+        recorded = {record.worker for record in await dispatcher.ask(lambda reader: reader.workers())}
+        nodes = [node for node in nodes if not dispatcher.leases.by_worker.get(node)]
+        known = [node for node in nodes if node in recorded or node in dispatcher.rounds.capacities]
+        await self._forget_workers(known, "its machine is gone")
+        for node in nodes:
+            if node in dispatcher.maintenance.marks:
+                await dispatcher.maintenance.mark(node, cordoned=False, draining=False, reason="")
 
     async def forget_machines(self, threshold_ms: int) -> None:
         """Drops the spot notices of machines that have been gone for `threshold_ms`. A spot instance gets a new name

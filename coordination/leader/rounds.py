@@ -28,26 +28,30 @@ from coordination.leader.leases import Lease, LeaseTable
 from coordination.queue import commands as c
 from coordination.queue.state_machine import ChangedLanes, Claimed, ReadyLane
 from coordination.reads.reader import HeldRow
-from coordination.scheduling.fit import Need, Offer, need_of
+from coordination.scheduling.fit import NO_END, Need, Offer, need_of
 from coordination.scheduling.late_features import LateFeatures
 from coordination.scheduling.planner import Assignment, Lane, Plan, Planner, spared_until
 from coordination.scheduling.quotas import Records
 from coordination.scheduling.running_usage import NEVER, Running, StartedAttempt
+from coordination.scheduling.wall_time import ENDS_SLACK_MS
 
 LEAST_HEADS, MOST_HEADS = 16, 1_000  # heads read per lane at a time; at least as many as one worker could take
 NEW = -1  # the lane of a job that is still to be submitted
 HUNG_UP = "its worker disconnected before it received the job"
-ENDS_SLACK_MS = 5_000  # time for an attempt to exit, beyond its time limit and grace period
 
 
 class WorkerCapacity(NamedTuple):
     """A worker's last reported capacity. `total` is its capacity when idle, if it reports that. `ports` are free ports
-    for the rendezvous of gangs."""
+    for the rendezvous of gangs, and `host` is where the other members reach a worker that has no address.
+    `leaves_in_ms` is the time from this report until the worker starts to leave (`work.ends_at`)."""
 
     free: Offer
     total: Offer | None
     max_jobs: int
     ports: tuple[int, ...] = ()
+    pool: str = ""
+    host: str = ""
+    leaves_in_ms: int | None = None
 
 
 class Parked:
@@ -96,6 +100,7 @@ class PlacementRounds:
         self._lanes, self._propose, self._give_back = lanes, propose, give_back
         self._mono_ms, self._now_ms, self._arrived = mono_ms, now_ms, arrived
         self.capacities: dict[str, WorkerCapacity] = {}
+        self._leaves_ms: dict[str, int] = {}  # monotonic; of the workers that report `leaves_in_ms`
         self.unschedulable: dict[str, str] = {}  # nodes that get nothing new, and why
         self._parked: dict[str, list[Parked]] = {}
         self._impatient: list[Parked] = []  # claims that return after the next round, even without jobs
@@ -119,6 +124,10 @@ class PlacementRounds:
         """A worker has reported its capacity."""
         worker = capacity.free.node
         self.capacities[worker] = capacity
+        if capacity.leaves_in_ms is not None:
+            self._leaves_ms[worker] = self._mono_ms() + capacity.leaves_in_ms
+        elif self._leaves_ms:
+            self._leaves_ms.pop(worker, None)
         self._heads = min(max(self._heads, capacity.max_jobs), MOST_HEADS)
         self._stale.add(worker)
         if worker in self._parked:
@@ -344,12 +353,20 @@ class PlacementRounds:
             if worker in self.unschedulable:
                 self.planner.remove_node(worker)
             else:
-                self.planner.set_node(capacity.free, capacity.total, capacity.max_jobs, waits=worker in self._parked)
+                self.planner.set_node(
+                    capacity.free,
+                    capacity.total,
+                    capacity.max_jobs,
+                    waits=worker in self._parked,
+                    pool=capacity.pool,
+                    leaves_ms=self._leaves_ms.get(worker, NO_END),
+                )
         self._stale.clear()
 
     def forget(self, worker: str) -> None:
         """Drops a worker that has long been silent."""
         self.capacities.pop(worker, None)
+        self._leaves_ms.pop(worker, None)
         self.planner.remove_node(worker)
 
     def exclude(self, reasons: dict[str, str]) -> None:

@@ -6,6 +6,7 @@ returns assignments, reservations and preemptions:
 1. `fair_share` orders the groups, and `shelves` finds the next lane that could use free capacity.
 2. `fit` decides whether a job fits a node. `candidates` keeps the nodes that fit, ranked by `scoring`.
 3. `reservations` holds capacity for a job that fits nowhere yet, based on `running_usage`.
+4. `wall_time` keeps jobs off nodes that leave too soon, and `own_nodes` keeps them off pool nodes that are not needed.
 
 `pending_reasons` explains why a job waits. `failing_nodes` and `blame` decide whether a node causes failures, and
 `safety_net` detects jobs that the planner's indexes have overlooked.

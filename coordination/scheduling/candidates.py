@@ -3,6 +3,8 @@
 To avoid scanning every node for each decision, each need has a heap of the nodes that fit it. A node is rescored only
 if its free resources have changed, and entries for older versions of the node are deleted lazily. A change therefore
 costs one score for each need that is queried afterwards. Ties are broken by node name.
+
+The nodes of pools rank behind the cluster's own, and the fullest of them first, so that the others can be released.
 """
 
 from __future__ import annotations
@@ -14,16 +16,18 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import NamedTuple
 
-from coordination.scheduling.fit import MAX_KNOWN_NEEDS, Need, Node, Scoring, without_hints
+from coordination.scheduling.fit import MAX_KNOWN_NEEDS, NO_END, WHOLE, Need, Node, Scoring, without_hints
 from coordination.scheduling.space import shortage
 
 MAX_RANKS = 2_048  # cached rankings; the least recently used is evicted
+IN_POOL, LAST_RESORT = 2, 4  # see `_detour`
+FILES_COST = 1e-6  # among pool nodes, missing files only break ties
 
 
 class Candidate(NamedTuple):
     """A node that fits a need now, with the indexes of the GPUs to use. Candidates sort best first."""
 
-    detour: int  # 1 if the node should be left to other jobs, or is not of the type that the job prefers
+    detour: int  # above 0 if the node should be left to other jobs, or is not of the type that the job prefers
     shortage: int  # of space for its outputs, see `space.shortage`
     lacks_files: int  # how many of the large inputs, URL inputs and environments that the job needs
     cost: float
@@ -49,6 +53,8 @@ class Candidates:
         self._scoring = scoring
         self.nodes: dict[str, Node] = {}
         self.open: set[str] = set()
+        self.pooled: set[str] = set()  # the nodes of pools
+        self.with_end: set[str] = set()  # nodes that leave at a known time
         self._ranks: OrderedDict[Need, _Rank] = OrderedDict()
         self._could: dict[Need, Need | None] = {}
         self._by_disk: set[Need] = set()  # needs with hints, whose variant depends on the total disk of the nodes
@@ -81,12 +87,15 @@ class Candidates:
             return known
         node.version = known.version + 1 if known is not None else 0
         self.nodes[node.name] = node
+        (self.pooled.add if node.pool else self.pooled.discard)(node.name)
+        (self.with_end.add if node.leaves_ms < NO_END else self.with_end.discard)(node.name)
         self._forget_derived()
         return node
 
     def remove(self, name: str) -> None:
         if self.nodes.pop(name, None) is not None:
-            self.open.discard(name)
+            for names in (self.open, self.pooled, self.with_end):
+                names.discard(name)
             self._changed.pop(name, None)
             self._forget_derived()
 
@@ -145,6 +154,12 @@ class Candidates:
             self._by_disk.add(need)
         return found
 
+    def could_among(self, need: Need, is_usable: Callable[[Node], bool]) -> Need | None:
+        """Like `could`, for some of the nodes only. It is not cached."""
+        nodes = list(filter(is_usable, self.nodes.values()))
+        variants = without_hints(need)
+        return next((one for one in variants if sum(node.admits(one) is not None for node in nodes) >= one.nodes), None)
+
     def _first_variant(self, need: Need) -> Need | None:
         return next((variant for variant in without_hints(need) if self._any_admits(variant)), None)
 
@@ -194,6 +209,8 @@ class Candidates:
         if need.prefer == "memory":
             cost = -float(node.total_memory_mb)
         lacks_files = sum(not self.has_files(node.name, root) for root in need.files) if need.files else 0
+        if node.pool:
+            cost, lacks_files = FILES_COST * lacks_files - _fullness(node), 0
         # Each busy core may be a job that is about to write outputs.
         short = shortage(self.free_bytes(node.name), 1 + max(node.total_cpu_milli - node.cpu_milli, 0) // 1000)
         return Candidate(
@@ -247,9 +264,17 @@ class Candidates:
 
 
 def _detour(need: Need, node: Node) -> int:
-    """1 if the node is a second choice. CPU jobs avoid GPU nodes, unless they prefer them. 2 for a last resort."""
+    """1 if the node is a second choice. CPU jobs avoid GPU nodes, unless they prefer them. Pool nodes come
+    after all of those, and a last resort after them."""
     if node.name in need.last_resort:
-        return 2
+        return LAST_RESORT
+    detour = IN_POOL if node.pool else 0
     if need.gpus:
-        return 0
-    return int(bool(node.gpus) != (need.prefer == "gpus"))
+        return detour
+    return detour + (bool(node.gpus) != (need.prefer == "gpus"))
+
+
+def _fullness(node: Node) -> float:
+    """The used fraction of a node's cores plus that of its GPUs."""
+    cpus = 1 - node.cpu_milli / node.total_cpu_milli if node.total_cpu_milli else 0.0
+    return cpus + sum(WHOLE - gpu.share for gpu in node.gpus) / (WHOLE * len(node.gpus) or 1)

@@ -21,6 +21,7 @@ from coordination.jobs.features import SECOND_RELEASE
 from coordination.jobs.names import model_pattern
 
 WHOLE = 1000  # thousandths of one GPU, and of one core
+NO_END = 1 << 63  # later than any time plus any time limit
 MAX_KNOWN_NEEDS = 32_768
 MAX_ADMITTED = 4_096  # size of each node's cache for `admits`
 
@@ -195,7 +196,8 @@ class Gpu:
 class Node:
     """The total and free resources of a node. `take` and `give` change the free amounts.
 
-    `tags` counts the running jobs by their `anti_affinity`.
+    `tags` counts the running jobs by their `anti_affinity`. `pool` is empty for the cluster's own nodes. `leaves_ms` is
+    the monotonic time at which the node starts to leave (`wall_time`).
     """
 
     name: str
@@ -212,6 +214,8 @@ class Node:
     _admitted: dict[Need, tuple[int, ...] | None] = field(default_factory=dict)
     _number: dict[str, int] = field(default_factory=dict)  # of each GPU, by uuid
     features: frozenset[str] = SECOND_RELEASE
+    pool: str = ""
+    leaves_ms: int = NO_END
 
     @classmethod
     def of(cls, free: Offer, total: Offer | None = None) -> Node:
@@ -254,6 +258,8 @@ class Node:
         return (
             self.labels == other.labels
             and self.features == other.features
+            and self.pool == other.pool
+            and (self.leaves_ms == NO_END) == (other.leaves_ms == NO_END)
             and self.total_cpu_milli == other.total_cpu_milli
             and self.total_memory_mb == other.total_memory_mb
             and len(self.gpus) == len(other.gpus)
@@ -267,7 +273,7 @@ class Node:
     def become(self, other: Node) -> None:
         """Copies the free resources from another node of the same kind."""
         self.cpu_milli, self.memory_mb, self.disk_mb = other.cpu_milli, other.memory_mb, other.disk_mb
-        self.total_disk_mb, self.tags = other.total_disk_mb, other.tags
+        self.total_disk_mb, self.tags, self.leaves_ms = other.total_disk_mb, other.tags, other.leaves_ms
         for mine, its in zip(self.gpus, other.gpus, strict=True):
             mine.share, mine.memory_mb = its.share, its.memory_mb
         self.version += 1
@@ -292,6 +298,8 @@ class Node:
             self._admitted,
             self._number,
             self.features,
+            self.pool,
+            self.leaves_ms,
         )
 
     # -- fitting -------------------------------------------------------------------------------------------------------

@@ -14,6 +14,7 @@ from coordination.scheduling.fit import Node, need_of, without_hints
 from coordination.scheduling.late_features import LateFeatures
 from coordination.scheduling.planner import NEVER, SPARED_AFTER, Planner
 from coordination.scheduling.reasons import tally
+from coordination.scheduling.wall_time import bound_ms_of, may_run
 from coordination.wording import count, span
 
 NEVER_FITS = "even when idle"  # marks the reason of a job that no current node can ever run
@@ -46,9 +47,16 @@ class PendingReasons(NamedTuple):
         shape = {**record["requires"], **hints, "nodes": record.get("nodes", 1), "features": features}
         text = json.dumps(shape, sort_keys=True)
         need = need_of(text)  # interned, because nodes cache `admits` by identity
-        need = self.planner.candidates.could(need) or without_hints(need)[-1]
+        candidates, bound_ms, now = self.planner.candidates, 0, self.now_ms
+        could = candidates.could(need)
+        if candidates.with_end:
+            bound_ms = bound_ms_of(record.get("timeout_seconds"), record.get("grace_seconds") or 0)
+            text += f" {bound_ms}"
+            if need.has_hints:
+                could = candidates.could_among(need, lambda node: may_run(bound_ms, node, now))
+        need = could or without_hints(need)[-1]
         if text not in cache:
-            cache[text] = [tally(need, self.nodes, idle=idle) for idle in (True, False)]
+            cache[text] = [tally(need, self.nodes, idle=idle, bound_ms=bound_ms, now_ms=now) for idle in (True, False)]
         excluded = f"; {count(self.excluded, 'node')} {'is' if self.excluded == 1 else 'are'} cordoned or draining"
         excluded = excluded if self.excluded else ""
         words, failed, total = cache[text][0]

@@ -11,7 +11,8 @@ of the other lanes in this order:
 5. earlier submission
 
 Each head gets the best open node (`candidates`). A head that would exceed its user's quota (`quotas`) is skipped: it
-gets no node, no reservation and no preemption.
+gets no node, no reservation and no preemption. A head gets no node that leaves before its time limit expires
+(`wall_time`), and no pool node if one of the cluster's own is about to request work (`own_nodes`).
 
 If a head fits nowhere now and a later job is about to take a node that could serve it, capacity is reserved where the
 head will fit soonest. Other jobs may use that capacity only if they do not delay the head (`reservations`). A head
@@ -41,12 +42,14 @@ from typing import NamedTuple
 from coordination.jobs.lane import Head
 from coordination.scheduling.candidates import Candidate, Candidates
 from coordination.scheduling.fair_share import FairShares
-from coordination.scheduling.fit import MAX_KNOWN_NEEDS, WHOLE, Need, Node, Offer
+from coordination.scheduling.fit import MAX_KNOWN_NEEDS, NO_END, WHOLE, Need, Node, Offer
+from coordination.scheduling.own_nodes import CLAIM_GAP_MS, ClosedNodes, OwnNodes
 from coordination.scheduling.quotas import NO_LIMITS, Quotas, Records
 from coordination.scheduling.reservations import Reservation, Reservations
 from coordination.scheduling.running_usage import NEVER, Running, RunningUsage, StartedAttempt
 from coordination.scheduling.safety_net import SafetyNet
 from coordination.scheduling.shelves import ALL, START, Ask, Entry, Place, Shelf, Shelves
+from coordination.scheduling.wall_time import may_run
 
 MAX_RESERVATIONS = 8
 LOOK_AGAIN_MS = 1_000  # minimum interval between two full node scans for the same lane
@@ -180,6 +183,8 @@ class _Round:
     limits: dict[Need, list[Ask]] = field(default_factory=dict)  # by family: see `Planner._limits`
     misses: int = 0  # lanes that were within these limits and still fitted nowhere
     shares: dict[str, float] = field(default_factory=dict)  # cached usage of each group
+    closed: ClosedNodes | None = None  # made when the first job is about to get a pool node
+    kept: dict[int, int] | None = None  # lane -> how many of its jobs those nodes will take
 
 
 @dataclass(slots=True)
@@ -190,6 +195,7 @@ class _Waiting:
     since_ms: int
     again_ms: int = 0  # when to search for a reservation again
     stop_again_ms: int = 0  # when preemption is considered again
+    pool_ms: int | None = None  # when it stops waiting for an own node, if a pool node is free
 
 
 class _Victims(NamedTuple):
@@ -203,6 +209,10 @@ class _Victims(NamedTuple):
     awaited: list[Running]  # these, and those that were asked to stop before
     later: Node  # the node after they have stopped
 
+    @property
+    def grace_ms(self) -> int:
+        return max((attempt.grace_ms for attempt in self.awaited), default=0)
+
 
 class Planner:
     """Holds the nodes (`candidates`), their running attempts and the heads of the lanes, and plans rounds."""
@@ -214,6 +224,7 @@ class Planner:
         self.in_flight: set[int] = set()  # jobs of decisions that are being committed
         self.usage = RunningUsage()
         self.reserved = Reservations(candidates, self.usage, self.places)
+        self._own_nodes = OwnNodes(candidates, self.places)
         self._waiting: dict[int, _Waiting] = {}
         self._fresh: dict[int, None] = {}  # lanes that have been set since the last round
         self.shelves = Shelves()
@@ -239,10 +250,20 @@ class Planner:
 
     # -- nodes ----------------------------------------------------------------------------------------------------
 
-    def set_node(self, free: Offer, total: Offer | None, places: int, *, waits: bool = True) -> None:
+    def set_node(
+        self,
+        free: Offer,
+        total: Offer | None,
+        places: int,
+        *,
+        waits: bool = True,
+        pool: str = "",
+        leaves_ms: int = NO_END,
+    ) -> None:
         """Records a node's report of its free resources and job slots (`places`). `waits` means that it accepts work
         now. The free amounts are capped at `total` minus the known attempts (`running_usage`)."""
         node = Node.of(free, total)
+        node.pool, node.leaves_ms = pool, leaves_ms
         self.usage.limit(node, total)
         known = self.candidates.nodes.get(node.name)
         if self.candidates.put(node) is not known:
@@ -506,7 +527,7 @@ class Planner:
         if waits is None:
             self._waiting[lane.number] = _Waiting(head.seq, now)
         elif waits.seq != head.seq:
-            waits.seq, waits.since_ms = head.seq, now
+            waits.seq, waits.since_ms, waits.pool_ms = head.seq, now, None
 
     def _add_turns(self, turns: list[Turn], lanes: Iterable[int], kind: TurnKind, this: _Round) -> None:
         for number in lanes:
@@ -636,8 +657,13 @@ class Planner:
                 this.misses = 0
             self._handle_blocked(lane, head, this)
             return
+        if self.candidates.pooled and self._waits_for_own_node(lane, members, this):
+            this.blocked[lane.number] = head.seq
+            this.looked.add(lane.number)  # it needs no reservation
+            self.candidates.news.update(member.name for member in members)  # the next round considers it again
+            return
         this.plan.assignments.append(self._assign(lane, head, members, this, slow=kind is TurnKind.SLOW))
-        if kind is not TurnKind.SLOW:
+        if kind is not TurnKind.SLOW and not (this.kept and this.kept.get(lane.number)):
             self._fill(lane, members[0].name, this)
         if len(this.news) <= MOST_LIMITS:
             this.limits.clear()
@@ -651,6 +677,34 @@ class Planner:
             self._note_waiting(lane, this.now)
             kind = kind if kind is TurnKind.SLOW else TurnKind.ANY_NODE
             heapq.heappush(turns, Turn(self._key(lane, following, this), lane.number, kind))
+
+    def _waits_for_own_node(self, lane: Lane, members: list[Candidate], this: _Round) -> bool:
+        """Whether the lane's remaining jobs are left to own nodes that are between two claims."""
+        if self.candidates.pooled.isdisjoint(member.name for member in members):
+            return False
+        if this.closed is None or this.kept is None:
+            this.closed, this.kept = self._own_nodes.between_claims(this.now), {}
+
+        def may_use(node: Node) -> bool:
+            reserved = self.reserved.by_node.get(node.name)
+            is_free = reserved is None or reserved[0].lane == lane.number
+            return is_free and node.name not in lane.need.last_resort and may_run(lane.bound_ms, node, this.now)
+
+        if lane.number not in this.kept:
+            need = self._could(lane, this.now) or lane.need
+            this.kept[lane.number] = this.closed.take(need, lane.undecided, may_use)
+        if lane.undecided > this.kept[lane.number]:
+            return False
+        waits = self._waiting[lane.number]
+        if waits.pool_ms is None:
+            waits.pool_ms = this.now + CLAIM_GAP_MS  # in a busy cluster, some node is always between two claims
+        return this.now < waits.pool_ms
+
+    def _could(self, lane: Lane, now: int) -> Need | None:
+        """See `Candidates.could`. A hint must not send a job to nodes that leave too soon for it."""
+        if lane.bound_ms and self.candidates.with_end and lane.need.has_hints:
+            return self.candidates.could_among(lane.need, lambda node: may_run(lane.bound_ms, node, now))
+        return self.candidates.could(lane.need)
 
     def _fill(self, lane: Lane, name: str, this: _Round) -> None:
         """A fast path that fills the node with further jobs of this lane, and does the accounting of `_assign` once for
@@ -695,11 +749,13 @@ class Planner:
             return None
         if kind is TurnKind.SLOW:  # changed nodes are left to the next round, which uses the indexes
             return self._find_among(self.candidates.open - self.candidates.news, lane, head, this)
-        need = lane.need
+        need, with_end = lane.need, self.candidates.with_end
+        if with_end and need.has_hints:
+            need = self._could(lane, this.now) or need
         best = self.candidates.best(need)
         if best is None:
             return None
-        if need.nodes == 1 and best.name not in self.reserved.by_node:
+        if need.nodes == 1 and best.name not in self.reserved.by_node and best.name not in with_end:
             return [best]
         wanted = self.candidates.could(need) or need
         with closing(self.candidates.candidates(need)) as candidates:
@@ -707,20 +763,24 @@ class Planner:
 
     def _find_among(self, names: Iterable[str], lane: Lane, head: Head, this: _Round) -> list[Candidate] | None:
         """Like `_find`, but checks each of these nodes instead of using the index."""
-        need, candidates = self.candidates.scan(lane.need, names)
+        need = (self._could(lane, this.now) or lane.need) if self.candidates.with_end else lane.need
+        need, candidates = self.candidates.scan(need, names)
         return self._first_usable(need, candidates, lane, head, this) if candidates else None
 
     def _first_usable(
         self, need: Need, candidates: Iterable[Candidate], lane: Lane, head: Head, this: _Round
     ) -> list[Candidate] | None:
-        """The first `need.nodes` candidates on which the head delays no reserved job; None if there are fewer."""
-        key = self._key(lane, head, this)
+        """The first `need.nodes` candidates on which the head has enough time and delays no reserved job; None if there
+        are fewer."""
+        key, nodes = self._key(lane, head, this), self.candidates.nodes
 
         def may_ignore(reservation: Reservation) -> bool:
             return self._may_ignore(head, key, reservation, this)
 
         found: list[Candidate] = []
         for candidate in candidates:
+            if not may_run(lane.bound_ms, nodes[candidate.name], this.now):
+                continue
             usable = self.reserved.usable(candidate, need, lane.number, this.now, lane.bound_ms, may_ignore)
             if usable is not None:
                 found.append(usable)
@@ -793,6 +853,10 @@ class Planner:
     def _handle_blocked(self, lane: Lane, head: Head, this: _Round) -> None:
         """Handles a head that fits nowhere now: preempts for it if possible, or renews its reservation when due."""
         reservation = self.reservations.get(lane.number)
+        if reservation is not None and self.candidates.with_end and self._is_too_late(lane, reservation, this.now):
+            self.reserved.drop(lane.number)
+            self._reserve(lane, head, this)
+            reservation = self.reservations.get(lane.number)
         if reservation is not None:
             reservation.seq = head.seq  # the lane's jobs are identical, and its head may have changed
             if reservation.preempts and reservation.awaited:
@@ -806,6 +870,10 @@ class Planner:
             self.reserved.set_due(reservation, this.now)
         if this.now >= reservation.until_ms + SETTLE_MS:
             self._reserve(lane, head, this)
+
+    def _is_too_late(self, lane: Lane, reservation: Reservation, now: int) -> bool:
+        """Whether a reserved node no longer has enough time left for the job."""
+        return not all(may_run(lane.bound_ms, self.candidates.nodes[name], now) for name in reservation.members)
 
     def _reserve_for_earlier(self, lane: Lane, key: Key, members: list[Candidate], this: _Round) -> bool:
         """Before a lane takes these nodes, reserves capacity for earlier lanes that one of the nodes could serve.
@@ -822,10 +890,10 @@ class Planner:
             head = self._head(other)
             if other is lane or head is None or number in this.looked or number in self.reservations:
                 continue
-            need = self.candidates.could(other.need)
+            need = self._could(other, this.now)
             if need is None or this.now < self._waiting[number].again_ms or self.is_over_quota(other):
                 continue  # nothing can be done for it now
-            if any(node.admits(need) is not None for node in nodes):
+            if any(node.admits(need) is not None and may_run(other.bound_ms, node, this.now) for node in nodes):
                 this.looked.add(number)
                 self._reserve(other, head, this)
         return len(self.reservations) > had
@@ -864,7 +932,7 @@ class Planner:
     def _reserve(self, lane: Lane, head: Head, this: _Round) -> None:
         """Reserves capacity where the head will fit soonest, if it will ever fit."""
         this.nodes_to_look_at -= len(self.candidates.nodes)
-        reservation, need = self.reservations.get(lane.number), self.candidates.could(lane.need)
+        reservation, need = self.reservations.get(lane.number), self._could(lane, this.now)
         if need is None:
             self.reserved.drop(lane.number)
             return
@@ -892,7 +960,7 @@ class Planner:
         if head.priority < self.policy.preempt_gap or any(r.preempts for r in self.reservations.values()):
             return False  # one at a time: each changes what must be stopped for the next
         least = head.priority - self.policy.preempt_gap
-        need = self.candidates.could(lane.need)
+        need = self._could(lane, this.now)
         if need is None or least < self.usage.least_priority() or this.nodes_to_look_at <= 0:
             return False
         this.nodes_to_look_at -= len(self.candidates.nodes)
@@ -916,7 +984,7 @@ class Planner:
                     attempt for attempt in self.usage.attempts(node.name) if attempt.stopping or yields(attempt)
                 ]
                 option = self._victims(node, need, stoppable, this.now) if stoppable or need.nodes > 1 else None
-                if option is not None:
+                if option is not None and may_run(lane.bound_ms, node, this.now + option.grace_ms + SETTLE_MS):
                     options.append(option)
         best = heapq.nsmallest(need.nodes, options, key=lambda option: option[:4])
         victims = tuple(victim for option in best for victim in option.stopped)

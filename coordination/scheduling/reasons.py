@@ -11,7 +11,8 @@ from typing import NamedTuple
 from coordination.jobs.features import OF_MACHINE, describe
 from coordination.jobs.names import shortened_list
 from coordination.scheduling.fit import WHOLE, Need, Node
-from coordination.wording import size
+from coordination.scheduling.wall_time import may_run
+from coordination.wording import size, span
 
 UPGRADE = "waits for an upgrade of"  # marks the reason of a job that needs a feature which some nodes lack
 
@@ -119,8 +120,15 @@ def _nearest_memory(memories: Iterable[int], enough: int, wanted: int) -> tuple[
     return (top, top) if wanted == 1 else (enough + top / 1e9, enough)
 
 
-def tally(need: Need, nodes: Iterable[Node], *, idle: bool) -> tuple[str, int, int]:
-    """Returns (the reasons as one message, the number of nodes that fail, the number of all nodes)."""
+def _time_miss(bound_ms: int, node: Node, now_ms: int) -> Miss:
+    left_ms = max(node.leaves_ms - now_ms, 0)
+    wants = f"needs {span(bound_ms / 1000)} for its time limit and grace period" if bound_ms else "needs time to run"
+    return Miss(wants, left_ms, f"{node.name} leaves in {span(left_ms / 1000)}, before its wall time ends")
+
+
+def tally(need: Need, nodes: Iterable[Node], *, idle: bool, bound_ms: int = 0, now_ms: int = 0) -> tuple[str, int, int]:
+    """Returns (the reasons as one message, the number of nodes that fail, the number of all nodes). For `bound_ms` and
+    `now_ms`, see `wall_time`."""
     failing: dict[str, list[Miss]] = {}
     failed = total = 0
     models: set[str] = set()
@@ -130,6 +138,8 @@ def tally(need: Need, nodes: Iterable[Node], *, idle: bool) -> tuple[str, int, i
             models.update(gpu.model for gpu in node.gpus)
         total += 1
         found = misses(need, node, idle=idle)
+        if not may_run(bound_ms, node, now_ms):
+            found["time"] = _time_miss(bound_ms, node, now_ms)
         failed += bool(found)
         for name, miss in found.items():
             failing.setdefault(name, []).append(miss)

@@ -18,6 +18,7 @@ from coordination.scheduling.candidates import Candidate, Candidates
 from coordination.scheduling.fit import Need, Node
 from coordination.scheduling.running_usage import NEVER, Running, RunningUsage
 from coordination.scheduling.shelves import Ask
+from coordination.scheduling.wall_time import may_run
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
@@ -127,21 +128,18 @@ class Reservations:
         """Finds the nodes where a job will fit soonest. Returns None if it never will, because foreign processes hold
         the resources. A node is reserved for one job at a time, so that the next job is chosen as late as possible.
         `behind` allows a reservation behind the existing one."""
-        own = self.by_lane.get(lane)
-        best: list[Option] = []
-        for node in self._candidates.nodes.values():
-            on_node = self.by_node.get(node.name)
-            if on_node is not None and not behind and on_node[0] is not own:
-                continue
-            if node.admits(need) is not None:
-                full = len(best) == need.nodes
-                option = self._soonest(node, need, now, best[-1].until_ms if full else NEVER, own)
-                if option is not None:
-                    insort(best, option, key=lambda option: option[:4])
-                    del best[need.nodes :]
-        if len(best) < need.nodes:
-            return None
-        until = max(option.until_ms for option in best)
+        own, earliest = self.by_lane.get(lane), now
+        while True:
+            nodes: Iterable[Node] = self._candidates.nodes.values()
+            if self._candidates.with_end:
+                nodes = [node for node in nodes if may_run(bound_ms, node, earliest)]
+            best = self._best(nodes, need, now, own, behind=behind)
+            if len(best) < need.nodes:
+                return None
+            until = max(option.until_ms for option in best)
+            if until == NEVER or all(may_run(bound_ms, option.later, until) for option in best):
+                break
+            earliest = until  # one of these nodes leaves too soon, and no other choice starts earlier
         return Reservation(
             lane=lane,
             seq=seq,
@@ -152,6 +150,23 @@ class Reservations:
             awaited={attempt for option in best for attempt in option.awaited},
             after={reservation for option in best for reservation in option.after},
         )
+
+    def _best(
+        self, nodes: Iterable[Node], need: Need, now: int, own: Reservation | None, *, behind: bool
+    ) -> list[Option]:
+        """The earliest options on these nodes, up to as many as the job needs."""
+        best: list[Option] = []
+        for node in nodes:
+            on_node = self.by_node.get(node.name)
+            if on_node is not None and not behind and on_node[0] is not own:
+                continue
+            if node.admits(need) is not None:
+                full = len(best) == need.nodes
+                option = self._soonest(node, need, now, best[-1].until_ms if full else NEVER, own)
+                if option is not None:
+                    insort(best, option, key=lambda option: option[:4])
+                    del best[need.nodes :]
+        return best
 
     @staticmethod
     def _enough_at(node: Node, need: Need, ending: list[Running], latest: int) -> bool:

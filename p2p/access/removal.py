@@ -71,6 +71,8 @@ class Removals:
             return False
         if member is None or member.state.here:  # a new leader may not have heard of a running node yet
             return False
+        if member.meta.get("pool"):  # its name is never used again, and the records would accumulate
+            return False
         report = maintenance.departures.of(node, since_ms, fresh=False)
         return maintenance.marks[node].reason.endswith(DONE) or (report is not None and not report.reasons)
 

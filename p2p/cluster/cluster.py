@@ -392,6 +392,11 @@ class Cluster:
         """The members that have not left."""
         return [member.node for member in self.members() if member.state is not State.LEFT]
 
+    def pool_nodes(self) -> dict[str, float]:
+        """The members that belong to pools, each with the seconds since it died or left, or 0 if it has not."""
+        pooled = (member for member in self.members() if member.meta.get("pool"))
+        return {m.node: 0.0 if m.state.here else self.gossip.gone_age(m.node) or 0.0 for m in pooled}
+
     def knows(self, node: str | None) -> bool:
         return node is not None and self.gossip.member(NodeId(node)) is not None
 
@@ -447,6 +452,8 @@ class Cluster:
             own["copy"] = True
         if self.settings.spot:
             own["spot"] = True
+        if self.settings.pool is not None:
+            own["pool"] = self.settings.pool
         return own | self._callbacks.meta()
 
     def refresh(self) -> None:
@@ -460,6 +467,8 @@ class Cluster:
 
     def remember_wish(self, wish: bool) -> None:
         """Persists an operator's decision about this node's vote. Blocks. `refresh` announces it."""
+        if self.settings.pool is not None:
+            return
         (self.settings.data_dir / WISH).write_text("vote" if wish else "no vote", encoding="ascii")
         self._wish = wish
 
@@ -611,7 +620,8 @@ class Cluster:
 
     async def _turn(self) -> None:
         self.refresh()
-        addresses = {m.node: m.address for m in self.members() if m.state.here and m.address is not None}
+        lasting = (m for m in self.members() if m.state.here and not m.meta.get("pool"))
+        addresses = {m.node: m.address for m in lasting if m.address is not None}
         if not self._book.knows(addresses):
             await asyncio.to_thread(self._book.note, addresses)
         await self._voter_admin.note_levels()
@@ -660,7 +670,10 @@ class Cluster:
         return {"cluster": self.cluster, **self._voter_admin.status()}
 
     async def add_voter(self, node: str) -> dict[str, Any]:
-        await self._voter_admin.add(self._member(node))
+        member = self._member(node)
+        if pool := member.meta.get("pool"):
+            raise Refused(409, f"{node} belongs to the pool {pool}, and a pool's nodes never vote", field="node")
+        await self._voter_admin.add(member)
         return await self.voters()
 
     async def remove_voter(self, node: str) -> dict[str, Any]:

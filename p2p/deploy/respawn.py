@@ -22,6 +22,7 @@ STEADY_SECONDS = 60.0
 FIRST_PAUSE, LONGEST_PAUSE = 1.0, 60.0
 LOG_BYTES, KEPT_LOGS = 50 * 1024 * 1024, 4
 LOOK_SECONDS = 0.2
+CLUSTER_LOST = 3  # the exit code of a node that has stopped itself because of `cluster.lost_seconds`
 FAREWELL_SECONDS = 90.0  # a clean shutdown normally takes a second or two
 
 
@@ -49,7 +50,7 @@ class Respawner:
         while self._goes_on():
             began = time.monotonic()
             code = self._one_life()
-            if not self._goes_on():
+            if code == CLUSTER_LOST or not self._goes_on():
                 break
             pause = FIRST_PAUSE if time.monotonic() - began >= STEADY_SECONDS else pause
             ends += 1

@@ -1,7 +1,7 @@
 """Decides which node should take the next copy of a tree. Pure.
 
 One copy belongs on a machine that is likely to stay: one that is not marked as spot, and preferably one that has been
-up for a while. Apart from that, nodes with more free space come first.
+up for a while. A pool's node is the least likely to stay. Apart from that, nodes with more free space come first.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from typing import NamedTuple
 from p2p.cluster.membership.member import Member
 
 ESTABLISHED_SECONDS = 3600.0
-ESTABLISHED, NEW, SPOT = range(3)
+ESTABLISHED, NEW, SPOT, POOL = range(4)
 
 
 class Taker(NamedTuple):
-    """A node that may hold copies. `risk` is `ESTABLISHED`, `NEW` or `SPOT`. `shortage`: see `space.shortage`."""
+    """A node that may hold copies. `risk` is from `ESTABLISHED` to `POOL`. `shortage`: see `space.shortage`."""
 
     risk: int
     shortage: int = 0
@@ -29,11 +29,16 @@ def is_leaving(member: Member) -> bool:
 
 def risk_of(member: Member, now: float) -> int:
     if member.meta.get("spot"):
-        return SPOT
+        return POOL if member.meta.get("pool") else SPOT
     return ESTABLISHED if now - member.started_ms / 1000 >= ESTABLISHED_SECONDS else NEW
 
 
-def preference(taker: Taker, holders: Iterable[Taker]) -> tuple[bool, int, int]:
+def transience(risk: int) -> int:
+    """0 for a lasting node, 1 for a spot machine and 2 for a pool's. One copy belongs on the least transient kind."""
+    return max(risk - NEW, 0)
+
+
+def preference(taker: Taker, holders: Iterable[Taker]) -> tuple[int, int, int]:
     """A sort key, the best first. The taker's risk matters only as far as it is lower than that of every holder."""
     risk = min([taker.risk, *(holder.risk for holder in holders)])
-    return risk == SPOT, taker.shortage, risk
+    return transience(risk), taker.shortage, risk

@@ -24,7 +24,7 @@ from p2p.cluster.membership.member import Member, State
 from p2p.files.download import Unavailable
 from p2p.filestore.bulk_copies import BulkCopies
 from p2p.filestore.node_files import NodeFiles
-from p2p.filestore.takers import SPOT, Taker, is_leaving, preference, risk_of
+from p2p.filestore.takers import SPOT, Taker, is_leaving, preference, risk_of, transience
 from p2p.ids import NodeId
 from p2p.loops.base import Loop
 from p2p.tasks import cancel_all
@@ -167,7 +167,7 @@ class FileCopiesLoop(Loop):
             if led_for < GATHER_SECONDS + (patience if node in away_for else 0)
         }
         self._holders.note_away(away_for)
-        self._holders.note_safe({node: counted[node] == SPOT for node in alive - draining})
+        self._holders.note_safe({node: transience(counted[node]) for node in alive - draining})
         given_up = {node for node, seconds in away_for.items() if seconds >= LOST_AFTER * patience}
         return Nodes(counted, (alive - draining) & reported, unheard, set(away_for), given_up)
 
@@ -214,7 +214,7 @@ class FileCopiesLoop(Loop):
                 survey.best_takers[key] = self._best_takers(has, self._nodes.takers - has)
             if takers := survey.best_takers[key]:
                 survey.takers[root] = takers[int(root[:8], 16) % len(takers)]
-        elif self._only_on_spot(has) and any(self._nodes.counted[node] != SPOT for node in self._nodes.takers):
+        elif self._more_lasting(self._nodes.takers, has):
             survey.backlog.append((len(has), root, copies))
 
     def _absence(self, root: str, survey: _Survey) -> Absence:
@@ -244,8 +244,11 @@ class FileCopiesLoop(Loop):
         possible = len(self._nodes.takers) + len(has - self._nodes.takers)
         return (possible if copies < 0 else min(copies or self._files.settings.copies, possible)) - len(has)
 
-    def _only_on_spot(self, has: Set[str]) -> bool:
-        return all(self._nodes.counted[node] == SPOT for node in has)
+    def _more_lasting(self, candidates: Set[str], has: Set[str]) -> set[str]:
+        """The candidates that are less transient than all the nodes that have a tree."""
+        risks = self._nodes.counted
+        least = transience(min((risks[node] for node in has), default=SPOT))
+        return {node for node in candidates if transience(risks[node]) < least} if least else set()
 
     # -- copying -----------------------------------------------------------------------------------------------------
 
@@ -263,8 +266,8 @@ class FileCopiesLoop(Loop):
         coming = {node for other, node in self._under_way if other == root}
         candidates = {node for node in self._nodes.takers - has - coming if (root, node) not in self._refused}
         lacking = self._lacking(has, copies)
-        if lacking <= 0 and self._only_on_spot(has):
-            lacking, candidates = 1, {node for node in candidates if self._nodes.counted[node] != SPOT}
+        if lacking <= 0 and (lasting := self._more_lasting(candidates, has)):
+            lacking, candidates = 1, lasting
         # The holders serve the new copies, so each is limited to two at a time.
         at_once = min(lacking, 2 * len(self._holders.holders(root)))
         while candidates and len(coming) < at_once:

@@ -9,6 +9,7 @@ from p2p.loops.base import Loop
 PRUNE_SECONDS, TICK_SECONDS = 30.0, 0.9
 WAITING_SECONDS, IDLE_SECONDS = 0.2, 1.0  # the interval with and without waiting jobs
 SILENT_WORKER_MS = 24 * 3_600_000  # a pod has a new name after each start, so old names are deleted
+GONE_POOL_NODE_SECONDS = 60.0  # well within the time for which gossip remembers such a node
 
 
 class QueueMaintenanceLoop(Loop):
@@ -37,5 +38,7 @@ class QueueMaintenanceLoop(Loop):
             self._pruned_at = now
             self.stats["workers_forgotten"] += await self._dispatcher.clear_inactive_workers(SILENT_WORKER_MS)
             await self._dispatcher.forget_machines(SILENT_WORKER_MS)
+            gone = [node for node, age in self._dispatcher.pool_nodes().items() if age >= GONE_POOL_NODE_SECONDS]
+            await self._dispatcher.forget_gone(gone)
             self.stats["jobs_pruned"] += await self._dispatcher.retention.prune(self._policy)
             await self._dispatcher.secrets.maintain()

@@ -28,7 +28,7 @@ from p2p.runner.protocol import RunnerError
 from p2p.worker import gang_interface
 from p2p.worker.agent import unprotected_files
 from p2p.worker.agent.attempt_results import ResultOutbox
-from p2p.worker.agent.capacity import CapacityReporter
+from p2p.worker.agent.capacity import CapacityReporter, Site
 from p2p.worker.agent.checkpoints import Checkpoints
 from p2p.worker.agent.dispatcher_client import LeaderDispatcher
 from p2p.worker.agent.early_stops import EarlyStops
@@ -52,6 +52,8 @@ RUNNER_SHUTDOWN_SECONDS = 3.0
 PRUNE_SECONDS, PRUNE_CHECK_SECONDS = 300.0, 10.0
 PRUNE_EARLY_SHARE = 1 / 4  # prune early once this fraction of `keep_folders` attempts has finished
 DISK_FULL = "the disk is full, and this node takes no jobs until space is freed"
+TAKEN_AWAY = "its machine is being taken away"
+SIGNAL_SECONDS = 0.5  # see `_excuse_terminated`
 STOP_RESERVE_SECONDS = 3.0  # the part of a spot notice that is reserved for reporting and stopping the node
 
 
@@ -74,6 +76,7 @@ class WorkerPullLoop(Loop):
         files: JobFiles | None = None,
         logs: JobLogs | None = None,
         stores_metrics: Callable[[], bool] = lambda: True,
+        site: Site | None = None,
     ) -> None:
         """`pause` sleeps for up to the given seconds, and may return early when the leader changes."""
         super().__init__(RETRY_SECONDS)
@@ -92,7 +95,7 @@ class WorkerPullLoop(Loop):
             on_error=self._failed,
         )
         self._ports = GangPorts()
-        self._capacity = CapacityReporter(dispatcher, allocations, self._ports)
+        self._capacity = CapacityReporter(dispatcher, allocations, self._ports, site)
         self._files, self._logs = files, logs
         self._secrets = JobSecrets(allocations.node, dispatcher, self.runner, self._until_answered)
         if files is not None:
@@ -157,7 +160,7 @@ class WorkerPullLoop(Loop):
         while True:
             for job in list(self.allocations.jobs.values()):
                 if not job.ended:
-                    await self.end_attempt(job.key, "drained", "its machine is being taken away")
+                    await self.end_attempt(job.key, "drained", TAKEN_AWAY)
             await asyncio.sleep(RETRY_SECONDS)
 
     @property
@@ -497,11 +500,20 @@ class WorkerPullLoop(Loop):
             await self._outbox.added.wait()
             self._outbox.added.clear()
             while self._outbox:
+                await self._excuse_terminated()
                 try:
                     await self._outbox.deliver(self.runner)
                 except (Refused, OutcomeUnknown, Overloaded) as error:
                     self._failed(error)
                     await self._pause(RETRY_SECONDS)
+
+    async def _excuse_terminated(self) -> None:
+        """Slurm and Kubernetes signal all processes of a machine that they reclaim. A job that dies of that has not
+        failed. This node's own SIGTERM may arrive a moment after the job's."""
+        if self._stop_jobs_at is None and self._settings.drain_on_sigterm and self._outbox.has_terminated:
+            await asyncio.sleep(SIGNAL_SECONDS)
+        if self._stop_jobs_at is not None:
+            self._outbox.excuse_terminated(TAKEN_AWAY)
 
     async def make_room(self, free_bytes: int) -> int:
         """Deletes folders of finished attempts until `free_bytes` are free, and returns how many. Deletes nothing until

@@ -13,12 +13,13 @@ import signal
 from collections.abc import Callable
 
 from coordination.events import Event, EventType
-from p2p.node import consensus, credentials, daemons, host, reporting, serving, worker
+from p2p.node import consensus, credentials, daemons, host, lost, reporting, serving, worker
+from p2p.node.lost import ClusterLost
 from p2p.node.parts import NodeParts, StartError, log, version
 from p2p.node.shutdown import ShutdownRequested
 from p2p.startup import allocator
 
-__all__ = ["Node", "StartError", "version"]
+__all__ = ["ClusterLost", "Node", "StartError", "version"]
 
 
 class Node(NodeParts):
@@ -27,6 +28,7 @@ class Node(NodeParts):
     async def start(self) -> None:
         """Starts the node. Raises StartError with a message for the operator."""
         await host.lock_data_dir(self)
+        self.on_stop.append(lambda: lost.stop_runner(self))
         listener = await host.bind_port(self)
         await reporting.start_events_and_alerts(self)  # early, so that a node can report why it stops
         await consensus.open_queue(self)  # peer client, journal, queue state and dispatcher
@@ -42,10 +44,12 @@ class Node(NodeParts):
         await serving.serve_http(self, listener)
         await consensus.join_cluster(self)  # a leader resigns before anything above is stopped
         if self.settings.worker:
-            worker.build(self)
+            worker.build(self, await worker.find_site(self))
         else:
             worker.download_for_others(self)
         daemons.start(self)
+        lost.watch(self)
+        self.on_stop.append(self.shutdown.watch_wall_time())
         serving.serve_in_process(self)
         joined = {"node": self.settings.node_id, "version": version()}
         self.bus.publish([Event(EventType.NODE_JOINED, self.clock.now_ms(), joined)])
@@ -61,7 +65,7 @@ class Node(NodeParts):
                 await result
 
     async def run(self, *, ready: Callable[[Node], None] = lambda node: None) -> None:
-        """Starts the node, waits for a signal or ``/admin/shutdown``, and stops it."""
+        """Starts the node, waits for a signal or ``/admin/shutdown``, and stops it. Raises ClusterLost."""
         loop = asyncio.get_running_loop()
         loop.add_signal_handler(signal.SIGINT, self.shutdown.on_sigint)
         loop.add_signal_handler(signal.SIGTERM, self.shutdown.on_sigterm)
@@ -70,6 +74,8 @@ class Node(NodeParts):
             ready(self)
             await self.shutdown.wait()
             await self.shutdown.drain(self.departure)
+            if self.lost:
+                raise ClusterLost(self.lost)
             log.info("stopping; running jobs continue under the runner")
             if self.rejection:
                 raise StartError(self.rejection)

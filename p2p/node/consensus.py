@@ -90,6 +90,8 @@ def _make_cluster(node: NodeParts, loaded: Loaded) -> Cluster:
     def on_rejected(why: str) -> None:
         log.critical("stopping: %s", why)
         node.rejection = why
+        if node.settings.cluster.lost_seconds is not None:
+            node.lost = why
         node.shutdown.request()
 
     return Cluster(
@@ -182,6 +184,7 @@ def _make_dispatcher(node: NodeParts, state: QueueState, kinds: Kinds) -> Dispat
     )
     dispatcher.address_of = lambda name: _host_of(node, name)
     dispatcher.members = node.cluster.names
+    dispatcher.pool_nodes = node.cluster.pool_nodes
     dispatcher.level = lambda: node.cluster.least_level(LEVEL)
     dispatcher.voters_below = lambda level: voters_below(node.cluster, level)
     return dispatcher
@@ -192,7 +195,10 @@ def _host_of(node: NodeParts, name: str) -> str:
     address = node.cluster.address if name == node.settings.node_id else None
     if address is None and node.cluster.knows(name):
         address = node.cluster.route_to(NodeId(name))[0]
-    return address.rpartition(":")[0].strip("[]") if address else "127.0.0.1"
+    if address:
+        return address.rpartition(":")[0].strip("[]")
+    capacity = node.dispatcher.capacities.get(name)  # an outbound-only node may still be reached by its neighbours
+    return capacity.host if capacity is not None and capacity.host else "127.0.0.1"
 
 
 def _as_queue_error(error: Exception) -> Exception:

@@ -90,8 +90,9 @@ class NodeParts:
         self.settings, self.port = settings, settings.port
         self.token = ClusterToken(settings.auth_token.get_secret_value() if settings.auth_token else None)
         self.on_stop: list[Callable[[], Any]] = []  # called in reverse order; each may return a coroutine
-        self.shutdown = Shutdown(settings.work)
+        self.shutdown = Shutdown(settings.work, in_pool=settings.pool is not None)
         self.rejection = ""  # why the cluster has rejected this node
+        self.lost = ""  # why this node has given up on the cluster (`cluster.lost_seconds`)
         self.clock = SystemClock()
         self.bus = EventBus(first=time.time_ns() // 1_000)
         self.alerts = AlertBook(self.bus, node=settings.node_id, calm_seconds=settings.alerts.calm_seconds)

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 from coordination.daemon_types import DaemonType
 from coordination.errors import Refused
+from coordination.pools.records import LABEL
 from coordination.queue.commands import KEEPING, METRICS
 from p2p.access.job_credentials import JobCredentials, load_key
 from p2p.cluster.releases import voters_below
@@ -20,7 +22,8 @@ from p2p.loops.process_watch import ProcessWatchLoop
 from p2p.loops.tls_watch import TlsWatchLoop
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.node.parts import NodeParts, log
-from p2p.worker import job_site, user_processes
+from p2p.worker import gang_interface, job_site, user_processes
+from p2p.worker.agent.capacity import Site
 from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.agent.job_logs import JobLogs
 from p2p.worker.agent.job_snapshots import JobSnapshots
@@ -38,6 +41,8 @@ async def start_gpu_sampler(node: NodeParts) -> None:
     """Detects the machine's resources and reads the GPUs, once now and then every `work.gpu_sample_seconds`."""
     work = node.settings.work
     resources = await asyncio.to_thread(detect, node.settings.data_dir, node.settings.resources)
+    if node.settings.pool is not None:
+        resources = replace(resources, labels={**resources.labels, LABEL: node.settings.pool})
     interval, deadline = work.gpu_sample_seconds, work.gpu_deadline_seconds
     gpus = GpuSampler(resources.look, identify=identify, interval_seconds=interval, deadline_seconds=deadline)
     await asyncio.to_thread(gpus.start)
@@ -59,7 +64,13 @@ async def start_job_credentials(node: NodeParts) -> None:
         node.job_credentials = JobCredentials(await asyncio.to_thread(load_key, node.settings.data_dir), running)
 
 
-def build(node: NodeParts) -> None:
+async def find_site(node: NodeParts) -> Site:
+    settings = node.settings
+    host = await asyncio.to_thread(gang_interface.own_host, settings.peers) if node.cluster.address is None else ""
+    return Site(settings.pool or "", host, node.shutdown.leaves_at)
+
+
+def build(node: NodeParts, site: Site) -> None:
     settings, gpu_reading, leader = node.settings, node.info.gpu_reading, node.leader_client()
     assert node.info.resources is not None
     allocations = Allocations(
@@ -90,6 +101,7 @@ def build(node: NodeParts) -> None:
         files=_make_job_files(node, allocations),
         logs=JobLogs(node.files, allocations, leader.keep_logs, lambda: not voters_below(node.cluster, KEEPING)),
         stores_metrics=lambda: not voters_below(node.cluster, METRICS),
+        site=site,
     )
     node.add_daemon(DaemonType.WORKER_PULL, worker)
     node.add_daemon(DaemonType.GPU_RECORDER, GpuRecorderLoop(node.gpu_record, allocations, gpu_reading))

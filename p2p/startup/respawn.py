@@ -1,7 +1,7 @@
 """A process that restarts a node after a crash. `p2p.background` starts it and passes its task on stdin.
 
-A node that stops cleanly removes its pid from ``node.lock`` and exits with 0. One that cannot start exits with 1 or 2.
-Any other exit is a crash: the OOM killer, ``kill -9`` or a failed disk.
+A node that stops cleanly removes its pid from ``node.lock`` and exits with 0. One that cannot start exits with 1 or 2,
+and one that has lost its cluster with 3. Any other exit is a crash: the OOM killer, ``kill -9`` or a failed disk.
 
 This process lives as long as the node, so it imports only the standard library and `p2p.syscalls`.
 """

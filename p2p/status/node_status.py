@@ -117,6 +117,7 @@ class NodeStatus:
             "alerts": self.alerts.count_active() if is_self else alerts_of(member.meta),
             "leaving": self.node_info.leaving if is_self else member.meta.get("leaving") is True,
             "spot": member.meta.get("spot") is True,
+            "pool": member.meta.get("pool"),
             "version": member.meta.get("version"),
             "code": member.meta.get("code"),
         }

@@ -39,6 +39,15 @@ def interface_towards(hosts: Iterable[str]) -> str | None:
     return None if None in sources else "lo"
 
 
+def own_host(peers: Iterable[str]) -> str:
+    """Return the address at which its neighbours reach a node that advertises none: the one from which it reaches its
+    peers (HOST:PORT), or its first IPv4 address if their names cannot be resolved yet. Blocks."""
+    sources = [source for peer in peers if (source := _source_address(peer.rpartition(":")[0].strip("[]")))]
+    if not sources:
+        sources = [a.address for found in psutil.net_if_addrs().values() for a in found if a.family == socket.AF_INET]
+    return next((source for source in sources if not ip_address(source).is_loopback), "")
+
+
 def _source_address(host: str) -> str | None:
     """Ask the kernel which local address it would use for `host`. Connecting a UDP socket sends no packet."""
     try:

@@ -95,6 +95,7 @@ class NodeRecord(TypedDict):
     draining: bool
     leaving: Annotated[bool, says("whether the node has a spot notice or is drained for removal")]
     spot: Annotated[bool, says("whether the node is marked as a short-lived machine")]
+    pool: Annotated[str | None, says("the pool that started the node; null for the cluster's own nodes")]
     version: str | None
     code: Annotated[str | None, says("digest of the node's code; null for older releases")]
     alerts: Annotated[int, says("number of active alerts on the node")]

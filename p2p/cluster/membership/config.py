@@ -41,6 +41,7 @@ class MembershipConfig:
     push_pull_scale_from: int = 32
     reconnect_seconds: float = 30.0  # one dead member is redialled, which heals partitions
     tombstone_seconds: float = 86_400.0  # how long the dead and the left are remembered
+    pool_tombstone_seconds: float = 300.0  # the same for the nodes of pools, which are many and do not return
 
     health_max: int = 8
     health_silent: int = 4  # at this local health and above a node suspects no others

@@ -467,7 +467,7 @@ class MembershipCore:
     def _add_tombstone(self, record: Member, age: int) -> None:
         """Adopts the record and age of a dead member that was never known here."""
         full = len(self._roster.gone_at) >= MAX_TOMBSTONES
-        if age < self.config.tombstone_seconds and not full and self._ours(record) and record.node != self.node:
+        if age < self._roster.kept_seconds(record) and not full and self._ours(record) and record.node != self.node:
             self._put(record, "full state", spread=False)
             self._roster.gone_at[record.node] = self._now - age
 

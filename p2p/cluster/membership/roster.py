@@ -79,12 +79,16 @@ class Roster:
             if mine.overrides(other) if other is not None else mine.state.here:
                 yield mine
 
+    def kept_seconds(self, member: Member) -> float:
+        """How long the tombstone of this member is kept."""
+        return self._config.pool_tombstone_seconds if member.meta.get("pool") else self._config.tombstone_seconds
+
     def forget(self, now: float) -> list[NodeId]:
         """Drops tombstones that are old enough, and the oldest beyond the limit."""
         excess = max(len(self.gone_at) - MAX_TOMBSTONES, 0)
         oldest = set(nsmallest(excess, self.gone_at, key=self.gone_at.__getitem__))
-        horizon = now - self._config.tombstone_seconds
-        dropped = [node for node, at in self.gone_at.items() if at <= horizon or node in oldest]
+        expired = {node for node, at in self.gone_at.items() if at <= now - self.kept_seconds(self.members[node])}
+        dropped = [node for node in self.gone_at if node in expired or node in oldest]
         for node in dropped:
             self.lost.discard(node)
             del self.members[node], self.gone_at[node]

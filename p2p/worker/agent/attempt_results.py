@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import signal
 import time
 from collections import Counter
 from collections.abc import Mapping
@@ -84,6 +85,16 @@ class ResultOutbox:
             report = report._replace(reason=SERVICE_EXITED, error="exit code 0")  # the next attempt needs its state
         self._reports[report.key] = report
         self.added.set()
+
+    @property
+    def has_terminated(self) -> bool:
+        return any(map(_was_terminated, self._reports.values()))
+
+    def excuse_terminated(self, why: str) -> None:
+        """Reports the attempts that a SIGTERM from outside has stopped as drained, so that they are not counted."""
+        for report in list(filter(_was_terminated, self._reports.values())):
+            self._reports[report.key] = report._replace(reason="drained", error="it received SIGTERM")
+            self._allocations.jobs[report.key].stop_reason = why
 
     def _save_files(self, files: JobFiles, report: AttemptReport) -> None:
         """Defers the result until the attempt's files are stored."""
@@ -270,6 +281,12 @@ def result_of(
         saved=job.saved or None,
         metrics=None if job.rank else metrics.summary(result),
     )
+
+
+def _was_terminated(report: AttemptReport) -> bool:
+    """Whether the job or the runner got a SIGTERM that this node did not send. A shell reports it as an exit code."""
+    by_signal = report.signal == signal.SIGTERM or report.exit_code == 128 + signal.SIGTERM
+    return report.reason == "runner_stopped" or (report.reason == "exit" and by_signal)
 
 
 def _ran_out_of_gpu_memory(job: LocalJob, error: str) -> bool:

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Collection
 from dataclasses import replace
+from typing import NamedTuple
 
 from coordination.jobs import features
 from coordination.leader.dispatcher import WorkerCapacity
@@ -16,9 +18,19 @@ CLAIM_BATCH = 256
 LITTLE_GPU_MEMORY_MB = 256  # smaller changes are not worth waking the leader for
 
 
+class Site(NamedTuple):
+    """Where this node runs, and for how long. See `WorkerCapacity`. `leaves_at` is in monotonic seconds."""
+
+    pool: str = ""
+    host: str = ""
+    leaves_at: float | None = None
+
+
 class CapacityReporter:
-    def __init__(self, dispatcher: LeaderDispatcher, allocations: Allocations, ports: GangPorts) -> None:
-        self._dispatcher, self._allocations, self._ports = dispatcher, allocations, ports
+    def __init__(
+        self, dispatcher: LeaderDispatcher, allocations: Allocations, ports: GangPorts, site: Site | None = None
+    ) -> None:
+        self._dispatcher, self._allocations, self._ports, self._site = dispatcher, allocations, ports, site or Site()
         self._reported_gpus: tuple[GpuOffer, ...] = ()
         self._features = features.of_node(())
 
@@ -32,7 +44,9 @@ class CapacityReporter:
             free = replace(free, features=self._features)
         max_jobs = min(self._allocations.free_slots(), CLAIM_BATCH)
         self._reported_gpus = free.gpus
-        self._dispatcher.update_capacity(WorkerCapacity(free, total, max_jobs, self._ports.free))
+        pool, host, leaves_at = self._site
+        left_ms = None if leaves_at is None else round((leaves_at - time.monotonic()) * 1000)
+        self._dispatcher.update_capacity(WorkerCapacity(free, total, max_jobs, self._ports.free, pool, host, left_ms))
 
     def report_changed_gpus(self) -> None:
         if _differ(self._allocations.free().gpus, self._reported_gpus):

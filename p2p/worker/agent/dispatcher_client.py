@@ -289,7 +289,10 @@ def capacity_message(capacity: WorkerCapacity) -> dict[str, Any]:
     offers = [offer for offer in (capacity.free, capacity.total) if offer is not None]
     alone = sorted({gpu.uuid for offer in offers for gpu in offer.gpus if gpu.alone})
     features = sorted(capacity.free.features)
-    return {"room": pack_capacity(capacity), "alone": alone, "ports": capacity.ports, "features": features}
+    message = {"room": pack_capacity(capacity), "alone": alone, "ports": capacity.ports, "features": features}
+    if capacity.pool or capacity.host or capacity.leaves_in_ms is not None:
+        message |= {"pool": capacity.pool, "host": capacity.host, "leaves_in_ms": capacity.leaves_in_ms}
+    return message
 
 
 def capacity_of(body: dict[str, Any]) -> WorkerCapacity:
@@ -304,7 +307,9 @@ def capacity_of(body: dict[str, Any]) -> WorkerCapacity:
 
     ports = tuple(int(port) for port in body.get("ports", ()))
     total = marked(capacity.total) if capacity.total is not None else None
-    return capacity._replace(free=marked(capacity.free), total=total, ports=ports)
+    pool, host, left = str(body.get("pool", "")), str(body.get("host", "")), body.get("leaves_in_ms")
+    leaves_in_ms = None if left is None else int(left)
+    return WorkerCapacity(marked(capacity.free), total, capacity.max_jobs, ports, pool, host, leaves_in_ms)
 
 
 def pack_capacity(capacity: WorkerCapacity) -> Any:

@@ -11,8 +11,9 @@ import pytest
 
 from coordination.leader.dispatcher import Beat
 from coordination.leader.leases import ActivityReport
-from coordination.leader.rounds import ENDS_SLACK_MS, LEAST_HEADS
+from coordination.leader.rounds import LEAST_HEADS
 from coordination.queue import commands as c
+from coordination.scheduling.wall_time import ENDS_SLACK_MS
 from tests.unit.coordination.drive import T0, Queue, new_job
 from tests.unit.coordination.leader.test_new_leader import LEASE, leading
 from tests.unit.coordination.leader.test_rounds import Workers

@@ -14,10 +14,11 @@ import pytest
 from coordination.jobs import features
 from coordination.jobs.lane import LaneKey, lane_text
 from coordination.leader.dispatcher import WorkerCapacity
-from coordination.leader.rounds import ENDS_SLACK_MS, MOST_HEADS, master_port
+from coordination.leader.rounds import MOST_HEADS, master_port
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
 from coordination.scheduling.planner import NEVER, SPARED_AFTER, SPARED_MS
+from coordination.scheduling.wall_time import ENDS_SLACK_MS
 from tests.support.patience import HUNG
 from tests.unit.coordination.drive import T0, new_job
 from tests.unit.coordination.leader.test_new_leader import LocalLeader, leading

@@ -29,6 +29,12 @@ class FakeDispatcher:
 
     async def forget_machines(self, silent_ms: int) -> None: ...
 
+    def pool_nodes(self) -> dict[str, float]:
+        return {"running": 0, "restarting": 5, "released": 100}
+
+    async def forget_gone(self, nodes: list[str]) -> None:
+        self.forgotten = nodes
+
     async def prune(self, policy: QueueSettings) -> int:
         return 2
 
@@ -51,6 +57,7 @@ async def test_loop_runs_frequently_only_while_jobs_wait() -> None:
     assert loop.interval_seconds == WAITING_SECONDS
     assert dispatcher.ticks == 1, "about one tick per second, whatever the interval"
     assert loop.stats == {"jobs_woken": 6, "workers_forgotten": 1, "jobs_pruned": 2}
+    assert dispatcher.forgotten == ["released"]
     dispatcher.anything_waits = False
     await loop.run_once()
     assert loop.interval_seconds == IDLE_SECONDS

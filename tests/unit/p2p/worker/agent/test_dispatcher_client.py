@@ -241,7 +241,7 @@ OFFERS = st.builds(
 )
 
 
-@given(st.builds(WorkerCapacity, OFFERS, OFFERS, st.integers(0, 1 << 31), st.just(())))
+@given(st.tuples(OFFERS, OFFERS, st.integers(0, 1 << 31)).map(lambda fields: WorkerCapacity(*fields)))
 def test_capacity_round_trips(room: WorkerCapacity) -> None:
     assert unpack_capacity(pack_capacity(room)) == room
     beside = {"features"}  # released leaders reject unknown fields inside the room
