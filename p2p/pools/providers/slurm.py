@@ -1,0 +1,127 @@
+"""A provider whose machines are allocations of a real Slurm cluster, each a batch job with the machine's name.
+
+Each call is one Bash script, which runs on this node or over ssh on a login host. It is passed on standard input, so
+the join command is in no process's arguments there. An allocation that has finished is listed as ended while its output
+file is in the output folder. `down` moves that file to the subfolder `RELEASED`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shlex
+from collections.abc import Mapping
+from tempfile import TemporaryFile
+
+from coordination.errors import InvalidInput
+from coordination.pools import names
+from coordination.pools.records import Listed, Pool, Presence
+from p2p.pools.providers import slurm_queue, slurm_scripts
+from p2p.pools.providers.base import MAX_MESSAGE_CHARS, Provider, ProviderError
+from p2p.pools.providers.slurm_options import SlurmOptions, sbatch_arguments
+
+SSH_KEY = "SSH_KEY"  # as a secret of the pool, the private key for the login host
+RELEASED = "released"
+KEEP_OUTPUT_DAYS = 7
+_SSH_DEFAULTS = ("ConnectTimeout=20", "ServerAliveInterval=15", "LogLevel=ERROR")
+_SQUEUE = f"slurm squeue --noheader --all --states=all --user=\"$UID\" --format='{slurm_queue.FORMAT}'"
+_DIVIDER = "--- p2p next ---"
+
+
+class SlurmProvider(Provider):
+    Options = SlurmOptions
+
+    def __init__(self, pool: Pool, label: str, secrets: Mapping[str, str]) -> None:
+        super().__init__(pool, label, secrets)
+        self.options = SlurmOptions.model_validate(pool.options, strict=False)
+
+    @classmethod
+    def check(cls, pool: Pool) -> None:
+        options = SlurmOptions.model_validate(pool.options, strict=False)
+        if pool.wall_seconds is not None and pool.wall_seconds <= (grace := options.grace_seconds):
+            raise InvalidInput("wall_seconds", f"must be longer than the option grace_seconds, which is {grace:g} s")
+        if not options.ssh and (options.ssh_option or SSH_KEY in pool.secrets):
+            raise InvalidInput("options", f"ssh_option and the secret {SSH_KEY} need the option ssh, the login host")
+
+    async def up(self, name: str, join_command: str) -> None:
+        script = slurm_scripts.batch_script(name, self.pool, self.options, join_command)
+        arguments = shlex.join(sbatch_arguments(name, self.pool, self.options))
+        output = await self._call(
+            "sbatch",
+            'mkdir -p -m 700 "$outputs"',
+            'cd "$outputs"',
+            f"printf %s {shlex.quote(script)} | slurm sbatch {arguments}",
+        )
+        if not any(line.partition(";")[0].isdigit() for line in output.splitlines()):
+            raise ProviderError(f"sbatch did not print a job id: {output[:200]!r}")
+
+    async def down(self, name: str) -> None:
+        old = f"-name '{self.pool.name}-{self.label}-*.out' -mtime +{KEEP_OUTPUT_DAYS}"
+        await self._call(
+            "scancel",
+            f'slurm scancel --user="$UID" --name={shlex.quote(name)}',
+            f"if [ -e {_output(name)} ]; then",
+            f'  mkdir -p "$outputs/{RELEASED}"',
+            f'  mv -f {_output(name)} "$outputs/{RELEASED}/"',
+            f'  find "$outputs/{RELEASED}" -maxdepth 1 {old} -delete',
+            "fi",
+        )
+
+    async def list(self) -> dict[str, Listed]:
+        """The files are listed first. An allocation that has one has started, so it has ended if squeue lacks it."""
+        output = await self._call("squeue", '[ ! -d "$outputs" ] || ls -1 "$outputs/"', f"echo '{_DIVIDER}'", _SQUEUE)
+        files, _, queue = output.partition(_DIVIDER)
+        started = {file.removesuffix(".out") for file in files.splitlines() if file.endswith(".out")}
+        found = dict.fromkeys(started, Listed(Presence.ENDED, "its Slurm job has finished"))
+        jobs = await asyncio.to_thread(slurm_queue.parse, queue)
+        found |= {name: job.listed for name, job in jobs.items() if name in started or not job.is_finished}
+        return {name: listed for name, listed in found.items() if names.is_ours(name, self.pool.name, self.label)}
+
+    async def explain(self, name: str) -> str:
+        output = await self._call(
+            "squeue",
+            f"{_SQUEUE} --name={shlex.quote(name)}",
+            f"echo '{_DIVIDER}'",
+            f"tail -c {MAX_MESSAGE_CHARS} {_output(name)} 2> /dev/null ||",
+            f"  tail -c {MAX_MESSAGE_CHARS} {_output(f'{RELEASED}/{name}')} 2> /dev/null || echo '{_DIVIDER}'",
+        )
+        queue, _, tail = output.partition(_DIVIDER)
+        job, tail = slurm_queue.parse(queue).get(name), tail.strip()
+        if tail == _DIVIDER:
+            has_run = job is not None and job.state in ("RUNNING", "FAILED", "COMPLETED")
+            tail = "it has no output file; compute nodes must share the option output_folder" if has_run else ""
+        status = job.listed.message if job else ""
+        room = max(MAX_MESSAGE_CHARS - len(status) - 2, MAX_MESSAGE_CHARS // 2)
+        return ": ".join(filter(None, [status, tail[-room:]]))
+
+    async def _call(self, what: str, *lines: str) -> str:
+        """Returns the output of the lines alone, without that of login scripts."""
+        script = slurm_scripts.call("\n".join(lines), self.options)
+        if self.options.ssh:
+            what = f"{what} on {self.options.ssh}"
+            output = await self._over_ssh(script, what)
+        else:
+            output = await self.run(["bash", "-s"], stdin=script, what=what)
+        body, end, _ = output.partition(slurm_scripts.START)[2].rpartition(slurm_scripts.END)
+        if not end:
+            raise ProviderError(f"{what} did not run to its end; a login script may have exited: {output[-200:]!r}")
+        return body.strip()
+
+    async def _over_ssh(self, script: str, what: str) -> str:
+        """ssh uses the first value that it gets for a setting."""
+        settings = ["BatchMode=yes", *self.options.ssh_option, *_SSH_DEFAULTS]
+        argv = ["ssh", "-T", *(f"-o{setting}" for setting in settings)]
+        command = ["--", self.options.ssh, "bash -l -s"]
+        if SSH_KEY not in self.secrets:
+            return await self.run([*argv, *command], stdin=script, what=what)
+        try:
+            with TemporaryFile() as file:  # it has no name, so a leader that is killed leaves no key behind
+                await asyncio.to_thread(os.pwrite, file.fileno(), f"{self.secrets[SSH_KEY].strip()}\n".encode(), 0)
+                argv += ["-oIdentitiesOnly=yes", "-i", f"/proc/{os.getpid()}/fd/{file.fileno()}"]
+                return await self.run([*argv, *command], stdin=script, env={SSH_KEY: ""}, what=what)
+        except OSError as error:
+            raise ProviderError(f"cannot write the ssh key to a temporary file: {error.strerror}") from None
+
+
+def _output(name: str) -> str:
+    return f'"$outputs"/{shlex.quote(name)}.out'
