@@ -35,6 +35,7 @@ from coordination.queue.kept_jobs import RetentionReads
 from coordination.queue.notification_table import NotificationReads
 from coordination.queue.sql import statements
 from coordination.reads import services
+from coordination.reads.allocations import AllocationReads
 from coordination.reads.cached import CachedReads
 from coordination.reads.ended_jobs import EndedJobs, Mark
 from coordination.reads.error_groups import FailedJob, error_key
@@ -161,6 +162,7 @@ class QueueReader:
         self.sources = SourceReads(self._execute)
         self.list = JobList(self._execute, lambda id: self.job(id, history=False), self.array_row)
         self.runs = RunReads(self._execute, self.array_row)
+        self.allocations = AllocationReads(self._execute, self.array_row)
         self._ended = EndedJobs(self._execute, lambda id: self.job(id, history=False))
 
     def _open(self) -> None:

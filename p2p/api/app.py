@@ -17,6 +17,7 @@ from p2p.api.routes import (
     authority,
     backup,
     cluster_token,
+    costs,
     curves,
     description,
     disk,
@@ -167,8 +168,8 @@ async def _compressed(request: web.Request, response: web.StreamResponse) -> web
 
 def routes() -> list[web.RouteDef]:
     parts = (
-        node, history, gpus, gpu_times, events, jobs, curves, reports, logs, processes, ports, stacks, outputs, files,
-        graph, signals, enter, retention, removal, cluster_token, authority,
+        node, history, gpus, gpu_times, costs, events, jobs, curves, reports, logs, processes, ports, stacks, outputs,
+        files, graph, signals, enter, retention, removal, cluster_token, authority,
         worker, queue, alerts, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
         results, job_space, audit, quotas, users, invites, specs, notifications, services, dashboard,
     )  # fmt: skip

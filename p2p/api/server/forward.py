@@ -57,6 +57,7 @@ LONGEST_SECONDS = 600.0
 # Extra time for slow endpoints: a claim is a long poll, and a new voter has to catch up.
 LONG_ANSWERS = {"/worker/claim": 60.0, "/admin/voters/add": 70.0, "/admin/voters/remove": 70.0}
 LONG_ANSWERS |= {"/file-usage": 10.0, "/delete-job-files": 30.0}  # these query every node
+LONG_ANSWERS |= {"/costs": 30.0}  # it reads the history of every job
 LATE_SECONDS = 1.0  # grace period after the deadline for the response to a write
 LOOK_SECONDS = 0.25
 CONNECT_SECONDS = 1.0

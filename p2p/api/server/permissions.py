@@ -47,6 +47,7 @@ ROLES: dict[str, Permission] = {
     "GET /audit": ADMIN,
     "GET /ca.pem": OPEN,
     "POST /clean": ADMIN,
+    "GET /costs": VIEWER,
     "GET /curves": VIEWER,
     "GET /daemons": VIEWER,
     "POST /daemons/{type}/{verb}": ADMIN,

@@ -129,9 +129,13 @@ def hours(data: JsonObject) -> Shown:
     if not rows and not there:
         return ["no GPU usage was recorded in this period", *unasked(data)]
     rows.append(["(no job)", _hours(max(there - allocated, 0.0)), NOTHING, NOTHING])
-    days = (data["until"] - data["since"]) / 86_400
-    head = f"GPU hours by {data['by']} in the last {'day' if days < 2 else f'{days:.0f} days'}"
+    head = f"GPU hours by {data['by']} in {period(data)}"
     return [head, Table((data["by"].upper(), "ALLOCATED", "BUSY", "BUSY SHARE"), rows), *unasked(data)]
+
+
+def period(data: JsonObject) -> str:
+    days = (data["until"] - data["since"]) / 86_400
+    return f"the last {'day' if days < 1.5 else f'{days:.0f} days'}"
 
 
 def _busy_hours(row: JsonObject) -> tuple[str, str]:

@@ -1,0 +1,102 @@
+"""``/costs``: the money and GPU hours of pools. `coordination.pools.costs` divides them among jobs."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import Mapping
+from dataclasses import asdict
+from functools import partial
+from typing import Any
+
+from aiohttp import web
+
+from coordination.leader.dispatcher import Dispatcher
+from coordination.pools.costs import KEYS, Amount, Costs, divide, paid_period, total
+from coordination.pools.records import HOUR_MS, Machine
+from coordination.reads.allocations import Allocation
+from coordination.reads.reader import QueueReader
+from coordination.wording import count
+from p2p.api.responses.costs import CostReport
+from p2p.api.server.context import answer, context
+from p2p.api.server.operation import fresh, integer, operation, string
+from p2p.pools.store import PoolStore
+
+routes = web.RouteTableDef()
+
+BY = string("by", "field to sum the costs by; the members of an array count as one job", tuple(KEYS), default="pool")
+DAYS = integer("days", "length of the period, in days before now", least=1, most=30, default=7)
+LIMIT = integer("limit", "maximum number of rows", least=0, most=10_000, default=100)
+Held = Mapping[str, list[Allocation]]
+
+
+@routes.get("/costs")
+@operation("getCosts", fresh(CostReport), query=(BY, DAYS, LIMIT))
+async def costs(request: web.Request) -> web.Response:
+    """Returns the money and GPU hours that the machines of pools have cost, by pool, user, job, group or kind."""
+    node_context, by, days, limit = context(request), BY.of(request), DAYS.of(request), LIMIT.of(request)
+    as_of, dispatcher = await node_context.read_point(request), node_context.dispatcher
+    until_ms = dispatcher.now_ms()
+    since_ms = until_ms - days * 24 * HOUR_MS
+    machines = await _machines(PoolStore(node_context.access), since_ms, until_ms)
+    new = [name for name, machine in machines.items() if machine.requested_ms >= since_ms]
+    claims = await dispatcher.ask(lambda reader: reader.allocations.claims(new))
+    held = await _allocations(dispatcher, machines, since_ms, until_ms)
+    body = await asyncio.to_thread(
+        lambda: _page(divide(machines.values(), held, by=by, since_ms=since_ms, until_ms=until_ms), by, limit)
+    )
+    if by == "job":
+        await dispatcher.ask(partial(_add_names, body["rows"]))
+    period = {"since": since_ms / 1000, "until": until_ms / 1000, "by": by}
+    return answer(request, {**period, **body, "warnings": _warnings(claims, held), "as_of": as_of}, as_of=as_of)
+
+
+async def _machines(store: PoolStore, since_ms: int, until_ms: int) -> dict[str, Machine]:
+    """The past machines are read last, so that a machine that is released between the two reads is not missed."""
+    machines = [*(await store.read()).machines.values(), *await store.past_machines()]
+    return {machine.name: machine for machine in machines if paid_period(machine, since_ms, until_ms)}
+
+
+async def _allocations(dispatcher: Dispatcher, machines: Mapping[str, Machine], since_ms: int, now_ms: int) -> Held:
+    def read(after: int, reader: QueueReader) -> tuple[list[Allocation], int | None]:
+        return reader.allocations.slice(machines, after=after, since_ms=since_ms, now_ms=now_ms)
+
+    held, after = defaultdict(list), 0 if machines else None
+    while after is not None:
+        found, after = await dispatcher.ask(partial(read, after))
+        for allocation in found:
+            held[allocation.node].append(allocation)
+    return held
+
+
+def _page(costs: Costs, by: str, limit: int) -> dict[str, Any]:
+    ranked = sorted(costs.used.items(), key=lambda row: (-row[1].cost, -row[1].gpu_hours, -row[1].node_hours))
+    return {
+        "rows": [
+            {"of": key, "name": None, "user": costs.users[key] if by == "job" else None, **_rounded(amount)}
+            for key, amount in ranked[:limit]
+        ],
+        "omitted": len(ranked[limit:]),
+        "others": _rounded(total(amount for _, amount in ranked[limit:])),
+        "idle": [{"pool": pool, **_rounded(costs.idle[pool])} for pool in sorted(costs.idle)],
+        "total": _rounded(total([*costs.used.values(), *costs.idle.values()])),
+    }
+
+
+def _rounded(amount: Amount) -> dict[str, float]:
+    return {name: round(value, 6) for name, value in asdict(amount).items()}
+
+
+def _add_names(rows: list[dict[str, Any]], reader: QueueReader) -> None:
+    for row in rows:
+        row["name"] = reader.allocations.name_of(row["of"])
+
+
+def _warnings(claims: Mapping[str, int], held: Held) -> list[str]:
+    missing = sum(max(claimed - len(held.get(node, ())), 0) for node, claimed in claims.items())
+    if not missing:
+        return []
+    return [
+        f"the records lack {count(missing, 'attempt')} on these machines, usually because finished jobs were deleted; "
+        "that time counts as idle, or for other jobs on the same machine"
+    ]
