@@ -68,6 +68,18 @@ class Secrets:
             for path, record in sorted(stored.items())
         ]
 
+    async def seal(self, label: str, value: str) -> Record:
+        """Encrypts a value that the caller stores in a record of its own, where no job can request it."""
+        async with self._writing:
+            id, key, new_key = await self._keys.for_writing(await self._access.stored(secret_keys.KIND))
+            if new_key:
+                await self._access.change(*new_key)
+        return {"key": id, "value": encrypt(key, value.encode(), label)}
+
+    async def unseal(self, label: str, sealed: Record) -> str | None:
+        """The value that `seal` was given with this label, or None if it cannot be decrypted."""
+        return await self._decrypt(label, sealed, await self._access.stored(secret_keys.KIND, sealed["key"]))
+
     async def rewrap(self, *tokens: str) -> list[Change]:
         """The changes after which each of these cluster tokens, and no other, can decrypt the secrets. A rotation
         journals them together with the new token."""

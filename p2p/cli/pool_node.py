@@ -1,0 +1,89 @@
+"""Turns ``--node-option`` and ``--inventory`` of ``p2pctl pools`` into the field `node` of a pool."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from p2p.cli.call import Call
+from p2p.errors import Failed, Usage
+
+_TYPED = ("settings", "resources")  # their values are YAML, and those of the other options are text
+_OWN_CERTIFICATE = "or pass a key and its certificate in one PEM file: --node-option certificate=FILE"
+
+
+def node_options(
+    call: Call, pool_name: str, pairs: Sequence[str], inventory: Path | None, *, is_new: bool = True
+) -> dict[str, Any]:
+    """The pool's `node`, which the leader validates. Raises CliError.
+
+    On a cluster with TLS it has a new certificate from the CA of `inventory`, where None means the default file. For a
+    pool that exists, pass `is_new=False`: it then gets a new certificate only if `inventory` is given.
+    """
+    options: dict[str, Any] = {}
+    for pair in pairs:
+        _add(options, pair)
+    if isinstance(file := options.get("certificate"), str):
+        options["certificate"] = _read(Path(file).expanduser())
+    elif (is_new or inventory is not None) and (trusted := call.client().get("/invites")["ca_fingerprints"]):
+        options["certificate"] = _issue(pool_name, inventory, trusted)
+    return options
+
+
+def _add(options: dict[str, Any], pair: str) -> None:
+    key, equals, text = pair.partition("=")
+    *sections, last = path = key.split(".")
+    if not equals or not all(path):
+        raise Usage(f"--node-option: {pair!r} is not KEY=VALUE")
+    for section in sections:
+        options = options.setdefault(section, {})
+        if not isinstance(options, dict):
+            raise Usage(f"--node-option: {key} conflicts with an earlier value of {section}")
+    if last in options:
+        raise Usage(f"--node-option: {key} is given twice")
+    options[last] = _value(key, text) if path[0] in _TYPED and last != "advertise" else text
+
+
+def _value(key: str, text: str) -> Any:
+    try:
+        value = yaml.safe_load(text)
+        json.dumps(value, allow_nan=False)
+    except (yaml.YAMLError, TypeError, ValueError):
+        raise Usage(f"--node-option: the value of {key} is not plain YAML; put it in quotes") from None
+    return text if value is False and text == "off" else value  # as in memory_policy=off
+
+
+def _read(path: Path) -> str:
+    try:
+        return path.read_text(encoding="ascii")
+    except OSError as error:
+        raise Usage(f"--node-option certificate: {path}: {error.strerror}") from None
+    except UnicodeError:
+        raise Usage(f"--node-option certificate: {path} is not in PEM format") from None
+
+
+def _issue(pool_name: str, file: Path | None, trusted: list[str]) -> str:
+    from coordination.http import authority  # these are slow to load
+    from p2p.deploy import inventory as inventories
+    from p2p.deploy.certificates import authority_of
+
+    path = file or inventories.DEFAULT_FILE
+    needs = "the cluster uses TLS, so the pool's nodes need a certificate"
+    if not path.exists():
+        raise Usage(f"{needs}, and there is no inventory {path}", f"pass the fleet's --inventory, {_OWN_CERTIFICATE}")
+    inventory = inventories.load(path)
+    ca = authority_of(inventory) if (inventory.tls_dir / "ca.pem").exists() else None
+    if ca is None:
+        raise Usage(
+            f"{needs}, and {path} has no CA", f"copy ca.pem and ca.key to {inventory.tls_dir}, {_OWN_CERTIFICATE}"
+        )
+    if next(iter(authority.certificates(ca.ca))) not in trusted:
+        raise Failed(
+            f"the cluster that you are logged in to does not trust {inventory.tls_dir}/ca.pem",
+            "choose the inventory's cluster with --context, or the cluster's inventory with --inventory",
+        )
+    return ca.issue(f"pool {pool_name}"[:64], frozenset({"localhost", "127.0.0.1"})).decode()

@@ -1,0 +1,83 @@
+"""The TLS certificate that the nodes of a pool share.
+
+The CA's key is on no node, so the cluster cannot issue a certificate for each machine. An admin's ``p2pctl`` issues one
+for the pool. It is stored in the pool's record, encrypted like a secret, but it is not one that a job could request.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+from pathlib import Path
+from typing import Any, Protocol
+
+from coordination.errors import InvalidInput
+from coordination.pools.records import Pool
+from p2p.access.private_file import write_private
+from p2p.access.secrets import UNREADABLE, Secrets
+from p2p.cluster.cluster import Cluster
+from p2p.tls import Tls, TlsError
+
+KEY = "certificate"  # in `Pool.node`: the PEM text of a key and its certificate in a request, and sealed in a record
+MAX_CHARS = 32 << 10
+_FIELD = f"node.{KEY}"
+
+
+class Leader(Protocol):
+    """The parts of the leader that joining needs. `NodeParts` and `Context` have them."""
+
+    @property
+    def cluster(self) -> Cluster: ...
+    @property
+    def secrets(self) -> Secrets: ...
+
+
+async def usable(pool: Pool, leader: Leader) -> str | None:
+    """The key and the certificate, or None without TLS. Raises InvalidInput unless the cluster accepts them now."""
+    settings, given = leader.cluster.settings, pool.node.get(KEY)
+    if settings.tls_ca is None:
+        if isinstance(given, str):
+            raise InvalidInput(_FIELD, "the cluster does not use TLS; leave it out")
+        return None
+    remedy = "give the pool one with --inventory FILE, or with --node-option certificate=FILE"
+    if given is None:
+        raise InvalidInput(_FIELD, f"the cluster uses TLS, so the pool's nodes need a certificate; {remedy}")
+    pem = await _in_clear(pool, given, leader)
+    if pem is None:
+        raise InvalidInput(_FIELD, f"{UNREADABLE}; {remedy}")
+    try:
+        certificate = await asyncio.to_thread(_try_out, pem, settings.tls_ca, settings.data_dir)
+    except TlsError as error:
+        raise InvalidInput(_FIELD, f"is not usable ({str(error).partition(': ')[2]}); {remedy}") from None
+    except OSError as error:
+        raise InvalidInput(_FIELD, f"cannot be checked on {settings.node_id}: {error.strerror}") from None
+    if owner := leader.cluster.lock_out.certificates.get(certificate):
+        raise InvalidInput(_FIELD, f"is locked out with the removed node {owner}; {remedy}")
+    return pem
+
+
+async def sealed(pool: Pool, leader: Leader) -> dict[str, Any]:
+    """`Pool.node`, with a new certificate encrypted."""
+    if not isinstance(pem := pool.node.get(KEY), str):
+        return pool.node
+    return {**pool.node, KEY: await leader.secrets.seal(_label(pool), pem)}
+
+
+async def _in_clear(pool: Pool, given: object, leader: Leader) -> str | None:
+    match given:
+        case str() if len(given) <= MAX_CHARS and given.isascii():
+            return given
+        case {"key": str(key), "value": str(value)} if key.isalnum():
+            return await leader.secrets.unseal(_label(pool), {"key": key, "value": value})
+    raise InvalidInput(_FIELD, f"must be a key and its certificate in PEM format, of at most {MAX_CHARS >> 10} KiB")
+
+
+def _label(pool: Pool) -> str:
+    return f"certificate of the pool {pool.name}"
+
+
+def _try_out(pem: str, ca: Path, private_folder: Path) -> str:
+    """Returns the certificate's id. Python's ssl module loads a key only from a file. Blocks. Raises TlsError."""
+    with tempfile.TemporaryDirectory(prefix="pool-certificate-", dir=private_folder) as folder:
+        write_private(path := Path(folder, "node.pem"), pem.encode())
+        return Tls(path, path, ca).certificate

@@ -1,0 +1,92 @@
+"""How the machines of a pool install and configure their nodes: the field `node` of its record."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from dataclasses import replace
+from typing import Annotated, Any
+
+from pydantic import BeforeValidator, Field
+
+from config import settings, typed
+from config.access import SettingsError
+from coordination.errors import InvalidInput
+from coordination.jobs.field_types import StrictModel, Text
+from coordination.pools.records import Pool
+from p2p.pools import node_certificate, release
+from p2p.pools.node_certificate import Leader
+from p2p.worker.resources import ResourcesFile
+
+# The settings that the join command decides, each with the node option that replaces it, if there is one.
+MANAGED = {
+    **dict.fromkeys(("node_id", "pool", "peers", "voter", "spot", "worker", "auth_token", "auth_token_file"), ""),
+    **dict.fromkeys(("tls_cert", "tls_key", "tls_ca"), "certificate"),
+    **dict.fromkeys(("data_dir", "log_dir"), "folder"),
+    "resources": "resources.KEY",
+}
+
+Line = Annotated[Text, Field(min_length=1, max_length=4_096, pattern=r"^[^\r\n]+$")]
+Names = Annotated[
+    list[Annotated[str, Field(pattern=r"^[a-z0-9-]+$")]],
+    BeforeValidator(lambda value: value.split(",") if isinstance(value, str) else value),
+]
+
+
+class NodeOptions(StrictModel):
+    """The values of ``p2pctl pools add --node-option``."""
+
+    python: Line = Field("python3", max_length=200, description="the machine's Python, 3.11 or newer")
+    folder: Line | None = Field(None, description="directory in which each node creates its own")
+    cache: Line | None = Field(None, description="directory for the installed releases, which machines may share")
+    extras: Names = Field(default_factory=list, description="extras of the package to install")
+    env: dict[Annotated[str, Field(pattern=r"^[A-Za-z_][A-Za-z0-9_]*$")], Text] = Field(
+        default_factory=dict, description="environment variables for the installation, the node and its jobs"
+    )
+    settings: dict[str, Any] = Field(default_factory=dict, description="node settings, as in cluster.yaml")
+    resources: dict[str, Any] = Field(default_factory=dict, description="overrides of the detected resources")
+    on_lost: Text | None = Field(None, description="shell command that runs after the node has lost the cluster")
+
+
+def options_of(pool: Pool) -> NodeOptions:
+    """Raises InvalidInput."""
+    try:
+        return typed.fit(NodeOptions, {key: value for key, value in pool.node.items() if key != node_certificate.KEY})
+    except typed.InvalidField as error:
+        raise InvalidInput("node", str(error)) from None
+
+
+async def check(pool: Pool, cluster: Leader) -> Pool:
+    """Returns the pool to store, in which the key of its nodes' certificate is encrypted. STORE ONLY THE RESULT.
+
+    `cluster` is the leader's `Context` or `NodeParts`. Raises InvalidInput if the pool's nodes could not join.
+    """
+    options = options_of(pool)
+    await asyncio.to_thread(_check_files, pool, options)
+    await node_certificate.usable(pool, cluster)
+    return replace(pool, node=await node_certificate.sealed(pool, cluster))
+
+
+def merged(base: Mapping[str, Any], over: Mapping[str, Any]) -> dict[str, Any]:
+    """`base` with the values of `over`. Mappings are merged at every depth."""
+    both = {key for key, value in over.items() if isinstance(value, Mapping) and isinstance(base.get(key), Mapping)}
+    return {**base, **over, **{key: merged(base[key], over[key]) for key in both}}
+
+
+def _check_files(pool: Pool, options: NodeOptions) -> None:
+    """Validates what becomes the node's settings and resources files. Blocks."""
+    for key in sorted(options.settings.keys() & MANAGED.keys()):
+        instead = f"; use the node option {MANAGED[key]}" if MANAGED[key] else ""
+        raise InvalidInput(f"node.settings.{key}", f"is set by the pool{instead}")
+    given = {key: value for key, value in options.settings.items() if (key, value) != ("advertise", "auto")}
+    placeholders = {"node_id": "node", "pool": pool.name, "peers": ["peer:1"], "data_dir": "/", "auth_token": "0" * 16}
+    try:
+        settings.build({"host": "127.0.0.1", **given, **placeholders})
+    except SettingsError as error:
+        raise InvalidInput("node.settings", str(error)) from None
+    try:
+        typed.fit(ResourcesFile, options.resources)
+    except typed.InvalidField as error:
+        raise InvalidInput("node.resources", str(error)) from None
+    for extra in sorted(set(options.extras) - (known := release.extras())):
+        raise InvalidInput("node.extras", f"there is no extra {extra!r}; choose from {', '.join(sorted(known))}")
