@@ -13,9 +13,10 @@ AlertName = NewType("AlertName", str)  # comes from an entry, so that mypy rejec
 INFO, WARNING, CRITICAL = SEVERITIES = ("info", "warning", "critical")
 UNRANKED = 16
 # The sources whose alerts belong to the current leader. All other alerts belong to the node that raised them.
-SHARED = frozenset(
-    {"queue", "cordon", "node", "members", "other_code", "work", "files", "archive", "retention", "pruning", "operator"}
-)
+SHARED = frozenset({
+    "queue", "cordon", "node", "members", "other_code", "work", "files", "archive", "retention", "pruning", "operator",
+    "pools",
+})  # fmt: skip
 
 
 class AlertType(NamedTuple):
@@ -69,6 +70,14 @@ DAEMON_FAILED = AlertType("daemon_failed:DAEMON", "daemon", 9, CRITICAL, None,
     "A background loop crashed five times in a row.", "Fix the cause, then run `p2pctl daemons start`.")
 GPU_ERROR = AlertType("gpu_error", "gpu", 10, WARNING, None,
     "The node cannot read its GPUs and offers none.", "See the [GPU runbook](../runbooks/CLUSTER_GPU_STUCK.md).")
+POOL_UNRELEASED = AlertType("pool_unreleased:POOL", "pools", 10, WARNING, 3600,
+    "A machine of a pool has been due for release for a minute, and still costs money. Its provider does not delete "
+    "it, or its node cannot hand over its files.", "Correct the cause in the message, or delete the machine yourself.")
+POOL_FAILING = AlertType("pool_failing:POOL", "pools", 10, WARNING, None,
+    "A machine of a [pool](../how-to/pools.md#failures) did not start or join, or the provider has not listed its "
+    "machines for a minute. The message has the provider's error.", "Fix the cause, then run `p2pctl pools resume`.")
+POOL_BUDGET = AlertType("pool_budget:POOL", "pools", 10, WARNING, None,
+    "A pool has spent 80% of its budget. At 100% it requests no more nodes.", "Raise it with `p2pctl pools set`.")
 FITS_NOWHERE = AlertType("fits_nowhere", "work", 11, INFO, 600,
     "Jobs fit on no known node. Jobs that wait for a [temporarily absent node](../placement.md#why-a-job-waits) do not "
     "count.", "Add a suitable node, or resubmit with lower requirements.")

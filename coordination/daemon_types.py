@@ -32,6 +32,7 @@ class DaemonType(StrEnum):
     LOCK_OUT = "lock_out"
     JOB_NOTIFICATIONS = "job_notifications"
     SERVICE_PROBES = "service_probes"
+    POOLS = "pools"
     TOKEN_WATCH = "token_watch"  # noqa: S105 - a name
 
 

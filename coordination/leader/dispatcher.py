@@ -43,6 +43,7 @@ from coordination.leader.retention import Retention
 from coordination.leader.rounds import HUNG_UP, PlacementRounds, WorkerCapacity
 from coordination.leader.snapshot_keeper import SnapshotKeeper
 from coordination.leader.submission import Precedent, Submission
+from coordination.pools import waiting
 from coordination.queue import commands as c
 from coordination.queue.commands import Command
 from coordination.queue.file_table import Outputs, Saved
@@ -136,6 +137,7 @@ class Dispatcher:
         self.voters_below: Callable[[int], Sequence[str]] = lambda level: ()  # those known to read a lower level
         self.members: Callable[[], Iterable[str]] = lambda: ()  # includes nodes that have not requested work yet
         self.pool_nodes: Callable[[], Mapping[str, float]] = dict  # each with the seconds since it has gone, or 0
+        self.pool_outlooks: Sequence[waiting.Outlook] = ()
         self.secrets: job_secrets.SecretStore = job_secrets.NoSecrets()
         self.describe_notify: Callable[[Any], dict[str, Any]] = lambda wanted: {}  # for a submission's response
         self.on_waiting: Callable[[], None] = lambda: None  # called when a job starts to wait: see `wake_due`
@@ -858,22 +860,22 @@ class Dispatcher:
             return "no leader is known, and only the leader places jobs"
         if ending := self.rounds.endings.workers(record["number"]):
             return f"its last attempt is still ending on {', '.join(ending)}"
-        planner = self.rounds.planner
-        present = [node for name, node in planner.candidates.nodes.items() if self._is_present(name)]
+        planner, pools = self.rounds.planner, self.pool_outlooks
+        present = [node for name, node in planner.candidates.nodes.items() if self.is_present(name)]
         marked = [mark for mark in self.maintenance.marked(self.capacities) if not self._is_past_pool_node(mark.node)]
         if not present:
             known = [name for name in self.capacities if not self._is_past_pool_node(name)]
-            return nobody_asks(marked, len(known), any(map(self._is_present, known)))
+            return waiting.explain(nobody_asks(marked, len(known), any(map(self.is_present, known))), record, pools)
         excluded = sum(not self.maintenance.removal_ms(mark.node) for mark in marked)
         reasons = PendingReasons(planner, present, excluded, self.mono_ms(), self.rounds.late_features, self._absent)
-        return reasons.why(record, ahead, {} if cache is None else cache)
+        return waiting.explain(reasons.why(record, ahead, {} if cache is None else cache), record, pools)
 
     def _absent(self) -> Iterator[AbsentNode]:
         """The known nodes that are currently excluded from placement, except those that are drained for removal and
         the pool nodes that will not return."""
         pooled = self.pool_nodes()
         for name in sorted(name for name in set(self.nodes()) if not self.maintenance.removal_ms(name)):
-            present, capacity = self._is_present(name), self.capacities.get(name)
+            present, capacity = self.is_present(name), self.capacities.get(name)
             if pooled.get(name) or self._is_past_pool_node(name):
                 continue
             if not present or name not in self.rounds.planner.candidates.nodes:
@@ -886,9 +888,9 @@ class Dispatcher:
         capacity = self.capacities.get(worker)
         if capacity is None or not capacity.pool:
             return False
-        return worker in self.leases.gone or bool(self.maintenance.removal_ms(worker)) or not self._is_present(worker)
+        return worker in self.leases.gone or bool(self.maintenance.removal_ms(worker)) or not self.is_present(worker)
 
-    def _is_present(self, worker: str) -> bool:
+    def is_present(self, worker: str) -> bool:
         """Whether a worker has a parked claim or has made contact within a lease period."""
         return not self._is_silent(worker) or self.rounds.parked(worker)
 
@@ -920,7 +922,7 @@ class Dispatcher:
         self.leases.gone = frozenset(mark.node for mark in self.maintenance.leaving())
         self._wake_if(self.rounds.endings.tidy(now, self._is_gone))
         candidates = self.rounds.planner.candidates
-        for worker in [name for name in candidates.nodes if not self._is_present(name)]:
+        for worker in [name for name in candidates.nodes if not self.is_present(name)]:
             self.rounds.planner.remove_node(worker)
         self.rounds.planner.shares.forget_idle(now)
         waiting = [(lane.need, lane.count) for lane in self.rounds.planner.lanes.values()]

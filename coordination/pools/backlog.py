@@ -6,7 +6,7 @@ from collections import deque
 from collections.abc import Sequence
 
 from coordination.pools.facts import Room, Waiting
-from coordination.scheduling.fit import Need, without_hints
+from coordination.scheduling.fit import NO_END, Need, without_hints
 from coordination.scheduling.planner import Lane, Planner
 from coordination.scheduling.quotas import Amounts, Quotas
 
@@ -42,9 +42,10 @@ class Backlog:
         return found
 
 
-def free_soon(planner: Planner, name: str, until_ms: int) -> Room:
-    """A node's free capacity, with that of the attempts whose time limits expire by `until_ms`."""
-    room = Room(planner.candidates.nodes[name].copy(), planner.places.get(name, 0))
+def free_soon(planner: Planner, name: str, now_ms: int, soon_ms: int) -> Room:
+    """A node's free capacity, with that of the attempts whose time limits expire within `soon_ms`."""
+    node, until_ms = planner.candidates.nodes[name], now_ms + soon_ms
+    room = Room(node.copy(), planner.places.get(name, 0), None if node.leaves_ms == NO_END else node.leaves_ms - now_ms)
     for attempt in planner.usage.attempts(name):
         if attempt.ends_ms <= until_ms or attempt.stopping:
             room.node.give(attempt.need, room.node.numbers(attempt.gpus))

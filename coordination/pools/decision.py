@@ -41,6 +41,7 @@ class Decider:
     def decide(self, facts: Facts) -> Decision:
         turn = _Turn(facts, self._since)
         turn.disown_foreign()
+        turn.add_explanations()
         turn.advance_machines()
         turn.adopt_orphans()
         turn.enforce_limits()
@@ -71,6 +72,13 @@ class _Turn:
             for machine in self._of(pool):
                 self._put(replace(machine, state=State.RELEASED, released_ms=self._now, reason="of an earlier cluster"))
             self._change(pool.name, label=self._facts.label, paused=True, error=error)
+
+    def add_explanations(self) -> None:
+        for machine in self._in(State.RELEASING):
+            if (text := self._facts.explanations.get(machine.name, "")) not in machine.reason:
+                self._put(replace(machine, reason=f"{machine.reason}: {text}"))
+                if self._pools[machine.pool].error.startswith(f"{machine.name}:"):
+                    self._change(machine.pool, error=f"{machine.name}: {machine.reason}: {text}")
 
     def advance_machines(self) -> None:
         for machine in self._in(*(state for state in State if state is not State.RELEASED)):
@@ -164,7 +172,9 @@ class _Turn:
         room = self._facts.rooms.get(machine.name)
         if room is None or self._facts.node(machine).jobs:
             return
-        unfit = [one.need for one in self._facts.backlog if expected.accepts(one) and room.node.admits(one.need) is None]
+        unfit = [
+            one.need for one in self._facts.backlog if expected.accepts(one) and room.node.admits(one.need) is None
+        ]
         unfit = [need for need in unfit if machine.name not in need.not_nodes]
         if self._for_ms("unfit", machine.name, bool(unfit)) > UNFIT_MS:
             lacks = tally(unfit[0], [room.node], idle=True)[0]

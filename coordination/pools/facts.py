@@ -87,6 +87,7 @@ class Facts:
     calling: Set[str] = frozenset()  # machines with a call in progress
     ups: Mapping[str, UpResult] = field(default_factory=dict)
     downs: Mapping[str, int] = field(default_factory=dict)  # when the last attempt to delete a machine ended
+    explanations: Mapping[str, str] = field(default_factory=dict)  # the last output of machines that did not join
 
     def node(self, machine: Machine) -> NodeFacts:
         return self.nodes.get(machine.name, NodeFacts())

@@ -20,7 +20,7 @@ class Headroom(NamedTuple):
     needs_admin: bool = False
 
 
-def headroom(pool: Pool, machines: Collection[Machine], now_ms: int) -> Headroom:
+def headroom(pool: Pool, machines: Collection[Machine], now_ms: int, list_error: str = "") -> Headroom:
     """`machines` are those of the pool. They count until the provider has confirmed that they are gone."""
     if pool.removing:
         return Headroom(0, "is being removed", needs_admin=True)
@@ -28,6 +28,8 @@ def headroom(pool: Pool, machines: Collection[Machine], now_ms: int) -> Headroom
         return Headroom(0, "is paused", needs_admin=True)
     if is_over_budget(pool, machines, now_ms):
         return Headroom(0, f"has spent its budget of {pool.budget:,.2f}", needs_admin=True)
+    if list_error:
+        return Headroom(0, f"cannot list its machines: {list_error}")
     if (wait_ms := retry_ms(pool) - now_ms) > 0:
         return Headroom(0, f"tries again in {span(wait_ms / 1000)}, after a failure: {pool.error}")
     return Headroom(max(pool.max_nodes - len(machines), 0), f"is limited to {count(pool.max_nodes, 'node')}")

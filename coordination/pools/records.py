@@ -38,6 +38,7 @@ class Pool:
     idle_seconds: float = 600.0
     join_seconds: float = 900.0  # how long a machine may take to join, without the time in the provider's queue
     wall_seconds: float | None = None  # how long a machine lasts, if the provider ends it
+    notice_seconds: float = 0.0  # how long before that its node starts to leave
     price_per_hour: float = 0.0
     budget: float | None = None
     paused: bool = False

@@ -6,7 +6,9 @@ from coordination.jobs.features import FEATURES, GANG_KEY, OF_MACHINE
 from coordination.pools.facts import Room
 from coordination.pools.records import LABEL, Pool
 from coordination.scheduling.fit import GpuOffer, Node, Offer
+from coordination.scheduling.wall_time import longest_bound_ms
 
+START_MARGIN = 1.2
 UNKNOWN_MB = 1 << 40
 PLACES = 256  # the default of `work.max_jobs`
 
@@ -33,4 +35,12 @@ def template(pool: Pool) -> Room:
         labels={**resources.labels, LABEL: pool.name},
         features=frozenset({*FEATURES, *OF_MACHINE, GANG_KEY}),
     )
-    return Room(Node.of(offer), PLACES, None)
+    return Room(Node.of(offer), PLACES, _longest_ms(pool))
+
+
+def _longest_ms(pool: Pool) -> int | None:
+    """If machines start more slowly than is assumed, they would be rented for jobs that they then reject."""
+    if pool.wall_seconds is None:
+        return None
+    usable_seconds = pool.wall_seconds - pool.notice_seconds - pool.start_seconds * START_MARGIN
+    return min(longest_bound_ms(pool.wall_seconds, pool.notice_seconds), max(round(usable_seconds * 1000), 0))

@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from typing import NamedTuple
+from collections.abc import Mapping, Sequence
+from typing import Any, NamedTuple
 
 from coordination.jobs.names import shortened_list
+from coordination.pools.backlog import POPULATOR
 from coordination.pools.facts import Room, Waiting
 from coordination.pools.limits import Headroom
 from coordination.pools.records import Machine, Pool
-from coordination.scheduling.pending_reasons import NEVER_FITS
+from coordination.scheduling.fit import need_of, without_hints
+from coordination.scheduling.pending_reasons import NEVER_FITS, shape_of
 from coordination.scheduling.quotas import OVER_QUOTA
 from coordination.scheduling.reasons import tally
+from coordination.scheduling.wall_time import bound_ms_of
 from coordination.wording import count, span
 
 MOST_POOLS = 3
@@ -26,10 +29,12 @@ class Outlook(NamedTuple):
     coming: Sequence[tuple[Machine, str]]
 
 
-def explain(reason: str, job: Waiting, outlooks: Sequence[Outlook]) -> str:
+def explain(reason: str, record: Mapping[str, Any], outlooks: Sequence[Outlook]) -> str:
     """`reason` considers only the present nodes."""
-    if reason.startswith(OVER_QUOTA):
+    if not outlooks or reason.startswith(OVER_QUOTA) or record.get("user") == POPULATOR:
         return reason
+    bound_ms = bound_ms_of(record.get("timeout_seconds"), record.get("grace_seconds") or 0)
+    job = Waiting(without_hints(need_of(shape_of(record)))[-1], 1, bound_ms)
     fitting = [outlook for outlook in outlooks if outlook.template.accepts(job)]
     if not fitting:
         misfits = [_misfit(job, outlook) for outlook in outlooks[:MOST_POOLS]] if NEVER_FITS in reason else []

@@ -35,8 +35,9 @@ KEEPING = 9  # stored logs, pinned jobs and deleted outputs
 TEAMS = 10  # users, quotas, secrets and the audit log
 METRICS = 12  # `AttemptDone.metrics`
 NOTIFICATIONS = 12  # `SettleNotifications`
+POOLS = 15  # no new entry, but a leader of a lower level would not release the machines of pools
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
-LEVEL = max(METRICS, *(feature.level for feature in FEATURES.values()))
+LEVEL = max(POOLS, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
     "Submit": {"ask": 2, "bounded": BOUNDED, "lists": BOUNDED, "asked_ms": 3, "at_once": IN_PARTS},
     "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5},

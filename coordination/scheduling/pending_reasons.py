@@ -4,7 +4,7 @@ and its reservation. Only reads the leader's planner. `reasons` explains why a n
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from typing import Any, NamedTuple
 
 from coordination.jobs.features import needed_by
@@ -29,6 +29,13 @@ def nobody_asks(marked: Sequence[NodeMark], known: int, any_there: bool) -> str:
     return "no worker has asked for work yet"
 
 
+def shape_of(record: Mapping[str, Any], more_features: Set[str] = frozenset()) -> str:
+    """A job's requirements, as `need_of` reads them."""
+    features, hints = sorted({*needed_by(record), *more_features}), record.get("placement_hints", {})
+    shape = {**record["requires"], **hints, "nodes": record.get("nodes", 1), "features": features}
+    return json.dumps(shape, sort_keys=True)
+
+
 class PendingReasons(NamedTuple):
     """A view of the scheduler. `nodes` are requesting work now, `excluded` counts the cordoned or draining nodes, and
     `absent` lists the known nodes that are not in `nodes`. `now_ms` is monotonic."""
@@ -42,10 +49,7 @@ class PendingReasons(NamedTuple):
 
     def why(self, record: Mapping[str, Any], ahead: int | None, cache: dict[str, list[Any]]) -> str:
         """The reason for one job; see `Dispatcher.why_pending`."""
-        hints = record.get("placement_hints", {})
-        features = sorted(needed_by(record) | self.late_features.of_job(record))
-        shape = {**record["requires"], **hints, "nodes": record.get("nodes", 1), "features": features}
-        text = json.dumps(shape, sort_keys=True)
+        text = shape_of(record, self.late_features.of_job(record))
         need = need_of(text)  # interned, because nodes cache `admits` by identity
         candidates, bound_ms, now = self.planner.candidates, 0, self.now_ms
         could = candidates.could(need)

@@ -37,6 +37,7 @@ from p2p.api.routes import (
     notifications,
     outputs,
     peer,
+    pools,
     ports,
     processes,
     queue,
@@ -171,7 +172,7 @@ def routes() -> list[web.RouteDef]:
         node, history, gpus, gpu_times, costs, events, jobs, curves, reports, logs, processes, ports, stacks, outputs,
         files, graph, signals, enter, retention, removal, cluster_token, authority,
         worker, queue, alerts, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
-        results, job_space, audit, quotas, users, invites, specs, notifications, services, dashboard,
+        results, job_space, audit, quotas, pools, users, invites, specs, notifications, services, dashboard,
     )  # fmt: skip
     return [route for part in parts for route in part.routes if isinstance(route, web.RouteDef)]
 

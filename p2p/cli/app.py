@@ -109,6 +109,7 @@ COMMANDS: dict[str, Place] = {
     "purge-failed": Place(module=_QUEUE, panel=QUEUE, help="Delete the records of old failed jobs."),
     "clear": Place(module=_QUEUE, panel=QUEUE, help="Cancel all jobs that have not started."),
     "node": Place(module=_NODE, panel=NODES, help="Start, inspect and stop the local node.", whole=True, needs="Linux"),
+    "pools": Place(module="p2p.cli.commands.pools", panel=NODES, help="Rent nodes while jobs wait.", whole=True),
     "top": Place(module=_LIVE, panel=NODES, help="Monitor nodes, GPUs and jobs live, like htop."),
     "dashboard": Place(module="p2p.cli.commands.dashboard", panel=NODES, help="Open the web dashboard as yourself."),
     "status": Place(module=_STATUS, panel=NODES, help="Show each node's role, state and replication lag."),

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 from coordination.alert_catalogue import DAEMON_FAILED, GPU_ERROR, VOTES_LOST
 from coordination.daemon_manager import Daemon
 from coordination.daemon_types import DaemonType
@@ -33,6 +35,7 @@ from p2p.loops.job_notifications import JobNotificationsLoop
 from p2p.loops.job_reaper import JobReaperConfig, JobReaperLoop
 from p2p.loops.lock_out import LockOutLoop
 from p2p.loops.node_history import NodeHistoryLoop
+from p2p.loops.pools import PoolsLoop
 from p2p.loops.queue_maintenance import QueueMaintenanceLoop
 from p2p.loops.queue_populator import QueuePopulatorLoop
 from p2p.loops.scheduler import SchedulerLoop
@@ -41,6 +44,9 @@ from p2p.loops.spot_notices import SpotNoticeLoop
 from p2p.loops.tls_watch import TlsWatchLoop
 from p2p.loops.token_watch import TokenWatchLoop
 from p2p.node.parts import NodeParts, log
+from p2p.pools import joining
+from p2p.pools.calls import ProviderCalls
+from p2p.pools.store import PoolStore
 from p2p.raft.recovery import state_path
 from p2p.worker import job_environment
 
@@ -55,6 +61,7 @@ def build(node: NodeParts) -> None:
     _add_alert_watch(node, repair)
     _add_job_notifications(node)
     _add_file_loops(node)
+    _add_pools(node)
     node.audit = AuditLogLoop(node.dispatcher, node.leadership, node.peers)
     node.add_daemon(DaemonType.AUDIT_LOG, node.audit)
     node.on_stop.append(node.audit.close)
@@ -164,6 +171,12 @@ def _add_job_notifications(node: NodeParts) -> None:
     node.access.subscribe(loop.poke)  # a user may have added an address
     node.on_stop.append(routes.close)
     node.add_daemon(DaemonType.JOB_NOTIFICATIONS, loop)
+
+
+def _add_pools(node: NodeParts) -> None:
+    calls = ProviderCalls(node.secrets, partial(joining.join_command, cluster=node), node.clock.now_ms)
+    node.pools = PoolsLoop(PoolStore(node.access), calls, node.dispatcher, node.cluster, node.alerts)
+    node.add_daemon(DaemonType.POOLS, node.pools)
 
 
 def _add_token_watch(node: NodeParts) -> None:

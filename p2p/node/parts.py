@@ -32,6 +32,7 @@ from p2p.filestore.node_files import NodeFiles
 from p2p.loops.audit_log import AuditLogLoop
 from p2p.loops.base import Loop
 from p2p.loops.departure import DepartureLoop
+from p2p.loops.pools import PoolsLoop
 from p2p.metrics import Parts
 from p2p.metrics.parts import AskReader
 from p2p.node.leadership_change import LeadershipChange
@@ -85,6 +86,7 @@ class NodeParts:
     operations: Operations  # daemons
     departure: DepartureLoop
     audit: AuditLogLoop
+    pools: PoolsLoop
 
     def __init__(self, settings: Settings) -> None:
         self.settings, self.port = settings, settings.port

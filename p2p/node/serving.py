@@ -64,6 +64,7 @@ async def serve_http(node: NodeParts, listener: socket.socket) -> None:
         access=node.access,
         audit=node.audit,
         secrets=node.secrets,
+        pools=node.pools,
         read_index=lambda: _read_index(node),
         view=lambda: node.driver.view,
         applied_index=lambda: node.driver.applied_index,

@@ -13,6 +13,7 @@ from coordination.pools.records import Machine, Pool, Resources, State
 from p2p.access.records import AccessRecords, Change, Record
 
 POOL, MACHINE, PAST_MACHINE, COUNTER = "pool", "machine", "past_machine", "machine_counter"
+KEPT_MS, MOST_PAST = 30 * 86_400_000, 9_000
 
 
 class Stored(NamedTuple):
@@ -62,7 +63,9 @@ class PoolStore:
         changes += [change(POOL, name, None) for name in dropped_pools]
         for machine in machines:
             if machine.state is State.RELEASED:
-                changes += [change(MACHINE, machine.name, None), Change(PAST_MACHINE, machine.name, asdict(machine))]
+                changes.append(change(MACHINE, machine.name, None))
+                if machine.started_ms is not None:
+                    changes.append(Change(PAST_MACHINE, machine.name, asdict(machine)))
             else:
                 changes.append(change(MACHINE, machine.name, asdict(machine)))
         if last_number not in (None, before.last_number):
@@ -70,8 +73,11 @@ class PoolStore:
         if changes:
             await self._access.change(*changes)
 
-    async def forget(self, past_machines: Iterable[str]) -> None:
-        if changes := [Change(PAST_MACHINE, name, None) for name in past_machines]:
+    async def prune(self, now_ms: int) -> None:
+        """Forgets the oldest released machines. Their cost stays in `Pool.spent`."""
+        past = sorted(((one.released_ms or 0, one.name) for one in await self.past_machines()), reverse=True)
+        old = [name for place, (at_ms, name) in enumerate(past) if place >= MOST_PAST or now_ms - at_ms > KEPT_MS]
+        if changes := [Change(PAST_MACHINE, name, None) for name in old]:
             await self._access.change(*changes)
 
 

@@ -37,6 +37,7 @@ from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.filestore.node_files import NodeFiles
 from p2p.histograms import Traffic
 from p2p.loops.audit_log import AuditLogLoop
+from p2p.loops.pools import PoolsLoop
 from p2p.loops.process_watch import JobView
 from p2p.raft.driver import View
 from p2p.worker.gpu.record import GpuRecord
@@ -79,6 +80,7 @@ class Context:
     access: AccessRecords
     audit: AuditLogLoop
     secrets: Secrets
+    pools: PoolsLoop
     read_index: Callable[[], Awaitable[int]]
     view: Callable[[], View]
     applied_index: Callable[[], int]

@@ -30,6 +30,7 @@ class Provider(ABC):
     """
 
     Options: ClassVar[type[StrictModel]]  # validates `Pool.options`
+    WHERE: ClassVar[tuple[str, ...]] = ()  # the options that decide which machines are listed
 
     def __init__(self, pool: Pool, label: str, secrets: Mapping[str, str]) -> None:
         """`label` identifies the cluster. `secrets` are the values of the pool's secrets, by variable."""
@@ -38,6 +39,12 @@ class Provider(ABC):
     @classmethod  # noqa: B027 - most providers accept every pool
     def check(cls, pool: Pool) -> None:
         """Raises InvalidInput if this provider cannot serve a pool whose options are valid."""
+
+    @classmethod
+    def notice_seconds(cls, pool: Pool) -> float:
+        """How long before the end of its wall time a node starts to leave."""
+        options = cls.Options.model_validate(pool.options, strict=False)
+        return float(getattr(options, "grace_seconds", 0))
 
     @abstractmethod
     async def up(self, name: str, join_command: str) -> None:

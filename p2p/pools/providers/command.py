@@ -10,8 +10,9 @@ from typing import Annotated
 
 from pydantic import Field
 
-from coordination.jobs.field_types import Argument, StrictModel
-from coordination.pools.records import Listed
+from coordination.errors import InvalidInput
+from coordination.jobs.field_types import Argument, Seconds, StrictModel
+from coordination.pools.records import Listed, Pool
 from p2p.pools.providers.base import Provider, ProviderError
 
 MAX_SCRIPT_CHARS = 64 << 10
@@ -23,6 +24,14 @@ class CommandProvider(Provider):
         up: Script = Field(description="script that starts the machine named `$1`, and has it run `$P2P_JOIN_COMMAND`")
         down: Script = Field(description="script that deletes the machine named `$1`")
         list: Script = Field(description="script that prints the name of each machine")
+        grace_seconds: Seconds = Field(
+            120, ge=1, le=86_400, description="time for a node to leave before its wall time"
+        )
+
+    @classmethod
+    def check(cls, pool: Pool) -> None:
+        if pool.wall_seconds is not None and pool.wall_seconds <= (grace := cls.notice_seconds(pool)):
+            raise InvalidInput("wall_seconds", f"must be longer than the option grace_seconds, which is {grace:g} s")
 
     async def up(self, name: str, join_command: str) -> None:
         await self._script("up", name, P2P_JOIN_COMMAND=join_command)

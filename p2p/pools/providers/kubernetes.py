@@ -26,6 +26,7 @@ LOG_LINES = 20
 
 class KubernetesProvider(Provider):
     Options = KubernetesOptions
+    WHERE = ("context", "namespace")
 
     def __init__(self, pool: Pool, label: str, secrets: Mapping[str, str]) -> None:
         super().__init__(pool, label, secrets)

@@ -30,6 +30,7 @@ _DIVIDER = "--- p2p next ---"
 
 class SlurmProvider(Provider):
     Options = SlurmOptions
+    WHERE = ("ssh",)
 
     def __init__(self, pool: Pool, label: str, secrets: Mapping[str, str]) -> None:
         super().__init__(pool, label, secrets)

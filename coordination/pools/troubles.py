@@ -1,0 +1,67 @@
+"""The alerts about pools."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from coordination.alert_catalogue import POOL_BUDGET, POOL_FAILING, POOL_UNRELEASED, AlertName
+from coordination.pools import limits, names
+from coordination.pools.facts import Facts
+from coordination.pools.records import Machine, Pool, State
+
+PATIENCE_MS = 60_000  # how long a problem that may pass lasts before it is an alert
+
+
+class Troubles:
+    """Belongs to one term."""
+
+    def __init__(self) -> None:
+        self._since: dict[str, int] = {}
+
+    def alerts(
+        self, facts: Facts, list_errors: Mapping[str, str], obstacles: Mapping[str, str], pool_nodes: list[str]
+    ) -> dict[AlertName, str]:
+        """`obstacles` says why a machine cannot be released. `pool_nodes` are the running nodes of any pool."""
+        before, self._since = self._since, {}
+
+        def lasts(key: str) -> bool:
+            self._since[key] = before.get(key, facts.now_ms)
+            return facts.now_ms - self._since[key] >= PATIENCE_MS
+
+        found = {}
+        for name, pool in facts.pools.items():
+            machines = [machine for machine in facts.machines.values() if machine.pool == name]
+            if pool.error:
+                found[POOL_FAILING.about(name)] = f"pool {name}: {pool.error}. See p2pctl pools"
+            if name in list_errors and lasts(f"list {name}"):
+                found[POOL_FAILING.about(name)] = (
+                    f"pool {name} cannot list its machines, so it requests none: {list_errors[name]}"
+                )
+            if budget := _budget(pool, machines, facts.now_ms):
+                found[POOL_BUDGET.about(name)] = budget
+            problems = [(one.name, _problem(one, facts, obstacles)) for one in machines]
+            strays = (
+                node for node in pool_nodes if node not in facts.machines and names.is_ours(node, name, facts.label)
+            )
+            problems += [(node, "its node still runs, although the provider does not list it") for node in strays]
+            if lasting := [f"{machine}: {problem}" for machine, problem in problems if problem and lasts(machine)]:
+                more = f" (and {len(lasting) - 1} more)" if len(lasting) > 1 else ""
+                found[POOL_UNRELEASED.about(name)] = f"pool {name} cannot release {lasting[0]}{more}"
+        return found
+
+
+def _budget(pool: Pool, machines: list[Machine], now_ms: int) -> str:
+    spent = limits.spent(pool, machines, now_ms)
+    if pool.budget is None or pool.removing or spent < limits.NEAR_BUDGET * pool.budget:
+        return ""
+    effect = ", and requests no more nodes" if spent >= pool.budget else ""
+    return (
+        f"pool {pool.name} has spent {spent:,.2f} of its budget of {pool.budget:,.2f}{effect}. "
+        f"To raise it: p2pctl pools set {pool.name} --budget AMOUNT"
+    )
+
+
+def _problem(machine: Machine, facts: Facts, obstacles: Mapping[str, str]) -> str:
+    if machine.state is State.RELEASING and facts.listed(machine) is None and machine.pool in facts.listings:
+        return ""  # it is gone, even if deleting it was an error
+    return obstacles.get(machine.name, "")

@@ -1,0 +1,179 @@
+"""``/pools``: adds, changes, lists and removes pools. `p2p.loops.pools` acts on their records."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import replace
+from typing import Any
+
+from aiohttp import web
+
+from coordination.access.callers import CALLER, Role
+from coordination.errors import Refused
+from coordination.jobs.names import shortened_list
+from coordination.pools.names import POOL_NAME
+from coordination.pools.records import Pool, State
+from coordination.queue.commands import POOLS
+from p2p.api.responses.pools import PoolList
+from p2p.api.routes.queue import Nothing
+from p2p.api.server.context import answer, context
+from p2p.api.server.operation import flag, fresh, operation
+from p2p.pools import node_options, settings
+from p2p.pools.settings import NewPool, PoolChange
+from p2p.pools.store import Stored
+
+routes = web.RouteTableDef()
+
+MOST_POOLS, MOST_TRIES = 100, 5
+NAME = {"name": ("the pool's name", {"type": "string", "pattern": POOL_NAME})}
+FORCE = flag("force", "forget the pool immediately, and leave its machines running")
+BEYOND = {
+    "options": "the provider accepts them",
+    "node": "they are options of a pool's node, with which it can join",
+    "secrets": "each of them exists",
+    "budget": "the pool has a price",
+    "resources": "GPUs are described only if there are some, and there is no label `pool`",
+    "wall_seconds": "the provider accepts it",
+}
+EXAMPLE = {
+    "name": "rented",
+    "provider": "command",
+    "resources": {"cpus": 8},
+    "max_nodes": 0,
+    "options": {"up": "false", "down": "true", "list": "true"},
+}
+
+
+@routes.get("/pools")
+@operation("listPools", fresh(PoolList))
+async def listing(request: web.Request) -> web.Response:
+    """Lists the pools with their machines and spending."""
+    as_of = await context(request).read_point(request)
+    return answer(request, {**await _report(request), "as_of": as_of}, as_of=as_of)
+
+
+@routes.post("/pools")
+@operation("addPool", PoolList, body=NewPool, example=EXAMPLE, problems=(409,), beyond=BEYOND)
+async def add(request: web.Request, body: NewPool) -> web.Response:
+    """Adds a pool, and returns all pools."""
+    loop, dispatcher = context(request).pools, context(request).dispatcher
+    if dispatcher.level() < POOLS:
+        if older := dispatcher.voters_below(POOLS):
+            raise Refused(409, f"upgrade every voter first; on an older release: {shortened_list(older)}")
+        raise Refused(503, "the release of some voter is not known yet; nothing was done")
+    pool = await _checked(request, settings.new_pool(body, label=loop.label, admin=CALLER.get().name))
+
+    async def write(stored: Stored) -> None:
+        if pool.name in stored.pools:
+            remedy = "it is being removed" if stored.pools[pool.name].removing else "`p2pctl pools set` changes it"
+            raise Refused(409, f"there is already a pool {pool.name}; {remedy}", field="name")
+        if len(stored.pools) >= MOST_POOLS:
+            raise Refused(409, f"there are already {MOST_POOLS} pools; remove one first", field="name")
+        await loop.store.write(stored, pools=[pool])
+
+    return answer(request, await _change(request, pool.name, write))
+
+
+@routes.post("/pools/{name}")
+@operation(
+    "setPool",
+    PoolList,
+    body=PoolChange,
+    example={"max_nodes": 0},
+    path=NAME,
+    problems=(404, 409),
+    beyond={**BEYOND, "(body)": "it has at least one setting"},
+)
+async def change(request: web.Request, body: PoolChange) -> web.Response:
+    """Changes settings of a pool, and returns all pools. Existing machines keep their price and resources."""
+
+    async def write(stored: Stored) -> None:
+        before = _named(request, stored)
+        has_machines = any(machine.pool == before.name for machine in stored.machines.values())
+        pool = settings.changed(before, body, admin=CALLER.get().name, has_machines=has_machines)
+        if body.model_fields_set & {"secrets", "node"}:
+            pool = await _checked(request, pool)
+        await context(request).pools.store.write(stored, pools=[pool])
+
+    return answer(request, await _change(request, request.match_info["name"], write))
+
+
+@routes.post("/pools/{name}/{verb:pause|resume}")
+@operation(
+    "{verb}Pool",
+    PoolList,
+    body=Nothing,
+    path=NAME,
+    problems=(404, 409),
+    verbs={
+        "pause": "Stops requesting machines for a pool. Its nodes stay until they are idle.",
+        "resume": "Lets a pool request machines again. This also ends a backoff, and cancels a removal.",
+    },
+)
+async def pause_or_resume(request: web.Request, body: Nothing) -> web.Response:
+    """Pauses or resumes a pool, and returns all pools."""
+
+    async def write(stored: Stored) -> None:
+        pool = _named(request, stored)
+        resumed = replace(pool, paused=False, removing=False, failures=0, error="")
+        pool = replace(pool, paused=True) if request.match_info["verb"] == "pause" else resumed
+        await context(request).pools.store.write(stored, pools=[pool])
+
+    return answer(request, await _change(request, request.match_info["name"], write))
+
+
+@routes.delete("/pools/{name}")
+@operation("removePool", PoolList, body=Nothing, query=(FORCE,), path=NAME, problems=(404, 409))
+async def remove(request: web.Request, body: Nothing) -> web.Response:
+    """Removes a pool once its nodes have finished their jobs and were released. Returns all pools."""
+    store, abandoned = context(request).pools.store, list[str]()
+
+    async def write(stored: Stored) -> None:
+        pool, now_ms = _named(request, stored), context(request).dispatcher.now_ms()
+        machines = [machine for machine in stored.machines.values() if machine.pool == pool.name]
+        if not FORCE.of(request):
+            await store.write(stored, pools=[replace(pool, removing=True)])
+            return
+        ended = [replace(one, state=State.RELEASED, released_ms=now_ms, reason="it was abandoned") for one in machines]
+        await store.write(stored, machines=ended, dropped_pools=[pool.name])
+        abandoned.extend(machine.name for machine in machines)
+
+    report = await _change(request, request.match_info["name"], write)
+    return answer(request, {**report, "abandoned": abandoned} if FORCE.of(request) else report)
+
+
+def _named(request: web.Request, stored: Stored) -> Pool:
+    name = request.match_info["name"]
+    if name not in stored.pools:
+        raise Refused(404, f"there is no pool {name[:80]!r}", field="name")
+    return stored.pools[name]
+
+
+async def _checked(request: web.Request, pool: Pool) -> Pool:
+    await context(request).secrets.check({(pool.owner, name): f"secrets.{key}" for key, name in pool.secrets.items()})
+    return await node_options.check(pool, context(request))
+
+
+async def _change(request: web.Request, name: str, write: Callable[[Stored], Awaitable[None]]) -> dict[str, Any]:
+    """Repeats a write that was rejected because the loop had just changed the same record."""
+    loop = context(request).pools
+    try:
+        for tries_left in reversed(range(MOST_TRIES)):
+            try:
+                await write(await loop.store.read())
+                break
+            except Refused as error:
+                if error.status != 409 or error.field == "name" or not tries_left:
+                    raise
+    finally:
+        loop.on_changed(name)
+    return await _report(request)
+
+
+async def _report(request: web.Request) -> dict[str, Any]:
+    loop = context(request).pools
+    stored = await loop.store.read()
+    report = loop.describe(stored)
+    for row in report["pools"] if CALLER.get().role is Role.ADMIN else ():
+        row |= {"options": stored.pools[row["name"]].options, "secrets": stored.pools[row["name"]].secrets}
+    return report

@@ -1,0 +1,111 @@
+"""Turns the options of ``pools add`` and ``pools set`` into a request body."""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Callable, Iterable
+from pathlib import Path
+from typing import Any, NamedTuple, TypeVar
+
+from config import documents, typed
+from config.documents import Unreadable
+from config.units import InvalidValue, seconds
+from coordination.pools.names import POOL_NAME
+from coordination.pools.resources import PoolResources
+from p2p.cli import pool_node, units
+from p2p.cli.call import Call
+from p2p.errors import Usage
+
+T = TypeVar("T")
+MOST_SCRIPT_BYTES = 64 << 10
+
+
+class Given(NamedTuple):
+    """None stands for an option that was not given."""
+
+    resources: Path | None
+    max_nodes: int | None
+    idle: str | None
+    join: str | None
+    wall: str | None
+    price: str | None
+    budget: str | None
+    secrets: list[str] | None
+    options: list[str] | None
+    node_options: list[str] | None
+    inventory: Path | None
+    scripts: dict[str, Path | None]
+
+
+def check_name(name: str) -> None:
+    if not re.fullmatch(POOL_NAME, name):
+        rule = "up to 24 lowercase letters, digits and hyphens, starts with a letter, and does not end with a hyphen"
+        raise Usage(f"{name[:80]!r} is not a valid name: a pool's name has {rule}")
+
+
+def body(call: Call, name: str, given: Given, *, is_new: bool) -> dict[str, Any]:
+    """Raises Usage."""
+    conversions: list[tuple[str, str, Any, Callable[[Any], Any]]] = [
+        ("resources", "--resources", given.resources, _resources),
+        ("max_nodes", "--max", given.max_nodes, int),
+        ("idle_seconds", "--idle", given.idle, seconds),
+        ("join_seconds", "--join-timeout", given.join, seconds),
+        ("wall_seconds", "--wall-time", given.wall, _or_none(seconds)),
+        ("price_per_hour", "--price-per-hour", given.price, _amount),
+        ("budget", "--budget", given.budget, _or_none(_amount)),
+        ("secrets", "--secret", given.secrets or None, units.secrets),
+        ("options", "--option", given.options or None, _options),
+    ]
+    found = {field: _parsed(flag, value, parse) for field, flag, value, parse in conversions if value is not None}
+    for which, path in given.scripts.items():
+        if path is not None:
+            found.setdefault("options", {})[which] = _parsed(f"--{which}", path, _script)
+    if node := pool_node.node_options(call, name, given.node_options or [], given.inventory, is_new=is_new):
+        found["node"] = node
+    return found
+
+
+def _parsed(flag: str, value: Any, parse: Callable[[Any], T]) -> T:
+    try:
+        return parse(value)
+    except OSError as error:
+        raise Usage(f"{flag}: cannot read the file {value}: {error.strerror}") from None
+    except Unreadable as error:
+        raise Usage(f"{flag}: {error.at(value)}") from None
+    except ValueError as error:
+        raise Usage(f"{flag}: {error}") from None
+
+
+def _resources(path: Path) -> dict[str, Any]:
+    return typed.read(path.expanduser(), PoolResources)[0].model_dump()
+
+
+def _script(path: Path) -> str:
+    text = documents.read(path.expanduser(), MOST_SCRIPT_BYTES).replace("\r\n", "\n")
+    if not text.strip():
+        raise Unreadable("is empty")
+    return text
+
+
+def _or_none(parse: Callable[[str], float]) -> Callable[[str], float | None]:
+    return lambda text: None if text.strip().lower() == "none" else parse(text)
+
+
+def _amount(text: str) -> float:
+    try:
+        amount = float(text)
+    except ValueError:
+        amount = -1
+    if not 0 <= amount < math.inf:
+        raise InvalidValue(f"must be a number such as 2.50, without a currency or commas, not {text[:40]!r}")
+    return amount
+
+
+def _options(words: Iterable[str]) -> dict[str, str | list[str] | None]:
+    """A repeated key has a list of values, and an empty value removes the option."""
+    found: dict[str, list[str]] = {}
+    for word in words:
+        ((key, value),) = units.pairs([word]).items()
+        found.setdefault(key.replace("-", "_"), []).append(value)
+    return {key: values if len(values) > 1 else values[0] or None for key, values in found.items()}

@@ -1,0 +1,177 @@
+"""On the leader, requests and releases the machines of pools (docs/internals/pools.md).
+
+An iteration gathers facts, lets `coordination.pools.decision` decide, commits the changed records, and then acts.
+"""
+
+from __future__ import annotations
+
+import logging
+from dataclasses import replace
+from typing import Any
+
+from coordination.alert_catalogue import POOL_FAILING
+from coordination.alerts import AlertBook
+from coordination.errors import Refused
+from coordination.leader.departures import FOR_REMOVAL
+from coordination.leader.dispatcher import Dispatcher
+from coordination.pools import limits, names
+from coordination.pools.decision import Decider, Decision
+from coordination.pools.facts import Facts
+from coordination.pools.records import Machine, State
+from coordination.pools.template import template
+from coordination.pools.troubles import Troubles
+from coordination.pools.waiting import Outlook
+from p2p.cluster.cluster import Cluster
+from p2p.loops.base import Loop
+from p2p.pools import joining, report
+from p2p.pools.calls import ProviderCalls
+from p2p.pools.observer import Observer
+from p2p.pools.store import PoolStore, Stored
+
+log = logging.getLogger(__name__)
+
+INTERVAL_SECONDS, WITHOUT_POOLS_SECONDS = 1.0, 10.0
+PRUNE_MS = 3_600_000
+
+
+class PoolsLoop(Loop):
+    name = "PoolsLoop"
+
+    def __init__(
+        self, store: PoolStore, calls: ProviderCalls, dispatcher: Dispatcher, cluster: Cluster, alerts: AlertBook
+    ) -> None:
+        super().__init__(INTERVAL_SECONDS)
+        self.store, self._calls = store, calls
+        self._dispatcher, self._cluster, self._alerts = dispatcher, cluster, alerts
+        calls.on_response = self.poke
+        self._begin_term()
+
+    def _begin_term(self) -> None:
+        self._term = self._dispatcher.rounds  # it is replaced whenever leadership changes
+        self._decider, self._troubles = Decider(), Troubles()
+        self._observer = Observer(self._dispatcher, self._cluster)
+        self._pruned_ms = 0
+        self._calls.keep_only({}, {})
+        self._dispatcher.pool_outlooks = []
+        self.report: dict[str, Any] | None = None  # as of the last iteration; None on a follower
+
+    @property
+    def label(self) -> str:
+        return names.label_of(self._cluster.cluster)
+
+    def describe(self, stored: Stored) -> dict[str, Any]:
+        return report.describe(stored, self._calls, self._observer.remaining, self._dispatcher.now_ms())
+
+    def on_changed(self, pool: str) -> None:
+        """An admin has changed a pool, or may have."""
+        self._calls.forget_list(pool)
+        self.poke()
+
+    async def run(self) -> None:
+        try:
+            await super().run()
+        finally:
+            await self._calls.close()
+            self._begin_term()
+
+    async def turn(self) -> None:
+        self.interval_seconds = INTERVAL_SECONDS
+        if self._term is not self._dispatcher.rounds:
+            self._begin_term()
+        if not self._dispatcher.leads:
+            return
+        stored = await self.store.read()
+        if self._term is not self._dispatcher.rounds:
+            return
+        self._calls.keep_only(stored.pools, stored.machines)
+        facts = self._facts(stored)
+        self._publish(stored, facts)
+        if stored.pools:
+            await self._carry_out(stored, self._decider.decide(facts))
+        else:
+            self.interval_seconds = WITHOUT_POOLS_SECONDS
+        if stored.last_number and facts.now_ms - self._pruned_ms >= PRUNE_MS:
+            await self.store.prune(facts.now_ms)
+            self._pruned_ms = facts.now_ms
+
+    def _facts(self, stored: Stored) -> Facts:
+        calls, observer, label = self._calls, self._observer, self.label
+        backlog, rooms = observer.demand(stored.pools) if stored.pools else ([], {})
+        nodes = observer.nodes(stored.machines)
+        for machine in stored.machines.values():
+            if machine.state is State.READY and not nodes[machine.name].is_present:
+                calls.note_activity(machine.pool)
+        for pool in stored.pools.values():
+            if pool.label == label:
+                calls.list_if_due(pool)
+        return Facts(
+            now_ms=self._dispatcher.now_ms(),
+            label=label,
+            pools=stored.pools,
+            machines=stored.machines,
+            last_number=stored.last_number,
+            knows_workers=observer.knows_workers(),
+            backlog=backlog,
+            rooms=rooms,
+            nodes=nodes,
+            listings=calls.listings,
+            calling=calls.calling,
+            ups=calls.ups,
+            downs=calls.downs,
+            explanations=calls.explanations,
+        )
+
+    async def _carry_out(self, stored: Stored, decision: Decision) -> None:
+        tokens, machines = {}, {machine.name: machine for machine in decision.machines}
+        for name in decision.request:
+            tokens[name], digest = joining.new_token()
+            machines[name] = replace(machines[name], token_digest=digest)
+        try:
+            await self.store.write(
+                stored,
+                pools=decision.pools,
+                machines=machines.values(),
+                dropped_pools=decision.dropped_pools,
+                last_number=decision.last_number,
+            )
+        except Refused as error:
+            if error.status != 409:  # an admin or a joining node came first, so the next iteration decides again
+                raise
+            return
+        for machine in machines.values():
+            self._note(stored.machines.get(machine.name), machine)
+        for name, token in tokens.items():
+            self._calls.up(stored.pools[machines[name].pool], machines[name], token)
+        for machine in decision.delete:
+            self._calls.down(stored.pools[machine.pool], machine)
+        for machine in decision.drain:
+            await self._dispatcher.maintenance.mark(
+                machine.name, draining=True, reason=FOR_REMOVAL + machine.reason[:200]
+            )
+        if machines:
+            self.poke()
+
+    def _note(self, before: Machine | None, machine: Machine) -> None:
+        if before is None or before.state is not machine.state:
+            self._calls.note_activity(machine.pool)
+            self.stats[machine.state] += 1
+            log.info("machine %s is %s%s", machine.name, machine.state, machine.reason and f": {machine.reason}")
+
+    def _publish(self, stored: Stored, facts: Facts) -> None:
+        """Updates the report, the reasons of pending jobs, and the alerts."""
+        calls, observer, outlooks = self._calls, self._observer, []
+        self.report = self.describe(stored)
+        for name, pool in stored.pools.items():
+            machines = [machine for machine in stored.machines.values() if machine.pool == name]
+            coming = [(one, report.provider_message(one, calls)) for one in machines if one.state.is_coming]
+            room = limits.headroom(pool, machines, facts.now_ms, calls.list_errors.get(name, ""))
+            outlooks.append(Outlook(pool, template(pool), room, coming))
+        self._dispatcher.pool_outlooks = outlooks
+        obstacles = {name: calls.down_errors.get(name, "the provider still lists it") for name in calls.downs}
+        for name in stored.machines:
+            if (left := observer.remaining(name)) is not None and left.blocked:
+                obstacles[name] = "; ".join(left.reasons)
+        found = self._troubles.alerts(
+            facts, calls.list_errors, obstacles, observer.pool_nodes() if stored.pools else []
+        )
+        self._alerts.reconcile(POOL_FAILING.source, found, facts.now_ms)

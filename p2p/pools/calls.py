@@ -1,0 +1,161 @@
+"""Calls the providers in the background, with time limits, and keeps their responses for the next decision."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Mapping
+from contextlib import asynccontextmanager, suppress
+from typing import Any
+
+from coordination.errors import CoordinationError, in_words
+from coordination.pools.facts import Listing, UpResult
+from coordination.pools.records import CALL_SECONDS, Machine, Pool
+from coordination.wording import span
+from p2p.access.secrets import Secrets
+from p2p.pools.providers import PROVIDERS
+from p2p.pools.providers.base import MAX_MESSAGE_CHARS, Provider, ProviderError
+from p2p.runner.masking import Mask
+from p2p.tasks import cancel_all, spawn
+
+log = logging.getLogger(__name__)
+
+EXPLAIN_SECONDS = 20.0
+DOWN_SECONDS = 600.0
+# A pool is listed after a tenth of the time since something last happened in it, within these limits.
+SHORTEST_PAUSE_MS, LONGEST_PAUSE_MS = 1_000, 60_000
+
+JoinCommand = Callable[[Pool, str, str], Awaitable[str]]  # (pool, name, token)
+
+
+class ProviderCalls:
+    """The attributes are by pool or by machine; see `Facts`."""
+
+    def __init__(self, secrets: Secrets, join_command: JoinCommand, now_ms: Callable[[], int]) -> None:
+        self._secrets, self._join_command, self._now_ms = secrets, join_command, now_ms
+        self._tasks: set[asyncio.Task[Any]] = set()
+        self._listing: dict[str, asyncio.Task[None]] = {}
+        self._active_ms: dict[str, int] = {}
+        self._listed_ms: dict[str, int] = {}
+        self.on_response: Callable[[], None] = lambda: None
+        self.calling: set[str] = set()
+        self.listings: dict[str, Listing] = {}
+        self.list_errors: dict[str, str] = {}
+        self.ups: dict[str, UpResult] = {}
+        self.downs: dict[str, int] = {}
+        self.down_errors: dict[str, str] = {}
+        self.explanations: dict[str, str] = {}
+
+    def note_activity(self, pool: str) -> None:
+        self._active_ms[pool] = self._now_ms()
+
+    def list_if_due(self, pool: Pool) -> None:
+        now = self._now_ms()
+        pause_ms = min(
+            max((now - self._active_ms.setdefault(pool.name, now)) // 10, SHORTEST_PAUSE_MS), LONGEST_PAUSE_MS
+        )
+        if pool.name not in self._listing and now - self._listed_ms.get(pool.name, 0) >= pause_ms:
+            self._listing[pool.name] = spawn(self._tasks, self._list(pool))
+
+    def up(self, pool: Pool, machine: Machine, token: str) -> None:
+        self._start(machine, self._up(pool, machine, token))
+
+    def down(self, pool: Pool, machine: Machine) -> None:
+        self._start(machine, self._down(pool, machine))
+
+    def forget_list(self, pool: str) -> None:
+        """After a change of the pool's settings or of the leader, an earlier list proves nothing."""
+        if (task := self._listing.pop(pool, None)) is not None:
+            task.cancel()
+        for by_pool in (self.listings, self.list_errors, self._listed_ms, self._active_ms):
+            by_pool.pop(pool, None)
+
+    def keep_only(self, pools: Mapping[str, Pool], machines: Mapping[str, Machine]) -> None:
+        for pool in self._active_ms.keys() - pools.keys():
+            self.forget_list(pool)
+        for by_machine in (self.ups, self.downs, self.down_errors, self.explanations):
+            for name in by_machine.keys() - machines.keys():
+                del by_machine[name]
+
+    async def close(self) -> None:
+        await cancel_all(self._tasks)
+        self._listing.clear()
+
+    def _start(self, machine: Machine, call: Coroutine[Any, Any, None]) -> None:
+        def on_done(_: object) -> None:
+            self.calling.discard(machine.name)
+            self.note_activity(machine.pool)
+            self.on_response()
+
+        self.calling.add(machine.name)
+        spawn(self._tasks, call).add_done_callback(on_done)
+
+    async def _list(self, pool: Pool) -> None:
+        began_ms = self._now_ms()
+        try:
+            async with self._provider(pool, "listing its machines", CALL_SECONDS) as (provider, _):
+                self.listings[pool.name] = Listing(began_ms, await provider.list())
+            self.list_errors.pop(pool.name, None)
+        except ProviderError as error:
+            if self.list_errors.get(pool.name) != str(error):
+                log.warning("pool %s: %s", pool.name, error)
+            self.listings.pop(pool.name, None)
+            self.list_errors[pool.name] = str(error)
+        self._listed_ms[pool.name] = self._now_ms()
+        del self._listing[pool.name]
+
+    async def _up(self, pool: Pool, machine: Machine, token: str) -> None:
+        """The time limit counts from the decision, because a later leader relies on it (`Machine.settled_ms`)."""
+        seconds, failure = pool.up_seconds - (self._now_ms() - machine.requested_ms) / 1000, ""
+        try:
+            if seconds <= 0:
+                raise ProviderError("the leader was too slow to request it")
+            async with self._provider(pool, "the request", seconds, token) as (provider, _):
+                await provider.up(machine.name, await self._join_command(pool, machine.name, token))
+        except ProviderError as error:
+            failure = str(error)
+        self.ups[machine.name] = UpResult(self._now_ms(), failure)
+
+    async def _down(self, pool: Pool, machine: Machine) -> None:
+        """A machine that never joined is asked for its last output first, because that is deleted with it."""
+        if machine.joined_ms is None and machine.started_ms is not None and machine.name not in self.downs:
+            with suppress(ProviderError):
+                async with self._provider(pool, "reading its output", EXPLAIN_SECONDS) as (provider, mask):
+                    self.explanations[machine.name] = _message(await provider.explain(machine.name), mask)
+        try:
+            async with self._provider(pool, "deleting it", DOWN_SECONDS) as (provider, _):
+                await provider.down(machine.name)
+            self.down_errors.pop(machine.name, None)
+        except ProviderError as error:
+            self.down_errors[machine.name] = str(error)
+        self.downs[machine.name] = self._now_ms()
+
+    @asynccontextmanager
+    async def _provider(
+        self, pool: Pool, what: str, seconds: float, *hidden: str
+    ) -> AsyncIterator[tuple[Provider, Mask]]:
+        """Turns every failure into a ProviderError whose message has no secrets."""
+        mask = Mask(hidden)
+        try:
+            if pool.provider not in PROVIDERS:
+                raise ProviderError(f"the leader's release has no provider {pool.provider}")
+            async with asyncio.timeout(seconds):
+                secrets = (await self._secrets.for_attempt(pool.owner, pool.secrets)).values
+                mask = Mask([*hidden, *secrets.values()])
+                yield PROVIDERS[pool.provider](pool, pool.label, secrets), mask
+        except TimeoutError:
+            raise ProviderError(f"{what} took longer than {span(seconds)}") from None
+        except ProviderError as error:
+            raise ProviderError(_message(str(error), mask)) from None
+        except Exception as error:
+            if not isinstance(error, CoordinationError):
+                log.exception("pool %s: %s failed", pool.name, what)
+            raise ProviderError(_message(in_words(error), mask)) from None
+
+
+def _message(text: str, mask: Mask) -> str:
+    """One printable line. A long text keeps its beginning, which names the call, and its end, which has the error."""
+    line = " ".join("".join(c if c.isprintable() else " " for c in mask.text(text)).split())
+    if len(line) <= MAX_MESSAGE_CHARS:
+        return line
+    return f"{line[: MAX_MESSAGE_CHARS // 5]} … {line[-MAX_MESSAGE_CHARS * 4 // 5 :]}"

@@ -1,0 +1,70 @@
+"""Reads what a decision about pools needs from the leader's view of the queue and of the nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from coordination.leader.departures import Remaining
+from coordination.leader.dispatcher import Dispatcher
+from coordination.pools.backlog import Backlog, free_soon
+from coordination.pools.facts import NodeFacts, Room, Waiting
+from coordination.pools.records import Pool
+from coordination.pools.template import template
+from p2p.cluster.cluster import Cluster
+
+USUAL_START_SECONDS, LONGEST_START_SECONDS = 30.0, 600.0
+
+
+class Observer:
+    """Belongs to one term."""
+
+    def __init__(self, dispatcher: Dispatcher, cluster: Cluster) -> None:
+        self._dispatcher, self._cluster = dispatcher, cluster
+        self._backlog = Backlog()
+        self._knows_workers = False
+
+    def knows_workers(self) -> bool:
+        if not self._knows_workers:
+            workers = (member.node for member in self._cluster.members() if member.state.here and "caps" in member.meta)
+            self._knows_workers = self._dispatcher.knows_all_workers(workers)
+        return self._knows_workers
+
+    def demand(self, pools: Mapping[str, Pool]) -> tuple[list[Waiting], dict[str, Room]]:
+        """The jobs that will still be pending when a new node could be ready, and the capacity that is free by then."""
+        dispatcher, now_ms = self._dispatcher, self._dispatcher.mono_ms()
+        planner = dispatcher.rounds.planner
+        start_seconds = min(pool.start_seconds or USUAL_START_SECONDS for pool in pools.values())
+        soon_ms = round(min(start_seconds, LONGEST_START_SECONDS) * 1000)
+        backlog = self._backlog.look(planner, list(map(template, pools.values())), now_ms, soon_ms)
+        dispatcher.rounds.wake(everything=True)  # the planner's lanes are updated only in a round
+        present = self._present(planner.candidates.nodes) if backlog else []
+        return backlog, {name: free_soon(planner, name, now_ms, soon_ms) for name in present}
+
+    def nodes(self, names: Iterable[str]) -> dict[str, NodeFacts]:
+        maintenance, leases = self._dispatcher.maintenance, self._dispatcher.leases
+        present, with_notice = set(self._present(names)), {mark.node for mark in maintenance.leaving()}
+        return {
+            name: NodeFacts(
+                is_present=name in present,
+                jobs=len(leases.by_worker.get(name, ())),
+                is_drained=bool(maintenance.removal_ms(name)),
+                is_safe_to_stop=(remaining := self.remaining(name)) is not None and not remaining.reasons,
+                had_notice=name in with_notice,
+            )
+            for name in names
+        }
+
+    def remaining(self, name: str) -> Remaining | None:
+        """What a node that is drained for removal has yet to hand over."""
+        maintenance = self._dispatcher.maintenance
+        return maintenance.departures.of(name, since_ms) if (since_ms := maintenance.removal_ms(name)) else None
+
+    def pool_nodes(self) -> list[str]:
+        """The running nodes that say that they belong to a pool."""
+        return [member.node for member in self._cluster.members() if member.state.here and "pool" in member.meta]
+
+    def _present(self, names: Iterable[str]) -> list[str]:
+        dispatcher, gone = self._dispatcher, {one.node for one in self._cluster.members() if not one.state.here}
+        return [
+            name for name in names if name in dispatcher.capacities and name not in gone and dispatcher.is_present(name)
+        ]
