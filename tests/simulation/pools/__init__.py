@@ -1,0 +1,1 @@
+"""Runs the decisions about pools against a faulty provider, with changing leaders (docs/internals/pools.md)."""
