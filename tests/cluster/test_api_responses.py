@@ -271,6 +271,19 @@ def test_graph(api: Described) -> None:
     api.ask("GET", "/jobs/nothing/graph", status=404)
 
 
+def test_pools(api: Described) -> None:
+    scripts = {"up": "false", "down": "true", "list": "true"}
+    pool = {"name": "rented", "provider": "command", "resources": {"cpus": 8}, "max_nodes": 0, "options": scripts}
+    api.ask("POST", "/pools", pool)
+    api.ask("POST", "/pools", pool, status=409)
+    assert api.ask("POST", "/pools/rented", {"price_per_hour": 2, "budget": 50})["pools"][0]["budget"] == 50
+    assert api.ask("POST", "/pools/rented/pause")["pools"][0]["status"] == "paused"
+    api.ask("POST", "/pools/rented/resume")
+    assert api.ask("GET", "/pools")["pools"][0]["options"] == scripts
+    assert api.ask("DELETE", "/pools/rented?force=1")["abandoned"] == []
+    api.ask("DELETE", "/pools/rented", status=404)
+
+
 def test_quotas(api: Described) -> None:
     assert api.ask("POST", "/quotas", {"user": "ann", "gpus": 0.5, "jobs": "unlimited"})["users"]
     api.ask("GET", "/quotas")

@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from coordination.jobs.kinds import Kinds
+from p2p.api.routes import pools
 from tests.runbook import interpreter
 from tests.support.documents import Page, activated, run
 from tests.support.monitoring import MONITORING
@@ -152,6 +153,7 @@ def test_every_command_in_the_http_reference_is_valid(tmp_path: Path) -> None:
         commands = [one for one in commands if not re.search(WITH_TOKEN_AND_TLS, one)]  # test_roles has a token and TLS
         node.submit(command=["sleep", "600"], service=True, name="nightly", requires={"cpus": 0})
         node.request("POST", "/quotas", {"user": "nightly", "gpus": 1})
+        node.request("POST", "/pools", {**pools.EXAMPLE, "name": "nightly"})
         lines = []
         for command in commands:
             ours = command.replace("localhost:8770", node.address).replace("gpu-07", node.node_id).strip()

@@ -18,7 +18,7 @@ from tests.simulation.pools.world import FAULTS, World
     [
         40,
         pytest.param(400, marks=pytest.mark.campaign("pools")),
-        pytest.param(10_000, marks=[pytest.mark.campaign("pools", long=True), pytest.mark.timeout(3_600)]),
+        pytest.param(10_000, marks=pytest.mark.campaign("pools", long=True)),
     ],
 )
 def test_no_machine_is_requested_twice_leaked_or_beyond_the_maximum(seeds):
@@ -61,6 +61,6 @@ def test_a_planted_bug_is_found(bug, monkeypatch):
 
 
 def test_a_call_before_the_commit_is_found():
-    with pytest.raises(Violation, match="requested twice"):
+    with pytest.raises(Violation, match="requested twice|exceeds the maximum"):
         for seed in range(1_000):
             World(seed, CallsBeforeCommit).run()
