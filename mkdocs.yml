@@ -92,6 +92,7 @@ nav:
       - Entering a job: internals/interactive.md
       - Snapshots of jobs: internals/snapshots.md
       - Stored logs: internals/logs.md
+      - Pools: internals/pools.md
       - Testing a change: testing.md
       - The lab: lab.md
   - Design decisions:

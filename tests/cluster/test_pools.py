@@ -120,7 +120,7 @@ def test_jobs_overflow_into_a_pool_and_their_results_outlive_its_machines(home):
 def test_a_failed_request_is_an_alert_with_the_providers_message_and_without_its_secret(home):
     with own_nodes(home) as cluster:
         node, up = cluster["n1"], script(home, "up", '\ufeff#!/bin/sh\r\necho "no stock for $KEY" >&2\r\nexit 3\r\n')
-        add_pool(node, "--max", "1", "--secret", "KEY", up=up).refused(2, "KEY")
+        add_pool(node, "--max", "1", "--secret", "KEY", up=up).refused(1, "no secret KEY")
         assert node.request("POST", "/secrets/KEY", {"value": "key-5f2b9c41d7"})[0] == 200
         assert add_pool(node, "--max", "1", "--secret", "KEY", up=up).code == 0
         job = node.submit(command=["true"])
@@ -136,16 +136,16 @@ def test_mistakes_in_a_pools_settings_are_named(home):
     with own_nodes(home) as cluster:
         node = cluster["n1"]
         for options, words in [
-            (["--budget", "5"], "needs a price"),
             (["--price-per-hour", "$2"], "without a currency"),
             (["--idle", "soon"], "--idle"),
-            (["--option", "partition=gpu"], "partition"),
-            (["--wall-time", "1m"], "grace_seconds"),
             (["--resources", script(home, "typo.yaml", "cpus: 1\ngpu: 2")], "typo.yaml:2"),
             (["--resources", script(home, "model.yaml", "cpus: 1\ngpu_model: H100")], "how many"),
             (["--down", home / "absent"], "cannot read"),
         ]:
             add_pool(node, "--max", "1", *options).refused(2, words)
+        add_pool(node, "--max", "1", "--budget", "5").refused(1, "needs a price")
+        add_pool(node, "--max", "1", "--option", "partition=gpu").refused(1, "options.partition")
+        add_pool(node, "--max", "1", "--wall-time", "1m").refused(1, "grace_seconds")
         added = add_pool(node, "--max", "1", list=script(home, "list", "echo not logged in >&2; exit 1"))
         assert "local cannot list its machines: the list script exited with code 1: not logged in" in added.out
         assert "not logged in" not in p2pctl("pools", "set", "local", "--list", LOCAL / "list", via=node).out
@@ -163,8 +163,12 @@ def test_leaders_die_while_a_pool_grows(home, kills):
     """The script kills the leader that calls it, before or after it creates the machine, or dies with that leader."""
     most, fates = 2, ['trap "kill -9 $PPID" EXIT', "kill -9 $PPID; sleep 2", "kill -9 $PPID; exit", "kill -9 $PPID"]
     up = counted_up(home, 'if mv "$HOME/fate" "$HOME/fate.taken" 2> /dev/null; then . "$HOME/fate.taken"; fi')
+    join_seconds = 40 if kills > 2 else 600  # a request that was never sent holds its place for about that long
     with own_nodes(home, 3) as cluster:
-        assert add_pool(cluster["n1"], "--max", str(most), "--idle", "1s", "--join-timeout", "25s", up=up).code == 0
+        assert (
+            add_pool(cluster["n1"], "--max", str(most), "--idle", "1s", "--join-timeout", str(join_seconds), up=up).code
+            == 0
+        )
         for number in range(kills):
             leader, gate = cluster.leader(), home / f"go-{number}"
             (home / "fate").write_text(fates[number % len(fates)])

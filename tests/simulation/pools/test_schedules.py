@@ -61,6 +61,6 @@ def test_a_planted_bug_is_found(bug, monkeypatch):
 
 
 def test_a_call_before_the_commit_is_found():
-    with pytest.raises(Violation, match="requested twice|exceeds the maximum"):
+    with pytest.raises(Violation, match=r"requested twice|exceeds the maximum"):
         for seed in range(1_000):
             World(seed, CallsBeforeCommit).run()
