@@ -37,6 +37,7 @@ from p2p.api.routes import (
     notifications,
     outputs,
     peer,
+    pool_join,
     pools,
     ports,
     processes,
@@ -129,6 +130,7 @@ def build(context: Context) -> web.Application:
     held_open.prepare(app, context)
     users.prepare(app, context)
     invites.prepare(app)
+    pool_join.prepare(app)
     dashboard.assets()
 
     async def stop(app: web.Application) -> None:
@@ -170,7 +172,7 @@ async def _compressed(request: web.Request, response: web.StreamResponse) -> web
 def routes() -> list[web.RouteDef]:
     parts = (
         node, history, gpus, gpu_times, costs, events, jobs, curves, reports, logs, processes, ports, stacks, outputs,
-        files, graph, signals, enter, retention, removal, cluster_token, authority,
+        files, graph, signals, enter, retention, removal, cluster_token, authority, pool_join,
         worker, queue, alerts, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
         results, job_space, audit, quotas, pools, users, invites, specs, notifications, services, dashboard,
     )  # fmt: skip

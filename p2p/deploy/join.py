@@ -37,7 +37,7 @@ def join(invite: JsonObject, wheel: bytes, ca: str, use: Callable[[], JsonObject
     node, install, umask = invite["node"], invite["install"], os.umask(0o077)
     advice = "the invite is still valid: paste the line again afterwards"
     try:
-        with contextlib.redirect_stdout(_Progress()):
+        with contextlib.redirect_stdout(Progress()):
             machine = _machine()
             spec = _at_home(install["host"], machine)
             spec["service"] = service.kind(spec["service"], machine)
@@ -173,7 +173,7 @@ def _keeper_command(host: LocalHost) -> str:
     return f"setsid {sys.executable} -I {host.dir}/fleet/keeper.py {host.dir} > /dev/null 2>&1 &"
 
 
-class _Progress(io.StringIO):
+class Progress(io.StringIO):
     """Turns the JSON lines of `report_progress` into text on stderr."""
 
     def write(self, text: str) -> int:

@@ -24,6 +24,7 @@ from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
 from p2p.worker.gpu.nvml import Library, NvmlReader, Recorded
 
 MIB = 1 << 20
+SHORT_UUID = len("GPU-12345678")
 MAX_MIB = 1 << 40  # sizes are sent to other nodes as 64-bit integers
 
 
@@ -61,6 +62,9 @@ class ResourcesFile(BaseModel):
     gpus: Annotated[list[_GpuFile], BeforeValidator(_each)] | None = None
     fixture: Annotated[Path, AfterValidator(with_home)] | None = Field(
         None, description="NVML recording to replay in place of the real GPUs, relative to this file"
+    )
+    only_gpus: list[Annotated[str, BeforeValidator(str)]] | None = Field(
+        None, description="indexes or UUIDs of the GPUs to offer (default: all)"
     )
     labels: dict[str, str] = Field(default_factory=dict)
 
@@ -122,13 +126,36 @@ def detect(data_dir: Path, override: Path | None) -> Resources:
     )
     if file.gpus is not None:
         reading = Reading(gpus=tuple(_gpu(n, gpu, file.gpus) for n, gpu in enumerate(file.gpus)))
-        return replace(found, look=lambda: reading)
+        return replace(found, look=lambda: _only(reading, file.only_gpus))
     if file.fixture is not None:
         assert override is not None
         reader = NvmlReader(Recorded(override.resolve().parent / file.fixture))
     else:
         reader = NvmlReader(Library())
-    return replace(found, look=reader.read, close=reader.close)
+    if file.only_gpus == []:
+        return found  # NVML may be broken for a process that was given no GPU
+    return replace(found, look=lambda: _only(reader.read(), file.only_gpus), close=reader.close)
+
+
+def _only(reading: Reading, wanted: list[str] | None) -> Reading:
+    """Keeps the GPUs with these indexes or UUIDs. As in CUDA_VISIBLE_DEVICES, the start of a UUID is enough."""
+    if wanted is None:
+        return reading
+    devices = list(dict.fromkeys(gpu.parent or gpu.uuid for gpu in reading.gpus))
+
+    def is_named(gpu: Gpu, name: str) -> bool:
+        if name.isdecimal():
+            return int(name) == (devices.index(gpu.parent or gpu.uuid) if gpu.index is None else gpu.index)
+        return any(uuid == name or (len(name) >= SHORT_UUID and uuid.startswith(name)) for uuid in _uuids(gpu))
+
+    kept = tuple(gpu for gpu in reading.gpus if any(is_named(gpu, name) for name in wanted))
+    missing = [name for name in wanted if not any(is_named(gpu, name) for gpu in kept)]
+    error = f"only_gpus: this machine has no GPU {', '.join(missing)}" if missing else None
+    return replace(reading, gpus=kept, error=reading.error or error)
+
+
+def _uuids(gpu: Gpu) -> list[str]:
+    return [gpu.uuid, *filter(None, [gpu.parent])]
 
 
 def _uuid(n: int, gpu: _GpuFile) -> str:

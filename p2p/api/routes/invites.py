@@ -35,7 +35,7 @@ log = logging.getLogger(__name__)
 routes = web.RouteTableDef()
 
 NODE = {"node": ("the invited node's id", {"type": "string", "minLength": 1})}
-TOKEN = Header(name="P2P-Join-Token", about="the invite's token", schema={"type": "string"})
+TOKEN = Header(name="P2P-Join-Token", about="the join token", schema={"type": "string"})
 LONGEST_SECONDS = 7 * 86_400
 MOST_ADDRESSES = 3
 MOST_BYTES = 256 << 10
@@ -157,8 +157,13 @@ async def _presented(request: web.Request) -> Invite:
     except Refused as error:
         if error.status != 401:
             raise
-        await request.app[BAD_TOKENS].delay(_address(request), from_peer=False)
-        raise Problem(401, str(error), field=TOKEN.name, headers={"WWW-Authenticate": TOKEN.name}) from None
+        raise await reject_token(request, str(error)) from None
+
+
+async def reject_token(request: web.Request, why: str) -> Problem:
+    """The response to an invalid join token, which is delayed after repeated failures."""
+    await request.app[BAD_TOKENS].delay(_address(request), from_peer=False)
+    return Problem(401, why, field=TOKEN.name, headers={"WWW-Authenticate": TOKEN.name})
 
 
 def _address(request: web.Request) -> str:

@@ -89,6 +89,8 @@ ROLES: dict[str, Permission] = {
     "GET /join": OPEN,  # these three check a join token themselves
     "POST /join": OPEN,
     "GET /join/release": OPEN,
+    "POST /join/pool": OPEN,  # so do these two
+    "GET /join/pool/release": OPEN,
     "GET /join.py": OPEN,
     "GET /metrics": VIEWER,
     "GET /missing-files": VIEWER,

@@ -1,0 +1,134 @@
+"""``/join/pool``, where the machine of a pool presents its join token (`p2p.pools.joining`).
+
+A machine uses its token together with a random key. The record then has the digest of both, so the token alone is no
+longer valid, while the machine can still repeat a request whose response was lost.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field, replace
+from typing import Any
+
+from aiohttp import web
+from pydantic import Field
+
+from config.settings import NODE_ID
+from coordination.errors import Refused
+from coordination.http import authority
+from coordination.http.link import BYTES
+from coordination.jobs.field_types import StrictModel
+from coordination.pools.records import Machine, Pool
+from p2p.access.cluster_token import digest
+from p2p.api.responses.pool_join import PoolJoinPlan
+from p2p.api.routes.invites import TOKEN, reject_token
+from p2p.api.routes.users import NO_STORE
+from p2p.api.server.context import Context, answer, context
+from p2p.api.server.operation import DeclaredAnswer, operation, string
+from p2p.pools import joining, node_certificate, node_options, release
+from p2p.pools.store import PoolStore, Stored
+
+routes = web.RouteTableDef()
+
+NAME = string("name", "the name of the machine", default="")
+EXAMPLE = {"name": "slurm-1f2e3d4c-1", "key": "0123456789abcdef0123456789abcdef"}
+MAX_WRITES = 5  # the leader's loop may change the record at the same time
+
+
+@dataclass
+class _Wheel:
+    """The release, which is built at the first request."""
+
+    content: bytes = b""
+    building: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+
+WHEEL = web.AppKey("pool_wheel", _Wheel)
+
+
+class PoolJoin(StrictModel):
+    """A machine's use of its join token."""
+
+    name: str = Field(pattern=NODE_ID.pattern, description="the name of the machine")
+    key: str = Field(pattern=r"^[A-Za-z0-9_-]{32,128}$", repr=False, description="a secret that the machine generates")
+
+
+def prepare(app: web.Application) -> None:
+    app[WHEEL] = _Wheel()
+
+
+@routes.get("/join/pool/release")
+@operation(
+    "getPoolRelease",
+    DeclaredAnswer(media=BYTES, about="a wheel"),
+    query=(NAME,),
+    headers=(TOKEN,),
+    problems=(401, 409, 429),
+)
+async def pool_release(request: web.Request) -> web.Response:
+    """Downloads the leader's release for a pool's machine. Its join token stays valid."""
+    await _presented(request, NAME.of(request))
+    wheel = request.app[WHEEL]
+    async with wheel.building:
+        try:
+            wheel.content = wheel.content or await asyncio.to_thread(release.wheel)
+        except OSError as error:
+            raise Refused(409, f"the leader cannot read its own release: {error}") from None
+    return web.Response(body=wheel.content, content_type=BYTES)
+
+
+@routes.post("/join/pool")
+@operation("joinPool", PoolJoinPlan, body=PoolJoin, example=EXAMPLE, headers=(TOKEN,), problems=(401, 409))
+async def join(request: web.Request, body: PoolJoin) -> web.Response:
+    """Returns the credentials of a pool's node. Afterwards its join token is valid only with the same key, and only
+    until the node has joined."""
+    node_context, used = context(request), _with_key(request, body.key)
+    for _ in range(MAX_WRITES):
+        stored, machine = await _presented(request, body.name, used)
+        plan = await _plan(node_context, stored.pools[machine.pool], machine)
+        try:
+            if machine.token_digest != used:
+                await PoolStore(node_context.access).write(stored, machines=[replace(machine, token_digest=used)])
+        except Refused as error:
+            if error.status != 409:
+                raise
+        else:
+            return answer(request, plan, headers=NO_STORE)
+    raise Refused(503, f"the record of {body.name} keeps changing; nothing was done")
+
+
+def _with_key(request: web.Request, key: str) -> str:
+    return digest(f"{request.headers.get(TOKEN.name, '')} {key}")
+
+
+async def _presented(request: web.Request, name: str, used: str | None = None) -> tuple[Stored, Machine]:
+    """The machine whose token the request has. Raises Problem (401), which reveals nothing about other machines."""
+    await context(request).read_point(request)  # a deposed leader may not know that the machine was released
+    stored = await PoolStore(context(request).access).read()
+    machine, valid = stored.machines.get(name), (digest(request.headers.get(TOKEN.name, "")), used)
+    if (
+        machine is not None
+        and machine.state.is_coming
+        and machine.pool in stored.pools
+        and machine.token_digest in valid
+    ):
+        return stored, machine
+    raise await reject_token(
+        request,
+        f"the join token is not valid for {name[:80]!r}: it was already used, the machine was released, or the command "
+        "is incomplete; a join command works once, and `p2pctl pools list` shows the machines",
+    )
+
+
+async def _plan(node_context: Context, pool: Pool, machine: Machine) -> dict[str, Any]:
+    options, ca = node_options.options_of(pool), node_context.settings.tls_ca
+    return {
+        "node": machine.name,
+        "cluster_token": node_context.token.current,
+        "ca": "".join(authority.certificates(await asyncio.to_thread(ca.read_bytes)).values()) if ca else None,
+        "certificate": await node_certificate.usable(pool, node_context),
+        "settings": joining.node_settings(pool, machine, node_context.cluster),
+        "managed": list(node_options.MANAGED),
+        "resources": node_options.merged({"labels": pool.resources.labels}, options.resources),
+        **options.model_dump(include={"env", "extras", "folder", "cache", "on_lost"}),
+    }

@@ -1,0 +1,91 @@
+"""Uses the join token, installs the release, and replaces this process with the node's supervisor."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import secrets
+import shutil
+import signal
+import sys
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from p2p.access.private_file import write_private
+from p2p.deploy.join import Progress
+from p2p.deploy.onhost.protocol import JsonObject, OrderError
+from p2p.deploy.pool_machine import options, release_cache
+
+DEFAULT_FOLDER = "~/p2p-pool"
+PLAN = "config/plan.json"
+STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
+# These would reveal the join command to jobs, or override the node's settings.
+_NOT_INHERITED = ("P2P_JOIN_COMMAND", "P2P_NODE_ID", "RINGRIFT_CLUSTER_AUTH_TOKEN", "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE")
+
+
+def join(name: str, arguments: Sequence[str], wheel: bytes, post: Callable[[JsonObject], JsonObject]) -> str:
+    """Returns only after a failure, with its message. `post` sends a body to ``POST /join/pool``.
+
+    The token is used before the installation, because the machine's other users can read it in the process list.
+    """
+    given, claim = options.parse(arguments), {"name": name, "key": secrets.token_urlsafe(32)}
+    for number in STOP_SIGNALS:
+        if signal.getsignal(number) is not signal.SIG_IGN:
+            signal.signal(number, lambda number, _: sys.exit(128 + number))
+    plan = post(claim)
+    _set_environment(plan["env"])
+    try:
+        with contextlib.ExitStack() as on_failure, contextlib.redirect_stdout(Progress()):
+            folder = _create(_expanded(given.folder or plan["folder"] or DEFAULT_FOLDER) / name)
+            on_failure.callback(shutil.rmtree, folder, ignore_errors=True)
+            cache = _expanded(plan["cache"]) if plan["cache"] else None
+            os.chdir(folder)
+            environment = release_cache.environment(wheel, plan["extras"], cache=cache, fallback=folder)
+            (folder / "current").symlink_to(environment)
+            plan = post(claim)  # the token may have been rotated, or the machine released, during the installation
+            write_private(folder / PLAN, json.dumps({**plan, "options": vars(given)}).encode())
+            signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)  # until the supervisor handles them
+            python = str(environment / "bin/python")
+            os.execv(python, [python, "-I", "-m", "p2p.deploy.pool_machine.supervisor", str(folder)])  # noqa: S606
+    except OrderError as error:
+        return "\n  ".join(filter(None, [f"error: {name}: {error.sentence}", _for_pools(error.hint)]))
+    except OSError as error:
+        return f"error: {name}: {error}"
+
+
+def _set_environment(variables: dict[str, str]) -> None:
+    for name in _NOT_INHERITED:
+        os.environ.pop(name, None)
+    if not os.environ.get("HOME"):  # cloud-init sets none, and a container's user may have none
+        home = os.path.expanduser("~")  # noqa: PTH111 - pathlib raises instead
+        os.environ["HOME"] = home if home.startswith("/") else "/"
+    os.environ.update(variables)
+
+
+def _expanded(path: str) -> Path:
+    expanded = os.path.expanduser(os.path.expandvars(path))  # noqa: PTH111 - pathlib raises instead
+    if "$" in expanded and "$" in path:
+        raise OrderError(f"the directory {path} names a variable that is not set on this machine")
+    return Path(expanded).absolute()
+
+
+def _create(folder: Path) -> Path:
+    """The folder is deleted in the end, so it must be new."""
+    try:
+        folder.parent.mkdir(parents=True, exist_ok=True)
+        folder.mkdir(mode=0o700)
+        (folder / "config").mkdir(mode=0o700)
+    except OSError as error:
+        raise OrderError(f"cannot create {folder}: {error.strerror}", "choose another `dir`") from None
+    return folder.resolve()
+
+
+def _for_pools(hint: str) -> str:
+    """Replaces the advice that applies only to ``fleet up``."""
+    if "--wheelhouse" in hint:
+        return (
+            "give pip an index or a folder of wheels with --node-option env.PIP_INDEX_URL=URL or "
+            "env.PIP_FIND_LINKS=DIR, or name a Python that has the dependencies with --node-option python=PATH"
+        )
+    return "" if "reuse_packages" in hint else hint.replace("`dir`", "directory with the node option folder or cache")

@@ -1,0 +1,217 @@
+"""Runs a pool's node. When the node exits, stops its runner and its jobs, and deletes its directory.
+
+``python -m p2p.deploy.pool_machine.supervisor FOLDER`` reads the plan that `install` has left there. Its exit code is
+the node's (`p2p.main`), or 0 if it was asked to stop. It restarts a node that has crashed, whose jobs then continue.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+from p2p.deploy.onhost import node_client
+from p2p.deploy.onhost.local_host import LocalHost
+from p2p.deploy.onhost.processes import lock_holder, runner_pid, send_signal
+from p2p.deploy.onhost.protocol import JsonObject, OrderError
+from p2p.deploy.pool_machine import node_files, release_cache
+from p2p.deploy.pool_machine.install import PLAN, STOP_SIGNALS
+from p2p.deploy.respawn import CLUSTER_LOST, LOG_BYTES, STEADY_SECONDS
+from p2p.runner import processes
+from p2p.startup.respawn import FATAL
+
+MAX_CRASHES = 5  # in a row, each within STEADY_SECONDS of its start
+POLL_SECONDS, CHORE_SECONDS = 0.1, 600.0
+READY_SECONDS, RUNNER_SECONDS, KILL_SECONDS, ON_LOST_SECONDS = 180.0, 10.0, 10.0, 600.0
+SHOWN_LINES = 20
+
+
+class Supervisor:
+    """`log` is the file of the standard streams in the background. It is kept if the node fails."""
+
+    def __init__(self, host: LocalHost, on_lost: str | None, log: Path | None) -> None:
+        self._host, self._on_lost, self._log = host, on_lost, log
+        self._environment = host.current.resolve()
+        self._node: subprocess.Popen[bytes] | None = None
+        self._stopping = False
+
+    def run(self) -> int:
+        for number in STOP_SIGNALS:
+            if signal.getsignal(number) is not signal.SIG_IGN:
+                signal.signal(number, self._on_signal)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
+        processes.adopt_orphans()
+        try:
+            (self._host.dir / "pid").write_text(f"{os.getpid()}\n")
+            code = self._keep_running()
+        finally:
+            self._stop_jobs()
+            _delete(self._host.dir)
+        if code == CLUSTER_LOST and self._on_lost:
+            self._run_on_lost(self._on_lost)
+        if code == 0 and self._log is not None:
+            self._log.unlink(missing_ok=True)
+        return code
+
+    def _on_signal(self, number: int, _: object) -> None:
+        self._stopping = True
+        if self._node is not None and self._node.returncode is None:
+            send_signal(self._node.pid, signal.SIGINT if number == signal.SIGINT else signal.SIGTERM)
+
+    def _keep_running(self) -> int:
+        crashes = 0
+        while not self._stopping:
+            began, code = time.monotonic(), self._run_node()
+            if code >= 0 and code != FATAL:
+                return code
+            crashes = 1 if time.monotonic() - began > STEADY_SECONDS else crashes + 1
+            if self._stopping:
+                break
+            how = f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
+            if crashes >= MAX_CRASHES:
+                _say(f"the node {how}; giving up after {crashes} crashes in a row")
+                return code if code > 0 else 128 - code
+            _say(f"the node {how}; restarting it")
+            time.sleep(crashes - 1)
+        return 0
+
+    def _run_node(self) -> int:
+        command = [sys.executable, "-I", "-m", "scripts.p2p_orchestrator", "--config", "config/cluster.yaml"]
+        self._node = node = subprocess.Popen(command, stdin=subprocess.DEVNULL, cwd=self._host.dir)
+        if self._stopping:  # the signal came just before
+            node.terminate()
+        chores_at = time.monotonic()
+        while node.returncode is None:
+            time.sleep(POLL_SECONDS)
+            self._reap()
+            if time.monotonic() - chores_at > CHORE_SECONDS:
+                chores_at = time.monotonic()
+                release_cache.mark_used(self._environment)
+                self._bound_log()
+        return node.returncode
+
+    def _reap(self) -> bool:
+        """Reaps the children that have exited, including adopted ones. Returns whether any child is left."""
+        try:
+            while (exited := os.waitpid(-1, os.WNOHANG))[0]:
+                if self._node is not None and exited[0] == self._node.pid:
+                    self._node.returncode = os.waitstatus_to_exitcode(exited[1])
+        except ChildProcessError:
+            return False
+        return True
+
+    def _stop_jobs(self) -> None:
+        """The runner gets time to stop its jobs and their containers. Whatever remains is killed."""
+        if (runner := runner_pid(self._host)) is not None:
+            send_signal(runner, signal.SIGTERM)
+            until = time.monotonic() + RUNNER_SECONDS
+            while runner_pid(self._host) == runner and time.monotonic() < until:
+                time.sleep(POLL_SECONDS)
+        until = time.monotonic() + KILL_SECONDS
+        while self._reap():
+            if time.monotonic() > until:
+                _say(f"these processes do not exit after SIGKILL: {processes.children()}")
+                return
+            for pid in processes.children():
+                processes.signal_child(pid, signal.SIGKILL)
+            time.sleep(POLL_SECONDS / 5)
+
+    def _run_on_lost(self, command: str) -> None:
+        _say("the cluster is lost; running the pool's on_lost command")
+        env = {**os.environ, "P2P_MACHINE": self._host.node_id}
+        try:
+            done = subprocess.run(
+                ["/bin/sh", "-c", command], stdin=subprocess.DEVNULL, env=env, timeout=ON_LOST_SECONDS, check=False
+            )
+            problem = f"exited with code {done.returncode}" if done.returncode else ""
+        except subprocess.TimeoutExpired:
+            problem = f"took longer than {ON_LOST_SECONDS:g} s"
+        if problem:
+            _say(f"on_lost {problem}, so this machine may still be running; release it at its provider")
+
+    def _bound_log(self) -> None:
+        with contextlib.suppress(OSError):
+            if self._log is not None and self._log.stat().st_size > LOG_BYTES:
+                shutil.copyfile(self._log, self._host.logs / "p2p.log.1")
+                os.truncate(self._log, 0)
+
+
+def main(folder: Path) -> int:
+    os.chdir("/")
+    try:
+        plan = json.loads((folder / PLAN).read_bytes())
+        (folder / PLAN).unlink()
+        host, reservation = node_files.write(folder, plan)
+    except (OrderError, OSError) as error:
+        sys.stderr.write(f"error: {folder.name}: {error}\n")
+        _delete(folder)
+        return 2
+    with reservation:
+        if plan["options"]["foreground"]:
+            return Supervisor(host, plan["on_lost"], None).run()
+        return _in_background(host, plan)
+
+
+def _in_background(host: LocalHost, plan: JsonObject) -> int:
+    """The child gives up the session and the standard streams, so that ssh or a provider's script can return."""
+    log = host.dir.with_name(f"{host.dir.name}.log")
+    output = os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW, 0o600)
+    if (child := os.fork()) == 0:
+        os.setsid()
+        for stream, target in enumerate((os.open(os.devnull, os.O_RDONLY), output, output)):
+            os.dup2(target, stream)
+        return Supervisor(host, plan["on_lost"], log).run()
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
+    if problem := _wait_until_joined(host, child):
+        with contextlib.suppress(OSError):
+            sys.stderr.writelines(log.read_text(errors="replace").splitlines(keepends=True)[-SHOWN_LINES:])
+        sys.stderr.write(f"error: {host.node_id}: {problem}\n")
+        return 1
+    sys.stdout.write(f"{host.node_id} has joined; its supervisor is process {child}, and its log is {log}\n")
+    return 0
+
+
+def _wait_until_joined(host: LocalHost, supervisor: int) -> str:
+    """Returns why the node has not joined, or "". In the first case, the node has been stopped."""
+    until, reason = time.monotonic() + READY_SECONDS, "it is starting"
+    while time.monotonic() < until:
+        if os.waitpid(supervisor, os.WNOHANG)[0]:
+            return "its node exited before it had joined"
+        if lock_holder(host.data / "node.lock") is not None:
+            ready = node_client.readiness(host)
+            if ready["ready"] or (reason := ready["reason"]) == "draining":
+                return ""
+        time.sleep(POLL_SECONDS)
+    send_signal(supervisor, signal.SIGINT)
+    os.waitpid(supervisor, 0)
+    return f"its node was not ready within {READY_SECONDS:g} s: {reason}"
+
+
+def _delete(folder: Path) -> None:
+    """The credentials go first. Stored files and jobs' directories may be read-only."""
+    shutil.rmtree(folder / "config", ignore_errors=True)
+    for parent, directories, _ in os.walk(folder):
+        for path in (Path(parent, name) for name in directories):
+            with contextlib.suppress(OSError):
+                if not path.is_symlink() and not os.access(path, os.R_OK | os.W_OK | os.X_OK):
+                    path.chmod(0o700)
+    shutil.rmtree(folder, ignore_errors=True)
+    if folder.exists():
+        _say(f"some files in {folder} cannot be deleted")
+
+
+def _say(text: str) -> None:
+    with contextlib.suppress(OSError):  # the disk may be full
+        sys.stderr.write(f"{time.strftime('%Y-%m-%d %H:%M:%S')} supervisor: {text}\n")
+        sys.stderr.flush()
+
+
+if __name__ == "__main__":
+    sys.exit(main(Path(sys.argv[1])))
