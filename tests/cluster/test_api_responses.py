@@ -35,6 +35,8 @@ NOT_ASKED_HERE = {
     ("GET", "/join"): "likewise",
     ("GET", "/join/release"): "likewise",
     ("POST", "/join"): "likewise",
+    ("GET", "/join/pool/release"): "it needs a machine of a pool: test_pool_nodes",
+    ("POST", "/join/pool"): "likewise",
     ("GET", "/whoami"): "it needs a cluster with a token: test_roles",
     ("GET", "/audit"): "likewise",
     ("GET", "/users"): "likewise",
