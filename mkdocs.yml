@@ -55,6 +55,7 @@ nav:
       - Sharing a cluster with a team: how-to/team.md
       - Mixed versions during an upgrade: how-to/upgrade.md
       - Spot instances: how-to/spot.md
+      - Pools on Slurm: how-to/pools-slurm.md
       - Run the cluster on Kubernetes: how-to/kubernetes.md
       - Backup and restore: how-to/backup.md
       - TLS between nodes: how-to/tls.md

@@ -22,7 +22,7 @@ SMALL = Resources(cpus=1)
 NODE = """\
 import json, os, signal, sys
 with open(sys.argv[1] + ".new", "w") as file:
-    json.dump({"arguments": sys.argv[2:], "env": dict(os.environ)}, file)
+    json.dump({"arguments": sys.argv[2:], "visible": open("/proc/self/cmdline").read(), "env": dict(os.environ)}, file)
 os.rename(sys.argv[1] + ".new", sys.argv[1])
 signal.pause()
 """
@@ -75,14 +75,14 @@ def test_node_gets_its_allocation_and_nothing_of_the_leader(site, tmp_path, monk
     machine.up()
     report = machine.report()
     end = site.run("env", "SLURM_TIME_FORMAT=%s", "squeue", "-h", "-j", report["env"]["JOB"], "-o", "%e").strip()
-    expected = f"--foreground --cpus 2 --gpus 1 --memory-mb 300 --set work.ends_at={end} --folder {tmp_path}/nodes/"
+    expected = f"--foreground --cpus 2 --gpus 1 --memory-mb 300 --set work.ends_at={end} --folder {tmp_path}/nodes "
     assert " ".join(report["arguments"]).startswith(expected)
+    assert str(tmp_path / "report") not in report["visible"], "the join command's arguments are in the process list"
     assert not [name for name in report["env"] if name in leader or name.startswith(("SLURM", "SSH_KEY"))]
     assert machine.listed().presence is Presence.RUNNING
 
     machine.release()
     assert site.run("squeue", "-h", "-o", "%i").split() == [other]
-    assert not list((tmp_path / "nodes").iterdir())
     site.run("scancel", other)
     wait_until(lambda: not site.run("squeue", "-h"))
 

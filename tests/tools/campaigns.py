@@ -144,8 +144,8 @@ CAMPAIGNS = {
         "p2p/cluster/autopilot.py p2p/node/shutdown.py p2p/loops/file_copies.py tests/lab/test_churn.py",
     ),
     "pools": Campaign(
-        "Pools start and release machines. The long tests use a real Kubernetes control plane.",
-        "coordination/pools/* p2p/pools/* config/kubernetes/* tests/kubernetes/*",
+        "Pools start and release machines. The long tests use a real Slurm and a real Kubernetes control plane.",
+        "coordination/pools/* p2p/pools/* config/kubernetes/* tests/kubernetes/* tests/slurm/*pool*",
     ),
     "scale": Campaign(
         "Arrays, dependency graphs and queues with thousands of jobs, and longer runs of the property tests.",

@@ -43,6 +43,8 @@ class SlurmProvider(Provider):
             raise InvalidInput("wall_seconds", f"must be longer than the option grace_seconds, which is {grace:g} s")
         if not options.ssh and (options.ssh_option or SSH_KEY in pool.secrets):
             raise InvalidInput("options", f"ssh_option and the secret {SSH_KEY} need the option ssh, the login host")
+        if "folder" in pool.node:
+            raise InvalidInput("node.folder", "has no effect in a Slurm pool; use --option folder=DIR")
 
     async def up(self, name: str, join_command: str) -> None:
         script = slurm_scripts.batch_script(name, self.pool, self.options, join_command)

@@ -53,11 +53,7 @@ case $p2p_gpus in '' | NoDevFiles)
   exit 1
 esac"""
 
-# Slurm sends SIGTERM to every process. Bash runs the trap once the node has exited.
-_RUN_NODE = """\
-trap 'rm -rf "$p2p_folder"' EXIT
-trap 'exit 143' TERM
-unset ${!SLURM_@} ${!SLURMD_@} ${!SBATCH_@} ${!SRUN_@} ${!SALLOC_@}"""
+_FORGET_ALLOCATION = "unset ${!SLURM_@} ${!SLURMD_@} ${!SBATCH_@} ${!SRUN_@} ${!SALLOC_@}"
 
 
 def batch_script(name: str, pool: Pool, options: SlurmOptions, join_command: str) -> str:
@@ -71,13 +67,20 @@ def batch_script(name: str, pool: Pool, options: SlurmOptions, join_command: str
         _READ_GPUS if pool.resources.gpus else "p2p_gpus=",
         _READ_ALLOCATION,
         *_setup(options.setup, "setup"),
-        f"p2p_folder=$(set -u; mkdir -p {folder(options.folder)} && cd {folder(options.folder)} &&",
-        f'  mktemp -d "$PWD/{name}.XXXXXX") || exit',
-        _RUN_NODE,
-        f'{join_command} "${{p2p_options[@]}}" --folder "$p2p_folder/node" '
-        f"--set work.notice_seconds={options.grace_seconds:g}",
+        f"p2p_folder=$(set -u; echo {folder(options.folder)}) || exit",
+        f'p2p_options+=(--folder "$p2p_folder" --set work.notice_seconds={options.grace_seconds:g})',
+        _FORGET_ALLOCATION,
+        _exec_without_arguments(join_command),
     ]
     return "\n".join(lines) + "\n"
+
+
+def _exec_without_arguments(join_command: str) -> str:
+    """Passes the program and its token on standard input, because a compute node's other users can read arguments."""
+    python, _, rest = join_command.partition(" -I -c ")
+    program, *arguments = shlex.split(rest)
+    source = f"import sys; sys.argv[1:1] = {arguments!a}; exec({program!a})"
+    return f"exec {python} -I - \"${{p2p_options[@]}}\" << 'END'\n{source}\nEND"
 
 
 def call(body: str, options: SlurmOptions) -> str:

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shlex
 import shutil
 import subprocess
+import sys
 
 import pytest
 from pydantic import ValidationError
@@ -20,6 +22,7 @@ from p2p.pools.providers.slurm_options import SlurmOptions, sbatch_arguments
 
 NAME, LABEL = "hpc-0123abcd-1", "0123abcd"
 SMALL = Resources(cpus=1)
+JOIN = shlex.join([sys.executable, "-I", "-c", "import sys; print(*sys.argv[1:])", "token"])
 
 
 def pool_of(resources=SMALL, wall_seconds=None, **options):
@@ -37,7 +40,7 @@ def program(tmp_path, monkeypatch):
     """Returns a function that writes a program. PATH has these and a few tools, but not the machine's Slurm."""
     folder = tmp_path / "bin"
     folder.mkdir()
-    for tool in ("bash", "cat", "date", "env", "head", "ls", "mkdir", "mktemp", "rm", "tr"):
+    for tool in ("bash", "cat", "date", "head", "ls", "mkdir", "tr"):
         (folder / tool).symlink_to(shutil.which(tool))
     monkeypatch.setenv("PATH", str(folder))
     monkeypatch.setenv("HOME", str(tmp_path))
@@ -131,21 +134,21 @@ def test_imitation_of_sbatch_is_never_called(program, tmp_path, monkeypatch):
     install._write(imitations / "sbatch")
     monkeypatch.setenv("PATH", f"{imitations}:{os.environ['PATH']}")
     with pytest.raises(ProviderError, match=r"Slurm's sbatch is not in the PATH .*sbatch is p2pctl's imitation"):
-        asyncio.run(provider_of().up(NAME, "join"))
+        asyncio.run(provider_of().up(NAME, JOIN))
     program("sbatch", "cat > script; echo '7;cluster'")
-    asyncio.run(provider_of().up(NAME, "join"))
+    asyncio.run(provider_of().up(NAME, JOIN))
     assert (tmp_path / ".p2p-slurm/script").exists()
 
 
 @pytest.mark.parametrize(
     ("variables", "expected"),
     [
-        ({"SLURM_JOB_END_TIME": "1900000000"}, "--cpus 4 --gpus  --set work.ends_at=1900000000"),
-        ({"SLURM_MEM_PER_CPU": "100"}, "--cpus 4 --gpus  --memory-mb 400 --folder"),
+        ({"SLURM_JOB_END_TIME": "1900000000"}, "token --foreground --cpus 4 --gpus  --set work.ends_at=1900000000"),
+        ({"SLURM_MEM_PER_CPU": "100"}, "token --foreground --cpus 4 --gpus  --memory-mb 400 --folder"),
     ],
 )
 def test_batch_script_reads_variables_that_debian_slurm_does_not_set(program, tmp_path, variables, expected):
-    script = slurm_scripts.batch_script(NAME, pool_of(), SlurmOptions(folder="~"), "echo")
+    script = slurm_scripts.batch_script(NAME, pool_of(), SlurmOptions(), JOIN)
     env = {"PATH": os.environ["PATH"], "HOME": str(tmp_path), "SLURM_CPUS_ON_NODE": "4", **variables}
     assert (
         expected in subprocess.run(["bash", "-c", script], env=env, capture_output=True, text=True, check=True).stdout
