@@ -17,18 +17,6 @@ spec:
     - name: https
       port: 8770
 ---
-# For clients. Any ready node accepts any request.
-apiVersion: v1
-kind: Service
-metadata:
-  name: p2p
-spec:
-  selector:
-    app.kubernetes.io/name: p2p
-  ports:
-    - name: https
-      port: 8770
----
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -58,7 +46,7 @@ spec:
     spec:
       serviceAccountName: p2p
       terminationGracePeriodSeconds: 120
-      enableServiceLinks: false   # the Service p2p would set variables such as P2P_PORT
+      enableServiceLinks: false   # a Service named p2p would set variables such as P2P_PORT
       shareProcessNamespace: true # process 1 is then the Pod's own, which reaps the orphans of jobs
       securityContext:
         runAsNonRoot: true
@@ -91,17 +79,21 @@ spec:
           args:
             - --config=/run/p2p/settings/settings.yaml
             - --node-id=$(POD_NAME)
-            - --advertise=$(POD_NAME).p2p-nodes.$(POD_NAMESPACE).svc:8770
-            - --peers=p2p-0.p2p-nodes:8770,p2p-1.p2p-nodes:8770,p2p-2.p2p-nodes:8770
+            - --advertise=$(POD_NAME).$(POD_DOMAIN):8770
+            - --peers=p2p-0.$(POD_DOMAIN):8770,p2p-1.$(POD_DOMAIN):8770,p2p-2.$(POD_DOMAIN):8770
           workingDir: /var/lib/p2p
           env:
             - name: POD_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: POD_NAMESPACE
               valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
-            # These two also serve `kubectl exec … p2pctl`.
+            - name: POD_DOMAIN # a node rejects requests for any other name than the one it advertises
+              value: p2p-nodes.$(POD_NAMESPACE).svc
+            # These three also serve `kubectl exec … p2pctl`.
             - name: RINGRIFT_CLUSTER_AUTH_TOKEN
               valueFrom: {secretKeyRef: {name: p2p, key: token}}
+            - name: P2P_URL
+              value: https://127.0.0.1:8770
             - name: P2P_TLS_CA
               value: /run/p2p/secret/ca.pem
           ports:

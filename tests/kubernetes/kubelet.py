@@ -69,6 +69,7 @@ class Kubelet:
         self.environment = {"PATH": f"{Path(sys.executable).parent}:/usr/bin:/bin:/usr/sbin", "HOME": "/run/home"}
         self.containers: dict[str, Container] = {}  # by the Pod's uid
         self.logs: dict[str, Container] = {}
+        self.outside = net.addresses["pod0"].rpartition(".")[0] + ".1"  # where the Pods reach the test's own processes
         self._free = list(net.addresses)
         self._reported: dict[str, Any] = {}
         (folder / "hosts").touch()
@@ -157,7 +158,9 @@ class Kubelet:
 
     def _start(self, pod: Any) -> None:
         metadata, spec = pod["metadata"], pod["spec"]["containers"][0]
-        variables = {one["name"]: self._value(pod, one) for one in spec.get("env", ())}
+        variables: dict[str, str] = {}
+        for one in spec.get("env", ()):
+            variables[one["name"]] = self._value(pod, one) if "valueFrom" in one else _expand(one["value"], variables)
         command = [_expand(word, variables) for word in (*spec["command"], *spec.get("args", ()))]
         folder = self.folder / f"{metadata['name']}-{metadata['uid'][:8]}"
         folder.mkdir(exist_ok=True)
@@ -185,12 +188,10 @@ class Kubelet:
         self._write_hosts()
 
     def _value(self, pod: Any, variable: Any) -> str:
-        source = variable.get("valueFrom", {})
+        source = variable["valueFrom"]
         if key := source.get("secretKeyRef"):
             return self._data(pod, "secret", key["name"])[key["key"]]
-        if field := source.get("fieldRef"):
-            return str(pod["metadata"][field["fieldPath"].removeprefix("metadata.")])
-        return str(variable["value"])
+        return str(pod["metadata"][source["fieldRef"]["fieldPath"].removeprefix("metadata.")])
 
     def _data(self, pod: Any, kind: str, name: str) -> dict[str, str]:
         status, found = self.plane.request("GET", f"/api/v1/namespaces/{pod['metadata']['namespace']}/{kind}s/{name}")

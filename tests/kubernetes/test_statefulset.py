@@ -46,7 +46,8 @@ def test_statefulset_keeps_its_jobs_through_an_eviction_and_a_rolling_restart(pl
     wait_until(has_three_voters, every=1)
 
     script = "mkdir -p out; echo 42 > out/result"
-    job = p2pctl("submit", "--output", "out", "--", "sh", "-c", script).strip()
+    urls = ",".join(f"https://{name}.p2p-nodes.p2p.svc:8770" for name in reversed(NODES))
+    job = p2pctl("submit", "--url", urls, "--output", "out", "--", "sh", "-c", script).strip()
     p2pctl("wait", job)
 
     before = dict(kubelet.logs)
