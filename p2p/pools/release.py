@@ -76,8 +76,7 @@ def _files() -> Iterator[tuple[str, Path]]:
     for folder, shipped in _SHIPPED.items():
         for path in sorted((ROOT / folder).rglob("*")):
             inside, name = path.relative_to(ROOT / folder), path.relative_to(ROOT).as_posix()
-            is_generated = "__pycache__" in inside.parts or name.startswith(_HYDRA)
-            if path.is_file() and not is_generated and re.fullmatch(shipped, inside.as_posix()):
+            if path.is_file() and "__pycache__" not in inside.parts and re.fullmatch(shipped, inside.as_posix()):
                 yield f"{PACKAGE}/{name}", path
 
 
