@@ -56,6 +56,7 @@ nav:
       - Mixed versions during an upgrade: how-to/upgrade.md
       - Spot instances: how-to/spot.md
       - Pools on Slurm: how-to/pools-slurm.md
+      - Pools on Kubernetes: how-to/pools-kubernetes.md
       - Run the cluster on Kubernetes: how-to/kubernetes.md
       - Backup and restore: how-to/backup.md
       - TLS between nodes: how-to/tls.md
