@@ -29,6 +29,11 @@ def is_removed(row: JsonObject) -> bool:
     return bool(departure["safe_to_stop"]) or (row.get("mark_reason") or "").endswith(DONE)
 
 
+def is_released(row: JsonObject) -> bool:
+    """Whether this is a pool's node that has stopped as planned. That is routine, so tables omit it."""
+    return bool(row.get("pool")) and is_down(row) and (row["state"] == "left" or bool(row.get("leaving")))
+
+
 def removed_lines(nodes: Iterable[str]) -> list[str]:
     names = ", ".join(sorted(nodes))
     return [plain(f"removed: {names}")] if names else []

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from coordination.removal import is_down, is_removed
+from coordination.removal import is_down, is_released, is_removed
 from p2p.cli.client import Client
 from p2p.cli.output.cluster import gone_for
 from p2p.errors import CliError, Failed
@@ -87,10 +87,13 @@ def status(node: Client) -> JsonObject:
     except CliError:
         alerts = (node_status.get("work_queue") or {}).get("alerts") or []  # only the leader's alerts
     rows = {row["node"]: row for key in ("voters", "learners") for row in voters_page.get(key, ())}
-    marked = _marked_nodes(node, node_status.get("peers") or {}, has_leader=bool(voters_page))
-    removed = sorted(name for name, row in marked.items() if is_removed(row) and name not in rows)
+    peers = {name: member for name, member in (node_status.get("peers") or {}).items() if not is_released(member)}
+    marked = _marked_nodes(node, peers, has_leader=bool(voters_page))
+    removed = sorted(
+        name for name, row in marked.items() if is_removed(row) and not is_released(row) and name not in rows
+    )
     nodes = []
-    for name, member in sorted((node_status.get("peers") or {}).items()):
+    for name, member in sorted(peers.items()):
         if name in removed:
             continue
         row = rows.get(name)

@@ -125,9 +125,8 @@ class WorkerPullLoop(Loop):
     async def leave(self, seconds: float) -> None:
         """Stops all jobs before the machine is reclaimed in `seconds`. Returns once all results and logs are stored.
         Grace periods are shortened if necessary, so that the last snapshot can be copied."""
-        graces = [job.description.get("grace_seconds", 30.0) for job in self.allocations.jobs.values() if not job.ended]
         self._kill_jobs_at = time.monotonic() + seconds - min(STOP_RESERVE_SECONDS, seconds / 2)
-        stop_at = self._kill_jobs_at - max(graces, default=0.0)
+        stop_at = self._kill_jobs_at - self._longest_grace_seconds()
         self._stop_jobs_at = stop_at
         stopping = asyncio.create_task(self._stop_all(stop_at), name="worker-leave")
         try:
@@ -140,6 +139,10 @@ class WorkerPullLoop(Loop):
         finally:
             stopping.cancel()
             await asyncio.gather(stopping, return_exceptions=True)
+
+    def _longest_grace_seconds(self) -> float:
+        running = (job for job in self.allocations.jobs.values() if not job.ended)
+        return float(max((job.description.get("grace_seconds", 30.0) for job in running), default=0.0))
 
     async def flush_logs(self) -> None:
         """Returns when all output written so far is stored. The caller sets the timeout."""
@@ -268,6 +271,8 @@ class WorkerPullLoop(Loop):
         await self._start(missing)
         await self._until_answered(lambda: self._heartbeats.send(list(self.allocations.jobs.values()), {}, first=True))
         if self._stop_jobs_at is not None:
+            # The notice may have come before the jobs were adopted, and they need their grace periods too.
+            self._stop_jobs_at = min(self._stop_jobs_at, self._kill_jobs_at - self._longest_grace_seconds())
             # To the leader, a first heartbeat means that the machine stays.
             await self._report_leaving(self._stop_jobs_at)
         self._synced = True

@@ -7,7 +7,7 @@ import re
 import time
 from typing import Any
 
-from coordination.removal import departures, is_removed, removed_lines
+from coordination.removal import departures, is_released, is_removed, removed_lines
 from coordination.troubles import worst_first
 from coordination.wording import clock, count, last_line, span
 from p2p.cli.output.cluster import age, copy_age, gone_for
@@ -159,7 +159,8 @@ def schedules(data: JsonObject, now: float) -> Shown:
 
 def nodes(data: JsonObject) -> Shown:
     rows = []
-    members = {name: node for name, node in data["nodes"].items() if not is_removed(node)}
+    listed = {name: node for name, node in data["nodes"].items() if not is_released(node)}
+    members = {name: node for name, node in listed.items() if not is_removed(node)}
     for name, node in sorted(members.items(), key=lambda item: by_number(item[0])):
         has = node.get("resources") or {}
         rows.append(
@@ -181,7 +182,7 @@ def nodes(data: JsonObject) -> Shown:
     spare = ("ADDRESS", "LABELS", "DISK", "ALERTS", "ROLE", "MEMORY", "CPUS")
     table = Table(head, rows, wide=("LABELS", "GPUS"), spare=spare, least={"GPUS": 24})
     leaving = departures({name: node.get("departure") for name, node in members.items()})
-    return [table, *removed_lines(data["nodes"].keys() - members.keys()), *leaving, *_copy(data)]
+    return [table, *removed_lines(listed.keys() - members.keys()), *leaving, *_copy(data)]
 
 
 def by_number(name: str) -> list[tuple[int, str]]:

@@ -149,3 +149,10 @@ async def test_capacity_of_a_worker_that_never_claimed_is_forgotten(leader: Jour
     leader.clock.advance(1_000)
     await leader.dispatcher.clear_inactive_workers(1_000)
     assert leader.dispatcher.capacities == {}
+
+
+async def test_released_pool_node_is_forgotten_with_its_mark(leader: Journal) -> None:
+    leader.dispatcher.update_capacity(WorkerCapacity(FREE, FREE, 1, pool="rented"))
+    await leader.dispatcher.maintenance.mark("w", draining=True, reason=f"{FOR_REMOVAL}idle")
+    await leader.dispatcher.forget_gone(["w"])
+    assert (mark_of(leader), leader.dispatcher.capacities) == (None, {})

@@ -21,3 +21,11 @@ def test_nodes_table_shows_the_spot_mark() -> None:
     table = show_queue.nodes({"nodes": {"a": node, "b": node | {"spot": True}}})[0]
     assert isinstance(table, Table)
     assert [row[2] for row in table.rows] == ["alive", "alive, spot"]
+
+
+def test_nodes_table_omits_pool_nodes_that_stopped_as_planned() -> None:
+    node = {"role": "worker", "state": "dead", "running_jobs": 0, "pool": "rented"}
+    rows = {"crashed": node, "deleted": node | {"leaving": True}, "stopped": node | {"state": "left"}}
+    (table,) = show_queue.nodes({"nodes": rows})
+    assert isinstance(table, Table)
+    assert [row[0] for row in table.rows] == ["crashed"]

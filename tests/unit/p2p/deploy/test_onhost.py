@@ -377,10 +377,15 @@ def kept(tmp_path: Path) -> Iterator[type[Keeper]]:
 
 
 def test_keeper_restarts_the_node_and_counts_its_exits(kept: type[Keeper]) -> None:
-    one = kept("exit 3")  # type: ignore[call-arg]
+    one = kept("exit 70")  # type: ignore[call-arg]
     wait_until(lambda: len(one.starts()) >= 2)
     wait_until(lambda: (one.folder / "run/ends").read_text() not in ("", "0"))
-    assert "keeper: the node exited with code 3; restarting in 1 s" in (one.folder / "logs/p2p.log").read_text()
+    assert "keeper: the node exited with code 70; restarting in 1 s" in (one.folder / "logs/p2p.log").read_text()
+
+
+def test_keeper_does_not_restart_a_node_that_has_lost_its_cluster(kept: type[Keeper]) -> None:
+    one = kept(f"exit {respawn.CLUSTER_LOST}")  # type: ignore[call-arg]
+    assert one.process.wait(HUNG) == 0 and len(one.starts()) == 1
 
 
 def test_second_keeper_exits_immediately(kept: type[Keeper]) -> None:

@@ -246,6 +246,14 @@ async def test_one_copy_goes_to_a_node_that_is_not_spot(replicator: Replicator) 
     assert await replicator.turn() == [(A, "n4"), (B, "n4")]
 
 
+async def test_one_copy_goes_from_pool_nodes_to_an_own_node_even_if_that_is_spot(replicator: Replicator) -> None:
+    replicator.name(A)
+    replicator.join("n1", spot=True)
+    for node, roots in (("p1", [A]), ("p2", [A]), ("p3", [])):
+        replicator.join(node, *roots, spot=True, pool="rented")
+    assert await replicator.turn() == [(A, "n1")]
+
+
 async def test_only_copies_beyond_the_wanted_number_are_surplus(replicator: Replicator) -> None:
     async def surplus(*, named: bool = True) -> list[str]:
         await replicator.turn()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from typing import Any
 
 import pytest
@@ -82,3 +83,23 @@ async def test_other_requests_leave_the_jobs_to_the_runner(
     await shutdown.wait()
     await shutdown.drain(worker)
     assert not worker.asked.is_set()
+
+
+async def test_pool_node_continues_its_drain_after_a_second_sigterm(worker: Any) -> None:
+    shutdown = Shutdown(SPOT, in_pool=True)
+    shutdown.on_sigterm()
+    shutdown.on_sigterm()
+    draining = asyncio.create_task(shutdown.drain(worker))
+    await worker.asked.wait()
+    for _ in range(10):
+        await asyncio.sleep(0)
+    assert not draining.done()
+    worker.drained.set()
+    await draining
+
+
+async def test_notice_is_given_before_the_wall_time_ends() -> None:
+    shutdown = Shutdown(WorkerSettings(ends_at=time.time() + 3600.05, notice_seconds=3600))
+    shutdown.watch_wall_time()
+    assert not shutdown.requested
+    assert await shutdown.comes_within(HUNG) and shutdown.has_notice

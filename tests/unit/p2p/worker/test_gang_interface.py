@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import socket
+from types import SimpleNamespace
+
 import pytest
 
 from p2p.worker import gang_interface
@@ -41,3 +44,15 @@ def test_a_gang_from_an_older_leader_has_only_the_address_of_rank_0():
 def test_an_interface_in_the_nccl_configuration_file_is_not_overridden(nccl_file):
     nccl_file.write_text("NCCL_DEBUG=WARN\nNCCL_SOCKET_IFNAME=^docker0,lo\n")
     assert gang_interface.variables({"addresses": ["127.0.0.1"]}) == {"GLOO_SOCKET_IFNAME": "lo"}
+
+
+@pytest.mark.parametrize(
+    ("peers", "host"),
+    [(["me:1", "unknown:1", "peer:1"], "10.0.0.5"), (["me:1"], ""), (["unknown:1"], "10.0.0.9")],
+    ids=["route to a peer", "one machine", "no route"],
+)
+def test_outbound_only_node_finds_its_own_address(monkeypatch, peers, host):
+    own = [SimpleNamespace(family=socket.AF_INET, address=address) for address in ("127.0.0.1", "10.0.0.9")]
+    monkeypatch.setattr(gang_interface, "_source_address", ROUTES.get)
+    monkeypatch.setattr(gang_interface.psutil, "net_if_addrs", lambda: {"lo": own[:1], "eth0": own[1:]})
+    assert gang_interface.own_host(peers) == host

@@ -137,6 +137,13 @@ def test_tombstones_are_kept_for_24_hours_and_then_forgotten() -> None:
     assert driven.state_of("n0") is None and driven.core.gone_at(NodeId("n0")) is None
 
 
+def test_tombstone_of_a_pool_node_is_kept_only_for_minutes() -> None:
+    roster = Roster(record("me"), random.Random(1), MembershipConfig())
+    roster.put(record("own", state=State.LEFT), 0.0)
+    roster.put(record("rented", state=State.LEFT, meta={"pool": "gpu"}), 0.0)
+    assert (roster.forget(299.0), roster.forget(300.0)) == ([], ["rented"])
+
+
 def test_tombstone_is_sent_with_its_age_and_expires_everywhere() -> None:
     driven = Driven(*PEERS)
     gone = {NodeId("old"): int(DAY) - 60, NodeId("older"): int(DAY)}
