@@ -145,7 +145,8 @@ CAMPAIGNS = {
     ),
     "pools": Campaign(
         "Pools start and release machines. The long tests use a real Slurm and a real Kubernetes control plane.",
-        "coordination/pools/* p2p/pools/* config/kubernetes/* tests/kubernetes/* tests/slurm/*pool*",
+        "coordination/pools/* p2p/pools/* config/kubernetes/* tests/kubernetes/* tests/slurm/*pool* "
+        "p2p/node/lost.py tests/cluster/test_pool_members.py",
     ),
     "scale": Campaign(
         "Arrays, dependency graphs and queues with thousands of jobs, and longer runs of the property tests.",
