@@ -146,7 +146,7 @@ CAMPAIGNS = {
     "pools": Campaign(
         "Pools start and release machines. The long tests use a real Slurm and a real Kubernetes control plane.",
         "coordination/pools/* p2p/pools/* config/kubernetes/* tests/kubernetes/* tests/slurm/*pool* "
-        "p2p/node/lost.py tests/cluster/test_pool_members.py",
+        "p2p/node/lost.py tests/cluster/test_pool*.py tests/simulation/pools/*",
     ),
     "scale": Campaign(
         "Arrays, dependency graphs and queues with thousands of jobs, and longer runs of the property tests.",
