@@ -57,6 +57,7 @@ nav:
       - Spot instances: how-to/spot.md
       - Pools on Slurm: how-to/pools-slurm.md
       - Pools on Kubernetes: how-to/pools-kubernetes.md
+      - The nodes of a pool: how-to/pools-nodes.md
       - Run the cluster on Kubernetes: how-to/kubernetes.md
       - Backup and restore: how-to/backup.md
       - TLS between nodes: how-to/tls.md

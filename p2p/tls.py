@@ -14,6 +14,8 @@ from collections.abc import Container, Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
+POOL_SUBJECT = "pool "  # starts the common name of a certificate that a pool's nodes share; no node id has a space
+
 _ALERTS = {
     "UNKNOWN_CA": "it does not accept this node's certificate: not of its CA",
     "CERTIFICATE_EXPIRED": "it does not accept this node's certificate: expired, by its clock",

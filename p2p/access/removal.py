@@ -87,6 +87,8 @@ class Removals:
         member = self._cluster.gossip.member(NodeId(node))
         certificate = member.meta.get("cert") if member is not None else None
         outcome = self._judge_certificate(node, certificate)
+        if outcome == "locked" and member is not None and member.meta.get("pool"):
+            outcome = "shared"  # with the machines that its pool starts later
         record: dict[str, Any] = {
             "locked": True,
             "removed_at": self._dispatcher.now_ms() / 1000,

@@ -2,6 +2,7 @@
 
 A secret is an access record named ``OWNER/NAME``, or ``/NAME`` if it is shared. A job gets its user's secret of a name,
 or else the shared one. Values are encrypted (`secret_keys`), and leave this module only through `for_attempt`.
+Other records can hold values that are encrypted with the same keys (`seal`).
 """
 
 from __future__ import annotations

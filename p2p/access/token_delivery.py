@@ -19,7 +19,7 @@ from p2p.cluster.membership.member import Member
 from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
 from p2p.cluster.transport.streams import TunnelError
 from p2p.ids import NodeId
-from p2p.tls import certificate_id
+from p2p.tls import POOL_SUBJECT, certificate_id
 
 SEND_PATH, FETCH_PATH = "/peer/token", "/peer/token/fetch"
 REQUEST_SECONDS = 5.0
@@ -86,6 +86,8 @@ def may_fetch(node: str, certificate: Mapping[str, Any], removed: Mapping[str, R
     """Whether no removed host can have this certificate. That is stricter than the lock-out, which spares a
     certificate when in doubt: a member that is rejected here only needs the token from its operator."""
     names = {value for part in certificate.get("subject", ()) for key, value in part if key == "commonName"}
+    if any(name.startswith(POOL_SUBJECT) for name in names):
+        return False  # every machine that the pool has released may still have it
     its_id = certificate_id(certificate)
     return not any(
         its_id in (*record["certificates"], *record["shared"])

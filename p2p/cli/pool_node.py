@@ -45,7 +45,10 @@ def _add(options: dict[str, Any], pair: str) -> None:
             raise Usage(f"--node-option: {key} conflicts with an earlier value of {section}")
     if last in options:
         raise Usage(f"--node-option: {key} is given twice")
-    options[last] = _value(key, text) if path[0] in _TYPED and last != "advertise" else text
+    if not sections and not text:
+        options[last] = None  # removes the option
+    else:
+        options[last] = _value(key, text) if path[0] in _TYPED and last not in ("advertise", "host") else text
 
 
 def _value(key: str, text: str) -> Any:
@@ -70,6 +73,7 @@ def _issue(pool_name: str, file: Path | None, trusted: list[str]) -> str:
     from coordination.http import authority  # these are slow to load
     from p2p.deploy import inventory as inventories
     from p2p.deploy.certificates import authority_of
+    from p2p.tls import POOL_SUBJECT
 
     path = file or inventories.DEFAULT_FILE
     needs = "the cluster uses TLS, so the pool's nodes need a certificate"
@@ -86,4 +90,4 @@ def _issue(pool_name: str, file: Path | None, trusted: list[str]) -> str:
             f"the cluster that you are logged in to does not trust {inventory.tls_dir}/ca.pem",
             "choose the inventory's cluster with --context, or the cluster's inventory with --inventory",
         )
-    return ca.issue(f"pool {pool_name}"[:64], frozenset({"localhost", "127.0.0.1"})).decode()
+    return ca.issue(POOL_SUBJECT + pool_name, frozenset({"localhost", "127.0.0.1"})).decode()

@@ -16,7 +16,7 @@ from coordination.pools.records import Pool
 from p2p.access.private_file import write_private
 from p2p.access.secrets import UNREADABLE, Secrets
 from p2p.cluster.cluster import Cluster
-from p2p.tls import Tls, TlsError
+from p2p.tls import POOL_SUBJECT, Tls, TlsError
 
 KEY = "certificate"  # in `Pool.node`: the PEM text of a key and its certificate in a request, and sealed in a record
 MAX_CHARS = 32 << 10
@@ -80,4 +80,17 @@ def _try_out(pem: str, ca: Path, private_folder: Path) -> str:
     """Returns the certificate's id. Python's ssl module loads a key only from a file. Blocks. Raises TlsError."""
     with tempfile.TemporaryDirectory(prefix="pool-certificate-", dir=private_folder) as folder:
         write_private(path := Path(folder, "node.pem"), pem.encode())
-        return Tls(path, path, ca).certificate
+        certificate = Tls(path, path, ca).certificate
+    if not _common_name(pem).startswith(POOL_SUBJECT):  # by this name, nodes refuse it a rotated cluster token
+        raise TlsError(f"certificate: its common name must start with {POOL_SUBJECT!r}, as in 'pool gpus'")
+    return certificate
+
+
+def _common_name(pem: str) -> str:
+    from cryptography import x509  # most nodes never need its memory
+
+    try:
+        names = x509.load_pem_x509_certificate(pem.encode()).subject.get_attributes_for_oid(x509.NameOID.COMMON_NAME)
+    except ValueError as error:
+        raise TlsError(f"certificate: {error}") from None
+    return str(names[0].value) if names else ""

@@ -57,7 +57,7 @@ def options_of(pool: Pool) -> NodeOptions:
 
 
 async def check(pool: Pool, cluster: Leader) -> Pool:
-    """Returns the pool to store, in which the key of its nodes' certificate is encrypted. STORE ONLY THE RESULT.
+    """Returns the pool to store, in which the key of its nodes' certificate is encrypted.
 
     `cluster` is the leader's `Context` or `NodeParts`. Raises InvalidInput if the pool's nodes could not join.
     """

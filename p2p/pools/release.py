@@ -27,7 +27,6 @@ _SHIPPED = {
     "scripts": r"[^/]*\.py",
     "examples": r".*",
 }
-_HYDRA = "p2p/client/integrations/hydra_plugins/"
 _WHEEL = "Wheel-Version: 1.0\nGenerator: p2p-orchestrator\nRoot-Is-Purelib: true\nTag: py3-none-any\n"
 
 
@@ -72,7 +71,7 @@ def _files() -> Iterator[tuple[str, Path]]:
     yield f"{PACKAGE}/__init__.py", ROOT / ("p2p/installed.py" if is_checkout else "__init__.py")
     yield "p2p_orchestrator.pth", ROOT / ("p2p/installed.pth" if is_checkout else "../p2p_orchestrator.pth")
     yield f"{PACKAGE}/app.py", ROOT / "app.py"
-    yield "hydra_plugins/p2p.py", ROOT / (f"{_HYDRA}p2p.py" if is_checkout else "../hydra_plugins/p2p.py")
+    yield "hydra_plugins/p2p.py", ROOT / "p2p/client/integrations/hydra_plugins/p2p.py"
     for folder, shipped in _SHIPPED.items():
         for path in sorted((ROOT / folder).rglob("*")):
             inside, name = path.relative_to(ROOT / folder), path.relative_to(ROOT).as_posix()

@@ -1,18 +1,27 @@
 """The join command of a pool's machine, run as real processes."""
 
+import json
 import shlex
 import signal
+import socket
+import ssl
+import subprocess
+import sys
+import zipfile
+from io import BytesIO
 
 import psutil
 import pytest
 
+from p2p.deploy import certificates, inventory, package
+from p2p.pools import release
 from p2p.pools.joining import MAX_COMMAND_CHARS
+from tests.support import documents
+from tests.support.described import Described
 from tests.support.nodes import NodeProcess, wait_until
 from tests.support.patience import HUNG
 from tests.support.pool_machines import ManualPool
-from tests.support.secured import log_of
-
-pytestmark = pytest.mark.campaign("pools")
+from tests.support.secured import TOKEN, log_of
 
 
 @pytest.fixture(scope="module")
@@ -20,6 +29,7 @@ def cache(tmp_path_factory):
     return tmp_path_factory.mktemp("releases")
 
 
+@pytest.mark.campaign("pools", long=True)
 def test_foreground_node_offers_its_allocation_survives_a_crash_and_leaves_nothing(tmp_path, cache):
     gpus = "resources.gpus=[{model: A, memory_mb: 8}, {model: B, memory_mb: 8}, {model: C, memory_mb: 8}]"
     with NodeProcess(tmp_path / "own", ["--no-populate"]) as own, ManualPool(tmp_path / "pool", own, cache) as pool:
@@ -37,6 +47,9 @@ def test_foreground_node_offers_its_allocation_survives_a_crash_and_leaves_nothi
         assert log_of(own, job).startswith("hello,\n")
         row = own.request("GET", "/nodes")[1]["nodes"][name]
         assert (row["address"], row["pool"]) == (None, "rented")
+        offered = wait_until(lambda: own.request("GET", "/nodes")[1]["nodes"][name]["resources"])
+        assert (offered["cpus"], offered["memory_mb"]) == (1.5, 700)
+        assert [gpu["model"] for gpu in offered["gpus"]] == ["A", "C"]
         token = shlex.split(command)[-2]
         assert not any(token in " ".join(process.cmdline()) for process in pool.processes())
 
@@ -49,3 +62,130 @@ def test_foreground_node_offers_its_allocation_survives_a_crash_and_leaves_nothi
         supervisor.send_signal(signal.SIGTERM)
         assert supervisor.wait(HUNG) == 0, pool.output()
         assert not pool.processes() and not list(pool.nodes.iterdir())
+
+
+@pytest.fixture
+def secured(tmp_path, cache):
+    """A pool of a cluster with TLS and a token. It is reached through a follower, and has the fleet's inventory."""
+    config = tmp_path / "pool/config"
+    config.mkdir(parents=True)
+    (config / "hosts.yaml").write_text("hosts: {n1: {address: 127.0.0.1}}")
+    ca = certificates.authority_of(inventory.load(config / "hosts.yaml"))
+    inventory.make_once(config / "token", TOKEN.encode())
+
+    def node(name, *flags):
+        inventory.make_once(pem := config / f"{name}.pem", ca.issue(name, frozenset({"127.0.0.1"})))
+        files = {"auth_token_file": config / "token", "tls_ca": config / "tls/ca.pem", "tls_cert": pem, "tls_key": pem}
+        flags = ["--no-populate", "--no-worker", "--host", "127.0.0.1", *flags]
+        made = NodeProcess(tmp_path / name, flags, {key: str(path) for key, path in files.items()}, node_id=name)
+        made.token, made.tls = TOKEN, ssl.create_default_context(cafile=files["tls_ca"])
+        return made
+
+    client = {"P2P_TLS_CA": str(config / "tls/ca.pem"), "P2P_TOKEN": TOKEN}
+    with (
+        node("n1") as leader,
+        node("n2", "--no-voter", "--peers", leader.address) as follower,
+        ManualPool(tmp_path / "pool", follower, cache, **client) as pool,
+    ):
+        yield leader, pool
+
+
+@pytest.mark.campaign("pools")
+def test_machines_share_a_protected_certificate_and_stop_when_the_cluster_is_lost(secured, tmp_path):
+    leader, pool = secured
+    api = Described(pool.via)
+    pool.add(more=("--inventory", "absent.yaml")).refused(2, "need a certificate", "absent.yaml")
+    own = (pool.folder / "config/n1.pem").read_text()
+    assert "its common name must start with" in pool.add("certificate=config/n1.pem").err
+    assert pool.add().code == 0
+    job = pool.submit("p2pctl whoami")
+    first, command = pool.next_request()
+    token = {"P2P-Join-Token": shlex.split(command)[-2]}
+
+    def use(name, key, status):
+        return api.ask("POST", "/join/pool", {"name": name, "key": key * 32}, headers=token, status=status)
+
+    use(first + "0", "a", 401)
+    api.ask("GET", f"/join/pool/release?name={first}", headers={"P2P-Join-Token": "wrong"}, status=401)
+    plan = use(first, "a", 200)
+    assert use(first, "a", 200) == plan, "a machine repeats a request whose response was lost"
+    assert "already used" in use(first, "b", 401)["detail"]
+    assert pool.start(command).wait(HUNG) == 1 and "already used" in pool.output()
+
+    key = plan["certificate"].splitlines()[1]
+    assert plan["cluster_token"] == TOKEN and key not in own
+    assert not any(key.encode() in path.read_bytes() for path in leader.data.rglob("*") if path.is_file())
+    assert api.ask("GET", "/secrets")["secrets"] == [] and key not in json.dumps(api.ask("GET", "/pools"))
+
+    # A machine that is released loses its token.
+    assert pool.p2pctl("pools", "remove", "rented").code == 0
+    wait_until(lambda: not pool.is_requested(first))
+    use(first, "a", 401)
+    wait_until(lambda: not api.ask("GET", "/pools")["pools"])
+    assert pool.add(f"on_lost=echo $P2P_MACHINE > {tmp_path}/lost", "settings.work.notice_seconds=1").code == 0
+
+    second, command = pool.next_request()
+    with socket.socket() as closed:  # bound without listening, so that it rejects connections
+        closed.bind(("127.0.0.1", 0))
+        through_follower = command.replace(f"{leader.address},", f"127.0.0.1:{closed.getsockname()[1]},")
+        assert through_follower != command
+        assert pool.start(through_follower).wait(3 * HUNG) == 0, pool.output()
+    assert pool.via.wait_for(job, "completed", "failed")["state"] == "completed"
+    certificate = (pool.nodes / second / "config/node.pem").read_text()
+    removed = pool.p2pctl("nodes", "remove", second)
+    assert removed.code == 0, removed.err
+    wait_until(lambda: not pool.is_requested(second))
+    psutil.Process(int((pool.nodes / second / "pid").read_text())).terminate()
+    wait_until(lambda: not pool.processes())
+
+    job = pool.submit("sleep 600")
+    third, command = pool.next_request()
+    assert pool.start(command, "--set", "cluster.lost_seconds=3").wait(HUNG) == 0, pool.output()
+    assert pool.output().count("creating a virtual environment") <= 1
+    assert (pool.nodes / third / "config/node.pem").read_text() == certificate
+    pool.via.wait_for(job, "running")
+    leader.destroy()
+    pool.via.destroy()
+    wait_until(lambda: not pool.processes())
+    assert (tmp_path / "lost").read_text() == f"{third}\n"
+    assert "cluster.lost_seconds is 3" in (pool.nodes / f"{third}.log").read_text()
+    assert not (pool.nodes / third).exists()
+
+
+@pytest.mark.campaign("pools")
+def test_documented_options_are_accepted(tmp_path, cache):
+    with NodeProcess(tmp_path / "own", ["--no-populate"]) as own, ManualPool(tmp_path / "pool", own, cache) as pool:
+        assert pool.add().code == 0
+        with documents.Page("docs/how-to/pools-nodes.md") as page:
+            documents.run("\n".join(page.take("bash")), tmp_path, P2P_URL=own.url)
+        pool.submit("true")
+        name, command = pool.next_request()
+        assert command.startswith("/opt/conda/bin/python -I -c ")
+        token = {"P2P-Join-Token": shlex.split(command)[-2]}
+        plan = Described(own).ask("POST", "/join/pool", {"name": name, "key": "k" * 32}, headers=token)
+        assert plan["settings"]["cluster"]["lost_seconds"] == "10m" and plan["on_lost"] == "sudo poweroff"
+        for option, message in {
+            "pyton=x": "python",
+            "settings.peers=[a:1]": "is set by the pool",
+            "settings.work.max_job=1": "max_jobs",
+            "resources.cpus=-1": "node.resources",
+            "extras=nothing": "there is no extra",
+            "novalue": "is not KEY=VALUE",
+        }.items():
+            rejected = pool.p2pctl("pools", "set", "rented", "--node-option", option)
+            assert rejected.code and message in rejected.err, rejected.err
+
+
+@pytest.mark.campaign("pools")
+def test_release_has_the_files_of_the_built_wheel_and_rebuilds_itself_when_installed(tmp_path):
+    def contents(wheel):
+        with zipfile.ZipFile(wheel) as archive:
+            return {name: archive.read(name) for name in archive.namelist() if ".dist-info/" not in name}
+
+    wheel = release.wheel()
+    assert contents(BytesIO(wheel)) == contents(package.find(None).wheel())
+    zipfile.ZipFile(BytesIO(wheel)).extractall(tmp_path)
+    paths = [str(tmp_path / "p2porchestrator"), str(tmp_path)]
+    program = f"import sys; sys.path[:0] = {paths}; from p2p.pools import release as r; "
+    program += f"assert str(r.ROOT) == {paths[0]!r}; sys.stdout.buffer.write(r.wheel())"
+    assert subprocess.run([sys.executable, "-I", "-c", program], capture_output=True, check=True).stdout == wheel
