@@ -15,10 +15,9 @@ import pytest
 from tests.slurm import reference
 from tests.support.sshd import Sshd, keygen
 
-NEEDS_SLURM = [
-    pytest.mark.skipif(bool(reference.missing()), reason=f"not installed: {', '.join(reference.missing())}"),
-    pytest.mark.skipif(os.geteuid() != 0, reason="Slurm's daemons need root"),
-]
+needs_slurm = pytest.mark.skipif(
+    bool(reference.missing()) or os.geteuid() != 0, reason=f"needs root, and {', '.join(reference.PROGRAMS)}"
+)
 
 
 class Site:

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.slurm.pool_site import NEEDS_SLURM, running_site
+from tests.slurm.pool_site import needs_slurm, running_site
 from tests.support.cli import p2pctl
 from tests.support.documents import Page, run
 from tests.support.nodes import NodeProcess, node_offering, wait_until
@@ -25,12 +25,6 @@ MEMBER = """\
 until [ -e {gate} ]; do sleep 0.2; done
 echo "$P2P_NODE_ID $(env | grep -c ^SLURM)" | tee "$P2P_OUTPUT_DIR/result"
 """
-
-
-def needs_slurm(test):
-    for mark in NEEDS_SLURM:
-        test = mark(test)
-    return test
 
 
 @pytest.fixture(scope="module")
@@ -104,6 +98,18 @@ def test_sweep_overflows_into_allocations_and_training_outlives_one(site, tmp_pa
         assert set(nodes[:-3]) == {first} and set(nodes[-3:]) == {record["worker"]}
         (tmp_path / "own").touch()
         assert node.wait_for(too_long, "completed")["worker"] == "n1"
+
+
+@needs_slurm
+@pytest.mark.campaign("pools", long=True)
+def test_allocation_that_fails_is_an_alert_with_its_output(site, tmp_path, cache):
+    with own_node_with_pool(site, tmp_path, cache, ssh=False) as node:
+        assert p2pctl("pools", "set", "hpc", "--option", "setup=module load nothing", via=node).code == 0
+        node.submit(command=["true"], requires={"labels": {"pool": "hpc"}})
+        wait_until(lambda: "module: command not found" in " ".join(p2pctl("alerts", via=node).out.split()))
+        assert p2pctl("pools", "remove", "hpc", via=node).code == 0
+        wait_until(lambda: not node.request("GET", "/pools")[1]["pools"])
+        assert site.run("squeue", "-h") == ""
 
 
 @pytest.mark.campaign("pools")

@@ -12,10 +12,10 @@ import pytest
 from coordination.pools.records import Listed, Pool, Presence, Resources
 from p2p.pools.providers.base import ProviderError
 from p2p.pools.providers.slurm import SlurmProvider
-from tests.slurm.pool_site import NEEDS_SLURM, Site, running_site
+from tests.slurm.pool_site import Site, needs_slurm, running_site
 from tests.support.nodes import wait_until
 
-pytestmark = [pytest.mark.campaign("pools", long=True), *NEEDS_SLURM]
+pytestmark = [pytest.mark.campaign("pools", long=True), needs_slurm]
 
 LABEL = "0123abcd"
 SMALL = Resources(cpus=1)
@@ -118,3 +118,18 @@ def test_allocation_beyond_the_time_limit_of_its_partition_has_ended(site, tmp_p
 def test_rejected_request_has_the_message_of_sbatch(site, tmp_path):
     with pytest.raises(ProviderError, match=r"sbatch on 127\.0\.0\.1 exited with code 1: .*invalid partition"):
         Machine(site, tmp_path, "e", ssh=True, partition="nothing").up()
+
+
+def test_output_folder_that_the_compute_node_lacks_is_explained(site, tmp_path):
+    machine = Machine(site, tmp_path, "f", sbatch="--hold")
+    machine.up()
+    (tmp_path / "outputs").rmdir()
+    site.run("scontrol", "release", f"jobname={machine.name}")
+    wait_until(lambda: machine.listed() is None)
+    assert "it has no output file" in machine.explain()
+
+
+def test_unknown_login_host_is_an_error(site, tmp_path):
+    machine = Machine(site, tmp_path, "g", ssh=True, ssh_option=f"Port={site.login.port}")
+    with pytest.raises(ProviderError, match="Host key verification failed"):
+        machine.listed()
