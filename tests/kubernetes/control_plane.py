@@ -19,6 +19,7 @@ from tests.support.certificates import Authority
 from tests.support.nodes import free_port, wait_until
 from tests.support.patience import HUNG
 
+HOST_IN_PODS = "api-server"
 CONTROLLERS = (
     "garbagecollector,statefulset,disruption,persistentvolume-binder,serviceaccount,serviceaccount-token,"
     "root-ca-cert-publisher"
@@ -86,7 +87,7 @@ class ControlPlane:
 def control_plane(folder: Path) -> Iterator[ControlPlane]:
     """Its programs must be on PATH."""
     plane = ControlPlane(folder)
-    cert, key = plane.authority.issue("apiserver")
+    cert, key = plane.authority.issue("apiserver", host=HOST_IN_PODS)
     (folder / "tokens.csv").write_text(f"{plane.token},admin,admin,system:masters\n")
     etcd, peer = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
     client = {"kubeconfig": plane.kubeconfig, "leader-elect": "false", "secure-port": 0}

@@ -9,16 +9,13 @@ from __future__ import annotations
 import base64
 import contextlib
 import datetime
-import http.server
 import re
 import shlex
 import signal
-import ssl
 import subprocess
 import sys
 import threading
 import time
-import urllib.parse
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -27,7 +24,9 @@ from typing import Any
 import psutil
 
 from tests.cluster.netns import Net
-from tests.kubernetes.control_plane import ControlPlane
+from tests.kubernetes.control_plane import HOST_IN_PODS, ControlPlane
+from tests.kubernetes.kubelet_servers import api_relay, log_server
+from tests.lab import packages
 
 NODE = "stand-in"
 MISSING_IMAGE = "no-such-image"
@@ -66,7 +65,12 @@ class Kubelet:
 
     def __init__(self, plane: ControlPlane, folder: Path, net: Net) -> None:
         self.plane, self.folder, self.net = plane, folder, net
-        self.environment = {"PATH": f"{Path(sys.executable).parent}:/usr/bin:/bin:/usr/sbin", "HOME": "/run/home"}
+        self.environment = {
+            "PATH": f"{Path(sys.executable).parent}:{packages.kubernetes()}:/usr/bin:/bin:/usr/sbin",
+            "HOME": "/run/home",
+            "KUBERNETES_SERVICE_HOST": HOST_IN_PODS,
+            "KUBERNETES_SERVICE_PORT": str(plane.port),
+        }
         self.containers: dict[str, Container] = {}  # by the Pod's uid
         self.logs: dict[str, Container] = {}
         self.outside = net.addresses["pod0"].rpartition(".")[0] + ".1"  # where the Pods reach the test's own processes
@@ -211,13 +215,22 @@ class Kubelet:
             for item in source.get("items") or [{"key": key, "path": key} for key in data]:
                 (path / item["path"]).write_text(data[item["key"]])
                 (path / item["path"]).chmod(source["defaultMode"])
+        elif "projected" in volume:
+            self._write_service_account(pod, path)
         return path
+
+    def _write_service_account(self, pod: Any, folder: Path) -> None:
+        namespace, account = pod["metadata"]["namespace"], pod["spec"]["serviceAccountName"]
+        _, issued = self.plane.request("POST", f"/api/v1/namespaces/{namespace}/serviceaccounts/{account}/token", {})
+        (folder / "token").write_text(issued["status"]["token"])
+        (folder / "namespace").write_text(namespace)
+        (folder / "ca.crt").write_bytes(self.plane.authority.ca.read_bytes())
 
     def _write_hosts(self) -> None:
         """In place and never shorter, because the Pods have the file mounted and may be reading it."""
         lines = [f"{self.net.addresses[one.slot]} {one.hostnames}" for one in self.containers.values()]
         with (self.folder / "hosts").open("r+") as file:
-            file.write("\n".join(["127.0.0.1 localhost", *lines]).ljust(4_095) + "\n")
+            file.write("\n".join(["127.0.0.1 localhost", f"{self.outside} {HOST_IN_PODS}", *lines]).ljust(4_095) + "\n")
 
 
 def _path(pod: Any) -> str:
@@ -229,26 +242,6 @@ def _expand(word: str, variables: dict[str, str]) -> str:
     return re.sub(r"\$\$|\$\((\w+)\)", lambda found: variables.get(found[1], found[0]) if found[1] else "$", word)
 
 
-def _log_server(kubelet: Kubelet) -> http.server.HTTPServer:
-    """Serves ``/containerLogs/NAMESPACE/POD/CONTAINER``, to which the API server forwards ``kubectl logs``."""
-
-    class Handler(http.server.BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            url = urllib.parse.urlsplit(self.path)
-            tail = int(dict(urllib.parse.parse_qsl(url.query)).get("tailLines", 0))
-            self.send_response(200)
-            self.end_headers()
-            self.wfile.write("".join(kubelet.logs[url.path.split("/")[3]].log().splitlines(True)[-tail:]).encode())
-
-        def log_message(self, *_: Any) -> None:
-            pass
-
-    server, tls = http.server.HTTPServer(("127.0.0.1", 0), Handler), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    tls.load_cert_chain(*kubelet.plane.authority.issue("kubelet"))
-    server.socket = tls.wrap_socket(server.socket, server_side=True)
-    return server
-
-
 @contextlib.contextmanager
 def running_kubelet(plane: ControlPlane, folder: Path) -> Iterator[Kubelet]:
     """Registers one Kubernetes node, and runs its Pods until the context exits."""
@@ -256,7 +249,8 @@ def running_kubelet(plane: ControlPlane, folder: Path) -> Iterator[Kubelet]:
         net = stack.enter_context(contextlib.closing(Net(f"pod{number}" for number in range(ADDRESSES))))
         kubelet, stopped = Kubelet(plane, folder, net), threading.Event()
         stack.callback(lambda: [kubelet.remove(uid) for uid in list(kubelet.containers)])
-        server = stack.enter_context(_log_server(kubelet))
+        server = stack.enter_context(log_server(plane, lambda pod: kubelet.logs[pod].log()))
+        relay = stack.enter_context(api_relay(plane, kubelet.outside))
         status = {
             "capacity": CAPACITY,
             "addresses": [{"type": "InternalIP", "address": "127.0.0.1"}],
@@ -268,7 +262,7 @@ def running_kubelet(plane: ControlPlane, folder: Path) -> Iterator[Kubelet]:
             while not stopped.wait(0.3):
                 kubelet.sync()
 
-        for run, stop in ((server.serve_forever, server.shutdown), (sync, stopped.set)):
+        for run, stop in (*((one.serve_forever, one.shutdown) for one in (server, relay)), (sync, stopped.set)):
             thread = threading.Thread(target=run)
             thread.start()
             stack.callback(thread.join)

@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import json
-import os
 import shlex
-import shutil
 import sys
 
 import pytest
@@ -168,26 +166,3 @@ def test_rejected_pod_is_an_error_with_the_reason(pool_kubeconfig, options, mess
 def test_list_is_an_error_and_not_empty_when_the_token_is_rejected(plane):
     with pytest.raises(ProviderError, match=r"logged in|credentials"):
         Machine({"KUBECONFIG": plane.kubeconfig_with("expired")}).listed()
-
-
-@pytest.mark.usefixtures("machine")
-def test_node_in_a_pod_uses_its_service_account(plane, tmp_path, monkeypatch):
-    """kubectl runs with the files and the variables that Kubernetes gives to the Pods of the StatefulSet."""
-    plane.kubectl("create", "namespace", "p2p")
-    plane.kubectl("create", "serviceaccount", "p2p", "--namespace", "p2p")
-    (tmp_path / "token").write_text(plane.kubectl("create", "token", "p2p", "--namespace", "p2p").strip())
-    (tmp_path / "namespace").write_text("p2p")
-    shutil.copy(plane.authority.ca, tmp_path / "ca.crt")
-    mount = f"mount -t tmpfs none /run; mount --bind --mkdir {tmp_path} /run/secrets/kubernetes.io/serviceaccount"
-    (tmp_path / "kubectl").write_text(
-        f"#!/bin/sh\nunset KUBECONFIG\nexport HOME={tmp_path}\n"
-        f"export KUBERNETES_SERVICE_HOST=127.0.0.1 KUBERNETES_SERVICE_PORT={plane.port}\n"
-        f"""exec unshare --mount sh -ec '{mount}; exec "$@"' sh {shutil.which("kubectl")} "$@"\n"""
-    )
-    (tmp_path / "kubectl").chmod(0o755)
-    monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
-    one = Machine({}).up()
-    wait_until(lambda: one.explain() == "joining", every=0.5)
-    one.down()
-    with pytest.raises(ProviderError, match="system:serviceaccount:p2p:p2p"):
-        Machine({}, namespace="p2p").listed()

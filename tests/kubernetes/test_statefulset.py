@@ -26,25 +26,46 @@ def provide_volumes(plane):
         assert plane.request("POST", "/api/v1/persistentvolumes", volume)[0] == 201
 
 
-def test_statefulset_keeps_its_jobs_through_an_eviction_and_a_rolling_restart(plane, kubelet, tmp_path):
-    def p2pctl(*words, pod="p2p-0"):
-        done = kubelet.run_in(kubelet.logs[pod], "p2pctl", *words)
+@pytest.fixture(scope="module")
+def p2pctl(plane, kubelet, tmp_path_factory):
+    """Starts the StatefulSet as the guide does, and runs commands in its Pods."""
+
+    def command(*words, pod="p2p-0"):
+        done = kubelet.run_in(kubelet.logs[pod], "p2pctl", *map(str, words))
         assert done.returncode == 0, done.stdout + done.stderr + kubelet.logs[pod].log()[-3_000:]
         return done.stdout
 
-    def has_three_voters():
-        return len(json.loads(p2pctl("status", "--json"))["voters"]) == 3
-
-    shutil.copytree(MANIFESTS, tmp_path / "config/kubernetes")
+    folder = tmp_path_factory.mktemp("checkout")
+    shutil.copytree(MANIFESTS, folder / "config/kubernetes")
     with Page("docs/how-to/kubernetes.md") as page:
         prepare, start = page.take("bash")
-    run(prepare, tmp_path)
+    run(prepare, folder)
     plane.kubectl("label", "namespace", "p2p", *(f"pod-security.kubernetes.io/{how}=restricted" for how in MODES))
     plane.kubectl("apply", "--kustomize", MANIFESTS, "--dry-run=server", "--validate=strict")
     provide_volumes(plane)
-    run(start, tmp_path)
-    wait_until(has_three_voters, every=1)
+    run(start, folder)
+    wait_for_three_voters(command)
+    return command
 
+
+def wait_for_three_voters(p2pctl):
+    wait_until(lambda: len(json.loads(p2pctl("status", "--json"))["voters"]) == 3, every=1)
+
+
+@pytest.mark.usefixtures("pool_kubeconfig")
+def test_statefulset_starts_a_pool_with_its_service_account_and_tls(plane, p2pctl, tmp_path):
+    (resources := tmp_path / "resources.yaml").write_text("cpus: 1")
+    p2pctl(
+        *("pools", "add", "kube", "--provider", "kubernetes", "--resources", resources, "--max", 1, "--idle", "1s"),
+        *("--option", "namespace=p2p-pool", "--option", "image=python"),
+        *("--node-option", "certificate=/run/p2p/secret/node.pem"),
+    )
+    job = ["--label", "pool=kube", "--", "sh", "-c", "echo $P2P_NODE_ID"]
+    assert p2pctl("submit", "--wait", "--within", "2m", *job).startswith("kube-")
+    wait_until(lambda: not plane.objects("p2p-pool", "pods"), every=0.5)
+
+
+def test_statefulset_keeps_its_jobs_through_an_eviction_and_a_rolling_restart(plane, kubelet, p2pctl, tmp_path):
     script = "mkdir -p out; echo 42 > out/result"
     urls = ",".join(f"https://{name}.p2p-nodes.p2p.svc:8770" for name in reversed(NODES))
     job = p2pctl("submit", "--url", urls, "--output", "out", "--", "sh", "-c", script).strip()
@@ -60,7 +81,7 @@ def test_statefulset_keeps_its_jobs_through_an_eviction_and_a_rolling_restart(pl
     plane.kubectl("--namespace=p2p", "rollout", "restart", "statefulset/p2p")
     wait_until(lambda: all(kubelet.logs[name] is not before[name] for name in NODES), seconds=600)
     wait_until(lambda: all(kubelet.logs[name].is_ready for name in NODES))
-    wait_until(has_three_voters, every=1)
+    wait_for_three_voters(p2pctl)
     assert [name for name in NODES if "safe to stop" not in before[name].log()] == []
     p2pctl("fetch", job, str(tmp_path / "fetched"))
     assert [file.read_text() for file in (tmp_path / "fetched").rglob("result")] == ["42\n"]

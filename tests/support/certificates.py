@@ -57,15 +57,14 @@ class Authority:
         ends: datetime.timedelta = 90 * DAY,
         uses: tuple[x509.ObjectIdentifier, ...] = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH),
         into: Path | None = None,
+        host: str = "localhost",
     ) -> tuple[Path, Path]:
         """Write a node's (certificate, key) files, replacing any of that name."""
         folder = into or self.folder
         cert, key_file = folder / f"{name}.pem", folder / f"{name}.key"
         key = ec.generate_private_key(ec.SECP256R1())
         subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
-        names = x509.SubjectAlternativeName(
-            [x509.DNSName("localhost"), x509.IPAddress(ipaddress.ip_address("127.0.0.1"))]
-        )
+        names = x509.SubjectAlternativeName([x509.DNSName(host), x509.IPAddress(ipaddress.ip_address("127.0.0.1"))])
         builder = self._builder(subject, key, begins, ends).add_extension(names, critical=False)
         if uses:
             builder = builder.add_extension(x509.ExtendedKeyUsage(list(uses)), critical=False)
