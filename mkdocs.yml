@@ -55,6 +55,7 @@ nav:
       - Sharing a cluster with a team: how-to/team.md
       - Mixed versions during an upgrade: how-to/upgrade.md
       - Spot instances: how-to/spot.md
+      - Pools: how-to/pools.md
       - Pools on Slurm: how-to/pools-slurm.md
       - Pools on Kubernetes: how-to/pools-kubernetes.md
       - The nodes of a pool: how-to/pools-nodes.md
