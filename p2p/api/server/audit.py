@@ -103,4 +103,5 @@ async def _target(request: web.Request, response: web.StreamResponse, *, is_in_r
 
 
 def _text(value: Any) -> str:
-    return shortened_list(map(str, value)) if isinstance(value, list) else str(value)
+    """Only the keys of a mapping are recorded, because the node options of a pool include a private key."""
+    return shortened_list(map(str, value)) if isinstance(value, list | dict) else str(value)
