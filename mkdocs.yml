@@ -59,6 +59,8 @@ nav:
       - Pools on Slurm: how-to/pools-slurm.md
       - Pools on Kubernetes: how-to/pools-kubernetes.md
       - The nodes of a pool: how-to/pools-nodes.md
+      - Pools on rented machines: how-to/pools-clouds.md
+      - What pools cost: how-to/costs.md
       - Run the cluster on Kubernetes: how-to/kubernetes.md
       - Backup and restore: how-to/backup.md
       - TLS between nodes: how-to/tls.md

@@ -3,7 +3,7 @@ the table in docs/monitoring.md, the alert rules and the dashboard with this lis
 
 Names follow https://prometheus.io/docs/practices/naming/: base units, `_total` for counters, `_ratio` for fractions.
 Label values are a fixed set, except for job kinds (the first `MAX_KINDS` are named, the rest share `OTHER`), route
-templates and this node's GPUs. No label contains an id that a client can choose.
+templates, pools and this node's GPUs. No label contains an id that a client can choose.
 """
 
 from __future__ import annotations
@@ -91,6 +91,13 @@ FAMILIES: tuple[Family, ...] = (
     _family("p2p_leases_lost_total", "counter",
             "Attempts that this node abandoned as leader because their lease expired"),
     _family("p2p_attempts_reaped_total", "counter", "Attempts that this node's reaper abandoned", "reason"),
+    # -- pools
+    _family("p2p_pool_machines", "gauge", "Machines of each pool that are not released", "pool", "state", by="leader"),
+    _family("p2p_pool_max_machines", "gauge", "Maximum number of machines of each pool", "pool", by="leader"),
+    _family("p2p_pool_failing", "gauge", "1 if the pool's last machine or its provider's list has failed", "pool",
+            by="leader"),
+    _family("p2p_pool_spent", "gauge", "Money that each pool has spent since it was added", "pool", by="leader"),
+    _family("p2p_pool_budget", "gauge", "Budget of each pool that has one", "pool", by="leader"),
     # -- leadership
     _family("p2p_is_leader", "gauge", "1 if this node is the leader and serves requests"),
     _family("p2p_has_leader", "gauge", "1 if this node knows the leader"),

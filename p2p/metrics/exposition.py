@@ -17,7 +17,7 @@ from prometheus_client.gc_collector import GCCollector
 from prometheus_client.process_collector import ProcessCollector
 
 from coordination.reads.reader import QueueReader
-from p2p.metrics import consensus, machine, work
+from p2p.metrics import consensus, machine, pools, work
 from p2p.metrics.parts import Parts
 from p2p.metrics.renderer import Renderer, prefers_openmetrics, text_of
 from p2p.tasks import cancel_all
@@ -38,6 +38,7 @@ ON_THE_LOOP: dict[str, Part] = {
     "gossip": consensus.add_gossip,
     "desk": work.add_dispatcher,
     "worker": work.add_worker,
+    "pools": pools.add_pools,
     "files": machine.add_files,
     "gpus": machine.add_gpus,
     "loops": machine.add_loops,

@@ -43,6 +43,7 @@ def pages(node: NodeProcess) -> Iterator[dict[str, str]]:
         "done": f"#/jobs/{done}",
         "compare": f"#/compare?jobs={done},{running}",
         "gpus": "#/gpus",
+        "pools": "#/pools",
         "files": "#/files",
         "events": "#/events",
         "automation": "#/automation",

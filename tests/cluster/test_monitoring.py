@@ -179,6 +179,7 @@ def test_every_metric_is_exported_by_the_nodes_that_the_catalogue_names(cluster:
     """The alert rules and the dashboard query only metrics that exist."""
     queued = cluster["w"].submit(**sh("true", requires={"cpus": 4_000}))  # stays pending, so it has an age
     seldom = {"p2p_journal_snapshot_timestamp_seconds", "p2p_journal_snapshot_bytes"}  # no snapshot exists yet
+    seldom |= {name for name in CATALOGUE if name.startswith("p2p_pool_")}  # see test_costs.py
     pages: dict[str, Samples] = {}
 
     def steady() -> bool:

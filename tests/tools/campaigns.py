@@ -145,6 +145,8 @@ CAMPAIGNS = {
     ),
     "pools": Campaign(
         "Pools start and release machines. The long tests use a real Slurm and a real Kubernetes control plane.",
+        "examples/pools/* */*costs.py p2p/metrics/pools.py */dashboard/pools.js */test_dashboard_pools.py "
+        "tests/unit/p2p/pools/test_recipes.py "
         "coordination/pools/* p2p/pools/* config/kubernetes/* tests/kubernetes/* tests/slurm/*pool* "
         "p2p/node/lost.py tests/cluster/test_pool*.py tests/simulation/pools/* p2p/deploy/pool_machine/* "
         "p2p/access/join_script.py tests/lab/test_pool_machine.py",

@@ -14,13 +14,14 @@ import * as gpus from "./gpus.js";
 import * as job from "./job.js";
 import * as jobs from "./jobs.js";
 import * as node from "./node.js";
+import * as pools from "./pools.js";
 import * as queue from "./queue.js";
 import { start, state, subscribe } from "./store.js";
 
 const main = document.getElementById("main");
-const PAGES = { "": cluster, mine: jobs, queue, jobs, gpus, compare, files, events, automation };
-const TITLES = { "": "Cluster", mine: "My jobs", queue: "Queue", jobs: "Jobs", gpus: "GPUs", compare: "Compare", files: "Files", events: "Events", automation: "Automation" };
-const GO = { c: "#/", m: "#/mine", q: "#/queue", j: "#/jobs", g: "#/gpus", f: "#/files", e: "#/events", a: "#/automation" };
+const PAGES = { "": cluster, mine: jobs, queue, jobs, gpus, pools, compare, files, events, automation };
+const TITLES = { "": "Cluster", mine: "My jobs", queue: "Queue", jobs: "Jobs", gpus: "GPUs", pools: "Pools", compare: "Compare", files: "Files", events: "Events", automation: "Automation" };
+const GO = { c: "#/", m: "#/mine", q: "#/queue", j: "#/jobs", g: "#/gpus", p: "#/pools", f: "#/files", e: "#/events", a: "#/automation" };
 
 let shown = { name: null, view: null };
 

@@ -75,6 +75,7 @@ export function showKeys() {
     ["g j", "the jobs"],
     ...(document.body.matches(".team") ? [["g m", "my jobs"]] : []),
     ["g g", "the GPUs"],
+    ["g p", "the pools"],
     ["g f", "the files"],
     ["g e", "the events"],
     ["g a", "automation"],

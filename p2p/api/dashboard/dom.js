@@ -94,3 +94,10 @@ export function table(caption, columns, { hidden = true, wide = false, tall = fa
   const node = h("table", { class: wide ? "wide" : tall ? "tall" : null }, h("caption", { class: hidden ? "unseen" : null }, caption), head, body);
   return { node: h("div", { class: "scroll", tabindex: "0", role: "region", "aria-label": caption }, node), body };
 }
+
+/** Creates a select. `options` has the text for each value. */
+export function choice(label, options, value, onchange) {
+  const node = h("select", { "aria-label": label, onchange }, Object.entries(options).map(([key, text]) => h("option", { value: key }, text)));
+  node.value = value;
+  return node;
+}

@@ -1,7 +1,7 @@
 // The GPUs page: current allocations, a timeline and GPU hours. A node's GPUs with identical data share a row.
 
 import { meter } from "./charts.js";
-import { changed, h, list, place, say, svg, table } from "./dom.js";
+import { changed, choice, h, list, place, say, svg, table } from "./dom.js";
 import { NONE, clock, count, duration, megabytes, percent, plural } from "./format.js";
 import { source } from "./source.js";
 import { now } from "./store.js";
@@ -77,12 +77,6 @@ export function mount(root) {
   const update = () => [current, timeline, sums].forEach((one) => one.look());
   update();
   return { update, stop: () => ending.abort() };
-}
-
-function choice(label, options, value, onchange) {
-  const node = h("select", { "aria-label": label, onchange }, Object.entries(options).map(([key, text]) => h("option", { value: key }, text)));
-  node.value = value;
-  return node;
 }
 
 /** Limits the rows for speed, and notes that in `cut`. */

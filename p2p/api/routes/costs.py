@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import json
 from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import asdict
@@ -16,11 +17,11 @@ from coordination.pools.costs import KEYS, Amount, Costs, divide, paid_period, t
 from coordination.pools.records import HOUR_MS, Machine
 from coordination.reads.allocations import Allocation
 from coordination.reads.reader import QueueReader
-from coordination.wording import count
+from coordination.wording import count, span
 from p2p.api.responses.costs import CostReport
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import fresh, integer, operation, string
-from p2p.pools.store import PoolStore
+from p2p.pools.store import MACHINE, MOST_PAST, PAST_MACHINE, machine_from
 
 routes = web.RouteTableDef()
 
@@ -38,7 +39,7 @@ async def costs(request: web.Request) -> web.Response:
     as_of, dispatcher = await node_context.read_point(request), node_context.dispatcher
     until_ms = dispatcher.now_ms()
     since_ms = until_ms - days * 24 * HOUR_MS
-    machines = await _machines(PoolStore(node_context.access), since_ms, until_ms)
+    machines, warnings = await _machines(dispatcher, since_ms, until_ms)
     new = [name for name, machine in machines.items() if machine.requested_ms >= since_ms]
     claims = await dispatcher.ask(lambda reader: reader.allocations.claims(new))
     held = await _allocations(dispatcher, machines, since_ms, until_ms)
@@ -47,14 +48,23 @@ async def costs(request: web.Request) -> web.Response:
     )
     if by == "job":
         await dispatcher.ask(partial(_add_names, body["rows"]))
+    warnings += _missing_attempts(claims, held)
     period = {"since": since_ms / 1000, "until": until_ms / 1000, "by": by}
-    return answer(request, {**period, **body, "warnings": _warnings(claims, held), "as_of": as_of}, as_of=as_of)
+    return answer(request, {**period, **body, "warnings": warnings, "as_of": as_of}, as_of=as_of)
 
 
-async def _machines(store: PoolStore, since_ms: int, until_ms: int) -> dict[str, Machine]:
-    """The past machines are read last, so that a machine that is released between the two reads is not missed."""
-    machines = [*(await store.read()).machines.values(), *await store.past_machines()]
-    return {machine.name: machine for machine in machines if paid_period(machine, since_ms, until_ms)}
+async def _machines(dispatcher: Dispatcher, since_ms: int, until_ms: int) -> tuple[dict[str, Machine], list[str]]:
+    """The machines that cost money in the period, and a warning if some may be missing. Thousands of records are too
+    many to parse on the event loop."""
+    dispatcher.check_leads()
+    bodies = await dispatcher.ask(lambda reader: reader.access.of_kind(MACHINE) | reader.access.of_kind(PAST_MACHINE))
+    machines = await asyncio.to_thread(lambda: [machine_from(json.loads(body)) for body in bodies.values()])
+    released = [machine.released_ms for machine in machines if machine.released_ms is not None]
+    warnings = []
+    if len(released) >= MOST_PAST and min(released) > since_ms:
+        age = span((until_ms - min(released)) / 1000)
+        warnings.append(f"machines that were released more than {age} ago are missing; only {MOST_PAST:,} are kept")
+    return {machine.name: machine for machine in machines if paid_period(machine, since_ms, until_ms)}, warnings
 
 
 async def _allocations(dispatcher: Dispatcher, machines: Mapping[str, Machine], since_ms: int, now_ms: int) -> Held:
@@ -92,7 +102,7 @@ def _add_names(rows: list[dict[str, Any]], reader: QueueReader) -> None:
         row["name"] = reader.allocations.name_of(row["of"])
 
 
-def _warnings(claims: Mapping[str, int], held: Held) -> list[str]:
+def _missing_attempts(claims: Mapping[str, int], held: Held) -> list[str]:
     missing = sum(max(claimed - len(held.get(node, ())), 0) for node, claimed in claims.items())
     if not missing:
         return []

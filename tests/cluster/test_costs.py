@@ -1,0 +1,76 @@
+"""The cost of pools on a real node, and the commands of the guides to costs and to rented machines."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.cluster.samples import of, samples
+from tests.support import cloud_mock
+from tests.support.documents import Page, run
+from tests.support.nodes import ROOT, NodeProcess, node_offering, wait_until
+from tests.support.programs import needs
+from tests.support.scripted_pool import add_pool, run_on_pool
+
+pytestmark = pytest.mark.campaign("pools")
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[NodeProcess]:
+    with node_offering(tmp_path, {"cpus": 1, "memory_mb": 1_000, "gpus": []}) as started:
+        yield started
+
+
+def test_costs_of_jobs_and_idle_time_add_up_to_what_the_pool_has_spent(node: NodeProcess, tmp_path: Path) -> None:
+    assert "no pool had a machine" in run("p2pctl gpus --usage pool", tmp_path, P2P_URL=node.url)
+    add_pool(node, "rented", tmp_path / "machines", budget=10_000)
+    job, machine = run_on_pool(node, user="ann", name="train", max_attempts=1)
+    told = wait_until(lambda: of(found := samples(node), "p2p_pool_machines", state="ready") and found)
+    assert (of(told, "p2p_pool_budget", pool="rented"), of(told, "p2p_pool_failing")) == (10_000, 0)
+    assert of(told, "p2p_pool_spent") > 0
+    assert node.request("POST", "/worker/fail", {"id": job, "attempt": 1, "worker": machine, "error": "x"})[0] == 200
+
+    with Page("docs/how-to/costs.md") as page:
+        [commands] = page.take("bash")
+    shown = run(commands, tmp_path, P2P_URL=node.url)
+    for row in (r"rented( +[\d.,]+){5}", r"ann( +[\d.,]+){3}", rf"{job}( +[\d.,]+){{3}} +ann +train"):
+        assert re.search(f"^{row}$", shown, re.MULTILINE), shown
+
+    before = node.request("GET", "/pools")[1]["pools"][0]["spent"]
+    current = node.request("GET", "/costs")[1]["total"]["cost"]
+    assert before <= current <= node.request("GET", "/pools")[1]["pools"][0]["spent"]
+    assert node.request("DELETE", "/pools/rented?force=1")[0] == 200
+    costs, finished = node.request("GET", "/costs?by=job")[1], node.job(job)
+    [row], [idle] = costs["rows"], costs["idle"]
+    assert row["cost"] == pytest.approx(finished["finished_at"] - finished["claimed_at"], abs=0.002)
+    assert row["cost"] + idle["cost"] == pytest.approx(costs["total"]["cost"]) and not costs["warnings"]
+    assert node.request("GET", "/costs?by=job&limit=0")[1]["others"]["cost"] == row["cost"]
+
+    assert node.request("POST", "/work_queue/purge_failed", {"max_age_hours": 0})[0] == 200
+    after = node.request("GET", "/costs?by=job")[1]
+    assert (after["rows"], after["total"]) == ([], costs["total"])
+    assert "lack 1 attempt" in after["warnings"][0]
+
+
+def test_commands_of_the_recipes_add_pools_that_list_their_machines(tmp_path: Path) -> None:
+    needs("jq")
+    cloud_mock.install(tmp_path)
+    (tmp_path / "cloud.json").write_text(json.dumps({"machines": [], "failing": []}))
+    mocks = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "CLOUD": str(tmp_path / "cloud.json")}
+    secrets = dict.fromkeys(("SKYPILOT_API_SERVER_ENDPOINT", "VAST_API_KEY", "RUNPOD_API_KEY"), "not-a-real-one")
+    node = NodeProcess(tmp_path, ["--no-populate", "--no-worker"])
+    node.environment = mocks
+    with node, Page("docs/how-to/pools-clouds.md") as page:
+        run("\n".join(page.take("bash")), ROOT, P2P_URL=node.url, **secrets)
+
+        def listed() -> list[str]:
+            pools = node.request("GET", "/pools")[1]["pools"]
+            assert not any(pool["error"] for pool in pools), pools
+            return [pool["name"] for pool in pools if pool["listed_at"]]
+
+        wait_until(lambda: listed() == ["runpod", "sky", "vast"])
