@@ -12,6 +12,7 @@
     host.py ── remote.py ══ SSH ══> onhost/ ── respawn.py (restarts the node without systemd)
        └── layout.py              the files that a host should have
     invite.py ══ the cluster's API ══> join.py ── onhost/     a machine that joins without SSH
+    pool_machine/ ── onhost/                                  a machine of a pool, which runs its join command
 
 - A host needs only sshd and Python 3.11. `onhost` is sent with each command and exchanges JSON on stdin and stdout.
 - Secrets are sent only on stdin and stdout, into private files. They never appear in arguments, variables or logs.
@@ -19,5 +20,5 @@
   on its own. The lock against concurrent commands is released with the connection.
 - `up` compares hashes and changes only what differs, so it is idempotent and can be repeated after an interruption.
 
-Only ``p2pctl fleet`` imports this package, because asyncssh is slow to load.
+No node imports this package, and ``p2pctl`` does so only where it is needed, because asyncssh is slow to load.
 """

@@ -116,7 +116,7 @@ def test_machines_share_a_protected_certificate_and_stop_when_the_cluster_is_los
     assert plan["cluster_token"] == TOKEN and key not in own
     stored = b"".join(path.read_bytes() for path in leader.data.glob("*.db*"))
     assert stored and key.encode() not in stored and b"PRIVATE KEY" not in stored
-    assert "node=python, folder, cache, certificate" in pool.p2pctl("audit", "--json").out
+    assert "node=cache, certificate, folder, python" in pool.p2pctl("audit", "--json").out
     assert api.ask("GET", "/secrets")["secrets"] == [] and key not in json.dumps(api.ask("GET", "/pools"))
 
     # A machine that is released loses its token.
