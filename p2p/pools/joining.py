@@ -98,7 +98,7 @@ def node_settings(pool: Pool, machine: Machine, cluster: Cluster) -> dict[str, A
     }
     defaults["cluster"]["lost_seconds"] = LOST_SECONDS
     defaults |= {"work": {"drain_on_sigterm": True}, "populator": {"enabled": False}}
-    defaults["local_reads"] = cluster.settings.auth_token is None  # strangers may have a login on the machine
+    defaults["local_reads"] = cluster.settings.auth_token is None  # other users may have a login on the machine
     if pool.wall_seconds is not None and pool.provider == "command":  # the other providers know the exact time
         defaults["work"]["ends_at"] = machine.requested_ms / 1000 + pool.wall_seconds
         defaults["work"]["notice_seconds"] = pool.notice_seconds

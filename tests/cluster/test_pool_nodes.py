@@ -16,8 +16,8 @@ import pytest
 from p2p.deploy import certificates, inventory, package
 from p2p.pools import release
 from p2p.pools.joining import MAX_COMMAND_CHARS
-from tests.support import documents
 from tests.support.described import Described
+from tests.support.documents import Page, run
 from tests.support.nodes import NodeProcess, wait_until
 from tests.support.patience import HUNG
 from tests.support.pool_machines import ManualPool
@@ -158,8 +158,8 @@ def test_machines_share_a_protected_certificate_and_stop_when_the_cluster_is_los
 def test_documented_options_are_accepted(tmp_path, cache):
     with NodeProcess(tmp_path / "own", ["--no-populate"]) as own, ManualPool(tmp_path / "pool", own, cache) as pool:
         assert pool.add().code == 0
-        with documents.Page("docs/how-to/pools-nodes.md") as page:
-            documents.run("\n".join(page.take("bash")), tmp_path, P2P_URL=own.url)
+        with Page("docs/how-to/pools-nodes.md") as page:
+            run("\n".join(page.take("bash")), tmp_path, P2P_URL=own.url)
         pool.submit("true")
         name, command = pool.next_request()
         assert command.startswith("/opt/conda/bin/python -I -c ")
