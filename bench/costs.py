@@ -1,7 +1,7 @@
 """Measures ``GET /costs`` for many jobs on many machines, and how long other reads of the queue take meanwhile.
 
-A busy week is taken to be 20,000 jobs on 500 machines, and the defaults are ten times that. Scripted workers with the
-machines' names complete the jobs. The records of the machines are then written directly into the node's queue.
+A busy week is taken to be 20,000 jobs on 500 machines, and the defaults are ten times that. The state machine runs
+the jobs outside the node, which is much faster than through the API, and its rows are copied into the node's queue.
 
 Usage: python -m bench.costs [--jobs N] [--machines N] [--requests N]
 """
@@ -24,35 +24,49 @@ from coordination.http.connection import Connection
 from coordination.http.target import resolve
 from coordination.pools.names import label_of, machine_name
 from coordination.pools.records import Machine, State
+from coordination.queue import commands as c
 from p2p.pools.store import PAST_MACHINE
+from tests.unit.coordination.drive import Queue, new_job
 
 LIMIT_SECONDS = 10.0  # the dashboard waits for twelve
 USERS, POOLS, JOBS_AT_ONCE = 20, 4, 20
+JOB_MS = 10_000
 
 
-def work(connection: Connection, number: int, jobs: int) -> Machine:
-    """Runs jobs as the node of one machine, and returns the machine's record."""
-    pool = f"pool{number % POOLS}"
-    name, start_ms = machine_name(pool, label_of("bench"), number), int(time.time() * 1000)
-    job = {"command": ["train"], "name": "train", "user": f"user{number % USERS}", "requires": {"cpus": 1}}
-    connection.post("/jobs", {"jobs": [job] * jobs})
-    claim = {"worker": name, "resources": {"cpus": JOBS_AT_ONCE}, "max_jobs": JOBS_AT_ONCE}
-    while jobs:
-        claimed = connection.post("/worker/claim", claim)["jobs"]
-        if items := [{"id": job["id"], "attempt": job["attempt"], "worker": name} for job in claimed]:
-            connection.post("/worker/complete", {"items": items})
-        jobs -= len(items)
-    times: dict[str, Any] = {"requested_ms": start_ms, "started_ms": start_ms, "released_ms": int(time.time() * 1000)}
-    return Machine(name=name, pool=pool, state=State.RELEASED, price_per_hour=3_600, gpus=1, **times)
+def work(queue: Queue, number: int, jobs: int) -> Machine:
+    """Runs jobs on one machine, and returns the machine's record."""
+    pool, first, start_ms = f"pool{number % POOLS}", (number - 1) * jobs + 1, queue.now
+    name = machine_name(pool, label_of("bench"), number)
+    spec = json.dumps({"command": ["train"], "name": "train", "user": f"user{number % USERS}"}).encode()
+    queue.submit(*(new_job(f"j{seq}", spec=spec) for seq in range(first, first + jobs)))
+    for start in range(first, first + jobs, JOBS_AT_ONCE):
+        numbers = range(start, min(start + JOBS_AT_ONCE, first + jobs))
+        queue.apply(c.Claim(queue.now, name, tuple(c.Pick(seq, None) for seq in numbers)))
+        queue.apply(c.Begin(queue.now, name, tuple(c.Began(f"j{seq}", 1, queue.now) for seq in numbers)))
+        queue.now += JOB_MS
+        results = (c.AttemptDone(f"j{seq}", 1, name, True, None, None, 0, True, 0, "exit") for seq in numbers)
+        queue.apply(c.Finish(queue.now, tuple(results)))
+    queue.events.clear()
+    times: dict[str, Any] = {"requested_ms": start_ms, "started_ms": start_ms, "released_ms": queue.now + JOB_MS}
+    return Machine(name=name, pool=pool, state=State.RELEASED, price_per_hour=2, gpus=1, **times)
 
 
-def record(running: BenchNode, machines: list[Machine]) -> None:
+def fill(running: BenchNode, jobs: int, machines: int) -> list[Machine]:
+    """Writes the history into the node's queue."""
+    queue = Queue(str(source := running.folder / "history.db"))
+    queue.now = int(time.time() * 1000) - (jobs // JOBS_AT_ONCE + machines + 1) * JOB_MS
+    records = [work(queue, number, jobs // machines) for number in range(1, machines + 1)]
+    queue.state.close()
     [path] = running.folder.rglob("state.db")
-    with closing(apsw.Connection(str(path))) as queue:
-        queue.set_busy_timeout(10_000)
-        with queue:
-            rows = [(PAST_MACHINE, machine.name, json.dumps(asdict(machine))) for machine in machines]
-            queue.executemany("INSERT INTO access VALUES (?, ?, ?)", rows)
+    with closing(apsw.Connection(str(path))) as target:
+        target.set_busy_timeout(10_000)
+        target.execute("ATTACH ? AS source", (str(source),))
+        with target:
+            for table in ("shapes", "jobs", "history", "workers"):
+                target.execute(f"INSERT INTO main.{table} SELECT * FROM source.{table}")  # noqa: S608 - constants
+            rows = [(PAST_MACHINE, machine.name, json.dumps(asdict(machine))) for machine in records]
+            target.executemany("INSERT INTO main.access VALUES (?, ?, ?)", rows)
+    return records
 
 
 def measure(url: str, by: str, expected: float) -> tuple[float, float]:
@@ -77,10 +91,8 @@ def main() -> None:
     flags.add_argument("--machines", type=int, default=5_000)
     flags.add_argument("--requests", type=int, default=3)
     options = flags.parse_args()
-    with node("--no-worker", settings={"queue": {"keep_finished": options.jobs}}) as running:
-        connection, each = Connection(resolve(running.url)), options.jobs // options.machines
-        machines = [work(connection, number, each) for number in range(1, options.machines + 1)]
-        record(running, machines)
+    with node("--no-worker") as running:
+        machines = fill(running, options.jobs, options.machines)
         expected = sum(machine.cost(0) for machine in machines)
         taken = {
             by: [measure(running.url, by, expected) for _ in range(options.requests)] for by in ("pool", "user", "job")
