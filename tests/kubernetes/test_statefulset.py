@@ -27,7 +27,14 @@ def provide_volumes(plane):
 
 
 @pytest.fixture(scope="module")
-def p2pctl(plane, kubelet, tmp_path_factory):
+def checkout(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("checkout")
+    shutil.copytree(MANIFESTS, folder / "config/kubernetes")
+    return folder
+
+
+@pytest.fixture(scope="module")
+def p2pctl(plane, kubelet, checkout):
     """Starts the StatefulSet as the guide does, and runs commands in its Pods."""
 
     def command(*words, pod="p2p-0"):
@@ -35,15 +42,13 @@ def p2pctl(plane, kubelet, tmp_path_factory):
         assert done.returncode == 0, done.stdout + done.stderr + kubelet.logs[pod].log()[-3_000:]
         return done.stdout
 
-    folder = tmp_path_factory.mktemp("checkout")
-    shutil.copytree(MANIFESTS, folder / "config/kubernetes")
     with Page("docs/how-to/kubernetes.md") as page:
-        prepare, start = page.take("bash")
-    run(prepare, folder)
+        prepare, start, prepare_pool = page.take("bash")
+    run(prepare, checkout)
     plane.kubectl("label", "namespace", "p2p", *(f"pod-security.kubernetes.io/{how}=restricted" for how in MODES))
     plane.kubectl("apply", "--kustomize", MANIFESTS, "--dry-run=server", "--validate=strict")
     provide_volumes(plane)
-    run(start, folder)
+    run(start + prepare_pool, checkout)
     wait_for_three_voters(command)
     return command
 
@@ -52,13 +57,12 @@ def wait_for_three_voters(p2pctl):
     wait_until(lambda: len(json.loads(p2pctl("status", "--json"))["voters"]) == 3, every=1)
 
 
-@pytest.mark.usefixtures("pool_kubeconfig")
-def test_statefulset_starts_a_pool_with_its_service_account_and_tls(plane, p2pctl, tmp_path):
+def test_statefulset_starts_a_pool_with_its_service_account_and_tls(plane, p2pctl, checkout, tmp_path):
     (resources := tmp_path / "resources.yaml").write_text("cpus: 1")
     p2pctl(
         *("pools", "add", "kube", "--provider", "kubernetes", "--resources", resources, "--max", 1, "--idle", "1s"),
         *("--option", "namespace=p2p-pool", "--option", "image=python"),
-        *("--node-option", "certificate=/run/p2p/secret/node.pem"),
+        *("--node-option", f"certificate={checkout}/config/tls/pool.pem"),
     )
     job = ["--label", "pool=kube", "--", "sh", "-c", "echo $P2P_NODE_ID"]
     assert p2pctl("submit", "--wait", "--within", "2m", *job).startswith("kube-")
