@@ -91,14 +91,14 @@ def secured(tmp_path, cache):
 
 
 @pytest.mark.campaign("pools")
-def test_machines_share_a_protected_certificate_and_stop_when_the_cluster_is_lost(secured, tmp_path):
+def test_join_token_works_once_for_one_machine_and_the_certificate_is_stored_encrypted(secured):
     leader, pool = secured
     api = Described(pool.via)
     pool.add(more=("--inventory", "absent.yaml")).refused(2, "need a certificate", "absent.yaml")
     own = (pool.folder / "config/n1.pem").read_text()
     assert "its common name must start with" in pool.add("certificate=config/n1.pem").err
     assert pool.add().code == 0
-    job = pool.submit("p2pctl whoami")
+    pool.submit("true")
     first, command = pool.next_request()
     token = {"P2P-Join-Token": shlex.split(command)[-2]}
 
@@ -123,35 +123,39 @@ def test_machines_share_a_protected_certificate_and_stop_when_the_cluster_is_los
     assert pool.p2pctl("pools", "remove", "rented").code == 0
     wait_until(lambda: not pool.is_requested(first))
     use(first, "a", 401)
-    wait_until(lambda: not api.ask("GET", "/pools")["pools"])
-    assert pool.add(f"on_lost=echo $P2P_MACHINE > {tmp_path}/lost", "settings.work.notice_seconds=1").code == 0
 
-    second, command = pool.next_request()
+
+@pytest.mark.campaign("pools", long=True)
+def test_machines_share_a_certificate_and_stop_when_the_cluster_is_lost(secured, tmp_path):
+    leader, pool = secured
+    assert pool.add(f"on_lost=echo $P2P_MACHINE > {tmp_path}/lost", "settings.work.notice_seconds=1").code == 0
+    job = pool.submit("p2pctl whoami")
+    first, command = pool.next_request()
     with socket.socket() as closed:  # bound without listening, so that it rejects connections
         closed.bind(("127.0.0.1", 0))
         through_follower = command.replace(f"{leader.address},", f"127.0.0.1:{closed.getsockname()[1]},")
         assert through_follower != command
         assert pool.start(through_follower).wait(3 * HUNG) == 0, pool.output()
     assert pool.via.wait_for(job, "completed", "failed")["state"] == "completed"
-    certificate = (pool.nodes / second / "config/node.pem").read_text()
-    removed = pool.p2pctl("nodes", "remove", second)
+    certificate = (pool.nodes / first / "config/node.pem").read_text()
+    removed = pool.p2pctl("nodes", "remove", first)
     assert removed.code == 0, removed.err
-    wait_until(lambda: not pool.is_requested(second))
-    psutil.Process(int((pool.nodes / second / "pid").read_text())).terminate()
+    wait_until(lambda: not pool.is_requested(first))
+    psutil.Process(int((pool.nodes / first / "pid").read_text())).terminate()
     wait_until(lambda: not pool.processes())
 
     job = pool.submit("sleep 600")
-    third, command = pool.next_request()
+    second, command = pool.next_request()
     assert pool.start(command, "--set", "cluster.lost_seconds=3").wait(HUNG) == 0, pool.output()
     assert pool.output().count("creating a virtual environment") <= 1
-    assert (pool.nodes / third / "config/node.pem").read_text() == certificate
+    assert (pool.nodes / second / "config/node.pem").read_text() == certificate
     pool.via.wait_for(job, "running")
     leader.destroy()
     pool.via.destroy()
     wait_until(lambda: not pool.processes())
-    assert (tmp_path / "lost").read_text() == f"{third}\n"
-    assert "cluster.lost_seconds is 3" in (pool.nodes / f"{third}.log").read_text()
-    assert not (pool.nodes / third).exists()
+    assert (tmp_path / "lost").read_text() == f"{second}\n"
+    assert "cluster.lost_seconds is 3" in (pool.nodes / f"{second}.log").read_text()
+    assert not (pool.nodes / second).exists()
 
 
 @pytest.mark.campaign("pools")
