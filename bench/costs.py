@@ -63,7 +63,7 @@ def fill(running: BenchNode, jobs: int, machines: int) -> list[Machine]:
         target.execute("ATTACH ? AS source", (str(source),))
         with target:
             for table in ("shapes", "jobs", "history", "workers"):
-                target.execute(f"INSERT INTO main.{table} SELECT * FROM source.{table}")  # noqa: S608 - constants
+                target.execute(f"INSERT INTO main.{table} SELECT * FROM source.{table}")
             rows = [(PAST_MACHINE, machine.name, json.dumps(asdict(machine))) for machine in records]
             target.executemany("INSERT INTO main.access VALUES (?, ?, ?)", rows)
     return records
