@@ -50,16 +50,16 @@ class NewPool(_Settings):
     """A pool to add."""
 
     name: str = Field(pattern=POOL_NAME, description="up to 24 lowercase letters, digits and hyphens")
-    provider: Literal["slurm", "kubernetes", "command"]
-    resources: PoolResources
+    provider: Literal["slurm", "kubernetes", "command"] = Field(description="the system that creates its machines")
+    resources: PoolResources = Field(description="what each machine offers")
     max_nodes: MaxNodes
 
 
 class PoolChange(_Settings):
     """The settings to change. Those that are absent stay as they are, and so do absent options."""
 
-    resources: PoolResources | None = None
-    max_nodes: MaxNodes | None = None
+    resources: PoolResources | None = Field(None, description="what each new machine offers")
+    max_nodes: MaxNodes | None = Field(None, description="maximum number of machines at the same time")
 
 
 def new_pool(body: NewPool, *, label: str, admin: str | None) -> Pool:
