@@ -8,6 +8,7 @@ import ssl
 import subprocess
 import sys
 import zipfile
+from contextlib import suppress
 from io import BytesIO
 
 import psutil
@@ -138,10 +139,12 @@ def test_machines_share_a_certificate_and_stop_when_the_cluster_is_lost(secured,
         assert pool.start(through_follower).wait(3 * HUNG) == 0, pool.output()
     assert pool.via.wait_for(job, "completed", "failed")["state"] == "completed"
     certificate = (pool.nodes / first / "config/node.pem").read_text()
+    supervisor = psutil.Process(int((pool.nodes / first / "pid").read_text()))
     removed = pool.p2pctl("nodes", "remove", first)
     assert removed.code == 0, removed.err
     wait_until(lambda: not pool.is_requested(first))
-    psutil.Process(int((pool.nodes / first / "pid").read_text())).terminate()
+    with suppress(psutil.NoSuchProcess):  # a node that is locked out may have stopped itself
+        supervisor.terminate()
     wait_until(lambda: not pool.processes())
 
     job = pool.submit("sleep 600")
