@@ -140,9 +140,9 @@ def test_machines_share_a_certificate_and_stop_when_the_cluster_is_lost(secured,
     assert pool.via.wait_for(job, "completed", "failed")["state"] == "completed"
     certificate = (pool.nodes / first / "config/node.pem").read_text()
     supervisor = psutil.Process(int((pool.nodes / first / "pid").read_text()))
-    removed = pool.p2pctl("nodes", "remove", first)
-    assert removed.code == 0, removed.err
+    assert pool.p2pctl("drain", "--remove", first).code == 0
     wait_until(lambda: not pool.is_requested(first))
+    assert Described(leader).ask("POST", f"/nodes/{first}/remove")["lock_out"]["certificate"] == "shared"
     with suppress(psutil.NoSuchProcess):  # a node that is locked out may have stopped itself
         supervisor.terminate()
     wait_until(lambda: not pool.processes())
