@@ -117,6 +117,17 @@ def test_jobs_overflow_into_a_pool_and_their_results_outlive_its_machines(home):
         assert pool_of(node)["spent"] > 0 and "pool_" not in p2pctl("alerts", via=node).out
 
 
+@pytest.mark.campaign("pools", long=True)
+def test_the_machine_of_a_node_that_is_locked_out_is_released(home):
+    with own_nodes(home) as cluster:
+        node = cluster["n1"]
+        assert add_pool(node, "--max", "1").code == 0
+        name = node.wait_for(node.submit(command=["true"]), "completed")["worker"]
+        assert node.request("POST", f"/nodes/{name}/remove")[0] == 200
+        wait_until(lambda: not pool_of(node)["machines"])
+        assert machines(home) == []
+
+
 def test_a_failed_request_is_an_alert_with_the_providers_message_and_without_its_secret(home):
     with own_nodes(home) as cluster:
         node, up = cluster["n1"], script(home, "up", '\ufeff#!/bin/sh\r\necho "no stock for $KEY" >&2\r\nexit 3\r\n')

@@ -194,6 +194,7 @@ class Mark(TypedDict, total=False):
     jobs_left: int
     drained: bool
     spot: bool
+    pool: str | None
     leaving: bool
     departure: Departure | None
     lock_out: Annotated[LockOut, says("only after a drain that declares the node gone")]
