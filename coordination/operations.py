@@ -331,9 +331,11 @@ class Operations:
             raise Refused(404, f"there is no job {id[:80]!r}{hint}", field="id")
         if "counts" in record and _has_in_progress(record):
             record["warnings"] += snapshot_warnings.of_array(self._dispatcher.leases, record["id"])
-        if "counts" in record and record["counts"]["pending"] and self._dispatcher.rounds.planner.quotas:
+        has_pools = bool(self._dispatcher.pool_outlooks)
+        if "counts" in record and record["counts"]["pending"] and (has_pools or self._dispatcher.rounds.planner.quotas):
             member = await self._dispatcher.ask(lambda reader: reader.next_member(id))
-            if member is not None and (why := self._dispatcher.why_pending(member)).startswith(OVER_QUOTA):
+            why = "" if member is None else self._dispatcher.why_pending(member)
+            if why.startswith(OVER_QUOTA) or (why and has_pools):
                 record["why_pending"] = why
         return masked(record)
 

@@ -178,7 +178,7 @@ class _Turn:
         unfit = [need for need in unfit if machine.name not in need.not_nodes]
         if self._for_ms("unfit", machine.name, bool(unfit)) > UNFIT_MS:
             lacks = tally(unfit[0], [room.node], idle=True)[0]
-            self._give_up([machine], f"its node offers less than the pool's resources, and a job {lacks}")
+            self._give_up([machine], f"it has less than the pool's resources file promises, and a job {lacks}")
             self._fail(self._machines[machine.name])
 
     def _release_if_unused(self, machine: Machine, *, is_wanted: bool) -> None:

@@ -24,6 +24,10 @@ def settle_ms(pool: Pool) -> int:
     return round(min(SETTLE_SECONDS, pool.join_seconds) * 1000)
 
 
+def silent_seconds(pool: Pool) -> float:
+    return min(SILENT_SECONDS, pool.join_seconds)
+
+
 def advance(machine: Machine, pool: Pool, facts: Facts, silent_ms: int) -> Step:
     """`silent_ms` is how long this leader has had no contact with the machine's node."""
     if machine.state.is_coming:
@@ -101,7 +105,7 @@ def _why_gone(machine: Machine, pool: Pool, facts: Facts, silent_ms: int) -> str
         return ""  # until their leases expire, the node may return with them
     if facts.is_unlisted(machine, facts.now_ms - silent_ms):
         return "the provider does not list it any more"
-    if silent_ms > min(SILENT_SECONDS, pool.join_seconds) * 1000:
+    if silent_ms > silent_seconds(pool) * 1000:
         return f"its node has not responded for {span(silent_ms / 1000)}"
     return ""
 

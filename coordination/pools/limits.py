@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import NamedTuple
 
-from coordination.pools.records import Machine, Pool
+from coordination.pools.records import Machine, Pool, State
 from coordination.wording import count, span
 
 FIRST_BACKOFF_MS, LONGEST_BACKOFF_MS = 10_000, 1_800_000
@@ -32,7 +32,10 @@ def headroom(pool: Pool, machines: Collection[Machine], now_ms: int, list_error:
         return Headroom(0, f"cannot list its machines: {list_error}")
     if (wait_ms := retry_ms(pool) - now_ms) > 0:
         return Headroom(0, f"tries again in {span(wait_ms / 1000)}, after a failure: {pool.error}")
-    return Headroom(max(pool.max_nodes - len(machines), 0), f"is limited to {count(pool.max_nodes, 'node')}")
+    limit = f"is limited to {count(pool.max_nodes, 'node')}"
+    if going := sum(machine.state in (State.LEAVING, State.RELEASING) for machine in machines):
+        limit += f", and waits for the release of {going}" + (f", after a failure: {pool.error}" if pool.error else "")
+    return Headroom(max(pool.max_nodes - len(machines), 0), limit)
 
 
 def spent(pool: Pool, machines: Collection[Machine], now_ms: int) -> float:

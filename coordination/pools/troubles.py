@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from coordination.alert_catalogue import POOL_BUDGET, POOL_FAILING, POOL_UNRELEASED, AlertName
 from coordination.pools import limits, names
 from coordination.pools.facts import Facts
-from coordination.pools.records import Machine, Pool, State
+from coordination.pools.records import Machine, Pool
 
 PATIENCE_MS = 60_000  # how long a problem that may pass lasts before it is an alert
 
@@ -39,7 +39,7 @@ class Troubles:
                 )
             if budget := _budget(pool, machines, facts.now_ms):
                 found[POOL_BUDGET.about(name)] = budget
-            problems = [(one.name, _problem(one, facts, obstacles)) for one in machines]
+            problems = [(one.name, obstacles.get(one.name, "")) for one in machines]
             strays = (
                 node for node in pool_nodes if node not in facts.machines and names.is_ours(node, name, facts.label)
             )
@@ -59,9 +59,3 @@ def _budget(pool: Pool, machines: list[Machine], now_ms: int) -> str:
         f"pool {pool.name} has spent {spent:,.2f} of its budget of {pool.budget:,.2f}{effect}. "
         f"To raise it: p2pctl pools set {pool.name} --budget AMOUNT"
     )
-
-
-def _problem(machine: Machine, facts: Facts, obstacles: Mapping[str, str]) -> str:
-    if machine.state is State.RELEASING and facts.listed(machine) is None and machine.pool in facts.listings:
-        return ""  # it is gone, even if deleting it was an error
-    return obstacles.get(machine.name, "")

@@ -60,7 +60,7 @@ class PoolsLoop(Loop):
         return names.label_of(self._cluster.cluster)
 
     def describe(self, stored: Stored) -> dict[str, Any]:
-        return report.describe(stored, self._calls, self._observer.remaining, self._dispatcher.now_ms())
+        return report.describe(stored, self._calls, self._observer, self._dispatcher.now_ms())
 
     def on_changed(self, pool: str) -> None:
         """An admin has changed a pool, or may have."""
@@ -167,7 +167,7 @@ class PoolsLoop(Loop):
             room = limits.headroom(pool, machines, facts.now_ms, calls.list_errors.get(name, ""))
             outlooks.append(Outlook(pool, template(pool), room, coming))
         self._dispatcher.pool_outlooks = outlooks
-        obstacles = {name: calls.down_errors.get(name, "the provider still lists it") for name in calls.downs}
+        obstacles = {name: report.release_obstacle(machine, calls) for name, machine in stored.machines.items()}
         for name in stored.machines:
             if (left := observer.remaining(name)) is not None and left.blocked:
                 obstacles[name] = "; ".join(left.reasons)

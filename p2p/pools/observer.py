@@ -11,6 +11,7 @@ from coordination.pools.facts import NodeFacts, Room, Waiting
 from coordination.pools.records import Pool
 from coordination.pools.template import template
 from p2p.cluster.cluster import Cluster
+from p2p.ids import NodeId
 
 USUAL_START_SECONDS, LONGEST_START_SECONDS = 30.0, 600.0
 
@@ -37,18 +38,18 @@ class Observer:
         soon_ms = round(min(start_seconds, LONGEST_START_SECONDS) * 1000)
         backlog = self._backlog.look(planner, list(map(template, pools.values())), now_ms, soon_ms)
         dispatcher.rounds.wake(everything=True)  # the planner's lanes are updated only in a round
-        present = self._present(planner.candidates.nodes) if backlog else []
+        present = filter(self.is_present, planner.candidates.nodes) if backlog else []
         return backlog, {name: free_soon(planner, name, now_ms, soon_ms) for name in present}
 
     def nodes(self, names: Iterable[str]) -> dict[str, NodeFacts]:
         maintenance, leases = self._dispatcher.maintenance, self._dispatcher.leases
-        present, with_notice = set(self._present(names)), {mark.node for mark in maintenance.leaving()}
+        with_notice = {mark.node for mark in maintenance.leaving()}
         return {
             name: NodeFacts(
-                is_present=name in present,
+                is_present=self.is_present(name),
                 jobs=len(leases.by_worker.get(name, ())),
                 is_drained=bool(maintenance.removal_ms(name)),
-                is_safe_to_stop=(remaining := self.remaining(name)) is not None and not remaining.reasons,
+                is_safe_to_stop=self._is_safe_to_stop(name),
                 had_notice=name in with_notice,
             )
             for name in names
@@ -59,12 +60,15 @@ class Observer:
         maintenance = self._dispatcher.maintenance
         return maintenance.departures.of(name, since_ms) if (since_ms := maintenance.removal_ms(name)) else None
 
+    def is_present(self, name: str) -> bool:
+        member, dispatcher = self._cluster.gossip.member(NodeId(name)), self._dispatcher
+        return name in dispatcher.capacities and (member is None or member.state.here) and dispatcher.is_present(name)
+
     def pool_nodes(self) -> list[str]:
         """The running nodes that say that they belong to a pool."""
         return [member.node for member in self._cluster.members() if member.state.here and "pool" in member.meta]
 
-    def _present(self, names: Iterable[str]) -> list[str]:
-        dispatcher, gone = self._dispatcher, {one.node for one in self._cluster.members() if not one.state.here}
-        return [
-            name for name in names if name in dispatcher.capacities and name not in gone and dispatcher.is_present(name)
-        ]
+    def _is_safe_to_stop(self, name: str) -> bool:
+        """A node that an admin has locked out can hand nothing over any more."""
+        remaining = self.remaining(name)
+        return name in self._cluster.lock_out.nodes or (remaining is not None and not remaining.reasons)

@@ -2,24 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import asdict
 from typing import Any
 
-from coordination.leader.departures import Remaining
-from coordination.pools import limits, names
+from coordination.pools import lifecycle, limits, names
 from coordination.pools.records import Machine, Pool, State
+from coordination.wording import span
 from p2p.pools.calls import ProviderCalls
+from p2p.pools.observer import Observer
 from p2p.pools.store import Stored
 
-RemainingOf = Callable[[str], Remaining | None]
 
-
-def describe(stored: Stored, calls: ProviderCalls, remaining: RemainingOf, now_ms: int) -> dict[str, Any]:
+def describe(stored: Stored, calls: ProviderCalls, observer: Observer, now_ms: int) -> dict[str, Any]:
     machines = sorted(stored.machines.values(), key=lambda machine: names.number_of(machine.name))
     return {
         "pools": [
-            _pool(pool, [machine for machine in machines if machine.pool == name], calls, remaining, now_ms)
+            _pool(pool, [machine for machine in machines if machine.pool == name], calls, observer, now_ms)
             for name, pool in sorted(stored.pools.items())
         ]
     }
@@ -31,9 +29,7 @@ def provider_message(machine: Machine, calls: ProviderCalls) -> str:
     return listed.message if listed is not None else ""
 
 
-def _pool(
-    pool: Pool, machines: list[Machine], calls: ProviderCalls, remaining: RemainingOf, now_ms: int
-) -> dict[str, Any]:
+def _pool(pool: Pool, machines: list[Machine], calls: ProviderCalls, observer: Observer, now_ms: int) -> dict[str, Any]:
     room, listing = (
         limits.headroom(pool, machines, now_ms, calls.list_errors.get(pool.name, "")),
         calls.listings.get(pool.name),
@@ -58,7 +54,7 @@ def _pool(
             {
                 "name": machine.name,
                 "state": machine.state.value,
-                "message": _message(machine, calls, remaining),
+                "message": _message(machine, pool, calls, observer),
                 "requested_at": machine.requested_ms / 1000,
                 "cost": round(machine.cost(now_ms), 6),
             }
@@ -67,10 +63,22 @@ def _pool(
     }
 
 
-def _message(machine: Machine, calls: ProviderCalls, remaining: RemainingOf) -> str:
-    if machine.state is State.LEAVING:
-        left = remaining(machine.name)
-        return "; ".join([machine.reason, *(left.reasons if left is not None else ())])
+def release_obstacle(machine: Machine, calls: ProviderCalls) -> str:
+    """Why a machine still exists after an attempt to delete it."""
+    listing = calls.listings.get(machine.pool)
+    if machine.name not in calls.downs or (listing is not None and machine.name not in listing.machines):
+        return ""
+    return calls.down_errors.get(machine.name, "deleting it gave no error, but the provider still lists it")
+
+
+def _message(machine: Machine, pool: Pool, calls: ProviderCalls, observer: Observer) -> str:
     if machine.state is State.RELEASING:
-        return "; ".join(filter(None, [machine.reason, calls.down_errors.get(machine.name)]))
+        return "; ".join(filter(None, [machine.reason, release_obstacle(machine, calls)]))
+    if machine.state.is_coming:
+        return provider_message(machine, calls)
+    if not observer.is_present(machine.name):
+        return f"its node does not respond; it is released after {span(lifecycle.silent_seconds(pool))} of that"
+    if machine.state is State.LEAVING:
+        left = observer.remaining(machine.name)
+        return "; ".join([machine.reason, *(left.reasons if left is not None else ())])
     return provider_message(machine, calls)

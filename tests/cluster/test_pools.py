@@ -128,14 +128,29 @@ def test_the_machine_of_a_node_that_is_locked_out_is_released(home):
         assert machines(home) == []
 
 
+@pytest.mark.campaign("pools", long=True)
+def test_a_dead_node_and_a_machine_that_is_not_deleted_are_shown(home):
+    with own_nodes(home) as cluster:
+        node = cluster["n1"]
+        assert add_pool(node, "--max", "1", down=script(home, "down", "true")).code == 0
+        name = node.wait_for(node.submit(command=["true"]), "completed")["worker"]
+        kill_all(lambda: [one for one in processes_of(home) if "p2p-releases" in " ".join(one.cmdline())])
+        wait_until(lambda: "its node does not respond" in p2pctl("pools", via=node).out, every=0.5)
+        assert node.request("POST", f"/nodes/{name}/remove")[0] == 200
+        wait_until(lambda: "the provider still lists it" in pool_of(node)["machines"][0]["message"])
+        assert p2pctl("pools", "set", "local", "--down", LOCAL / "down", via=node).code == 0
+        wait_until(lambda: not pool_of(node)["machines"])
+        assert machines(home) == []
+
+
 def test_a_failed_request_is_an_alert_with_the_providers_message_and_without_its_secret(home):
     with own_nodes(home) as cluster:
         node, up = cluster["n1"], script(home, "up", '\ufeff#!/bin/sh\r\necho "no stock for $KEY" >&2\r\nexit 3\r\n')
         add_pool(node, "--max", "1", "--secret", "KEY", up=up).refused(1, "no secret KEY")
         assert node.request("POST", "/secrets/KEY", {"value": "key-5f2b9c41d7"})[0] == 200
         assert add_pool(node, "--max", "1", "--secret", "KEY", up=up).code == 0
-        job = node.submit(command=["true"])
-        wait_until(lambda: "after a failure" in node.job(job)["why_pending"])
+        job = node.submit(command=["true"], array="1-3")
+        wait_until(lambda: "after a failure" in node.job(job).get("why_pending", ""))
         for command in (["alerts"], ["pools"], ["why", job]):
             shown = " ".join(p2pctl(*command, via=node).out.split())
             assert "the up script exited with code 3: no stock for" in shown and "5f2b9c41d7" not in shown

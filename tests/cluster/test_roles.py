@@ -30,7 +30,7 @@ from tests.support.nodes import NEVER, ClusterProcesses, NodeProcess, wait_until
 
 TOKEN = "a-token-that-only-tests-have"
 # A value for each parameter with a pattern, by the start of the route.
-VERBS = {"/jobs": "cancel", "/nodes": "drain", "/daemons": "stop", "/schedules": "pause"}
+VERBS = {"/pools": "pause", "/jobs": "cancel", "/nodes": "drain", "/daemons": "stop", "/schedules": "pause"}
 
 
 class Team:

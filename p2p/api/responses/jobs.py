@@ -363,7 +363,7 @@ class ArrayRow(_InPipeline):
         says("estimated remaining time, from the run times of other members; null if unknown"),
     ]
     why_pending: NotRequired[
-        Annotated[str, says("why the next member has not started: in lists if none is running, else only a quota")]
+        Annotated[str, says("why the next member waits: in lists if none is running, else for a quota or with pools")]
     ]
     as_of: NotRequired[AsOf]
 

@@ -98,6 +98,7 @@ class Member:
     gpu_error: str | None = None
     draining: bool = False
     spot: bool = False
+    in_pool: bool = False
     cordoned: bool = False
     mark_reason: str | None = None
     visit: Visit | None = None  # None: it was not visited

@@ -108,7 +108,7 @@ def disk(c: ClusterFacts) -> list[Finding]:
 
 
 def workers(c: ClusterFacts) -> list[Finding]:
-    available = [m for m in c.members if m.works and m.state == "alive"]
+    available = [m for m in c.members if m.works and m.state == "alive" and not (m.in_pool and m.draining)]
     marked = [m for m in available if m.draining or m.cordoned]
     found = []
     if not [m for m in available if m not in marked]:

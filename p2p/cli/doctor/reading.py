@@ -127,6 +127,7 @@ def _member(node: str, row: dict[str, Any], mark: dict[str, Any]) -> Member:
         gpu_error=plain(resources.get("gpu_error")) or None,
         draining=bool(row.get("draining") or mark.get("draining")),
         spot=row.get("spot") is True,
+        in_pool=bool(row.get("pool")),
         cordoned=bool(mark.get("cordoned")),
         mark_reason=plain(mark.get("mark_reason")) or None,
     )

@@ -219,7 +219,7 @@ def _create_links(job: LocalJob) -> None:
 def _too_few_copies(copies: Copies) -> str:
     return (
         f"{job_warnings.FEW_COPIES}they were only on {', '.join(copies.nodes)}, instead of {copies.wanted} nodes "
-        f"({job_warnings.first_of(copies.refusals)}). Copying continues; to free space, see p2pctl files usage"
+        f"({job_warnings.first_of(copies.refusals)}). Copying continues; if a node is full, see p2pctl files usage"
     )
 
 

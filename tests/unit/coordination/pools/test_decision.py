@@ -119,7 +119,7 @@ def test_a_node_that_offers_less_than_its_pool_declares_is_a_failure():
     name = leader.ready_machine()
     leader.turn(backlog=[jobs(gpus=1)], rooms={name: room(4)})
     assert leader.turn(6).drain
-    assert "offers less than the pool's resources" in leader.facts.pools["a"].error
+    assert "has less than the pool's resources file promises" in leader.facts.pools["a"].error
 
 
 def test_at_its_budget_a_pool_requests_nothing_and_drains_its_nodes():

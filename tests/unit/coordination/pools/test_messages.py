@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from coordination.pools import limits
-from coordination.pools.records import Machine
+from coordination.pools.records import Machine, State
 from coordination.pools.template import template
 from coordination.pools.troubles import Troubles
 from coordination.pools.waiting import Outlook, explain
@@ -13,6 +13,7 @@ from tests.unit.coordination.pools.support import LABEL, Leader, pool
 
 BUSY, NEVER = "waits for 1 CPU", "fits on no node, even when idle: needs 2 CPUs"
 MACHINE = Machine(name="a-1", pool="a", requested_ms=0)
+FAILED = Machine(name="a-1", pool="a", requested_ms=0, state=State.RELEASING)
 
 
 def why(reason, of_pool, *, machines=(), coming=(), list_error="", **record):
@@ -30,6 +31,7 @@ def test_a_node_is_on_its_way():
     [
         (pool(max_nodes=1), {"machines": [MACHINE]}, "pool a is limited to 1 node"),
         (pool(max_nodes=2), {"nodes": 3}, "pool a is limited to 2 nodes, and the job needs 3 together"),
+        (pool(max_nodes=1, error="no stock"), {"machines": [FAILED]}, "the release of 1, after a failure: no stock"),
         (pool(paused=True), {}, "pool a is paused"),
         (pool(budget=5, spent=5), {}, "pool a has spent its budget of 5.00"),
         (pool(failures=1, error="no stock"), {}, "after a failure: no stock"),
