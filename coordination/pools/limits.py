@@ -13,7 +13,7 @@ NEAR_BUDGET = 0.8
 
 
 class Headroom(NamedTuple):
-    """`limit` completes the sentence "pool NAME ...". It `needs_admin` if waiting does not lift it."""
+    """`limit` completes the message "pool NAME ...". It `needs_admin` if waiting does not lift it."""
 
     machines: int
     limit: str

@@ -15,7 +15,7 @@ from tests.support.nodes import QUICK, ROOT, ClusterProcesses, wait_until
 from tests.support.processes import kill_all
 
 LOCAL = ROOT / "examples/pools/local"
-# Records each request with the number of machines that exist at that moment, before the example's script goes on.
+# Records each request with the number of machines that exist at that moment, before the example's script continues.
 COUNTED = """
 flock "$HOME/lock" sh -c 'mkdir -p "$HOME/p2p-local-pool/$1"; echo "$1 $(ls "$HOME/p2p-local-pool" | grep -c ^local-)" >> "$HOME/requests"' sh "$1"
 """  # noqa: E501

@@ -140,10 +140,10 @@ def test_pods_without_our_labels_are_not_touched(plane, machine):
     plane.kubectl("run", ours.name, "--namespace", NAMESPACE, "--image", MISSING_IMAGE)
     with pytest.raises(ProviderError, match="already exists"):
         ours.up()
-    stranger = KubernetesProvider(other.provider.pool, LABEL, other.provider.secrets)
+    foreign = KubernetesProvider(other.provider.pool, LABEL, other.provider.secrets)
     ours.down()
-    asyncio.run(stranger.down(other.name))
-    assert (ours.listed(), ours.explain(), asyncio.run(stranger.list())) == (None, "", {})
+    asyncio.run(foreign.down(other.name))
+    assert (ours.listed(), ours.explain(), asyncio.run(foreign.list())) == (None, "", {})
     pods = plane.objects(NAMESPACE, "pods")
     assert {name for name, pod in pods.items() if "deletionTimestamp" not in pod["metadata"]} == {ours.name, other.name}
     plane.kubectl("delete", "pod", ours.name, "--namespace", NAMESPACE)

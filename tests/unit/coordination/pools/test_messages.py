@@ -1,4 +1,4 @@
-"""What users are told about pools: the reasons of pending jobs, and the alerts."""
+"""The messages about pools: the reasons of pending jobs, and the alerts."""
 
 from __future__ import annotations
 
