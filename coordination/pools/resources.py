@@ -6,11 +6,21 @@ from typing import Annotated, Any
 
 from pydantic import BeforeValidator, Field, model_validator
 
-from coordination.jobs.field_types import Mib, Number, ShortWord, StrictModel, Text, Whole, as_written, capability_text
+from coordination.jobs.field_types import (
+    AS_WRITTEN,
+    Argument,
+    Mib,
+    Number,
+    ShortWord,
+    StrictModel,
+    Whole,
+    capability_text,
+)
 from coordination.pools.records import LABEL, Resources
 
 MOST_GPUS = 256
 Size = Annotated[Mib, Field(ge=0, le=1 << 40)]
+_OR_LIST: dict[str, Any] = {"x-or": [{"type": "array", "items": {"type": "object"}}]}
 _OF_GPU = {"model": "gpu_model", "memory_mb": "gpu_memory_mb", "compute_capability": "compute_capability"}
 
 
@@ -20,13 +30,15 @@ class PoolResources(StrictModel):
     cpus: Number = Field(gt=0, le=65_536, description="number of cores")
     memory_mb: Size = Field(0, description="memory; 0 if it is not known")
     disk_mb: Size = Field(0, description="free disk space; 0 if it is not known")
-    gpus: Whole = Field(0, ge=0, le=MOST_GPUS, description="number of GPUs")
-    gpu_model: Annotated[Text, BeforeValidator(as_written)] = Field("", max_length=200, description="such as H100")
+    gpus: Whole = Field(
+        0, ge=0, le=MOST_GPUS, description="number of GPUs, or a list of them", json_schema_extra=_OR_LIST
+    )
+    gpu_model: Argument = Field("", max_length=200, description="such as H100")
     gpu_memory_mb: Size = Field(0, description="memory of each GPU")
     compute_capability: Annotated[str, BeforeValidator(capability_text)] = Field(
-        "", pattern=r"^([0-9]{1,3}\.[0-9]{1,3})?$", description="of the GPUs, such as 9.0"
+        "", pattern=r"^([0-9]{1,3}(\.[0-9]{1,3})?)?$", description="such as 9.0", json_schema_extra=AS_WRITTEN
     )
-    labels: dict[ShortWord, Annotated[Text, Field(max_length=200), BeforeValidator(as_written)]] = Field(
+    labels: dict[ShortWord, Annotated[Argument, Field(max_length=200)]] = Field(
         {}, max_length=64, description="labels of the nodes"
     )
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Annotated, Any, Literal
 
-from pydantic import BaseModel, BeforeValidator, Field, ValidationError
+from pydantic import BaseModel, Field, ValidationError
 
 from config import secret_names
 from coordination.errors import InvalidInput
-from coordination.jobs.field_types import Number, Seconds, SecretName, StrictModel, Whole, secrets_by_variable
+from coordination.jobs.field_types import Number, Seconds, SecretName, StrictModel, Whole
 from coordination.jobs.validation import first_problem
 from coordination.pools.names import POOL_NAME
 from coordination.pools.records import Pool, Resources
@@ -41,7 +41,7 @@ class _Settings(StrictModel):
     node: dict[str, Any] = Field(
         {}, max_length=64, description="how a machine installs its node; null removes an option"
     )
-    secrets: Annotated[dict[Variable, SecretName], BeforeValidator(secrets_by_variable)] = Field(
+    secrets: dict[Variable, SecretName] = Field(
         {}, max_length=64, description="variables of the provider's commands, each with the name of a secret"
     )
 

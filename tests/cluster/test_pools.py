@@ -187,9 +187,11 @@ def test_mistakes_in_a_pools_settings_are_named(home):
 )
 def test_leaders_die_while_a_pool_grows(home, kills):
     """The script kills the leader that calls it, before or after it creates the machine, or dies with that leader."""
-    most, fates = 2, ['trap "kill -9 $PPID" EXIT', "kill -9 $PPID; sleep 2", "kill -9 $PPID; exit", "kill -9 $PPID"]
+    fates = ['trap "kill -9 $PPID" EXIT', "kill -9 $PPID; sleep 2", "kill -9 $PPID; exit", "kill -9 $PPID"]
     up = counted_up(home, 'if mv "$HOME/fate" "$HOME/fate.taken" 2> /dev/null; then . "$HOME/fate.taken"; fi')
-    join_seconds = 40 if kills > 2 else 600  # a request that was never sent holds its place for about that long
+    # A request that was never sent holds its place for about `join_seconds`. That cannot happen with one machine and
+    # the first two fates, so the short version needs no time limit that load could break.
+    most, join_seconds = (2, 40) if kills > 2 else (1, 600)
     with own_nodes(home, 3) as cluster:
         assert (
             add_pool(cluster["n1"], "--max", str(most), "--idle", "1s", "--join-timeout", str(join_seconds), up=up).code

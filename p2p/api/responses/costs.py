@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 from typing_extensions import TypedDict
 
-from p2p.api.responses import At, says
+from p2p.api.responses import AsOf, At, says
 
 
 class Cost(TypedDict):
@@ -41,3 +41,4 @@ class CostReport(TypedDict):
     idle: Annotated[list[IdleCost], says("one for each pool that had a machine in the period")]
     total: Annotated[Cost, says("the sum of `rows`, `others` and `idle`")]
     warnings: list[str]
+    as_of: AsOf

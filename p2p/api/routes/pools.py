@@ -34,6 +34,7 @@ BEYOND = {
     "budget": "the pool has a price",
     "resources": "GPUs are described only if there are some, and there is no label `pool`",
     "wall_seconds": "the provider accepts it",
+    **dict.fromkeys(("idle_seconds", "join_seconds"), "a text is a duration within the bounds"),
 }
 EXAMPLE = {
     "name": "rented",
