@@ -185,6 +185,12 @@ class NodeFiles:
         """The nodes that have a tree according to the leader, or all other nodes if it knows none or is absent."""
         return await self._known_holders(root) or self.others()
 
+    async def possible_holders(self, root: str) -> list[str]:
+        """The nodes to try in turn for a read: the known holders, and then the others, since the leader learns of a new
+        copy only a moment after it is stored. The others are left out if the archive has the tree."""
+        known = await self._known_holders(root) or []
+        return known if ARCHIVE in known else list(dict.fromkeys([*known, *self.others()]))
+
     async def _known_holders(self, root: str) -> list[str] | None:
         try:
             return (await self.leader.holders([root])).get(root, [])
@@ -229,12 +235,9 @@ class NodeFiles:
                 await self._fetches.wait(self._fetches.begin(root, hints))
 
     async def _sources(self, fetch: Fetch) -> Sequence[Address]:
-        return await self._ways_to(fetch.root, fetch.hints)
-
-    async def _ways_to(self, root: str, hints: Iterable[str] = ()) -> list[Address]:
-        """The sources of a tree. The archive is one only if no node is known to have the tree."""
-        known = await self._known_holders(root)
-        ways = self.addresses([*(known or self.others()), *hints])
+        """The sources for one try of a fetch. The archive is one only if no node is known to have the tree."""
+        known = await self._known_holders(fetch.root)
+        ways = self.addresses([*(known or self.others()), *fetch.hints])
         return ways if known and ways else ways + self.ways_to_archive()
 
     def ways_to_archive(self) -> list[Address]:
@@ -259,8 +262,9 @@ class NodeFiles:
             return known.tree
         with suppress(Missing):
             return await self.run(self.listed, root)
+        ways = self.addresses(await self.possible_holders(root)) + self.ways_to_archive()
         async with self._explained(root):
-            return self._remember(await self.run(fetch_tree, root, await self._ways_to(root))).tree
+            return self._remember(await self.run(fetch_tree, root, ways)).tree
 
     async def is_on_a_node(self, root: str) -> bool:
         """Asks the live nodes for a tree, since the leader learns of a new one only a moment after it is stored."""

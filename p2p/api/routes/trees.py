@@ -358,7 +358,7 @@ async def from_elsewhere(
     archive has it. Raises Problem (404, 503)."""
     node_context = context(request)
     if DIRECT not in request.headers:
-        for node in await node_context.files.holders(root):
+        for node in await node_context.files.possible_holders(root):
             if node != node_context.settings.node_id and node_context.cluster.knows(node):
                 try:
                     return await relay(request, node, path, added=added)

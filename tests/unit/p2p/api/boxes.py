@@ -99,6 +99,7 @@ class FakeCluster:
         self.ways: dict[str, tuple[str | None, tuple[str, ...]]] = {}
         self.anchors: dict[str, tuple[str, ...]] = {}
         self.tunnel: Any = None
+        self.meta: dict[str, Any] = {}  # what every member announces
         self.clocks = Clocks("")
         self.gossip = SimpleNamespace(member=lambda node: None)  # no member is known to run an older release
 
@@ -121,7 +122,7 @@ class FakeCluster:
         return self.anchors.get(node, ())
 
     def members(self) -> list[Any]:
-        return [SimpleNamespace(node=NodeId(node), state=State.ALIVE, meta={}) for node in self.ways]
+        return [SimpleNamespace(node=NodeId(node), state=State.ALIVE, meta=self.meta) for node in self.ways]
 
     def view(self) -> Any:
         return SimpleNamespace(config=Config(()))

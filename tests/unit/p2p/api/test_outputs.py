@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import AsyncIterator
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -73,6 +74,16 @@ async def test_files_are_listed_and_served_by_any_node(led: Boxes, tmp_path: Pat
     assert earlier.body == b"0123456789 of attempt 1"
     page = (await led.b.ask("GET", f"/jobs/{job}/files?after=1&limit=2")).body
     assert ([one["path"] for one in page["files"]], page["more"]) == (["latest", "result"], True)
+
+
+async def test_copy_that_the_leader_does_not_know_yet_is_served(led: Boxes, tmp_path: Path) -> None:
+    """The job's node died after it gave `c` a copy, and before the report of `c` reached the leader."""
+    job = await left_on_c(led, tmp_path)
+    root = (await led.c.ask("GET", f"/jobs/{job}/files")).body["left"][0]["root"]
+    led.b.cluster.meta = {"entries": c.LEVEL}
+    led.b.files.leader.holders = AsyncMock(return_value={root: ["gone"]})
+    paths = (f"/jobs/{job}/files", f"/jobs/{job}/files/result", f"/trees/{root}", f"/trees/{root}/parts?parts=0")
+    assert {path: (await led.b.ask("GET", path)).status for path in paths} == dict.fromkeys(paths, 200)
 
 
 async def test_download_supports_range_requests(led: Boxes, tmp_path: Path) -> None:
