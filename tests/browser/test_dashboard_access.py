@@ -112,7 +112,7 @@ def tab_to(page: Page, name: str) -> list[str]:
 
 def test_everything_is_reached_by_keyboard_alone(tab: Watched, node: NodeProcess, pages: dict[str, str]) -> None:
     page = tab.go("#/")
-    page.reload()
+    tab.load()
     settled(page)
     keys = page.keyboard
     keys.press("Tab")
@@ -174,7 +174,7 @@ def test_theme_follows_the_system_until_one_is_chosen(tab: Watched) -> None:
     dark = page.evaluate(ground)
     page.get_by_role("button", name="Use light colours").click()
     assert page.evaluate(ground) != dark
-    page.reload()
+    tab.load()
     expect(page.get_by_role("button", name="Use dark colours")).to_be_visible()
     assert page.evaluate("JSON.stringify({...localStorage})") == '{"p2p-theme":"light"}'
     page.evaluate("localStorage.clear()")

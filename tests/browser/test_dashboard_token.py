@@ -180,8 +180,9 @@ def test_link_from_p2pctl_signs_in_without_giving_the_browser_the_token(watch: W
     job = guarded.submit(command=["true"], not_before="+1h")
     with begin("dashboard", via=guarded, more={"RINGRIFT_CLUSTER_AUTH_TOKEN": token}) as relay:
         try:
-            page = watch(guarded, None).page
-            page.goto(relay.stdout.readline().decode().strip())
+            watched = watch(guarded, None)
+            watched.load(relay.stdout.readline().decode().strip())
+            page = watched.page
             expect(page.locator("#token")).to_have_text("bob · admin")
             expect(page.locator("#facts")).to_contain_text("events live")
             expect(page.locator("h1")).to_have_text("Cluster")

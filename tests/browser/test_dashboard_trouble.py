@@ -127,11 +127,21 @@ def test_polling_is_throttled_in_an_event_storm_and_survives_a_bad_response(
           return Promise.resolve(new Response(body));
         };"""
     )
-    page.goto(f"{node.url}/dashboard#/")
+    watched.go("#/")
     wait_until(lambda: page.evaluate("asked.length") > 4)
     assert any("TypeError" in line for line in watched.complaints), "the answer was not odd enough"
     first, *more = page.evaluate("asked")[1:5]
     assert more[-1] - first > 2 * 200, "each answer took a few milliseconds"
+
+
+def test_page_whose_scripts_did_not_arrive_asks_for_a_reload(watch: Callable[..., Watched], node: NodeProcess) -> None:
+    watched = watch(node, None)
+    watched.page.route("**/dashboard/app.js", lambda route: route.abort())
+    facts = watched.go("#/").locator("#facts")
+    expect(facts).to_contain_text("reload the page")
+    watched.page.unroute_all()
+    watched.load()
+    expect(facts).to_contain_text("events live")
 
 
 def test_failures_are_grouped_by_reason_and_can_be_retried(tab: Watched, node: NodeProcess, hopeless: str) -> None:
