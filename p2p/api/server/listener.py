@@ -49,6 +49,9 @@ async def listen(
         plain_server = await loop.create_server(new_connection, sock=listener, backlog=BACKLOG)
 
         async def close() -> None:
+            # Asyncio sets up an accepted connection one turn later, and leaks it if the server has closed by then.
+            loop.remove_reader(listener)
+            await asyncio.sleep(0)
             plain_server.close()
 
     async def stop() -> None:
