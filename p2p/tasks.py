@@ -1,14 +1,19 @@
-"""Helpers for starting, cancelling and waking asyncio tasks, and for blocking work that may hang."""
+"""Helpers for starting, cancelling and waking asyncio tasks, and for threads and programs that may hang."""
 
 from __future__ import annotations
 
 import asyncio
+import os
+import signal
 import threading
 from collections.abc import Callable, Coroutine, Iterable
 from concurrent.futures import Future
+from contextlib import suppress
 from typing import Any, TypeVar
 
 T = TypeVar("T")
+
+REAP_SECONDS = 5.0
 
 
 def spawn(tasks: set[asyncio.Task[Any]], work: Coroutine[Any, Any, T], name: str | None = None) -> asyncio.Task[T]:
@@ -56,3 +61,13 @@ def start_thread(work: Callable[..., T], *arguments: Any, name: str = "blocking"
 async def in_thread(work: Callable[..., T], *arguments: Any) -> T:
     """Like `asyncio.to_thread`, but if the caller is cancelled, the process can exit while the work continues."""
     return await asyncio.wrap_future(start_thread(work, *arguments))
+
+
+async def kill_group(process: asyncio.subprocess.Process) -> None:
+    """If a program that has its own session is still running, kills its process group and waits for it to exit."""
+    if process.returncode is None:
+        with suppress(ProcessLookupError):  # it has just exited
+            os.killpg(process.pid, signal.SIGKILL)
+        with suppress(TimeoutError):  # a process that is stuck in the kernel exits later
+            async with asyncio.timeout(REAP_SECONDS):
+                await process.wait()

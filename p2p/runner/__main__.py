@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 
@@ -28,7 +29,8 @@ def main() -> int:
     from p2p.runner.serve import run
 
     def ready() -> None:
-        os.write(child_fd, b"1")
+        with suppress(BrokenPipeError):  # the node has stopped waiting, and connects later
+            os.write(child_fd, b"1")
         os.close(child_fd)
 
     return run(Path(directory), ready)

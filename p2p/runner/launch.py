@@ -48,9 +48,11 @@ async def launch(directory: Path, *, timeout_seconds: float) -> None:
         async with asyncio.timeout(timeout_seconds):
             code = await starter.wait()
     except TimeoutError:
-        starter.kill()
-        await starter.wait()
         raise RunnerUnavailable(f"the runner in {directory} was not ready within {timeout_seconds:g} s") from None
+    finally:
+        if starter.returncode is None:
+            starter.kill()
+            await starter.wait()
     if code != 0:
         raise RunnerUnavailable(f"the runner in {directory} did not start: {_log_tail(directory)}")
 

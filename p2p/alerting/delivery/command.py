@@ -9,13 +9,12 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-import signal
 from collections.abc import Sequence
 
 from p2p.alerting.delivery.notice import DeliveryFailed, Notice
+from p2p.tasks import kill_group
 
 RETRY_EXIT_CODE = 75
-REAP_SECONDS = 5.0
 _SECRETS = frozenset({"RINGRIFT_CLUSTER_AUTH_TOKEN"})  # a command that needs it can read the file
 
 
@@ -47,7 +46,7 @@ class Command:
                 f"still running after {self._timeout_seconds:g} s: killed", retry=True, maybe_delivered=True
             ) from None
         finally:
-            await _end(process)
+            await kill_group(process)
         if code:
             reason = f"exit code {code}" if code > 0 else f"killed by signal {-code}"
             raise DeliveryFailed(reason, retry=code == RETRY_EXIT_CODE, only_this=True)
@@ -71,15 +70,3 @@ class Command:
 def _as_variable(value: str | float) -> str:
     """Replaces NUL bytes and lone surrogates, which an environment variable cannot hold."""
     return str(value).replace("\0", "?").encode("utf-8", "replace").decode()
-
-
-async def _end(process: asyncio.subprocess.Process) -> None:
-    """Kills the command's process group if the command is still running."""
-    if process.returncode is not None:
-        return
-    try:
-        os.killpg(process.pid, signal.SIGKILL)
-    except ProcessLookupError:
-        pass  # it has just exited
-    reaped = asyncio.ensure_future(process.wait())
-    await asyncio.wait([reaped], timeout=REAP_SECONDS)  # a process that is stuck in the kernel exits later

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import os
-import signal
 from abc import ABC, abstractmethod
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from tempfile import TemporaryFile
 from typing import IO, ClassVar, NamedTuple
 
 from coordination.jobs.field_types import StrictModel
 from coordination.pools.records import Listed, Pool
+from p2p.tasks import kill_group
 
 MAX_OUTPUT_BYTES = 16 << 20
 MAX_MESSAGE_CHARS = 1_000
@@ -94,9 +93,7 @@ async def _run(argv: Sequence[str], stdin: str, env: Mapping[str, str]) -> _Resu
         try:
             code = await process.wait()
         finally:
-            if process.returncode is None:
-                with suppress(ProcessLookupError):
-                    os.killpg(process.pid, signal.SIGKILL)
+            await kill_group(process)
         return _Result(code, await asyncio.to_thread(_read, out), await asyncio.to_thread(_read, err))
 
 
