@@ -171,3 +171,10 @@ def stop_client_threads() -> Iterator[None]:
             lane._connection.interrupt()
             thread.join(HUNG)
             assert not thread.is_alive()
+
+
+@pytest.fixture(autouse=True, scope="module")
+def collect_garbage() -> Iterator[None]:
+    """An unclosed socket or process is an error when it is collected, which should fail the file that leaked it."""
+    yield
+    gc.collect()

@@ -104,7 +104,12 @@ def priorities(f: Fleet) -> Steps:
     box.kill(signal.SIGTERM)
     box.launch()
     f.wait_voters(*VOTERS)
-    wait_until(lambda: any(row.get("priority") == 10 for row in f["box-2"].ask("/admin/voters")["voters"]))
+
+    def reported() -> bool:
+        f.lead("box-3")  # box-1 wins any election that the restart has caused on a loaded machine
+        return any(row.get("priority") == 10 for row in f["box-2"].ask("/admin/voters")["voters"])
+
+    wait_until(reported)
     done = yield
     voters = {row["node"]: row for row in json.loads(done.output)["voters"]}
     assert (voters["box-1"]["priority"], voters["box-2"]["priority"], voters["box-3"]["leads"]) == (10, 0, True)
