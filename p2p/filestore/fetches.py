@@ -133,4 +133,5 @@ class Fetches:
             Download(arrival, links=fetch.links, pace=self._pace, done=fetch.count).run(sources)
             with suppress(Missing):
                 arrival.finish()
-                return
+                break
+        self._store.restore()

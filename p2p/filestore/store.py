@@ -82,6 +82,7 @@ class Store:
         self._clones = True  # whether this file system can share blocks, as far as is known
         self.losses = 0  # how often damaged objects were deleted
         self.lost: set[str] = set()  # trees that were dropped as corrupt
+        self._damaged: set[Incoming] = set()  # their arrivals
         self.used_bytes = 0  # by objects; known from the first `sweep` on
         for entry in os.scandir(self._trees):
             root, _, rest = entry.name.partition(".")
@@ -355,7 +356,25 @@ class Store:
             break
         log.warning("%d files are damaged on this disk, and %d trees have them", len(ids), len(hit))
         for tree in hit:
-            self.receive(tree)
+            self._damaged.add(self.receive(tree))
+
+    def restore(self) -> bool:
+        """Completes the damaged trees whose lost objects have since arrived with other trees, and returns whether there
+        were any. No other node may have such a tree, so fetching it would fail."""
+        restored = False
+        for arrival in list(self._damaged):
+            root, lacking = arrival.tree.root, arrival.missing_objects()
+            if self.arriving(root) is not arrival:  # it is complete, or was abandoned
+                self._damaged.discard(arrival)
+            elif all(self.has_object(id, arrival.sizes[id]) for id in lacking):
+                try:
+                    for id in lacking:
+                        arrival.take(id, self.object_path(id), link=True)
+                    arrival.finish()
+                    restored = True
+                except (Missing, BadPart, OSError) as error:
+                    log.warning("files %s: cannot restore them yet: %s", root[:12], error)
+        return restored
 
     # -- deletion ------------------------------------------------------------------------------------------------------
 

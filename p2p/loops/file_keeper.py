@@ -88,6 +88,8 @@ class FileKeeperLoop(Loop):
         self.keeper.is_stopping = False
         try:
             self.stats["read_bytes"] += await self._files.run(self.keeper.read_on, self.interval_seconds)
+            if await self._files.run(self._files.store.restore):
+                self._files.on_change()
             for root in list(self._files.store.lost):
                 self._files.store.lost.discard(root)
                 self._files.fetch_soon(root)

@@ -10,14 +10,15 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import closing
-from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
 
-from coordination.http.link import Address, Link, address
+from coordination.http.endpoint import Endpoint
+from coordination.http.link import Address, Link
+from p2p.errors import Unknown, Unreachable
 from p2p.files.landing import Wanted, land
 from p2p.files.scan import Scanned, scan
 from p2p.files.upload import upload
@@ -68,23 +69,22 @@ class Sharing(ClusterProcesses):
 
 def way(node: NodeProcess) -> Address:
     """The address that a user would have, at which the node proxies the files that it lacks."""
-    return replace(address(node.node_id, node.address, token=None, tls=node.tls), headers=node.credentials)
+    return Address(node.node_id, lambda: Endpoint.parse(node.url, node.tls).connect(HUNG), node.credentials)
 
 
 def sync_models(via: NodeProcess, *words: str, python: str = sys.executable) -> tuple[int, str]:
-    """Run the script as an operator would, and return (exit code, output)."""
+    """Run the script as an operator would, and return (exit code, output). It is run again if a node was too slow."""
     folder = via.folder.parent
-    ours = {"P2P_URL": via.url, "P2P_TLS_CA": str(folder / "ours/ca.pem")}
-    done = subprocess.run(
-        [python, str(ROOT / "scripts/sync_models.py"), *words, "--token-file", str(folder / "token")],
-        env=environment(**ours),
-        cwd=folder,
-        capture_output=True,
-        text=True,
-        timeout=10 * HUNG,
-    )
-    assert "Traceback" not in done.stderr, done.stderr
-    return done.returncode, done.stdout + done.stderr
+    env = environment(P2P_URL=via.url, P2P_TLS_CA=str(folder / "ours/ca.pem"))
+    command = [python, str(ROOT / "scripts/sync_models.py"), *words, "--token-file", str(folder / "token")]
+
+    def run() -> tuple[int, str] | None:
+        done = subprocess.run(command, env=env, cwd=folder, capture_output=True, text=True, timeout=10 * HUNG)
+        assert "Traceback" not in done.stderr, done.stderr
+        is_late = done.returncode in (Unreachable.code, Unknown.code)
+        return None if is_late else (done.returncode, done.stdout + done.stderr)
+
+    return wait_until(run)
 
 
 @pytest.fixture(scope="module")
@@ -131,7 +131,8 @@ def test_sync_models_distributes_promoted_models_to_every_node(cluster: Sharing,
     ] * 4
     assert sync_models(n2, "--distribute", "--nodes", "nobody")[0] == 2
     assert sync_models(n2, "--verify", "models/best")[0] == 0
-    assert "models/best@1" in sync_models(n2, "--prune", "models/best")[1]
+    assert "models/best@1" in sync_models(n2, "--prune", "--dry-run", "models/best")[1]
+    assert sync_models(n2, "--prune", "models/best")[0] == 0
     assert sync_models(n2, "--prune", "models/best") == (0, "there are no old versions\n")
 
 
@@ -148,6 +149,10 @@ def test_small_trees_are_copied_in_one_bundle(cluster: Sharing, tmp_path: Path, 
 
 
 def test_corrupt_object_is_detected_and_downloaded_again(cluster: Sharing, folder: Path, tmp_path: Path) -> None:
+    """Another model shares the object and has no other copy, so it can return only with the repaired object."""
+    (folder / "config.json").write_text("only on n2")
+    sibling = cluster.put(folder, "models/sibling", cluster["n2"], copies=1).tree.root
+    (folder / "config.json").write_text("on every node")
     scanned = cluster.put(folder, "models/flipped", cluster["n1"], copies=-1)
     wait_until(lambda: cluster.having("models/flipped") == {*VOTERS, HIDDEN})
     content = next(entry.object for entry in scanned.tree.entries if entry.path == b"weights")
@@ -164,6 +169,8 @@ def test_corrupt_object_is_detected_and_downloaded_again(cluster: Sharing, folde
     assert wait_until(lambda: (sound := verified()) is not None and [sound]) == [False]
     wait_until(lambda: verified() is True)
     assert file.read_bytes() == (folder / "weights").read_bytes()
+    wait_until(lambda: cluster["n2"]._led("POST", f"/trees/{sibling}/verify")[1].get("sound"))
+    wait_until(lambda: cluster.having("models/sibling") == {"n2"})
 
 
 def test_the_outputs_of_a_completed_job_survive_the_death_of_their_node(cluster: Sharing, tmp_path: Path) -> None:

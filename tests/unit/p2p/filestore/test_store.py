@@ -135,6 +135,22 @@ def test_flipped_byte_is_detected_and_only_that_file_is_refetched(tmp_path: Path
     assert (folder / "bad").read_bytes() == b"soon damaged"
 
 
+def test_damaged_tree_is_restored_when_another_tree_brings_its_object(tmp_path: Path) -> None:
+    store = Store(tmp_path / "store")
+    only = kept(store, tmp_path / "one", {"weights": LARGE, "notes": b"nowhere else"})
+    shared = next(entry.object for entry in store.tree(only).entries if entry.path == b"weights")
+    flip(store.object_path(shared))
+    assert not store.verify(only)
+    assert not store.restore()
+
+    other = kept(store, tmp_path / "two", {"moved": LARGE})
+    assert store.restore()
+    store.sweep()
+    assert store.verify(only) and store.verify(other) and not store.lost
+    assert store.object_path(shared).stat().st_nlink == 1
+    assert not store.restore()
+
+
 def test_object_lost_during_a_transfer_becomes_missing_for_that_transfer(tmp_path: Path) -> None:
     store = Store(tmp_path / "store")
     kept(store, tmp_path / "one", {"f": b"shared"})
