@@ -109,7 +109,7 @@ class TlsListener:
             if is_tls:
                 self._log_refusal(
                     "broken off",
-                    f"{host} broke off the handshake: most likely it does not trust this node's certificate",
+                    f"{host} broke off the handshake: it timed out, or it does not trust this node's certificate",
                 )
         except asyncio.CancelledError:
             connection.close()
