@@ -222,6 +222,7 @@ def serve(listener: socket.socket) -> dict[str, Any] | None:
 def _begun(asked: dict[str, Any], streams: list[int]) -> dict[str, Any]:
     """Fork again and return in the child. This process reports the child's pid and exit code."""
     told = streams.pop()
+    os.setsid()  # see `NodeProcess.start`
     process = os.fork()
     if process:
         for stream in streams:

@@ -145,7 +145,11 @@ class NodeProcess:
         return (self.folder / "p2p.log").read_text(errors="replace")
 
     def start(self, *, wait: bool = True) -> None:
-        """Starts the process; with `wait` returns once it is ready."""
+        """Starts the process; with `wait` returns once it is ready.
+
+        Linux can share the CPU equally among sessions (autogroups in sched(7)), and every job has its own. In tests,
+        so does every node. Nodes that shared one would get no CPU time for seconds while another test runs many jobs.
+        """
         self.folder.mkdir(parents=True, exist_ok=True)
         config = self.folder / "cluster.yaml"
         config.write_text(yaml.safe_dump(self.settings))
@@ -163,7 +167,13 @@ class NodeProcess:
             else:
                 command = [*self.prefix, sys.executable, str(self.program), *words]
                 self.process = subprocess.Popen(
-                    command, stdout=log, stderr=log, stdin=nothing, env=env, cwd=self.folder
+                    command,
+                    stdout=log,
+                    stderr=log,
+                    stdin=nothing,
+                    env=env,
+                    cwd=self.folder,
+                    start_new_session=self.fork,
                 )
         if wait:
             self.wait_ready()
