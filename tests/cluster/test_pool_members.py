@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import time
 from collections.abc import Iterator
@@ -79,7 +80,7 @@ def test_reclaimed_pool_node_uses_no_attempt_and_leaves_its_files_on_an_own_node
     wait_until(lambda: all(row["state"] == "left" for row in home.status()["peers"].values() if row["pool"]))
     for command in ("status", "nodes", "alerts", "doctor"):
         shown = p2pctl(command, via=home).out
-        assert "a1" not in shown and "a2" not in shown, shown
+        assert not re.search(r"\ba[12]\b", shown), shown
     assert list(home.voters()) == ["n1"]
 
 
