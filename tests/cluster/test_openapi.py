@@ -18,8 +18,6 @@ import pytest
 from tests.support.nodes import ROOT, NodeProcess
 from tests.support.patience import HUNG
 
-pytestmark = pytest.mark.campaign("openapi")
-
 ROUNDS = int(os.environ.get("P2P_CAMPAIGN", "0"))
 SEED = int(os.environ.get("P2P_SEED", "0")) or 1
 EXAMPLES = 15 if ROUNDS else 5
@@ -30,7 +28,12 @@ TOKEN = "a-token-of-the-tests-only"
 TROUBLE = ("Traceback", "unexpected error")
 
 
-@pytest.fixture(params=["open", "token"])
+@pytest.fixture(
+    params=[
+        pytest.param("open", marks=pytest.mark.campaign("openapi", long=True)),  # all phases take ten minutes
+        pytest.param("token", marks=pytest.mark.campaign("openapi")),
+    ]
+)
 def described(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[NodeProcess]:
     """A node that runs no jobs, so that submitted jobs stay available for queries."""
     node = NodeProcess(tmp_path / "n1", ["--no-populate", "--no-worker"])

@@ -52,7 +52,8 @@ CAMPAIGNS = {
         "p2p/cli/commands/fleet.py p2p/backup/* docs/how-to/backup.md tests/cluster/test_backup.py",
     ),
     "openapi": Campaign(
-        "Schemathesis sends valid and invalid requests generated from `/openapi.json`.",
+        "Schemathesis sends valid and invalid requests generated from `/openapi.json`. The long test adds boundary "
+        "values and sequences of requests.",
         "p2p/api/*.py coordination/operations.py tests/cluster/*openapi* tests/cluster/schemathesis_hooks.py "
         "tests/cluster/test_api_bad_requests.py",
     ),

@@ -70,7 +70,14 @@ def check(folder: Path, memory: Memory) -> None:
         assert look(store.shared_folder(tree)).keys() >= {os.fsdecode(entry.path) for entry in tree.entries}
 
 
-@pytest.mark.parametrize("rounds", [4, pytest.param(ROUNDS, marks=pytest.mark.campaign("crashes"))])
+@pytest.mark.parametrize(
+    "rounds",
+    [
+        4,
+        pytest.param(30, marks=pytest.mark.campaign("crashes")),
+        pytest.param(ROUNDS, marks=pytest.mark.campaign("crashes", long=True)),
+    ],
+)
 def test_kill_9_at_any_moment_leaves_complete_trees_and_resumable_transfers(tmp_path: Path, rounds: int) -> None:
     rng, memory = random.Random(SEED), Memory()
     for number in range(6):
