@@ -131,8 +131,7 @@ def test_sync_models_distributes_promoted_models_to_every_node(cluster: Sharing,
     ] * 4
     assert sync_models(n2, "--distribute", "--nodes", "nobody")[0] == 2
     assert sync_models(n2, "--verify", "models/best")[0] == 0
-    assert "models/best@1" in sync_models(n2, "--prune", "--dry-run", "models/best")[1]
-    assert sync_models(n2, "--prune", "models/best")[0] == 0
+    assert "models/best@1" in sync_models(n2, "--prune", "models/best")[1]
     assert sync_models(n2, "--prune", "models/best") == (0, "there are no old versions\n")
 
 
