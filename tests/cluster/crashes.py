@@ -15,7 +15,7 @@ from typing import Any
 
 import psutil
 
-from tests.support.nodes import NEVER, UNKNOWN, NodeProcess
+from tests.support.nodes import NEVER, UNKNOWN, NodeProcess, overdue
 
 RETRY_SECONDS = 0.02
 
@@ -164,7 +164,7 @@ class Campaign:
         with self._lock:
             self._keys += 1
             key = f"campaign-{self.seed}-{self._keys}"
-        deadline = time.monotonic() + NEVER
+        began = time.monotonic()
         while True:
             try:
                 status, answer = self.node.request("POST", path, body, headers={"Idempotency-Key": key}, timeout=15)
@@ -173,7 +173,7 @@ class Campaign:
             if status not in (0, 429, 503, 504):
                 return status, answer
             self.unknown += 1
-            assert time.monotonic() < deadline, f"{path}: never a certain answer"
+            assert not overdue(began), f"{path}: never a certain answer"
             time.sleep(RETRY_SECONDS)  # paces the client; not synchronisation
 
 

@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from tests.support.nodes import NEVER, UNKNOWN, ClusterProcesses, NodeProcess, queue_of, wait_until
+from tests.support.nodes import NEVER, UNKNOWN, ClusterProcesses, NodeProcess, overdue, queue_of, wait_until
 
 ANSWER_SECONDS = 8.0  # then the client tries another node, so that a frozen node cannot block it forever
 PACE_SECONDS = 0.4  # maximum pause between a client's requests, which account for most of a test's CPU time
@@ -172,7 +172,7 @@ class Clients:
                 return status, told
             if status not in (0, 429, 503, 504):
                 return status, told
-            assert time.monotonic() - began < NEVER, f"{verb}: never a certain answer; last {status} {told}"
+            assert not overdue(began), f"{verb}: never a certain answer; last {status} {told}"
             time.sleep(0.05)  # paces the client, even after `stop`
 
     def _ask(

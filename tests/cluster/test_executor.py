@@ -20,7 +20,7 @@ import pytest
 from p2p import AsyncClient, Client
 from p2p.client import pinned_folder
 from p2p.client.call_jobs import CallJobs
-from tests.support.nodes import NEVER, ROOT, NodeProcess, node_offering
+from tests.support.nodes import NEVER, ROOT, NodeProcess, node_offering, wait_until
 from tests.support.patience import HUNG
 
 NOWHERE: Any = {"labels": {"no": "node"}}  # such jobs stay in the queue
@@ -47,13 +47,6 @@ def one_worker(request: pytest.FixtureRequest, client: Client) -> futures.Execut
     return client.executor(cpus=2, warm=request.param != "jobs")
 
 
-def until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + HUNG
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
-
-
 def blocked_until(gate: Path) -> Callable[[], int]:
     return partial(subprocess.call, ["sh", "-c", 'until [ -e "$0" ]; do sleep 0.02; done', gate])
 
@@ -68,7 +61,7 @@ def run_script(node: NodeProcess, folder: Path, program: str) -> subprocess.Comp
 
 def test_cancel_futures_spares_the_running_call(one_worker: futures.Executor, tmp_path: Path) -> None:
     first = one_worker.submit(blocked_until(tmp_path / "gate"))
-    until(first.running)
+    wait_until(first.running)
     *_, last = [one_worker.submit(os.mkdir, tmp_path / str(n)) for n in range(10)]
     assert not last.running()
     assert not first.cancel()
@@ -80,12 +73,12 @@ def test_cancel_futures_spares_the_running_call(one_worker: futures.Executor, tm
 
 def test_cancelled_call_never_runs_and_the_others_do(one_worker: futures.Executor, tmp_path: Path) -> None:
     with one_worker as pool:
-        until(pool.submit(blocked_until(tmp_path / "gate")).running)
+        wait_until(pool.submit(blocked_until(tmp_path / "gate")).running)
         calls = [pool.submit(os.mkdir, tmp_path / str(n)) for n in range(24)]
         if isinstance(
             getattr(calls[0], "holder", None), CallJobs
         ):  # wait until the call shares a queued job with others
-            until(lambda: all(getattr(call, "job", "") for call in calls))
+            wait_until(lambda: all(getattr(call, "job", "") for call in calls))
         assert calls[20].cancel()
         (tmp_path / "gate").touch()
     assert [call.exception(0) for call in calls if not call.cancelled()] == [None] * 23
@@ -131,7 +124,7 @@ def test_a_thousand_cancellations_under_load_do_not_hang(client: Client, warm: b
             racing = busy.submit(abs, thread)
             own = [idle.submit(abs, n) for n in range(25)]
             if thread and not warm:
-                until(lambda: own[-1].job)  # noqa: B023 - used immediately
+                wait_until(lambda: own[-1].job)  # noqa: B023 - used immediately
             for call in own:
                 call.add_done_callback(lambda _: own[0].cancel())  # noqa: B023
             assert all(call.cancel() for call in own)
@@ -177,7 +170,7 @@ def test_calls_that_wait_for_a_dependency_can_be_cancelled(client: Client) -> No
 def test_terminate_workers_stops_running_calls(client: Client) -> None:
     pool = client.executor()
     call = pool.submit(time.sleep, 10_000)
-    until(call.running)
+    wait_until(call.running)
     pool.terminate_workers()
     assert call.cancelled()
     assert client.connection.get(f"/jobs/{call.job}")["state"] == "cancelled"
@@ -202,13 +195,13 @@ pool.shutdown(wait=False)
     done = run_script(node, tmp_path, program)
     assert "RuntimeError: cannot schedule new futures" in done.stderr
     assert "Exception in thread" not in done.stderr
-    until(lambda: all((tmp_path / name).exists() for name in "123"))
+    wait_until(lambda: all((tmp_path / name).exists() for name in "123"))
 
 
 def test_two_futures_of_one_job_both_complete(client: Client, tmp_path: Path) -> None:
     job = client.submit(blocked_until(tmp_path / "gate"))
     again = client.job(job.id)
-    until(job.running)
+    wait_until(job.running)
     (tmp_path / "gate").touch()
     assert (job.result(HUNG), again.result(HUNG)) == (0, 0)
 

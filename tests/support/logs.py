@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterator
 from urllib.parse import urlencode
 
-from tests.support.nodes import NodeProcess
+from tests.support.nodes import NodeProcess, overdue
 from tests.support.patience import HUNG
 
 
@@ -63,5 +63,5 @@ class Reader:
                     yield self.at, piece
                 return
             except (http.client.HTTPException, OSError) as error:
-                assert time.monotonic() - began < 2 * HUNG, f"the log did not end: {error!r}"
+                assert not overdue(began), f"the log did not end: {error!r}"
                 time.sleep(0.05)

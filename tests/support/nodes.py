@@ -55,6 +55,12 @@ def free_port() -> int:
             return port
 
 
+def overdue(began: float, seconds: float = NEVER) -> bool:
+    """Whether a wait that began at this monotonic time has hung. It gets at least `seconds`, and longer on a busy
+    machine, where a job that computes gets only a fraction of a core."""
+    return time.monotonic() - began >= max(seconds, patient(NEVER))
+
+
 def wait_until(what: Callable[[], Any], *, seconds: float = NEVER, every: float = 0.02, longest: float = 0.1) -> Any:
     """Poll `what` and return its first true value. Fails the test on timeout. For conditions that have no event.
 
@@ -66,7 +72,7 @@ def wait_until(what: Callable[[], Any], *, seconds: float = NEVER, every: float 
         if value:
             return value
         waited = time.monotonic() - began
-        assert waited < max(seconds, NEVER), f"not within {waited:.0f} s: {what}"
+        assert not overdue(began, seconds), f"not within {waited:.0f} s: {what}"
         time.sleep(max(every, min(waited / 20, longest)))
 
 
@@ -309,12 +315,12 @@ class NodeProcess:
         """Waits until the job is in one of these states and returns its record. Checks after each event about the
         job."""
         record = self.job(job_id)
-        until = time.monotonic() + max(seconds, NEVER)
+        began = time.monotonic()
         while record["state"] not in states:
-            assert time.monotonic() < until, f"not {states}: {record}"
+            assert not overdue(began, seconds), f"not {states}: {record}"
             with listening(self) as told:
                 while (record := self.job(job_id))["state"] not in states and told.wait(job_id):
-                    assert time.monotonic() < until, f"not {states}: {record}"
+                    assert not overdue(began, seconds), f"not {states}: {record}"
         return record
 
     def status(self, *, timeout: float = 5.0) -> dict[str, Any]:

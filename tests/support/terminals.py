@@ -17,6 +17,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Self
 
+from tests.support.nodes import overdue
 from tests.support.patience import HUNG
 from tests.support.processes import readable
 
@@ -122,7 +123,7 @@ class OnTerminal:
             text = self.text
             if all(word in text for word in words) and not (gone and gone in text):
                 return text
-            assert time.monotonic() - began < 2 * HUNG, f"timed out on {words} (without {gone!r}) in\n{text}"
+            assert not overdue(began), f"timed out on {words} (without {gone!r}) in\n{text}"
             time.sleep(0.02)
 
     def end(self) -> int:
