@@ -30,7 +30,7 @@ from tests.support.nodes import NodeProcess
 
 SEEN_SECONDS = 30.0  # the time limit for a screen to show the cause
 GONE_SECONDS = 20.0
-PASTED_SECONDS = 60.0
+PASTED_SECONDS = 300.0  # only stops a command that hangs
 LOOK_SECONDS = 0.3
 
 

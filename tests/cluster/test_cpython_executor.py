@@ -14,6 +14,7 @@ import pytest
 from tests.support.nodes import NEVER, ROOT, node_offering
 from tests.support.programs import lack
 
+SECONDS = 5 * NEVER  # for one suite, which starts dozens of workers
 SUITES = (
     "ExecutorTest",
     "WaitTests",
@@ -46,7 +47,7 @@ def test_cpython_executor_tests_pass(tmp_path: Path) -> None:
         def run(suite: str) -> subprocess.CompletedProcess[str]:
             command = [sys.executable, "-m", "suite", suite]
             own = {**env, "P2P_URL": node.url}
-            return subprocess.run(command, cwd=tmp_path, env=own, capture_output=True, text=True, timeout=NEVER)
+            return subprocess.run(command, cwd=tmp_path, env=own, capture_output=True, text=True, timeout=SECONDS)
 
         with ThreadPoolExecutor(2) as threads:  # the tests mostly sleep
             runs = list(threads.map(run, SUITES))

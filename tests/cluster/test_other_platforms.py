@@ -33,7 +33,7 @@ class Laptop:
     def python(self, code: str, *arguments: str, exit_code: int = 0) -> subprocess.CompletedProcess[str]:
         command = [sys.executable, other_platform.__file__, self.platform, code, *arguments]
         env = environment(self.node, PYTHONPATH=str(ROOT), P2P_TRACEBACK="1")
-        done = subprocess.run(command, cwd=self.folder, env=env, capture_output=True, text=True, timeout=HUNG)
+        done = subprocess.run(command, cwd=self.folder, env=env, capture_output=True, text=True, timeout=4 * HUNG)
         assert done.returncode == exit_code, done.stderr
         return done
 

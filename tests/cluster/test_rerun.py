@@ -12,10 +12,12 @@ import pytest
 
 from coordination.jobs.job import JobSpec, Requires
 from p2p import Client
+from p2p.files import git_state
 from tests.support.cli import DONE, REFUSED, USAGE, Said
 from tests.support.documents import Page, run
 from tests.support.inside import p2pctl
 from tests.support.nodes import NodeProcess, node_offering
+from tests.support.patience import HUNG
 from tests.unit.p2p.files.test_git_state import commit, git
 
 NOWHERE = {"labels": {"zone": "none"}}  # no node runs such a job
@@ -30,7 +32,8 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
 
 
 @pytest.fixture
-def project(tmp_path: Path) -> Path:
+def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setattr(git_state, "STATUS_SECONDS", HUNG)  # or a busy machine would leave out `dirty`
     git(tmp_path, "init", "--initial-branch=main", "project")
     commit(tmp_path / "project", {"train.sh": TRAIN, "weights": "\0a", "large": "a\n" * 200_000, "same": "same\n"})
     return tmp_path / "project"

@@ -22,7 +22,7 @@ from tests.support.patience import HUNG
 
 BOOT = Path(__file__).with_name("boot.sh")
 NAMESPACES = ("--net", "--mount", "--pid", "--uts", "--ipc")
-COMMAND_SECONDS = 8 * HUNG  # only ends a command that hangs
+COMMAND_SECONDS = 16 * HUNG  # only ends a command that hangs
 
 
 class Machine:

@@ -36,7 +36,7 @@ from tests.support.nodes import NEVER, ROOT, free_port, wait_until
 from tests.support.patience import HUNG, patient
 from tests.support.processes import words_of
 
-BLOCK_SECONDS = NEVER
+BLOCK_SECONDS = 3 * NEVER  # a block runs several commands
 NODE_ID = "box-1"
 TOKEN = "a-secret-that-is-only-for-tests"
 

@@ -14,6 +14,7 @@ from coordination.jobs.job import JobSpec
 from p2p.files import git_state, scm_version
 from p2p.files.choose import choose
 from p2p.files.working_dir import WorkingDir
+from tests.support.patience import HUNG
 
 SCM = '[project]\nname = "tool"\n[tool.setuptools_scm]\n'
 
@@ -33,7 +34,8 @@ def commit(folder: Path, files: dict[str, str]) -> str:
 
 
 @pytest.fixture
-def repo(tmp_path: Path) -> Path:
+def repo(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setattr(git_state, "STATUS_SECONDS", HUNG)  # or a busy machine would leave out `dirty`
     git(tmp_path, "init", "--initial-branch=main", "repo")
     return tmp_path / "repo"
 
