@@ -64,7 +64,7 @@ def no_leader(f: Fleet) -> Steps:
 @scene("Frequent leader changes")
 def changes_too_often(f: Fleet) -> Steps:
     before = (f.here.project / "logs/coordination.log").read_text().count(" LEADER_ELECTED ")
-    for name in ("box-2", "box-3", "box-2"):
+    for name in ("box-1", "box-2", "box-3", "box-1"):  # ends on this host, because only its last lines are shown
         f.lead(name)
     wait_until(lambda: (f.here.project / "logs/coordination.log").read_text().count(" LEADER_ELECTED ") >= before + 3)
     done = yield
@@ -139,4 +139,4 @@ def links_and_voters(f: Fleet) -> Steps:
     links = json.loads(done.output[done.output.index("{") :])
     seen = {(link["voter"].partition("@")[0], link["channel"], link["dialed"]) for link in links["links"]}
     assert {("box-3", "control", True), ("box-3", "log", False)} <= seen
-    assert not links["refused"]
+    assert links["refused"].keys() <= {"no hello in time"}  # counts since the start, and earlier scenes freeze nodes
