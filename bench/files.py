@@ -33,7 +33,8 @@ from bench.voters import voters
 from coordination.http.link import Link, address
 from p2p.files.scan import scan
 from p2p.files.upload import upload
-from tests.support.nodes import ClusterProcesses, NodeProcess, free_port
+from tests.support.nodes import ClusterProcesses, NodeProcess
+from tests.support.ports import free_port
 
 MIB = 1 << 20
 PARTS = 8  # number of large files

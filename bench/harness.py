@@ -23,7 +23,7 @@ from typing import Any
 import psutil
 import yaml
 
-from tests.support.nodes import free_port
+from tests.support.ports import free_port
 
 ROOT = Path(__file__).resolve().parent.parent
 START_SECONDS = 60.0

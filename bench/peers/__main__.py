@@ -29,7 +29,7 @@ from bench.latency import submit_to_start
 from bench.peers import measured
 from bench.ray_head import ray_head
 from bench.throughput import bare_spawn, kernel_alone, noop, real
-from tests.support.nodes import free_port
+from tests.support.ports import free_port
 
 HERE = Path(__file__).parent
 OURS, LEAN = "ours, fsynced", "ours, without folders"

@@ -81,15 +81,11 @@ class Watched:
         return self.page
 
     def load(self, url: str | None = None) -> None:
-        """Opens `url`, or reloads the page. Chromium drops its queued requests when the machine gains or loses an
-        address, as it does when another worker starts a test with network namespaces. Then the page is loaded again."""
-        before = len(self.complaints)
+        """Opens `url`, or reloads the page."""
         if url is None:
             self.page.reload()
         else:
             self.page.goto(url)
-        if any("net::ERR_NETWORK_CHANGED" in line for line in self.complaints[before:]):
-            self.load()
 
     def check(self) -> None:
         assert [line for line in self.complaints if not any(one.search(line) for one in self.allowed)] == []

@@ -14,7 +14,7 @@ from tests.browser.test_dashboard_actions import answer
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 
 Watch = Callable[..., Watched]
-pytestmark = pytest.mark.campaign("browser")
+pytestmark = pytest.mark.campaign("interfaces")
 AGED = re.compile(r"The data is [\d.]+ (s|min.*) old")
 
 

@@ -91,7 +91,7 @@ def test_many_nodes_are_compact_tiles_with_full_details_and_one_tab_stop(tab: Wa
     assert focused(page) == "#/events?type=cluster", "the next stop is behind the map"
 
 
-@pytest.mark.campaign("browser")
+@pytest.mark.campaign("interfaces")
 def test_truncated_map_keeps_unhealthy_nodes_and_filter_finds_the_rest(tab: Watched, node: NodeProcess) -> None:
     page = tab.page
     made_up(page, node, 2_398, far_2398={"alerts": 1}, far_2399={"state": "dead"})
@@ -132,7 +132,7 @@ def crowded(start_node: Callable[..., NodeProcess]) -> Iterator[NodeProcess]:
             crowd.kill()
 
 
-@pytest.mark.campaign("browser")
+@pytest.mark.campaign("interfaces")
 def test_members_from_real_gossip_appear_on_the_map(watch: Callable[..., Watched], crowded: NodeProcess) -> None:
     page = watch(crowded).page
     expect(page.locator("a.tile.compact")).to_have_count(MEMBERS)

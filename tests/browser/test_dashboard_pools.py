@@ -13,7 +13,7 @@ from tests.browser.conftest import MARKUP, Watched, serious
 from tests.support.nodes import node_offering
 from tests.support.scripted_pool import add_pool, run_on_pool
 
-pytestmark = pytest.mark.campaign("pools")
+pytestmark = pytest.mark.campaign("interfaces")
 
 
 def test_page_shows_machines_limits_errors_and_costs(watch: Callable[..., Watched], tmp_path: Path) -> None:

@@ -17,7 +17,7 @@ OTHERS = ("two-of-three-dead", "wrong-clock", "forgotten-job", "frozen-leader")
 
 
 @pytest.mark.parametrize(
-    "name", [*QUICK, *(pytest.param(name, marks=pytest.mark.campaign("browser")) for name in OTHERS)]
+    "name", [*QUICK, *(pytest.param(name, marks=pytest.mark.campaign("interfaces")) for name in OTHERS)]
 )
 def test_first_screens_show_the_cause_and_the_fix(
     name: str, browser: Browser, tmp_path_factory: pytest.TempPathFactory

@@ -29,7 +29,7 @@ def members(node: NodeProcess, array: str, **filters: str) -> list[dict[str, Any
         cursor = f"&cursor={page['cursor']}"
 
 
-@pytest.mark.campaign("scale")
+@pytest.mark.campaign("properties")
 def test_large_array_completes_on_a_real_node(running_node: NodeProcess) -> None:
     """Every member runs once, and the node stays responsive throughout."""
     node, began = running_node, time.monotonic()

@@ -24,8 +24,9 @@ from p2p.api.server.errors import problem_of
 from p2p.api.server.permissions import MEMBER
 from p2p.api.server.security import Gate
 from p2p.api.server.socket_owner import socket_owner
-from tests.support.nodes import NodeProcess, free_port, wait_until
+from tests.support.nodes import NodeProcess, wait_until
 from tests.support.patience import HUNG
+from tests.support.ports import free_port
 
 NOBODY, SOMEBODY = 65534, 65533
 TOKEN = "correct-horse-battery-staple"

@@ -824,7 +824,7 @@ def scramble(text: bytes, dice: random.Random) -> bytes:
     return bytes(changed)
 
 
-@pytest.mark.parametrize("rounds", [200, pytest.param(5_000, marks=pytest.mark.campaign("openapi"))])
+@pytest.mark.parametrize("rounds", [200, pytest.param(5_000, marks=pytest.mark.campaign("interfaces"))])
 def test_no_mutation_of_a_valid_request_gets_a_server_error(idle_node: NodeProcess, rounds: int) -> None:
     dice = random.Random(SEED)
     connection = http.client.HTTPConnection("127.0.0.1", idle_node.port, timeout=HUNG)

@@ -11,7 +11,7 @@ import yaml
 from tests.support.nodes import QUICK, ClusterProcesses, wait_until
 
 MEMBERS = 600
-pytestmark = pytest.mark.campaign("scale")
+pytestmark = pytest.mark.campaign("properties")
 
 
 @pytest.fixture

@@ -148,7 +148,7 @@ def test_commands_in_the_backup_guide_work(original: Original, tmp_path: Path) -
     assert "p2pctl node start --node-id new-1 --data-dir data/new-1" in printed
 
 
-@pytest.mark.campaign("fleet")
+@pytest.mark.campaign("crashes")
 def test_restore_onto_a_fleet_host_as_in_the_guide(original: Original, tmp_path: Path) -> None:
     shutil.copytree(original.backup, tmp_path / "backups/cluster")
     (tmp_path / "config").mkdir()

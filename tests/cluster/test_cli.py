@@ -15,8 +15,9 @@ import pytest
 
 from tests.support.cli import DONE, REFUSED, UNKNOWN, UNREACHABLE, USAGE
 from tests.support.inside import p2pctl
-from tests.support.nodes import ClusterProcesses, NodeProcess, free_port, queue_of, wait_until
+from tests.support.nodes import ClusterProcesses, NodeProcess, queue_of, wait_until
 from tests.support.patience import HUNG
+from tests.support.ports import free_port
 
 
 @pytest.fixture(scope="module")

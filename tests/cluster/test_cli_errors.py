@@ -23,8 +23,9 @@ from p2p.cli import client
 from tests.support import cli as cli_process
 from tests.support.cli import DONE, REFUSED, UNKNOWN, UNREACHABLE, USAGE, begin, environment
 from tests.support.inside import p2pctl
-from tests.support.nodes import ROOT, NodeProcess, free_port, wait_until
+from tests.support.nodes import ROOT, NodeProcess, wait_until
 from tests.support.patience import HUNG
+from tests.support.ports import free_port
 
 ASKS = (
     ["status"], ["jobs"], ["job", "x"], ["why", "x"], ["logs", "x"], ["stats"], ["nodes"], ["workers"], ["events"],

@@ -23,7 +23,8 @@ from p2p.client.calls import RemoteTraceback
 from p2p.client.futures import JobFailed
 from tests.support.arithmetic import divided
 from tests.support.changing_files import rewrite_after_reading
-from tests.support.nodes import NEVER, ROOT, ClusterProcesses, NodeProcess, free_port, node_offering
+from tests.support.nodes import NEVER, ROOT, ClusterProcesses, NodeProcess, node_offering
+from tests.support.ports import free_port
 
 
 @pytest.fixture(scope="module")

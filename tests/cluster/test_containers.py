@@ -18,13 +18,14 @@ from tests.support import containers, registry
 from tests.support.cli import begin, p2pctl
 from tests.support.containers import Engine
 from tests.support.documents import Page
-from tests.support.nodes import NodeProcess, free_port, wait_until
+from tests.support.nodes import NodeProcess, wait_until
 from tests.support.patience import HUNG
+from tests.support.ports import free_port
 from tests.support.processes import wait_ended, words_of
 from tests.support.secured import log_of, secured_node
 from tests.support.ssh_client import Ssh
 
-pytestmark = pytest.mark.campaign("containers")
+pytestmark = pytest.mark.campaign("libraries")
 SECRET = "hf_Zq81kT0ps3cr3t"
 FOREVER = "echo ready; while :; do sleep 1000; done"
 

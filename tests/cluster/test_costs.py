@@ -17,7 +17,7 @@ from tests.support.nodes import ROOT, NodeProcess, node_offering, wait_until
 from tests.support.programs import needs
 from tests.support.scripted_pool import add_pool, run_on_pool
 
-pytestmark = pytest.mark.campaign("pools")
+pytestmark = pytest.mark.campaign("crashes")
 
 
 @pytest.fixture

@@ -31,7 +31,7 @@ def layered(n: int, seed: int) -> list[dict[str, Any]]:
     return jobs
 
 
-@pytest.mark.parametrize("n", [60, pytest.param(JOBS, marks=pytest.mark.campaign("scale"))])
+@pytest.mark.parametrize("n", [60, pytest.param(JOBS, marks=pytest.mark.campaign("properties"))])
 def test_a_graph_runs_in_an_order_that_respects_every_edge(tmp_path: Path, n: int) -> None:
     with node_offering(tmp_path, {"cpus": 8, "memory_mb": 8_000}) as node:
         run_graph(node, layered(n, seed=42))

@@ -17,7 +17,7 @@ from tests.support.checkout import checkout
 from tests.support.cli import environment
 from tests.support.nodes import NEVER, wait_until
 
-pytestmark = pytest.mark.campaign("demo")
+pytestmark = pytest.mark.campaign("crashes")
 
 
 def test_demo_resumes_after_ctrl_c_and_its_newest_player_beats_the_first(tmp_path: Path) -> None:

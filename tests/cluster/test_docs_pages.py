@@ -19,7 +19,8 @@ from p2p.api.routes import pools
 from tests.runbook import interpreter
 from tests.support.documents import Page, activated, run
 from tests.support.monitoring import MONITORING
-from tests.support.nodes import free_port, node_offering, wait_until
+from tests.support.nodes import node_offering, wait_until
+from tests.support.ports import free_port
 from tests.support.programs import needs, needs_packages
 
 SAID = {
@@ -54,7 +55,7 @@ SAID = {
 
 
 @pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=[pytest.mark.campaign("demo")] if "training" in name else []) for name in SAID]
+    "name", [pytest.param(name, marks=[pytest.mark.campaign("crashes")] if "training" in name else []) for name in SAID]
 )
 def test_examples_run_as_written(tmp_path: Path, name: str) -> None:
     (tmp_path / "node").mkdir()
@@ -78,7 +79,7 @@ def test_examples_run_as_written(tmp_path: Path, name: str) -> None:
         assert at >= 0, f"{words!r} is missing or out of order:\n{said}"
 
 
-@pytest.mark.campaign("trackers")
+@pytest.mark.campaign("libraries")
 def test_experiment_tracker_examples_run_as_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Runs docs/how-to/experiments.md. The jobs and the reader share a package cache, which is filled first."""
     monkeypatch.setenv("UV_CACHE_DIR", str(tmp_path / "cache"))

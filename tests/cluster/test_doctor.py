@@ -20,8 +20,9 @@ from p2p.cli import doctor as doctor_
 from p2p.cli.doctor import asking
 from tests.support.cli import Said
 from tests.support.inside import p2pctl
-from tests.support.nodes import ROOT, ClusterProcesses, NodeProcess, free_port, node_offering, wait_until
+from tests.support.nodes import ROOT, ClusterProcesses, NodeProcess, node_offering, wait_until
 from tests.support.patience import HUNG
+from tests.support.ports import free_port
 from tests.support.terminals import OnTerminal
 
 WELL, WRONG, USAGE = range(3)

@@ -16,7 +16,7 @@ from tests.support.cli import begin
 from tests.support.nodes import NEVER, ClusterProcesses, NodeProcess, wait_until
 from tests.support.programs import needs_packages
 
-pytestmark = pytest.mark.campaign("engines")
+pytestmark = pytest.mark.campaign("libraries")
 BUSY = {
     "dask": """
 import pathlib, sys, time

@@ -19,7 +19,8 @@ from p2p.deploy import inventory
 from tests.runbook import pages
 from tests.support.documents import Page, activated, run
 from tests.support.long_job import LongJob
-from tests.support.nodes import ROOT, free_port, wait_until
+from tests.support.nodes import ROOT, wait_until
+from tests.support.ports import free_port
 from tests.support.sshd import FleetOfHosts
 
 PAGE = "docs/how-to/fleet.md"

@@ -23,7 +23,8 @@ from p2p.deploy import certificates, inventory, package
 from tests.support.cli import DONE, REFUSED, Said, p2pctl
 from tests.support.described import Described
 from tests.support.documents import SECONDS, Page, activated
-from tests.support.nodes import NodeProcess, free_port, wait_until
+from tests.support.nodes import NodeProcess, wait_until
+from tests.support.ports import free_port
 from tests.support.processes import kill_all
 from tests.support.secured import TOKEN
 from tests.support.systemd import Systemd
@@ -166,7 +167,7 @@ def test_pasted_line_verifies_the_cluster_and_works_once(admin: Admin, home: Pat
     admin(*revoke).refused(REFUSED, "no unused invite")
 
 
-@pytest.mark.campaign("fleet", long=True)
+@pytest.mark.campaign("crashes")
 def test_node_under_systemd_is_reconfigured_removed_and_readmitted(admin: Admin, home: Path, wheel: Path) -> None:
     def invite(*more: str) -> Said:
         return admin("fleet", "invite", "gpu-8", "--package", wheel, "--set", port, "--set", "service=auto", *more)

@@ -20,11 +20,12 @@ from coordination.removal import is_removed
 from p2p.deploy import inventory, package
 from p2p.deploy.certificates import DAY, authority_of, names_of
 from tests.support.long_job import LongJob
-from tests.support.nodes import ROOT, UNKNOWN, free_port, wait_until
+from tests.support.nodes import ROOT, UNKNOWN, wait_until
+from tests.support.ports import free_port
 from tests.support.processes import wait_ended
 from tests.support.sshd import FleetOfHosts
 
-pytestmark = pytest.mark.campaign("fleet")
+pytestmark = pytest.mark.campaign("crashes")
 NODE = "scripts.p2p_orchestrator"
 
 

@@ -18,7 +18,8 @@ from p2p.deploy import inventory
 from p2p.deploy.host import Host
 from p2p.deploy.remote import Remote
 from p2p.errors import CliError, Failed, Unreachable
-from tests.support.nodes import free_port, wait_until
+from tests.support.nodes import wait_until
+from tests.support.ports import free_port
 from tests.support.processes import wait_ended
 from tests.support.programs import needs
 from tests.support.sshd import FleetOfHosts, keygen

@@ -15,7 +15,7 @@ from tests.support.processes import wait_ended
 from tests.support.sshd import FleetOfHosts
 from tests.support.systemd import Systemd
 
-pytestmark = pytest.mark.campaign("fleet")
+pytestmark = pytest.mark.campaign("crashes")
 UNIT, NODE = "p2p-orchestrator.service", "scripts.p2p_orchestrator"
 
 

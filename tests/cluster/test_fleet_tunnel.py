@@ -10,10 +10,10 @@ from collections.abc import Iterator
 import psutil
 import pytest
 
-from tests.support.nodes import free_port
+from tests.support.ports import free_port
 from tests.support.sshd import FleetOfHosts
 
-pytestmark = pytest.mark.campaign("fleet")
+pytestmark = pytest.mark.campaign("crashes")
 
 
 @pytest.fixture(scope="module")

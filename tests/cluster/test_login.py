@@ -18,7 +18,8 @@ from p2p import Client
 from p2p.cli.main import main
 from tests.support.certificates import Authority
 from tests.support.cli import p2pctl
-from tests.support.nodes import NodeProcess, free_port
+from tests.support.nodes import NodeProcess
+from tests.support.ports import free_port
 from tests.support.recorder import recording
 
 ADMIN = "a-token-that-only-tests-have"

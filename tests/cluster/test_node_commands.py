@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.checkout import end
-from tests.support.nodes import free_port, wait_until
+from tests.support.nodes import wait_until
+from tests.support.ports import free_port
 
 
 @pytest.fixture

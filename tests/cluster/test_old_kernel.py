@@ -14,7 +14,8 @@ import pytest
 from tests.support import old_kernel
 from tests.support.checkout import end
 from tests.support.cli import environment
-from tests.support.nodes import free_port, wait_until
+from tests.support.nodes import wait_until
+from tests.support.ports import free_port
 
 # The outer shell has a trap, so it waits for its child and does not pass SIGTERM on.
 TRAINER_UNDER_A_TRAP = """

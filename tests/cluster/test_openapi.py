@@ -30,8 +30,8 @@ TROUBLE = ("Traceback", "unexpected error")
 
 @pytest.fixture(
     params=[
-        pytest.param("open", marks=pytest.mark.campaign("openapi", long=True)),  # all phases take ten minutes
-        pytest.param("token", marks=pytest.mark.campaign("openapi")),
+        pytest.param("open", marks=pytest.mark.campaign("interfaces")),  # all phases take ten minutes
+        pytest.param("token", marks=pytest.mark.campaign("interfaces")),
     ]
 )
 def described(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[NodeProcess]:

@@ -92,7 +92,7 @@ def waits_for(gate: Path):
     return ["sh", "-c", f'until [ -e {gate} ]; do sleep 0.1; done; echo "$P2P_NODE_ID" | tee "$P2P_OUTPUT_DIR/node"']
 
 
-@pytest.mark.campaign("pools")
+@pytest.mark.campaign("crashes")
 def test_jobs_overflow_into_a_pool_and_their_results_outlive_its_machines(home):
     (home / "p2p-local-pool/someone-elses").mkdir(parents=True)
     with own_nodes(home, worker=True) as cluster:
@@ -117,7 +117,7 @@ def test_jobs_overflow_into_a_pool_and_their_results_outlive_its_machines(home):
         assert pool_of(node)["spent"] > 0 and "pool_" not in p2pctl("alerts", via=node).out
 
 
-@pytest.mark.campaign("pools", long=True)
+@pytest.mark.campaign("crashes")
 def test_the_machine_of_a_node_that_is_locked_out_is_released(home):
     with own_nodes(home) as cluster:
         node = cluster["n1"]
@@ -128,7 +128,7 @@ def test_the_machine_of_a_node_that_is_locked_out_is_released(home):
         assert machines(home) == []
 
 
-@pytest.mark.campaign("pools", long=True)
+@pytest.mark.campaign("crashes")
 def test_a_dead_node_and_a_machine_that_is_not_deleted_are_shown(home):
     with own_nodes(home) as cluster:
         node = cluster["n1"]
@@ -181,8 +181,8 @@ def test_mistakes_in_a_pools_settings_are_named(home):
 @pytest.mark.parametrize(
     "kills",
     [
-        pytest.param(2, marks=pytest.mark.campaign("pools")),
-        pytest.param(20, marks=pytest.mark.campaign("pools", long=True)),
+        pytest.param(2, marks=pytest.mark.campaign("crashes")),
+        pytest.param(20, marks=pytest.mark.campaign("crashes")),
     ],
 )
 def test_leaders_die_while_a_pool_grows(home, kills):
@@ -215,7 +215,7 @@ def test_leaders_die_while_a_pool_grows(home, kills):
         print(f"{kills} leaders killed, {len(names)} machines, at most {max(counts)} at a time")
 
 
-@pytest.mark.campaign("pools")
+@pytest.mark.campaign("crashes")
 def test_the_guide(home):
     with Page("docs/how-to/pools.md") as page, own_nodes(home, worker=True) as cluster:
         node, (commands,), (resources,) = cluster["n1"], page.take("bash"), page.take("yaml")

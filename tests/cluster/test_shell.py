@@ -14,7 +14,7 @@ from tests.support.documents import Page
 from tests.support.nodes import ClusterProcesses, NodeProcess, node_offering, wait_until
 from tests.support.terminals import OnTerminal
 
-slow = pytest.mark.campaign("interactive", long=True)
+slow = pytest.mark.campaign("interfaces")
 GPU = {"model": "NVIDIA A100-SXM4-80GB", "memory_mb": 80_000, "uuid": "GPU-one"}
 
 

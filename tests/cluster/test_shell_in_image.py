@@ -9,7 +9,7 @@ import pytest
 from tests.cluster.test_containers import registries, site  # noqa: F401 - fixtures
 
 
-@pytest.mark.campaign("interactive", long=True)
+@pytest.mark.campaign("interfaces")
 def test_shell_runs_in_the_image_and_its_files_are_kept(site, tmp_path):  # noqa: F811
     said = site.p2pctl("shell", "--image", site.image, stdin="cp /etc/marker .; tty; exit 3\n")
     assert said.code == 3, said.err

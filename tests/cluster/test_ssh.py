@@ -19,15 +19,16 @@ from p2p.deploy.openssh import asyncssh
 from p2p.interactive.entry import INPUT_FILE
 from tests.support.cli import USAGE, p2pctl
 from tests.support.documents import Page, run
-from tests.support.nodes import NodeProcess, free_port, wait_until
+from tests.support.nodes import NodeProcess, wait_until
 from tests.support.patience import HUNG
+from tests.support.ports import free_port
 from tests.support.processes import wait_ended
 from tests.support.programs import needs
 from tests.support.secured import log_of, secured_node
 from tests.support.ssh_client import Ssh
 from tests.support.terminals import OnTerminal
 
-slow = pytest.mark.campaign("interactive", long=True)
+slow = pytest.mark.campaign("interfaces")
 DATA = random.Random(1).randbytes(10_000_000)  # more than the windows of both sides
 
 

@@ -12,7 +12,8 @@ import pytest
 
 from tests.support.cli import Said
 from tests.support.inside import p2pctl
-from tests.support.nodes import ROOT, NodeProcess, free_port, node_offering, wait_until
+from tests.support.nodes import ROOT, NodeProcess, node_offering, wait_until
+from tests.support.ports import free_port
 from tests.support.terminals import OnTerminal
 
 GPUS = [{"model": "NVIDIA H100", "memory_mb": 80_000, "memory_used_mb": 20_000, "utilization": 40.0} for _ in range(2)]

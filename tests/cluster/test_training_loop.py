@@ -13,8 +13,7 @@ import yaml
 from examples.learner import plan
 from tests.support.nodes import QUICK, ClusterProcesses, wait_until
 
-SHORT_ROUNDS, LONG_ROUNDS = 6, 20  # kills in CI, and with --all
-pytestmark = pytest.mark.campaign("demo")
+ROUNDS = int(os.environ.get("P2P_CRASH_ROUNDS", "20"))
 
 
 @pytest.fixture
@@ -48,10 +47,8 @@ def under_way(cluster: ClusterProcesses, last: str) -> str | None:
     return "yes" if leader.request("GET", "/jobs?state=running")[1].get("jobs") else None
 
 
-def test_loop_produces_the_same_networks_when_machines_die(
-    cluster: ClusterProcesses, pytestconfig: pytest.Config
-) -> None:
-    rounds = int(os.environ.get("P2P_CRASH_ROUNDS", LONG_ROUNDS if pytestconfig.option.all_campaigns else SHORT_ROUNDS))
+@pytest.mark.parametrize("rounds", [2, pytest.param(ROUNDS, marks=pytest.mark.campaign("crashes"))])
+def test_loop_produces_the_same_networks_when_machines_die(cluster: ClusterProcesses, rounds: int) -> None:
     with cluster:
         cluster.start(voters=3)
         undisturbed = results(cluster, submit(cluster))

@@ -18,7 +18,7 @@ from p2p.client.warm import worker_job
 from tests.support.builds import SECOND_RELEASE, node_prefix
 from tests.support.nodes import NEVER, QUICK, ClusterProcesses, NodeProcess, wait_until
 
-pytestmark = pytest.mark.campaign("warm_workers")
+pytestmark = pytest.mark.campaign("crashes")
 HIDDEN = "n4"  # the only worker; it accepts no connections
 
 
@@ -132,7 +132,7 @@ def test_call_resumes_from_its_checkpoint(cluster: ClusterProcesses) -> None:
         assert pool.submit(resume).result(NEVER) == "1"
 
 
-@pytest.mark.campaign("warm_workers", long=True)
+@pytest.mark.campaign("crashes")
 def test_seventy_workers_share_one_tunnel(cluster: ClusterProcesses, tmp_path: Path) -> None:
     gated = Gated(tmp_path)
     with client_of(cluster["n2"], cpus=0.1).executor(70) as pool:

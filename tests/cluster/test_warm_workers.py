@@ -24,7 +24,7 @@ from tests.cluster.test_executor import NOWHERE, blocked_until, run_script
 from tests.support.arithmetic import divided
 from tests.support.nodes import NEVER, NodeProcess, node_offering, wait_until
 
-slow = pytest.mark.campaign("warm_workers")
+slow = pytest.mark.campaign("crashes")
 
 
 @pytest.fixture(scope="module")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import hmac
 import random
-import socket
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -19,6 +18,7 @@ from p2p.cluster.membership.member import MalformedMessage, State
 from p2p.cluster.transport.gossip import Gossip, GossipBusy, GossipStopped
 from p2p.ids import ClusterId, DiskId, NodeId
 from tests.support.patience import HUNG
+from tests.support.ports import free_port
 from tests.support.serving import Served
 
 # The default timings, five times as fast. A dead node is detected in about a second.
@@ -152,9 +152,3 @@ class Cluster:
         for peer in self.all:
             await peer.kill()
         assert not any(kind == "broken" for peer in self.all for kind, *_ in peer.seen)
-
-
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])

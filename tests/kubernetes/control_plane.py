@@ -16,8 +16,9 @@ from typing import Any
 import yaml
 
 from tests.support.certificates import Authority
-from tests.support.nodes import free_port, wait_until
+from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
+from tests.support.ports import free_port
 
 HOST_IN_PODS = "api-server"
 CONTROLLERS = (

@@ -12,7 +12,7 @@ from tests.support.cli import p2pctl
 from tests.support.documents import Page, run
 from tests.support.nodes import QUICK, ROOT, NodeProcess, wait_until
 
-pytestmark = pytest.mark.campaign("pools", long=True)
+pytestmark = pytest.mark.campaign("kubernetes")
 
 NAMESPACE = "p2p-pool"
 # Continues from the epochs in its output, and exits after the current one on SIGTERM. It also records each epoch in the

@@ -17,7 +17,7 @@ from p2p.pools.providers.kubernetes import KubernetesProvider
 from tests.kubernetes.kubelet import MISSING_IMAGE
 from tests.support.nodes import wait_until
 
-pytestmark = [pytest.mark.campaign("pools", long=True), pytest.mark.usefixtures("kubelet")]
+pytestmark = [pytest.mark.campaign("kubernetes"), pytest.mark.usefixtures("kubelet")]
 
 NAMESPACE, LABEL, TOKEN = "p2p-pool", "0123abcd", "the-join-token"
 SMALL = Resources(cpus=1, memory_mb=512)

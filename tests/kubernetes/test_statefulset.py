@@ -10,7 +10,7 @@ import pytest
 from tests.support.documents import Page, run
 from tests.support.nodes import ROOT, wait_until
 
-pytestmark = pytest.mark.campaign("pools", long=True)
+pytestmark = pytest.mark.campaign("kubernetes")
 
 NODES = ["p2p-0", "p2p-1", "p2p-2"]
 MODES = ("enforce", "warn")  # the second also checks the template of a StatefulSet

@@ -12,8 +12,9 @@ from contextlib import closing
 from pathlib import Path
 
 from tests.lab import packages
-from tests.support.nodes import free_port, wait_until
+from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
+from tests.support.ports import free_port
 
 BUCKET, KEY, SECRET = "archive", "test-key", "test-secret"
 

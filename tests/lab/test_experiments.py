@@ -16,7 +16,7 @@ import yaml
 
 from tests.lab.lab import eventually
 
-pytestmark = pytest.mark.campaign("experiments", long=True)
+pytestmark = pytest.mark.campaign("workloads")
 
 TRAINERS = Path(__file__).with_name("trainers")
 SUBMIT = "p2pctl submit --working-dir . --output out --cpus 0.1"

@@ -13,7 +13,7 @@ from tests.lab.lab import Lab, eventually
 from tests.lab.spec import H100, Spec
 from tests.support.documents import Page
 from tests.support.nodes import ROOT
-from tests.tools.campaigns import GIT
+from tests.support.repository import GIT
 
 RENTED = (
     Spec(name="box-1", number=11),

@@ -10,7 +10,7 @@ from tests.lab import images, packages, test_experiments, test_power_cuts, test_
 from tests.lab.lab import eventually
 from tests.lab.machine import Folder
 
-pytestmark = pytest.mark.campaign("containers", long=True)
+pytestmark = pytest.mark.campaign("workloads")
 HOME_LINK = "/var/tmp/home"  # on every machine; the trainers look for ~/hurry
 submit = test_power_cuts.submit
 

@@ -70,7 +70,7 @@ def start(laptop, arguments):
     return program, json.loads(laptop.path("out").read_text())
 
 
-@pytest.mark.campaign("interactive", long=True)
+@pytest.mark.campaign("workloads")
 def test_cell_runs_in_a_browser_and_the_open_tab_does_not_keep_the_gpu():
     chromium = shutil.which("chromium-headless-shell") or needs("chromium")
     packages.download("jupyterlab")

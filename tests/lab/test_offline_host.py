@@ -36,7 +36,7 @@ def change_routes(lab: Lab, rules: list[str], verb: str) -> None:
         subprocess.run(["nsenter", f"-t{lab[name]._init}", "--net", "sh", "-ec", script], check=True)
 
 
-@pytest.mark.campaign("offline", long=True)
+@pytest.mark.campaign("workloads")
 def test_offline_hosts_get_a_url_from_another_host_and_the_server_is_asked_once(lab, project):
     project.write({"model.bin": "weights"})
     url = f"http://{SERVER}:{PORT}/model.bin"

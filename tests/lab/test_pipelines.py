@@ -57,7 +57,7 @@ def run(project, argument):
     return submitted["ids"], submitted["created"], project.run(f"cat ../report-{argument}/report").strip()
 
 
-@pytest.mark.campaign("pipelines", long=True)
+@pytest.mark.campaign("workloads")
 def test_pipeline_passes_files_between_hosts_and_only_a_changed_step_runs_again(project):
     project.write(PROGRAMS)
     ids, created, report = run(project, 10)

@@ -19,7 +19,7 @@ ADD = (
 )
 
 
-@pytest.mark.campaign("pools", long=True)
+@pytest.mark.campaign("workloads")
 def test_rented_host_joins_an_installed_fleet_over_tls_and_stops_itself_when_it_is_cut_off():
     with Lab([Spec(name="box-1", number=11)]) as lab:
         lab.install()

@@ -185,13 +185,13 @@ def test_frameworks_resume_after_a_power_cut_and_reach_the_same_weights(lab, pro
     train_through_power_cuts(lab, project, submit, frameworks_python, cuts=1, max_delay=10)
 
 
-@pytest.mark.campaign("frameworks")
+@pytest.mark.campaign("power-cuts")
 def test_campaign_of_power_cuts(lab, project, submit, frameworks_python):
     faulthandler.cancel_dump_traceback_later()  # a busy machine needs more than the limit for one test
     train_through_power_cuts(lab, project, submit, frameworks_python, cuts=CAMPAIGN_CUTS, max_delay=50)
 
 
-@pytest.mark.campaign("frameworks")
+@pytest.mark.campaign("power-cuts")
 def test_a_gang_with_sharded_checkpoints_loses_a_host_and_resumes_from_one_save(lab, project, submit, torch_python):
     saves = SAVES_AT_FIRST
     run = submit(f"--nodes 2 --torchrun -- {torch_python} with_fsdp.py {saves}")

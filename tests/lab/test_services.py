@@ -29,7 +29,7 @@ def first_response(log: str, host: str) -> float | None:
     return next((float(line.split()[0]) for line in log.splitlines() if line.endswith(f" {host}")), None)
 
 
-@pytest.mark.campaign("interactive", long=True)
+@pytest.mark.campaign("workloads")
 @pytest.mark.parametrize("role", ["outbound-only", "leader"])
 def test_service_responds_again_within_a_minute_of_a_power_cut(role):
     with Lab(HOSTS[:2]) as lab:

@@ -16,7 +16,7 @@ from tests.lab.test_team import User
 from tests.support.programs import needs
 from tests.support.terminals import OnTerminal
 
-pytestmark = pytest.mark.campaign("interactive", long=True)
+pytestmark = pytest.mark.campaign("workloads")
 
 
 @pytest.fixture(scope="module")

@@ -16,7 +16,7 @@ from tests.lab.lab import Lab, eventually
 from tests.lab.machine import Folder
 from tests.lab.spec import HOSTS, LAPTOP, SHARED
 
-pytestmark = pytest.mark.campaign("slurm_clients")
+pytestmark = pytest.mark.campaign("workloads")
 
 CLIENTS = (
     *("submitit==1.5.4", "dask-jobqueue==0.9.0", "parsl==2026.10.26"),

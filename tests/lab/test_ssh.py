@@ -10,7 +10,7 @@ from tests.lab.lab import Lab, eventually
 from tests.lab.spec import HOSTS, Spec
 from tests.support.programs import needs
 
-pytestmark = pytest.mark.campaign("interactive", long=True)
+pytestmark = pytest.mark.campaign("workloads")
 HIDDEN = Spec(name="hidden", number=21)
 
 

@@ -34,7 +34,7 @@ with Client(python="python3", not_nodes=["box-1"]).executor(1, initializer=load,
 """
 
 
-@pytest.mark.campaign("warm_workers", long=True)
+@pytest.mark.campaign("workloads")
 def test_calls_reach_an_outbound_only_host_and_survive_its_power_cut():
     with Lab(HOSTS[:2]) as lab:
         hidden = lab.add_host(Spec(name="hidden", number=21), advertise="none")

@@ -32,8 +32,9 @@ import yaml
 
 from tests.runbook import interpreter
 from tests.runbook.blocks import PYTHON, SETTINGS, SHELL, Block
-from tests.support.nodes import NEVER, ROOT, free_port, wait_until
+from tests.support.nodes import NEVER, ROOT, wait_until
 from tests.support.patience import HUNG, patient
+from tests.support.ports import free_port
 from tests.support.processes import words_of
 
 BLOCK_SECONDS = 3 * NEVER  # a block runs several commands

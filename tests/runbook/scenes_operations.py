@@ -14,7 +14,8 @@ from tests.runbook.blocks import SHELL, Block
 from tests.runbook.deployment import Outcome
 from tests.runbook.fleet import VOTERS, Box, Fleet
 from tests.runbook.pages import Page, Steps
-from tests.support.nodes import ROOT, free_port, wait_until
+from tests.support.nodes import ROOT, wait_until
+from tests.support.ports import free_port
 
 SCENES: dict[str, Callable[[Fleet], Steps]] = {}
 PAGE = Page(ROOT / "docs/runbooks/P2P_ORCHESTRATOR_OPERATIONS.md")

@@ -24,8 +24,9 @@ from coordination.work_queue import get_work_queue
 from p2p.loops.base import LoopHandle
 from p2p.loops.job_loops import JobReaperConfig, JobReaperLoop, WorkerPullLoop
 from p2p.node import Node
-from tests.support.nodes import ROOT, NodeProcess, free_port, wait_until
+from tests.support.nodes import ROOT, NodeProcess, wait_until
 from tests.support.patience import HUNG
+from tests.support.ports import free_port
 
 QUICK = {
     "queue": {"heartbeat_seconds": 0.1},

@@ -15,7 +15,7 @@ RELEASED = pages.Page(Path(__file__).with_name("released_commands.md")).sections
 SECTIONS = [*(RELEASED | PAGE.sections)]
 
 
-@pytest.mark.campaign("runbooks")
+@pytest.mark.campaign("interfaces")
 @pytest.mark.parametrize("section", SECTIONS)
 def test_section_works_as_documented(section: str, tmp_path: Path) -> None:
     deployment = Deployment(tmp_path / "home", **scenes.SETTINGS[section])

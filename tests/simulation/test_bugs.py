@@ -17,7 +17,7 @@ def test_planted_bug_is_found(bug: str) -> None:
     catch(bug)
 
 
-@pytest.mark.campaign("simulator")
+@pytest.mark.campaign("simulation")
 @pytest.mark.parametrize("bug", COMMON)
 def test_detecting_seed_passes_without_the_bug(bug: str) -> None:
     seed = catch(bug)

@@ -6,7 +6,7 @@ import pytest
 
 from tests.simulation.churn import Churn
 
-MORE, LONG = pytest.mark.campaign("simulator"), pytest.mark.campaign("simulator", long=True)
+MORE, LONG = pytest.mark.campaign("simulation"), pytest.mark.campaign("simulation")
 SEEDS = pytest.mark.parametrize(
     "seed", [0, *(pytest.param(seed, marks=LONG if seed > 1 else MORE) for seed in range(1, 6))]
 )

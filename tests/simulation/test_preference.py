@@ -10,7 +10,7 @@ from p2p.raft.election.rank import Timers
 from tests.simulation.profile import Profile
 from tests.simulation.schedule import Schedule
 
-MORE = pytest.mark.campaign("simulator")
+MORE = pytest.mark.campaign("simulation")
 # A tenth of the real timers, to cover long periods quickly.
 QUICK = Timers(preempt_steady=3.0, preempt_longest=60.0, preempt_since_change=6.0)
 

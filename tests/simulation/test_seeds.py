@@ -13,9 +13,7 @@ def test_fixed_seeds_violate_no_invariant() -> None:
     run_seeds(range(SEEDS))
 
 
-@pytest.mark.parametrize(
-    "part", [pytest.param(part, marks=pytest.mark.campaign("simulator", long=part >= 4)) for part in range(10)]
-)
+@pytest.mark.parametrize("part", [pytest.param(part, marks=pytest.mark.campaign("simulation")) for part in range(10)])
 def test_random_seeds_violate_no_invariant(part: int) -> None:
     start = random.randrange(1 << 32)
     run_seeds(range(start, start + 50))

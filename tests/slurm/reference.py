@@ -11,7 +11,8 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests.support.nodes import free_port, wait_until
+from tests.support.nodes import wait_until
+from tests.support.ports import free_port
 
 NODES = ("n1", "n2")
 CPUS, GPUS, MEMORY_MB = 8, 2, 16000  # of each node

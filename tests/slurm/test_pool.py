@@ -60,7 +60,7 @@ def pool_of(node):
 
 
 @needs_slurm
-@pytest.mark.campaign("pools", long=True)
+@pytest.mark.campaign("slurm")
 @pytest.mark.parametrize(("where", "end"), [("local", "wall_time"), ("ssh", "wall_time"), ("ssh", "scancel")])
 def test_sweep_overflows_into_allocations_and_training_outlives_one(site, tmp_path, cache, where, end):
     with own_node_with_pool(site, tmp_path, cache, ssh=where == "ssh") as node:
@@ -101,7 +101,7 @@ def test_sweep_overflows_into_allocations_and_training_outlives_one(site, tmp_pa
 
 
 @needs_slurm
-@pytest.mark.campaign("pools", long=True)
+@pytest.mark.campaign("slurm")
 def test_allocation_that_fails_is_an_alert_with_its_output(site, tmp_path, cache):
     with own_node_with_pool(site, tmp_path, cache, ssh=False) as node:
         assert p2pctl("pools", "set", "hpc", "--option", "setup=module load nothing", via=node).code == 0
@@ -112,7 +112,7 @@ def test_allocation_that_fails_is_an_alert_with_its_output(site, tmp_path, cache
         assert site.run("squeue", "-h") == ""
 
 
-@pytest.mark.campaign("pools")
+@pytest.mark.campaign("slurm")
 def test_commands_of_the_guide_are_accepted(tmp_path):
     """Scripts replace ssh and squeue, because the guide's login host does not exist."""
     (programs := tmp_path / "bin").mkdir()

@@ -15,7 +15,7 @@ from p2p.pools.providers.slurm import SlurmProvider
 from tests.slurm.pool_site import Site, needs_slurm, running_site
 from tests.support.nodes import wait_until
 
-pytestmark = [pytest.mark.campaign("pools", long=True), needs_slurm]
+pytestmark = [pytest.mark.campaign("slurm"), needs_slurm]
 
 LABEL = "0123abcd"
 SMALL = Resources(cpus=1)

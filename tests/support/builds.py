@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.tools.campaigns import GIT
+from tests.support.repository import GIT
 
 FIRST_RELEASE, SECOND_RELEASE = "0afae84", "cbc1c88c"
 

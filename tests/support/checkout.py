@@ -16,7 +16,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.runbook import interpreter
-from tests.support.nodes import ROOT, free_port, wait_until
+from tests.support.nodes import ROOT, wait_until
+from tests.support.ports import free_port
 
 PORTS = ("8770", "9101", "9102", "9103")
 TREE = ("p2p", "coordination", "config", "tests", "app.py", "pyproject.toml")

@@ -14,8 +14,9 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from tests.support import registry
-from tests.support.nodes import free_port, wait_until
+from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
+from tests.support.ports import free_port
 from tests.support.programs import lack, needs
 
 

@@ -30,8 +30,8 @@ from typing import Any
 
 from tests.support.patience import HUNG
 from tests.support.processes import readable
+from tests.support.repository import ROOT
 
-ROOT = Path(__file__).resolve().parents[2]
 MOST_BYTES = 128 << 10  # limit for the arguments and environment
 START_SECONDS = 6 * HUNG  # only a hung interpreter takes this long to start
 ROOM = "-" * 4_000  # a placeholder argument that a fork overwrites with its own

@@ -7,10 +7,8 @@ import contextlib
 import http.client
 import json
 import os
-import random
 import secrets
 import signal
-import socket
 import ssl
 import subprocess
 import sys
@@ -25,34 +23,18 @@ import yaml
 from tests.support import forked
 from tests.support.listening import listening
 from tests.support.patience import HUNG, patient
+from tests.support.ports import free_port
 from tests.support.processes import kill_all
+from tests.support.repository import ROOT
 
-ROOT = forked.ROOT
 PROGRAM = ROOT / "scripts/p2p_orchestrator.py"
 START_SECONDS = 30.0
 NEVER = 2 * HUNG  # timeout for cluster events: nodes wait for one another, and each may be delayed
 # The errors of a request to a node that is down or goes down during it.
 UNKNOWN = (ConnectionError, http.client.HTTPException, TimeoutError, OSError)
-# Below the ephemeral range, so that no outgoing connection takes the port of a node that is about to restart.
-PORTS = range(11_000, 32_000)
 QUICK = {"cluster": {"young_steady_seconds": 0.3}}  # promote a member to voter as soon as it joins
 # Record fields that do not come from the journal, so nodes need not agree on them.
 SOFT = frozenset({"as_of", "why_pending", "progress", "how_far", "last_sign_of_life_seconds"})
-_given: set[int] = set()
-
-
-def free_port() -> int:
-    """A port that is not in use and that this process has not returned before."""
-    while True:
-        port = random.SystemRandom().choice(PORTS)
-        with socket.socket() as probe:
-            try:
-                probe.bind(("127.0.0.1", port))
-            except OSError:
-                continue
-        if port not in _given:
-            _given.add(port)
-            return port
 
 
 def overdue(began: float, seconds: float = NEVER) -> bool:

@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from tests.tools.campaigns import ROOT
+from tests.support.repository import ROOT
 
 FOLDERS = ("coordination", "p2p/alerting", "p2p/api", "p2p/cli", "p2p/cluster", "p2p/deploy", "p2p/loops", "p2p/runner",
            "p2p/node", "p2p/startup", "p2p/status", "p2p/worker")  # fmt: skip

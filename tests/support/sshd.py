@@ -24,8 +24,9 @@ import psutil
 import yaml
 
 from tests.support.fleet_cli import FleetCommand
-from tests.support.nodes import free_port, wait_until
+from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
+from tests.support.ports import free_port
 from tests.support.processes import kill_all
 from tests.support.programs import needs
 

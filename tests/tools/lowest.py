@@ -10,9 +10,9 @@ import os
 import shutil
 import subprocess
 import sys
-from pathlib import Path
 
-ROOT = Path(__file__).resolve().parents[2]
+from tests.support.repository import ROOT
+
 HOME = ROOT / ".venv/lowest"
 MARK = HOME / "made-for"
 PYTHON = HOME / "bin/python"

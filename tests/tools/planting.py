@@ -22,10 +22,9 @@ from pathlib import Path
 from queue import SimpleQueue
 from typing import NamedTuple
 
-from tests.tools.campaigns import GIT
+from tests.support.repository import GIT, ROOT
 from tests.tools.regressions import FAULTS, Fault
 
-ROOT = Path(__file__).resolve().parents[2]
 LONGEST_SECONDS = 600.0  # for one run of pytest
 GREEN, RED = 0, 1  # pytest's exit codes when tests have run
 
@@ -45,7 +44,7 @@ def exam(names: Sequence[str], *, jobs: int = 1) -> Iterator[Verdict]:
     with tempfile.TemporaryDirectory(prefix="fixed-") as folder:
         first = Path(folder, "0")
         _copy(first)
-        ended, said = _pytest(first, *sorted({FAULTS[name].test for name in names}))
+        ended, said = _pytest(first, "-m", "not campaign", *sorted({FAULTS[name].test for name in names}))
         if ended not in (GREEN, RED):
             raise RuntimeError(f"the tests do not run:\n{said}")
         red = {line.split()[1].partition("[")[0] for line in _summary(said)}
@@ -70,7 +69,7 @@ def exam(names: Sequence[str], *, jobs: int = 1) -> Iterator[Verdict]:
 def _judge(copy: Path, name: str) -> Verdict:
     fault, began = FAULTS[name], time.monotonic()
     with planted(copy, fault):
-        ended, said = _pytest(copy, fault.test, "-x", *(() if fault.only_in_a_campaign else ("-m", "not campaign")))
+        ended, said = _pytest(copy, fault.test, "-x", "-m", "not campaign")
     told = [line.partition(" - ")[2] for line in _summary(said)] or said.strip().splitlines()[-1:]
     return Verdict(name, found=ended == RED, seconds=time.monotonic() - began, why=" ".join(told))
 

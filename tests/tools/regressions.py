@@ -16,7 +16,6 @@ class Fault(NamedTuple):
     right: str
     wrong: str
     test: str
-    only_in_a_campaign: bool = False  # the default run does not detect it
 
 
 FAULTS: dict[str, Fault] = {

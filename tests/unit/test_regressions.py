@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import ast
 from functools import cache
-from pathlib import Path
 
 import pytest
 
+from tests.support.repository import ROOT
 from tests.tools.planting import exam
 from tests.tools.regressions import FAULTS
 
-ROOT = Path(__file__).resolve().parent.parent.parent
-MOST_LEFT_TO_CAMPAIGNS = 2
 HOW_TO_FIX = (
     "update tests/tools/regressions.py, and check that `python -m tests.tools.regressions` still detects the fault"
 )
@@ -36,11 +34,6 @@ def _is_one(mark: ast.expr) -> bool:
     return ast.unparse(mark).lstrip("[(").startswith("pytest.mark.campaign(")
 
 
-def test_default_run_covers_nearly_all_faults() -> None:
-    assert len(FAULTS) >= 40
-    assert sum(fault.only_in_a_campaign for fault in FAULTS.values()) <= MOST_LEFT_TO_CAMPAIGNS
-
-
 @pytest.mark.parametrize("name", FAULTS)
 def test_fault_still_applies_and_its_test_exists(name: str) -> None:
     fault = FAULTS[name]
@@ -50,8 +43,7 @@ def test_fault_still_applies_and_its_test_exists(name: str) -> None:
     file, _, test = fault.test.partition("::")
     known = known_in(file)
     assert test in known, f"{fault.test} detected this fault and is missing: {HOW_TO_FIX}"
-    if known[test]:
-        assert fault.only_in_a_campaign, f"{fault.test} is left out of the default run: {HOW_TO_FIX}"
+    assert not known[test], f"CI does not run {fault.test}: {HOW_TO_FIX}"
 
 
 @pytest.mark.campaign("faults")

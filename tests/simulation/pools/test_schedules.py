@@ -17,8 +17,8 @@ from tests.simulation.pools.world import FAULTS, World
     "seeds",
     [
         40,
-        pytest.param(400, marks=pytest.mark.campaign("pools")),
-        pytest.param(10_000, marks=pytest.mark.campaign("pools", long=True)),
+        pytest.param(400, marks=pytest.mark.campaign("simulation")),
+        pytest.param(10_000, marks=pytest.mark.campaign("simulation")),
     ],
 )
 def test_no_machine_is_requested_twice_leaked_or_beyond_the_maximum(seeds):
@@ -50,7 +50,7 @@ BUGS = {  # what is replaced, and the violation that follows
 }
 
 
-@pytest.mark.campaign("pools")
+@pytest.mark.campaign("simulation")
 @pytest.mark.parametrize("bug", BUGS)
 def test_a_planted_bug_is_found(bug, monkeypatch):
     replacement, violation = BUGS[bug]

@@ -236,7 +236,7 @@ def test_folder_is_rejected(tmp_path: Path, command: Command) -> None:
 # -- the trace itself ------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.campaign("scale")
+@pytest.mark.campaign("properties")
 @pytest.mark.skipif(not (NODE_LIST.exists() and DEFAULT.exists()), reason="the trace is not beside this checkout")
 def test_on_the_trace_ours_leaves_less_unused_than_the_published_best(tmp_path: Path, figures: Figures) -> None:
     """Compare with the best published policy on every fourth line of the trace.

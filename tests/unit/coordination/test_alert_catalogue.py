@@ -11,7 +11,7 @@ from coordination.alert_catalogue import CATALOGUE, AlertName, AlertType, entry_
 from coordination.alerts import AlertBook
 from coordination.events import EventBus
 from coordination.troubles import place
-from tests.tools.campaigns import ROOT
+from tests.support.repository import ROOT
 
 SOURCES = {
     str(path.relative_to(ROOT)): path.read_text(encoding="utf-8")

@@ -13,7 +13,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID
 
 from p2p.tls import Tls, TlsError, _shake_hands, describe_error
 from tests.support.certificates import DAY, Authority
-from tests.support.nodes import free_port
+from tests.support.ports import free_port
 
 
 @pytest.fixture

@@ -20,7 +20,7 @@ from p2p.cli import failover
 from p2p.cli.client import Client as CliClient
 from p2p.cli.main import main
 from tests.support.certificates import Authority
-from tests.support.nodes import free_port
+from tests.support.ports import free_port
 from tests.support.recorder import recording
 
 A, B, C = (f"https://127.0.0.1:{port}" for port in (1, 2, 3))

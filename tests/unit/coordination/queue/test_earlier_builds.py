@@ -19,7 +19,7 @@ import pytest
 
 from coordination.queue import commands as c
 from tests.support.builds import unpack
-from tests.tools.campaigns import ROOT
+from tests.support.repository import ROOT
 from tests.unit.coordination.drive import Queue, connection, new_job
 
 SEEDS = range(int(os.environ.get("P2P_CAMPAIGN", "2")))

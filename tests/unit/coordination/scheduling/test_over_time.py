@@ -14,7 +14,8 @@ from tests.unit.coordination.scheduling.virtual_cluster import SECOND, Job, Simu
 
 DRAWN = "P2P_CAMPAIGN" in os.environ  # use random seeds
 OTHERS = [
-    pytest.param(None if DRAWN else 1_000 + n, id=f"other{n}", marks=pytest.mark.campaign("scale")) for n in range(12)
+    pytest.param(None if DRAWN else 1_000 + n, id=f"other{n}", marks=pytest.mark.campaign("properties"))
+    for n in range(12)
 ]
 
 
@@ -183,7 +184,7 @@ class Flood:
         return len(self.kinds) * (self.bound_of_a_group() + self.HALF_LIFE)
 
 
-@pytest.mark.campaign("scale")
+@pytest.mark.campaign("properties")
 def test_group_whose_jobs_are_always_preempted_still_finishes_some() -> None:
     test_no_group_and_no_kind_starves(24_913_829)
 

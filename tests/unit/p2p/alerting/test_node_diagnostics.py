@@ -14,6 +14,7 @@ from p2p.cluster.membership.member import Member, State, first_record
 from p2p.cluster.peer_client import PeerClient
 from p2p.cluster.refused_nodes import ASKER, CLOCK, FORGOTTEN_SECONDS, MOST, SPEAKS, RefusedNodes
 from p2p.ids import DiskId, NodeId
+from tests.support.ports import free_port
 
 
 def member(node: str, *, address: str = "h:1", state: State = State.ALIVE, **meta: Any) -> Member:
@@ -24,10 +25,9 @@ async def test_frozen_process_is_distinguished_from_an_exited_one(monkeypatch: p
     monkeypatch.setattr(last_signs, "SECONDS", 0.2)
     peers = PeerClient(None)
     await peers.start()
-    with socket.create_server(("127.0.0.1", 0)) as frozen, socket.create_server(("127.0.0.1", 0)) as ended:
-        # The kernel accepts connections for the first socket, which never reads them.
-        there, gone = (f"127.0.0.1:{one.getsockname()[1]}" for one in (frozen, ended))
-        ended.close()
+    with socket.create_server(("127.0.0.1", 0)) as frozen:
+        # The kernel accepts connections for this socket, which never reads them.
+        there, gone = f"127.0.0.1:{frozen.getsockname()[1]}", f"127.0.0.1:{free_port()}"
         signs = LastSigns(peers)
         dead = [member("f", address=there, state=State.DEAD), member("e", address=gone, state=State.DEAD), member("a")]
         await signs.look(dead)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import gzip
 import json
-import socket
 import time
 from collections.abc import AsyncIterator
 from concurrent.futures import Future
@@ -25,6 +24,7 @@ from p2p.cli.client import Client
 from p2p.cluster.leader_tracker import Leader
 from p2p.ids import NodeId, Term
 from tests.support.patience import patient
+from tests.support.ports import free_port
 from tests.unit.coordination.drive import new_job
 from tests.unit.p2p.api.boxes import TOKEN, Box, Boxes, boxes, failed
 
@@ -52,9 +52,7 @@ async def led(three: Boxes) -> Boxes:
 
 
 def dead_address() -> str:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{probe.getsockname()[1]}"
+    return f"127.0.0.1:{free_port()}"
 
 
 # -- where a request is served -----------------------------------------------------------------------------------------

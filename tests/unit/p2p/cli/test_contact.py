@@ -9,7 +9,7 @@ from p2p.cli.client import Client
 from p2p.cli.commands import logs as orders_output
 from p2p.cli.commands import nodes as orders_nodes
 from p2p.errors import Failed, Unreachable
-from tests.support.nodes import free_port
+from tests.support.ports import free_port
 from tests.support.scripted_node import reply, scripted
 
 

@@ -21,8 +21,8 @@ from p2p.cli.doctor import machine, reading
 from p2p.cli.doctor.asking import Asker, ask_cluster, is_this_machine
 from p2p.cli.doctor.facts import ClusterFacts, Outcome, Visit
 from p2p.cli.parallel import at_once
-from tests.support.nodes import free_port
 from tests.support.patience import HUNG
+from tests.support.ports import free_port
 
 ODD = [None, 7, "x", [], {}, [None], [7], {"x": 7}, True, 1e400]
 STATUS: dict[str, Any] = {

@@ -16,6 +16,7 @@ from aiohttp import web
 from p2p.cluster import peer_client as module
 from p2p.cluster.peer_client import PACKED, PeerClient, PeerRefused, PeerUnreachable, unpack
 from tests.support.patience import HUNG
+from tests.support.ports import free_port
 from tests.support.serving import Served
 
 TOKEN = "token-token-token-token"
@@ -107,9 +108,7 @@ def failed(peers: PeerClient) -> dict[str, int]:
 
 
 def closed_address() -> str:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return f"127.0.0.1:{probe.getsockname()[1]}"
+    return f"127.0.0.1:{free_port()}"
 
 
 @pytest.mark.parametrize("address", ["nobody", "no.such.host.invalid:1", "127.0.0.1:99999", "[::1"])

@@ -14,8 +14,9 @@ import psutil
 import pytest
 
 from tests.support import old_kernel
-from tests.support.nodes import ROOT, free_port, wait_until
+from tests.support.nodes import ROOT, wait_until
 from tests.support.patience import HUNG
+from tests.support.ports import free_port
 
 ENGINE = """
 import os, sys

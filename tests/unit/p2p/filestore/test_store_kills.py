@@ -75,7 +75,7 @@ def check(folder: Path, memory: Memory) -> None:
     [
         4,
         pytest.param(30, marks=pytest.mark.campaign("crashes")),
-        pytest.param(ROUNDS, marks=pytest.mark.campaign("crashes", long=True)),
+        pytest.param(ROUNDS, marks=pytest.mark.campaign("crashes")),
     ],
 )
 def test_kill_9_at_any_moment_leaves_complete_trees_and_resumable_transfers(tmp_path: Path, rounds: int) -> None:

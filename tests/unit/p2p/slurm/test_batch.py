@@ -16,7 +16,8 @@ import pytest
 
 from p2p.slurm import lists, spec
 from p2p.startup.import_path import isolated_command
-from tests.support.nodes import NEVER, free_port, wait_until
+from tests.support.nodes import NEVER, wait_until
+from tests.support.ports import free_port
 
 
 class Job:

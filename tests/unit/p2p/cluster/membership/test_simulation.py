@@ -20,7 +20,7 @@ from p2p.ids import NodeId
 from tests.support.simulated_gossip import Network
 from tests.unit.p2p.cluster.membership.driving import cluster_of, record
 
-LONG = pytest.mark.campaign("scale")
+LONG = pytest.mark.campaign("simulation")
 SEEDS = range(1, 1 + (int(os.environ.get("P2P_CAMPAIGN", "0")) or 1))
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from p2p.worker.agent import gang_ports
 from p2p.worker.agent.gang_ports import GangPorts
-from tests.support.nodes import free_port
+from tests.support.ports import free_port
 
 
 def is_free(port: int) -> bool:

@@ -111,7 +111,7 @@ async def test_failures_name_their_cause(node):
     assert done.returncode == 1 and "absent" in done.stderr, "uv run fails as it does in a shell"
 
 
-@pytest.mark.campaign("environments")
+@pytest.mark.campaign("libraries")
 async def test_conda_environment_works_at_another_path_on_another_node(make_node):
     if shutil.which("micromamba") is None and not os.environ.get("CI"):
         pytest.skip("needs micromamba")

@@ -139,7 +139,7 @@ def most_lost(attempt, program):
 
 def cases():
     seeds = sorted({*range(SEEDS), *FOUND_FAULTS})
-    more = pytest.mark.campaign("scale")
+    more = pytest.mark.campaign("properties")
     chosen = [pytest.param(PATTERNS[seed % 7], seed, marks=() if seed in DEFAULT_SEEDS else more) for seed in seeds]
     return pytest.mark.parametrize(("pattern", "seed"), chosen)
 

@@ -1,0 +1,108 @@
+"""A pytest plugin that divides the tests into three fixed tiers (docs/testing.md).
+
+A test's folder gives its tier, and a mark overrides that:
+
+- *quick* (``scripts/test``): the tests outside `SYSTEM_FOLDERS`, and those marked ``quick``.
+- *system* (``scripts/test --system``, in CI): the tests in `SYSTEM_FOLDERS`, and those marked ``system``.
+- *campaigns* (``scripts/test --all``): the tests marked ``campaign("PART")``.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.support.repository import ROOT
+
+LAB = ROOT / "tests/lab"
+SYSTEM_FOLDERS = (*(ROOT / "tests" / name for name in ("browser", "cluster", "kubernetes", "runbook", "slurm")), LAB)
+QUICK, SYSTEM = "quick", "system"
+PARTS = {
+    "simulation": "more seeds of the simulators, and the bugs planted in the protocol cores",
+    "properties": "many new examples for every property test, and queues with thousands of jobs",
+    "crashes": "kill -9 at random moments, and long runs of the demo and of pools",
+    "interfaces": "Schemathesis on the HTTP API, and every dashboard page at every size",
+    "libraries": "third-party libraries and engines on one machine",
+    "faults": "every fault of tests/tools/regressions.py is reintroduced and must be found",
+    "versions": "the lowest dependency versions",
+    "slurm": "a real Slurm",
+    "kubernetes": "a real Kubernetes control plane",
+    "churn": "in the lab: every machine is replaced six times",
+    "power-cuts": "in the lab: 20 power cuts under training frameworks",
+    "workloads": "in the lab: further frameworks, images and Slurm clients",
+}
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    group = parser.getgroup("tiers", "tiers of tests (docs/testing.md)")
+    group.addoption("--system", action="store_true", help="run the system tests, except those in the lab")
+    group.addoption("--all", action="store_true", dest="all_tiers", help="run all tests")
+    group.addoption(
+        "--part",
+        choices=list(PARTS),
+        metavar="NAME",
+        help="run one part of the campaigns: " + "; ".join(f"{name} ({what})" for name, what in PARTS.items()),
+    )
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "quick: runs in plain `scripts/test`, although it starts real nodes")
+    config.addinivalue_line("markers", "system: runs with the system tests, although its folder is in the quick tier")
+    config.addinivalue_line("markers", "campaign(part): runs only with --all, with --part, or when its file is named")
+
+
+def tier_of(item: pytest.Item) -> str:
+    """`QUICK`, `SYSTEM`, or the name of a part."""
+    if mark := item.get_closest_marker("campaign"):
+        assert mark.args[0] in PARTS, f"{item.nodeid}: the parts are {', '.join(PARTS)}"
+        return mark.args[0]
+    for mark in item.iter_markers():  # the closest first
+        if mark.name in (QUICK, SYSTEM):
+            return mark.name
+    return SYSTEM if _in_system_folder(item.path) else QUICK
+
+
+def _in_system_folder(path: Path) -> bool:
+    return any(folder in path.parents for folder in SYSTEM_FOLDERS)
+
+
+def _named(config: pytest.Config) -> set[Path]:
+    """The files and folders on the command line."""
+    if config.args_source is not pytest.Config.ArgsSource.ARGS:
+        return set()
+    return {(config.invocation_params.dir / argument.partition("::")[0]).resolve() for argument in config.args}
+
+
+def _is_wanted(item: pytest.Item, named: set[Path]) -> bool:
+    """A named folder selects its quick and system tests, and a named file all of its tests."""
+    option, tier = item.config.option, tier_of(item)
+    if option.part:
+        is_property = getattr(getattr(item, "obj", None), "is_hypothesis_test", False)
+        return tier == option.part or (option.part == "properties" and is_property and tier in (QUICK, SYSTEM))
+    if option.all_tiers:
+        return True
+    if option.system:
+        return tier == SYSTEM and (LAB not in item.path.parents or bool(named))
+    return item.path in named or tier == QUICK or (tier == SYSTEM and bool(named))
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Saves each worker of the quick tier from importing a hundred files of system tests."""
+    if config.option.all_tiers or config.option.part or config.option.system or _named(config):
+        return None
+    if collection_path == LAB:
+        return True
+    if collection_path.match("test_*.py") and _in_system_folder(collection_path):
+        return "mark.quick" not in collection_path.read_text(encoding="utf-8") or None
+    return None
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    named = _named(config)
+    kept, left = [], []
+    for item in items:
+        (kept if _is_wanted(item, named) else left).append(item)
+    if left:
+        config.hook.pytest_deselected(items=left)
+        items[:] = kept
