@@ -15,7 +15,7 @@ concurrency:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 60
     # Debian, because the tests install Chromium with apt. Privileged, because the lab creates namespaces and loop devices.
     container:
       image: python:3.11-bookworm
@@ -29,5 +29,3 @@ jobs:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - run: bash .ci/run
-        env:
-          CI_BASE: ${{ github.event.pull_request.base.sha }}

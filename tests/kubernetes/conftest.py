@@ -11,14 +11,15 @@ from tests.kubernetes.control_plane import ControlPlane, control_plane
 from tests.kubernetes.kubelet import Kubelet, running_kubelet
 from tests.lab import packages
 from tests.support.nodes import ROOT, wait_until
+from tests.support.programs import lack
 
 
 @pytest.fixture(scope="module")
 def plane(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ControlPlane]:
     if why := netns.why_not():
-        pytest.skip(why)
+        lack(why)
     if shutil.which("micromamba") is None:
-        pytest.skip("micromamba is not on PATH; it installs Kubernetes from conda-forge")
+        lack("micromamba is not on PATH; it installs Kubernetes from conda-forge")
     folder = tmp_path_factory.mktemp("kubernetes")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PATH", str(packages.kubernetes()), prepend=":")

@@ -3,21 +3,14 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import subprocess
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from tests.slurm import reference
 from tests.support.sshd import Sshd, keygen
-
-needs_slurm = pytest.mark.skipif(
-    bool(reference.missing()) or os.geteuid() != 0, reason=f"needs root, and {', '.join(reference.PROGRAMS)}"
-)
 
 
 class Site:

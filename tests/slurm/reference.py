@@ -13,6 +13,7 @@ from pathlib import Path
 
 from tests.support.nodes import wait_until
 from tests.support.ports import free_port
+from tests.support.programs import lack
 
 NODES = ("n1", "n2")
 CPUS, GPUS, MEMORY_MB = 8, 2, 16000  # of each node
@@ -63,14 +64,13 @@ StorageUser=root
 """
 
 
-def missing() -> list[str]:
-    """The programs that the cluster needs and this machine lacks."""
-    return [program for program in PROGRAMS if not shutil.which(program, path=PATH)]
-
-
 @contextlib.contextmanager
 def real_slurm(folder: Path) -> Iterator[dict[str, str]]:
     """Run the cluster, and yield the environment variables with which Slurm's commands find it."""
+    if os.geteuid() != 0:
+        lack("Slurm's daemons need root")
+    if missing := [program for program in PROGRAMS if not shutil.which(program, path=PATH)]:
+        lack(f"not installed: {', '.join(missing)} (Debian: .ci/packages slurm)")
     _configure(folder)
     environment = {"PATH": PATH, "SLURM_CONF": str(folder / "slurm.conf")}
     database = ("--no-defaults", f"--datadir={folder}/database", "--user=root", "--innodb-flush-log-at-trx-commit=0")

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.slurm.pool_site import needs_slurm, running_site
+from tests.slurm.pool_site import running_site
 from tests.support.cli import p2pctl
 from tests.support.documents import Page, run
 from tests.support.nodes import NodeProcess, node_offering, wait_until
@@ -59,7 +59,6 @@ def pool_of(node):
     return node.request("GET", "/pools")[1]["pools"][0]
 
 
-@needs_slurm
 @pytest.mark.campaign("slurm")
 @pytest.mark.parametrize(("where", "end"), [("local", "wall_time"), ("ssh", "wall_time"), ("ssh", "scancel")])
 def test_sweep_overflows_into_allocations_and_training_outlives_one(site, tmp_path, cache, where, end):
@@ -100,7 +99,6 @@ def test_sweep_overflows_into_allocations_and_training_outlives_one(site, tmp_pa
         assert node.wait_for(too_long, "completed")["worker"] == "n1"
 
 
-@needs_slurm
 @pytest.mark.campaign("slurm")
 def test_allocation_that_fails_is_an_alert_with_its_output(site, tmp_path, cache):
     with own_node_with_pool(site, tmp_path, cache, ssh=False) as node:

@@ -12,10 +12,10 @@ import pytest
 from coordination.pools.records import Listed, Pool, Presence, Resources
 from p2p.pools.providers.base import ProviderError
 from p2p.pools.providers.slurm import SlurmProvider
-from tests.slurm.pool_site import Site, needs_slurm, running_site
+from tests.slurm.pool_site import Site, running_site
 from tests.support.nodes import wait_until
 
-pytestmark = [pytest.mark.campaign("slurm"), needs_slurm]
+pytestmark = pytest.mark.campaign("slurm")
 
 LABEL = "0123abcd"
 SMALL = Resources(cpus=1)

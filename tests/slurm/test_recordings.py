@@ -13,11 +13,7 @@ import pytest
 from tests.slurm import reference
 from tests.slurm.transcripts import SCRIPTS, recording, run_all
 
-pytestmark = [
-    pytest.mark.campaign("slurm"),
-    pytest.mark.skipif(bool(reference.missing()), reason=f"not installed: {', '.join(reference.missing())}"),
-    pytest.mark.skipif(os.geteuid() != 0, reason="Slurm's daemons need root"),
-]
+pytestmark = pytest.mark.campaign("slurm")
 
 
 @pytest.fixture(scope="module")

@@ -7,17 +7,16 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
+from tests.support.programs import lack
 from tests.support.repository import GIT
 
 FIRST_RELEASE, SECOND_RELEASE = "0afae84", "cbc1c88c"
 
 
 def unpack(commit: str, into: Path) -> Path:
-    """Extract the project at a commit. Skips the test if the clone lacks that commit."""
+    """Extract the project at a commit. A clone without that commit counts as a missing program."""
     if not unpacked(commit, into):
-        pytest.skip(f"this clone does not have {commit}")
+        lack(f"this clone does not have {commit}")
     return into
 
 

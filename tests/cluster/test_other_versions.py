@@ -1,0 +1,62 @@
+"""Smoke tests in environments other than .venv: the newest Python, and the lowest versions that pyproject.toml
+allows."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import uv
+
+from tests.support.programs import needs
+from tests.support.repository import ROOT
+
+NEWEST_PYTHON = "3.14"  # the newest for which every dependency has a wheel
+TOOLS = ("pytest", "pytest-asyncio", "pytest-xdist", "hypothesis")  # any version, since users do not need them
+SMOKE = (
+    "tests/unit/test_packages.py",
+    "tests/cluster/test_one_node.py::test_process_gets_its_exact_arguments_and_its_result_and_logs_are_kept",
+    "tests/cluster/test_one_node.py::test_job_survives_a_killed_node_and_keeps_its_exit_code",
+    "tests/cluster/test_cluster_failover.py::test_kill_9_of_the_leader_loses_and_duplicates_nothing",
+)
+USERS_OF_LIBRARIES = (
+    "tests/conformance",
+    "tests/unit/p2p/cluster/transport/test_links.py",
+    "tests/unit/p2p/test_tracing.py",
+)
+
+
+def run(*command: str | Path) -> None:
+    env = {name: value for name, value in os.environ.items() if not name.startswith(("PYTEST_", "UV_CONSTRAINT"))}
+    if mirror := env.get("PIP_INDEX_URL"):
+        env.setdefault("UV_DEFAULT_INDEX", mirror)  # uv ignores pip's settings
+    done = subprocess.run(command, cwd=ROOT, env=env, capture_output=True, text=True)
+    assert done.returncode == 0, f"{command}\n{done.stdout}{done.stderr}"
+
+
+def environment(folder: Path, base: str | Path, resolution: str) -> Path:
+    """Installs the project into a new environment, and returns its Python."""
+    python = folder / "bin/python"
+    run(uv.find_uv_bin(), "venv", "--python", base, folder)
+    install = (uv.find_uv_bin(), "pip", "install", "--python", python, "--only-binary", ":all:")
+    run(*install, "--resolution", resolution, "-e", f"{ROOT}[traces]")
+    run(*install, *TOOLS)  # keeps the installed versions
+    return python
+
+
+def test_newest_python_runs_jobs_and_survives_a_killed_leader(tmp_path):
+    channel = ("--override-channels", "--channel", "conda-forge")
+    run(needs("micromamba"), "create", "--yes", "--prefix", tmp_path / "conda", *channel, f"python={NEWEST_PYTHON}")
+    python = environment(tmp_path / "venv", tmp_path / "conda/bin/python", "highest")
+    run(python, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}/t", *SMOKE)
+
+
+@pytest.mark.campaign("versions")
+def test_lowest_versions_of_the_dependencies_work(tmp_path):
+    python = environment(tmp_path / "venv", sys.executable, "lowest-direct")
+    calm = ("-W", "ignore::DeprecationWarning")  # old packages trigger these in each other
+    tests = ("-m", "not campaign", *SMOKE, *USERS_OF_LIBRARIES)
+    run(python, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}/t", *calm, *tests)
