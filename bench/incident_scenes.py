@@ -18,7 +18,8 @@ from typing import Any, NamedTuple
 import yaml
 
 from tests.support.mounts import mounted
-from tests.support.nodes import ROOT, ClusterProcesses, NodeProcess, wait_until
+from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
+from tests.support.repository import ROOT
 
 MODULE = "tokenizer_of_ours"
 CLOCK = """\

@@ -20,7 +20,8 @@ from typing import Any, NamedTuple
 from playwright.sync_api import Page, sync_playwright
 
 from tests.support.cli import environment
-from tests.support.nodes import ROOT, NodeProcess
+from tests.support.nodes import NodeProcess
+from tests.support.repository import ROOT
 from tests.support.terminals import OnTerminal
 
 ROWS, COLUMNS = 24, 80

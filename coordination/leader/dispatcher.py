@@ -38,7 +38,7 @@ from coordination.leader.file_holders import FileHolders, FilesReport
 from coordination.leader.leases import ActivityReport, AttemptId, Lease, LeaseTable, Notice, Verdict
 from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.operator_orders import OperatorOrders
-from coordination.leader.proposals import Journal, Proposals
+from coordination.leader.proposals import Journal, Proposals, after_events
 from coordination.leader.retention import Retention
 from coordination.leader.rounds import HUNG_UP, PlacementRounds, WorkerCapacity
 from coordination.leader.snapshot_keeper import SnapshotKeeper
@@ -199,7 +199,7 @@ class Dispatcher:
             if ahead is not None and ahead.limit >= limit and ahead.since <= since <= ahead.changed.upto:
                 seen, ahead = ahead, None
             else:
-                seen = await asyncio.wrap_future(self._journal.query(partial(self._look, limit, since)))
+                seen = await after_events(self._journal.query(partial(self._look, limit, since)))
             changed, given_up = seen.changed, seen.given_up
             found = sum(map(self._still_ends, given_up))
             if not found:
@@ -325,7 +325,7 @@ class Dispatcher:
 
     async def ask(self, question: Callable[[QueueReader], T]) -> T:
         """Reads the queue off the event loop."""
-        return await asyncio.wrap_future(self._read(question))
+        return await after_events(self._read(question))
 
     async def ask_again(self, question: Callable[[QueueReader], T]) -> T:
         """Like `ask`, but cached until the next entry is applied. For frequent queries that depend only on the

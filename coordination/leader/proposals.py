@@ -102,3 +102,11 @@ def _named(command: c.Command) -> c.Command:
     if any(request) and isinstance(command, c.Submit | c.Lay | c.Release | c.Cancel | c.Retry):
         return replace(command, ask=request.name, asked_ms=request.at_ms)
     return command
+
+
+async def after_events(read: Future[T]) -> T:
+    """Returns the result of a read, after the event loop has received the events that were published before it."""
+    result = asyncio.wrap_future(read)
+    if result.done():  # since Python 3.14, a finished future does not wait for the loop's earlier callbacks
+        await asyncio.sleep(0)
+    return await result

@@ -57,7 +57,8 @@ def test_certificate_that_peers_would_reject_is_rejected_at_startup(
 ) -> None:
     with pytest.raises(TlsError) as error:
         Tls(*ours.issue("n1", **how), ours.ca)  # type: ignore[arg-type]
-    assert str(error.value) == f"tls_cert {ours.folder}/n1.pem would be refused by this cluster's nodes: {words}"
+    # OpenSSL 3.5 appends a hint.
+    assert f"tls_cert {ours.folder}/n1.pem would be refused by this cluster's nodes: {words}" in str(error.value)
 
 
 def test_certificate_of_another_ca_is_rejected(ours: Authority, theirs: Authority) -> None:
