@@ -188,8 +188,9 @@ def _source_path(path: str) -> str:
 _SourcePath = Annotated[
     str, Field(min_length=1, max_length=1_000), AfterValidator(plain_text), AfterValidator(_source_path)
 ]
+_SOURCE_LIST: dict[str, Any] = {"type": "array", "items": {}}  # client generators drop a schema without `items`
 _Source = Annotated[
-    Source, BeforeValidator(_source), Field(json_schema_extra={"x-or": [{"type": "string"}, {"type": "array"}]})
+    Source, BeforeValidator(_source), Field(json_schema_extra={"x-or": [{"type": "string"}, _SOURCE_LIST]})
 ]
 _ReadyPath = Annotated[
     str,

@@ -178,7 +178,7 @@ def _answer(status: str, answer: dict[str, Any]) -> str:
     """``**201** [Submitted](#submitted): taken; with `Location` ``"""
     medias = answer.get("content", {})
     media = next(iter(medias), "")
-    what = type_of(medias[media]["schema"]) if media == "application/json" else media and f"`{media}`"
+    what = type_of(medias[media]["schema"]) if media == "application/json" else ", ".join(f"`{one}`" for one in medias)
     about = "" if answer["description"] in ("done", "the current state") else f": {answer['description']}"
     fresh = _is_fresh(answer)
     headers = [f"`{name}`" for name in answer.get("headers", ()) if not (fresh and name.startswith("X-P2P-"))]

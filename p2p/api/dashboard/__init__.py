@@ -100,7 +100,7 @@ async def page(request: web.Request) -> web.Response:
 @routes.get("/dashboard/{asset}")
 @operation(
     "dashboardFile",
-    _file_answers("*/*"),
+    _file_answers(", ".join(TYPES.values())),
     query=None,
     headers=(IF_NONE_MATCH,),
     path={"asset": ("the file's name", {"type": "string", "minLength": 1})},

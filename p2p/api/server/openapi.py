@@ -50,9 +50,9 @@ Any node accepts requests, and forwards those that need the leader. Every GET en
 receiving node's copy instead, and `?min_index=N` reads it once it has applied entry N. `as_of` and the `X-P2P-*`
 headers report how fresh a response is.
 
-**Writes** need `Content-Type: application/json`, or msgpack for a msgpack response. An empty body means `{}`. After
-2xx, a majority has the write on disk. After 4xx, or 503 with `Retry-After`, nothing was done. After 504 the outcome is
-unknown: retry with the same `Idempotency-Key`.
+**Writes** need `Content-Type: application/json`, or `application/msgpack` for the same body and response in msgpack.
+An empty body means `{}`. After 2xx, a majority has the write on disk. After 4xx, or 503 with `Retry-After`, nothing was
+done. After 504 the outcome is unknown: retry with the same `Idempotency-Key`.
 
 **Errors** are `application/problem+json` (RFC 9457), in which `field` names the invalid part of the request.
 
@@ -268,7 +268,8 @@ def _operation(declaration: Declared, shapes: _Shapes, *, secured: bool) -> dict
     medias = (JSON, MSGPACK_TYPES[0]) if declaration.writes else (JSON,)
     if op.body is not None:
         example = {} if op.example is None else {"example": op.example}
-        content = {media: {"schema": shapes.body(op.body), **(example if media == JSON else {})} for media in medias}
+        # Client generators warn about a msgpack body, so only the introduction mentions it.
+        content = {JSON: {"schema": shapes.body(op.body), **example}}
         described["requestBody"] = {"required": True, "content": content}
     described["responses"] = {str(status): _answer(op, answer, medias, shapes) for status, answer in op.answers.items()}
     described["responses"] |= {
@@ -303,7 +304,7 @@ def _answer(op: Operation, answer: DeclaredAnswer, medias: tuple[str, ...], shap
         described["content"] = {media: {"schema": shapes.answer(answer.shape)} for media in medias}
     else:
         form = {"format": "binary"} if answer.media == BYTES else {}
-        described["content"] = {answer.media: {"schema": {"type": "string", **form}}}
+        described["content"] = {media: {"schema": {"type": "string", **form}} for media in answer.media.split(", ")}
     if op.links:
         described["links"] = {
             _link_name(link): {"operationId": link.to, "parameters": dict(link.parameters)} for link in op.links

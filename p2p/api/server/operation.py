@@ -154,7 +154,8 @@ KEY_RETURNED = Header(name="Idempotency-Key", about="the write's key, generated 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeclaredAnswer:
-    """A success response. `shape` is a type that pydantic can describe, or None if the body is not JSON."""
+    """A success response. `shape` is a type that pydantic can describe, or None if the body is not JSON. `media`
+    may list several types, separated by a comma and a space."""
 
     shape: Any = None
     about: str = ""

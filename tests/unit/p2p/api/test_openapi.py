@@ -103,8 +103,9 @@ def test_every_body_fits_its_example(description: dict[str, Any]) -> None:
                 schema = {**content["schema"], "components": description["components"]}
                 assert jsonschema_rs.is_valid(schema, content["example"]), name
                 n += 1
-            elif not jsonschema_rs.is_valid({**content["schema"], "components": description["components"]}, {}):
-                assert content is not operation["requestBody"]["content"]["application/json"], f"{name} has no example"
+            else:
+                schema = {**content["schema"], "components": description["components"]}
+                assert jsonschema_rs.is_valid(schema, {}), f"{name} has no example"
     assert n >= 8
 
 
@@ -129,6 +130,32 @@ def bodies(description: dict[str, Any]) -> set[str]:
             waiting += references(description["components"]["schemas"][name])
     assert {"JobSpec", "Batch", "NamedSchedule", "ClaimBody"} <= found
     return found
+
+
+def objects(value: Any, path: str = "") -> Iterator[tuple[str, dict[str, Any]]]:
+    if isinstance(value, dict) and not path.endswith("/properties"):
+        yield path, value
+    for key, inner in value.items() if isinstance(value, dict) else enumerate(value) if isinstance(value, list) else ():
+        if key not in ("example", "default") or path.endswith("/properties"):
+            yield from objects(inner, f"{path}/{key}")
+
+
+def test_schemas_avoid_what_client_generators_drop(description: dict[str, Any]) -> None:
+    for path, schema in objects(description):
+        types = schema.get("type", [])
+        assert "array" not in types or "items" in schema or "prefixItems" in schema, f"{path} has no items"
+        assert "nullable" not in schema, f"{path} has a keyword of OpenAPI 3.0"
+        assert len(set(map(type, schema.get("enum", ())))) <= 1, f"{path} is an enum of several types"
+        assert not (isinstance(schema.get("default"), dict) and schema["default"]), f"{path} has an object as default"
+
+
+def test_media_types_are_those_that_client_generators_support(description: dict[str, Any]) -> None:
+    for name, operation in operations(description):
+        if "requestBody" in operation:
+            assert list(operation["requestBody"]["content"]) == ["application/json"], name
+        for response in operation["responses"].values():
+            for first in list(response.get("content", ()))[:1]:
+                assert re.fullmatch(r"text/[\w-]+|application/(json|octet-stream)", first), name
 
 
 def test_bounds_use_json_schema_names(description: dict[str, Any]) -> None:
