@@ -5,6 +5,7 @@ from __future__ import annotations
 import http.client
 import json
 import os
+import re
 import socket
 import ssl
 import threading
@@ -44,7 +45,8 @@ class Endpoint:
                 if parts.scheme == "https":
                     tls = tls or tls_context(None)
                     return cls(parts.hostname, 443 if parts.port is None else parts.port, tls)
-        raise InvalidInput("url", f"{url!r} is not a node URL such as http://127.0.0.1:{DEFAULT_PORT}")
+        shown = re.sub(r"(?s)^(\w+://)?.*@", r"\1***@", url)  # a malformed URL may have a password anywhere before @
+        raise InvalidInput("url", f"{shown!r} is not a node URL such as http://127.0.0.1:{DEFAULT_PORT}")
 
     @property
     def scheme(self) -> str:

@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import http.client
 import ipaddress
+import logging
 import os
+import re
 import socket
 import ssl
 import threading
@@ -27,6 +29,9 @@ from coordination.http.endpoint import Endpoint, exchange, time_limit, tls_conte
 
 LOCAL_URL = f"http://127.0.0.1:{DEFAULT_PORT}"
 Urls = str | Sequence[str] | None
+# A password may contain commas and @. Digits and a comma after the colon are the port of an earlier URL in a list.
+_USER = re.compile(r"(^|//|,)[^/,:@\[]*(:(?!\d+,)[^/@]*)?(@[^/@,]*)*@")
+_QUERY = re.compile(r"\?[^@]*$")
 
 _warned = threading.Lock()  # the first warning of this process acquires it, and keeps it
 
@@ -179,8 +184,16 @@ def resolve(
 
 
 def split_urls(urls: Urls) -> tuple[str, ...]:
-    """The URLs of a sequence, or of a string with commas between them."""
-    return tuple(url.strip() for url in (urls.split(",") if isinstance(urls, str) else urls)) if urls else ()
+    """The URLs of a sequence, or of a string with commas between them. Nodes use no user names, passwords or queries,
+    so these are removed here, before any message or file can contain them."""
+    given = [urls] if isinstance(urls, str) else list(urls or ())
+    texts = [_USER.sub(r"\1", text) for text in given]
+    parts = texts[0].split(",") if urls and isinstance(urls, str) else texts
+    if texts != given or any(map(_QUERY.search, parts)):
+        logging.getLogger("p2p.client").warning(
+            "the user name, password or query in the node's URL is ignored; nodes authenticate with a token"
+        )
+    return tuple(_QUERY.sub("", url).strip() for url in parts) if urls else ()
 
 
 def is_this_machine(host: str) -> bool:

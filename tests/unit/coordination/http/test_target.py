@@ -196,3 +196,27 @@ def test_error_for_an_unreachable_cluster_names_its_context(capsys):
         assert main(words) == code
         said = "".join(capsys.readouterr())
         assert "context 'lab'" in said and "context use --none" in said, words
+
+
+@pytest.mark.parametrize(
+    ("given", "urls"),
+    [
+        ("http://ann@a:1", ("http://a:1",)),
+        ("ann:s3cret@a:1", ("a:1",)),
+        ("http://ann:s3,c@r?et@a:1/?key=s3cret", ("http://a:1/",)),
+        ("http://a:1,ann@b:2, http://bo:s3cret@[::1]:3,c:4", ("http://a:1", "b:2", "http://[::1]:3", "c:4")),
+        (["http://ann:s3cret@a:1", "http://b:2"], ("http://a:1", "http://b:2")),
+    ],
+)
+def test_user_name_and_query_of_a_url_are_ignored_with_a_warning(given, urls, caplog):
+    found = resolve(given)
+    assert (found.urls, len(found.nodes)) == (urls, len(urls))
+    (warning,) = caplog.messages
+    assert "is ignored" in warning and "s3" not in warning
+
+
+@pytest.mark.parametrize("url", ["ftp://ann:s3cret@a", "http://ann:s3cret@a:1/path", "http://ann:s3/cret@a:1"])
+def test_error_for_an_invalid_url_has_no_password(url):
+    with pytest.raises(InvalidInput, match="is not a node URL") as raised:
+        Client(url)
+    assert "s3" not in str(raised.value) and "cret" not in str(raised.value)
