@@ -7,7 +7,8 @@
 - `calls`: serializes function calls and their outcomes. `run_calls` runs the calls in the job, with the
   Python that `interpreter` chooses.
 - `watcher`: waits for many jobs concurrently.
-- `folder`: uploads the working directory. `pinned_folder`: keeps a client on one version of it.
+- `folder`: uploads the working directory. `pinned_folder`: keeps the version that jobs get. `folder_watch` detects
+  changes, `own_writes` records the program's own, and `folder_revision` decides which ones are sent.
 - `joblib_backend`: the joblib backend, which `Client` registers. `integrations`: plugins for Hydra and submitit.
 - `in_job`: `report`, for code that runs in a job.
 """

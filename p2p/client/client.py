@@ -40,8 +40,8 @@ from p2p.client.fields import Fields, body_of
 from p2p.client.folder import send_files
 from p2p.client.futures import Job, Map, Record, Runs
 from p2p.client.interpreter import python_command
-from p2p.client.pinned_folder import PinnedFolder
-from p2p.client.pool_call import Options
+from p2p.client.pinned_folder import ExecutorFolder, PinnedFolder
+from p2p.client.pool_call import Options, call_of
 from p2p.client.progress import shown
 from p2p.client.run_calls import FOLDER, RAISED
 from p2p.client.watcher import Watcher
@@ -65,11 +65,12 @@ class Client:
     `url` names a node, or several for failover (default: ``P2P_URL``, the current context of ``p2pctl login``, or this
     machine's node). `context` selects another context, with its URLs, token and CA.
 
-    Jobs run in a copy of `working_dir`; with None nothing is uploaded. The copy is made at the first submission and
-    used for all later ones, unless `pin_working_dir` is False. `python` runs functions: a path that is the same on
-    all nodes, or a command such as ``["uv", "run", "python"]`` (default: that of the job's `environment`, `setup` or
-    `image`, or else this one). `progress` shows a bar while waiting for many calls (default: in notebooks). `fields`
-    apply to all jobs of this client."""
+    Jobs run in a copy of `working_dir`; with None nothing is uploaded. Later jobs get the changes that this program
+    makes to it, but not other edits of its source files, unless `pin_working_dir` is False.
+
+    `python` runs functions: a path that is the same on all nodes, or a command such as ``["uv", "run", "python"]``
+    (default: that of the job's `environment`, `setup` or `image`, or else this one). `progress` shows a bar while
+    waiting for many calls (default: in notebooks). `fields` apply to all jobs of this client."""
 
     def __init__(
         self,
@@ -166,26 +167,32 @@ class Client:
         exits after `idle_seconds` without a call (default: 30, or less while other jobs need its resources). With
         ``warm=False`` there are no workers, and the calls are submitted as durable jobs."""
         body_of(fields)
-        options = Options(max_workers, initializer, tuple(initargs), max_tasks_per_child, idle_seconds)
+        options = Options(
+            ExecutorFolder(), max_workers, initializer, tuple(initargs), max_tasks_per_child, idle_seconds
+        )
         return Executor(self, fields, options, warm=warm)
 
     def refresh_working_dir(self) -> None:
         """Uploads the working directory as it is now. Later jobs of this client use that version."""
-        self._folder_fields(pinned=False)
+        if folder := self._folder():
+            folder.refresh()
 
     # -- shared with the executor and the integrations ---------------------------------------------------------------
 
-    def send_folder(self, fields: Fields | None = None) -> Record:
+    def send_folder(self, fields: Fields | None = None, of_executor: ExecutorFolder | None = None) -> Record:
         """Uploads the working directory if necessary. Returns the job fields that name it, if there is one."""
         if not body_of({**self._fields, **(fields or {})}).get("folder", True):
             raise InvalidInput("folder", "a function call needs a job folder for its arguments and its result")
-        return self._folder_fields(pinned=self._pins)
-
-    def _folder_fields(self, *, pinned: bool) -> Record:
-        if self.working_dir is None:
+        if (folder := self._folder()) is None:
             return {}
+        return folder.fields() if of_executor is None else of_executor.fields(folder)
+
+    def _folder(self) -> PinnedFolder | None:
+        if self.working_dir is None:
+            return None
         top = self.working_dir.resolve()
-        return self._folders.setdefault(top, PinnedFolder(self.connection, top)).fields(pinned=pinned)
+        known = self._folders.get(top)
+        return known or self._folders.setdefault(top, PinnedFolder(self.connection, top, pins=self._pins))
 
     def send_call(self, call: PackedCall, folder: Record, fields: Fields, *, key: str | None = None) -> Job[Any]:
         """Submits a job of one call."""
@@ -302,7 +309,10 @@ class Client:
     # -- submitted jobs ------------------------------------------------------------------------------------------------
 
     def job(self, id: str) -> Any:
-        """The `Job`, `Map` or `Runs` with this id, which any client may have submitted."""
+        """The `Job`, `Map` or `Runs` with this id, which any client may have submitted. For the `job` of an executor's
+        future, the result is that of the future's call, although its worker runs other calls too."""
+        if (call := call_of(id)) is not None:
+            return Job(self, id, is_call=True).following(call)
         record = self.connection.get(f"/jobs/{quote(id, safe='')}")
         if "counts" not in record:
             return self._followed(record["id"], is_call=record["command"][:1] == ["p2p-call"])

@@ -82,6 +82,10 @@ class Executor(futures.Executor):
             futures.wait(calls)
             self._pool.join()
 
+    def start_run(self) -> None:
+        """Gives later calls the files that a new executor would get."""
+        self._options.folder.release()
+
     def terminate_workers(self) -> None:
         """Shuts down and cancels all calls, including running ones."""
         self._close()

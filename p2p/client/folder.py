@@ -6,7 +6,7 @@ from __future__ import annotations
 import logging
 import tempfile
 import warnings
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -15,6 +15,7 @@ from coordination.errors import InvalidInput, NodeUnreachable, Refused
 from coordination.http.connection import Connection
 from coordination.http.link import LinkBroken, LinkRefused
 from coordination.wording import size_of
+from p2p.files.scan import Scanned
 from p2p.files.sender import Sender
 from p2p.files.tree import BadTree, Tree
 from p2p.files.upload import Changed
@@ -22,10 +23,14 @@ from p2p.files.working_dir import WorkingDir
 
 log = logging.getLogger("p2p.client")
 
+Revise = Callable[[Scanned], Scanned] | None
 
-def send_folder(connection: Connection, folder: Path, *, quiet: bool = False) -> tuple[dict[str, Any], WorkingDir]:
-    """Uploads a working directory. Returns the fields of a job that runs in it, and the selection of its files. Unless
-    `quiet`, the files that are left out are logged as warnings."""
+
+def send_folder(
+    connection: Connection, folder: Path, *, warn: Callable[[str], None] = log.warning, revise: Revise = None
+) -> tuple[dict[str, Any], WorkingDir]:
+    """Uploads a working directory. Returns the fields of a job that runs in it, and the selection of its files. `warn`
+    receives the messages about files that are left out. See `Sender` for `revise`."""
     top = folder.resolve()
     if top in (top.parent, Path.home().resolve()):
         raise InvalidInput("working_dir", f"{top} is too large to upload: name your project's directory, or pass None")
@@ -34,7 +39,7 @@ def send_folder(connection: Connection, folder: Path, *, quiet: bool = False) ->
         for warning in directory.chosen.warnings:
             warnings.warn(f"{folder}/{warning}", stacklevel=1)
             directory.chosen.notes.remove(warning)
-        with _sender(connection, quiet=quiet) as sender:
+        with _sender(connection, warn, revise) as sender:
             return sender.send_working_dir(directory, _reject_large), directory
     except Changed as error:
         raise InvalidInput("working_dir", f"{error} (to leave it out, list it in {folder / '.p2pignore'})") from None
@@ -56,9 +61,11 @@ def _reject_large(size: int) -> None:
 
 
 @contextmanager
-def _sender(connection: Connection, *, quiet: bool = False) -> Iterator[Sender]:
+def _sender(
+    connection: Connection, warn: Callable[[str], None] = log.warning, revise: Revise = None
+) -> Iterator[Sender]:
     try:
-        yield Sender(address=connection.address, info=log.debug, warn=log.debug if quiet else log.warning)
+        yield Sender(address=connection.address, info=log.debug, warn=warn, revise=revise)
     except LinkRefused as error:
         raise Refused(error.status, str(error)) from None
     except LinkBroken as error:

@@ -21,6 +21,7 @@ from coordination.job_warnings import explains_failure
 from coordination.reads.ended_jobs import STATES
 from p2p.client.calls import CallBroken, Failed, outcomes_of, value_of
 from p2p.client.protocol import JobClient
+from p2p.client.run_calls import NOT_KEPT
 
 T = TypeVar("T")
 Record = dict[str, Any]
@@ -110,12 +111,17 @@ class Job(Call[T]):
         self._cancels = False
         return False
 
+    def following(self, call: Future[T]) -> Job[T]:
+        """Takes the outcome from a call that this job runs as an executor's worker. Returns itself."""
+        call.add_done_callback(lambda _: Call.cancel(self) if self._cancels else self.settle(call.result))
+        return self
+
     def ended(self, record: Record) -> bool:
         """Receives the record of the finished job."""
         if self._cancels and record["state"] == "cancelled":
             super().cancel()
         elif self._is_call and record["array"] is None:
-            settle([self], record, self._client)
+            self.settle(partial(_result_of_calls, record, self._client))
         elif self._is_call:  # a member of a map may have several calls
             self.settle(lambda: list(map(value_of, _outcomes(record, self._client))))  # type: ignore[arg-type, return-value]
         elif record["state"] == "completed":
@@ -227,6 +233,17 @@ def value_in_job(outcome: Record, record: Record, *, as_pool: bool) -> Any:
             for hint in filter(explains_failure, record.get("warnings") or ()):
                 error.add_note(f"job {record['id']}: {hint}")
         raise
+
+
+def _result_of_calls(record: Record, client: JobClient) -> Any:
+    """The value of a job's only call. For an executor's worker that ran several, the list of their values."""
+    if record["state"] == "completed" and record.get("result") == NOT_KEPT:
+        raise Failed(
+            f"job {record['id']} completed as an executor's worker, and only the executor's futures have the results "
+            "of its calls; to keep all results in the cluster, use executor(warm=False)"
+        )
+    values = [value_in_job(outcome, record, as_pool=False) for outcome in _outcomes(record, client)]
+    return values[0] if len(values) == 1 else values
 
 
 def _outcomes(record: Record, client: JobClient, count: int | None = None) -> list[Record]:

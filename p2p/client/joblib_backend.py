@@ -45,6 +45,7 @@ class Backend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc]
         self.parallel, limit = parallel, None if n_jobs == -1 else self.effective_n_jobs(n_jobs)
         if self._pool is None or limit != self._limit:
             self._pool, self._limit = self._client.executor(**{"max_workers": limit, **self._fields}), limit
+        self._pool.start_run()
         return self.effective_n_jobs(n_jobs)
 
     def submit(self, func: Callable[[], Any], callback: Callable[[Any], Any] | None = None) -> Any:

@@ -1,62 +1,193 @@
-"""Keeps all jobs of a client on one version of its working directory, so that edits do not change a running study."""
+"""Keeps the version of the working directory that a client's jobs get. It follows the program's own changes, but edits
+of source files do not change a running study (`folder_revision`)."""
 
 from __future__ import annotations
 
 import logging
 import os
+import re
 import threading
 import time
-from contextlib import suppress
+from collections.abc import Collection
 from pathlib import Path
 from typing import Any
 
+from coordination.errors import InvalidInput
 from coordination.http.connection import Connection
+from coordination.job_warnings import first_of
 from p2p.client.folder import send_folder
+from p2p.client.folder_revision import Entries, Revision
+from p2p.client.folder_watch import FINE_TICK_NS, FolderWatch
+from p2p.client.own_writes import Recorder, Writes, unrecorded
+from p2p.files.choose import MADE_ANEW
 
 log = logging.getLogger("p2p.client")
 
-CHECK_SECONDS = 1.0  # the minimum time between two checks for edits
+CHECK_SECONDS = 1.0  # the minimum time between two checks for changes that an executor's calls do not get
 RENEW_SECONDS = 1_800.0  # the cluster keeps files that no job needs for at least an hour
+MOST_GUESSES = 10  # warnings
+MANY_UPLOADS = 100
+REFRESH = "call refresh_working_dir() to use the current files"
+Record = dict[str, Any]
 
 
 class PinnedFolder:
-    """One directory, which is uploaded on first use. Thread-safe."""
+    """One directory, which is uploaded on first use. Unless it `pins`, every use uploads it as it is. Thread-safe."""
 
-    def __init__(self, connection: Connection, path: Path) -> None:
-        self._connection, self.path = connection, path
+    def __init__(self, connection: Connection, path: Path, *, pins: bool = True) -> None:
+        self._connection, self.path, self.pins = connection, path, pins
         self._lock = threading.Lock()
-        self._fields: dict[str, Any] = {}
-        self._stamps: dict[bytes, tuple[int, int] | None] = {}
-        self._sent_at = self._checked_at = 0.0
-        self._is_edited = False
+        self._recorder = Recorder(path) if pins else None
+        self._watch: FolderWatch | None = None
+        self._fields: Record = {}
+        self._sent: Entries = {}
+        self._seen: Entries = {}
+        self._generated: set[bytes] = set()
+        self._logs: set[bytes] = set()  # that are pinned; their growth is no reason to read the folder
+        self._warned: set[str] = set()
+        self._named: set[tuple[bytes, str]] = set()
+        self._sent_at, self._guesses, self._uploads = 0.0, 0, 0
+        self.refreshes = 0
 
-    def fields(self, *, pinned: bool = True) -> dict[str, Any]:
-        """The fields of a job that runs in the pinned version, or else in the current one, which becomes pinned."""
+    def fields(self) -> Record:
+        """The fields of a job that is submitted now."""
         with self._lock:
-            if self._fields and pinned:
-                self._check_for_edits()
-            is_due = not self._is_edited and time.time() - self._sent_at > RENEW_SECONDS
-            if is_due or not pinned:
-                self._fields, directory = send_folder(self._connection, self.path, quiet=bool(self._fields))
-                self._stamps = {name: self._stamp(name) for name in directory.paths}
-                self._sent_at, self._is_edited = time.time(), False
+            if self._watch is None or self._recorder is None:
+                self._send_all()
+            elif self._needs_reading(self._watch, writes := self._recorder.take()):
+                if not self._watch.is_reliable:  # or a program that writes before each submission would keep it so
+                    time.sleep(FINE_TICK_NS / 1e9)
+                self._send_changes(writes)
             return self._fields
 
-    def _check_for_edits(self) -> None:
-        if self._is_edited or abs(time.time() - self._checked_at) < CHECK_SECONDS:
+    def refresh(self) -> None:
+        """Uploads the directory as it is now, with all edits."""
+        with self._lock:
+            self._send_all()
+            self.refreshes += 1
+
+    def change_since(self, fields: Record) -> Path | None:
+        """A path that has changed since `fields` were current, if there is one. Uploads nothing."""
+        with self._lock:
+            if self._watch is None or self._recorder is None:
+                return None
+            if fields["working_dir"] != self._fields["working_dir"]:
+                return self.path
+            written = (path for path in self._recorder.writes.paths.copy() if _is_uploaded_kind(path))
+            changed = min((*written, *(self._watch.changed() & self._seen.keys())), default=None)
+            return None if changed is None else self.path / os.fsdecode(changed)
+
+    def _needs_reading(self, watch: FolderWatch, writes: Writes) -> bool:
+        is_due = time.time() - self._sent_at > RENEW_SECONDS
+        return is_due or not watch.is_reliable or bool(watch.changed()) or any(path in writes for path in self._logs)
+
+    def _send_all(self) -> None:
+        writes = self._recorder.take() if self._recorder else Writes()
+        self._send(Revision(self.path, {}, {}, writes, set()))
+        self._named.clear()
+
+    def _send_changes(self, writes: Writes) -> None:
+        before, revision = self._fields, Revision(self.path, self._sent, self._seen, writes, self._generated)
+        try:
+            self._send(revision)
+        except InvalidInput as error:
+            self._restore(writes)
+            self._warn(f"this client's jobs keep using an earlier version of {self.path}, because {error}")
             return
-        self._checked_at = time.time()
-        edited = next((name for name, stamp in self._stamps.items() if self._stamp(name) != stamp), None)
-        if edited is not None:
-            self._is_edited = True
+        except BaseException:
+            self._restore(writes)
+            raise
+        self._report(revision, is_new=self._fields["working_dir"] != before["working_dir"])
+
+    def _restore(self, writes: Writes) -> None:
+        """Keeps the writes of a failed upload for the next one."""
+        assert self._recorder is not None
+        later = self._recorder.writes
+        later.paths |= writes.paths
+        later.folders |= writes.folders
+        later.child_at_ns = writes.child_at_ns or later.child_at_ns
+
+    def _send(self, revision: Revision) -> None:
+        began = time.time_ns()
+        with unrecorded():
+            fields, directory = send_folder(self._connection, self.path, warn=self._warn, revise=revision.apply)
+        pinned = revision.pinned
+        self._logs = set(filter(revision.is_log, pinned))
+        if pinned - self._logs and "git" in self._fields:  # the checkout's commit is not that of the pinned sources
+            fields["git"] = {**self._fields["git"], "dirty": True}
+        self._fields, self._sent, self._seen, self._sent_at = fields, revision.sent, revision.seen, time.time()
+        self._generated.update(path for path in revision.own if not revision.is_log(path))
+        if self.pins:
+            self._watch = FolderWatch(self.path, directory.chosen.sizes, self._logs, began)
+
+    # -- warnings ----------------------------------------------------------------------------------------------------
+
+    def _report(self, revision: Revision, *, is_new: bool) -> None:
+        self._warn_of(revision.withheld, f"but this client's jobs keep using the version that it uploaded; {REFRESH}")
+        if self._guesses < MOST_GUESSES:
+            last = " (further changes of this kind are not reported)" * (self._guesses == MOST_GUESSES - 1)
+            what = f"and later jobs get the change, because this program may have made it{last}"
+            self._guesses += self._warn_of(revision.guessed, what)
+        self._uploads += is_new
+        if is_new and self._uploads == MANY_UPLOADS:
             log.warning(
-                "%s has changed, but this client's jobs keep using the version that it uploaded first; "
-                "call refresh_working_dir() to use the current files",
-                self.path / os.fsdecode(edited),
+                "the working directory was uploaded %d times, most recently for %s; to submit faster, list the files "
+                "that jobs do not need in .p2pignore",
+                MANY_UPLOADS,
+                self._shown([*revision.own, *revision.guessed] or [b""]),
             )
 
-    def _stamp(self, name: bytes) -> tuple[int, int] | None:
-        with suppress(OSError):
-            status = (self.path / os.fsdecode(name)).lstat()
-            return status.st_mtime_ns, status.st_size
-        return None
+    def _warn_of(self, paths: Collection[bytes], what: str) -> bool:
+        """Names each path once. Returns whether there was a new one."""
+        new = [path for path in paths if (path, what) not in self._named]
+        self._named.update((path, what) for path in new)
+        if new:
+            log.warning("%s %s changed, %s", self._shown(new), "has" if len(new) == 1 else "have", what)
+        return bool(new)
+
+    def _shown(self, paths: Collection[bytes]) -> str:
+        return first_of([str(self.path / os.fsdecode(path)) for path in sorted(paths)])
+
+    def _warn(self, message: str) -> None:
+        """Logs a message, unless an earlier one differed only in its numbers."""
+        if (key := re.sub(r"[\d.,]+", "", message)) not in self._warned:
+            self._warned.add(key)
+            log.warning("%s", message)
+
+
+class ExecutorFolder:
+    """Keeps an executor on the version of its first call, because each new version would replace all of its workers.
+    Thread-safe."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._version: tuple[PinnedFolder, int] | None = None
+        self._fields: Record = {}
+        self._used_at = self._checked_at = 0.0
+        self._has_warned = False
+
+    def release(self) -> None:
+        """Makes the next call count as the first."""
+        self._version = None
+
+    def fields(self, folder: PinnedFolder) -> Record:
+        """The fields of a job or a worker of this executor."""
+        with self._lock:
+            version, now = (folder, folder.refreshes), time.time()
+            if not folder.pins or version != self._version or now - self._used_at > RENEW_SECONDS:
+                self._fields, self._version, self._has_warned = folder.fields(), version, False
+            elif not self._has_warned and abs(now - self._checked_at) >= CHECK_SECONDS:
+                self._checked_at = now
+                if changed := folder.change_since(self._fields):
+                    self._has_warned = True
+                    log.warning(
+                        "%s has changed, but this executor keeps using the files of its first call; %s",
+                        changed,
+                        REFRESH,
+                    )
+            self._used_at = now
+            return self._fields
+
+
+def _is_uploaded_kind(path: bytes) -> bool:
+    return MADE_ANEW.isdisjoint(os.fsdecode(path).split("/"))

@@ -9,6 +9,7 @@ from typing import Any, Protocol
 from coordination.http.connection import Connection
 from p2p.client.calls import PackedCall
 from p2p.client.fields import Fields
+from p2p.client.pinned_folder import ExecutorFolder
 from p2p.client.watcher import Watcher
 
 Record = dict[str, Any]
@@ -18,7 +19,7 @@ class JobClient(Protocol):
     connection: Connection
     watcher: Watcher
 
-    def send_folder(self, fields: Fields) -> Record: ...
+    def send_folder(self, fields: Fields, of_executor: ExecutorFolder) -> Record: ...
     def send(
         self, jobs: Sequence[Sequence[PackedCall]], folder: Record, fields: Fields, /, *, array: bool
     ) -> Record: ...

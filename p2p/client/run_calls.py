@@ -33,6 +33,7 @@ FOLDER = ".p2p-call"  # in the job's working directory: calls that are too large
 MAIN = ".p2p-main"  # in the job's directory: the pickles from which a spawned process rebuilds `__main__`
 FORMAT = 1  # the version of what `p2p.client.calls` packs
 LARGE = 64_000  # characters of result.json, which every voter stores
+NOT_KEPT = {"calls_not_kept": True}  # the result of a worker whose outcomes are too large to keep
 SAVE_SECONDS = 10.0
 RAISED, OTHER_PYTHON, NO_MODULE = 1, 3, 4  # exit codes; another node may have the right Python or the module
 ENV = dict(os.environ)  # a call may change the environment
@@ -300,13 +301,25 @@ def _is_plain(value: Any, depth: int = 0) -> bool:
 
 
 def publish(outcomes: list[dict[str, Any]]) -> None:
-    encoded = [_as_json(outcome) for outcome in outcomes]
-    text = json.dumps(encoded[0] if len(encoded) == 1 else {"calls": encoded})
+    text = _result_text(outcomes)
     if len(text) > LARGE:
         with open(os.path.join(ENV["P2P_OUTPUT_DIR"], "returned.pickle"), "wb") as file:
             pickle.dump(outcomes, file)
         text = json.dumps({"file": "returned.pickle"})
     _write("result.json", text)
+
+
+def publish_if_small(outcomes: list[dict[str, Any]] | None) -> None:
+    """Like `publish`, but adds no file to the job's outputs, and keeps a result that a call has written itself."""
+    if os.path.exists(_in_job_dir("result.json")):
+        return
+    text = "" if outcomes is None else _result_text(outcomes)
+    _write("result.json", text if 0 < len(text) <= LARGE else json.dumps(NOT_KEPT))
+
+
+def _result_text(outcomes: list[dict[str, Any]]) -> str:
+    encoded = [_as_json(outcome) for outcome in outcomes]
+    return json.dumps(encoded[0] if len(encoded) == 1 else {"calls": encoded})
 
 
 def _as_json(outcome: dict[str, Any]) -> dict[str, Any]:

@@ -51,13 +51,15 @@ class Sent(NamedTuple):
 
 @dataclass(frozen=True, kw_only=True)
 class Sender:
-    """`address` returns the node to upload to. `info` and `warn` receive messages for the user. The methods raise
-    BadTree (Changed, if a file keeps changing), LinkBroken and LinkRefused."""
+    """`address` returns the node to upload to. `info` and `warn` receive messages for the user. `revise` returns what
+    to upload of a folder that was read. The methods raise BadTree (Changed, if a file keeps changing), LinkBroken and
+    LinkRefused."""
 
     address: Callable[[], Address]
     info: Callable[[str], None]
     warn: Callable[[str], None]
     meter: Callable[[str], AbstractContextManager[Meter]] = lambda step: nullcontext(_NoMeter())
+    revise: Callable[[Scanned], Scanned] | None = None
 
     def send_working_dir(self, directory: WorkingDir, confirm: Callable[[int], None]) -> dict[str, Any]:
         """Returns the fields of a job that runs in the directory. If it is larger than `LARGE_BYTES`, `confirm` is
@@ -96,7 +98,8 @@ class Sender:
     def _read(self, folder: Path, paths: Sequence[bytes] | None, added: Scanned | None) -> Scanned:
         with self.meter("reading") as meter:
             scanned = scan(folder, paths, meter.add, remembered=RememberedFolder(folder, usual_place()))
-        return scanned if added is None else merged(scanned, added)
+        scanned = scanned if added is None else merged(scanned, added)
+        return scanned if self.revise is None else self.revise(scanned)
 
     def _upload(self, link: Link, scanned: Scanned, copies: int) -> Sent:
         def begin(size: int) -> Callable[[int], None]:

@@ -20,6 +20,7 @@ import pytest
 from p2p import AsyncClient, Client
 from p2p.client import pinned_folder
 from p2p.client.call_jobs import CallJobs
+from p2p.client.own_writes import unrecorded
 from tests.support.nodes import NEVER, ROOT, NodeProcess, node_offering, wait_until
 from tests.support.patience import HUNG
 
@@ -264,18 +265,18 @@ if __name__ == "__main__":
 def test_client_uses_one_version_of_its_folder_until_refreshed(
     node: NodeProcess, tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(pinned_folder, "CHECK_SECONDS", 0)
     pinned, unpinned = (Client(node.url, working_dir=tmp_path, pin_working_dir=pin) for pin in (True, False))
-    read = Path("version").read_text
-    (tmp_path / "version").write_text("first")
+    read = Path("version.py").read_text
+    (tmp_path / "version.py").write_text("first")
     assert [client.submit(read).result(NEVER) for client in (pinned, unpinned)] == ["first", "first"]
-    (tmp_path / "version").write_text("second")
+    with unrecorded():  # as by someone else
+        (tmp_path / "version.py").write_text("second")
     monkeypatch.setattr(pinned_folder, "RENEW_SECONDS", 0)
     assert [client.submit(read).result(NEVER) for client in (pinned, unpinned)] == ["first", "second"]
     with pinned.executor(1) as pool:
         assert pool.submit(read).result(NEVER) == "first"
         (warning,) = caplog.messages
-        assert f"{tmp_path}/version has changed" in warning
+        assert f"{tmp_path}/version.py has changed" in warning
         pinned.refresh_working_dir()
         assert pool.submit(read).result(NEVER) == "second"
     assert pinned.submit(read).result(NEVER) == "second"

@@ -47,7 +47,7 @@ class Backlog:
                 if calls and next(iter(self.waiting)).failed_attempts:
                     break
                 call, _ = self.waiting.popitem(last=False)
-                call.job = job
+                call.assign(job)
                 calls.append(call)
                 # A call that may have killed a worker runs alone.
                 size += BATCH_BYTES if call.failed_attempts else _size(call.packed)

@@ -19,7 +19,7 @@ from collections import deque
 from contextlib import suppress
 from typing import Any, NoReturn
 
-from ..run_calls import ENV, RAISED, exit_like, forwarded, publish
+from ..run_calls import ENV, LARGE, RAISED, exit_like, forwarded, publish, publish_if_small
 from . import child, wire
 
 CRASHED, TIMED_OUT = 70, 124  # exit codes; the second is that of timeout(1)
@@ -27,6 +27,7 @@ MOST_CONNECTIONS = 16  # that have not sent the secret
 SEND_SECONDS = 20.0  # the longest time without progress
 TICK_SECONDS = 0.05  # during a batch
 IDLE_TICK_SECONDS = 1.0
+OUTCOME_BYTES = 16  # the least that a call adds to the job's result
 
 
 class _Child:
@@ -91,6 +92,8 @@ class Supervisor:
         self._todo: deque[Any] = deque()  # the first one is running, or is about to
         self._large: dict[int, bytes] = {}
         self._messages: list[wire.Message] = []  # of this batch
+        self._outcomes: list[dict[str, Any]] = []  # of all calls, while they may fit into the job's result
+        self._outcome_bytes = 0
         self._call_at: float | None = None
         self._batch_at = self._heard_at = self._sent_at = time.monotonic()
         self._is_detached = self._is_stopping = False
@@ -160,6 +163,9 @@ class Supervisor:
         self._listener.close()
         if self._child is not None:
             self._child.stop()
+        if not code:
+            with suppress(OSError):
+                publish_if_small(None if self._todo or self._outcome_bytes > LARGE else self._outcomes)
         if why:
             print(why, file=sys.stderr, flush=True)
         os._exit(code and exit_like(code))
@@ -281,7 +287,9 @@ class Supervisor:
     def _finish_call(self, outcome: dict[str, Any]) -> None:
         if ("raised" in outcome or wire.LEFT_FILES in outcome) and not self._is_detached:
             self._return_unstarted()  # the program may stop this worker
-        self._todo.popleft()
+        if self._todo.popleft() and self._outcome_bytes <= LARGE:
+            self._outcome_bytes += OUTCOME_BYTES + len(outcome.get("pickled", "")) + len(str(outcome.get("returned")))
+            self._outcomes += [outcome] if self._outcome_bytes <= LARGE else []
         self._call_at = None
         self._report(wire.OUTCOME, outcome)
 

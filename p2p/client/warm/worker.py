@@ -63,7 +63,7 @@ class Worker:
 
     def run(self) -> None:
         """Raises an exception if the worker could not start, and Unsupported."""
-        job = self.job = WorkerJob(self._client, self._fields, self._options.max_tasks_per_child, self._is_wanted)
+        job = self.job = WorkerJob(self._client, self._fields, self._options, self._is_wanted)
         try:
             while self._run_attempt(job):
                 self.is_ready, self._last, self.session = False, None, Session()
@@ -179,7 +179,7 @@ class Worker:
         if self._folder_checked == self._backlog.added:
             return True
         self._folder_checked = self._backlog.added
-        start = self._client.in_folder(self._client.send_folder(self._fields))
+        start = self._client.in_folder(self._client.send_folder(self._fields, self._options.folder))
         return all(start.get(name) == job.start.get(name) for name in ("working_dir", "cwd"))
 
     def _send_batch(self) -> None:

@@ -16,6 +16,7 @@ from coordination.errors import CoordinationError, InvalidInput, Refused
 from coordination.http.connection import is_transient
 from coordination.reads.ended_jobs import STATES
 from p2p.client.fields import Fields
+from p2p.client.pool_call import Options
 from p2p.client.protocol import JobClient, Record
 from p2p.client.warm import wire
 from p2p.client.warm.channel import SILENCE_SECONDS, Broken, Channel
@@ -41,15 +42,13 @@ class WorkerJob:
     """Submits the job. `is_wanted` says whether to keep trying while the cluster is unreachable. Raises
     CoordinationError."""
 
-    def __init__(
-        self, client: JobClient, fields: Fields, max_tasks_per_child: int | None, is_wanted: Callable[[], bool]
-    ) -> None:
+    def __init__(self, client: JobClient, fields: Fields, options: Options, is_wanted: Callable[[], bool]) -> None:
         self._client, self._is_wanted, self._secret = client, is_wanted, secrets.token_bytes(wire.SECRET_BYTES)
-        given, folder = client.job_fields(fields), client.send_folder(fields)
+        given, folder = client.job_fields(fields), client.send_folder(fields, options.folder)
         timeout, lost = (_seconds(given, name) for name in ("timeout_seconds", "lost_after_seconds"))
         gone = max(GONE_SECONDS, lost or 0)
         call = worker_call(
-            self._secret, timeout_seconds=timeout, max_tasks_per_child=max_tasks_per_child, gone_seconds=gone
+            self._secret, timeout_seconds=timeout, max_tasks_per_child=options.max_tasks_per_child, gone_seconds=gone
         )
         own: Any = {**fields, "lost_after_seconds": lost or LOST_SECONDS}
         if timeout is not None:  # any limit exempts the job from the check for inactivity

@@ -1,0 +1,127 @@
+"""Decides which changes to a working directory reach a client's later jobs.
+
+The program's own changes do, and someone else's edits of source files do not. The writer is known only if it was the
+program's Python code (`own_writes`). Otherwise the kind of the file decides.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+import sys
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import cached_property
+from pathlib import Path
+
+from p2p.client.folder_watch import changed_at
+from p2p.client.own_writes import Writes
+from p2p.files.choose import folders_above
+from p2p.files.scan import Scanned
+from p2p.files.tree import Entry, tree_of
+
+SOURCES = (
+    ".py", ".pyi", ".pyx", ".pxd", ".ipynb", ".sh", ".bash", ".sbatch", ".slurm", ".r", ".jl", ".m", ".lua", ".pl",
+    ".c", ".cc", ".cpp", ".cu", ".cuh", ".h", ".hpp", ".f", ".f90", ".rs", ".go", ".java", ".scala", ".js",
+    ".ts", ".rb", ".sql", ".so", "makefile", "dockerfile", ".md", ".rst",
+    ".yaml", ".yml", ".toml", ".json", ".ini", ".cfg", ".gin", ".lock", "requirements.txt",
+)  # fmt: skip
+LOGS = (".log", ".out", ".err")
+Entries = Mapping[bytes, Entry]
+
+
+class Revision:
+    """The next version of the folder `top`. `sent` is the version that jobs get so far, and `seen` is what the folder
+    contained when it was last read. `generated` are the files that the program has written earlier."""
+
+    def __init__(self, top: Path, sent: Entries, seen: Entries, writes: Writes, generated: set[bytes]) -> None:
+        self._top, self._writes, self._generated = top, writes, generated
+        self._before, self._seen_before = sent, seen
+        self.sent, self.seen = sent, seen
+        self.own: list[bytes] = []  # changes that the program has made
+        self.guessed: list[bytes] = []  # changes by an unknown writer that are sent
+        self.withheld: list[bytes] = []  # and those that are not
+
+    def apply(self, found: Scanned) -> Scanned:
+        """Returns what to upload of the folder as it is now."""
+        self.seen = {entry.path: entry for entry in found.tree.entries}
+        self.own, self.guessed, self.withheld = [], [], []
+        kept = {}
+        for path, entry in self._before.items():
+            if entry != self.seen.get(path) and not self._is_taken(path, entry):
+                kept[path] = entry
+        for path in self.seen.keys() - self._before.keys():
+            self._note_taken(path, self.seen[path])
+        self.sent = _with_kept(self.seen, kept)
+        if not kept:
+            return found
+        # The node has the earlier contents. If it has lost one, the upload fails on the digest.
+        places = {entry.object: self._top / os.fsdecode(path) for path, entry in kept.items() if entry.is_file}
+        return Scanned(tree_of(self.sent.values()), {**places, **found.files}, found.skipped)
+
+    @property
+    def pinned(self) -> set[bytes]:
+        """The files whose uploaded version differs from the one in the folder."""
+        return {path for path, entry in self.sent.items() if entry != self.seen.get(path)}
+
+    def _is_taken(self, path: bytes, sent: Entry) -> bool:
+        if path not in self._writes:
+            if self.seen.get(path) == self._seen_before.get(path):  # it was withheld earlier
+                return False
+            if self.is_log(path) or _is_source(sent):
+                is_ours = path in self._generated or (self._follows_child(path) and path not in self._imported)
+                if not is_ours or self._is_output(path):
+                    self.withheld.append(path)
+                    return False
+        self._note_taken(path, sent)
+        return True
+
+    def _note_taken(self, path: bytes, entry: Entry) -> None:
+        if not stat.S_ISDIR(entry.mode):
+            (self.own if path in self._writes else self.guessed).append(path)
+
+    def is_log(self, path: bytes) -> bool:
+        return os.fsdecode(path).endswith(LOGS) or self._is_output(path)
+
+    def _is_output(self, path: bytes) -> bool:
+        """Whether the program's stdout or stderr is redirected to this file."""
+        with suppress(OSError):
+            status = (self._top / os.fsdecode(path)).lstat()
+            return any(os.path.samestat(status, os.fstat(number)) for number in (1, 2))
+        return False
+
+    def _follows_child(self, path: bytes) -> bool:
+        """Whether the file changed after the program had started a child process."""
+        if self._writes.child_at_ns is None:
+            return False
+        with suppress(OSError):
+            return sum(changed_at((self._top / os.fsdecode(path)).lstat())) >= self._writes.child_at_ns
+        return True
+
+    @cached_property
+    def _imported(self) -> set[bytes]:
+        files = set()
+        for module in sys.modules.copy().values():
+            with suppress(AttributeError, KeyError, TypeError, ValueError):
+                name = object.__getattribute__(module, "__dict__")["__file__"]  # without loading a lazy module
+                if "site-packages" not in name:
+                    files.add(os.fsencode(Path(name).resolve().relative_to(self._top).as_posix()))
+        return files
+
+
+def _is_source(entry: Entry) -> bool:
+    name = os.fsdecode(entry.path).lower()
+    return name.endswith(SOURCES) or (entry.is_file and bool(entry.mode & stat.S_IXUSR) and not Path(name).suffix)
+
+
+def _with_kept(entries: Entries, kept: Entries) -> Entries:
+    """`entries` with those that are `kept`, and without those that are now in the place of a kept one's path."""
+    if not kept:
+        return entries
+    names = set(map(os.fsdecode, kept))
+    folders = folders_above(names)
+
+    def fits(name: str) -> bool:
+        return name not in folders and names.isdisjoint(folders_above([name]))
+
+    return {**{path: entry for path, entry in entries.items() if fits(os.fsdecode(path))}, **kept}
