@@ -840,6 +840,49 @@ FAULTS: dict[str, Fault] = {
         "if False:",
         "tests/unit/config/test_settings.py::test_heartbeat_interval_longer_than_the_lease_is_rejected",
     ),
+    # Programs of earlier releases
+    "a generated client cannot submit jobs": Fault(
+        "2745e39c",
+        "coordination/jobs/job.py",
+        '{"type": "array", "items": {}}',
+        '{"type": "array"}',
+        "tests/unit/p2p/api/test_openapi.py::test_schemas_avoid_what_client_generators_drop",
+    ),
+    "a URL with a user name is rejected": Fault(
+        "a9562801",
+        "coordination/http/target.py",
+        '_USER.sub(r"\\1", text) for',
+        "text for",
+        "tests/unit/coordination/http/test_target.py::test_user_name_and_query_of_a_url_are_ignored_with_a_warning",
+    ),
+    "the error for an invalid URL shows its password": Fault(
+        "a9562801",
+        "coordination/http/endpoint.py",
+        "{shown!r} is not",
+        "{url!r} is not",
+        "tests/unit/coordination/http/test_target.py::test_error_for_an_invalid_url_has_no_password",
+    ),
+    "a file that the program rewrites does not reach its next job": Fault(
+        "209b2b6f",
+        "p2p/client/pinned_folder.py",
+        "or bool(watch.changed()) ",
+        "",
+        "tests/unit/p2p/client/test_pinned_folder.py::test_own_changes_arrive_without_a_warning",
+    ),
+    "the job of an executor's future lacks the call's result": Fault(
+        "209b2b6f",
+        "p2p/client/warm/backlog.py",
+        "call.assign(job)",
+        "call.job = job",
+        "tests/cluster/test_released_programs.py::test_job_of_an_executors_future_has_the_calls_result",
+    ),
+    "a worker that completed counts as crashed": Fault(
+        "209b2b6f",
+        "p2p/client/warm/supervisor.py",
+        "        if not code:\n",
+        "        if False:\n",
+        "tests/cluster/test_released_programs.py::test_stored_id_of_a_worker_gives_a_small_result_and_explains_a_large_one",
+    ),
 }
 
 
