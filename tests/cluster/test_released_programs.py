@@ -36,7 +36,7 @@ def test_job_of_an_executors_future_has_the_calls_result(running_node):
     with client.executor(1, initializer=int, idle_seconds=NEVER) as pool:
         calls = [pool.submit(pow, 2, n) for n in (3, 4)]
         assert [call.result(NEVER) for call in calls] == [8, 16]
-        assert [client.job(call.job).result(NEVER) for call in calls] == [8, 16]
+        assert [client.job(call.job).result(0) for call in calls] == [8, 16]
     (stored,) = {call.job.encode().decode() for call in calls}
     assert client.job(stored).result(NEVER) == [8, 16]
 
