@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from enum import Enum
 from typing import NamedTuple
 
@@ -17,7 +17,7 @@ class Value(Enum):
 class Option(NamedTuple):
     letter: str = ""
     value: Value = Value.REQUIRED
-    abbreviated: bool = True  # False for options that Slurm lacks, so that abbreviations mean the same as there
+    abbreviated: bool = True  # False keeps this option from making the abbreviations of others ambiguous
 
 
 class InvalidOption(ValueError):
@@ -33,15 +33,24 @@ def table_of(text: str) -> dict[str, Option]:
     return table
 
 
-def split(words: Sequence[str], table: Mapping[str, Option]) -> tuple[list[tuple[str, str | None]], list[str]]:
-    """Returns the long names and values of the leading options, and the remaining words. Raises InvalidOption."""
+def exact_table_of(text: str) -> dict[str, Option]:
+    """Like `table_of`, for options that cannot be abbreviated."""
+    return {name: option._replace(abbreviated=False) for name, option in table_of(text).items()}
+
+
+def split(
+    words: Sequence[str], table: Mapping[str, Option], warn: Callable[[str], None], *, skip_unknown: bool = False
+) -> tuple[list[tuple[str, str | None]], list[str]]:
+    """Returns the long names and values of the leading options, and the remaining words. `skip_unknown` applies only
+    to ``--x=y``, because in any other form the next word may be a value or the command. Raises InvalidOption."""
     found: list[tuple[str, str | None]] = []
     left = list(reversed(words))
     while left and left[-1].startswith("-") and left[-1] != "-":
         word = left.pop()
         if word == "--":
             break
-        for name, value in [_long(word[2:], table)] if word.startswith("--") else _short(word[1:], table):
+        options = _long(word[2:], table, warn, skip_unknown) if word.startswith("--") else _short(word[1:], table)
+        for name, value in options:
             needs_next = value is None and table[name].value is Value.REQUIRED
             if needs_next and not left:
                 raise InvalidOption(f"--{name}: needs a value")
@@ -49,7 +58,9 @@ def split(words: Sequence[str], table: Mapping[str, Option]) -> tuple[list[tuple
     return found, left[::-1]
 
 
-def _long(word: str, table: Mapping[str, Option]) -> tuple[str, str | None]:
+def _long(
+    word: str, table: Mapping[str, Option], warn: Callable[[str], None], skip_unknown: bool
+) -> list[tuple[str, str | None]]:
     written, equals, value = word.partition("=")
     begun = [name for name, option in table.items() if written and name.startswith(written) and option.abbreviated]
     names = [written] if written in table else begun
@@ -58,10 +69,14 @@ def _long(word: str, table: Mapping[str, Option]) -> tuple[str, str | None]:
 
         near = names or difflib.get_close_matches(written[:40], table, 1)
         guess = f"; did you mean --{' or --'.join(near[:3])}?" if near else ""
-        raise InvalidOption(f"there is no option --{written[:40]}{guess}")
+        if names or not (skip_unknown and equals):
+            raise InvalidOption(f"there is no option --{written[:40]}{guess}")
+        warn(f"--{written[:40]} is ignored: there is no such option{guess}")
+        return []
     if equals and table[names[0]].value is Value.NONE:
-        raise InvalidOption(f"--{names[0]}: takes no value")
-    return names[0], value if equals else None
+        warn(f"--{names[0]} takes no value, so {value[:40]!r} is ignored and the option is on")
+        return [(names[0], None)]
+    return [(names[0], value if equals else None)]
 
 
 def _short(letters: str, table: Mapping[str, Option]) -> Iterator[tuple[str, str | None]]:

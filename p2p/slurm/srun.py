@@ -172,7 +172,6 @@ class Step:
 
 def _run(words: Sequence[str], env: Mapping[str, str]) -> int:
     options = StepOptions(words, env)
-    options.is_cyclic()
 
     def note(text: str) -> None:
         if not options.is_set("quiet"):
@@ -202,7 +201,10 @@ def _run(words: Sequence[str], env: Mapping[str, str]) -> int:
             note(f"Step created for job {number}")
     if reply["op"] == "refused":
         raise InvalidOption(f"Unable to create step for job {number}: {reply['reason']}")
-    return Step(link, options, job, here, reply).run()
+    step = Step(link, options, job, here, reply)
+    for warning in options.warnings:
+        _say(f"Warning: {warning}")
+    return step.run()
 
 
 def main(words: Sequence[str] | None = None) -> int:

@@ -1,4 +1,4 @@
-"""Reads the options of ``srun`` inside a job. Each is implemented, has no effect on the result, or is rejected."""
+"""Reads the options of ``srun`` inside a job. An option is rejected only if the result would be wrong without it."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from typing import TypeVar
 from config.units import InvalidValue, mib
 from p2p.slurm import lists, values
 from p2p.slurm.allocation import Request
-from p2p.slurm.getopt import InvalidOption, Option, Value, split, table_of
+from p2p.slurm.getopt import InvalidOption, Option, Value, exact_table_of, split, table_of
 
 T = TypeVar("T")
 MOST_TASKS_PER_NODE = 512  # Slurm's default
-
+NO_PMI = "there is no PMI server, so the tasks of an MPI program would each run alone; on one node, use mpirun"
 
 _IMPLEMENTED = table_of("""
     chdir/D= cpus-per-gpu= cpus-per-task/c= distribution/m= error/e= exact exclude/x= exclusive? export= gpu-bind=
@@ -28,20 +28,37 @@ _HARMLESS = table_of("""
     ntasks-per-core= ntasks-per-socket= oversubscribe/s partition/p= qos/q= quit-on-interrupt reservation= signal=
     slurmd-debug= sockets-per-node= threads-per-core= time-min= tmp= verbose/v wckey=
 """)
+# These are ignored with a warning, which includes the explanation.
+_IGNORED_REASONS = {
+    "mpi=": NO_PMI,
+    "pty": "a step has no terminal; for a shell, use p2pctl shell JOB --rank N",
+    "bcast?": "the program is not copied, so it must exist on every node; sbatch --working-dir uploads it",
+    "immediate/I?": "the step waits until it fits",
+    "dependency/d=": "steps do not wait for jobs or for each other; use the shell's wait",
+    "het-group=": "the job has only one component",
+    "mem-per-gpu=": "only --mem and --mem-per-cpu count toward a step's memory",
+    "propagate?": "resource limits are those of the node; call ulimit in the command",
+    "gid= uid=": "the node decides which user runs a job",
+    """acctg-freq= bb= bbf= clusters/M= core-spec/S= deadline= delay-boot= export-env extra-node-info/B=
+    gpus-per-socket= mcs-label= mincpus= msg-timeout= network= power= priority= profile= reboot resv-ports?
+    spread-job switches= thread-spec= threads/T= use-min-nodes""": "it has no effect on a step",
+}
+_IGNORED = {name: why for names, why in _IGNORED_REASONS.items() for name in table_of(names)}
+# Without these, the step would run other programs, or run them in another environment.
 _REJECTED = {
-    "pty": "a step cannot have a terminal; use p2pctl shell JOB --rank N",
     "multi-prog": "start one srun for each program, with --exact",
-    "container": "run the container's engine as the command",
-    "container-image": "run the container's engine as the command",
-    "bcast": "upload the program with sbatch --working-dir",
-    "immediate": "steps wait until they fit",
-    "dependency": "use the shell's wait",
-    "het-group": "heterogeneous jobs are not supported",
-    "mem-per-gpu": "use --mem",
+    **dict.fromkeys(
+        ("container", "container-image", "container-name", "environment"), "run the container's engine as the command"
+    ),
     **dict.fromkeys(("prolog", "epilog", "task-prolog", "task-epilog"), "make it part of the command"),
 }
-_TABLE = _IMPLEMENTED | _HARMLESS | {name: Option("", Value.OPTIONAL) for name in _REJECTED}
-_SAME = {"tasks-per-node": "ntasks-per-node"}
+_TABLE = (
+    exact_table_of(" ".join([*_IGNORED_REASONS, "job="]))
+    | _IMPLEMENTED
+    | _HARMLESS
+    | {name: Option("", Value.OPTIONAL, abbreviated=name != "environment") for name in _REJECTED}
+)
+_SAME = {"tasks-per-node": "ntasks-per-node", "job": "job-name"}
 _GPU_OPTIONS = ("gpus-per-task", "ntasks-per-gpu", "gres", "gpus-per-node", "gpus")
 _INHERITED = (
     "cpus-per-gpu", "cpus-per-task", "distribution", "exact", "gpu-bind", "gpus", "gpus-per-node", "gpus-per-task",
@@ -60,10 +77,12 @@ class StepOptions:
     """The options on the command line, with defaults from Slurm's variables. Methods raise InvalidOption."""
 
     def __init__(self, words: Sequence[str], env: Mapping[str, str]) -> None:
-        found, self.command = split(words, _TABLE)
+        self.warnings: list[str] = []  # about options that are ignored
+        found, self.command = split(words, _TABLE, self.warn, skip_unknown=True)
         self.given = {_SAME.get(name, name): value or "" for name, value in found}
         for name in self.given.keys() & _REJECTED:
-            raise InvalidOption(f"--{name} is not supported; {_REJECTED[name]}")
+            if self.given[name] != "none":
+                raise InvalidOption(f"--{name} is not supported; {_REJECTED[name]}")
         if not self.command:
             raise InvalidOption("there is no command to run")
         inherited = {name: env[variable] for name, variable in _VARIABLES.items() if env.get(variable)}
@@ -72,8 +91,13 @@ class StepOptions:
         if self.given.keys() & _GPU_OPTIONS:
             inherited = {name: value for name, value in inherited.items() if name not in _GPU_OPTIONS}
         self._values = inherited | self.given
-        if self.text("mpi") not in (None, "none"):
-            raise InvalidOption("--mpi is not supported, because there is no PMI server; on one node, use mpirun")
+        for name, value in self._values.items():
+            if name in _IGNORED and value.lower() != "none":
+                self.warn(f"--{name} is ignored: {_IGNORED[name]}")
+
+    def warn(self, text: str) -> None:
+        if text not in self.warnings:
+            self.warnings.append(text)
 
     def text(self, name: str) -> str | None:
         return self._values.get(name)
@@ -94,7 +118,7 @@ class StepOptions:
         """Whether consecutive tasks go to different nodes."""
         method = (self.text("distribution") or "*").partition(":")[0].partition(",")[0]
         if method not in ("*", "block", "cyclic"):
-            raise InvalidOption(f"--distribution: {method[:40]} is not supported; use block or cyclic")
+            self.warn(f"--distribution is ignored: {method[:40]} is not supported, so tasks are placed in blocks")
         return method == "cyclic"
 
     def request(
@@ -157,9 +181,9 @@ class StepOptions:
             return {name: self.number(name) or 1}
         if name == "gres":
             asked, others = self.read(name, values.gres) or (None, [])
-            if others:
-                raise InvalidOption(f"--gres: the job has no resource {others[0][:40]!r}")
-            return {"gpus-per-node": asked.many if asked else 0}
+            for other in others:
+                self.warn(f"--gres={other[:40]} is ignored: the only generic resource is gpu")
+            return {} if others and not asked else {"gpus-per-node": asked.many if asked else 0}
         many = (self.read(name, values.gpus) or values.Gpus(0, None)).many
         if name == "gpus" and name not in self.given:  # the job's total, of which a smaller step gets a part
             many = min(many, on_node * nodes)

@@ -12,7 +12,6 @@ from collections.abc import Callable, Mapping, Sequence
 
 from p2p.slurm import lists
 from p2p.slurm.allocation import Share, in_turn
-from p2p.slurm.getopt import InvalidOption
 from p2p.slurm.srun_options import StepOptions
 from p2p.steps.wire import Message
 
@@ -101,14 +100,22 @@ def without_gpus(env: Mapping[str, str]) -> dict[str, str]:
 
 
 def _bound_gpus(options: StepOptions, share: Share, local: int) -> Sequence[int]:
-    """Those of the step's GPUs on the node that a task sees. Raises InvalidOption."""
-    method, _, value = (options.text("gpu-bind") or "").removeprefix("verbose").strip(",").partition(":")
-    gpus = share.gpus
-    if not method and (per_task := options.text("gpus-per-task")):
-        method, value = "per_task", per_task.rpartition(":")[2]
-    elif not method and (per_gpu := options.text("ntasks-per-gpu")):
-        method, value = "single", per_gpu
-    if not gpus or method in ("", "none", "closest"):
+    """Those of the step's GPUs on the node that a task sees."""
+    if binding := (options.text("gpu-bind") or "").removeprefix("verbose").strip(","):
+        if (chosen := _bind(binding, share.gpus, local)) is not None:
+            return chosen
+        options.warn("--gpu-bind is ignored: use none, closest, per_task:N, single:N or map_gpu with the step's GPUs")
+    if per_task := options.text("gpus-per-task"):
+        return _bind(f"per_task:{per_task.rpartition(':')[2]}", share.gpus, local) or share.gpus
+    if per_gpu := options.text("ntasks-per-gpu"):
+        return _bind(f"single:{per_gpu}", share.gpus, local) or share.gpus
+    return share.gpus
+
+
+def _bind(binding: str, gpus: Sequence[int], local: int) -> Sequence[int] | None:
+    """The GPUs of a task for a value of ``--gpu-bind``, or None if the value is not supported."""
+    method, _, value = binding.partition(":")
+    if not gpus or method in ("none", "closest"):
         return gpus
     numbers = [int(word) for word in value.split(",") if word.isdecimal()]
     if method == "per_task" and numbers and numbers[0]:
@@ -117,7 +124,7 @@ def _bound_gpus(options: StepOptions, share: Share, local: int) -> Sequence[int]
         return [gpus[local // numbers[0] % len(gpus)]]
     if method == "map_gpu" and len(numbers) == value.count(",") + 1 and max(numbers) < len(gpus):
         return [gpus[numbers[local % len(numbers)]]]
-    raise InvalidOption("--gpu-bind: use none, closest, per_task:N, single:N or map_gpu with the step's GPUs")
+    return None
 
 
 def of_rank(env: Mapping[str, str], job: Message, shares: Sequence[Share], share: Share) -> dict[str, str]:

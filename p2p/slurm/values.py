@@ -25,6 +25,8 @@ SINGLETON = "singleton"
 SIGNALS = {
     "HUP": 1, "INT": 2, "QUIT": 3, "ABRT": 6, "KILL": 9, "USR1": 10, "USR2": 12, "PIPE": 13, "ALRM": 14, "TERM": 15,
     "CHLD": 17, "CONT": 18, "STOP": 19, "TSTP": 20, "TTIN": 21, "TTOU": 22, "URG": 23, "XCPU": 24, "WINCH": 28,
+    "ILL": 4, "TRAP": 5, "BUS": 7, "FPE": 8, "SEGV": 11, "XFSZ": 25, "VTALRM": 26, "PROF": 27, "IO": 29, "PWR": 30,
+    "SYS": 31, "RTMIN": 34, "RTMAX": 64,
 }  # fmt: skip
 MAX_SIGNAL = 64
 

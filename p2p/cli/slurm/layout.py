@@ -67,16 +67,21 @@ def _node_range(job: Options, notes: list[str]) -> tuple[int, int]:
         gpus = job.read("gpus", values.gpus) if "gpus" in _gpu_options(job) else None
         return needed, max(needed, tasks or (gpus.many if gpus else 1))
     least, most = asked
+    if most < least:
+        job.source_of("nodes").warn(f"--nodes: the maximum is ignored, because it is less than the minimum, {least}")
+        most = least
     if needed > most:
-        raise job.wrong("ntasks", f"{tasks} tasks do not fit on {most} nodes with --ntasks-per-node={each}")
+        job.ignore("ntasks-per-node", f"{tasks} tasks do not fit on {most} nodes with {each} on each")
+        needed = most
     if tasks and tasks < least:
         notes.append(f"--nodes is reduced from {least} to {tasks}, because each node needs a task")
     return min(max(least, needed), tasks or most), min(most, tasks or most)
 
 
 def _range(text: str) -> tuple[int, int]:
-    least = values.whole(text)
-    return least, values.whole(text.partition("-")[2] or text, least)
+    """The least and the most nodes. A range with a step, such as ``2-8:2``, means its minimum."""
+    least, most = values.whole(text), text.strip().partition("-")[2]
+    return least, int(most) if most.isascii() and most.isdigit() else least
 
 
 def _on_nodes(job: Options, nodes: int) -> Layout:
@@ -85,11 +90,14 @@ def _on_nodes(job: Options, nodes: int) -> Layout:
     spread = [(total or nodes) // nodes + (at < (total or nodes) % nodes) for at in range(nodes)]
     tasks = [each] * nodes if each else [max(many, 1) for many in spread]
     gpus, model = _gpus(job, nodes, tasks[0])
-    if not gpus and (per_gpu := job.read("ntasks-per-gpu", values.whole)):
+    if not gpus and (per_gpu := job.read_or_ignore("ntasks-per-gpu", values.whole)):
         if total is None:
-            raise job.wrong("ntasks-per-gpu", "needs a number of GPUs or of tasks", "add --gpus or --ntasks")
-        gpus = values.share(tasks[0], per_gpu)
-    least = max(job.read("mincpus", values.whole) or 1, gpus * (job.read("cpus-per-gpu", values.whole) or 0))
+            job.ignore("ntasks-per-gpu", "it needs a number of GPUs or of tasks; add --gpus or --ntasks")
+        else:
+            gpus = values.share(tasks[0], per_gpu)
+    least = max(
+        job.read_or_ignore("mincpus", values.whole) or 1, gpus * (job.read_or_ignore("cpus-per-gpu", values.whole) or 0)
+    )
     cpus = [max(per_task * (1 if job.has("overcommit") else many), least) for many in tasks]
     return Layout(
         tasks=tasks if total else [many // per_task for many in cpus],
@@ -109,7 +117,7 @@ def _tasks_for_gpus(job: Options, nodes: int) -> int | None:
     """The number of tasks that follows from the number of GPUs, if any."""
     in_all = job.read("gpus", values.gpus) if "gpus" in _gpu_options(job) else None
     gpus = in_all.many if in_all else _gpus(job, nodes, 1)[0] * nodes
-    if per_gpu := job.read("ntasks-per-gpu", values.whole):
+    if per_gpu := job.read_or_ignore("ntasks-per-gpu", values.whole):
         return gpus * per_gpu or None
     per_task = job.read("gpus-per-task", values.gpus)
     return (gpus // per_task.many or None) if in_all and per_task and per_task.many else None
@@ -119,17 +127,18 @@ def _gpus(job: Options, nodes: int, tasks: int) -> tuple[int, str | None]:
     """The GPUs of a node with this many tasks, and their model. Of several options, the largest request wins."""
     found: list[tuple[int, str | None]] = []
     for name in _gpu_options(job):
-        asked = job.read(name, _gres if name == "gres" else values.gpus)
+        asked = _gres(job) if name == "gres" else job.read(name, values.gpus)
         if asked is not None:
             count = asked.many * (tasks if name == "gpus-per-task" else 1)
             found.append((values.share(count, nodes) if name == "gpus" else count, asked.model))
     return max((count for count, _ in found), default=0), next((model for _, model in found if model), None)
 
 
-def _gres(text: str) -> values.Gpus | None:
-    gpus, others = values.gres(text)
-    if others:
-        raise ValueError(f"there is no resource {others[0][:40]!r}, only gpu; use --tmp for disk space")
+def _gres(job: Options) -> values.Gpus | None:
+    gpus, others = job.read("gres", values.gres) or (None, [])
+    for other in others:
+        why = "the only generic resource is gpu; use --tmp for disk space"
+        job.source_of("gres").warn(f"--gres={other[:40]} is ignored: {why}")
     return gpus
 
 

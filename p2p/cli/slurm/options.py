@@ -1,6 +1,6 @@
 """The options of ``sbatch``, and of ``srun`` outside an allocation.
 
-An option is implemented (see `request`), rejected, or ignored with a warning if it cannot change the job's result.
+An option is implemented (see `request`), ignored with a warning, or rejected if the result would be wrong without it.
 """
 
 from __future__ import annotations
@@ -14,14 +14,10 @@ from config.units import InvalidValue
 from p2p.cli.slurm.script import Line
 from p2p.errors import Usage
 from p2p.slurm import getopt
-from p2p.slurm.getopt import Option, Value, table_of
+from p2p.slurm.getopt import Option, Value, exact_table_of, table_of
+from p2p.slurm.srun_options import NO_PMI
 
 Parsed = TypeVar("Parsed")
-
-
-def _exact(text: str) -> dict[str, Option]:
-    """Options that cannot be abbreviated, so that ``--out`` means ``--output``, as it does in Slurm."""
-    return {name: option._replace(abbreviated=False) for name, option in table_of(text).items()}
 
 
 IMPLEMENTED = table_of("""
@@ -31,7 +27,7 @@ IMPLEMENTED = table_of("""
     nice? no-requeue nodelist/w= nodes/N= ntasks/n= ntasks-per-gpu= ntasks-per-node= open-mode= output/o= overcommit/O
     parsable partition/p= priority= qos/q= quiet/Q requeue secret= signal= time/t= tmp= unbuffered/u wait/W wckey=
     working-dir= wrap= yes mail-type= mail-user=
-""") | _exact("outputs=")
+""") | exact_table_of("outputs=")
 # These ask for what happens anyway, or permit something that never happens.
 SATISFIED = table_of("""
     get-user-env? ignore-pbs oversubscribe/s share time-min= use-min-nodes verbose/v wait-all-nodes=
@@ -42,21 +38,25 @@ IGNORED = table_of("""
     gres-flags= hint= kill-on-invalid-dep? mcs-label= mem-bind= network= ntasks-per-core=
     ntasks-per-socket= power= profile= sockets-per-node= spread-job switches= thread-spec= threads-per-core=
 """)
-_REASONS = {
-    "batch=": "the first node cannot have its own constraint; use --constraint",
-    "bb= bbf=": "there are no burst buffers; copy the files in the script",
-    "cluster-constraint=": "there is only one cluster; choose another with --context",
-    "container=": "start the container in the script",
+# These are ignored too. The warning says what happens instead.
+_EFFECTS = {
+    "bb= bbf=": "there are no burst buffers, so no files are staged; copy them in the script",
     "gid= uid=": "the node decides which user runs a job",
-    "gpus-per-socket=": "sockets are not scheduled; use --gpus-per-node",
-    "hold/H": "holding a job is not supported; submit it when it may run, or use --begin",
     "licenses/L=": "licenses are not counted; limit concurrency with --array=1-9%2 or --dependency=singleton",
-    "mpi=": "there is no PMI server; on one node, use mpirun",
-    "no-kill/k?": "a job cannot continue without one of its nodes; it is requeued instead",
-    "nodefile/F=": "a job can name only one node: use --nodelist=NODE",
+    "mpi=": NO_PMI,
+    "no-kill/k?": "a job that loses one of its nodes is requeued",
     "propagate?": "resource limits are those of the node; call ulimit in the script",
     "reboot": "jobs cannot reboot nodes",
     "reservation=": "there are no reservations; select nodes with --constraint or --nodelist",
+}
+EXPLAINED = {name: why for names, why in _EFFECTS.items() for name in table_of(names)}
+EXPLAINED["batch"] = "the first node cannot have its own constraint; use --constraint"
+_REASONS = {
+    "cluster-constraint=": "there is only one cluster; choose another with --context",
+    "container=": "the script would run outside the container; start the container in the script",
+    "gpus-per-socket=": "sockets are not scheduled; use --gpus-per-node",
+    "hold/H": "holding a job is not supported; submit it when it may run, or use --begin",
+    "nodefile/F=": "a job can name only one node: use --nodelist=NODE",
     "test-only": "start times cannot be predicted; after submitting, p2pctl why JOB shows what the job waits for",
 }
 _SRUN_REASONS = {
@@ -65,18 +65,22 @@ _SRUN_REASONS = {
 REJECTED = {name: why for names, why in (_REASONS | _SRUN_REASONS).items() for name in table_of(names)}
 _ALREADY_SO = {("mpi", "none"), ("no-kill", "off"), ("propagate", "none"), ("kill-on-invalid-dep", "yes")}
 _SAME = {"tasks-per-node": "ntasks-per-node", "workdir": "chdir", "gpu": "gpus", "cluster": "clusters"}
-GLOBAL = table_of("url= token-file= timeout= json") | _exact("context=")
-SBATCH = (
-    IMPLEMENTED | SATISFIED | IGNORED | table_of(" ".join(_REASONS)) | GLOBAL | _exact("= ".join([*_SAME, ""]).strip())
-)
+# Abbreviations that the options of a step would make ambiguous.
+_SHORTENED = {
+    "jo": "job-name", "job": "job-name", "di": "distribution", "dis": "distribution", "qu": "quiet", "qui": "quiet",
+}  # fmt: skip
+GLOBAL = table_of("url= token-file= timeout= json") | exact_table_of("context=")
+SBATCH = IMPLEMENTED | SATISFIED | IGNORED | GLOBAL | table_of(" ".join(_EFFECTS))
+SBATCH |= exact_table_of(" ".join([*_REASONS, "batch=", *(f"{name}=" for name in _SAME)]))
 # srun passes these on to its step. Some have another meaning for sbatch.
 OF_THE_STEP = table_of("""
     cpu-bind= disable-status/X distribution/m= epilog= error/e= exact gpu-bind= input/i= kill-on-bad-exit/K? label/l
     multi-prog output/o= overlap preserve-env/E prolog= quit-on-interrupt relative/r= task-epilog= task-prolog=
     unbuffered/u wait/W=
 """)
-SRUN = {name: it for name, it in SBATCH.items() if name != "wrap"} | OF_THE_STEP | table_of(" ".join(_SRUN_REASONS))
-SRUN |= table_of("pty jobid=") | _exact("idle-timeout=")  # see `p2p.cli.slurm.pty`
+SRUN = SBATCH | OF_THE_STEP | exact_table_of(" ".join(_SRUN_REASONS))
+SRUN |= table_of("pty jobid=") | exact_table_of("idle-timeout=")  # see `p2p.cli.slurm.pty`
+SRUN |= {short: Option("", SRUN[name].value, abbreviated=False) for short, name in _SHORTENED.items()}
 
 # Slurm's input variables are SBATCH_ and the option's name in capitals, with these exceptions.
 _VARIABLES = {
@@ -109,6 +113,10 @@ class Given:
     values: dict[str, str] = field(default_factory=dict)
     outputs: list[str] = field(default_factory=list)  # this option and the next may be repeated
     secrets: list[str] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)  # warnings about these options
+
+    def warn(self, text: str) -> None:
+        self.notes.append(f"{self.where}: {text}" if self.where else text)
 
     def wrong(self, name: str, sentence: str, hint: str = "") -> Usage:
         """Build an error about one of these options."""
@@ -120,7 +128,9 @@ class Given:
             return
         if name in REJECTED:
             raise self.wrong(name, REJECTED[name])
-        if name == "outputs":
+        if name in EXPLAINED:
+            self.warn(f"--{name} is ignored: {EXPLAINED[name]}")
+        elif name == "outputs":
             self.outputs.append(value)
         elif name == "secret":
             self.secrets.append(value)
@@ -133,14 +143,14 @@ class Given:
 
 def parse(words: Sequence[str], where: str = "", table: Mapping[str, Option] = SBATCH) -> tuple[Given, list[str]]:
     """Return the options and the remaining words: the script and its arguments. Raises Usage."""
+    given = Given(where, Origin.SCRIPT if where else Origin.COMMAND_LINE)
     try:
-        found, rest = getopt.split(words, table)
+        found, rest = getopt.split(words, table, given.warn)
     except getopt.InvalidOption as error:
         hint = "for the supported options, see p2pctl sbatch --help"
         raise Usage(f"{where}: {error}" if where else str(error), hint) from None
-    given = Given(where, Origin.SCRIPT if where else Origin.COMMAND_LINE)
     for name, value in found:
-        given.add(_SAME.get(name, name), value or "")
+        given.add((_SAME | _SHORTENED).get(name, name), value or "")
     return given, rest
 
 
@@ -192,6 +202,29 @@ class Options:
         except (InvalidValue, ValueError) as error:
             raise self.wrong(name, str(error)) from None
 
+    def read_or_ignore(self, name: str, parse: Callable[[str], Parsed]) -> Parsed | None:
+        """Like `read`, for an option that the job can do without. An invalid value causes a warning."""
+        text = self.text(name)
+        try:
+            return None if text is None else parse(text)
+        except (InvalidValue, ValueError) as error:
+            self.ignore(name, str(error))
+            return None
+
+    def ignore(self, name: str, why: str) -> None:
+        """Removes an option that was given, with a warning."""
+        self.source_of(name).warn(f"--{name} is ignored: {why}")
+        for one in self.given:
+            one.values.pop(name, None)
+
+    def source_of(self, name: str) -> Given:
+        """Where the effective value of an option was given."""
+        return next(one for one in reversed(self.given) if name in one.values)
+
+    def warnings(self) -> list[str]:
+        """The warnings about all options so far, without duplicates."""
+        return list(dict.fromkeys(note for one in self.given for note in one.notes))
+
     def among(self, *names: str) -> list[str]:
         """Those of these equivalent options that apply, from first to last. Only the highest `Origin` counts."""
         found = [(one.origin, name) for one in self.given for name in one.values if name in names]
@@ -203,4 +236,4 @@ class Options:
 
     def wrong(self, name: str, sentence: str, hint: str = "") -> Usage:
         """Build an error about an option that was given."""
-        return next(one for one in reversed(self.given) if name in one.values).wrong(name, sentence, hint)
+        return self.source_of(name).wrong(name, sentence, hint)

@@ -115,7 +115,7 @@ def labels_of(job: Options) -> list[str]:
 
 def _add_place(request: Request, job: Options) -> None:
     if job.has("clusters") and not {CLUSTER, "all"} & set((job.text("clusters") or "").split(",")):
-        raise job.wrong("clusters", f"this cluster is named {CLUSTER}", "choose another cluster with --context")
+        job.ignore("clusters", f"the job runs on this cluster, which is named {CLUSTER}; --context selects another")
     partition = (job.text("partition") or "").partition(",")[0]  # any node is in every partition
     request.flags["group"] = partition or None
     request.variables["SLURM_JOB_PARTITION"] = partition or PARTITION
@@ -137,10 +137,10 @@ def _add_schedule(request: Request, job: Options, now: datetime) -> None:
     request.flags["time-limit"] = str(limit) if limit is not None else None
     begin = job.read("begin", lambda text: values.moment(text, now))
     request.flags["not-before"] = str(int(begin)) if begin is not None else None
-    if (deadline := job.read("deadline", lambda text: values.moment(text, now))) is not None:
+    if (deadline := job.read_or_ignore("deadline", lambda text: values.moment(text, now))) is not None:
         if limit is None:
-            raise job.wrong("deadline", "needs a time limit", "add --time")
-        request.start_by = int(deadline - limit)
+            job.source_of("deadline").warn("--deadline limits only the job's start, because it has no --time")
+        request.start_by = int(deadline - (limit or 0))
         if request.start_by < max(begin or 0, now.timestamp()):
             raise job.wrong("deadline", "is earlier than the job's earliest start plus its time limit")
     if job.among("requeue", "no-requeue")[-1:] == ["no-requeue"]:
@@ -150,15 +150,19 @@ def _add_schedule(request: Request, job: Options, now: datetime) -> None:
 
 def _add_priority(request: Request, job: Options) -> None:
     """Slurm's nice values have 31 bits and our priorities end at 100, so each doubling is one step."""
-    if not (job.has("priority") or job.has("nice")):
+    priority, nice = job.read_or_ignore("priority", _priority), job.read_or_ignore("nice", _nice)
+    if priority is None and nice is None:
         return
-    priority = job.read("priority", lambda text: TOP_PRIORITY if text.upper() == "TOP" else values.whole(text, 0))
     if priority is not None and priority > TOP_PRIORITY:
         request.notes.append(f"--priority is reduced to the highest priority, {TOP_PRIORITY}")
-    nice = job.read("nice", _nice) or 0
+    nice = nice or 0
     steps = min(nice.bit_length(), MOST_NICE_STEPS) * (1 if nice < 0 else -1)
     start = USUAL_PRIORITY if priority is None else min(priority, TOP_PRIORITY)
     request.flags["priority"] = max(0, min(start + steps, TOP_PRIORITY))
+
+
+def _priority(text: str) -> int:
+    return TOP_PRIORITY if text.upper() == "TOP" else values.whole(text, 0)
 
 
 def _nice(text: str) -> int:
@@ -178,9 +182,10 @@ def _add_array(request: Request, job: Options) -> None:
 def _add_step_defaults(request: Request, job: Options) -> None:
     """The variables from which ``srun`` takes its defaults, where they differ from the text of the option."""
     if distribution := job.text("distribution"):
-        if re.split("[:,]", distribution)[0] not in ("block", "cyclic", "*"):
-            raise job.wrong("distribution", f"must be block or cyclic, not {distribution[:40]!r}")
-        request.variables["SLURM_DISTRIBUTION"] = distribution
+        if re.split("[:,]", distribution)[0] in ("block", "cyclic", "*"):
+            request.variables["SLURM_DISTRIBUTION"] = distribution
+        else:
+            job.ignore("distribution", f"must be block or cyclic, not {distribution[:40]!r}")
     if mode := job.text("open-mode"):
         request.variables["SLURM_OPEN_MODE"] = mode[0].lower()
     names = [word.partition("=")[0] for word in exports.words_of(job.text("export"))]

@@ -48,8 +48,8 @@ def sbatch(
     --exclusive --export --export-file --gpu-bind --gpus --gpus-per-node --gpus-per-task --gres --input --job-name
     --mail-type --mail-user --mem --mem-per-cpu --mem-per-gpu --mincpus --nice --nodelist --nodes --ntasks
     --ntasks-per-gpu --ntasks-per-node --open-mode --output --overcommit --parsable --partition --priority --qos --quiet
-    --requeue --no-requeue --signal --time --tmp --wait --wckey --wrap. SBATCH_ variables work too. Options that cannot
-    change the result, such as --hint, are ignored with a warning, and the others are rejected.
+    --requeue --no-requeue --signal --time --tmp --wait --wckey --wrap. SBATCH_ variables work too. Other options, such
+    as --hint, --licenses and --reservation, are ignored with a warning, unless the result would be wrong without them.
 
     The job gets your environment, except for credentials and variables that describe this machine.
 
@@ -100,6 +100,8 @@ def srun(
     _share(call, line)
     if not command:
         raise Usage("there is no command to run", "p2pctl srun --gpus=1 python train.py")
+    if "wrap" in line.values:
+        Options([line]).ignore("wrap", "srun runs the command that follows its options")
     if "pty" in line.values:
         return Answer({}, (), _in_terminal(call.client(), line, command))
     for name in line.values.keys() & {"jobid", "idle-timeout"}:
@@ -134,7 +136,7 @@ def _submit(
     request = request_of(job, source.name, datetime.now().astimezone(), cache(lambda: machines_of(client, job)))
     request.notes += unknown_nodes(client, request.flags["not-node"])
     multi_node = _multi_node_notes(source.script) if request.flags["nodes"] else []
-    for note in (*_without_meaning(job.given, source), *request.notes, *multi_node):
+    for note in (*_without_meaning(job.given, source), *job.warnings(), *request.notes, *multi_node):
         say(note)
     body = body_of(client, job, request, source, arguments) | (fields or {})
     if warning := exposure.warning([body]):

@@ -13,7 +13,7 @@ from p2p.cli.slurm.options import OF_THE_STEP, Given
 from p2p.cli.slurm.submit import say
 from p2p.cli.submission import MAX_STDIN_BYTES
 from p2p.errors import Usage
-from p2p.slurm.getopt import InvalidOption
+from p2p.slurm.getopt import InvalidOption, Value
 from p2p.slurm.srun_options import StepOptions
 
 INPUT_WAIT_SECONDS = 1.0  # programs often leave a pipe open on which they never write
@@ -23,9 +23,10 @@ _HINT = "put the data in a file and use --input=FILE, or use --input=none"
 def take_step_options(line: Given) -> dict[str, str]:
     """Removes the options that concern only the step from `line`, and returns them. Raises Usage."""
     step = {name: line.values.pop(name) for name in list(line.values) if name in OF_THE_STEP}
+    step = {name: value for name, value in step.items() if value or OF_THE_STEP[name].value is not Value.REQUIRED}
     words = [f"--{name}={value}" if value else f"--{name}" for name, value in step.items()]
     try:
-        StepOptions([*words, "true"], {}).is_cyclic()  # so that the job does not wait in the queue only to fail
+        StepOptions([*words, "true"], {})  # so that the job does not wait in the queue only to fail
     except InvalidOption as error:
         raise Usage(str(error)) from None
     return step | {name: line.values[name] for name in ("cpus-per-task", "open-mode") if name in line.values}

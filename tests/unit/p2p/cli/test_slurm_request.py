@@ -57,6 +57,9 @@ def asked(script: str, line: str = "", **environ: str) -> Request:
         ("--nice=2000000000", "", {"priority": 31}),
         ("--priority=70 --nice=-1", "", {"priority": 71}),
         ("--begin=now+1hour", "", {"not-before": str(int(NOW.timestamp()) + 3_600)}),
+        ("--gres=gpu:1,lscratch:100", "", {"gpus": 1}),
+        ("-N1 -n5 --ntasks-per-node=2", "", {"nodes": None, "cpus": 5}),
+        ("--nodes=2-8:2", "", {"nodes": 2}),
         ("-a 0-9%2", "-a 5", {"array": "5"}),
     ],
 )
@@ -112,8 +115,8 @@ def test_input_variables_override_the_script_but_not_the_command_line() -> None:
     environ = {"SBATCH_TIMELIMIT": "2", "SBATCH_JOB_NAME": "b", "SBATCH_MEM_PER_CPU": "5", "SBATCH_NO_REQUEUE": "1"}
     flags = asked("-t1 -Ja --mem=1G --requeue", "-Jc", **environ).flags
     assert [flags[name] for name in ("time-limit", "name", "memory", "max-attempts")] == ["120", "c", "5", 1]
-    with pytest.raises(Usage, match="SBATCH_RESERVATION: --reservation"):
-        asked("", SBATCH_RESERVATION="x")
+    with pytest.raises(Usage, match="SBATCH_CONTAINER: --container"):
+        asked("", SBATCH_CONTAINER="x")
 
 
 @pytest.mark.parametrize(
@@ -123,12 +126,7 @@ def test_input_variables_override_the_script_but_not_the_command_line() -> None:
         ("--time=soon", "s:2: --time: must be minutes"),
         ("--nodelist=a,b", "s:2: --nodelist: a job can name only one node"),
         ("--constraint=a|b", "s:2: --constraint: only a list of required labels"),
-        ("--gres=gpu:1,fpga:1", "s:2: --gres: there is no resource 'fpga'"),
-        ("--ntasks-per-gpu=2", "s:2: --ntasks-per-gpu: needs a number of GPUs"),
-        ("-N1 -n5 --ntasks-per-node=2", "s:2: --ntasks: 5 tasks do not fit"),
-        ("-m arbitrary", "s:2: --distribution: must be block"),
         ("--deadline=now+1hour -t 61", "s:2: --deadline: is earlier than"),
-        ("-M other", "s:2: --clusters: this cluster is named p2p"),
         ("--mem=much", "s:2: --mem: must be a size"),
     ],
 )

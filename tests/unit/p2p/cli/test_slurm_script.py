@@ -47,7 +47,6 @@ def test_options_are_written_as_in_slurm(line: str, values: dict[str, str]) -> N
         ("#SBATCH --mail-user={two words}", "s:1: 'words}' is not an option"),
         ("#SBATCH --gpus-per=1", "s:1: there is no option --gpus-per; did you mean --gpus-per-node or --gpus-per-task"),
         ("#SBATCH --hold", "s:1: --hold: holding a job is not supported"),
-        ("#SBATCH -L matlab:1", "s:1: --licenses: licenses are not counted"),
         ("#SBATCH --time", "s:1: --time: needs a value"),
         ("#SBATCH -y", "s:1: there is no option -y"),
     ],
@@ -91,6 +90,7 @@ def test_ignored_options_are_listed_once() -> None:
 
 def test_docs_list_every_option() -> None:
     page = (ROOT / "docs/how-to/slurm-options.md").read_text(encoding="utf-8")
-    known = [*options.IMPLEMENTED, *options.SATISFIED, *options.IGNORED, *options.REJECTED, *options.OF_THE_STEP]
+    known = [*options.IMPLEMENTED, *options.SATISFIED, *options.IGNORED, *options.EXPLAINED]
+    known += [*options.REJECTED, *options.OF_THE_STEP]
     named = set(re.findall(r"--([a-z0-9-]+)", page))
     assert [name for name in known if name not in named] == []

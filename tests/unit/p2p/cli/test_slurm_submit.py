@@ -68,6 +68,29 @@ def test_warnings(posted: Posted, options: str, script: str, warning: str) -> No
     assert warning in said.err if warning else not said.err
 
 
+@pytest.mark.parametrize(
+    "words",
+    [
+        "--licenses=matlab:1", "--reservation=course", "--mpi=pmix", "--bb=a", "--bbf=a", "--uid=ann", "--gid=lab",
+        "--no-kill", "--propagate=STACK", "--reboot", "--clusters=other", "--gres=lscratch:100", "--deadline=12/31/99",
+        "--deadline=now+1hour", "--priority=high", "--nice=much", "--mincpus=0", "--ntasks-per-gpu=2", "--requeue=1",
+        "--ntasks-per-node=1 -N1 -n2", "--nodes=2-1", "--distribution=plane=2",
+    ],
+)  # fmt: skip
+def test_option_that_a_job_can_do_without_is_accepted_with_a_warning(posted: Posted, words: str) -> None:
+    said = p2pctl("sbatch", "--export=NONE", stdin=f"#!/bin/sh\n#SBATCH {words}\nsrun true\n")
+    assert (said.code, len(posted), said.err.count("\n")) == (DONE, 1, 1), said.err
+    assert said.err.startswith(f"p2pctl: stdin:2: {words.partition('=')[0]}")
+
+
+def test_ignored_options_of_the_command_line_and_of_variables_cause_warnings(posted: Posted) -> None:
+    said = p2pctl("sbatch", "-Lmatlab", "--wrap=true", SBATCH_RESERVATION="course", SBATCH_BATCH="ib")
+    for source in ("p2pctl: --licenses", "SBATCH_RESERVATION: --reservation", "SBATCH_BATCH: --batch"):
+        assert f"{source} is ignored: " in said.err
+    assert "--mpi is ignored: there is no PMI server" in p2pctl("srun", "--mpi=pmix", "--job=a", "--error=", "true").err
+    assert len(posted) == 2
+
+
 def test_srun_passes_step_options_and_piped_input_on(posted: Posted) -> None:
     assert p2pctl("srun", "-n2", "-lK", "-W", "5", "-o", "a %t", "-c2", "wc", "-l", stdin="text\n").code == DONE
     (body,) = posted

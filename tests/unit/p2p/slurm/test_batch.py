@@ -168,6 +168,21 @@ def test_other_nodes_do_not_fail_the_job_when_the_first_dies(job: Job) -> None:
 
 
 def test_unsupported_options_of_a_step_are_rejected(job: Job) -> None:
-    options = ["--pty", "--mpi=pmix", "--multi-prog", "--bogus", "-m plane=2", "-n0", "--gres=nic:1", "--jobid=8"]
+    options = ["--multi-prog", "--task-prolog=a", "--container-name=a", "--bogus", "--ntask=2", "-n0", "--jobid=8"]
     log = job.run("\n".join(f"srun {option} echo ran || echo rejected" for option in options))
     assert log.count("srun: error: ") == log.count("\nrejected\n") == len(options) and "\nran" not in log
+
+
+def test_options_that_a_step_can_do_without_are_ignored_with_a_warning(job: Job) -> None:
+    options = "--pty --bcast=/tmp/a --mem_bind=local --network=a --distribution=plane=2 --gres=nic:1 --label=yes"
+    log = job.run(f"SLURM_MPI_TYPE=pmix srun -n1 --quiet --prolog=none -M other {options} echo ran")
+    warned = [line.split()[2].partition("=")[0] for line in log.splitlines() if line.startswith("srun: Warning: ")]
+    assert sorted(warned) == sorted(["--mpi", "--clusters", *(word.partition("=")[0] for word in options.split())])
+    assert log.endswith("\n0: ran\n")
+
+
+def test_tasks_keep_their_default_gpus_if_the_binding_is_not_supported(job: Job) -> None:
+    gpus = {"CUDA_VISIBLE_DEVICES": "GPU-a,GPU-b", "P2P_GPU_INDEXES": "0,1"}
+    log = job.run("srun -ln2 --gpus-per-task=1 --gpu-bind=mask_gpu:1,2 printenv CUDA_VISIBLE_DEVICES", env=gpus)
+    warning, *tasks = log.splitlines()
+    assert "--gpu-bind is ignored" in warning and sorted(tasks) == ["0: GPU-a", "1: GPU-b"]
