@@ -35,6 +35,8 @@ FEATURES = {feature.name: feature for feature in (*(row[-1] for row in _OF_FIELD
 
 # Advertised like a feature, but no job waits for it: a gang gets a key only if all its members can use one.
 GANG_KEY = "gang_key"
+# Added to the features of a worker that claims jobs through the HTTP API. Upgrading the cluster does not change it.
+EXTERNAL = "external_worker"
 
 # Advertised like features, but they depend on the machine, so no upgrade provides them.
 ENGINE, ENGINE_GPUS = "container_engine", "container_gpus"
@@ -92,6 +94,14 @@ def of_node(runner_fields: Collection[str]) -> frozenset[str]:
         for name, feature in FEATURES.items()
         if feature.runner_field is None or feature.runner_field in runner_fields
     ) | {GANG_KEY}
+
+
+def lacks_only_runner(name: str, advertised: Collection[str]) -> bool:
+    """Whether a node's build has a feature that it does not advertise, because an old runner still runs its jobs."""
+    feature = FEATURES.get(name)
+    if feature is None or feature.runner_field is None or EXTERNAL in advertised:
+        return False
+    return bool(beyond(feature.level - 1, advertised))
 
 
 def beyond(level: int, features: Iterable[str]) -> list[str]:

@@ -245,7 +245,8 @@ _FILES = Feature("files", "working directories and inputs", level=6, when=bool)
 _ENVIRONMENTS = Feature("environments", "shared environments", level=13)
 _GRIDS = Feature("grids", "grids", level=12)
 _SERVICES = Feature("services", "services", level=14)
-_INTERACTIVE = Feature("interactive", "interactive jobs", level=14)
+# A terminal is attached through the runner. The releases whose runner can do that also know `container`.
+_INTERACTIVE = Feature("interactive", "interactive jobs", level=14, runner_field="container")
 _VALID_TIME = "a time with a unit is valid, and not too long"
 
 

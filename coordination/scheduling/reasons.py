@@ -8,13 +8,17 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from coordination.jobs.features import OF_MACHINE, describe
+from coordination.jobs.features import EXTERNAL, OF_MACHINE, describe, lacks_only_runner
 from coordination.jobs.names import shortened_list
 from coordination.scheduling.fit import WHOLE, Need, Node
 from coordination.scheduling.wall_time import may_run
 from coordination.wording import size, span
 
 UPGRADE = "waits for an upgrade of"  # marks the reason of a job that needs a feature which some nodes lack
+_OLD_RUNNER = (
+    "waits for the old runner on {} to be replaced: an upgraded node does that as soon as it runs no job "
+    "(p2pctl cordon keeps new jobs off a busy node)"
+)
 
 
 class Miss(NamedTuple):
@@ -23,7 +27,7 @@ class Miss(NamedTuple):
     wants: str
     near: float
     has: str  # what the node has instead; "" if the requirement has no amounts
-    outdated: str = ""  # the name of the node, if an upgrade would make it meet the requirement
+    lacking: str = ""  # the name of the node, if it lacks a feature; `has` then has {} for all such nodes
 
 
 def misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
@@ -44,11 +48,7 @@ def misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
     if need.node is not None and need.node != node.name:
         found["node"] = Miss(f"asks for node {need.node}", 0, "")
     else:
-        for feature in sorted(need.features - node.features):
-            if feature not in OF_MACHINE:
-                found[f"feature {feature}"] = Miss(f"needs support for {describe(feature)}", 0, "", node.name)
-            elif "images" in node.features:  # an older release does not report its engine
-                found[f"feature {feature}"] = Miss(f"needs {OF_MACHINE[feature]}", 0, "")
+        found |= _feature_misses(need, node, idle=idle)
     for label, value in need.labels:
         if node.labels.get(label) != value:
             there_is = node.labels.get(label)
@@ -65,6 +65,22 @@ def misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
         found["anti_affinity"] = Miss(f"shares no node with another job of anti_affinity {need.anti_affinity}", 0, "")
     if need.gpus:
         found |= _gpu_misses(need, node, idle=idle)
+    return found
+
+
+def _feature_misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
+    found = {}
+    for feature in sorted(need.features - node.features):
+        wants = f"needs support for {describe(feature)}"
+        if feature in OF_MACHINE:
+            if "images" in node.features or lacks_only_runner("images", node.features):  # or it reports no engine
+                found[f"feature {feature}"] = Miss(f"needs {OF_MACHINE[feature]}", 0, "")
+        elif EXTERNAL in node.features:
+            found[f"external {feature}"] = Miss(wants, 0, "not offered by the external worker {}", node.name)
+        elif not lacks_only_runner(feature, node.features):
+            found[f"feature {feature}"] = Miss(wants, 0, f"{UPGRADE} {{}}", node.name)
+        elif not idle:
+            found[f"runner {feature}"] = Miss(wants, 0, _OLD_RUNNER, node.name)
     return found
 
 
@@ -144,11 +160,11 @@ def tally(need: Need, nodes: Iterable[Node], *, idle: bool, bound_ms: int = 0, n
         for name, miss in found.items():
             failing.setdefault(name, []).append(miss)
     sentences = []
-    for missed in sorted(failing.values(), key=lambda missed: not missed[0].outdated):
+    for missed in sorted(failing.values(), key=lambda missed: not missed[0].lacking):
         nearest = max(missed, key=lambda miss: miss.near)
         has = f"; {nearest.has}" if nearest.has else ""
-        if nearest.outdated:
-            has = f"; {UPGRADE} {shortened_list(miss.outdated for miss in missed)}"
+        if nearest.lacking:
+            has = has.format(shortened_list(miss.lacking for miss in missed))
         times = f" (fails on {len(missed)} of {total} nodes)" if total > 1 else ""
         sentences.append(f"{nearest.wants}{has}{times}")
     if models and model is not None and not any(map(model.search, models)):

@@ -149,7 +149,7 @@ class RunnerClient:
         """Starts another process in a running attempt. Returns the problem, if there is one."""
         link, number = self._linked(), next(self._numbers)
         if not link.enters:
-            return "its node has jobs from before an upgrade; this works once they have all finished"
+            return "it runs in the runner of an older release, which its node replaces as soon as it runs no job"
         return str((await link.request(("enter", number), "enter", number=number, items=[key], argv=argv))["problem"])
 
     async def shutdown(self) -> None:

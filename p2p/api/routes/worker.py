@@ -12,7 +12,7 @@ from pydantic import Field
 
 from config import json_text
 from coordination.errors import InvalidInput, Refused
-from coordination.jobs.features import SECOND_RELEASE
+from coordination.jobs.features import EXTERNAL, SECOND_RELEASE
 from coordination.jobs.field_types import Number, ShortWord, StrictModel, Text, Whole
 from coordination.leader.dispatcher import Beat, WorkerCapacity
 from coordination.leader.leases import ActivityReport, Notice
@@ -219,7 +219,7 @@ def _ms(seconds: float | None) -> int:
 async def claim(request: web.Request, body: ClaimBody) -> web.Response:
     """Claims jobs for a worker. Responds as soon as there is a job to run or cancel, or after `wait_seconds`."""
     dispatcher = context(request).dispatcher
-    free = replace(body.resources.offer(body.worker), features=frozenset(body.features) - {"secrets"})
+    free = replace(body.resources.offer(body.worker), features=frozenset([*body.features, EXTERNAL]) - {"secrets"})
     total = body.capacity.offer(body.worker) if body.capacity else None
     dispatcher.update_capacity(WorkerCapacity(free, total, body.max_jobs))
     transport = request.transport

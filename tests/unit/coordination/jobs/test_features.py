@@ -140,11 +140,27 @@ async def test_a_job_waits_for_a_worker_with_its_feature(leader: Leader, name: s
     await leader.dispatcher.wake_due()
     job += ".1" * ("array" in EXAMPLES[name])
     others = frozenset(FEATURES) - {name}
+    if FEATURES[name].runner_field:  # only a build without the later features needs an upgrade for this one
+        others -= {*features.beyond(FEATURES[name].level - 1, FEATURES)}
     assert await leader.claim("n1", others) == [plain]
     assert await leader.claim("n2", others) == []
     assert f"needs support for {FEATURES[name].description}; waits for an upgrade of n1, n2" in leader.why(job)
     assert await leader.claim("n1", frozenset([*FEATURES, features.ENGINE])) == [job]
     assert (leader.record(job)["attempt"], leader.record(job)["requires"]) == (1, EXAMPLES[name].get("requires", {}))
+
+
+@pytest.mark.parametrize("name", ["secrets", "images", "interactive"])
+async def test_an_upgraded_node_with_an_old_runner_is_not_reported_as_needing_an_upgrade(
+    leader: Leader, name: str
+) -> None:
+    (job,) = await leader.post(EXAMPLES[name])
+    assert await leader.claim("busy", features.of_node(()) | {features.ENGINE}) == []
+    assert await leader.claim("old", SECOND_RELEASE) == []
+    assert await leader.claim("script", frozenset(FEATURES) - {name} | {features.EXTERNAL}) == []
+    why = leader.why(job)
+    assert "waits for the old runner on busy to be replaced" in why
+    assert "waits for an upgrade of old (" in why and "not offered by the external worker script (" in why
+    assert work_alerts([{"why": why, "next": job, "jobs": 1}], [], workers=3) == {}, "it fits once the node is idle"
 
 
 async def test_jobs_that_differ_only_in_their_command_have_their_own_features(leader: Leader) -> None:
