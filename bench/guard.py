@@ -3,11 +3,11 @@
 Usage: python -m bench.guard [COMMIT]
 
 Both builds run side by side and take turns at the same work, so that other load on the machine affects both alike.
-Each measure has an allowance: the slowdown that was accepted in exchange for simpler code. After the allowance, the
-ratio of the medians must be at least `NOISE_MARGIN`. A measure that fails is repeated, up to `TRIES` times in all,
-because noise passes and a slow build stays slow.
+The ratio of the medians must be at least `NOISE_MARGIN`. A measure that fails is repeated, up to `TRIES` times in all,
+because noise passes and a slow build stays slow. Run this before a release and after a change to a hot path.
 
-The cost of authentication is measured the same way: this build with tokens against itself without.
+The cost of authentication is measured the same way: this build with tokens against itself without. That
+comparison has an allowance in addition to the margin.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ import psutil
 from bench.harness import ROOT, BenchNode, node, team_node
 from bench.latency import submit_to_start
 from bench.throughput import noop, real
-from tests.support.builds import SECOND_RELEASE, unpacked
+from tests.support.builds import THIRD_RELEASE, unpacked
 
 NOISE_MARGIN = 0.9
 ROUNDS, TRIES = 3, 5
@@ -89,10 +89,10 @@ class Measure(NamedTuple):
 
 # Starts come first: ext4 creates files slowly for a while after thousands were deleted.
 MEASURES = {
-    "the start of a single job": Measure(starts, rounds=START_ROUNDS, allowed_fraction=0.33),
-    "no-op jobs": Measure(noops, ("--no-worker",), allowed_fraction=0.15),
-    "jobs that run /bin/true": Measure(processes, allowed_fraction=0.15),
-    "idle nodes, by CPU time": Measure(rest, allowed_fraction=0.15),
+    "the start of a single job": Measure(starts, rounds=START_ROUNDS),
+    "no-op jobs": Measure(noops, ("--no-worker",)),
+    "jobs that run /bin/true": Measure(processes),
+    "idle nodes, by CPU time": Measure(rest),
 }
 WITH_TOKENS = {
     name: measure._replace(allowed_fraction=0.05) for name, measure in MEASURES.items() if measure.rate is not rest
@@ -117,7 +117,7 @@ def compare(measure: Measure, tested: Starter, reference: Starter) -> tuple[floa
 
 def main() -> int:
     flags = argparse.ArgumentParser(description=__doc__.splitlines()[0] if __doc__ else "")
-    flags.add_argument("commit", nargs="?", default=SECOND_RELEASE)
+    flags.add_argument("commit", nargs="?", default=THIRD_RELEASE)
     commit = flags.parse_args().commit
     with tempfile.TemporaryDirectory() as folder:
         if not unpacked(commit, Path(folder)):
