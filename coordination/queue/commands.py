@@ -36,8 +36,9 @@ TEAMS = 10  # users, quotas, secrets and the audit log
 METRICS = 12  # `AttemptDone.metrics`
 NOTIFICATIONS = 12  # `SettleNotifications`
 POOLS = 15  # no new entry, but a leader of a lower level would not release the machines of pools
+EMPTY_LOGS = 16  # `KeepLogs` without a tree
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
-LEVEL = max(POOLS, *(feature.level for feature in FEATURES.values()))
+LEVEL = max(EMPTY_LOGS, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
     "Submit": {"ask": 2, "bounded": BOUNDED, "lists": BOUNDED, "asked_ms": 3, "at_once": IN_PARTS},
     "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5},
@@ -291,7 +292,8 @@ class KeepSnapshots:
 @dataclass(frozen=True, slots=True)
 class KeepLogs:
     """Records that the tree `root` has the logs of these attempts of `worker`, whatever the state of their jobs. An
-    item replaces an earlier copy of the same log, unless that is final or newer."""
+    item replaces an earlier copy of the same log, unless that is final or newer. `root` is `log_table.EMPTY` for
+    attempts that wrote nothing."""
 
     at_ms: int
     items: tuple[AttemptLog, ...]

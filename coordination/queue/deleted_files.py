@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from coordination.queue import commands as c
 from coordination.queue.arrays import ArrayTable
 from coordination.queue.gates import awaited_by
+from coordination.queue.log_table import EMPTY
 
 UNKNOWN, UNFINISHED, PINNED = "unknown", "unfinished", "pinned"
 
@@ -72,7 +73,7 @@ def _forget(run: Callable[..., Any], seq: int, command: c.DeleteFiles) -> set[st
         run("UPDATE jobs SET checkpoint = NULL WHERE seq = ?", (seq,))
     roots = saved | take("outputs")
     if command.logs:
-        roots |= take("stored_logs")
+        roots |= take("stored_logs") - {EMPTY}
     if command.inputs:
         roots |= take("needed_files")
     return roots

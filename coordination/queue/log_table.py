@@ -10,6 +10,8 @@ from typing import Any, NamedTuple
 
 from coordination.queue import commands as c
 
+EMPTY = ""  # the root of an attempt that wrote nothing. It has no tree, and queries for needed trees start after it.
+
 # A final copy is never replaced: after a power cut the node may send what is left of the same log.
 _ADD = (
     "INSERT INTO stored_logs SELECT seq, ?2, ?7, ?3, ?8, ?4, ?5, ?6 FROM jobs WHERE id = ?1 AND attempt >= ?2 "

@@ -14,7 +14,7 @@ from coordination.queue.snapshot_table import Snapshot
 
 _SUMS = {
     "outputs": "SELECT seq, total(size) FROM (SELECT DISTINCT seq, root, size FROM outputs) GROUP BY seq",
-    "logs": "SELECT seq, total(size) FROM stored_logs GROUP BY seq",
+    "logs": "SELECT seq, total(size) FROM stored_logs WHERE size > 0 GROUP BY seq",
     "snapshots": "SELECT seq, total(size) FROM saved_files JOIN jobs USING (seq) WHERE finished_ms IS NULL GROUP BY 1",
 }
 _JOBS = (

@@ -232,3 +232,10 @@ class StoredAttempt:
                     file.seek(offset)
                     file.write(chunk)
             os.utime(folder / name, ns=(stream.mtime_ns, stream.mtime_ns))
+
+
+class EmptyAttempt(StoredAttempt):
+    """An attempt that wrote nothing, and therefore has no tree."""
+
+    def __init__(self) -> None:
+        self._files = {}

@@ -26,6 +26,7 @@ class Scene(NamedTuple):
     gang: str
     array: str
     silent: str
+    unstored: str
     running: str
     last: str
     measured: str
@@ -36,8 +37,8 @@ def shell(node: NodeProcess, script: str, on: str | None = "n3", **more: Any) ->
     return node.submit(command=["sh", "-c", script], requires=requires, **{"max_attempts": 1, **more})
 
 
-def copies(node: NodeProcess, job: str) -> list[Any]:
-    return list(node.request("GET", f"/peer/logs/{job}/1")[1]["logs"])
+def copies(node: NodeProcess, job: str, attempt: int = 1) -> list[Any]:
+    return list(node.request("GET", f"/peer/logs/{job}/{attempt}")[1]["logs"])
 
 
 @pytest.fixture(scope="module")
@@ -48,7 +49,8 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
         running = shell(via, f"echo so far; {REPORTS}; sleep 600", lost_after_seconds=600, metrics="word=so (far)")
         gang = shell(via, "echo member on $P2P_NODE_ID", None, nodes=3)
         array = shell(via, "echo member $P2P_ARRAY_INDEX", array="1-3")
-        silent, pruned = shell(via, "true"), shell(via, "echo pruned", "n1")
+        silent = shell(via, 'test "$P2P_ATTEMPT" = 2', max_attempts=2, retry_backoff_seconds=0)
+        unstored, pruned = shell(via, "sleep 600", lost_after_seconds=600), shell(via, "echo pruned", "n1")
         for job in (gang, array, silent, pruned):
             via.wait_for(job, "completed")
 
@@ -63,7 +65,7 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
         other.start()
         cluster.wait_voters(3)
 
-        wait_until(lambda: len(copies(via, gang)) == 3)
+        wait_until(lambda: len(copies(via, gang)) == 3 and copies(via, silent, attempt=2))
         wait_until(lambda: all(copies(via, job) for job in (pruned, running, *(f"{array}.{n}" for n in "123"))))
         wait_until(lambda: "captured 'far'" in str(via.job(running)["warnings"]))  # of a running job, from the leader
         shutil.rmtree(via.data / "jobs" / f"{pruned}.1")
@@ -74,7 +76,7 @@ def scene(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Scene]:
             via.wait_for(job, "completed")
         lost.destroy()
         cluster.leader(other_than=lost)
-        yield Scene(via, pruned, cut_short, gang, array, silent, running, last, measured)
+        yield Scene(via, pruned, cut_short, gang, array, silent, unstored, running, last, measured)
 
 
 def test_the_log_of_a_job_with_outputs_is_stored_before_its_result(scene):
@@ -134,7 +136,18 @@ def test_a_follower_that_has_read_beyond_a_periodic_copy_gets_nothing_twice(scen
     assert scene.via.request("GET", f"{path}&follow=1")[0] == 503
 
 
-def test_empty_log_is_not_stored_and_the_error_explains_it(scene):
-    status, problem = scene.via.request("GET", f"/jobs/{scene.silent}/logs")
+@pytest.mark.parametrize("query", ["", "stream=stderr", "follow=1&offset=0", "attempt=1", "tail=5"])
+def test_the_log_of_a_job_that_printed_nothing_is_empty(scene, query):
+    assert scene.via.request("GET", f"/jobs/{scene.silent}/logs?{query}") == (200, "")
+
+
+def test_clients_report_no_problem_for_a_job_that_printed_nothing(scene):
+    done = p2pctl("logs", scene.silent, via=scene.via)
+    assert (done.code, done.out, done.err) == (0, "", "")
+    assert scene.via.request("GET", f"/curves?jobs={scene.silent}")[1]["missing"] == []
+
+
+def test_a_log_without_a_copy_is_not_reported_as_empty(scene):
+    status, problem = scene.via.request("GET", f"/jobs/{scene.unstored}/logs")
     assert status == 503
-    assert "no copy is stored: the attempt wrote nothing" in problem["detail"]
+    assert "no copy was stored before contact with that node was lost" in problem["detail"]

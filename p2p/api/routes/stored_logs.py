@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 from coordination.errors import Refused
 from coordination.queue.commands import KEEPING
-from coordination.queue.log_table import StoredLog
+from coordination.queue.log_table import EMPTY, StoredLog
 from p2p.api.server.context import Context
 from p2p.api.server.errors import Problem
 from p2p.api.server.leader_lookup import from_leader
@@ -24,7 +24,7 @@ from p2p.filestore.store import Missing
 from p2p.filestore.tree_reader import TreeReader
 from p2p.ids import NodeId
 from p2p.runner.stream import Stream
-from p2p.worker.log_trees import StoredAttempt, written_in
+from p2p.worker.log_trees import EmptyAttempt, StoredAttempt, written_in
 
 T = TypeVar("T")
 
@@ -83,11 +83,13 @@ def why_none(node_context: Context, node: str | None, *, cut_off: bool = False) 
         return f"no copy is stored, because logs are stored only after an upgrade of {', '.join(voters)}"
     if cut_off:
         return "no copy was stored before contact with that node was lost"
-    return "no copy is stored: the attempt wrote nothing, its node could not store a copy in time, or it was deleted"
+    return "no copy is stored: it was not made in time or was deleted, or an older release skipped an empty log"
 
 
 async def open_copy(node_context: Context, job: str, copy: StoredLog) -> StoredAttempt:
     """Raises Problem (503) if no node provides the tree."""
+    if copy.root == EMPTY:
+        return EmptyAttempt()
     files = node_context.files
     nodes = [] if files.store.has(copy.root) else await files.holders(copy.root)
     # The leader may not know of a new copy yet. The attempt's own node has probably failed to respond already.

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from coordination import job_warnings
 from coordination.causes import IDLE, SERVICE_EXITED, STOPPED_EARLY
-from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone
+from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone, AttemptLog
 from coordination.scheduling.cuda_oom import TAIL_BYTES, is_cuda_oom
 from p2p.job_user import acting
 from p2p.runner.client import AttemptReport, RunnerClient
@@ -50,6 +50,7 @@ class _Looked(NamedTuple):
 
     left: list[AttemptReport]  # have files that are not stored yet
     logs: list[LogSource]  # seen for the first time
+    empty_logs: list[AttemptLog]  # likewise
     urgent: set[Key]  # whose results wait for these logs
     items: tuple[AttemptDone, ...]  # results that wait for nothing
     unread: list[Key]  # have metrics that are not read yet, and are looked at again
@@ -102,6 +103,8 @@ class ResultOutbox:
         files.save(self._allocations.jobs[report.key], report, lambda: self.add(report))
 
     def _save_logs(self, logs: JobLogs, looked: _Looked, looked_at: list[Key]) -> None:
+        logs.empty.add(looked.empty_logs)
+        self._logs_seen.update((item.id, item.attempt) for item in looked.empty_logs)
         for source in looked.logs:
             self._logs_seen.add(source.key)
             if source.key in looked.urgent:
@@ -129,12 +132,13 @@ class ResultOutbox:
         left = {job.key: report for job, report in with_folder if files is not None and files.has_left(job, report)}
         metrics, unread = self._read_metrics(with_folder, left)  # before the logs are stored, which include the curves
         unseen = [(job, report) for job, report in with_folder if job.key in metrics and job.key not in self._logs_seen]
-        sources = logs.note(unseen) if logs is not None else []
+        sources, empty = logs.note(unseen) if logs is not None else ([], [])
         urgent = {job.key for job, report in unseen if job.key in left or job.outputs or is_long(report)}
         urgent &= {source.key for source in sources}
         waiting = {*left, *urgent, *unread, *list(self._awaiting_logs)}
         ready = [(report, job) for report, job in ended if job.key not in waiting]
-        return _Looked(list(left.values()), sources, urgent, collect_results(self._allocations, ready, metrics), unread)
+        items = collect_results(self._allocations, ready, metrics)
+        return _Looked(list(left.values()), sources, empty, urgent, items, unread)
 
     def _read_metrics(
         self, ended: list[tuple[LocalJob, AttemptReport]], with_outputs: Mapping[Key, object]

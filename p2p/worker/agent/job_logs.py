@@ -13,17 +13,20 @@ import time
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from typing import NamedTuple
 
 from coordination import job_warnings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.queue.commands import AttemptLog
+from coordination.queue.log_table import EMPTY
 from p2p.cluster.transient import TRANSIENT_ERRORS
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Missing
 from p2p.raft.driver import Overloaded
 from p2p.runner.client import AttemptReport
 from p2p.tasks import wait_for_event
+from p2p.worker.agent.empty_logs import EmptyLogs
 from p2p.worker.agent.pending_logs import LogSource, PendingLogs
 from p2p.worker.allocations import Allocations, Key, LocalJob
 from p2p.worker.log_trees import TreeWriter, Written, written_in
@@ -79,6 +82,7 @@ class JobLogs:
         """`record` records a tree at the leader. `is_possible` returns whether all voters support that."""
         self._files, self._allocations, self._record, self.is_possible = files, allocations, record, is_possible
         self._pending = PendingLogs(files.store.folder / "pending-logs")
+        self.empty = EmptyLogs(partial(self._record_patiently, EMPTY))
         self._tasks: dict[Key, _Task] = {}
         self._periodic: dict[Key, _Periodic] = {}
         self._replaced: dict[str, Collection[str]] = {}  # periodic trees to delete, and the nodes that have them
@@ -93,16 +97,18 @@ class JobLogs:
 
     # -- finished attempts ---------------------------------------------------------------------------------------------
 
-    def note(self, ended: Sequence[tuple[LocalJob, AttemptReport]]) -> list[LogSource]:
-        """Returns the attempts that have written logs, and saves that list for a restart. Blocks."""
-        sources = [
-            LogSource(job.id, job.attempt, job.rank, final=report.reason != "machine_restarted")
-            for job, report in ended
-            if written_in(job.directory)
-        ]
+    def note(self, ended: Sequence[tuple[LocalJob, AttemptReport]]) -> tuple[list[LogSource], list[AttemptLog]]:
+        """Returns the attempts that have written logs, and those that have not. Saves the former for a restart.
+        Blocks."""
+        sources, empty = [], []
+        for job, report in ended:
+            if written_in(job.directory):
+                sources.append(LogSource(job.id, job.attempt, job.rank, final=report.reason != "machine_restarted"))
+            elif (item := self.empty.item_of(job, report)) is not None:
+                empty.append(item)
         if sources:
             self._pending.add(sources)
-        return sources
+        return sources, empty
 
     def add(self, source: LogSource, then: Callable[[], None] | None = None) -> None:
         """Stores the logs with the next batch. With `then`, stores them now and calls it on success or failure."""
@@ -125,6 +131,7 @@ class JobLogs:
         while any(key in self._tasks for key in waiting):
             self._progress.clear()
             await self._progress.wait()
+        await self.empty.flush()
 
     async def load(self) -> None:
         """Resumes what was pending when this node stopped."""
@@ -139,6 +146,7 @@ class JobLogs:
         await self.load()
         async with asyncio.TaskGroup() as group:
             group.create_task(self._copy_periodically(), name="logs-periodic")
+            group.create_task(self.empty.run(), name="logs-empty")
             while True:
                 self._wake.clear()
                 idle = [task for task in self._tasks.values() if not task.is_busy]
@@ -277,7 +285,8 @@ class JobLogs:
                 if isinstance(error, Refused) and error.status not in _NOT_NOW:
                     raise
             await asyncio.sleep(LEADER_RETRY_SECONDS)
-            await self._files.run(self._files.store.touch, root)  # or the tree would be deleted as unused
+            if root != EMPTY:
+                await self._files.run(self._files.store.touch, root)  # or the tree would be deleted as unused
 
 
 def is_long(report: AttemptReport) -> bool:

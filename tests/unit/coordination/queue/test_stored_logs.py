@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from coordination.queue import commands as c
+from coordination.queue.log_table import EMPTY
 from tests.unit.coordination.drive import new_job
 from tests.unit.coordination.queue.test_files_of_jobs import A, B, C, FileQueue
 
@@ -37,6 +38,14 @@ def test_batch_is_needed_until_its_last_job_is_pruned(jobs):
     assert (jobs.needed, jobs.reader.files.wanted_copies("", 10)) == ({A}, [(A, 0)])
     jobs.forget("b")
     assert (jobs.needed, jobs.reader.files.wanted_copies("", 10)) == (set(), [])
+
+
+def test_an_empty_log_has_no_tree_to_copy_or_delete(jobs):
+    jobs.keep(EMPTY, final=True)
+    assert (len(jobs.reader.files.logs_of("a", 1)), jobs.reader.files.wanted_copies("", 10)) == (1, [])
+    jobs.apply(c.Cancel(jobs.now, ("a",), "operator"))
+    deleted = jobs.apply(c.DeleteFiles(jobs.now, ("a",), "requested", logs=True, inputs=False, force=False))
+    assert (deleted.ids, deleted.roots) == (["a"], [])
 
 
 @pytest.mark.parametrize(

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import shutil
+import time
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -13,11 +15,12 @@ from types import SimpleNamespace
 import pytest
 
 from coordination.errors import Refused
+from coordination.queue.log_table import EMPTY
 from coordination.scheduling.fit import Offer
 from p2p.filestore.node_files import Copies
 from p2p.filestore.store import Store
 from p2p.runner.client import AttemptReport
-from p2p.worker.agent import job_logs
+from p2p.worker.agent import empty_logs, job_logs
 from p2p.worker.agent.attempt_results import ResultOutbox
 from p2p.worker.agent.job_logs import JobLogs
 from p2p.worker.allocations import Allocations
@@ -46,7 +49,7 @@ class Worker:
     async def record(self, worker, root, items):
         if self.refusals:
             raise self.refusals.pop()
-        self.events.append(("logs", [item.id for item in items]))
+        self.events.append(("empty" if root == EMPTY else "logs", [item.id for item in items]))
 
     async def finish(self, items):
         self.events.append(("results", [item.id for item in items]))
@@ -63,9 +66,11 @@ class Worker:
         (job.folder / "stdout").write_text(text)
         return job
 
-    def end(self, id, text="text", *, seconds=0):
-        self.start(id, text).ended = True
-        self.outbox.add(AttemptReport(id, 1, "exited", None, 1, 1 + seconds * 1000, 0, reason="exit"))
+    def end(self, id, text="text", *, seconds=0, at_ms=None, reason="exit"):
+        job, at_ms = self.start(id, text), at_ms or int(time.time() * 1000)
+        job.ended = True
+        self.outbox.add(AttemptReport(id, 1, "exited", None, at_ms - seconds * 1000, at_ms, 0, reason=reason))
+        return job
 
     async def deliver_all(self):
         while self.allocations.jobs:
@@ -86,6 +91,7 @@ class Worker:
 @pytest.fixture(autouse=True)
 def batches_wait_for_a_flush(monkeypatch):
     monkeypatch.setattr(job_logs, "BATCH_SECONDS", 3600.0)
+    monkeypatch.setattr(empty_logs, "BATCH_SECONDS", 3600.0)
     monkeypatch.setattr(job_logs, "LEADER_RETRY_SECONDS", 0.0)
 
 
@@ -110,6 +116,31 @@ async def test_the_result_of_a_long_job_waits_for_its_logs_through_an_election(t
         worker.end("short", "")
         await worker.deliver_all()
     assert worker.events == [("results", ["short"]), ("logs", ["long"]), ("results", ["long"])]
+
+
+async def test_empty_logs_are_recorded_without_a_tree_unless_they_may_have_been_lost(tmp_path):
+    worker = Worker(tmp_path)
+    async with worker.running():
+        worker.end("short", "")
+        worker.end("long", "", seconds=60)
+        worker.end("interrupted", "", reason="machine_restarted")
+        worker.end("before the boot", "", at_ms=1)
+        shutil.rmtree(worker.end("deleted", "").folder)
+        await worker.deliver_all()
+        worker.refusals = [Refused(503, "no leader")]
+        await worker.logs.flush()
+    assert (worker.events[1:], worker.store.held()) == ([("empty", ["short", "long"])], [])
+
+
+async def test_empty_logs_that_the_leader_rejects_do_not_delay_a_departure(tmp_path):
+    worker = Worker(tmp_path)
+    worker.refusals = [Refused(409, "a voter is older")]
+    async with worker.running():
+        worker.end("a", "")
+        await worker.deliver_all()
+        await worker.logs.flush()
+        await worker.logs.flush()
+    assert (worker.events, worker.refusals, list(worker.logs.unstored)) == ([("results", ["a"])], [], [])
 
 
 async def test_a_full_disk_does_not_hold_back_a_result(tmp_path, caplog):
