@@ -709,6 +709,20 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/coordination/leader/test_rounds.py::test_gang_gets_a_port_that_is_free_on_its_first_member",
     ),
     # Logs, upgrades
+    "the log of a job that printed nothing is an error once its node is gone": Fault(
+        "56a0c44",
+        "p2p/worker/agent/attempt_results.py",
+        "logs.empty.add(looked.empty_logs)",
+        "logs.empty.add(())",
+        "tests/unit/p2p/worker/agent/test_job_logs.py::test_empty_logs_are_recorded_without_a_tree_unless_they_may_have_been_lost",
+    ),
+    "a job with a secret waits for an upgrade of nodes that are upgraded": Fault(
+        "a942c80",
+        "coordination/scheduling/reasons.py",
+        "elif not lacks_only_runner(feature, node.features):",
+        "elif True:",
+        "tests/unit/coordination/jobs/test_features.py::test_an_upgraded_node_with_an_old_runner_is_not_reported_as_needing_an_upgrade",
+    ),
     "a log's first lines are reported as dropped while they are written": Fault(
         "2a78d52",
         "p2p/runner/stream.py",
@@ -804,6 +818,20 @@ FAULTS: dict[str, Fault] = {
         "tests/unit/coordination/queue/test_query_plans.py::test_jobs_of_a_batch_are_written_together",
     ),
     # User input
+    "sbatch rejects --licenses, --reservation and --mpi": Fault(
+        "321b326",
+        "p2p/cli/slurm/options.py",
+        'self.warn(f"--{name} is ignored: {EXPLAINED[name]}")',
+        "raise self.wrong(name, EXPLAINED[name])",
+        "tests/unit/p2p/cli/test_slurm_submit.py::test_ignored_options_of_the_command_line_and_of_variables_cause_warnings",
+    ),
+    "srun in a job rejects --mpi=pmix and other options that a step can do without": Fault(
+        "321b326",
+        "p2p/slurm/srun_options.py",
+        'self.warn(f"--{name} is ignored: {_IGNORED[name]}")',
+        "raise InvalidOption(name)",
+        "tests/unit/p2p/slurm/test_batch.py::test_options_that_a_step_can_do_without_are_ignored_with_a_warning",
+    ),
     "a loosely typed node name resolves only after the node has claimed": Fault(
         "19e2e54",
         "coordination/leader/dispatcher.py",
