@@ -125,7 +125,7 @@ class CallJobs:
         """Sends one batch of waiting calls. If that fails, all waiting calls fail."""
         batch: Calls = {}
         try:
-            folder, most_jobs = self._client.send_folder(self._fields, self._options.folder), self._most_jobs()
+            folder, most_jobs = self._client.send_folder(self._fields), self._most_jobs()
             with self._requests:
                 with self._changed:
                     count = len(self._waiting)

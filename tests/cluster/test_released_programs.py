@@ -29,6 +29,10 @@ def test_rewritten_file_arrives_while_edited_source_stays_pinned(running_node, t
     with client.executor(1) as pool:
         third = pool.submit(read).result(NEVER)
     assert [first.result(NEVER), *second.result(NEVER), third] == [(value, "original") for value in "123"]
+    with client.executor(1, warm=False) as pool:
+        for value in "45":
+            (tmp_path / "config.txt").write_text(value)
+            assert pool.submit(read).result(NEVER) == (value, "original")
 
 
 def test_job_of_an_executors_future_has_the_calls_result(running_node):
