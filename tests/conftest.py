@@ -13,13 +13,19 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
-from tests.support.home import forget_contexts, temporary_config, temporary_state_and_cache  # noqa: F401 - fixtures
+from tests.support.home import (  # noqa: F401 - fixtures
+    bypass_pyenv_shims,
+    forget_contexts,
+    temporary_config,
+    temporary_state_and_cache,
+)
 from tests.support.nodes import NodeProcess
 from tests.support.patience import HUNG
 from tests.support.steady import steady_clock
 
 pytest_plugins = ("tests.tiers", "tests.scheduling")
 NodeProcess.fork = True
+bypass_pyenv_shims()
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # inherited from a shell that started pytest with &
     signal.signal(signal.SIGINT, signal.default_int_handler)
 

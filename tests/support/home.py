@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -45,3 +47,11 @@ def forget_contexts(temporary_config: Path) -> Iterator[None]:
     """A login in one test would otherwise redirect the clients of the following tests."""
     yield
     shutil.rmtree(temporary_config, ignore_errors=True)
+
+
+def bypass_pyenv_shims() -> None:
+    """Puts this Python's own folder in the place of pyenv's shims on PATH. Each shim is a shell script that takes
+    longer than the interpreter, and uv runs all of them whenever a new node looks for Pythons."""
+    real = str(Path(sys.base_prefix, "bin"))
+    folders = (real if re.search(r"pyenv.*/shims$", one) else one for one in os.environ["PATH"].split(os.pathsep))
+    os.environ["PATH"] = os.pathsep.join(dict.fromkeys(folders))

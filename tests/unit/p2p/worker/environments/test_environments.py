@@ -26,7 +26,8 @@ def index(tmp_path, monkeypatch):
     make_source_package(folder)
     with Index(folder) as index:
         monkeypatch.setenv("UV_DEFAULT_INDEX", index.url)
-        monkeypatch.setenv("PIP_FIND_LINKS", "")
+        for name in ("PIP_FIND_LINKS", "PIP_EXTRA_INDEX_URL"):  # or every environment would get and compile pip
+            monkeypatch.setenv(name, "")
         monkeypatch.delenv("UV_CACHE_DIR", raising=False)
         yield index
 
