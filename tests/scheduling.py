@@ -1,14 +1,17 @@
-"""A pytest plugin that decides which tests share a worker, and keeps the collection of 11,000 tests cheap."""
+"""A pytest plugin that decides which tests share a worker, and keeps their collection cheap."""
 
 from __future__ import annotations
 
+import contextlib
 import gc
+import importlib
 from typing import Any
 
 import pytest
 from xdist.scheduler import LoadFileScheduling
 
 from tests.support import garbage
+from tests.support.repository import ROOT
 
 # Tests that run one after another on one worker, by the start of their ids. Every other file is a group of its own.
 GROUPS = (
@@ -33,8 +36,20 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> Any:
 
 
 def pytest_collection(session: pytest.Session) -> None:
-    if not session.config.getoption("numprocesses", None):  # not in the xdist controller
+    """Make each worker import the test files from a different starting point, so that in a fresh checkout each file is
+    compiled once and not by all workers concurrently."""
+    config = session.config
+    if not config.getoption("numprocesses", None):  # not in the xdist controller
         gc.disable()  # until collection finishes
+    worker = getattr(config, "workerinput", None)
+    if worker is None or config.args_source is pytest.Config.ArgsSource.ARGS:
+        return
+    files = sorted((ROOT / "tests").rglob("test_*.py"))
+    files = [file for file in files if not config.hook.pytest_ignore_collect(collection_path=file, config=config)]
+    start = len(files) * int(worker["workerid"].removeprefix("gw")) // worker["workercount"]
+    for file in files[start:] + files[:start]:
+        with contextlib.suppress(Exception, pytest.skip.Exception):  # pytest reports it when it collects the file
+            importlib.import_module(".".join(file.relative_to(ROOT).with_suffix("").parts))
 
 
 def pytest_collection_finish() -> None:

@@ -16,7 +16,13 @@ import pytest
 from tests.support.repository import ROOT
 
 LAB = ROOT / "tests/lab"
-SYSTEM_FOLDERS = (*(ROOT / "tests" / name for name in ("browser", "cluster", "kubernetes", "runbook", "slurm")), LAB)
+SYSTEM_FOLDERS = tuple(
+    ROOT / "tests" / name
+    for name in (
+        *("browser", "cluster", "kubernetes", "lab", "runbook", "slurm"),
+        *("unit/p2p/runner", "unit/p2p/worker/environments"),  # no node, but real processes and installers
+    )
+)
 QUICK, SYSTEM = "quick", "system"
 PARTS = {
     "simulation": "more seeds of the simulators, and the bugs planted in the protocol cores",
@@ -48,7 +54,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "quick: runs in plain `scripts/test`, although it starts real nodes")
-    config.addinivalue_line("markers", "system: runs with the system tests, although its folder is in the quick tier")
+    config.addinivalue_line("markers", "system: runs with the system tests, because it starts other programs")
     config.addinivalue_line("markers", "campaign(part): runs only with --all, with --part, or when its file is named")
 
 

@@ -6,10 +6,8 @@ import pytest
 
 from tests.simulation.churn import Churn
 
-MORE, LONG = pytest.mark.campaign("simulation"), pytest.mark.campaign("simulation")
-SEEDS = pytest.mark.parametrize(
-    "seed", [0, *(pytest.param(seed, marks=LONG if seed > 1 else MORE) for seed in range(1, 6))]
-)
+LONG = pytest.mark.campaign("simulation")
+SEEDS = pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=LONG) for seed in range(1, 6))])
 NETWORKS = pytest.mark.parametrize("wan", [False, True], ids=["lan", "wan"])
 LONGEST_PAUSE = {False: 5.0, True: 10.0}  # the simulated client asks a random node, and waits for a dead one
 
@@ -132,7 +130,7 @@ def test_votes_move_from_spot_nodes_to_long_lived_ones(seed: int, spot: int, las
     churn.check_nothing_is_lost()
 
 
-@pytest.mark.parametrize("seed", [pytest.param(seed, marks=LONG if seed else MORE) for seed in range(4)])
+@pytest.mark.parametrize("seed", [pytest.param(seed, marks=LONG if seed else pytest.mark.system) for seed in range(4)])
 def test_flapping_long_lived_node_stops_taking_votes(seed: int) -> None:
     churn = Churn(seed, 4, meta={"spot": True})
     flapping = churn.add()

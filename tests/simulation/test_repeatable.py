@@ -24,6 +24,7 @@ def test_recording_a_transcript_does_not_change_the_events() -> None:
     assert first._replace(story=[]) == second._replace(story=[])
 
 
+@pytest.mark.system
 def test_events_do_not_depend_on_the_hash_seed() -> None:
     program = "from tests.simulation.schedule import run_seed; print(*(run_seed(s).trace for s in (6, 24)))"
     traces = {

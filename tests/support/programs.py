@@ -24,7 +24,10 @@ def needs(program: str) -> str:
     found = shutil.which(program, path=f"{os.environ.get('PATH', '')}:/usr/sbin:/sbin")
     if found is not None:
         return found
-    lack(f"{program} is not installed (Debian: apt install {PACKAGES.get(program, program)})")
+    source = (
+        "conda-forge has it" if program == "micromamba" else f"Debian: apt install {PACKAGES.get(program, program)}"
+    )
+    lack(f"{program} is not installed ({source})")
 
 
 def needs_packages(*names: str) -> None:

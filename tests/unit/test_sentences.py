@@ -5,7 +5,11 @@ from __future__ import annotations
 
 import re
 
+import pytest
+
 from tests.support.sentences import Sentence, classes, sentences
+
+pytestmark = pytest.mark.system
 
 # Style problems and the patterns that detect them.
 FAULTS = {

@@ -12,6 +12,8 @@ import pytest
 
 from tests.support.nodes import ROOT
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture
 def project(tmp_path: Path) -> Path:

@@ -13,14 +13,7 @@ from tests.simulation.pools.leader import Leader
 from tests.simulation.pools.world import FAULTS, World
 
 
-@pytest.mark.parametrize(
-    "seeds",
-    [
-        40,
-        pytest.param(400, marks=pytest.mark.campaign("simulation")),
-        pytest.param(10_000, marks=pytest.mark.campaign("simulation")),
-    ],
-)
+@pytest.mark.parametrize("seeds", [40, pytest.param(10_000, marks=pytest.mark.campaign("simulation"))])
 def test_no_machine_is_requested_twice_leaked_or_beyond_the_maximum(seeds):
     seen = sum((World(seed).run() for seed in range(seeds)), Counter())
     assert seen.keys() >= FAULTS.keys() and seen["machines"] > seeds

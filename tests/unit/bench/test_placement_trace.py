@@ -125,6 +125,7 @@ def test_the_same_seed_gives_the_same_figures(files: Files, figures: Figures, po
     assert timeless(first) != timeless(other)
 
 
+@pytest.mark.system
 def test_seeds_are_a_list_or_a_range_and_may_be_shared_among_processes(files: Files, figures: Figures) -> None:
     range_, list_ = (figures(files, "--policy", "random", "--seeds", seeds)["random"] for seeds in ("3-5", "3,4,5"))
     done = bench(*files, "--json", "--policy", "random", "--seeds", "3-5", "--processes", "2")
@@ -213,6 +214,7 @@ def test_bad_input_gives_a_one_line_error(
     assert told in line
 
 
+@pytest.mark.system
 def test_command_exits_with_2_and_no_traceback(tmp_path: Path) -> None:
     done = bench(tmp_path / "nodes.csv", tmp_path / "pods.csv")
     assert (done.returncode, done.stdout) == (2, "")

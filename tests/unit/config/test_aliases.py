@@ -9,6 +9,8 @@ import pytest
 
 from config.settings import ROOT
 
+pytestmark = pytest.mark.system
+
 PAIRS = [
     ("app.coordination.work_queue", "coordination.work_queue"),
     ("app.coordination.daemon_manager", "coordination.daemon_manager"),

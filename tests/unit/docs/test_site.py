@@ -26,6 +26,7 @@ PAGES = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", *SITE]
 LINK = re.compile(r"\]\((?!https?://|mailto:)([^)#\s]*)(?:#([^)\s]*))?\)")
 
 
+@pytest.mark.system
 def test_the_site_builds_without_a_warning(tmp_path: Path) -> None:
     environment = {**os.environ, "NO_MKDOCS_2_WARNING": "1"}
     done = subprocess.run(
@@ -107,6 +108,7 @@ def test_no_glossary_term_is_defined_twice() -> None:
     assert not {word for word in words if words.count(word) > 1}
 
 
+@pytest.mark.system
 def test_every_mentioned_command_exists() -> None:
     """Checks text and tables. Commands in blocks are run by other tests."""
     from typer.main import get_command

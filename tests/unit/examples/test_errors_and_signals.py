@@ -19,6 +19,8 @@ from examples.selfplay.report import Report
 from examples.selfplay.stop import PATIENCE_SECONDS, StopRequest
 from tests.support.patience import HUNG
 
+pytestmark = pytest.mark.system
+
 ROOT = Path(__file__).resolve().parents[3]
 Refused = Callable[..., str]
 

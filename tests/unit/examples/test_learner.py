@@ -24,7 +24,7 @@ from examples.selfplay.errors import Stopped
 from examples.selfplay.games import GAMES as OPENSPIEL
 from examples.selfplay.stop import StopRequest
 
-pytestmark = pytest.mark.usefixtures("one_thread")
+pytestmark = [pytest.mark.usefixtures("one_thread"), pytest.mark.system]
 both = pytest.mark.parametrize("game", GAMES)
 
 

@@ -18,6 +18,8 @@ from examples.learner.game import load_rules
 from examples.learner.judging import gauntlet
 from examples.learner.network import Network
 
+pytestmark = pytest.mark.system
+
 Run = Callable[..., dict[str, Any]]
 
 

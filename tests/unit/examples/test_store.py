@@ -51,6 +51,7 @@ def publish_many(root: Path, source: Path, writer: int) -> None:
         store.publish("hex5", source, f"{writer}-{number}.jsonl")
 
 
+@pytest.mark.system
 def test_concurrent_writers_and_readers_see_whole_files_only(tmp_path: Path) -> None:
     """Several processes publish and prune in one folder while the test reads it continuously."""
     root, source = tmp_path / "store", games_file(tmp_path, games=LINES)

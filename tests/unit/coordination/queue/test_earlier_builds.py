@@ -22,6 +22,8 @@ from tests.support.builds import unpack
 from tests.support.repository import ROOT
 from tests.unit.coordination.drive import Queue, connection, new_job
 
+pytestmark = pytest.mark.system
+
 SEEDS = range(int(os.environ.get("P2P_CAMPAIGN", "2")))
 STEPS = 80
 WORKERS = ("w1", "w2", "w3")

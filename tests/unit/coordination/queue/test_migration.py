@@ -86,6 +86,7 @@ def test_jobs_in_a_migrated_file_can_run(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("release", [FIRST_RELEASE, SECOND_RELEASE])
+@pytest.mark.system
 def test_file_of_a_release_stores_metrics_rungs_notifications_and_cache_keys(tmp_path: Path, release: str) -> None:
     path, entry = str(tmp_path / "state.db"), c.encode(c.Submit(T0, (new_job("old", array="1-2"),), "", ""))
     env = {**os.environ, "PYTHONPATH": str(unpack(release, tmp_path / "build"))}

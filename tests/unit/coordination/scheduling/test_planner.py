@@ -791,6 +791,7 @@ print(simulation.promised)
 """
 
 
+@pytest.mark.system
 def test_decisions_do_not_depend_on_the_order_of_sets() -> None:
     outputs = [
         subprocess.run(

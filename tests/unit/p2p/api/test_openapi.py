@@ -220,6 +220,7 @@ def test_tag_is_the_name_of_the_handlers_module() -> None:
     assert (one.method, one.path, one.tag) == ("GET", "/", "node")
 
 
+@pytest.mark.system
 def test_openapi_module_is_imported_lazily() -> None:
     code = "import sys, p2p.api.app as app; assert app.routes() and 'p2p.api.server.openapi' not in sys.modules"
     subprocess.run([sys.executable, "-c", code], check=True)

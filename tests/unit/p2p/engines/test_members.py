@@ -18,6 +18,8 @@ from tests.support.nodes import ROOT, wait_until
 from tests.support.patience import HUNG
 from tests.support.ports import free_port
 
+pytestmark = pytest.mark.system
+
 ENGINE = """
 import os, sys
 sys.path.insert(0, {root!r})

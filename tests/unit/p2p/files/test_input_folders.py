@@ -28,6 +28,8 @@ from p2p.worker.job_folders import INPUT_COPIES
 from tests.unit.p2p.files.trees import look, written
 from tests.unit.p2p.filestore.on_threads import FilesOnThreads
 
+pytestmark = pytest.mark.system
+
 DATA = {"train/a.txt": b"original", "train/same.txt": b"original", "b.bin": b"weights", "empty": b""}
 ACCIDENTS = [
     "echo changed > data/train/a.txt",

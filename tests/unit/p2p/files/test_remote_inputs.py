@@ -23,6 +23,8 @@ from p2p.worker.agent.remote_inputs import RemoteInputs
 from tests.support.patience import HUNG
 from tests.unit.p2p.filestore.on_threads import FilesOnThreads
 
+pytestmark = pytest.mark.system
+
 
 class Server(ThreadingHTTPServer):
     """Serves `content` at every path except /gone. If `breaks_after` is set, disconnects once after that many bytes."""

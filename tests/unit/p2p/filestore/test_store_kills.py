@@ -21,6 +21,8 @@ from p2p.filestore.store import Store
 from tests.support.nodes import ROOT
 from tests.unit.p2p.files.trees import LARGE, look, written
 
+pytestmark = pytest.mark.system
+
 ROUNDS = int(os.environ.get("P2P_CRASH_ROUNDS", "200"))
 SEED = int(os.environ.get("P2P_CRASH_SEED", "1"))
 
@@ -74,7 +76,6 @@ def check(folder: Path, memory: Memory) -> None:
     "rounds",
     [
         4,
-        pytest.param(30, marks=pytest.mark.campaign("crashes")),
         pytest.param(ROUNDS, marks=pytest.mark.campaign("crashes")),
     ],
 )

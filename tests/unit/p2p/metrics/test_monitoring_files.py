@@ -41,6 +41,7 @@ def test_rules_are_valid() -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
+@pytest.mark.system
 def test_every_alert_fires_when_it_should_and_only_then() -> None:
     done = promtool("test", "rules", "p2p.rules.test.yml")
     assert done.returncode == 0, done.stdout + done.stderr

@@ -19,7 +19,7 @@ from tests.support.cloud_mock import ERROR, install
 from tests.support.nodes import ROOT
 from tests.support.programs import needs
 
-pytestmark = pytest.mark.campaign("crashes")
+pytestmark = pytest.mark.system
 NAME = "gpu-0123abcd-1"
 OTHERS = [None, "mine", "gpu-ffffffff-1", f"copy of {NAME}"]
 AWKWARD = """it's "$HOME" `x` \\ ; {a}"""

@@ -19,6 +19,8 @@ from p2p.startup.import_path import isolated_command
 from tests.support.nodes import NEVER, wait_until
 from tests.support.ports import free_port
 
+pytestmark = pytest.mark.system
+
 
 class Job:
     """The members of a job, each with the folders and variables that its node would give it."""

@@ -181,6 +181,7 @@ def test_tilde_is_expanded_in_the_working_directory(monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.parametrize("start", [["-m", "p2p"], ["scripts/p2p_orchestrator.py"]], ids=["p2pctl", "a node"])
+@pytest.mark.system
 def test_modules_in_the_cwd_and_pythonpath_do_not_shadow_imports(start: list[str], tmp_path: Path) -> None:
     for name in ("json", "random", "queue", "config"):
         (tmp_path / f"{name}.py").write_text(f"raise SystemExit('{name} of somebody else')")

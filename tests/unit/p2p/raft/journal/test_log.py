@@ -152,9 +152,9 @@ class LogModel(RuleBasedStateMachine):
     def runs_are_where_the_terms_are(self) -> None:
         if not hasattr(self, "log"):
             return
+        starts: dict[int | None, int] = {}
         for at in range(self.base + 1, self.last + 1):
-            same = [n for n in range(self.base + 1, self.last + 1) if self.term(n) == self.term(at)]
-            assert self.log.run_start(Index(at)) == same[0]
+            assert self.log.run_start(Index(at)) == starts.setdefault(self.term(at), at)
         kept = self.all[self.base :]
         for term in range(max((e.term for e in self.all), default=0) + 2):
             of_term = [e.index for e in kept if e.term == term]

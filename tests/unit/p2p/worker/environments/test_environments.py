@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 
 import pytest
 
@@ -13,6 +12,7 @@ from p2p.worker.agent.job_setup import SetupFailed
 from p2p.worker.environments import host, installers, uv_run
 from p2p.worker.environments.host import Python
 from tests.support.package_index import Index, make_source_package, make_wheel
+from tests.support.programs import needs
 
 PROJECT = '[project]\nname = "x"\nversion = "0"\nrequires-python = ">=3.11"\ndependencies = ["tiny"]\n'
 REQUIREMENTS = {"environment": "requirements.txt"}
@@ -112,10 +112,8 @@ async def test_failures_name_their_cause(node):
     assert done.returncode == 1 and "absent" in done.stderr, "uv run fails as it does in a shell"
 
 
-@pytest.mark.campaign("libraries")
 async def test_conda_environment_works_at_another_path_on_another_node(make_node):
-    if shutil.which("micromamba") is None and not os.environ.get("CI"):
-        pytest.skip("needs micromamba")
+    needs("micromamba")
     code = "import ssl, sys; print(sys.prefix, ssl.get_default_verify_paths().openssl_cafile)"
     script = f"python -c '{code}'; echo $A"
     nodes = make_node("n1"), make_node("another-node")

@@ -14,6 +14,8 @@ from coordination.queue.snapshot_table import STOPPED
 from p2p.worker.snapshots import capture
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
 
+pytestmark = pytest.mark.system
+
 SEEDS = int(os.environ.get("P2P_SNAPSHOT_SEEDS", "28"))
 FOUND_FAULTS = (56, 94)
 DEFAULT_SEEDS = (*range(14), *FOUND_FAULTS)  # each pattern with an odd and an even seed; a campaign runs the others

@@ -1,0 +1,69 @@
+"""Every test runs in exactly one tier, every part runs nightly, and CI proves what the README promises."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+import sys
+
+import pytest
+import yaml
+
+from tests.support.ci_tests import runs_in_ci
+from tests.support.ports import BLOCK, free_port
+from tests.support.repository import ROOT
+from tests.tiers import PARTS
+
+PAGE = ROOT / "docs/testing.md"
+TESTS = {
+    "unit/test_a.py": "def test_unit(): ...\n@mark.system\ndef test_slow(): ...\n",
+    "cluster/test_b.py": "def test_node(): ...\n@mark.quick\ndef test_core(): ...\n",
+    "cluster/test_c.py": "@mark.quick\n@mark.campaign('crashes')\ndef test_long(): ...\n",
+    "lab/test_d.py": "def test_lab(): ...\n",
+}
+
+
+@pytest.mark.system
+@pytest.mark.parametrize(
+    ("arguments", "selected"),
+    [
+        ("", "core unit"),
+        ("--system", "node slow"),
+        ("tests/lab", "lab"),
+        ("--part crashes", "long"),
+        ("--all", "core lab long node slow unit"),
+        ("tests/cluster", "core node"),
+        ("tests/cluster/test_c.py", "long"),
+    ],
+)
+def test_arguments_select_their_tier(tmp_path, arguments, selected):
+    for name, text in {**TESTS, "__init__.py": ""}.items():
+        (file := tmp_path / "tests" / name).parent.mkdir(parents=True, exist_ok=True)
+        file.write_text(f"from pytest import mark\n{text}")
+    (tmp_path / "tests/support").mkdir()
+    for name in ("tests/tiers.py", "tests/support/repository.py"):
+        shutil.copy(ROOT / name, tmp_path / name)
+    command = [sys.executable, "-m", "pytest", "--disable-plugin-autoload", "-p", "tests.tiers", "--collect-only", "-q"]
+    done = subprocess.run([*command, *arguments.split()], cwd=tmp_path, capture_output=True, text=True, check=True)
+    assert sorted(re.findall(r"::test_(\w+)", done.stdout)) == selected.split()
+
+
+def test_nightly_workflow_runs_every_part():
+    workflow = yaml.safe_load((ROOT / ".github/workflows/nightly.yml").read_text())
+    assert workflow["jobs"]["campaigns"]["strategy"]["matrix"]["part"] == list(PARTS)
+
+
+def test_every_promise_names_a_test_that_ci_runs():
+    rows = PAGE.read_text().partition("## What CI proves")[2].partition("\n## ")[0].partition("|---|---|\n")[2]
+    named = {row: re.findall(r"`(\S+)::(\w+)`", row) for row in rows.strip().splitlines()}
+    assert named and all(named.values())
+    tests = [f"tests/{file}.py::{test}" for found in named.values() for file, test in found]
+    assert [test for test in tests if not runs_in_ci(test)] == []
+
+
+def test_two_processes_never_get_the_same_port():
+    ours = {free_port() for _ in range(BLOCK + 1)}
+    code = f"from tests.support.ports import free_port; print(*(free_port() for _ in range({BLOCK + 1})))"
+    theirs = set(map(int, subprocess.check_output([sys.executable, "-c", code], cwd=ROOT).split()))
+    assert len(ours | theirs) == 2 * (BLOCK + 1)
