@@ -285,8 +285,9 @@ BODIES = [
     raw("number-of-5000-digits", "not JSON", b'{"command":["true"],"priority":' + b"9" * 5_000 + b"}"),
     raw("control-character", "not JSON", b'{"command":["a\nb"]}'),
     raw("bad-escape", "not JSON", b'{"command":["\\x41"]}'),
-    raw("deep", "nested too deeply", b"[" * DEEP + b"]" * DEEP),
-    raw("deep-objects", "nested too deeply", b'{"a":' * DEEP + b"1" + b"}" * DEEP),
+    # Whether the parser or the check after it finds these too deep depends on the version of Python.
+    raw("deep", "is nested ", b"[" * DEEP + b"]" * DEEP),
+    raw("deep-objects", "is nested ", b'{"a":' * DEEP + b"1" + b"}" * DEEP),
     raw("rather-deep", "64 levels", b'{"command":' + b"[" * 100 + b"]" * 100 + b"}"),
     raw("over-16-mebibytes", "at most 16 MiB", b" " * ((16 << 20) + 1), 413),
     raw("not-gzip", "cannot be read", b"plain", headers={"Content-Encoding": "gzip"}),

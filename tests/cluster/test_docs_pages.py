@@ -8,18 +8,20 @@ import re
 import shutil
 import subprocess
 import sys
+import urllib.error
 import urllib.parse
 import urllib.request
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from coordination.jobs.kinds import Kinds
 from p2p.api.routes import pools
-from tests.runbook import interpreter
+from tests.support import forked_shell
 from tests.support.documents import Page, activated, run
 from tests.support.monitoring import MONITORING
-from tests.support.nodes import node_offering, wait_until
+from tests.support.nodes import NodeProcess, node_offering, wait_until
 from tests.support.ports import free_port
 from tests.support.programs import needs, needs_packages
 
@@ -54,14 +56,26 @@ SAID = {
 }
 
 
+@pytest.fixture(scope="module")
+def shared_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+    with node_offering(tmp_path_factory.mktemp("node"), {"cpus": 8, "memory_mb": 8_000}) as node:
+        yield node
+
+
+@pytest.fixture
+def node(shared_node: NodeProcess) -> Iterator[NodeProcess]:
+    """A node without unfinished jobs."""
+    yield shared_node
+    assert shared_node.request("POST", "/work_queue/clear", {"include_running": True})[0] == 200
+
+
 @pytest.mark.parametrize(
     "name", [pytest.param(name, marks=[pytest.mark.campaign("crashes")] if "training" in name else []) for name in SAID]
 )
-def test_examples_run_as_written(tmp_path: Path, name: str) -> None:
-    (tmp_path / "node").mkdir()
+def test_examples_run_as_written(node: NodeProcess, tmp_path: Path, name: str) -> None:
     (tmp_path / "config").mkdir()
     (tmp_path / "config/token").write_text("a node without a token reads no header")
-    with Page(name) as page, node_offering(tmp_path / "node", {"cpus": 8, "memory_mb": 8_000}) as node:
+    with Page(name) as page:
         script = "\n".join(page.take("bash")).replace("localhost:8770", node.address)
         for n, block in enumerate(page.take("python")):
             (tmp_path / f"{n}.py").write_text(block)
@@ -69,9 +83,7 @@ def test_examples_run_as_written(tmp_path: Path, name: str) -> None:
         for block in page.take("yaml"):
             (tmp_path / "jobs.yaml").write_text(f"kinds: {{}}\n{block}")
             Kinds.load(tmp_path / "jobs.yaml", {})
-        (tmp_path / "bin").mkdir()
-        interpreter.install(tmp_path / "bin")
-        path = f"{tmp_path}/bin:{activated()['PATH']}"
+        path = f"{forked_shell.programs()}:{activated()['PATH']}"
         said = run(script, tmp_path, P2P_URL=node.url, PATH=path).replace(" ", "")
     at = 0
     for words in SAID[name]:
@@ -96,7 +108,7 @@ def test_experiment_tracker_examples_run_as_written(tmp_path: Path, monkeypatch:
     assert [run["tags.p2p.job"] for run in told] == [f"{told[0]['tags.p2p.array']}.{index}" for index in (1, 2, 3)]
 
 
-def test_prometheus_scrapes_a_node_with_the_shipped_configuration(tmp_path: Path) -> None:
+def test_prometheus_scrapes_a_node_with_the_shipped_configuration(node: NodeProcess, tmp_path: Path) -> None:
     """Follows docs/monitoring.md, with the test node as the target, a scrape interval of one second and a free port."""
     needs("promtool")
     port, files = free_port(), tmp_path / "p2p"
@@ -105,7 +117,7 @@ def test_prometheus_scrapes_a_node_with_the_shipped_configuration(tmp_path: Path
     assert "scrape_interval: 15s" in config
     (files / "prometheus.yml").write_text(config.replace("scrape_interval: 15s", "scrape_interval: 1s"))
     (files / "cluster.token").write_text("a node without a token reads none")
-    with Page("docs/monitoring.md") as page, node_offering(tmp_path, {"cpus": 1}) as node:
+    with Page("docs/monitoring.md") as page:
         look, start, rules = page.take("bash")
         # tests/unit/p2p/metrics/test_monitoring_files.py runs both.
         assert rules == "promtool check rules p2p.rules.yml\npromtool test rules p2p.rules.test.yml\n"
@@ -132,6 +144,9 @@ def scraped(port: int, query: str) -> list[str]:
     try:
         with urllib.request.urlopen(asked, timeout=5) as answer:
             return [row["value"][1] for row in json.load(answer)["data"]["result"]]
+    except urllib.error.HTTPError as error:  # Prometheus is starting
+        error.close()
+        return []
     except OSError:
         return []
 
