@@ -15,15 +15,9 @@ from tests.support.nodes import NEVER, ROOT, node_offering
 from tests.support.programs import lack
 
 SECONDS = 5 * NEVER  # for one suite, which starts dozens of workers
-SUITES = (
-    "ExecutorTest",
-    "WaitTests",
-    "AsCompletedTests",
-    "ExecutorShutdownTest",
-    "ExecutorDeadlockTest",
-    "InitializerMixin",
-    "FailingInitializerMixin",
-)
+INTERFACE = ("ExecutorTest", "InitializerMixin", "FailingInitializerMixin")
+# These sleep for most of their time, and start several workers for each of about 40 tests.
+LONG = ("WaitTests", "AsCompletedTests", "ExecutorShutdownTest", "ExecutorDeadlockTest")
 
 
 def cpython_tests() -> Path:
@@ -36,8 +30,10 @@ def cpython_tests() -> Path:
     lack(f"CPython's tests are not installed (Debian: apt install libpython{version}-testsuite)")
 
 
-@pytest.mark.campaign("libraries")
-def test_cpython_executor_tests_pass(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "suites", [INTERFACE, pytest.param(LONG, marks=pytest.mark.campaign("libraries"))], ids=["interface", "long"]
+)
+def test_cpython_executor_tests_pass(tmp_path: Path, suites: tuple[str, ...]) -> None:
     (tmp_path / "lib").mkdir()
     (tmp_path / "lib/test").symlink_to(cpython_tests())
     (tmp_path / "lib/suite.py").symlink_to(ROOT / "tests/support/cpython_executor_suite.py")
@@ -50,6 +46,6 @@ def test_cpython_executor_tests_pass(tmp_path: Path) -> None:
             return subprocess.run(command, cwd=tmp_path, env=own, capture_output=True, text=True, timeout=SECONDS)
 
         with ThreadPoolExecutor(2) as threads:  # the tests mostly sleep
-            runs = list(threads.map(run, SUITES))
+            runs = list(threads.map(run, suites))
     print(*(one.stderr for one in runs))
-    assert [one.returncode for one in runs] == [0] * len(SUITES)
+    assert [one.returncode for one in runs] == [0] * len(suites)

@@ -13,10 +13,10 @@ import pytest
 import yaml
 
 from tests.support.cli import begin
+from tests.support.libraries import shared_python
 from tests.support.nodes import NEVER, ClusterProcesses, NodeProcess, wait_until
 from tests.support.programs import needs_packages
 
-pytestmark = pytest.mark.campaign("libraries")
 BUSY = {
     "dask": """
 import pathlib, sys, time
@@ -91,6 +91,7 @@ def left(job: str, **variables: str) -> list[psutil.Process]:
 
 
 @pytest.mark.parametrize("engine", BUSY)
+@pytest.mark.campaign("libraries")
 def test_engine_leaves_no_processes_when_its_job_stops_midway(tmp_path: Path, node: NodeProcess, engine: str) -> None:
     (tmp_path / "busy.py").write_text(BUSY[engine])
 
@@ -115,9 +116,18 @@ def test_engine_leaves_no_processes_when_its_job_stops_midway(tmp_path: Path, no
     wait_until(lambda: not left(other), seconds=SECONDS)
 
 
-@pytest.mark.parametrize("engine", CONNECT)
-def test_engine_on_one_node_listens_only_on_loopback(node: NodeProcess, engine: str) -> None:
-    python = ["uv", "run", "--with", PACKAGES[engine], "--with", "psutil", "python"]
+def test_dask_on_one_node_listens_only_on_loopback(
+    running_node: NodeProcess, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    assert_only_loopback(running_node, "dask", [str(shared_python(tmp_path_factory))])
+
+
+@pytest.mark.campaign("libraries")
+def test_ray_on_one_node_listens_only_on_loopback(node: NodeProcess) -> None:
+    assert_only_loopback(node, "ray", ["uv", "run", "--with", "ray", "--with", "psutil", "python"])
+
+
+def assert_only_loopback(node: NodeProcess, engine: str, python: list[str]) -> None:
     job = node.submit(
         command=["p2p-engine", engine, "--", *python, "-c", CONNECT[engine] + ONLY_LOOPBACK],
         requires={"cpus": 1, "memory_mb": 1000},
@@ -127,6 +137,7 @@ def test_engine_on_one_node_listens_only_on_loopback(node: NodeProcess, engine: 
     assert record["state"] == "completed", record["error"]
 
 
+@pytest.mark.campaign("libraries")
 def test_ray_starts_although_its_agents_are_slow(tmp_path: Path, node: NodeProcess) -> None:
     (tmp_path / "sitecustomize.py").write_text(SLOW_AGENTS)
     job = node.submit(
@@ -139,6 +150,7 @@ def test_ray_starts_although_its_agents_are_slow(tmp_path: Path, node: NodeProce
     assert record["state"] == "completed", record["error"]
 
 
+@pytest.mark.campaign("libraries")
 def test_ray_dashboard_works_without_outside_connections(tmp_path: Path, node: NodeProcess) -> None:
     """Runs in an isolated network namespace, because the full dashboard would query cloud metadata services."""
     (tmp_path / "look.py").write_text(LOOK + ONLY_LOOPBACK)
@@ -155,6 +167,7 @@ def test_ray_dashboard_works_without_outside_connections(tmp_path: Path, node: N
     assert f"p2pctl port-forward {job} " in str(node.request("GET", f"/jobs/{job}/logs?stream=stderr")[1])
 
 
+@pytest.mark.campaign("libraries")
 def test_dask_dashboard_is_reachable_through_another_node(node: NodeProcess) -> None:
     command = [
         "uv",

@@ -13,10 +13,8 @@ from pathlib import Path
 import pytest
 
 from tests.support.documents import SECONDS, Page, activated, run
-from tests.support.libraries import python_with
+from tests.support.libraries import shared_python
 from tests.support.nodes import ROOT, NodeProcess, node_offering
-
-pytestmark = pytest.mark.campaign("libraries")
 
 Multirun = Callable[..., subprocess.CompletedProcess[str]]
 TRAIN = """
@@ -46,7 +44,7 @@ CONFIG = "x: 0\ndata: ${hydra:runtime.cwd}/data.txt\n"
 
 @pytest.fixture(scope="module")
 def python(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return python_with(tmp_path_factory.mktemp("hydra") / "venv", "hydra-core")
+    return shared_python(tmp_path_factory)
 
 
 @pytest.fixture(scope="module")
@@ -81,6 +79,7 @@ def files_in(folder: Path) -> dict[str, str]:
     return {str(path.relative_to(folder)): path.read_text() for path in files if ".p2p" not in str(path)}
 
 
+@pytest.mark.campaign("libraries")
 def test_hydras_own_launcher_tests_pass(tmp_path: Path, python: Path, node: NodeProcess) -> None:
     (work := tmp_path / "work").mkdir()
     shutil.copy(ROOT / "tests/support/hydra_suite.py", work)

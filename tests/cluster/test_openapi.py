@@ -1,8 +1,8 @@
 """Schemathesis checks a running node against its OpenAPI document.
 
-``schemathesis.toml`` and `schemathesis_hooks` explain what is excluded. ``P2P_CAMPAIGN=N`` runs N rounds of three times
-the length, each with a different seed, which is printed on failure. `test_api_responses` calls each operation once in
-the default run.
+``schemathesis.toml`` and `schemathesis_hooks` explain what is excluded. A node with a token gets one example per
+operation, and the campaign adds more examples and sequences of requests. ``P2P_CAMPAIGN=N`` runs N much longer rounds
+that also try the boundary values of every field, each with a different seed, which is printed on failure.
 """
 
 from __future__ import annotations
@@ -21,19 +21,14 @@ from tests.support.patience import HUNG
 ROUNDS = int(os.environ.get("P2P_CAMPAIGN", "0"))
 SEED = int(os.environ.get("P2P_SEED", "0")) or 1
 EXAMPLES = 15 if ROUNDS else 5
-PHASES = "examples,coverage,fuzzing,stateful"
+PHASES = "examples,coverage,fuzzing,stateful" if ROUNDS else "examples,fuzzing,stateful"
 SECONDS = 3600.0  # far more than a run takes on any machine
 TOKEN = "a-token-of-the-tests-only"
 # Log text that indicates a bug, from Python and from `p2p.api.server.errors`.
 TROUBLE = ("Traceback", "unexpected error")
 
 
-@pytest.fixture(
-    params=[
-        pytest.param("open", marks=pytest.mark.campaign("interfaces")),  # all phases take ten minutes
-        pytest.param("token", marks=pytest.mark.campaign("interfaces")),
-    ]
-)
+@pytest.fixture(params=["token", pytest.param("open", marks=pytest.mark.campaign("interfaces"))])
 def described(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[NodeProcess]:
     """A node that runs no jobs, so that submitted jobs stay available for queries."""
     node = NodeProcess(tmp_path / "n1", ["--no-populate", "--no-worker"])

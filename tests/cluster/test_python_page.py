@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.documents import Page, run
-from tests.support.libraries import python_with
+from tests.support.libraries import python_with, shared_python
 from tests.support.nodes import node_offering
 
 LIBRARIES = ("joblib", "scikit-learn", "optuna", "dask")
@@ -42,13 +42,9 @@ with joblib.parallel_config("p2p", n_jobs=2):
 """
 
 
-@pytest.fixture(scope="module")
-def python(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return python_with(tmp_path_factory.mktemp("libraries") / "venv", *LIBRARIES)
-
-
 @pytest.mark.campaign("libraries")
-def test_each_block_is_a_program(tmp_path: Path, python: Path) -> None:
+def test_each_block_is_a_program(tmp_path: Path) -> None:
+    python = python_with(tmp_path / "venv", *LIBRARIES)
     (tmp_path / "node").mkdir()
     with Page("docs/how-to/python.md") as page, node_offering(tmp_path / "node", {"cpus": 4}) as node:
         for number, (block, words) in enumerate(zip(page.take("python"), SAID, strict=True)):
@@ -69,8 +65,8 @@ def test_old_joblib_and_cloudpickle_work_and_an_error_stops_running_calls(tmp_pa
         assert node.request("GET", "/jobs?state=running")[1]["jobs"] == []
 
 
-@pytest.mark.campaign("libraries")
-def test_joblib_and_dask_reuse_their_workers(tmp_path: Path, python: Path) -> None:
+def test_joblib_and_dask_reuse_their_workers(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> None:
+    python = shared_python(tmp_path_factory)
     (tmp_path / "work").mkdir()
     (tmp_path / "work/main.py").write_text(REUSE)
     with node_offering(tmp_path, {"cpus": 2}) as node:

@@ -11,10 +11,8 @@ import pytest
 import yaml
 
 from tests.support.documents import Page, run
-from tests.support.libraries import python_with
+from tests.support.libraries import shared_python
 from tests.support.nodes import ClusterProcesses
-
-pytestmark = pytest.mark.campaign("libraries")
 
 CHECKPOINT = """
 import submitit, time
@@ -57,7 +55,7 @@ def export(_=None):
 
 @pytest.fixture(scope="module")
 def python(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    return python_with(tmp_path_factory.mktemp("submitit") / "venv", "submitit")
+    return shared_python(tmp_path_factory)
 
 
 @pytest.fixture(scope="module")

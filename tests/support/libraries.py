@@ -2,15 +2,34 @@
 
 from __future__ import annotations
 
+import fcntl
+import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 import uv
 
 from p2p.deploy import package
 from tests.support import garbage
 from tests.support.programs import needs_packages
+
+SMALL = ("dask[distributed]", "hydra-core", "joblib", "submitit")
+
+
+def shared_python(folders: pytest.TempPathFactory) -> Path:
+    """The Python of an environment with the `SMALL` libraries, which all workers of a test run share."""
+    base = folders.getbasetemp()
+    folder = (base.parent if "PYTEST_XDIST_WORKER" in os.environ else base) / "libraries"
+    with folder.with_suffix(".lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not (folder / "complete").exists():
+            shutil.rmtree(folder, ignore_errors=True)
+            python_with(folder, *SMALL)
+            (folder / "complete").touch()
+    return folder / "bin/python"
 
 
 def python_with(folder: Path, *libraries: str) -> Path:
