@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Iterator
 from concurrent.futures import Future
 from functools import partial
@@ -13,12 +14,12 @@ import yaml
 
 from tests.slurm.reference import CPUS, GPUS, MEMORY_MB, NODES
 from tests.slurm.transcripts import SCRIPTS, SECONDS, recording, run_all
-from tests.support import forked
+from tests.support import forked, forked_shell
 from tests.support.cli import DONE, environment
 from tests.support.inside import p2pctl
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 
-# A script takes over a second of CPU time, so the others belong to the campaign.
+# A script takes about a second of CPU time. These cover each topic, and the campaign runs the other variants.
 DEFAULT = {
     "array_variables", "bad_exit_kills_other_tasks", "exit_code_is_highest", "exit_code_of_killed_task",
     "gpus_ntasks_per_gpu", "gpus_per_task", "output_file_patterns", "output_file_per_task", "output_keeps_order",
@@ -26,6 +27,8 @@ DEFAULT = {
     "stdin_goes_to_all_tasks", "step_without_node_id", "steps_in_sequence", "steps_one_gpu_each", "steps_overlap",
     "steps_queue_for_gpus", "tasks_cyclic", "variables_of_identity", "variables_of_tasks", "variables_with_gres",
     "variables_without_options",
+    "dependencies", "requeue", "sacct_states", "scancel_array_member", "scontrol_hostnames", "scontrol_show_job",
+    "sinfo_formats", "squeue_formats", "submit_arguments_and_stdin", "submit_export", "submit_rejected",
 }  # fmt: skip
 
 
@@ -50,14 +53,18 @@ def transcripts(
     selected: list[Path], node: NodeProcess, tmp_path_factory: pytest.TempPathFactory
 ) -> dict[Path, Future[str]]:
     programs = tmp_path_factory.mktemp("bin")
-    assert p2pctl("slurm", "install", programs, via=node).code == DONE
+    python = forked_shell.programs() / "python"
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(sys, "executable", str(python))  # the installed programs start it
+        assert p2pctl("slurm", "install", programs, via=node).code == DONE
     variables = environment(node, PATH=f"{programs}:{os.environ['PATH']}")
     submit = partial(forked.run, stdin=None, seconds=SECONDS)  # saves the interpreter's startup
     return run_all(selected, tmp_path_factory.mktemp("scripts"), variables, submit)
 
 
 def case(script: Path) -> object:
-    return pytest.param(script, id=script.stem, marks=[] if script.stem in DEFAULT else [pytest.mark.campaign("slurm")])
+    marks = [] if script.stem in DEFAULT else [pytest.mark.campaign("libraries")]
+    return pytest.param(script, id=script.stem, marks=marks)
 
 
 @pytest.mark.parametrize("script", [case(script) for script in SCRIPTS])
