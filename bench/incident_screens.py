@@ -25,6 +25,7 @@ from tests.support.repository import ROOT
 from tests.support.terminals import OnTerminal
 
 ROWS, COLUMNS = 24, 80
+P2PCTL = (sys.executable, "-m", "p2p")
 STATUS, DASHBOARD, ALERT = SCREENS = ("status", "dashboard", "alert")
 PROGRAMS = ("p2pctl", "ssh", "sudo", "kill", "timedatectl", "systemctl", "scripts/start", "cd")
 # Read-only commands. `alerts`, `nodes` and similar groups are read-only unless a subcommand follows.
@@ -98,7 +99,7 @@ class Screens:
         }
 
     def _terminal(self, node: NodeProcess, order: str) -> str:
-        command = [sys.executable, "-m", "p2p", order, "--timeout", "5"]
+        command = [*P2PCTL, order, "--timeout", "5"]
         env = environment(node, PYTHONPATH=str(ROOT))
         with OnTerminal(command, width=COLUMNS, height=ROWS, cwd=self._folder, env=env) as terminal:
             terminal.end()

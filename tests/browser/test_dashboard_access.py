@@ -61,16 +61,9 @@ def settled(page: Page) -> None:
     expect(page.locator("main")).not_to_contain_text("Loading")
 
 
-def test_overview_fits_a_phone_and_passes_axe(tab: Watched, pages: dict[str, str]) -> None:
-    page = tab.go("#/")
-    page.set_viewport_size({"width": 320, "height": 800})
-    settled(page)
-    assert page.evaluate("document.documentElement.scrollWidth") <= 320
-    assert serious(page) == []
-
-
-@pytest.mark.campaign("interfaces")
-@pytest.mark.parametrize("look", LOOKS)
+@pytest.mark.parametrize(
+    "look", ["light", *(pytest.param(look, marks=pytest.mark.campaign("interfaces")) for look in ("dark", "narrow"))]
+)
 def test_axe_finds_nothing_serious_on_any_page(
     look: str, watch: Callable[..., Watched], node: NodeProcess, pages: dict[str, str]
 ) -> None:
@@ -85,7 +78,6 @@ def test_axe_finds_nothing_serious_on_any_page(
     assert {name: what for name, what in found.items() if what} == {}
 
 
-@pytest.mark.campaign("interfaces")
 def test_a_narrow_page_does_not_scroll_sideways(tab: Watched, pages: dict[str, str]) -> None:
     for name, where in pages.items():
         page = tab.go(where)
@@ -166,7 +158,6 @@ def test_shortcut_typed_during_navigation_is_not_lost(tab: Watched) -> None:
     expect(page.get_by_role("dialog")).to_contain_text("Keys")
 
 
-@pytest.mark.campaign("interfaces")
 def test_theme_follows_the_system_until_one_is_chosen(tab: Watched) -> None:
     page = tab.page
     page.emulate_media(color_scheme="dark")

@@ -7,7 +7,6 @@ import re
 import time
 from typing import Any
 
-import pytest
 from playwright.sync_api import Page, expect
 
 from tests.browser.conftest import REFUSED, SCRIPT, Watched
@@ -87,7 +86,6 @@ def test_last_run_shows_its_state_and_links_to_its_job(tab: Watched) -> None:
     expect(row(page, "failing")).to_have_count(1)
 
 
-@pytest.mark.campaign("interfaces")
 def test_long_schedule_list_is_truncated_and_can_be_filtered(tab: Watched) -> None:
     told = {
         "origin": "api", "schedule": {"cron": NEVER, "job": {"kind": "play"}}, "next_due_at": None, "changed_at": 1.0,

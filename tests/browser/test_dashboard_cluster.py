@@ -14,7 +14,6 @@ from tests.browser.test_dashboard_actions import answer
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 
 Watch = Callable[..., Watched]
-pytestmark = pytest.mark.campaign("interfaces")
 AGED = re.compile(r"The data is [\d.]+ (s|min.*) old")
 
 
@@ -157,6 +156,7 @@ def test_page_keeps_working_while_nodes_die_one_after_another(watch: Watch, thre
     expect(page.locator("#facts")).to_contain_text(f"through {other.node_id}")
 
 
+@pytest.mark.campaign("interfaces")  # waits for a freeze and for several timeouts
 def test_node_that_was_frozen_detects_that_it_is_cut_off(watch: Watch, three: ClusterProcesses) -> None:
     """Gossip still reports all members as alive: the node distrusts its own probes, and frozen nodes accept
     connections."""

@@ -72,7 +72,6 @@ def test_queue_page_counts_by_kind_and_group_and_links_to_the_jobs(tab: Watched,
     expect(page.locator("tbody tr")).to_contain_text("a named job")
 
 
-@pytest.mark.campaign("interfaces")
 def test_jobs_are_paged_by_the_server_and_the_back_button_goes_back(tab: Watched, ids: dict[str, str]) -> None:
     page = tab.go(f"#/jobs?array={ids['array']}")
     rows = page.locator("tbody tr")

@@ -6,14 +6,11 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
-import pytest
 from playwright.sync_api import expect
 
 from tests.browser.conftest import MARKUP, Watched, serious
 from tests.support.nodes import node_offering
 from tests.support.scripted_pool import add_pool, run_on_pool
-
-pytestmark = pytest.mark.campaign("interfaces")
 
 
 def test_page_shows_machines_limits_errors_and_costs(watch: Callable[..., Watched], tmp_path: Path) -> None:

@@ -178,7 +178,6 @@ def test_manual_alert_can_be_cleared(tab: Watched, node: NodeProcess) -> None:
     assert "backup" not in [one["alert"] for one in node.request("GET", "/alerts")[1]["alerts"]]
 
 
-@pytest.mark.campaign("interfaces")
 def test_page_reconnects_and_misses_no_event(watch: Callable[..., Watched], node: NodeProcess) -> None:
     with Wire(node) as wire:
         page = watch(wire.end, "#/events?type=WORK_QUEUED").page

@@ -8,16 +8,24 @@ from __future__ import annotations
 import pytest
 from playwright.sync_api import Browser
 
+from bench import incident_screens, incidents
 from bench.incident_scenes import SCENES
-from bench.incidents import play
+from tests.support import forked_shell
 from tests.support.nodes import NEVER
 
-QUICK = ("no-such-memory", "silent-job")
-OTHERS = ("two-of-three-dead", "wrong-clock", "forgotten-job", "frozen-leader")
+ONE_NODE = ("no-such-memory", "silent-job", "forgotten-job")
+THREE_NODES = ("two-of-three-dead", "wrong-clock", "frozen-leader")  # each has its own cluster, and waits for timeouts
+
+
+@pytest.fixture(autouse=True)
+def cheap_polling(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each poll runs two commands, and only the benchmark measures how soon a screen changes."""
+    monkeypatch.setattr(incidents, "LOOK_SECONDS", 1.5)
+    monkeypatch.setattr(incident_screens, "P2PCTL", (str(forked_shell.programs() / "p2pctl"),))
 
 
 @pytest.mark.parametrize(
-    "name", [*QUICK, *(pytest.param(name, marks=pytest.mark.campaign("interfaces")) for name in OTHERS)]
+    "name", [*ONE_NODE, *(pytest.param(name, marks=pytest.mark.campaign("interfaces")) for name in THREE_NODES)]
 )
 def test_first_screens_show_the_cause_and_the_fix(
     name: str, browser: Browser, tmp_path_factory: pytest.TempPathFactory
@@ -25,7 +33,7 @@ def test_first_screens_show_the_cause_and_the_fix(
     page = browser.new_page()
     folder = tmp_path_factory.mktemp("stage")  # a short path, because a node omits a start command that is too long
     try:
-        result = play(SCENES[name], page, folder, patience=NEVER)
+        result = incidents.play(SCENES[name], page, folder, patience=NEVER)
     finally:
         page.close()
     assert result.well, result
