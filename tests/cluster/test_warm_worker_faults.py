@@ -18,7 +18,6 @@ from p2p.client.warm import worker_job
 from tests.support.builds import SECOND_RELEASE, node_prefix
 from tests.support.nodes import NEVER, QUICK, ClusterProcesses, NodeProcess, wait_until
 
-pytestmark = pytest.mark.campaign("crashes")
 HIDDEN = "n4"  # the only worker; it accepts no connections
 
 
@@ -27,6 +26,7 @@ def voters_and_worker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Clus
     folder = tmp_path_factory.mktemp("cluster")
     (folder / "resources.yaml").write_text(yaml.safe_dump({"cpus": 8}))
     settings = {**QUICK, "queue": {"lease_seconds": 600, "heartbeat_seconds": 1}}
+    settings["placement"] = {"preempt_after_seconds": 0.5}
     with ClusterProcesses(folder, 3, settings=settings) as cluster:
         cluster.flags = ["--no-populate", "--peers", cluster.peers()]
         cluster.make(HIDDEN, "--advertise", "none", "--resources", str(folder / "resources.yaml"))
@@ -37,6 +37,8 @@ def voters_and_worker(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Clus
 def cluster(voters_and_worker: ClusterProcesses) -> Iterator[ClusterProcesses]:
     yield voters_and_worker
     voters_and_worker.restore()
+    # A worker that has lost its program would keep its cores for a minute.
+    client_of(*voters_and_worker.all[:3]).connection.post("/work_queue/clear", {"include_running": True})
 
 
 def client_of(*nodes: NodeProcess, **fields: Any) -> Client:
@@ -71,7 +73,10 @@ class Gated:
         return len(self.starts())
 
 
-@pytest.mark.parametrize("victim", ["leader", "entry", "frozen entry", "own"])
+@pytest.mark.parametrize(
+    "victim",  # a frozen node is only noticed after long timeouts
+    ["leader", "entry", "own", pytest.param("frozen entry", marks=pytest.mark.campaign("crashes"))],
+)
 def test_call_runs_once_although_a_node_dies(cluster: ClusterProcesses, tmp_path: Path, victim: str) -> None:
     leader = cluster.leader()
     entry, other = (node for node in cluster.all if node not in (leader, cluster[HIDDEN]))

@@ -24,8 +24,6 @@ from tests.cluster.test_executor import NOWHERE, blocked_until, run_script
 from tests.support.arithmetic import divided
 from tests.support.nodes import NEVER, NodeProcess, node_offering, wait_until
 
-slow = pytest.mark.campaign("crashes")
-
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
@@ -53,7 +51,7 @@ def test_calls_share_a_process_and_one_job(client: Client) -> None:
     assert "in divided" in trace and "p2p_worker" not in trace
 
 
-@pytest.mark.parametrize("warm", [True, pytest.param(False, marks=slow)])
+@pytest.mark.parametrize("warm", [True, False])
 def test_calls_see_the_globals_of_the_initializer(node: NodeProcess, tmp_path: Path, warm: bool) -> None:
     program = f"""
 import os
@@ -158,7 +156,6 @@ def test_files_of_a_call_can_be_fetched_once_it_is_done(client: Client) -> None:
             assert client.file(call.job, "file") == text.encode()
 
 
-@slow
 def test_time_limit_applies_to_each_call(client: Client) -> None:
     with client.executor(1, timeout_seconds="3s", max_attempts=1) as executor:
         first = executor.submit(abs, 1)
@@ -169,7 +166,6 @@ def test_time_limit_applies_to_each_call(client: Client) -> None:
         assert executor.submit(abs, -1).result(NEVER) == 1
 
 
-@slow
 def test_cancelling_the_job_fails_only_its_running_call(client: Client) -> None:
     with client.executor(1) as executor:
         running, waiting = executor.submit(signal.pause), executor.submit(abs, -1)
@@ -179,7 +175,6 @@ def test_cancelling_the_job_fails_only_its_running_call(client: Client) -> None:
         assert waiting.result(NEVER) == 1
 
 
-@slow
 def test_short_calls_do_not_wait_behind_a_long_one_of_their_batch(client: Client, tmp_path: Path) -> None:
     with client.executor(2) as executor:
         list(executor.map(abs, range(2_000)))
@@ -188,7 +183,6 @@ def test_short_calls_do_not_wait_behind_a_long_one_of_their_batch(client: Client
         (tmp_path / "gate").touch()
 
 
-@slow
 def test_workers_grow_with_the_backlog_without_flooding_the_queue(client: Client, tmp_path: Path) -> None:
     with client.executor(100, cpus=0.5) as executor:
         calls = [executor.submit(blocked_until(tmp_path / "gate")) for _ in range(100)]
@@ -198,7 +192,6 @@ def test_workers_grow_with_the_backlog_without_flooding_the_queue(client: Client
     assert len(jobs_of(client)) <= 4 + 2 * pool.MOST_QUEUED
 
 
-@slow
 def test_idle_worker_exits_and_a_later_call_starts_another(node: NodeProcess, client: Client) -> None:
     with client.executor(idle_seconds=0.1) as executor:
         first = executor.submit(abs, 1)
@@ -207,14 +200,12 @@ def test_idle_worker_exits_and_a_later_call_starts_another(node: NodeProcess, cl
         assert executor.submit(abs, -2).result(NEVER) == 2
 
 
-@slow
 def test_workers_of_a_deleted_executor_exit(node: NodeProcess, client: Client) -> None:
     call = client.executor(idle_seconds=1e6).submit(abs, 1)
     call.result(NEVER)
     node.wait_for(call.job, "completed")
 
 
-@slow
 @pytest.mark.parametrize("backlog", [0, 10_000])
 def test_workers_yield_to_a_waiting_job(client: Client, monkeypatch: pytest.MonkeyPatch, backlog: int) -> None:
     monkeypatch.setattr(worker, "IDLE_SECONDS", 1e6)
@@ -227,7 +218,6 @@ def test_workers_yield_to_a_waiting_job(client: Client, monkeypatch: pytest.Monk
     executor.terminate_workers()
 
 
-@slow
 def test_busy_worker_exits_when_its_program_is_killed(node: NodeProcess, tmp_path: Path) -> None:
     program = """
 import os, signal, time
@@ -246,7 +236,6 @@ os.kill(os.getpid(), 9)
     assert "the program has been silent" in "".join(Client(node.url).logs(job, stream="stderr"))
 
 
-@slow
 def test_running_call_finishes_after_its_program_has_exited(node: NodeProcess, tmp_path: Path) -> None:
     program = """
 import os, subprocess, time
@@ -261,7 +250,6 @@ print(call.job)
     assert Client(node.url).job(job).result(NEVER) == 7
 
 
-@slow
 def test_errors_that_prevent_a_start_fail_the_calls(node: NodeProcess, client: Client) -> None:
     with client.executor(gpus=-1) as executor:
         assert isinstance(executor.submit(abs, 1).exception(NEVER), InvalidInput)
@@ -273,7 +261,6 @@ def test_errors_that_prevent_a_start_fail_the_calls(node: NodeProcess, client: C
         assert isinstance(call.exception(NEVER), JobFailed)
 
 
-@slow
 def test_exceptions_explain_a_missing_module_and_an_ignored_file(node: NodeProcess, tmp_path: Path) -> None:
     (tmp_path / ".p2pignore").write_text("data.csv\n")
     (tmp_path / "data.csv").touch()
@@ -285,7 +272,6 @@ def test_exceptions_explain_a_missing_module_and_an_ignored_file(node: NodeProce
         assert {type(executor.submit(__import__, "absent").exception(NEVER)) for _ in range(3)} == {ModuleNotFoundError}
 
 
-@slow
 def test_python_of_a_setup_runs_the_calls_without_any_package(node: NodeProcess, tmp_path: Path) -> None:
     client = Client(node.url, working_dir=tmp_path)
     (tmp_path / "file").touch()
