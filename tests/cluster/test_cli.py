@@ -15,7 +15,7 @@ import pytest
 
 from tests.support.cli import DONE, REFUSED, UNKNOWN, UNREACHABLE, USAGE
 from tests.support.inside import p2pctl
-from tests.support.nodes import ClusterProcesses, NodeProcess, queue_of, wait_until
+from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 from tests.support.patience import HUNG
 from tests.support.ports import free_port
 
@@ -256,70 +256,13 @@ def test_the_token_comes_from_a_file_or_the_environment(tmp_path: Path) -> None:
 # -- permanent loss of the majority ------------------------------------------------------------------------------------
 
 
-@pytest.mark.campaign("crashes")
-def test_recover_turns_the_last_voter_into_a_new_cluster_with_all_its_jobs(tmp_path: Path) -> None:
-    with ClusterProcesses(tmp_path, 3) as cluster:
-        cluster.start(voters=3)
-        for n, node in enumerate(cluster.all * 4):
-            job = node.submit(command=["true"], priority=n)
-            if n % 3 == 1:
-                assert node.request("POST", f"/jobs/{job}/cancel")[0] == 200
-        queue = cluster.wait_equal()
-        assert len(queue) == 12
-        leader = cluster.leader()
-        last, old, gone = leader, *(node for node in cluster.all if node is not leader)
-        ids = [node.status()["cluster_id"] for node in cluster.all]
-
-        for node in (old, gone):
-            node.destroy()
-        shutil.rmtree(gone.data)
-        wait_until(lambda: last.status()["not_ready"] == "no leader")
-        order = ("recover", "--data-dir", last.data)
-        p2pctl(*order, "--i-accept-data-loss").refused(REFUSED, f"process {last.process.pid}", "pkill")  # type: ignore[union-attr]
-        last.kill(signal.SIGTERM)
-        said = p2pctl(*order)
-        assert said.code == REFUSED
-        assert f"{last.node_id} holds entries up to" in said.out
-        assert "Nothing was changed" in said.out
-        p2pctl(*order, "--node-id", "n9", "--i-accept-data-loss").refused(USAGE, last.node_id)
-        told = p2pctl(*order, "--i-accept-data-loss", "--json").json
-        assert told["old_cluster"] == ids[0]
-        assert told["cluster"] != ids[0]
-        assert told["others"] == sorted([old.node_id, gone.node_id])
-        assert told["committed_index"] <= told["last_index"]
-        p2pctl(*order, "--i-accept-data-loss").refused(REFUSED, "is the only voter", "start it")
-
-        last.start()
-        assert last.status()["cluster_id"] == told["cluster"]
-        assert cluster.wait_voters(1) is last
-        assert queue_of(last) == queue, "everything acknowledged that it had, and nothing else"
-        queue[last.submit(command=["true"])] = {}
-
-        old.start(wait=False)  # with its old journal
-        for node in (old, last):
-            wait_until(lambda node=node: all(name in node.log_text for name in (ids[0], told["cluster"])))
-        assert list(last.request("GET", "/nodes")[1]["nodes"]) == [last.node_id]
-        assert old.request("GET", "/ready")[0] == 503
-        old.kill(signal.SIGTERM)
-        for pattern in ("raft.db*", "state.db*", "snapshots"):
-            for path in old.data.glob(pattern):
-                path.rename(path.with_name(f"lost-{path.name}"))
-        old.start(wait=False)
-        gone.start(wait=False)
-        cluster.wait_voters(3)
-        assert set(cluster.wait_equal()) == set(queue)
-        assert {node.status()["cluster_id"] for node in cluster.all} == {told["cluster"]}
-        last.kill()
-        assert cluster.leader(other_than=last).submit(command=["true"])
-
-
-@pytest.mark.campaign("crashes")
 def test_three_voters_restored_from_copies_log_how_to_recover(tmp_path: Path) -> None:
     """If every copy is started with --adopt, none of them is a voter."""
     with ClusterProcesses(tmp_path, 3) as cluster:
         cluster.start(voters=3)
         jobs = {node.submit(command=["true"], requires={"cpus": 900}) for node in cluster.all}
         cluster.wait_equal()
+        old_cluster = cluster["n1"].status()["cluster_id"]
         for node in cluster.all:
             node.kill(signal.SIGTERM)
         for node in cluster.all:
@@ -336,11 +279,14 @@ def test_three_voters_restored_from_copies_log_how_to_recover(tmp_path: Path) ->
             node.kill(signal.SIGTERM)
             node.flags.remove("--adopt")
         last, *others = cluster.all
-        assert p2pctl("recover", "--data-dir", last.data, "--i-accept-data-loss").code == DONE
+        recovery = p2pctl("recover", "--data-dir", last.data, "--i-accept-data-loss", "--json").json
+        assert (recovery["old_cluster"], recovery["others"]) == (old_cluster, ["n2", "n3"])
+        assert recovery["committed_index"] <= recovery["last_index"]
         for node in others:
             shutil.rmtree(node.data)
         cluster.start(voters=3)
         assert set(cluster.wait_equal()) == jobs
+        assert {node.status()["cluster_id"] for node in cluster.all} == {recovery["cluster"]} != {old_cluster}
 
 
 def test_recover_rejects_unsuitable_data_directories(tmp_path: Path) -> None:

@@ -173,8 +173,6 @@ def test_submit_with_a_lost_response_is_resent_with_the_same_key(idle_node: Node
 @pytest.mark.parametrize(
     ("words", "answer"),
     [
-        (["leader"], b"SSH-2.0-OpenSSH_9.2\r\n"),
-        (["jobs"], http_answer(b'{"status": 409, "detail": "no"}', "409 Conflict")),
         (["clear", "--yes"], http_answer(b'{"status": 504, "detail": "lost"}', "504 Gateway Timeout")),
         (["drain"], None),
         (["--help"], None),

@@ -33,6 +33,7 @@ ONCE = (*LIGHT, "--max-attempts", "1")
 # -- submit --wait -----------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 def test_submit_wait_passes_on_the_output_and_exit_code_of_the_job(running_node: NodeProcess) -> None:
     script = "echo out; echo err >&2; exit 7"
     said = p2pctl("submit", "--wait", *ONCE, "--", "sh", "-c", script, via=running_node)
@@ -55,6 +56,7 @@ def test_submit_wait_passes_on_the_output_and_exit_code_of_the_job(running_node:
     ],
     ids=["signal", "time limit", "255", "second attempt"],
 )
+@pytest.mark.quick
 def test_submit_wait_exit_code_for_each_kind_of_failure(
     running_node: NodeProcess, script: str, flags: tuple[str, ...], code: int
 ) -> None:
@@ -72,6 +74,7 @@ def test_wait_has_a_distinct_exit_code_for_a_cancelled_job(running_node: NodePro
     assert then.code == REFUSED or p2pctl("wait", then.id, via=running_node).code == CANCELLED
 
 
+@pytest.mark.quick
 def test_all_attempts_are_shown_in_order(running_node: NodeProcess, tmp_path: Path) -> None:
     script = 'echo "try $P2P_ATTEMPT"; [ "$P2P_ATTEMPT" = 3 ]'
     flags = (*LIGHT, "--retry-backoff", "0.1s")
@@ -80,6 +83,7 @@ def test_all_attempts_are_shown_in_order(running_node: NodeProcess, tmp_path: Pa
     assert [line for line in said.err.splitlines() if "attempt 2 follows attempt 1" in line]
 
 
+@pytest.mark.quick
 def test_ctrl_c_leaves_the_job_running_and_prints_how_to_cancel_it(running_node: NodeProcess) -> None:
     process = begin("submit", "--wait", *LIGHT, "--", "sh", "-c", "echo up; exec sleep 60", via=running_node)
     assert process.stdout is not None
@@ -94,20 +98,39 @@ def test_ctrl_c_leaves_the_job_running_and_prints_how_to_cancel_it(running_node:
     assert p2pctl("cancel", job, via=running_node).code == DONE
 
 
+class Counter:
+    """A script that prints 1 to 5, then 6 to 10 during an outage, and 11 to 15 after it."""
+
+    LINES = b"".join(b"%d\n" % n for n in range(1, 16))
+
+    def __init__(self, folder: Path) -> None:
+        self._folder = folder
+        wait = 'after() { until [ -e "$1" ]; do sleep 0.05; done; }'
+        self.script = f"{wait}; cd {folder}; seq 5; after down; seq 6 10; touch printed; after up; seq 11 15"
+
+    def print_during_outage(self) -> None:
+        (self._folder / "down").touch()
+        wait_until((self._folder / "printed").exists)
+
+    def finish(self) -> None:
+        (self._folder / "up").touch()
+
+
 def test_output_resumes_after_the_node_is_killed_and_restarted(
-    start_node: Callable[..., NodeProcess],
+    start_node: Callable[..., NodeProcess], tmp_path: Path
 ) -> None:
     node = start_node("--no-populate")
-    count = 60
-    script = f"i=0; while [ $i -lt {count} ]; do i=$((i+1)); echo line $i; sleep 0.1; done; exit 5"
+    counter = Counter(tmp_path)
+    script = f"{counter.script}; exit 5"
     process = begin("submit", "--wait", *ONCE, "--", "sh", "-c", script, via=node)
     assert process.stdout is not None
     first = [process.stdout.readline() for _ in range(5)]
     node.kill()
+    counter.print_during_outage()
     node.start()
+    counter.finish()
     rest, err = process.communicate(timeout=HUNG)
-    lines = b"".join([*first, rest]).decode().splitlines()
-    assert lines == [f"line {n + 1}" for n in range(count)], ("each line once, in order", process.returncode, err)
+    assert b"".join([*first, rest]) == Counter.LINES, ("each line once, in order", process.returncode, err)
     assert process.returncode == 5, err
 
 
@@ -276,6 +299,7 @@ def test_validation_error_from_the_node_names_the_flag(idle_node: NodeProcess, w
 # -- arrays and files of jobs ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 def test_an_array_is_waited_for_as_a_whole(running_node: NodeProcess) -> None:
     script = "echo out; echo Error {array_index} >&2; [ {array_index} != 5 ]"
     said = p2pctl("submit", "--wait", *ONCE, "--array", "1-9:2%3", "--", "sh", "-c", script, via=running_node)
@@ -360,6 +384,7 @@ def test_large_jobs_file_is_sent_in_batches_that_keep_dependencies(
 # -- logs --------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 def test_logs_are_read_whole_or_in_parts(running_node: NodeProcess) -> None:
     job = p2pctl("submit", *ONCE, "--", "sh", "-c", "seq 1 9; echo oops >&2", via=running_node).id
     assert p2pctl("wait", job, via=running_node).code == DONE
@@ -550,24 +575,24 @@ def test_jobs_are_listed_page_by_page_and_not_truncated_in_a_pipe(
 # -- several nodes -----------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.campaign("crashes")
 def test_remote_job_is_followed_across_a_node_restart_and_a_leader_change(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, 3, flags=["--no-populate"]) as cluster:
         cluster.start(voters=3)
         leader = cluster.leader()
         asked, runs = cluster.followers()
-        count = 80
-        script = f"i=0; while [ $i -lt {count} ]; do i=$((i+1)); echo line $i; sleep 0.1; done; echo end >&2; exit 6"
+        counter = Counter(tmp_path)
+        script = f"{counter.script}; echo end >&2; exit 6"
         process = begin("submit", "--wait", *ONCE, "--node", runs.node_id, "--", "sh", "-c", script, via=asked)
         assert process.stdout is not None
-        lines = [process.stdout.readline().decode() for _ in range(5)]
+        lines = [process.stdout.readline() for _ in range(5)]
         runs.kill()
         leader.kill()
+        counter.print_during_outage()
         runs.start(wait=False)
-        lines += [process.stdout.readline().decode() for _ in range(5)]
+        lines += [process.stdout.readline() for _ in range(5)]
         leader.start(wait=False)
+        counter.finish()
         rest, err = process.communicate(timeout=HUNG)
-        lines += rest.decode().splitlines(keepends=True)
-        assert lines == [f"line {n + 1}\n" for n in range(count)], "each line once, in order"
+        assert b"".join([*lines, rest]) == Counter.LINES, "each line once, in order"
         assert process.returncode == 6
         assert "end" in err.decode().splitlines()

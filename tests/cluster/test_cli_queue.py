@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import signal
 import subprocess
 import sys
@@ -13,9 +12,10 @@ from pathlib import Path
 import pytest
 
 from tests.support import cli as cli_process
+from tests.support import forked_shell
 from tests.support.cli import DONE, REFUSED, begin, environment
 from tests.support.inside import p2pctl
-from tests.support.nodes import ROOT, NodeProcess, wait_until
+from tests.support.nodes import NodeProcess, wait_until
 from tests.support.patience import HUNG
 from tests.support.programs import needs
 from tests.support.terminals import OnTerminal
@@ -223,12 +223,7 @@ def test_completion_offers_commands_flags_and_values_from_the_node(idle_node: No
 def test_tab_completion_in_a_real_shell(idle_node: NodeProcess, tmp_path: Path, shell: str) -> None:
     """The shell has no completion configured."""
     needs(shell.split()[0])
-    program = tmp_path / "p2pctl"
-    program.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m p2p "$@"\n')
-    program.chmod(0o755)
-    env = environment(
-        idle_node, PATH=f"{tmp_path}:{os.environ['PATH']}", PYTHONPATH=str(ROOT), HOME=str(tmp_path), PS1="> "
-    )
+    env = environment(idle_node, PATH=forked_shell.search_path(), HOME=str(tmp_path), PS1="> ")
     with OnTerminal(shell.split(), cwd=tmp_path, env=env) as seen:
         seen.press(f'eval "$(p2pctl completion {shell.split()[0]})"; echo "lo""aded"\r')
         wait_until(lambda: "loaded" in seen.raw)
@@ -237,7 +232,7 @@ def test_tab_completion_in_a_real_shell(idle_node: NodeProcess, tmp_path: Path, 
         seen.press("n\t")
         wait_until(lambda: "1" in seen.raw.rpartition("n")[2])
         assert "not found" not in seen.raw
-    assert [path.name for path in tmp_path.iterdir()] == ["p2pctl"], "no file is written"
+    assert list(tmp_path.iterdir()) == [], "no file is written"
 
 
 def test_other_shells_have_a_script_too() -> None:

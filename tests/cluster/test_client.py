@@ -38,6 +38,7 @@ def client(node: NodeProcess) -> Client:
     return Client(node.url, working_dir=None, cpus=0.1)
 
 
+@pytest.mark.quick
 def test_function_returns_the_same_value_as_a_local_call(client: Client) -> None:
     job = client.submit(divided, 6, 4)
     assert job.result(NEVER) == 1.5
@@ -48,6 +49,7 @@ def test_function_returns_the_same_value_as_a_local_call(client: Client) -> None
     assert job.record()["name"] == "divided"
 
 
+@pytest.mark.quick
 def test_exception_is_reraised_with_its_traceback_and_not_retried(client: Client) -> None:
     job = client.submit(divided, 1, 0)
     with pytest.raises(ZeroDivisionError) as caught:
@@ -72,6 +74,7 @@ def test_unpicklable_exception_keeps_its_message(client: Client) -> None:
         client.submit(refuse).result(NEVER)
 
 
+@pytest.mark.quick
 def test_map_is_one_array_with_ordered_results(client: Client) -> None:
     mapped = client.map(divided, range(40), itertools.repeat(2), cpus=1)
     assert list(mapped) == [n / 2 for n in range(40)]
@@ -103,6 +106,7 @@ def test_large_arguments_and_results_work_and_an_argument_is_uploaded_once(clien
     assert client.connection.get("/files?prefix=calls/")["files"] == []
 
 
+@pytest.mark.quick
 def test_working_directory_is_uploaded_with_its_modules(
     node: NodeProcess, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -123,6 +127,7 @@ def test_working_directory_is_uploaded_with_its_modules(
     assert command.result(NEVER) == 8, "the refreshed version"
 
 
+@pytest.mark.quick
 def test_command_returns_its_result_and_output(client: Client) -> None:
     job = client.submit(["sh", "-c", 'echo one; echo two; echo "{\\"loss\\": 0.5}" > "$P2P_JOB_DIR/result.json"'])
     assert job.result(NEVER) == {"loss": 0.5}

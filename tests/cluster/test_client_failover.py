@@ -48,6 +48,7 @@ def jobs_named(node: NodeProcess, name: str) -> list[str]:
     return [id for id, job in queue_of(node, consistency="linearizable").items() if job["name"] == name]
 
 
+@pytest.mark.quick
 def test_p2pctl_resends_with_the_key_that_it_printed(cluster: ClusterProcesses) -> None:
     node, words = cluster["n2"], ["--name", "cli", "--no-cwd", "--cpus", "0.1", "--", "true"]
     with scripted(lambda request: losing_submits(node, request)) as proxy:
@@ -58,6 +59,7 @@ def test_p2pctl_resends_with_the_key_that_it_printed(cluster: ClusterProcesses) 
 
 
 @pytest.mark.parametrize("size", [1, 2 << 20], ids=["arguments inline", "arguments as files"])
+@pytest.mark.quick
 def test_client_resends_with_the_key_of_the_error(cluster: ClusterProcesses, size: int) -> None:
     node, name, argument = cluster["n2"], f"sdk-{size}", os.urandom(size)
     with scripted(lambda request: losing_submits(node, request)) as proxy:
@@ -84,6 +86,7 @@ def test_upload_starts_again_on_the_next_node(cluster: ClusterProcesses, tmp_pat
     assert "/keep" in first.requests[-1].path
 
 
+@pytest.mark.quick
 def test_all_clients_survive_the_death_of_the_first_node(
     cluster: ClusterProcesses, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

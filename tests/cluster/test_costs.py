@@ -11,13 +11,11 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.samples import of, samples
-from tests.support import cloud_mock
+from tests.support import cloud_mock, forked_shell
 from tests.support.documents import Page, run
 from tests.support.nodes import ROOT, NodeProcess, node_offering, wait_until
 from tests.support.programs import needs
 from tests.support.scripted_pool import add_pool, run_on_pool
-
-pytestmark = pytest.mark.campaign("crashes")
 
 
 @pytest.fixture
@@ -27,7 +25,8 @@ def node(tmp_path: Path) -> Iterator[NodeProcess]:
 
 
 def test_costs_of_jobs_and_idle_time_add_up_to_what_the_pool_has_spent(node: NodeProcess, tmp_path: Path) -> None:
-    assert "no pool had a machine" in run("p2pctl gpus --usage pool", tmp_path, P2P_URL=node.url)
+    shell = {"P2P_URL": node.url, "PATH": forked_shell.search_path()}
+    assert "no pool had a machine" in run("p2pctl gpus --usage pool", tmp_path, **shell)
     add_pool(node, "rented", tmp_path / "machines", budget=10_000)
     job, machine = run_on_pool(node, user="ann", name="train", max_attempts=1)
     told = wait_until(lambda: of(found := samples(node), "p2p_pool_machines", state="ready") and found)
@@ -37,7 +36,7 @@ def test_costs_of_jobs_and_idle_time_add_up_to_what_the_pool_has_spent(node: Nod
 
     with Page("docs/how-to/costs.md") as page:
         [commands] = page.take("bash")
-    shown = run(commands, tmp_path, P2P_URL=node.url)
+    shown = run(commands, tmp_path, **shell)
     for row in (r"rented( +[\d.,]+){5}", r"ann( +[\d.,]+){3}", rf"{job}( +[\d.,]+){{3}} +ann +train"):
         assert re.search(f"^{row}$", shown, re.MULTILINE), shown
 
@@ -66,7 +65,7 @@ def test_commands_of_the_recipes_add_pools_that_list_their_machines(tmp_path: Pa
     node = NodeProcess(tmp_path, ["--no-populate", "--no-worker"])
     node.environment = mocks
     with node, Page("docs/how-to/pools-clouds.md") as page:
-        run("\n".join(page.take("bash")), ROOT, P2P_URL=node.url, **secrets)
+        run("\n".join(page.take("bash")), ROOT, P2P_URL=node.url, PATH=forked_shell.search_path(), **secrets)
 
         def listed() -> list[str]:
             pools = node.request("GET", "/pools")[1]["pools"]

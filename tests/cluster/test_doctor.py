@@ -5,11 +5,10 @@ from __future__ import annotations
 import json
 import os
 import re
-import signal
 import socket
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -60,172 +59,20 @@ def unhurried(monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(asking, name, HUNG)
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
-    """Three healthy voters with a token."""
-    folder = tmp_path_factory.mktemp("doctor")
-    token = folder / "token"
-    token.write_text(TOKEN)
-    token.chmod(0o600)
-    made = ClusterProcesses(folder, 3, flags=["--no-populate", "--auth-token-file", str(token), "--host", "127.0.0.1"])
-    for node in made.all:
-        node.token = TOKEN
-    try:
-        yield made.start(voters=3)
-    finally:
-        made.destroy()
-
-
-def token_of(cluster: ClusterProcesses) -> str:
-    return str(cluster.folder / "token")
-
-
-def test_healthy_cluster_has_no_problems(cluster: ClusterProcesses) -> None:
-    cluster.wait_voters(3)
-    seen = doctor(cluster["n2"].url, "--token-file", token_of(cluster))
-    assert (seen.code, seen.wrong()) == (WELL, {})
-    well = {row["check"] for row in seen.told["findings"] if row["level"] == "ok"}
-    assert {"alive", "address", "clock", "version", "token", "quorum", "voters", "leader", "daemons", "queue"} <= well
-    text = p2pctl("doctor", "--url", cluster["n2"].url, "--token-file", token_of(cluster))
-    assert text.code == WELL
-    assert TOKEN not in text.out + text.err
-    assert "checks passed; queried" in text.out.splitlines()[-1]
-
-
-def test_wrong_token_is_reported_although_local_reads_are_open(cluster: ClusterProcesses, tmp_path: Path) -> None:
-    other = tmp_path / "other"
-    other.write_text("not-the-token-of-this-cluster")
-    other.chmod(0o600)
-    seen = doctor(cluster["n1"].url, "--token-file", str(other))
-    assert seen.code == WRONG
-    assert seen.says("token", "n1") == "it rejects the given token"
-    assert "not-the-token" not in seen.out
-
-
-def test_token_file_readable_by_others_is_reported_with_a_fix(cluster: ClusterProcesses, tmp_path: Path) -> None:
-    loose = tmp_path / "loose"
-    loose.write_text(TOKEN)
-    loose.chmod(0o644)
-    seen = doctor(cluster["n1"].url, RINGRIFT_CLUSTER_AUTH_TOKEN_FILE=str(loose))
-    assert seen.code == WRONG
-    assert "can be read by others" in seen.says("token_file")
-    assert seen.wrong()["token_file", None]["fix"] == f"chmod 600 {loose}"
-    assert TOKEN not in seen.out
-    nowhere = doctor(cluster["n1"].url, RINGRIFT_CLUSTER_AUTH_TOKEN_FILE=str(tmp_path / "nowhere"))
-    assert "No such file" in nowhere.says("token_file")
-
-
-def test_lost_quorum_is_reported(cluster: ClusterProcesses) -> None:
-    cluster.wait_voters(3)
-    try:
-        cluster["n2"].kill()
-        one = doctor(cluster["n1"].url, "--token-file", token_of(cluster))
-        assert "losing one more voter" in one.says("quorum", level="warning")
-        cluster["n3"].kill()
-        seen = doctor(cluster["n1"].url, "--token-file", token_of(cluster))
-        assert seen.code == WRONG
-        assert "no quorum: 1 of 3 voters are up, and 2 are needed" in seen.says("quorum")
-
-        def known() -> bool:
-            last = doctor(cluster["n1"].url, "--token-file", token_of(cluster))
-            told = last.wrong()
-            return {("alive", "n2"), ("alive", "n3"), ("leader", None), ("quorum", None)} <= set(told)
-
-        wait_until(known, every=0.5)
-    finally:
-        cluster.restore(3)
-
-
-def test_frozen_node_is_distinguished_from_a_dead_one(
-    cluster: ClusterProcesses, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(asking, "ANSWER_SECONDS", 1.5)
-    cluster.wait_voters(3)
-    follower = cluster.followers()[0]
-    try:
-        follower.freeze()
-        asked = next(node for node in cluster.all if node is not follower)
-        seen = doctor(asked.url, "--token-file", token_of(cluster))
-        assert "accepts connections but does not respond" in seen.says("address", follower.node_id)
-        frozen = doctor(follower.url, "--token-file", token_of(cluster))
-        assert frozen.code == WRONG
-        assert "does not respond" in frozen.says("port")
-    finally:
-        cluster.restore(3)
-
-
-def test_one_node_with_another_token_is_named(cluster: ClusterProcesses, tmp_path: Path) -> None:
-    cluster.wait_voters(3)
-    node = cluster.followers()[0]
-    mine = tmp_path / "mine"
-    mine.write_text("somebody-changed-it-on-one-box")
-    mine.chmod(0o600)
-    at = node.flags.index("--auth-token-file") + 1
-    right, node.flags[at] = node.flags[at], str(mine)
-    asked = next(other for other in cluster.all if other is not node)
-    try:
-        node.kill()
-        node.start(wait=False)
-
-        def refused() -> bool:
-            return ("token", node.node_id) in doctor(asked.url, "--token-file", token_of(cluster)).wrong()
-
-        wait_until(refused, every=0.5)
-    finally:
-        node.flags[at] = right
-        node.kill()
-        node.start(wait=False)
-        cluster.restore(3)
-
-
 # -- tests with their own nodes ----------------------------------------------------------------------------------------
 
 
-@pytest.fixture(scope="module")
-def alone(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
-    """A single voter, to which tests add other nodes."""
-    made = ClusterProcesses(tmp_path_factory.mktemp("alone"), 1, flags=["--no-populate"])
-    made["n1"].flags = ["--no-populate"]
-    try:
-        yield made.start()
-    finally:
-        made.destroy()
-
-
-@pytest.fixture
-def add(alone: ClusterProcesses) -> Iterator[Callable[..., NodeProcess]]:
-    """A function that adds a non-voter with the given name. The node leaves at teardown."""
-    added: list[NodeProcess] = []
-
-    def join(name: str, *flags: str, ready: bool = True, **environment: str) -> NodeProcess:
-        node = alone.make(name, "--no-voter", "--peers", alone["n1"].address, *flags)
-        node.environment = environment
-        added.append(node)
-        node.start(wait=ready)
-        wait_until(lambda: state_of(alone, name) == "alive")
-        return node
-
-    yield join
-    for node in added:
-        node.kill(signal.SIGTERM)
-    for node in added:
-        wait_until(lambda node=node: state_of(alone, node.node_id) in ("left", None))
-        node.destroy()
-        del alone.nodes[node.node_id]
-
-
-def state_of(cluster: ClusterProcesses, name: str) -> str | None:
-    """The state of a node as seen by n1."""
-    return cluster["n1"].status()["peers"].get(name, {}).get("state")
-
-
-def test_closed_advertised_port_is_reported_but_advertise_none_is_not(
-    alone: ClusterProcesses, add: Callable[..., NodeProcess]
-) -> None:
+def test_closed_advertised_port_is_reported_but_advertise_none_is_not(tmp_path: Path) -> None:
     closed = free_port()
-    add("shut", "--advertise", f"127.0.0.1:{closed}", ready=False)
-    add("hidden", "--advertise", "none")
-    seen = doctor(alone["n1"].url)
+    with ClusterProcesses(tmp_path, 0, flags=["--no-populate"]) as cluster:
+        first = cluster.make("n1")
+        first.start()
+        for name, address in (("shut", f"127.0.0.1:{closed}"), ("hidden", "none")):
+            cluster.make(name, "--no-voter", "--peers", first.address, "--advertise", address).start(wait=False)
+        cluster["hidden"].wait_ready()
+        for name in ("shut", "hidden"):
+            wait_until(lambda name=name: first.status()["peers"].get(name, {}).get("state") == "alive")
+        seen = doctor(first.url)
     assert seen.code == WRONG
     assert f"at the address it advertises (127.0.0.1:{closed}) nothing is listening" in seen.says("address", "shut")
     assert "advertise" in seen.wrong()["address", "shut"]["fix"]
@@ -376,3 +223,124 @@ def test_invalid_settings_are_reported(tmp_path: Path) -> None:
     (tmp_path / "config/cluster.yaml").write_text(yaml.safe_dump({"prot": 1}))
     seen = doctor(f"http://127.0.0.1:{free_port()}", folder=tmp_path)
     assert "unknown key `prot`" in seen.says("settings")
+
+
+# -- a shared cluster, which starts last so that it does not run beside the other nodes --------------------------------
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
+    """Three healthy voters with a token."""
+    folder = tmp_path_factory.mktemp("doctor")
+    token = folder / "token"
+    token.write_text(TOKEN)
+    token.chmod(0o600)
+    made = ClusterProcesses(folder, 3, flags=["--no-populate", "--auth-token-file", str(token), "--host", "127.0.0.1"])
+    for node in made.all:
+        node.token = TOKEN
+    try:
+        yield made.start(voters=3)
+    finally:
+        made.destroy()
+
+
+def token_of(cluster: ClusterProcesses) -> str:
+    return str(cluster.folder / "token")
+
+
+def test_healthy_cluster_has_no_problems(cluster: ClusterProcesses) -> None:
+    cluster.wait_voters(3)
+    seen = doctor(cluster["n2"].url, "--token-file", token_of(cluster))
+    assert (seen.code, seen.wrong()) == (WELL, {})
+    well = {row["check"] for row in seen.told["findings"] if row["level"] == "ok"}
+    assert {"alive", "address", "clock", "version", "token", "quorum", "voters", "leader", "daemons", "queue"} <= well
+    text = p2pctl("doctor", "--url", cluster["n2"].url, "--token-file", token_of(cluster))
+    assert text.code == WELL
+    assert TOKEN not in text.out + text.err
+    assert "checks passed; queried" in text.out.splitlines()[-1]
+
+
+def test_wrong_token_is_reported_although_local_reads_are_open(cluster: ClusterProcesses, tmp_path: Path) -> None:
+    other = tmp_path / "other"
+    other.write_text("not-the-token-of-this-cluster")
+    other.chmod(0o600)
+    seen = doctor(cluster["n1"].url, "--token-file", str(other))
+    assert seen.code == WRONG
+    assert seen.says("token", "n1") == "it rejects the given token"
+    assert "not-the-token" not in seen.out
+
+
+def test_token_file_readable_by_others_is_reported_with_a_fix(cluster: ClusterProcesses, tmp_path: Path) -> None:
+    loose = tmp_path / "loose"
+    loose.write_text(TOKEN)
+    loose.chmod(0o644)
+    seen = doctor(cluster["n1"].url, RINGRIFT_CLUSTER_AUTH_TOKEN_FILE=str(loose))
+    assert seen.code == WRONG
+    assert "can be read by others" in seen.says("token_file")
+    assert seen.wrong()["token_file", None]["fix"] == f"chmod 600 {loose}"
+    assert TOKEN not in seen.out
+    nowhere = doctor(cluster["n1"].url, RINGRIFT_CLUSTER_AUTH_TOKEN_FILE=str(tmp_path / "nowhere"))
+    assert "No such file" in nowhere.says("token_file")
+
+
+def test_lost_quorum_is_reported(cluster: ClusterProcesses) -> None:
+    cluster.wait_voters(3)
+    try:
+        cluster["n2"].kill()
+        one = doctor(cluster["n1"].url, "--token-file", token_of(cluster))
+        assert "losing one more voter" in one.says("quorum", level="warning")
+        cluster["n3"].kill()
+        seen = doctor(cluster["n1"].url, "--token-file", token_of(cluster))
+        assert seen.code == WRONG
+        assert "no quorum: 1 of 3 voters are up, and 2 are needed" in seen.says("quorum")
+
+        def known() -> bool:
+            last = doctor(cluster["n1"].url, "--token-file", token_of(cluster))
+            told = last.wrong()
+            return {("alive", "n2"), ("alive", "n3"), ("leader", None), ("quorum", None)} <= set(told)
+
+        wait_until(known, every=0.5)
+    finally:
+        cluster.restore(3)
+
+
+def test_frozen_node_is_distinguished_from_a_dead_one(
+    cluster: ClusterProcesses, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(asking, "ANSWER_SECONDS", 1.5)
+    cluster.wait_voters(3)
+    follower = cluster.followers()[0]
+    try:
+        follower.freeze()
+        asked = next(node for node in cluster.all if node is not follower)
+        seen = doctor(asked.url, "--token-file", token_of(cluster))
+        assert "accepts connections but does not respond" in seen.says("address", follower.node_id)
+        frozen = doctor(follower.url, "--token-file", token_of(cluster))
+        assert frozen.code == WRONG
+        assert "does not respond" in frozen.says("port")
+    finally:
+        cluster.restore(3)
+
+
+def test_one_node_with_another_token_is_named(cluster: ClusterProcesses, tmp_path: Path) -> None:
+    cluster.wait_voters(3)
+    node = cluster.followers()[0]
+    mine = tmp_path / "mine"
+    mine.write_text("somebody-changed-it-on-one-box")
+    mine.chmod(0o600)
+    at = node.flags.index("--auth-token-file") + 1
+    right, node.flags[at] = node.flags[at], str(mine)
+    asked = next(other for other in cluster.all if other is not node)
+    try:
+        node.kill()
+        node.start(wait=False)
+
+        def refused() -> bool:
+            return ("token", node.node_id) in doctor(asked.url, "--token-file", token_of(cluster)).wrong()
+
+        wait_until(refused, every=0.5)
+    finally:
+        node.flags[at] = right
+        node.kill()
+        node.start(wait=False)
+        cluster.restore(3)

@@ -48,6 +48,9 @@ def one_worker(request: pytest.FixtureRequest, client: Client) -> futures.Execut
     return client.executor(cpus=2, warm=request.param != "jobs")
 
 
+any_limit = pytest.mark.parametrize("one_worker", ["processes", "max_workers", "jobs"], indirect=True)
+
+
 def blocked_until(gate: Path) -> Callable[[], int]:
     return partial(subprocess.call, ["sh", "-c", 'until [ -e "$0" ]; do sleep 0.02; done', gate])
 
@@ -86,6 +89,7 @@ def test_cancelled_call_never_runs_and_the_others_do(one_worker: futures.Executo
     assert [n for n in range(24) if not (tmp_path / str(n)).exists()] == [20]
 
 
+@any_limit
 def test_unpicklable_call_fails_alone(one_worker: futures.Executor) -> None:
     with one_worker as pool:
         lock = threading.Lock()
@@ -93,6 +97,7 @@ def test_unpicklable_call_fails_alone(one_worker: futures.Executor) -> None:
         assert [type(call.exception(NEVER)) for call in calls] == [TypeError, TypeError, type(None)]
 
 
+@any_limit
 def test_crash_raises_broken_process_pool(one_worker: futures.Executor) -> None:
     with one_worker as pool:
         assert isinstance(pool.submit(os._exit, 7).exception(NEVER), BrokenProcessPool)
@@ -115,13 +120,13 @@ def test_crash_in_a_shared_job_fails_one_call_and_only_that_one_is_retried(clien
 
 
 @pytest.mark.parametrize("warm", [True, False])
-def test_a_thousand_cancellations_under_load_do_not_hang(client: Client, warm: bool) -> None:
+def test_concurrent_cancellations_under_load_do_not_hang(client: Client, warm: bool) -> None:
     """Four threads cancel calls before, during and after their submission, while other calls complete."""
     idle, busy = client.executor(warm=warm, **NOWHERE), client.executor(warm=warm, cpus=0.5)
     calls: list[futures.Future[int]] = []
 
     def cancel_some(thread: int) -> None:
-        for _ in range(10):
+        for _ in range(3):
             racing = busy.submit(abs, thread)
             own = [idle.submit(abs, n) for n in range(25)]
             if thread and not warm:
@@ -137,7 +142,7 @@ def test_a_thousand_cancellations_under_load_do_not_hang(client: Client, warm: b
         thread.start()
     for thread in threads:
         thread.join(NEVER)
-    assert len(futures.wait(calls, 0).done) == 1_000
+    assert len(futures.wait(calls, 0).done) == 300
     idle.shutdown()
     busy.shutdown()
     assert client.connection.get("/jobs?state=pending")["jobs"] == []

@@ -69,19 +69,23 @@ class Environment:
         return {str(path.relative_to(self.packages)): path.read_text() for path in found}
 
 
-@pytest.fixture
-def theirs(tmp_path: Path) -> Path:
-    """A third-party wheel with the same generic top-level names."""
-    info = "somebodys-1.dist-info"
-    files = THEIRS | {
-        f"{info}/METADATA": "Metadata-Version: 2.1\nName: somebodys\nVersion: 1\n",
+def build_wheel(folder: Path, package_name: str, modules: dict[str, str]) -> Path:
+    info = f"{package_name}-1.dist-info"
+    files = modules | {
+        f"{info}/METADATA": f"Metadata-Version: 2.1\nName: {package_name}\nVersion: 1\n",
         f"{info}/WHEEL": "Wheel-Version: 1.0\nGenerator: a test\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
     }
     files[f"{info}/RECORD"] = "".join(f"{name},,\n" for name in (*files, f"{info}/RECORD"))
-    with zipfile.ZipFile(tmp_path / "somebodys-1-py3-none-any.whl", "w") as wheel:
+    with zipfile.ZipFile(folder / f"{package_name}-1-py3-none-any.whl", "w") as wheel:
         for name, text in files.items():
             wheel.writestr(name, text)
     return Path(str(wheel.filename))
+
+
+@pytest.fixture(scope="module")
+def theirs(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A third-party wheel with the same generic top-level names."""
+    return build_wheel(tmp_path_factory.mktemp("wheel"), "somebodys", THEIRS)
 
 
 @pytest.fixture(scope="module")
@@ -91,9 +95,23 @@ def ours() -> Path:
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Iterator[Environment]:
-    yield Environment(tmp_path)
-    wait_until(lambda: not end(tmp_path))
+def place(tmp_path: Path) -> Environment:
+    return Environment(tmp_path)
+
+
+@pytest.fixture(scope="module")
+def running(tmp_path_factory: pytest.TempPathFactory, ours: Path, theirs: Path) -> Iterator[tuple[Environment, str]]:
+    """An environment with their wheel and then ours, and the address of a node that runs in it."""
+    folder, port = tmp_path_factory.mktemp("running"), str(free_port())
+    place = Environment(folder)
+    place.uv("install", theirs)
+    place.uv("install", ours)
+    try:
+        place.run("p2pctl", "node", "start", "--no-populate", "--port", port)
+        yield place, f"localhost:{port}"
+        place.run("p2pctl", "node", "stop", "--port", port)
+    finally:
+        wait_until(lambda: not end(folder))
 
 
 def test_wheel_has_all_source_files_in_its_own_package(ours: Path) -> None:
@@ -126,21 +144,17 @@ def test_conflicting_package_is_installed_after_ours(place: Environment, ours: P
     assert not list(place.packages.glob("*p2p*"))
 
 
-def test_conflicting_package_is_installed_before_ours(place: Environment, ours: Path, theirs: Path) -> None:
+def test_conflicting_package_is_installed_before_ours(running: tuple[Environment, str]) -> None:
     """A node and its jobs work, and a job prints the same as in the user's shell."""
-    place.uv("install", theirs)
-    place.uv("install", ours)
+    place, address = running
     assert place.files().items() >= THEIRS.items()
-    port = str(free_port())
-    place.run("p2pctl", "node", "start", "--no-populate", "--port", port)
-    p2pctl = ("p2pctl", "--url", f"localhost:{port}")
+    p2pctl = ("p2pctl", "--url", address)
     told = place.run("python", "-m", "scripts.train")
     assert json.loads(told)[:4] == ["theirs", "theirs", "theirs", "scripts.train"]
     assert place.run(*p2pctl, "submit", "--wait", "--", "python", "-m", "scripts.train") == told
     tools = "p2pctl --help && p2p-python -m examples.selfplay --help"
     said = place.run(*p2pctl, "submit", "--wait", "--", "sh", "-c", tools)
     assert "Usage: p2pctl" in said and "tournament" in said
-    place.run("p2pctl", "node", "stop", "--port", port)
 
 
 def test_installed_package_ships_itself(place: Environment, ours: Path, tmp_path: Path) -> None:
@@ -157,30 +171,23 @@ def test_installed_package_ships_itself(place: Environment, ours: Path, tmp_path
     assert "Usage: p2pctl" in host.run("p2pctl", "--help")
 
 
-def test_jobs_cannot_install_into_the_environment_of_their_node(place: Environment, ours: Path, theirs: Path) -> None:
+def test_jobs_cannot_install_into_the_environment_of_their_node(
+    running: tuple[Environment, str], tmp_path: Path
+) -> None:
     """The node runs in its user's activated environment, which is therefore first on the PATH of its jobs."""
-    place.uv("install", ours)
+    (place, address), modules = running, {"extra.py": ""}
     (place.bin / "pip").write_text(f"#!{place.bin}/python\nimport runpy; runpy.run_module('pip', run_name='__main__')")
     (place.bin / "pip").chmod(0o755)
-    before, port = place.files(), str(free_port())
-    place.run("p2pctl", "node", "start", "--no-populate", "--port", port)
-    submit = ("p2pctl", "--url", f"localhost:{port}", "submit", "--wait", "--max-attempts", "1", "--working-dir", ".")
-    install = f"install -q --no-index {theirs}"
-    accidents = "".join(
-        f"{installer} {install} 2>&1; "
-        for installer in (
-            "pip",
-            "python -m pip",
-            "python -I -mpip",
-            "uv pip",
-            f"UV_PYTHON={place.bin}/python uv -q pip",
-        )
-    )
-    said = place.run(*submit, "--setup", f"({accidents}) > said; true", "--", "sh", "-c", f"cat said; {accidents} true")
-    assert said.count("would change the Python environment that the node runs in") == 10, said
-    own = f"uv venv -q && uv pip {install} && uv pip {install} --target lib && ls lib/app.py .venv/lib/*/*/app.py"
-    assert len(place.run(*submit, "--", "sh", "-c", own).split()) == 2
+    before = place.files()
+    submit = ("p2pctl", "--url", address, "submit", "--wait", "--max-attempts", "1", "--working-dir", ".")
+    install = f"install -q --no-index {build_wheel(tmp_path, 'extra', modules)}"
+    installers = ("pip", "uv pip", "python -m pip", "python -I -mpip", f"UV_PYTHON={place.bin}/python uv -q pip")
+    accidents = [f"{installer} {install} 2>&1; " for installer in installers]
+    own = f"uv venv -q && uv pip {install} && uv pip {install} --target lib && ls lib/extra.py .venv/lib/*/*/extra.py"
+    setup = f"({''.join(accidents[:3])}) > said; true"
+    said = place.run(*submit, "--setup", setup, "--", "sh", "-c", f"cat said; {''.join(accidents)} {own}")
+    assert said.count("would change the Python environment that the node runs in") == 8, said
+    assert said.count("/extra.py\n") == 2, said
     assert place.files() == before
     place.run(*submit, "--", "sh", "-c", f"env -u P2P_NODE_PREFIX uv pip {install}")
-    assert place.files() == before | THEIRS
-    place.run("p2pctl", "node", "stop", "--port", port)
+    assert place.files() == before | modules

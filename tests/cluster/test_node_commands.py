@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import json
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from tests.support.checkout import end
+from tests.support.cli import Said, p2pctl
 from tests.support.nodes import wait_until
 from tests.support.ports import free_port
 
@@ -23,22 +21,21 @@ def folder(tmp_path: Path):
 def test_a_node_is_started_shown_and_stopped(folder: Path) -> None:
     port = str(free_port())
 
-    def ask(*words: str) -> subprocess.CompletedProcess[str]:
-        order = [sys.executable, "-m", "p2p", "node", *words]
-        return subprocess.run(order, cwd=folder, capture_output=True, text=True, check=False)
+    def node(*words: str) -> Said:
+        return p2pctl("node", *words, cwd=folder)
 
-    def node(*words: str, code: int = 0) -> str:
-        done = ask(*words)
-        assert done.returncode == code, done.stderr
-        return done.stdout + done.stderr
+    def output(*words: str, code: int = 0) -> str:
+        said = node(*words)
+        assert said.code == code, said.err
+        return said.out + said.err
 
-    assert "start one: p2pctl node start" in node("status", "--port", port, code=1)
-    started = ask("start", "--port", port, "--no-populate")
-    assert port in started.stdout + started.stderr
-    assert started.returncode == 0 or "does not respond" in started.stderr, started.stderr  # it started anyway
-    wait_until(lambda: ask("status", "--port", port).returncode == 0)
-    told = json.loads(ask("status", "--json", "--port", port).stdout)
-    assert (told["answers"], told["data_dir"].startswith(str(folder))) == (True, True)
-    assert "listens on" in node("logs", "-n", "1000")
-    assert "has stopped" in node("stop")
-    assert "no node runs" in node("stop", code=1)
+    assert "start one: p2pctl node start" in output("status", "--port", port, code=1)
+    started = node("start", "--port", port, "--no-populate")
+    assert port in started.out + started.err
+    assert started.code == 0 or "does not respond" in started.err, started.err  # it started anyway
+    wait_until(lambda: node("status", "--port", port).code == 0)
+    status = node("status", "--json", "--port", port).json
+    assert (status["answers"], status["data_dir"].startswith(str(folder))) == (True, True)
+    assert "listens on" in output("logs", "-n", "1000")
+    assert "has stopped" in output("stop")
+    assert "no node runs" in output("stop", code=1)

@@ -7,8 +7,8 @@ from pathlib import Path
 import yaml
 
 from tests.runbook import interpreter
-from tests.support.cli import p2pctl
 from tests.support.documents import Page, activated, run
+from tests.support.inside import p2pctl
 from tests.support.nodes import NodeProcess, wait_until
 from tests.support.smtp_server import SmtpServer
 

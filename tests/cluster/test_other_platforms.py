@@ -48,6 +48,10 @@ def laptop(request: pytest.FixtureRequest, running_node: NodeProcess, tmp_path: 
     return Laptop(request.param, running_node, tmp_path / "project")
 
 
+# Windows lacks everything that macOS lacks, and these commands have no code for macOS alone.
+windows_only = pytest.mark.parametrize("laptop", ["win32"], indirect=True)
+
+
 def test_job_is_submitted_with_its_folder_and_fetched(laptop: Laptop) -> None:
     script = laptop.folder / "run.sh"
     script.write_text('#!/bin/sh\necho hello; cp data/x.bin "$P2P_OUTPUT_DIR"; cd "$P2P_OUTPUT_DIR"; touch A a 12:30\n')
@@ -69,6 +73,7 @@ def test_files_are_put_and_got_and_backed_up(laptop: Laptop) -> None:
     assert (laptop.folder / "back/x.bin").read_bytes() == BINARY
 
 
+@windows_only
 def test_job_without_a_working_dir_does_not_start_in_the_laptops_folder(laptop: Laptop) -> None:
     (laptop.folder / "train.py").touch()
     done = laptop.p2pctl(["submit", "--cpus", "0.1", "--wait", "--", "sh", "-c", "pwd", "train.py"])
@@ -76,6 +81,7 @@ def test_job_without_a_working_dir_does_not_start_in_the_laptops_folder(laptop: 
     assert "train.py will not be there; add --working-dir ." in done.stderr
 
 
+@windows_only
 def test_python_client_runs_a_call_and_fetches_files(laptop: Laptop) -> None:
     code = """
 import os, coordination.work_queue, p2p

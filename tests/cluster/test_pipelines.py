@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
+import pytest
+
 from tests.support.cli import DONE
 from tests.support.inside import p2pctl
 from tests.support.nodes import NodeProcess
@@ -22,6 +24,7 @@ def submit(node: NodeProcess, *words: str) -> str:
     return said.out.strip()
 
 
+@pytest.mark.quick
 def test_job_gets_the_members_of_a_grid_as_fetch_does_or_only_the_best(
     running_node: NodeProcess, tmp_path: Path
 ) -> None:
@@ -68,6 +71,7 @@ IN_PLACE = """
 """
 
 
+@pytest.mark.quick
 def test_sources_at_dot_replace_uploaded_files_and_must_not_collide(running_node: NodeProcess, tmp_path: Path) -> None:
     (tmp_path / "sub/data").mkdir(parents=True)
     (tmp_path / "sub/data/a").write_text("stale\n")

@@ -13,6 +13,7 @@ import pytest
 from coordination.jobs.job import JobSpec, Requires
 from p2p import Client
 from p2p.files import git_state
+from tests.support import forked_shell
 from tests.support.cli import DONE, REFUSED, USAGE, Said
 from tests.support.documents import Page, run
 from tests.support.inside import p2pctl
@@ -203,7 +204,8 @@ def test_function_call_with_stored_arguments_is_rerun(node: NodeProcess, project
 def test_guide_runs_as_written(node: NodeProcess, project: Path) -> None:
     commit(project, {"train.py": ""})
     with Page("docs/how-to/rerun.md") as page:
-        assert page.take("text")[0] in run(page.take("bash")[0], project, P2P_URL=node.url)
+        output = run(page.take("bash")[0], project, P2P_URL=node.url, PATH=forked_shell.search_path())
+        assert page.take("text")[0] in output
     assert (project.parent / "first-code/train.py").exists()
 
 

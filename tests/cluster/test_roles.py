@@ -23,9 +23,10 @@ from p2p.api.server.permissions import ADMIN, MEMBER, NODE, OPEN, ROLES, VIEWER
 from p2p.client.warm.channel import Channel
 from tests.cluster.streams import streaming
 from tests.support.certificates import Authority
-from tests.support.cli import DONE, REFUSED, USAGE, Said, begin, p2pctl
+from tests.support.cli import DONE, REFUSED, USAGE, Said, begin
 from tests.support.described import Described
 from tests.support.documents import Page
+from tests.support.inside import p2pctl
 from tests.support.nodes import NEVER, ClusterProcesses, NodeProcess, wait_until
 
 TOKEN = "a-token-that-only-tests-have"
@@ -83,6 +84,7 @@ def try_route(connection: http.client.HTTPConnection, route: str, headers: dict[
         return response.status, response.read().decode(errors="replace")
 
 
+@pytest.mark.quick
 def test_every_route_with_every_role(team: Team) -> None:
     def bearer(token: str) -> dict[str, str]:
         return {"Authorization": f"Bearer {token}"}
@@ -107,6 +109,7 @@ def test_every_route_with_every_role(team: Team) -> None:
         connection.close()
 
 
+@pytest.mark.quick
 def test_worker_behind_nat_follows_changes_of_tokens(team: Team) -> None:
     eve = with_token(team.worker, team.add("eve", "member"))
     job = eve.submit(command=["sh", "-c", "echo started; exec sleep 600"], requires={"node": "n2", "cpus": 0.1})

@@ -11,8 +11,10 @@ from pathlib import Path
 import pytest
 
 from p2p import Client
-from tests.support.cli import Said, p2pctl
+from tests.support import forked_shell
+from tests.support.cli import Said
 from tests.support.documents import Page, run
+from tests.support.inside import p2pctl
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 
 TOKEN = "token-token-token-token"
@@ -72,7 +74,8 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
 
 def test_example_runs_as_written(pair: Pair, tmp_path: Path) -> None:
     with Page("docs/how-to/secrets.md") as page:
-        said = run("\n".join(page.take("bash")), tmp_path, P2P_URL=pair.leader.url, **pair.variables)
+        commands = "\n".join(page.take("bash"))
+    said = run(commands, tmp_path, P2P_URL=pair.leader.url, PATH=forked_shell.search_path(), **pair.variables)
     assert "the token is ***\n" in said
 
 

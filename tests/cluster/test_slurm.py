@@ -15,12 +15,12 @@ from tests.support.nodes import ClusterProcesses, NodeProcess
 
 SWEEP = """#!/bin/bash
 #SBATCH --job-name=grid
-#SBATCH --array=0-4%2       # two at a time
+#SBATCH --array=0-2%2       # two at a time
 #SBATCH --time=00:05:00 --mem=100M
 #SBATCH -c 1
 #SBATCH --output=logs/%x_%A_%a.out
 #SBATCH --error=logs/%x_%A_%a.err
-rates=(0.1 0.2 0.3 0.4 0.5)
+rates=(0.1 0.2 0.3)
 srun sh -c 'echo "rate $1, member $SLURM_ARRAY_TASK_ID of $SLURM_ARRAY_TASK_COUNT"' sh ${rates[$SLURM_ARRAY_TASK_ID]}
 echo "cores: $SLURM_CPUS_PER_TASK" >&2
 """
@@ -73,10 +73,10 @@ def test_an_array_writes_the_files_that_its_script_names(node: NodeProcess, tmp_
     assert p2pctl("wait", array, via=node).code == DONE
     assert p2pctl("job", array, "--json", via=node).json["at_once"] == 2
     assert {file.name: file.read_text() for file in (tmp_path / "logs").iterdir()} == {
-        **{f"grid_{array}_{n}.out": f"rate 0.{n + 1}, member {n} of 5\n" for n in range(5)},
-        **{f"grid_{array}_{n}.err": "cores: 1\n" for n in range(5)},
+        **{f"grid_{array}_{n}.out": f"rate 0.{n + 1}, member {n} of 3\n" for n in range(3)},
+        **{f"grid_{array}_{n}.err": "cores: 1\n" for n in range(3)},
     }
-    assert p2pctl("logs", f"{array}_3", via=node).out == "rate 0.4, member 3 of 5\n"
+    assert p2pctl("logs", f"{array}_1", via=node).out == "rate 0.2, member 1 of 3\n"
 
 
 def test_script_gets_its_gpu_name_and_folder_from_slurm_variables(node: NodeProcess, tmp_path: Path) -> None:

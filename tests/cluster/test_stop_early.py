@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+from tests.support import forked_shell
 from tests.support.cli import DONE
 from tests.support.documents import Page, run
 from tests.support.inside import p2pctl
@@ -74,6 +75,6 @@ def test_save_that_outlasts_the_grace_period_is_kept_with_a_warning(running_node
 
 def test_example_of_the_docs_runs_as_written(running_node: NodeProcess, tmp_path: Path) -> None:
     with Page("docs/how-to/stop-early.md") as page:
-        output = run("\n".join(page.take("bash")), tmp_path, P2P_URL=running_node.url)
+        output = run("\n".join(page.take("bash")), tmp_path, P2P_URL=running_node.url, PATH=forked_shell.search_path())
     assert "2 completed (1 stopped early)" in output
     assert "stopped early at report 2 of val: 0.5 missed the cutoff 0.1 (the lowest 1 of 2 runs)" in output
