@@ -29,7 +29,7 @@ PARTS = {
     "properties": "many new examples for every property test, and queues with thousands of jobs",
     "crashes": "kill -9 at random moments, and long runs of the demo and of pools",
     "interfaces": "Schemathesis on the HTTP API, and every dashboard page at every size",
-    "libraries": "third-party libraries and engines on one machine",
+    "libraries": "third-party libraries and engines on one machine, and all scripts recorded under Slurm",
     "faults": "every fault of tests/tools/regressions.py is reintroduced and must be found",
     "versions": "the lowest dependency versions",
     "slurm": "a real Slurm",

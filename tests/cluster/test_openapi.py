@@ -1,8 +1,8 @@
 """Schemathesis checks a running node against its OpenAPI document.
 
 ``schemathesis.toml`` and `schemathesis_hooks` explain what is excluded. A node with a token gets one example per
-operation, and the campaign adds more examples and sequences of requests. ``P2P_CAMPAIGN=N`` runs N much longer rounds
-that also try the boundary values of every field, each with a different seed, which is printed on failure.
+operation, and the campaign adds more examples, boundary values and sequences of requests. ``P2P_CAMPAIGN=N`` runs N
+longer rounds, each with a different seed, which is printed on failure.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from tests.support.patience import HUNG
 ROUNDS = int(os.environ.get("P2P_CAMPAIGN", "0"))
 SEED = int(os.environ.get("P2P_SEED", "0")) or 1
 EXAMPLES = 15 if ROUNDS else 5
-PHASES = "examples,coverage,fuzzing,stateful" if ROUNDS else "examples,fuzzing,stateful"
+PHASES = "examples,coverage,fuzzing,stateful"
 SECONDS = 3600.0  # far more than a run takes on any machine
 TOKEN = "a-token-of-the-tests-only"
 # Log text that indicates a bug, from Python and from `p2p.api.server.errors`.
