@@ -161,7 +161,7 @@ class Deployment:
         """Start the node from a shell, with its clocks set back by `ago` seconds."""
         self.clock.write_text(str(ago))
         command = "nohup python scripts/p2p_orchestrator.py > logs/p2p.log 2>&1 &"
-        clock = {"RUNBOOK_CLOCK": str(self.clock)}
+        clock = {"RUNBOOK_CLOCK": str(self.clock)} if ago else {}
         subprocess.run(["bash", "-c", command], cwd=self.project, env=self.environment | clock, check=True)
         wait_until(self.ready)
 

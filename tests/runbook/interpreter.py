@@ -10,9 +10,11 @@ file ``sick`` exists in the home, querying disk usage fails with EIO, as on a fa
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import functools
 import gc
+import importlib
 import marshal
 import os
 import runpy
@@ -23,7 +25,7 @@ import subprocess
 import sys
 import time
 from pathlib import Path
-from typing import Any
+from typing import Any, NoReturn
 
 from p2p.syscalls import ProcessHandle, first_ready
 from tests.support import forked
@@ -31,6 +33,11 @@ from tests.support.patience import HUNG
 
 MOST_BYTES = 128 << 10
 NODE = "p2p_orchestrator.py"
+PRELOADED = (
+    *("p2p.main", "p2p.cli.main", "p2p.cli.client", "p2p.loops.job_loops", "tests.runbook.repl"),
+    *("coordination.work_queue", "coordination.daemon_manager", "coordination.unified_queue_populator"),
+)
+COMMANDS = ("status", "jobs", "logs", "stuck", "daemons", "node", "nodes", "voters", "files")  # those used most
 # Uses `_socket`, because importing `socket` would double the startup time.
 CLIENT = """#!{python} -ISs
 import _socket, array, marshal, os, sys
@@ -177,7 +184,7 @@ def _run(words: list[str]) -> int:
     if words[:2] == ["-m", "p2p"]:
         from p2p.cli.main import main as order
 
-        return order(words[2:])
+        _exit(order(words[2:]))
     sys.path.insert(0, "" if words[0] in ("-m", "-c") else os.path.dirname(words[0]))  # noqa: PTH120
     if words[0] == "-m":
         sys.argv = words[1:]
@@ -188,7 +195,25 @@ def _run(words: list[str]) -> int:
     else:
         sys.argv = words
         runpy.run_path(words[0], run_name="__main__")
+        if words[0].endswith("/repl.py"):
+            _exit(0)
     return 0
+
+
+def _preload() -> None:
+    from p2p.cli import app
+
+    for module in (*PRELOADED, *(app.COMMANDS[command].module for command in COMMANDS)):
+        importlib.import_module(module)
+
+
+def _exit(code: int) -> NoReturn:
+    """Exits without the teardown of the interpreter, which would copy all of the server's memory."""
+    atexit._run_exitfuncs()
+    for stream in (sys.stdout, sys.stderr):
+        with contextlib.suppress(OSError, ValueError):
+            stream.flush()
+    os._exit(code)
 
 
 def main() -> int:
@@ -199,11 +224,7 @@ def main() -> int:
     _set_back()
     _sicken()
     _take_time()
-    import p2p.cli.commands.voters
-    import p2p.loops.job_loops
-    import p2p.main  # noqa: F401
-    import tests.runbook.repl  # noqa: F401
-
+    _preload()
     gc.freeze()
     words = _serve(listener, until)
     return 0 if words is None else _run(words)

@@ -23,6 +23,7 @@ Scene = Callable[[Deployment], Steps]
 
 HOUR, DAY = 3_600, 86_400
 SILENT = ("sleep", "600")
+ACTIVE = ("bash", "-c", "exec 3<> <(:); while :; do echo alive; read -t 0.05 -u 3; done")  # starts no processes
 SCENES: dict[str, Scene] = {}
 SETTINGS: dict[str, dict[str, Any]] = {}
 
@@ -64,7 +65,7 @@ def stick(d: Deployment, n: int = 2, *, ago: float = 2 * HOUR, left: float = 0.0
     if not d.ready():
         d.start(ago=ago)
     before = {job["id"] for job in d.ask("/jobs?state=running")["jobs"]}
-    healthy = run_jobs(d, 1, "sh", "-c", "while :; do echo alive; sleep 0.05; done", requires={"cpus": 0.1})
+    healthy = run_jobs(d, 1, *ACTIVE, requires={"cpus": 0.1})
     jobs = run_jobs(d, n, *SILENT, requires={"cpus": 0.1})
     wait_until(
         lambda: all(d.job(job).get("last_sign_of_life_seconds", 0) > 0.2 for job in jobs)
@@ -179,7 +180,8 @@ def with_a_token(d: Deployment) -> Steps:
 @scene("Stall or slow queue?")
 def stall_or_slow(d: Deployment) -> Steps:
     d.start()
-    d.order("/jobs", jobs=[{"command": ["sleep", "0.1"], "max_attempts": 1}] * 60)
+    d.submit("sleep", "0.1", array="1-2000%1")
+    wait_until(lambda: d.queue()["completed_hour"])
     done = yield RELEASED
     label, _, number = done.output.strip().rpartition(" ")
     assert label == "completed meanwhile:"
@@ -476,7 +478,7 @@ def full_reset(d: Deployment) -> Steps:
 @scene("The job reaper", reaper={"interval_seconds": 0.2, "stuck_job_threshold_seconds": HOUR})
 def job_reaper(d: Deployment) -> Steps:
     d.start(ago=2 * HOUR)
-    healthy = run_jobs(d, 1, "sh", "-c", "while :; do echo alive; sleep 0.05; done")[0]
+    healthy = run_jobs(d, 1, *ACTIVE)[0]
     silent = run_jobs(d, 1, *SILENT)[0]
     wait_until(lambda: d.job(silent).get("last_sign_of_life_seconds", 0) > 0.2)
     begun, *ghost = vanish(d, "ghost", 3)

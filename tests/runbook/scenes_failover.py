@@ -133,10 +133,11 @@ def partitions(f: Fleet) -> Steps:
 
 @scene("Reading links and voters")
 def links_and_voters(f: Fleet) -> Steps:
-    f.lead("box-3")
+    f.here.kill(signal.SIGTERM)  # a node counts rejected links since its start, and other scenes freeze its peers
+    f.heal().lead("box-3")
     done = yield
     assert {line.split()[0] for line in done.output.splitlines()[1:4]} == set(VOTERS)
     links = json.loads(done.output[done.output.index("{") :])
     seen = {(link["voter"].partition("@")[0], link["channel"], link["dialed"]) for link in links["links"]}
     assert {("box-3", "control", True), ("box-3", "log", False)} <= seen
-    assert links["refused"].keys() <= {"no hello in time"}  # counts since the start, and earlier scenes freeze nodes
+    assert not links["refused"]

@@ -22,7 +22,7 @@ import yaml
 from tests.runbook.deployment import NODE_ID, Deployment
 from tests.runbook.fleet import START
 from tests.runbook.pages import Steps
-from tests.runbook.scenes import Scene, leap, run_jobs
+from tests.runbook.scenes import ACTIVE, Scene, leap, run_jobs
 from tests.support.nodes import ROOT, wait_until
 from tests.support.patience import HUNG
 
@@ -109,7 +109,7 @@ def idle_job(d: Deployment, does: str = "exec sleep 600") -> str:
     begin(d, ago=1_200)
     script = f"echo started; echo 'waiting for rank 3' >&2; {does}"
     job = run_jobs(d, 1, "sh", "-c", script, requires={"gpus": 1, "cpus": 1})[0]
-    run_jobs(d, 1, "sh", "-c", "while :; do echo alive; sleep 0.05; done", requires={"cpus": 1})
+    run_jobs(d, 1, *ACTIVE, requires={"cpus": 1})
     wait_until(lambda: d.job(job).get("last_sign_of_life_seconds", 0) > 0.5)
 
     def told() -> bool:

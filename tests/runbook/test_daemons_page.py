@@ -49,7 +49,6 @@ def test_the_commands_of_the_index_work(box: Deployment) -> None:
     index.play("Run the doctor", scene, box)
 
 
-@pytest.mark.campaign("interfaces")
 @pytest.mark.parametrize("section", PAGE.sections)
 def test_section_works_as_documented(section: str, box: Deployment) -> None:
     PAGE.play(section, SCENES[section], box)

@@ -13,13 +13,11 @@ __all__ = ["shared_fleet"]
 ORDER = sorted((name for name in PAGE.sections if name != RESET), key=lambda name: name != "Start a cluster")
 
 
-@pytest.mark.campaign("interfaces")
 @pytest.mark.parametrize("section", ORDER)
 def test_section_works_as_documented(section: str, shared_fleet: Fleet) -> None:
     PAGE.play(section, SCENES[section], shared_fleet if section in UNHEALED else shared_fleet.heal())
 
 
-@pytest.mark.campaign("interfaces")
 def test_changing_the_token_keeps_jobs_running(shared_fleet: Fleet) -> None:
     change_the_token(shared_fleet.heal())
 

@@ -10,12 +10,12 @@ from tests.runbook import pages, scenes
 from tests.runbook.deployment import Deployment
 from tests.support.nodes import ROOT
 
+pytestmark = pytest.mark.quick
 PAGE = pages.Page(ROOT / "docs/runbooks/WORK_QUEUE_STALLS.md")
 RELEASED = pages.Page(Path(__file__).with_name("released_commands.md")).sections
 SECTIONS = [*(RELEASED | PAGE.sections)]
 
 
-@pytest.mark.campaign("interfaces")
 @pytest.mark.parametrize("section", SECTIONS)
 def test_section_works_as_documented(section: str, tmp_path: Path) -> None:
     deployment = Deployment(tmp_path / "home", **scenes.SETTINGS[section])
