@@ -14,7 +14,8 @@ import pytest
 from p2p.backup.prune import HOUR, expired
 from p2p.files.content import CHUNK_BYTES, digest_of
 from p2p.filestore.archive import ManifestKey, chunk_key
-from tests.support.cli import DONE, REFUSED, USAGE, p2pctl
+from tests.support.cli import DONE, REFUSED, USAGE
+from tests.support.inside import p2pctl
 from tests.support.nodes import NodeProcess, wait_until
 
 SIZE = CHUNK_BYTES + 1_000_000

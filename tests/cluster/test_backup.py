@@ -14,8 +14,9 @@ import yaml
 from config.settings import ArchiveSettings
 from p2p.files.content import digest_of
 from p2p.filestore.archive import chunk_key
-from tests.support.cli import DONE, REFUSED, USAGE, p2pctl
+from tests.support.cli import DONE, REFUSED, USAGE
 from tests.support.documents import Page, run
+from tests.support.inside import p2pctl
 from tests.support.nodes import QUICK, NodeProcess
 from tests.support.sshd import FleetOfHosts
 

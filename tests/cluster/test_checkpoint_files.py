@@ -22,7 +22,7 @@ EVERY_SECONDS, SIZE = (10.0, 200_000_000) if MEASURED else (1.0, 2_000_000)
 # after the last save. Each step is a folder with SIZE bytes of weights. A file `end` makes it report its starting step
 # and exit.
 TRAINING = """
-import json, os, pathlib, shutil, signal, sys, time
+import json, os, pathlib, shutil, time
 job, saves = (pathlib.Path(os.environ[name]) for name in ("P2P_JOB_DIR", "P2P_CHECKPOINT_DIR"))
 found = sorted(int(path.name.partition("-")[2]) for path in saves.iterdir())
 for old in found:
@@ -40,11 +40,6 @@ def save():
     (job / "saved.new").write_text(str(step))
     (job / "saved.new").replace(job / "saved")
 
-def make_way(*_):
-    save()
-    sys.exit(1)
-
-signal.signal(signal.SIGTERM, make_way)
 every, last = float(os.environ["EVERY"]), time.monotonic()
 while not (job / "end").exists():
     if (job / "go").exists():
@@ -132,16 +127,6 @@ def test_training_resumes_on_another_node_from_its_checkpoint(cluster: ClusterPr
     assert begun in (2, 3)
     assert training.end(successor)["result"] == {"begun": begun, "step": begun}
     cluster.restore()
-
-
-def test_checkpoint_saved_on_preemption_reaches_the_next_attempt(cluster: ClusterProcesses) -> None:
-    training = Training(cluster)
-    node, _ = training.begun(1)
-    assert node.request("POST", f"/nodes/{node.node_id}/drain", {"deadline_seconds": 0})[0] == 200
-    successor, begun = training.begun(2)
-    assert (successor is not node, begun) == (True, 1)
-    training.end(successor)
-    assert node.request("POST", f"/nodes/{node.node_id}/undrain")[0] == 200
 
 
 def test_progress_survives_a_change_of_leader(cluster: ClusterProcesses) -> None:

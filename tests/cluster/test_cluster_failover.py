@@ -29,6 +29,7 @@ def whole(cluster: ClusterProcesses) -> Iterator[None]:
     cluster.restore()
 
 
+@pytest.mark.quick
 def test_kill_9_of_the_leader_loses_and_duplicates_nothing(cluster: ClusterProcesses) -> None:
     """The killed node catches up after its restart."""
     leader = cluster.leader()
@@ -43,6 +44,7 @@ def test_kill_9_of_the_leader_loses_and_duplicates_nothing(cluster: ClusterProce
     check(clients, cluster)
 
 
+@pytest.mark.quick
 def test_leader_frozen_past_its_term_acknowledges_only_committed_writes(cluster: ClusterProcesses) -> None:
     leader = cluster.leader()
     term = leader.status()["term"]
@@ -77,6 +79,7 @@ def test_leader_frozen_past_its_term_acknowledges_only_committed_writes(cluster:
     check(clients, cluster)
 
 
+@pytest.mark.quick
 def test_cluster_resumes_after_all_voters_are_killed_together(cluster: ClusterProcesses) -> None:
     """The founder restarts without --peers, as it may have been started the first time."""
     first = cluster["n1"]

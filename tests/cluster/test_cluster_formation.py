@@ -69,6 +69,49 @@ def cluster_id(node: NodeProcess) -> str:
     return str(node.status()["cluster_id"])
 
 
+# The next two tests come before those of the shared cluster, so that only one cluster runs at a time.
+def test_two_clusters_never_merge_and_a_second_node_joins_as_a_learner(tmp_path: Path) -> None:
+    """Two voters would tolerate no failure, and losing either one would stop the cluster."""
+    with ClusterProcesses(tmp_path, 0) as nodes:
+        one, two, blank = (nodes.make(name) for name in ("n1", "n2", "n3"))
+        one.start()
+        two.start()
+        ids = cluster_id(one), cluster_id(two)
+        jobs = one.submit(command=["true"]), two.submit(command=["true"])
+        assert two.kill(15) == 0
+        two.flags += ["--peers", one.address]
+        two.start()
+        blank.flags += ["--peers", f"{one.address},{two.address}"]
+        blank.start(wait=False)
+        for node in (one, two):
+            wait_until(lambda node=node: all(cluster in node.log_text for cluster in ids))
+        wait_until(lambda: all(cluster in reason(blank) for cluster in ids))
+        assert "never merge" in reason(blank)
+        for node, cluster, job in zip((one, two), ids, jobs, strict=True):
+            assert cluster_id(node) == cluster
+            assert [record["id"] for record in node.request("GET", "/jobs")[1]["jobs"]] == [job]
+        two.kill()
+        blank.kill()
+        blank.flags[-1] = one.address
+        blank.start()
+        wait_until(lambda: one.status().get("learners") == ["n3"])
+        assert set(nodes.wait_equal()) == {jobs[0]}
+        assert one.status()["voters"] == ["n1"]
+
+
+def test_idle_wan_nodes_started_together_vote_without_a_stabilization_wait(tmp_path: Path) -> None:
+    settings = {"cluster": {"profile": "wan", "young_steady_seconds": 3600}}
+    with ClusterProcesses(tmp_path, 3, settings=settings) as nodes:
+        leader = nodes.start().wait_voters(3)
+        wait_until(lambda: leader.request("GET", "/admin/voters")[1]["fault_tolerance"]["failures"] == 1)
+        leader.kill()
+        survivor = nodes.leader(other_than=leader, seconds=NEVER)
+        assert survivor.submit(command=["true"])
+        tolerance = survivor.request("GET", "/admin/voters")[1]["fault_tolerance"]
+        assert tolerance["failures"] == 0
+        assert tolerance["warning"].startswith("the cluster cannot survive another failure")
+
+
 def test_three_nodes_found_one_cluster_once_all_are_up(cluster: ClusterProcesses) -> None:
     early = [cluster["n1"], cluster["n2"]]
     for node in early:
@@ -113,45 +156,3 @@ def test_node_with_a_duplicate_id_exits_with_an_error(
     assert "already has the node id n1" in twin.log_text
     assert "Traceback" not in twin.log_text
     assert all(node.running for node in cluster.all)
-
-
-def test_two_clusters_never_merge_and_a_second_node_joins_as_a_learner(tmp_path: Path) -> None:
-    """Two voters would tolerate no failure, and losing either one would stop the cluster."""
-    with ClusterProcesses(tmp_path, 0) as nodes:
-        one, two, blank = (nodes.make(name) for name in ("n1", "n2", "n3"))
-        one.start()
-        two.start()
-        ids = cluster_id(one), cluster_id(two)
-        jobs = one.submit(command=["true"]), two.submit(command=["true"])
-        assert two.kill(15) == 0
-        two.flags += ["--peers", one.address]
-        two.start()
-        blank.flags += ["--peers", f"{one.address},{two.address}"]
-        blank.start(wait=False)
-        for node in (one, two):
-            wait_until(lambda node=node: all(cluster in node.log_text for cluster in ids))
-        wait_until(lambda: all(cluster in reason(blank) for cluster in ids))
-        assert "never merge" in reason(blank)
-        for node, cluster, job in zip((one, two), ids, jobs, strict=True):
-            assert cluster_id(node) == cluster
-            assert [record["id"] for record in node.request("GET", "/jobs")[1]["jobs"]] == [job]
-        two.kill()
-        blank.kill()
-        blank.flags[-1] = one.address
-        blank.start()
-        wait_until(lambda: one.status().get("learners") == ["n3"])
-        assert set(nodes.wait_equal()) == {jobs[0]}
-        assert one.status()["voters"] == ["n1"]
-
-
-def test_idle_wan_nodes_started_together_vote_without_a_stabilization_wait(tmp_path: Path) -> None:
-    settings = {"cluster": {"profile": "wan", "young_steady_seconds": 3600}}
-    with ClusterProcesses(tmp_path, 3, settings=settings) as nodes:
-        leader = nodes.start().wait_voters(3)
-        wait_until(lambda: leader.request("GET", "/admin/voters")[1]["fault_tolerance"]["failures"] == 1)
-        leader.kill()
-        survivor = nodes.leader(other_than=leader, seconds=NEVER)
-        assert survivor.submit(command=["true"])
-        tolerance = survivor.request("GET", "/admin/voters")[1]["fault_tolerance"]
-        assert tolerance["failures"] == 0
-        assert tolerance["warning"].startswith("the cluster cannot survive another failure")

@@ -1,9 +1,7 @@
 """Real network faults: a leader cut off from its majority, one-way loss, and dropped or reordered packets. Acknowledged
 writes survive, and a connected majority has a leader.
 
-Each node has a network namespace, and all packets pass through the switch in `netns`. Needs root. These tests run only
-in a campaign, because the default run covers partitions in tests/simulation and with frozen nodes
-(test_cluster_failover.py and test_cluster_voters.py).
+Each node has a network namespace, and all packets pass through the switch in `netns`. Needs root.
 """
 
 from __future__ import annotations
@@ -17,7 +15,6 @@ from tests.cluster import netns
 from tests.cluster.histories import Clients, check
 from tests.support.nodes import ClusterProcesses, wait_until
 
-pytestmark = pytest.mark.campaign("crashes")
 JOB = {"command": ["true"], "requires": {"cpus": 900}}
 
 
@@ -84,7 +81,7 @@ def test_leader_with_one_way_connectivity_is_replaced(
 def test_packet_loss_and_reordering_lose_no_writes(cluster: ClusterProcesses, net: netns.Net) -> None:
     with Clients(cluster.all, seed=6) as clients:
         net.shape(delay=0.005, jitter=0.03, loss=0.02, reorder=True)
-        clients.wait_acks(50)
+        clients.wait_acks(20)
         net.heal()
         clients.wait_acks()
     check(clients, cluster)

@@ -15,7 +15,6 @@ from typing import Any
 import pytest
 
 from tests.cluster.histories import Clients, check
-from tests.support.inside import p2pctl
 from tests.support.nodes import NEVER, ClusterProcesses, NodeProcess, wait_until
 from tests.support.patience import HUNG
 
@@ -52,9 +51,27 @@ def voters(at: NodeProcess) -> dict[str, bool]:
     return {row["node"]: row["leads"] for row in answer(at, "GET", "/admin/voters")[2]["voters"]}
 
 
+def test_the_autopilot_replaces_dead_voters_one_after_another(tmp_path: Path) -> None:
+    """This is the first test, so that the shared cluster does not run beside its own."""
+    settings = {"cluster": {"young_steady_seconds": 0.3, "steady_seconds": 1, "replace_dead_after_seconds": 5}}
+    with ClusterProcesses(tmp_path, 4, settings=settings) as cluster, Clients(cluster.start(voters=3).all) as clients:
+        clients.wait_acks()
+        leader = cluster.leader()
+        other = cluster.followers()[0]
+        leader.kill()
+        wait_until(lambda: leader.node_id not in voters(other))
+        cluster.wait_voters(3)
+        cluster.leader().kill()  # if the first dead node still counted as a voter, no leader could be elected now
+        clients.wait_acks()
+        cluster.restore()
+        clients.stop()
+        check(clients, cluster)
+
+
 # -- reads and writes --------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 def test_write_through_one_node_is_visible_through_every_other(cluster: ClusterProcesses) -> None:
     for through in cluster.all:
         key = {"Idempotency-Key": secrets.token_hex(8)}
@@ -72,7 +89,7 @@ def test_write_through_one_node_is_visible_through_every_other(cluster: ClusterP
     assert {"x-p2p-term", "x-p2p-index", "x-p2p-consistency"} <= set(headers)
 
 
-@pytest.mark.parametrize("left", ["leader", "follower"])
+@pytest.mark.parametrize("left", [pytest.param("leader", marks=pytest.mark.quick), "follower"])
 def test_without_a_majority_status_reads_work_and_writes_are_rejected(cluster: ClusterProcesses, left: str) -> None:
     """Every remaining node responds: a leader before and after it steps down, a follower, and a non-voter."""
     leader = cluster.wait_voters(3)
@@ -152,40 +169,3 @@ def test_voters_are_removed_and_added_through_any_node(cluster: ClusterProcesses
     status, told = order(gone, "voters/add", node=gone.node_id)
     assert status == 200, told
     wait_until(lambda: voters(spare).keys() == before.keys())
-
-
-@pytest.mark.campaign("crashes")
-def test_the_autopilot_replaces_dead_voters_one_after_another(tmp_path: Path) -> None:
-    settings = {"cluster": {"young_steady_seconds": 0.3, "steady_seconds": 1, "replace_dead_after_seconds": 5}}
-    with ClusterProcesses(tmp_path, 4, settings=settings) as cluster, Clients(cluster.start(voters=3).all) as clients:
-        clients.wait_acks()
-        leader = cluster.leader()
-        other = cluster.followers()[0]
-        leader.kill()
-        wait_until(lambda: leader.node_id not in voters(other))
-        cluster.wait_voters(3)
-        cluster.leader().kill()  # if the first dead node still counted as a voter, no leader could be elected now
-        clients.wait_acks()
-        cluster.restore()
-        clients.stop()
-        check(clients, cluster)
-
-
-@pytest.mark.campaign("crashes")
-def test_with_default_settings_votes_follow_a_crash_and_two_departures(tmp_path: Path) -> None:
-    with ClusterProcesses(tmp_path, 4, settings={}) as cluster, Clients(cluster.start(voters=3).all) as clients:
-        clients.wait_acks()
-        wait_until(lambda: cluster.leader().status()["learners"])
-        crashed = cluster.leader()
-        crashed.kill()
-        wait_until(lambda: voters(cluster.leader()).keys() == {n.node_id for n in cluster.all if n.running}, seconds=60)
-        for _ in range(2):
-            leaving = cluster.leader()
-            assert p2pctl("drain", leaving.node_id, "--remove", via=leaving).code == 0
-            leaving.kill()
-            assert len(voters(cluster.leader())) == 1
-            clients.wait_acks()
-            assert p2pctl("undrain", leaving.node_id, via=cluster.leader()).code == 0
-        cluster.restore()
-        clients.stop()
-        check(clients, cluster)

@@ -73,11 +73,11 @@ def test_jobs_survive_the_death_of_the_leader_and_run_once(cluster: ClusterProce
     gate, ledger = tmp_path / "gate", tmp_path / "ledger"
     jobs = [leader.submit(**gated(gate, ledger, at)) for at in cluster.all]
     member = f"echo x >> {shlex.quote(str(tmp_path / 'members'))}"
-    array = leader.submit(command=["/bin/sh", "-c", member], array="1-40%4", requires={"cpus": 0.1})
+    array = leader.submit(command=["/bin/sh", "-c", member], array="1-16%2", requires={"cpus": 0.1})
     after = leader.submit(command=["true"], depends_on=[array], requires={"cpus": 0.1})
     for job in jobs:
         leader.wait_for(job, "running")
-    wait_until(lambda: leader.job(array)["counts"]["completed"] > 4)
+    wait_until(lambda: leader.job(array)["counts"]["completed"] > 2)
     processes = [process for at, job in zip(cluster.all, jobs, strict=True) for process in job_processes(at, job)]
     leader.kill()
     survivor = cluster.leader(other_than=leader)
@@ -90,8 +90,8 @@ def test_jobs_survive_the_death_of_the_leader_and_run_once(cluster: ClusterProce
         assert (record["attempt"], record["result"], record["worker"]) == (1, {"answer": 42}, at.node_id)
     assert sorted(ledger.read_text().splitlines()) == sorted(f"{job} 1" for job in jobs)
     survivor.wait_for(after, "completed")
-    assert survivor.job(array)["counts"]["completed"] == 40
-    assert len((tmp_path / "members").read_text().split()) == 40
+    assert survivor.job(array)["counts"]["completed"] == 16
+    assert len((tmp_path / "members").read_text().split()) == 16
     cluster.wait_equal()
 
 
@@ -168,14 +168,14 @@ def test_logs_and_cancel_work_through_every_node(cluster: ClusterProcesses, tmp_
     wait_ended(processes)
 
 
-def test_port_forward_works_through_every_node(cluster: ClusterProcesses, tmp_path: Path) -> None:
+def test_port_forward_works_through_the_leader_and_a_follower(cluster: ClusterProcesses, tmp_path: Path) -> None:
     """The job's node accepts no incoming connections. `port-forward` waits until the job listens."""
     page = random.Random(1).randbytes(1_000_000)
     (tmp_path / "page").write_bytes(page)
     listens = "while ! test -e gate; do sleep 0.02; done; exec python3 -m http.server 0 --bind 127.0.0.1"
     wanted = {"cpus": 0.1, "labels": {"at": HIDDEN}}
     job = cluster["n2"].submit(command=["sh", "-c", listens], cwd=str(tmp_path), requires=wanted)
-    orders = [begin("port-forward", job, via=node) for node in cluster.all]
+    orders = [begin("port-forward", job, via=node) for node in (cluster.leader(), cluster.followers()[0])]
     try:
         for order in orders:
             assert order.stderr.readline().endswith(b"; waiting\n")

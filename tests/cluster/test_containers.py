@@ -1,8 +1,12 @@
-"""Jobs with an image, on a real node with a private Docker daemon or Podman store, and a registry on the loopback."""
+"""Jobs with an image, on a real node with a private Docker daemon or Podman store, and a registry on the loopback.
+
+CI runs the main cases on Podman, and tests/lab/test_images.py on every engine.
+"""
 
 from __future__ import annotations
 
 import os
+import re
 import signal
 import subprocess
 import urllib.request
@@ -14,7 +18,7 @@ from typing import Any, NamedTuple
 import psutil
 import pytest
 
-from tests.support import containers, registry
+from tests.support import containers, inside, registry
 from tests.support.cli import begin, p2pctl
 from tests.support.containers import Engine
 from tests.support.documents import Page
@@ -25,7 +29,7 @@ from tests.support.processes import wait_ended, words_of
 from tests.support.secured import log_of, secured_node
 from tests.support.ssh_client import Ssh
 
-pytestmark = pytest.mark.campaign("libraries")
+campaign = pytest.mark.campaign("libraries")
 SECRET = "hf_Zq81kT0ps3cr3t"
 FOREVER = "echo ready; while :; do sleep 1000; done"
 
@@ -71,7 +75,8 @@ class Site(NamedTuple):
         return job
 
     def p2pctl(self, *words: object, **more: Any) -> Any:
-        return p2pctl(*words, via=self.node, **self.login, **more)
+        run = p2pctl if words[0] in ("exec", "shell") else inside.p2pctl  # these two handle signals
+        return run(*words, via=self.node, **self.login, **more)
 
     @property
     def login(self) -> dict[str, str]:
@@ -88,7 +93,7 @@ class Site(NamedTuple):
         ))  # fmt: skip
 
 
-@pytest.fixture(scope="module", params=["docker", "podman"])
+@pytest.fixture(scope="module", params=["podman", pytest.param("docker", marks=campaign)])
 def site(request: Any, registries: Registries, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     with containers.engine(request.param) as engine:
         node = secured_node(tmp_path_factory.mktemp(request.param))
@@ -124,6 +129,7 @@ def test_job_has_its_folder_variables_streams_and_exit_code(site: Site, tmp_path
     assert (site.node.data / "jobs" / f"{said.id}.1/outputs/r.txt").read_text() == "made\n"
 
 
+@campaign
 def test_directory_and_links_on_the_node_are_mounted(site: Site, tmp_path: Path) -> None:
     (here := tmp_path / 'a, "b"').mkdir()
     assert site.finish("echo hi > made", cwd=str(here))["state"] == "completed"
@@ -136,6 +142,7 @@ def test_directory_and_links_on_the_node_are_mounted(site: Site, tmp_path: Path)
     assert site.finish("pwd", cwd="/app")["out"] == "/app\n"
 
 
+@campaign
 def test_failures_read_as_without_an_image(site: Site) -> None:
     missing = site.finish("", command=["no-such-program"])
     assert missing["exit_code"] == 127
@@ -190,6 +197,15 @@ def test_command_enters_the_container_and_ends_with_it(site: Site) -> None:
     wait_until(lambda: words_of(int(daemon.out)) == b"" and not site.engine.containers())
 
 
+def test_shell_runs_in_the_image_and_its_files_are_kept(site: Site, tmp_path: Path) -> None:
+    said = site.p2pctl("shell", "--image", site.image, stdin="cp /etc/marker .; tty; exit 3\n")
+    assert said.code == 3, said.err
+    assert "/dev/pts/" in said.out
+    assert site.p2pctl("fetch", re.search(r"p2pctl fetch (\S+)", said.err)[1], tmp_path).code == 0
+    assert (tmp_path / "marker").read_text() == "in the image\n"
+    assert site.engine.containers() == []
+
+
 def test_inputs_and_outputs_are_in_the_container(site: Site, tmp_path: Path) -> None:
     (tmp_path / "data.txt").write_text("stored\n")
     assert site.p2pctl("files", "put", tmp_path / "data.txt", "data").code == 0
@@ -215,6 +231,7 @@ def test_secrets_and_credentials_are_on_no_disk_and_no_command_line(site: Site, 
     wait_until(lambda: not site.engine.containers())
 
 
+@campaign
 def test_moved_tag_is_pulled_again_and_an_unreachable_registry_gives_a_warning(site: Site, tmp_path: Path) -> None:
     with ExitStack() as serving:
         image = f"{serving.enter_context(containers.registry_of(tmp_path))}/moving:dev"
@@ -239,6 +256,7 @@ def test_container_survives_the_node_and_is_removed_after_the_runner_is_killed(s
     wait_ended(running)
 
 
+@campaign
 def test_container_is_removed_after_everything_on_the_host_was_killed(site: Site) -> None:
     job = site.start(FOREVER)
     running, runner = processes_of(job), site.runner
@@ -268,6 +286,7 @@ def test_container_that_is_removed_by_hand_fails_its_job(site: Site) -> None:
     wait_ended(running)
 
 
+@campaign
 def test_setup_runs_in_the_image_and_cannot_change_it(site: Site, tmp_path: Path) -> None:
     (tmp_path / "note").touch()
     submit = ("submit", "--working-dir", ".", "--image", site.image, "--max-attempts", "1", "--setup")

@@ -4,7 +4,7 @@ Clients continuously submit, cancel and release jobs, and retry requests with un
 ledger when it starts. The node is repeatedly killed 0 to 400 ms after it becomes ready (sometimes earlier) and
 restarted. Finally the ledger, the clients' records and the queue must agree.
 
-The default run has two kills, and the campaign has twelve. For a long run that prints its statistics::
+The quick tier has two kills, and the campaign has twelve. For a long run that prints its statistics::
 
     P2P_CRASH_ROUNDS=200 python -m pytest -s tests/cluster/test_crash_campaign.py
 """
@@ -33,7 +33,9 @@ def unfinished(node: NodeProcess) -> int:
     return int(sum(jobs[state] for state in ("waiting", "pending", "claimed", "running")))
 
 
-@pytest.mark.parametrize("rounds", [2, pytest.param(ROUNDS, marks=pytest.mark.campaign("crashes"))])
+@pytest.mark.parametrize(
+    "rounds", [pytest.param(2, marks=pytest.mark.quick), pytest.param(ROUNDS, marks=pytest.mark.campaign("crashes"))]
+)
 def test_kill_9_at_any_moment_loses_nothing_and_runs_nothing_twice(
     start_node: Callable[..., NodeProcess], tmp_path_factory: pytest.TempPathFactory, rounds: int
 ) -> None:

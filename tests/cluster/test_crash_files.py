@@ -34,15 +34,17 @@ LEAVES = (
 )
 
 
-@pytest.mark.campaign("crashes")
-def test_completed_jobs_and_names_keep_their_files_across_kills(tmp_path: Path) -> None:
+@pytest.mark.parametrize("rounds", [2, pytest.param(ROUNDS, marks=pytest.mark.campaign("crashes"))])
+def test_completed_jobs_and_names_keep_their_files_across_kills(tmp_path: Path, rounds: int) -> None:
     resources = tmp_path / "resources.yaml"
     resources.write_text(yaml.safe_dump({"cpus": 2, "memory_mb": 4_000, "gpus": []}))
-    dice, jobs, named = random.Random(SEED), list[str](), 0
+    dice, jobs, named = random.Random(SEED), list[str](), 1
     flags = ("--no-populate", "--resources", str(resources))
     with ClusterProcesses(tmp_path, flags=flags, settings=QUICK) as cluster:
         cluster.start(voters=3)
-        for number in range(ROUNDS):
+        (tmp_path / "first.pt").write_bytes(dice.randbytes(3_000_000))  # a kill may fail any of the other uploads
+        assert p2pctl("files", "put", tmp_path / "first.pt", "models/first", via=cluster["n1"]).code == DONE
+        for number in range(rounds):
             for node in dice.sample(cluster.all, 2):
                 jobs.append(node.submit(command=["sh", "-c", LEAVES], max_attempts=100))
             weights = tmp_path / f"{number}.pt"
@@ -66,7 +68,7 @@ def test_completed_jobs_and_names_keep_their_files_across_kills(tmp_path: Path) 
         status, listed = cluster.leader().request("GET", "/files")
         assert status == 200
         names = [row["name"] for row in listed["files"]]
-        assert len(names) >= named > 0
+        assert len(names) >= named
         for name in names:
             landed = tmp_path / "home" / name
             said = p2pctl("files", "get", name, landed, via=dice.choice(cluster.all))
@@ -76,7 +78,7 @@ def test_completed_jobs_and_names_keep_their_files_across_kills(tmp_path: Path) 
         wait_until(lambda: all(copies(cluster, root) >= 2 for root in roots), every=0.5)
         cluster.wait_equal()
     attempts = sum(record["attempt"] for record in records)
-    print(json.dumps({"kills": ROUNDS, "seed": SEED, "jobs": len(jobs), "attempts": attempts, "names": len(names)}))
+    print(json.dumps({"kills": rounds, "seed": SEED, "jobs": len(jobs), "attempts": attempts, "names": len(names)}))
 
 
 def fetched(via: NodeProcess, root: str, into: Path) -> Path:

@@ -13,13 +13,41 @@ from subprocess import PIPE
 import psutil
 import pytest
 
-from tests.support.checkout import checkout
+from tests.support.checkout import checkout, end
 from tests.support.cli import environment
 from tests.support.nodes import NEVER, wait_until
 
-pytestmark = pytest.mark.campaign("crashes")
+# The quick demo with a few short games, which are too few to learn from.
+FEW_GAMES = """
+import sys
+from examples.demo import __main__ as demo
+from examples.learner import plan
+
+LEARNER = '''
+import runpy
+from examples.learner import iteration, judging
+iteration.SIMULATIONS = iteration.RATING_PAIRS = judging.PAIRS_A_TURN = judging.MOST_TURNS = 2
+runpy.run_module("examples.learner", run_name="__main__")
+'''
+step = plan._step
+plan._step = lambda *words: ["p2p-python", "-c", LEARNER, *step(*words)[3:]]
+demo.QUICK.update(games=2, players=1)
+sys.exit(demo.main())
+"""
 
 
+def test_demo_trains_on_three_nodes_while_the_leader_is_killed(tmp_path: Path) -> None:
+    with checkout(tmp_path) as here:
+        command = [sys.executable, "-c", FEW_GAMES, "--quick", "--json"]
+        done = subprocess.run(command, cwd=here, env=environment(), capture_output=True, text=True, timeout=10 * NEVER)
+        assert done.returncode == 0, done.stderr
+        assert "killed the leader, box-" in done.stderr
+        assert json.loads(done.stdout)["games"] == 4
+        assert "<svg" in (here / "data/demo-quick/report.html").read_text()
+        assert not end(here), "the demo stops its nodes"
+
+
+@pytest.mark.campaign("crashes")
 def test_demo_resumes_after_ctrl_c_and_its_newest_player_beats_the_first(tmp_path: Path) -> None:
     env = {name: value for name, value in os.environ.items() if not name.startswith(("P2P_", "RINGRIFT_"))}
     with checkout(tmp_path) as here:
@@ -64,6 +92,7 @@ sys.exit(demo.main())
 """
 
 
+@pytest.mark.campaign("crashes")
 @pytest.mark.parametrize("killed", [False, True], ids=["error", "kill -9"])
 def test_the_demo_leaves_no_node_runner_or_job_behind(tmp_path: Path, killed: bool) -> None:
     def left() -> list[psutil.Process]:

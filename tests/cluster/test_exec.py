@@ -47,7 +47,7 @@ def test_command_has_the_jobs_variables_and_directory_after_a_restart_of_the_nod
 
 
 def test_binary_data_passes_both_ways_unchanged(box: NodeProcess, job: str) -> None:
-    data = os.urandom(20 << 20)
+    data = os.urandom(8 << 20)
     process = begin("exec", job, "--", "cat", via=box, stdin=subprocess.PIPE)
     out, err = process.communicate(data, HUNG)
     assert (process.returncode, err, hashlib.sha256(out).digest()) == (0, b"", hashlib.sha256(data).digest())

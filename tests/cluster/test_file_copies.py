@@ -18,7 +18,7 @@ import yaml
 
 from coordination.http.endpoint import Endpoint
 from coordination.http.link import Address, Link
-from p2p.errors import Unknown, Unreachable
+from p2p.cli import sync_models
 from p2p.files.landing import Wanted, land
 from p2p.files.scan import Scanned, scan
 from p2p.files.upload import upload
@@ -72,21 +72,6 @@ def way(node: NodeProcess) -> Address:
     return Address(node.node_id, lambda: Endpoint.parse(node.url, node.tls).connect(HUNG), node.credentials)
 
 
-def sync_models(via: NodeProcess, *words: str, python: str = sys.executable) -> tuple[int, str]:
-    """Run the script as an operator would, and return (exit code, output). It is run again if a node was too slow."""
-    folder = via.folder.parent
-    env = environment(P2P_URL=via.url, P2P_TLS_CA=str(folder / "ours/ca.pem"))
-    command = [python, str(ROOT / "scripts/sync_models.py"), *words, "--token-file", str(folder / "token")]
-
-    def run() -> tuple[int, str] | None:
-        done = subprocess.run(command, env=env, cwd=folder, capture_output=True, text=True, timeout=10 * HUNG)
-        assert "Traceback" not in done.stderr, done.stderr
-        is_late = done.returncode in (Unreachable.code, Unknown.code)
-        return None if is_late else (done.returncode, done.stdout + done.stderr)
-
-    return wait_until(run)
-
-
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Sharing]:
     with Sharing(tmp_path_factory.mktemp("sharing")) as made:
@@ -111,28 +96,36 @@ def test_file_is_replicated_to_and_from_a_node_without_an_address(cluster: Shari
     wait_until(lambda: cluster.having(f"models/{via}") == {*VOTERS, HIDDEN})
 
 
-def test_sync_models_distributes_promoted_models_to_every_node(cluster: Sharing, folder: Path) -> None:
+def test_sync_models_distributes_promoted_models_to_every_node(
+    cluster: Sharing, folder: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
     """Only the promoted version of each name is distributed. The script works through any node and with any Python."""
-    n2 = cluster["n2"]
+    n2, token = cluster["n2"], ["--token-file", str(cluster.folder / "token")]
+    ca = str(cluster.folder / "ours/ca.pem")
+    monkeypatch.setenv("P2P_TLS_CA", ca)
+
+    def sync(*words: str, code: int = 0) -> str:
+        assert sync_models.main([*words, "--url", n2.url, *token]) == code
+        return capfd.readouterr().out
+
     for version in (1, 2, 3):
         (folder / "config.json").write_text(f'{{"version": {version}}}')
         tags = ["promoted"] if version == 2 else []
         cluster.put(folder, "models/best", n2, kind="model", tags=tags, copies=1)
-    assert re.search(r"models/best@2 +\S+ MB +promoted +n2\n", sync_models(n2, "--list", "models/best")[1])
-    code, told = sync_models(n2, "--distribute", "--dry-run")
-    assert code == 1, told
-    assert "n1 lacks models/best@2: would download 10.2 MB" in told
+    assert re.search(r"models/best@2 +\S+ MB +promoted +n2\n", sync("--list", "models/best"))
+    assert "n1 lacks models/best@2: would download 10.2 MB" in sync("--distribute", "--dry-run", code=1)
+
     system = Path("/usr/bin/python3")
     bare = str(system) if system.exists() and (ROOT / ".venv/bin/python").exists() else sys.executable
-    code, told = sync_models(cluster["n1"], "--distribute", python=bare)
-    assert code == 0, told
-    assert [re.search(rf"^{node} +alive +1 of 1 ", told, re.MULTILINE) is not None for node in cluster.nodes] == [
-        True
-    ] * 4
-    assert sync_models(n2, "--distribute", "--nodes", "nobody")[0] == 2
-    assert sync_models(n2, "--verify", "models/best")[0] == 0
-    assert "models/best@1" in sync_models(n2, "--prune", "models/best")[1]
-    assert sync_models(n2, "--prune", "models/best") == (0, "there are no old versions\n")
+    command = [bare, str(ROOT / "scripts/sync_models.py"), "--distribute", *token]
+    env = environment(cluster["n1"], P2P_TLS_CA=ca)
+    told = subprocess.check_output(command, env=env, cwd=cluster.folder, text=True, timeout=10 * HUNG)
+    assert set(re.findall(r"^(\w+) +alive +1 of 1 ", told, re.MULTILINE)) == set(cluster.nodes), told
+
+    sync("--distribute", "--nodes", "nobody", code=2)
+    sync("--verify", "models/best")
+    assert "models/best@1" in sync("--prune", "models/best")
+    assert sync("--prune", "models/best") == "there are no old versions\n"
 
 
 @pytest.mark.parametrize(("source", "taker"), [("n1", "n2"), (HIDDEN, "n1"), ("n2", HIDDEN)])

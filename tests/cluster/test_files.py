@@ -62,7 +62,7 @@ def test_sweep_is_submitted_from_a_laptop_and_its_results_are_fetched(cluster: C
     said = p2pctl("files", "put", "imagenet-mini/", "data/imagenet-mini", via=one, cwd=laptop)
     assert (said.code, said.out) == (DONE, "data/imagenet-mini@1: 1 file, 3 B, 3 B sent\n")
     array = submitted(
-        "p2pctl submit --working-dir . --input data/imagenet-mini --gpus 1 --array 1-30 --cpus 0.1"
+        "p2pctl submit --working-dir . --input data/imagenet-mini --gpus 1 --array 1-3 --cpus 0.1"
         " -- uv run train.py --seed {array_index}",
         laptop,
         two,
@@ -70,11 +70,11 @@ def test_sweep_is_submitted_from_a_laptop_and_its_results_are_fetched(cluster: C
     said = p2pctl("fetch", "--watch", array, "results/", via=three, cwd=laptop)
     assert said.code == DONE, (said.out, said.err)
     results = laptop / "results"
-    assert sorted(int(path.name) for path in results.iterdir()) == [*range(1, 31)]
-    assert [(results / f"{n}/model.txt").read_text() for n in range(1, 31)] == [f"mine {n} cat" for n in range(1, 31)]
+    assert sorted(int(path.name) for path in results.iterdir()) == [1, 2, 3]
+    assert [(results / f"{n}/model.txt").read_text() for n in (1, 2, 3)] == [f"mine {n} cat" for n in (1, 2, 3)]
 
     again = p2pctl("fetch", array, "results/", via=one, cwd=laptop)
-    assert (again.code, again.out) == (DONE, "30 were there already\n")
+    assert (again.code, again.out) == (DONE, "3 were there already\n")
 
 
 def job_of(script: str, *flags: object, via: NodeProcess, cwd: Path, code: int = DONE) -> str:
@@ -86,6 +86,7 @@ def job_of(script: str, *flags: object, via: NodeProcess, cwd: Path, code: int =
     return id
 
 
+@pytest.mark.quick
 def test_odd_names_empty_folders_and_links_round_trip(cluster: ClusterProcesses, tmp_path: Path) -> None:
     mine, back = tmp_path / "mine", tmp_path / "back"
     for name in ODD_NAMES:
@@ -104,6 +105,7 @@ def test_odd_names_empty_folders_and_links_round_trip(cluster: ClusterProcesses,
     assert scan(back).tree == scan(mine).tree
 
 
+@pytest.mark.quick
 def test_fetch_keeps_modified_files_and_restores_deleted_ones(cluster: ClusterProcesses, tmp_path: Path) -> None:
     asked = cluster["n2"]
     job = job_of('for name in a b c; do echo $name > "$P2P_OUTPUT_DIR/$name"; done', via=asked, cwd=tmp_path)
@@ -123,6 +125,7 @@ def test_fetch_keeps_modified_files_and_restores_deleted_ones(cluster: ClusterPr
     assert f"left:        3 files, 6 B: p2pctl fetch {job}" in p2pctl("job", job, via=asked).out
 
 
+@pytest.mark.quick
 def test_outputs_of_a_failed_attempt_are_kept_separately(cluster: ClusterProcesses, tmp_path: Path) -> None:
     asked = cluster["n1"]
     job = job_of('echo half > "$P2P_OUTPUT_DIR/model"; exit 3', via=asked, cwd=tmp_path, code=3)

@@ -1,4 +1,4 @@
-"""``p2pctl fleet`` on a host behind a real ssh server: the how-to page, and a restart.
+"""``p2pctl fleet`` on a host behind a real ssh server: the how-to page, a crash, a tunnel and a stop.
 
 The commands' decisions are tested in tests/unit/p2p/deploy, and three-host fleets in test_fleet_lifecycle.py. These
 hosts have no systemd, so they use nohup and the keeper.
@@ -6,21 +6,25 @@ hosts have no systemd, so they use nohup and the keeper.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
+import signal
 import subprocess
 import zipfile
 from collections.abc import Iterator
 from pathlib import Path
 
+import psutil
 import pytest
 
 from p2p.deploy import inventory
 from tests.runbook import pages
 from tests.support.documents import Page, activated, run
 from tests.support.long_job import LongJob
-from tests.support.nodes import ROOT, wait_until
+from tests.support.nodes import ROOT, UNKNOWN, wait_until
 from tests.support.ports import free_port
+from tests.support.processes import wait_ended
 from tests.support.sshd import FleetOfHosts
 
 PAGE = "docs/how-to/fleet.md"
@@ -120,15 +124,6 @@ def test_a_command_is_run_by_the_hosts_shell(fleet: FleetOfHosts) -> None:
     assert sorted(line["line"] for line in told["output"]) == ["42", "oh"]
 
 
-def test_a_restart_leaves_a_running_job_alone(fleet: FleetOfHosts, tmp_path: Path) -> None:
-    job, before = LongJob(fleet.ask, tmp_path), fleet.pids()
-    told = fleet.json("restart", "--accept-pause")
-    (row,) = told["nodes"]
-    assert told["done"] == ["h1"] and row["pid"] != before["h1"] and row["ready"] and row["jobs"] == 1
-    assert fleet.json("status")["nodes"][0]["pid"] == row["pid"]
-    assert job.end()["attempt"] == 1
-
-
 def test_up_finds_a_rotated_token_that_is_in_no_token_file(fleet: FleetOfHosts) -> None:
     new, before = "a-new-token-" * 4, fleet.pids()
     assert fleet.ask("POST", "/admin/token/prepare", {"token": new})[0] == 200
@@ -136,3 +131,41 @@ def test_up_finds_a_rotated_token_that_is_in_no_token_file(fleet: FleetOfHosts) 
     (row,) = fleet.json("up")["nodes"]
     assert (fleet.token, (fleet.servers["h1"].folder / "config/token").read_text().strip()) == (new, new)
     assert (row["pid"], row["restart_needed"]) == (before["h1"], False)
+
+
+def test_tunnel_carries_a_large_request_and_exits_quietly_on_ctrl_c(fleet: FleetOfHosts) -> None:
+    port = free_port()
+    with fleet.start("tunnel", "--port", str(port)) as tunnel, contextlib.closing(fleet.connected(port)) as connection:
+        tunnel.says("Ctrl-C")
+        headers = {"Authorization": f"Bearer {fleet.token}", "Content-Type": "application/json"}
+        connection.request("POST", "/jobs", " " * 8_000_000 + '{"command": ["true"]}', headers)
+        assert connection.getresponse().status == 201
+        tunnel.process.send_signal(signal.SIGINT)
+        assert "Traceback" not in tunnel.end(130)
+
+
+def is_ready(fleet: FleetOfHosts) -> bool:
+    with contextlib.suppress(*UNKNOWN):
+        return fleet.ask("GET", "/ready")[0] == 200
+    return False
+
+
+def test_killed_node_is_restarted_by_a_single_keeper(fleet: FleetOfHosts) -> None:
+    before = fleet.pids()["h1"]
+    psutil.Process(before).kill()
+    wait_until(lambda: fleet.pids()["h1"] != before and is_ready(fleet))
+    folder = str(fleet.servers["h1"].folder)
+    assert len([p for p in fleet.processes() if "keeper.py" in " ".join(p.cmdline()) and folder in p.cmdline()]) == 1
+
+
+def test_down_waits_for_jobs_and_rejects_concurrent_commands(fleet: FleetOfHosts, tmp_path: Path) -> None:
+    job = LongJob(fleet.ask, tmp_path)
+    with fleet.start("down", "--drain") as draining:
+        draining.says("1 job is still running")
+        assert "another command is running there: down, by" in fleet("up", code=1)
+        assert draining.process.poll() is None and job.process.is_running()
+        job.end()
+        assert "stopped: h1" in draining.end()
+    wait_ended(fleet.processes())  # an idle runner exits with its node
+    assert not fleet.processes()
+    assert fleet.json("up")["nodes"][0]["ready"]

@@ -20,9 +20,11 @@ import yaml
 
 from p2p.access import join_script
 from p2p.deploy import certificates, inventory, package
-from tests.support.cli import DONE, REFUSED, Said, p2pctl
+from p2p.pools import release
+from tests.support.cli import DONE, REFUSED, Said
 from tests.support.described import Described
 from tests.support.documents import SECONDS, Page, activated
+from tests.support.inside import p2pctl
 from tests.support.nodes import NodeProcess, wait_until
 from tests.support.ports import free_port
 from tests.support.processes import kill_all
@@ -84,8 +86,11 @@ def home(tmp_path: Path) -> Iterator[Path]:
 
 
 @pytest.fixture(scope="module")
-def wheel() -> Path:
-    return package.find(None).wheel()
+def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """The wheel that pools use, which takes no build. test_pool_nodes.py compares it with a built one."""
+    file = tmp_path_factory.mktemp("wheel") / f"p2p_orchestrator-{package.find(None).version}-py3-none-any.whl"
+    file.write_bytes(release.wheel())
+    return file
 
 
 def create(api: Described, node: str, *, headers: dict[str, str] | None = None, **more: Any) -> dict[str, str]:

@@ -22,7 +22,6 @@ from p2p.deploy.certificates import DAY, authority_of, names_of
 from tests.support.long_job import LongJob
 from tests.support.nodes import ROOT, UNKNOWN, wait_until
 from tests.support.ports import free_port
-from tests.support.processes import wait_ended
 from tests.support.sshd import FleetOfHosts
 
 pytestmark = pytest.mark.campaign("crashes")
@@ -135,14 +134,6 @@ def test_upgrade_that_fails_on_one_host_resumes_after_the_fix_without_loss(
     assert job.end()["attempt"] == 1
 
 
-def test_killed_node_is_restarted_by_a_single_keeper(fleet: FleetOfHosts) -> None:
-    before = fleet.pids()["h1"]
-    psutil.Process(before).kill()
-    wait_until(lambda: fleet.pids()["h1"] != before and all_ready(fleet))
-    folder = str(fleet.servers["h1"].folder)
-    assert len([p for p in fleet.processes() if "keeper.py" in " ".join(p.cmdline()) and folder in p.cmdline()]) == 1
-
-
 def test_losing_the_laptop_during_a_restart_leaves_no_node_stopped(fleet: FleetOfHosts) -> None:
     before = fleet.pids()
     with fleet.start("restart") as order:
@@ -210,17 +201,3 @@ def test_lost_host_is_removed_without_a_restart(fleet: FleetOfHosts, turned: dic
     assert is_removed(fleet.ask("GET", "/nodes")[1]["nodes"]["h3"])
     del fleet.body["hosts"]["h3"]
     assert fleet.json("up")["hosts"] == {"h1": ["wrote peers"], "h2": ["wrote peers"]} and fleet.pids() == before
-
-
-def test_down_waits_for_jobs_and_rejects_concurrent_commands(
-    fleet: FleetOfHosts, turned: dict[str, Any], tmp_path: Path
-) -> None:
-    job = LongJob(fleet.ask, tmp_path)
-    with fleet.start("down", "--drain") as draining:
-        draining.says("1 job is still running")
-        assert "another command is running there: down, by" in fleet("up", "--limit", "h2", code=1)
-        assert draining.process.poll() is None and job.process.is_running()
-        job.end()
-        assert "stopped: h1, h2" in draining.end()
-    wait_ended(fleet.processes())  # idle runners exit with their nodes
-    assert not fleet.processes()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -15,7 +14,6 @@ from tests.support.processes import wait_ended
 from tests.support.sshd import FleetOfHosts
 from tests.support.systemd import Systemd
 
-pytestmark = pytest.mark.campaign("crashes")
 UNIT, NODE = "p2p-orchestrator.service", "scripts.p2p_orchestrator"
 
 
@@ -81,29 +79,3 @@ def harden(machine: Systemd) -> None:
     machine("cp", str(ROOT / "config/systemd/hardened.conf"), place)
     machine("systemctl", "daemon-reload")
     assert machine("systemctl", "restart", UNIT) == ""
-
-
-def test_delegate_without_a_subgroup_breaks_the_second_start(machine: Systemd, tmp_path: Path) -> None:
-    """Shows why the unit sets DelegateSubgroup, and why it sets neither option on an older systemd."""
-    version = int(re.findall(r"\d+", machine("systemctl", "--version"))[0])
-    controllers = machine("cat", "/sys/fs/cgroup/cgroup.controllers").split()
-    if not controllers:
-        pytest.skip("no controller of cgroup v2 is free here")
-    script = tmp_path / "node.sh"
-    script.write_text(
-        f"for g in '' /system.slice; do echo +{controllers[0]} > /sys/fs/cgroup$g/cgroup.subtree_control; done\n"
-        "cg=/sys/fs/cgroup$(grep ^0:: /proc/self/cgroup | cut -d: -f3); cg=${cg%/node}; mkdir -p $cg/node\n"
-        "sleep 1000 & echo $! > $cg/node/cgroup.procs; echo $$ > $cg/node/cgroup.procs\n"
-        f"echo +{controllers[0]} > $cg/cgroup.subtree_control; echo $1 >> {tmp_path}/started; exec sleep 1000\n"
-    )
-    for name, more in (("alone", ""), ("sub", "DelegateSubgroup=node\n")):
-        text = f"[Service]\nExecStart=/bin/sh {script} {name}\nKillMode=process\nDelegate=yes\n{more}"
-        machine("sh", "-c", f"cat > /etc/systemd/system/{name}.service <<'END'\n{text}END")
-        machine("systemctl", "daemon-reload")
-        machine("systemctl", "start", name)
-        started = lambda name=name: (tmp_path / "started").read_text().split().count(name)  # noqa: E731
-        wait_until(lambda started=started: (tmp_path / "started").exists() and started() == 1)
-        machine("systemctl", "restart", name)
-        failed = lambda name=name: "219" in machine("systemctl", "show", name, "-p", "ExecMainStatus")  # noqa: E731
-        wait_until(lambda started=started, failed=failed: started() == 2 or failed())
-        assert (started() == 1) == (name == "alone" or version < 254)

@@ -59,17 +59,6 @@ def test_tunnel_moves_when_its_connection_is_lost(fleet: FleetOfHosts, number: i
             send(lost, signal.SIGKILL)
 
 
-def test_tunnel_carries_a_large_request_and_exits_quietly_on_ctrl_c(fleet: FleetOfHosts) -> None:
-    port = free_port()
-    with fleet.start("tunnel", "--port", str(port)) as tunnel, contextlib.closing(fleet.connected(port)) as connection:
-        tunnel.says("Ctrl-C")
-        headers = {"Authorization": f"Bearer {fleet.token}", "Content-Type": "application/json"}
-        connection.request("POST", "/jobs", " " * 8_000_000 + '{"command": ["true"]}', headers)
-        assert connection.getresponse().status == 201
-        tunnel.process.send_signal(signal.SIGINT)
-        assert "Traceback" not in tunnel.end(130)
-
-
 def test_tunnel_moves_when_its_node_stops_and_waits_when_none_is_left(fleet: FleetOfHosts) -> None:
     port = free_port()
     with fleet.start("tunnel", "--port", str(port)) as tunnel:

@@ -11,7 +11,8 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.support.cli import REFUSED, p2pctl
+from tests.support.cli import REFUSED
+from tests.support.inside import p2pctl
 from tests.support.nodes import NodeProcess, wait_until
 
 KINDS = {

@@ -31,10 +31,11 @@ def index(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Index]:
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory: pytest.TempPathFactory, index: Index) -> Iterator[NodeProcess]:
-    node = NodeProcess(tmp_path_factory.mktemp("node"), ["--no-populate"])
-    node.environment = {"UV_DEFAULT_INDEX": index.url, "UV_PROJECT_ENVIRONMENT": "/nowhere/at/all"}
-    with node:
-        yield node
+    with pytest.MonkeyPatch.context() as patch:  # a node with its own `environment` could not be a fork
+        patch.setenv("UV_DEFAULT_INDEX", index.url)
+        patch.setenv("UV_PROJECT_ENVIRONMENT", "/nowhere/at/all")
+        with NodeProcess(tmp_path_factory.mktemp("node"), ["--no-populate"]) as node:
+            yield node
 
 
 @pytest.fixture(scope="module")
@@ -67,7 +68,7 @@ def together(node: NodeProcess, count: int, **job: Any) -> list[str]:
 
 def test_concurrent_uv_runs_download_each_package_once(node: NodeProcess, project: Path, index: Index) -> None:
     root = send(node, project)
-    jobs = together(node, 6, working_dir=root, command=["uv", "run", "train.py", "7"])
+    jobs = together(node, 3, working_dir=root, command=["uv", "run", "train.py", "7"])
     for job in jobs:
         node.wait_for(job, "completed")
         assert output(node, job) == "tiny_model tiny_data 7\n"
@@ -79,7 +80,7 @@ def test_setup_runs_once_and_its_jobs_get_its_files(node: NodeProcess, project: 
     runs = node.folder / "runs"
     line = f"echo x >> {runs}; uv sync -q; echo made > made"
     command = ["sh", "-c", ".venv/bin/python train.py 8; cat made; echo mine > made"]
-    for job in together(node, 4, working_dir=send(node, project), setup=line, command=command):
+    for job in together(node, 2, working_dir=send(node, project), setup=line, command=command):
         node.wait_for(job, "completed")
         assert output(node, job) == "tiny_model tiny_data 8\nmade\n"
     assert runs.read_text() == "x\n"
@@ -157,9 +158,9 @@ def test_command_that_enters_a_job_has_its_environment_after_a_restart(node: Nod
     node.start()
     said = cli.p2pctl("exec", job, "--", "python", "-c", "import tiny_model; print(tiny_model.NAME)", via=node)
     assert (said.out, said.err) == ("tiny_model\n", "")
-    cli.p2pctl("cancel", job, via=node)
+    p2pctl("cancel", job, via=node)
 
 
 def test_mistyped_environment_is_rejected_before_the_upload(node: NodeProcess, project: Path) -> None:
-    said = cli.p2pctl("submit", "--working-dir", project, "--environment", "requirements.txt", "--", "true", via=node)
+    said = p2pctl("submit", "--working-dir", project, "--environment", "requirements.txt", "--", "true", via=node)
     said.refused(cli.USAGE, "--environment: there is no file requirements.txt")

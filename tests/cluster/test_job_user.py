@@ -199,7 +199,6 @@ def test_command_that_enters_a_job_runs_as_its_user(node: NodeProcess, public: P
 
 
 @needs_root
-@pytest.mark.campaign("interfaces")
 def test_ssh_and_sftp_have_only_the_permissions_of_the_job_user(node, public, tmp_path):
     job = node.submit(command=["sleep", "100000"])
     node.wait_for(job, "running")

@@ -6,7 +6,7 @@ import signal
 from collections.abc import Callable
 from pathlib import Path
 
-from tests.support.cli import p2pctl
+from tests.support.inside import p2pctl
 from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, wait_until
 
 SMALL = {"cpus": 0.1}

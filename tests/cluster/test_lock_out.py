@@ -13,7 +13,8 @@ import pytest
 
 from coordination.http.endpoint import tls_context
 from tests.support.certificates import Authority
-from tests.support.cli import DONE, Said, p2pctl
+from tests.support.cli import DONE, Said
+from tests.support.inside import p2pctl
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 
 TOKEN = "the-first-token-of-these-tests"

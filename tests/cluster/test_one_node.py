@@ -46,6 +46,7 @@ def pids_in(path: Path, count: int = 1) -> list[int]:
 # -- environment and output --------------------------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 def test_process_gets_its_exact_arguments_and_its_result_and_logs_are_kept(
     running_node: NodeProcess, tmp_path: Path
 ) -> None:
@@ -78,6 +79,7 @@ def test_process_gets_its_exact_arguments_and_its_result_and_logs_are_kept(
     assert running_node.request("GET", f"/jobs/{job}/logs?stream=stderr") == (200, "oops\n")
 
 
+@pytest.mark.quick
 def test_each_array_member_gets_its_index(running_node: NodeProcess) -> None:
     script = '[ "$PWD" -ef "$P2P_JOB_DIR" ] && echo "$P2P_ARRAY_ID $P2P_ARRAY_INDEX $P2P_ARRAY_SIZE $OWN $1 $2"'
     command = ["sh", "-c", script, "sh", "p{n}", "{array_index}"]
@@ -91,6 +93,7 @@ def test_each_array_member_gets_its_index(running_node: NodeProcess) -> None:
         assert running_node.request("GET", f"/jobs/{array}.{index}/logs") == (200, told)
 
 
+@pytest.mark.quick
 def test_each_attempt_has_a_log_and_a_failed_job_can_be_retried(running_node: NodeProcess, tmp_path: Path) -> None:
     flag = tmp_path / "flag"
     script = f'echo "attempt $P2P_ATTEMPT"; echo "oops $P2P_ATTEMPT" >&2; test -e "{flag}" || exit 3'
@@ -106,6 +109,7 @@ def test_each_attempt_has_a_log_and_a_failed_job_can_be_retried(running_node: No
         assert running_node.request("GET", f"/jobs/{job}/logs{query}") == (200, log)
 
 
+@pytest.mark.quick
 def test_job_starts_after_not_before_and_its_dependencies(running_node: NodeProcess, tmp_path: Path) -> None:
     order, due = tmp_path / "order", time.time() + 0.5
     jobs = [
@@ -122,6 +126,7 @@ def test_job_starts_after_not_before_and_its_dependencies(running_node: NodeProc
 # -- stopping processes ------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.quick
 def test_cancel_kills_all_processes_of_a_job_and_of_an_array(running_node: NodeProcess, tmp_path: Path) -> None:
     pids = tmp_path / "pids"
     # The child ignores SIGTERM.
@@ -138,6 +143,7 @@ def test_cancel_kills_all_processes_of_a_job_and_of_an_array(running_node: NodeP
     wait_ended(group)
 
 
+@pytest.mark.quick
 def test_release_kills_the_process_and_runs_the_job_again(
     running_node: NodeProcess, tmp_path: Path, gate: Path
 ) -> None:
@@ -171,6 +177,7 @@ def test_job_is_not_retried_when_every_node_lacks_its_program_or_module(running_
         assert "(not tried again: it fits no other node than " in job["error"]
 
 
+@pytest.mark.quick
 def test_job_over_its_time_or_memory_limit_is_killed_and_others_are_not(running_node: NodeProcess, gate: Path) -> None:
     hog = "x = bytearray(200 << 20); __import__('time').sleep(600)"
     neighbour = running_node.submit(**sh(until(gate), requires={"memory_mb": 100}))
@@ -185,6 +192,7 @@ def test_job_over_its_time_or_memory_limit_is_killed_and_others_are_not(running_
     assert running_node.wait_for(neighbour, "failed", "completed")["state"] == "completed"
 
 
+@pytest.mark.quick
 def test_job_survives_a_killed_node_and_keeps_its_exit_code(running_node: NodeProcess, gate: Path) -> None:
     job = running_node.submit(**sh(until(gate, "exit 7"), max_attempts=1))
     running_node.wait_for(job, "running")

@@ -14,7 +14,8 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.support.cli import DONE, REFUSED, begin, p2pctl
+from tests.support.cli import DONE, REFUSED, begin
+from tests.support.inside import p2pctl
 from tests.support.nodes import NEVER, ClusterProcesses, NodeProcess, wait_until
 
 SETTINGS = {

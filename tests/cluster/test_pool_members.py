@@ -14,11 +14,9 @@ import psutil
 import pytest
 
 from tests.cluster.test_leaving import SMALL, output_of, produce
-from tests.support.cli import p2pctl
+from tests.support.inside import p2pctl
 from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, _processes_in, wait_until
 from tests.support.patience import HUNG
-
-pytestmark = pytest.mark.campaign("crashes")
 
 # The first attempt writes its pid to the file $1 and runs until it is stopped.
 ONCE = '[ -e "$1" ] && exit; echo $$ > "$1.new"; mv "$1.new" "$1"; exec sleep 1000'

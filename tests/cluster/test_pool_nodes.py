@@ -91,7 +91,6 @@ def secured(tmp_path, cache):
         yield leader, pool
 
 
-@pytest.mark.campaign("crashes")
 def test_join_token_works_once_for_one_machine_and_the_certificate_is_stored_encrypted(secured):
     leader, pool = secured
     api = Described(pool.via)
@@ -161,7 +160,6 @@ def test_machines_share_a_certificate_and_stop_when_the_cluster_is_lost(secured,
     assert not (pool.nodes / second).exists()
 
 
-@pytest.mark.campaign("crashes")
 def test_documented_options_are_accepted(tmp_path, cache):
     with NodeProcess(tmp_path / "own", ["--no-populate"]) as own, ManualPool(tmp_path / "pool", own, cache) as pool:
         assert pool.add().code == 0
@@ -185,7 +183,6 @@ def test_documented_options_are_accepted(tmp_path, cache):
             assert rejected.code and message in rejected.err, rejected.err
 
 
-@pytest.mark.campaign("crashes")
 def test_release_has_the_files_of_the_built_wheel_and_rebuilds_itself_when_installed(tmp_path):
     def contents(wheel):
         with zipfile.ZipFile(wheel) as archive:

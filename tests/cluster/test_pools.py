@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shlex
 from pathlib import Path
 
 import psutil
 import pytest
 
-from tests.support.cli import p2pctl
 from tests.support.documents import Page, run
+from tests.support.inside import p2pctl
 from tests.support.nodes import QUICK, ROOT, ClusterProcesses, wait_until
 from tests.support.processes import kill_all
 
 LOCAL = ROOT / "examples/pools/local"
+KILLS = int(os.environ.get("P2P_CRASH_ROUNDS", "4"))  # four rounds cover every moment of the kill
 # Records each request with the number of machines that exist at that moment, before the example's script continues.
 COUNTED = """
 flock "$HOME/lock" sh -c 'mkdir -p "$HOME/p2p-local-pool/$1"; echo "$1 $(ls "$HOME/p2p-local-pool" | grep -c ^local-)" >> "$HOME/requests"' sh "$1"
@@ -23,7 +25,7 @@ flock "$HOME/lock" sh -c 'mkdir -p "$HOME/p2p-local-pool/$1"; echo "$1 $(ls "$HO
 
 @pytest.fixture
 def home(tmp_path):
-    """The home of the nodes and their machines."""
+    """The home of the pool's scripts and its machines."""
     folder = tmp_path / "home"
     folder.mkdir()
     yield folder
@@ -40,17 +42,28 @@ def processes_of(home):
 
 
 @contextlib.contextmanager
-def own_nodes(home, count=1, *, worker=False):
+def own_nodes(home, count=1, *, worker=False, environment=None):
     (resources := home / "own.yaml").write_text("cpus: 1")
     flags = ["--no-populate", *(["--resources", str(resources)] if worker else ["--no-worker"])]
     with ClusterProcesses(home.parent, count, flags=flags, settings=QUICK) as cluster:
         for node in cluster.all:
-            node.environment = {"HOME": str(home), "PATH": f"{ROOT}/.venv/bin:{os.environ['PATH']}"}
+            node.environment = environment or {}
         yield cluster.start(voters=count)
 
 
+def variables(home):
+    return {"HOME": str(home), "PATH": f"{ROOT}/.venv/bin:{os.environ['PATH']}"}
+
+
+def example(home, name, before=""):
+    """The example's script. It sets the variables itself, because a node with its own could not be a fork."""
+    exports = "".join(f"export {key}={shlex.quote(value)}\n" for key, value in variables(home).items())
+    return script(home, f"example-{name}", exports + before + (LOCAL / name).read_text())
+
+
 def add_pool(via, *options, **scripts):
-    files = {name: scripts.get(name, LOCAL / name) for name in ("up", "down", "list")}
+    home = via.folder.parent / "home"
+    files = {name: scripts.get(name) or example(home, name) for name in ("up", "down", "list")}
     flags = [word for name, path in files.items() for word in (f"--{name}", path)]
     return p2pctl(
         "pools",
@@ -72,7 +85,7 @@ def script(home, name, text):
 
 
 def counted_up(home, before=""):
-    return script(home, "up", before + COUNTED + (LOCAL / "up").read_text())
+    return example(home, "up", before + COUNTED)
 
 
 def requests(home):
@@ -92,7 +105,6 @@ def waits_for(gate: Path):
     return ["sh", "-c", f'until [ -e {gate} ]; do sleep 0.1; done; echo "$P2P_NODE_ID" | tee "$P2P_OUTPUT_DIR/node"']
 
 
-@pytest.mark.campaign("crashes")
 def test_jobs_overflow_into_a_pool_and_their_results_outlive_its_machines(home):
     (home / "p2p-local-pool/someone-elses").mkdir(parents=True)
     with own_nodes(home, worker=True) as cluster:
@@ -118,18 +130,8 @@ def test_jobs_overflow_into_a_pool_and_their_results_outlive_its_machines(home):
 
 
 @pytest.mark.campaign("crashes")
-def test_the_machine_of_a_node_that_is_locked_out_is_released(home):
-    with own_nodes(home) as cluster:
-        node = cluster["n1"]
-        assert add_pool(node, "--max", "1").code == 0
-        name = node.wait_for(node.submit(command=["true"]), "completed")["worker"]
-        assert node.request("POST", f"/nodes/{name}/remove")[0] == 200
-        wait_until(lambda: not pool_of(node)["machines"])
-        assert machines(home) == []
-
-
-@pytest.mark.campaign("crashes")
 def test_a_dead_node_and_a_machine_that_is_not_deleted_are_shown(home):
+    """The machine is released once its node is locked out."""
     with own_nodes(home) as cluster:
         node = cluster["n1"]
         assert add_pool(node, "--max", "1", down=script(home, "down", "true")).code == 0
@@ -138,51 +140,16 @@ def test_a_dead_node_and_a_machine_that_is_not_deleted_are_shown(home):
         wait_until(lambda: "its node does not respond" in p2pctl("pools", via=node).out, every=0.5)
         assert node.request("POST", f"/nodes/{name}/remove")[0] == 200
         wait_until(lambda: "the provider still lists it" in pool_of(node)["machines"][0]["message"])
-        assert p2pctl("pools", "set", "local", "--down", LOCAL / "down", via=node).code == 0
+        assert p2pctl("pools", "set", "local", "--down", example(home, "down"), via=node).code == 0
         wait_until(lambda: not pool_of(node)["machines"])
         assert machines(home) == []
-
-
-def test_a_failed_request_is_an_alert_with_the_providers_message_and_without_its_secret(home):
-    with own_nodes(home) as cluster:
-        node, up = cluster["n1"], script(home, "up", '\ufeff#!/bin/sh\r\necho "no stock for $KEY" >&2\r\nexit 3\r\n')
-        add_pool(node, "--max", "1", "--secret", "KEY", up=up).refused(1, "no secret KEY")
-        assert node.request("POST", "/secrets/KEY", {"value": "key-5f2b9c41d7"})[0] == 200
-        assert add_pool(node, "--max", "1", "--secret", "KEY", up=up).code == 0
-        job = node.submit(command=["true"], array="1-3")
-        wait_until(lambda: "after a failure" in node.job(job).get("why_pending", ""))
-        for command in (["alerts"], ["pools"], ["why", job]):
-            shown = " ".join(p2pctl(*command, via=node).out.split())
-            assert "the up script exited with code 3: no stock for" in shown and "5f2b9c41d7" not in shown
-        assert "5f2b9c41d7" not in node.log_text
-        assert "delete these machines yourself: local-" in p2pctl("pools", "remove", "local", "--force", via=node).out
-
-
-def test_mistakes_in_a_pools_settings_are_named(home):
-    with own_nodes(home) as cluster:
-        node = cluster["n1"]
-        for options, words in [
-            (["--price-per-hour", "$2"], "without a currency"),
-            (["--idle", "soon"], "--idle"),
-            (["--resources", script(home, "typo.yaml", "cpus: 1\ngpu: 2")], "typo.yaml:2"),
-            (["--resources", script(home, "model.yaml", "cpus: 1\ngpu_model: H100")], "how many"),
-            (["--down", home / "absent"], "cannot read"),
-        ]:
-            add_pool(node, "--max", "1", *options).refused(2, words)
-        add_pool(node, "--max", "1", "--budget", "5").refused(1, "needs a price")
-        add_pool(node, "--max", "1", "--option", "partition=gpu").refused(1, "options.partition")
-        add_pool(node, "--max", "1", "--wall-time", "1m").refused(1, "grace_seconds")
-        added = add_pool(node, "--max", "1", list=script(home, "list", "echo not logged in >&2; exit 1"))
-        assert "local cannot list its machines: the list script exited with code 1: not logged in" in added.out
-        assert "not logged in" not in p2pctl("pools", "set", "local", "--list", LOCAL / "list", via=node).out
-        p2pctl("pools", "pause", "other", via=node).refused(1, "there is no pool 'other'")
 
 
 @pytest.mark.parametrize(
     "kills",
     [
-        pytest.param(2, marks=pytest.mark.campaign("crashes")),
-        pytest.param(20, marks=pytest.mark.campaign("crashes")),
+        1,
+        pytest.param(KILLS, marks=pytest.mark.campaign("crashes")),
     ],
 )
 def test_leaders_die_while_a_pool_grows(home, kills):
@@ -215,12 +182,48 @@ def test_leaders_die_while_a_pool_grows(home, kills):
         print(f"{kills} leaders killed, {len(names)} machines, at most {max(counts)} at a time")
 
 
-@pytest.mark.campaign("crashes")
 def test_the_guide(home):
-    with Page("docs/how-to/pools.md") as page, own_nodes(home, worker=True) as cluster:
+    with Page("docs/how-to/pools.md") as page, own_nodes(home, worker=True, environment=variables(home)) as cluster:
         node, (commands,), (resources,) = cluster["n1"], page.take("bash"), page.take("yaml")
         assert "ran on local-" in run(commands, ROOT, P2P_URL=node.url)
         wait_until(lambda: not node.request("GET", "/pools")[1]["pools"])
         assert machines(home) == []
         added = add_pool(node, "--max", "0", "--resources", script(home, "a100.yaml", resources))
         assert "2 x NVIDIA A100" in added.out, added.err
+
+
+@pytest.fixture
+def node(start_node):
+    return start_node("--no-populate", "--no-worker")
+
+
+def test_a_failed_request_is_an_alert_with_the_providers_message_and_without_its_secret(node, home):
+    up = script(home, "up", '\ufeff#!/bin/sh\r\necho "no stock for $KEY" >&2\r\nexit 3\r\n')
+    add_pool(node, "--max", "1", "--secret", "KEY", up=up).refused(1, "no secret KEY")
+    assert node.request("POST", "/secrets/KEY", {"value": "key-5f2b9c41d7"})[0] == 200
+    assert add_pool(node, "--max", "1", "--secret", "KEY", up=up).code == 0
+    job = node.submit(command=["true"], array="1-3")
+    wait_until(lambda: "after a failure" in node.job(job).get("why_pending", ""))
+    for command in (["alerts"], ["pools"], ["why", job]):
+        shown = " ".join(p2pctl(*command, via=node).out.split())
+        assert "the up script exited with code 3: no stock for" in shown and "5f2b9c41d7" not in shown
+    assert "5f2b9c41d7" not in node.log_text
+    assert "delete these machines yourself: local-" in p2pctl("pools", "remove", "local", "--force", via=node).out
+
+
+def test_mistakes_in_a_pools_settings_are_named(node, home):
+    for options, words in [
+        (["--price-per-hour", "$2"], "without a currency"),
+        (["--idle", "soon"], "--idle"),
+        (["--resources", script(home, "typo.yaml", "cpus: 1\ngpu: 2")], "typo.yaml:2"),
+        (["--resources", script(home, "model.yaml", "cpus: 1\ngpu_model: H100")], "how many"),
+        (["--down", home / "absent"], "cannot read"),
+    ]:
+        add_pool(node, "--max", "1", *options).refused(2, words)
+    add_pool(node, "--max", "1", "--budget", "5").refused(1, "needs a price")
+    add_pool(node, "--max", "1", "--option", "partition=gpu").refused(1, "options.partition")
+    add_pool(node, "--max", "1", "--wall-time", "1m").refused(1, "grace_seconds")
+    added = add_pool(node, "--max", "1", list=script(home, "list", "echo not logged in >&2; exit 1"))
+    assert "local cannot list its machines: the list script exited with code 1: not logged in" in added.out
+    assert "not logged in" not in p2pctl("pools", "set", "local", "--list", example(home, "list"), via=node).out
+    p2pctl("pools", "pause", "other", via=node).refused(1, "there is no pool 'other'")

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import socket
 
-import pytest
-
 from tests.support.inside import p2pctl
 from tests.support.nodes import QUICK, ClusterProcesses, wait_until
 from tests.unit.p2p.files.test_remote_inputs import Server, server  # noqa: F401 - a fixture
@@ -13,7 +11,6 @@ from tests.unit.p2p.files.test_remote_inputs import Server, server  # noqa: F401
 URL = "http://data.example/model"
 
 
-@pytest.mark.campaign("crashes")
 def test_worker_without_internet_gets_a_url_from_a_node_that_runs_no_jobs(tmp_path, server: Server):  # noqa: F811
     with socket.socket() as closed, ClusterProcesses(tmp_path, 1, flags=["--no-populate"], settings=QUICK) as cluster:
         closed.bind(("127.0.0.1", 0))  # each node has a proxy, and this one refuses connections

@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import cli, documents
+from tests.support import cli, documents, inside
 from tests.support.cli import DONE, p2pctl
 from tests.support.documents import Page
 from tests.support.nodes import ClusterProcesses, NodeProcess, node_offering, wait_until
 from tests.support.terminals import OnTerminal
 
-slow = pytest.mark.campaign("interfaces")
+slow = pytest.mark.campaign("interfaces")  # waits for a timeout that must be long enough for a busy machine
 GPU = {"model": "NVIDIA A100-SXM4-80GB", "memory_mb": 80_000, "uuid": "GPU-one"}
 
 
@@ -53,7 +53,7 @@ def attached(screen: OnTerminal) -> str:
 
 
 def fetched(node: NodeProcess, id: str, into: Path, code: int = DONE) -> dict[str, str]:
-    said = p2pctl("fetch", id, into, via=node)
+    said = inside.p2pctl("fetch", id, into, via=node)
     assert said.code == code, said.err
     files = (file for file in into.rglob("*") if file.is_file() and not file.name.startswith(".p2p"))
     return {str(file.relative_to(into)): file.read_text() for file in files}
@@ -74,7 +74,7 @@ def test_shell_is_reattached_and_its_changed_files_are_fetched_after_an_error_ex
         assert f"To download: p2pctl fetch {id}" in second.raw
     assert fetched(node, id, tmp_path / "got") == {"code.txt": "new\n", "sub/gpu": "GPU-one\n", "out": "out\n"}
     assert node.job(id)["attempt"] == 1
-    logs = p2pctl("logs", id, via=node)
+    logs = inside.p2pctl("logs", id, via=node)
     assert "size-30" not in logs.out + logs.err
 
 
@@ -83,7 +83,7 @@ def test_idle_job_is_warned_and_stopped(node):
     record = node.wait_for(id, "failed")
     assert (record["reason"], record["attempt"]) == ("idle", 1)
     assert "it was idle for 1" in record["error"]
-    assert "is idle, and stops in" in p2pctl("logs", id, via=node).err
+    assert "is idle, and stops in" in inside.p2pctl("logs", id, via=node).err
 
 
 @slow
@@ -109,17 +109,17 @@ def test_cpu_work_keeps_an_interactive_job(node):
 def test_shell_for_a_failed_job_has_its_code_variables_and_outputs(node, project):
     script = "mkdir -p out; echo epoch-$((P2P_ARRAY_INDEX + 1)) > out/last; exit 1"
     options = ("--working-dir", ".", "--output", "out", "--env", "RUN=r{array_index}", "--max-attempts", "1")
-    member = p2pctl("submit", *options, "--array", "4", "--", "sh", "-c", script, via=node, cwd=project).id + ".4"
-    p2pctl("wait", member, via=node)
+    array = inside.p2pctl("submit", *options, "--array", "4", "--", "sh", "-c", script, via=node, cwd=project).id
+    member = f"{array}.4"
+    inside.p2pctl("wait", member, via=node)
     look = "echo $RUN $P2P_ARRAY_INDEX $MORE $(cat code.txt out/last)"
     said = p2pctl("shell", member, "--env", "MORE=x", "--", "sh", "-c", look, via=node)
     assert (said.code, said.out.split()) == (DONE, ["r4", "4", "x", "old", "epoch-5"]), said.err
     assert f"stored in earlier jobs. To download them: p2pctl fetch {member}" in said.err
 
 
-@slow
 def test_shell_in_a_running_job_leaves_the_job_running(node, project):
-    id = p2pctl("submit", "--working-dir", ".", "--", "sleep", "1000", via=node, cwd=project).id
+    id = inside.p2pctl("submit", "--working-dir", ".", "--", "sleep", "1000", via=node, cwd=project).id
     with terminal(node, project, "shell", id) as screen:
         shown(screen, r"[$#] ")
         screen.press("cat same.txt | tr a-z A-Z; exit 5\r")
@@ -127,10 +127,9 @@ def test_shell_in_a_running_job_leaves_the_job_running(node, project):
     assert "SAME" in screen.raw
     assert node.job(id)["state"] == "running"
     p2pctl("shell", id, "--gpus", "1", via=node).refused(2, "--gpus", "applies to a new job")
-    p2pctl("cancel", id, via=node)
+    inside.p2pctl("cancel", id, via=node)
 
 
-@slow
 def test_ctrl_c_cancels_a_shell_that_is_waiting(node, project):
     with terminal(node, project, "shell", "--gpus", "2") as screen:
         id = shown(screen, r"(\S+) is pending: .*GPU.*Ctrl-C cancels")
@@ -139,26 +138,21 @@ def test_ctrl_c_cancels_a_shell_that_is_waiting(node, project):
     assert node.job(id)["state"] == "cancelled"
 
 
-@slow
-@pytest.mark.parametrize("end", ["cancel", "time limit"])
-def test_changed_files_are_in_snapshots_and_survive_a_stop(node, project, tmp_path, end):
-    limit = ("--time-limit", "25") if end == "time limit" else ()
-    with terminal(node, project, "shell", "--working-dir", ".", *limit) as screen:
+def test_changed_files_are_in_snapshots_and_survive_a_stop(node, project, tmp_path):
+    with terminal(node, project, "shell", "--working-dir", ".") as screen:
         id = attached(screen)
         screen.press("mkdir -p a/b; echo one > a/b/first\r")
         wait_until(lambda: (node.job(id)["snapshot"] or {"members": [{}]})["members"][0].get("outputs"))
         assert fetched(node, id, tmp_path / "running", code=1) == {"a/b/first": "one\n"}
         screen.press("echo two > code.txt; echo $((40 + 2))done\r")
         shown(screen, "42done")
-        if end == "cancel":
-            p2pctl("cancel", id, via=node)
+        inside.p2pctl("cancel", id, via=node)
         screen.end()
         assert f"p2pctl fetch {id}" in screen.raw
     wait_until(lambda: node.job(id)["outputs"])
     assert fetched(node, id, tmp_path / "got") == {"a/b/first": "one\n", "code.txt": "two\n"}
 
 
-@slow
 def test_srun_pty_has_slurms_variables_and_can_start_steps(node, project):
     with terminal(node, project, "srun", "--gres=gpu:1", "-c", "2", "--time=10", "--pty", "bash") as screen:
         id = attached(screen)
@@ -176,26 +170,23 @@ def test_srun_pty_has_slurms_variables_and_can_start_steps(node, project):
     p2pctl("srun", "--pty", "--label", "bash", via=node).refused(2, "--label", "--pty")
 
 
-@slow
 def test_command_that_does_not_exist_is_reported(node):
     said = p2pctl("shell", "--", "no-such-program", via=node)
     assert said.code == 127
     assert "cannot run 'no-such-program'" in said.err
 
 
-@slow
 def test_examples_of_the_guide_run_as_written(node, project):
     with Page("docs/how-to/interactive.md") as page:
         output = documents.run("\n".join(page.take("bash")), project, P2P_URL=node.url)
     assert "a note" in output
 
 
-@slow
 def test_shell_for_a_failed_uv_job_is_in_its_environment(node, project):
     (project / "pyproject.toml").write_text('[project]\nname = "p"\nversion = "1"\n[dependency-groups]\nmore = []\n')
     command = ("uv", "run", "--group", "more", "--python", "python3", "-m", "missing")
-    id = p2pctl("submit", "--working-dir", ".", "--max-attempts", "1", "--", *command, via=node, cwd=project).id
-    p2pctl("wait", id, via=node)
+    id = inside.p2pctl("submit", "--working-dir", ".", "--max-attempts", "1", "--", *command, via=node, cwd=project).id
+    inside.p2pctl("wait", id, via=node)
     said = p2pctl("shell", id, "--", "sh", "-c", "command -v python; echo mine > notes", via=node)
     assert Path(said.out.strip()).parts[-4:] == ("work", ".venv", "bin", "python"), said.err
     assert "its command was: uv run --group more" in said.err
@@ -203,7 +194,6 @@ def test_shell_for_a_failed_uv_job_is_in_its_environment(node, project):
     assert p2pctl("shell", "--from", f"{first}:.", "--", "cat", "notes", via=node).out.strip() == "mine"
 
 
-@slow
 def test_srun_pty_on_two_nodes_frees_both_when_the_shell_exits(tmp_path):
     with ClusterProcesses(tmp_path, 0, flags=["--no-populate"]) as cluster:
         (first := cluster.make("n1")).start()

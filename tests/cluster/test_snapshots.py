@@ -94,6 +94,7 @@ def test_example_in_the_outputs_guide_works(cluster, tmp_path):
     assert (tmp_path / "results/out/train.log").read_text() == "".join(f"epoch {n}\n" for n in range(1, 6))
 
 
+@pytest.mark.quick
 def test_a_declared_output_survives_its_machine_and_is_the_result(cluster):
     job = Puppet(cluster, outputs=["out", "best.pt"])
     doomed, folder = job.running(1)

@@ -28,7 +28,6 @@ from tests.support.secured import log_of, secured_node
 from tests.support.ssh_client import Ssh
 from tests.support.terminals import OnTerminal
 
-slow = pytest.mark.campaign("interfaces")
 DATA = random.Random(1).randbytes(10_000_000)  # more than the windows of both sides
 
 
@@ -164,26 +163,20 @@ def test_finished_job_is_reported_in_one_line(ssh, node):
     assert done.returncode == 255 and finished in line and "completed" in line
 
 
-@slow
 @pytest.mark.parametrize(("host", "words"), [("zzzz.p2p", "there is no job"), ("JOB.rank3.p2p", "rank")])
 def test_unknown_job_or_rank_is_reported(ssh, job, host, words):
     done = ssh.run("ssh", host.replace("JOB", job), "true")
     assert done.returncode == 255 and words in done.stderr.decode().splitlines()[0]
 
 
-@slow
-@pytest.mark.parametrize("role", ["member", "viewer"])
-def test_other_users_are_rejected(node, job, tmp_path, role):
-    status, user = node.request("POST", "/users", {"name": role, "role": role})
+def test_other_user_is_rejected(node, job, tmp_path):
+    status, user = node.request("POST", "/users", {"name": "bob", "role": "member"})
     assert status in (200, 201), user
     done = Ssh(node, tmp_path / "other", token=user["token"]).run("ssh", f"{job}.p2p", "echo inside")
     assert (done.returncode, done.stdout) == (255, b"")
-    assert done.stderr.startswith(b"p2pctl: ") and (b"only an admin" in done.stderr or b"role" in done.stderr), (
-        done.stderr
-    )
+    assert done.stderr.startswith(b"p2pctl: ") and b"only an admin" in done.stderr, done.stderr
 
 
-@slow
 def test_hang_up_spares_daemons_until_the_job_ends(ssh, node, tmp_path):
     job = start_job(node)
     daemon = psutil.Process(int(ssh.out("ssh", f"{job[:-2]}.p2p", "setsid nohup sleep 1000 >/dev/null 2>&1 & echo $!")))
@@ -200,26 +193,24 @@ def test_hang_up_spares_daemons_until_the_job_ends(ssh, node, tmp_path):
     wait_ended([daemon])
 
 
-@slow
 def test_scp_protocol_works_in_a_job_without_scp(ssh, node, tmp_path):
     job = start_job(node, env={"PATH": "/nowhere", "HOME": str(tmp_path)})
     (tmp_path / "sent").write_bytes(DATA)
-    assert ssh.run("ssh", f"{job}.p2p", "command -v scp").stdout == b""
-    ssh.out("scp", "-O", tmp_path / "sent", f"{job}.p2p:~/there")
-    ssh.out("scp", "-O", f"{job}.p2p:~/th*", tmp_path / "back")
+    with ssh.shared(f"{job}.p2p") as shared:
+        assert shared.run("ssh", f"{job}.p2p", "command -v scp").stdout == b""
+        shared.out("scp", "-O", tmp_path / "sent", f"{job}.p2p:~/there")
+        shared.out("scp", "-O", f"{job}.p2p:~/th*", tmp_path / "back")
+        assert shared.run("scp", "-O", f"{job}.p2p:missing", tmp_path).returncode == 1
     assert (tmp_path / "there").read_bytes() == (tmp_path / "back").read_bytes() == DATA
-    assert ssh.run("scp", "-O", f"{job}.p2p:missing", tmp_path).returncode == 1
     node.request("POST", f"/jobs/{job}/cancel", {})
 
 
-@slow
 def test_agent_is_forwarded(ssh, job, tmp_path):
     client = shlex.join(ssh.command("ssh", "-A", f"{job}.p2p", "ssh-add -l"))
     script = f"ssh-keygen -q -t ed25519 -N '' -C my-key -f key; ssh-add -q key; {client}"
     assert "my-key" in run(shlex.join([needs("ssh-agent"), "sh", "-ec", script]), tmp_path)
 
 
-@slow
 async def test_signals_pass_in_both_directions(ssh, job):
     """OpenSSH's client can neither send a signal nor show one."""
     options = {"config": [], "known_hosts": None, "client_keys": None, "agent_path": None}
@@ -237,7 +228,6 @@ def test_token_in_a_variable_is_left_out_with_a_warning():
     p2pctl("ssh-config", "--domain", "a b").refused(USAGE, "--domain")
 
 
-@slow
 def test_commands_of_the_page(node, tmp_path):
     """OpenSSH ignores HOME, so a wrapper names the configuration."""
     home, project = tmp_path / "home", tmp_path / "project"

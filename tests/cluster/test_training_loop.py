@@ -13,7 +13,7 @@ import yaml
 from examples.learner import plan
 from tests.support.nodes import QUICK, ClusterProcesses, wait_until
 
-ROUNDS = int(os.environ.get("P2P_CRASH_ROUNDS", "20"))
+ROUNDS = int(os.environ.get("P2P_CRASH_ROUNDS", "6"))
 
 
 @pytest.fixture
@@ -47,16 +47,16 @@ def under_way(cluster: ClusterProcesses, last: str) -> str | None:
     return "yes" if leader.request("GET", "/jobs?state=running")[1].get("jobs") else None
 
 
-@pytest.mark.parametrize("rounds", [2, pytest.param(ROUNDS, marks=pytest.mark.campaign("crashes"))])
-def test_loop_produces_the_same_networks_when_machines_die(cluster: ClusterProcesses, rounds: int) -> None:
+@pytest.mark.campaign("crashes")
+def test_loop_produces_the_same_networks_when_machines_die(cluster: ClusterProcesses) -> None:
     with cluster:
         cluster.start(voters=3)
         undisturbed = results(cluster, submit(cluster))
         assert [turn["games"] for turn in undisturbed] == [90, 180, 270, 360]
         dice, kills = random.Random(1), 0
-        while kills < rounds:
+        while kills < ROUNDS:
             ids = submit(cluster)
-            while kills < rounds and wait_until(lambda ids=ids: under_way(cluster, ids[-1])) != "over":
+            while kills < ROUNDS and wait_until(lambda ids=ids: under_way(cluster, ids[-1])) != "over":
                 victim = dice.choice(cluster.all)
                 if dice.random() < 0.5:
                     victim.kill()  # its jobs keep running

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.cli import p2pctl
+from tests.support.inside import p2pctl
 from tests.support.nodes import NodeProcess
 
 

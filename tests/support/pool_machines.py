@@ -11,7 +11,7 @@ from typing import Any, Self
 
 import psutil
 
-from tests.support import cli
+from tests.support import cli, inside
 from tests.support.nodes import NodeProcess, wait_until
 from tests.support.patience import HUNG
 from tests.support.processes import kill_all
@@ -47,7 +47,7 @@ class ManualPool:
             process.wait(HUNG)
 
     def p2pctl(self, *words: object) -> cli.Said:
-        return cli.p2pctl(*words, via=self.via, cwd=self.folder, **self.client)
+        return inside.p2pctl(*words, via=self.via, cwd=self.folder, **self.client)
 
     def add(self, *node_options: str, more: tuple[object, ...] = ()) -> cli.Said:
         options = [f"python={sys.executable}", f"folder={self.nodes}", f"cache={self._cache}", *node_options]
