@@ -18,9 +18,11 @@ GROUPS = (
     # These share a browser. Chromium drops its requests when the machine gains or loses an address, so the tests
     # that add one must never run beside them.
     ("tests/browser/", "tests/cluster/test_cluster_partition.py", "tests/kubernetes/"),
-    # Starting a lab costs more than the tests of a file.
-    tuple(f"tests/lab/test_{name}.py" for name in ("churn", "fleet_page", "team", "upgrade")),
-    tuple(f"tests/lab/test_{name}.py" for name in ("power_cuts", "torchrun", "s3")),
+    # The tests that start labs of their own, and those that share one. At most two labs run at the same time.
+    tuple(
+        f"tests/lab/test_{name}.py"
+        for name in ("churn", "fleet_page", "s3", "scripts_lab", "slurm_clients", "team", "upgrade")
+    ),
     ("tests/lab/",),
 )
 

@@ -1,20 +1,27 @@
-"""Fixtures for tests in the lab. Starting one takes most of a minute, so tests share it and leave it running."""
+"""Fixtures for the tests that share one lab. They leave it running, with all hosts on and no job unfinished."""
 
 from __future__ import annotations
 
 import re
-import shlex
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 
 from tests.lab import packages
 from tests.lab.lab import Lab, why_not
-from tests.lab.machine import Folder
-from tests.support import garbage
+from tests.lab.machine import Folder, Machine
+from tests.lab.outbound_only import OutboundOnlyHost
 from tests.support.programs import lack
 
-FRAMEWORKS = ("lightning==2.6.6", "transformers==5.27.1", "accelerate==1.16.0")
+# Fixture: the download that it waits for.
+DOWNLOADS = {
+    "container_tools": packages.container_tools,
+    "torch_python": packages.frameworks,
+    "jupyter": lambda: (packages.download("jupyterlab"), packages.download("idna==2.10")),
+    "dask": partial(packages.download, "dask[distributed]"),
+}
 
 
 @pytest.fixture(scope="session", autouse=True)
@@ -24,24 +31,40 @@ def _can_run() -> None:
 
 
 @pytest.fixture(scope="session")
-def shared_lab() -> Iterator[Lab]:
-    with Lab() as lab:
-        lab.install()
-        lab.up()
-        yield lab
+def _lab_and_hidden_host(request: pytest.FixtureRequest) -> Iterator[tuple[Lab, OutboundOnlyHost]]:
+    """With an empty cache, the packages of later tests are downloaded while the first ones run."""
+    used = {name for item in request.session.items for name in item.fixturenames}
+    with ThreadPoolExecutor(1) as background:
+        for name, download in DOWNLOADS.items():
+            if name in used:
+                background.submit(download)  # after a failure, the fixture repeats it and reports the error
+        with Lab() as lab:
+            lab.install()
+            yield lab, OutboundOnlyHost.start_with(lab)
+
+
+@pytest.fixture(scope="session")
+def shared_lab(_lab_and_hidden_host: tuple[Lab, OutboundOnlyHost]) -> Lab:
+    return _lab_and_hidden_host[0]
+
+
+@pytest.fixture(scope="session")
+def outbound_only(_lab_and_hidden_host: tuple[Lab, OutboundOnlyHost]) -> OutboundOnlyHost:
+    return _lab_and_hidden_host[1]
 
 
 @pytest.fixture
 def lab(shared_lab: Lab) -> Iterator[Lab]:
     """Three hosts after ``p2pctl fleet up`` with default settings. Hosts that a test has stopped are started again."""
-    for host in shared_lab.hosts.values():
-        host.run("sync -f .")  # a power cut in this test must not damage what earlier tests have installed
     yield shared_lab
-    stopped = [host for host in shared_lab.hosts.values() if not host.is_on]
-    for host in stopped:
-        host.power_on()
-    if stopped:
-        shared_lab.up()
+    shared_lab.revive()
+
+
+@pytest.fixture
+def hidden(outbound_only: OutboundOnlyHost) -> Iterator[Machine]:
+    """A fourth host, which accepts no connections. It takes jobs only in the tests that use this fixture."""
+    with outbound_only.in_use() as host:
+        yield host
 
 
 @pytest.fixture
@@ -51,23 +74,21 @@ def project(lab: Lab, request: pytest.FixtureRequest) -> Folder:
 
 
 @pytest.fixture(scope="session")
-def torch_python(shared_lab: Lab) -> str:
-    """A Python with PyTorch, at the same place in the home on every host."""
-    packages.download(*packages.PYTORCH)
-    shared_lab.laptop.run(
-        "p2pctl fleet run -- 'uv=p2p-fleet/current/bin/uv; $uv venv venvs/torch &&"
-        " $uv pip install --python venvs/torch torch numpy'"
-    )
-    site = f"venvs/torch/lib/python{packages.python_version()}/site-packages"
-    for host in shared_lab.hosts.values():
-        host.write({f"{site}/{garbage.PTH_NAME}": garbage.PTH_LINE})
-    return "'~/venvs/torch/bin/python'"
+def torch_python() -> str:
+    """The path, on every machine, of a Python with PyTorch, Lightning and Hugging Face Transformers."""
+    return f"{packages.frameworks()}/bin/python"
 
 
 @pytest.fixture(scope="session")
-def frameworks_python(shared_lab: Lab, torch_python: str) -> str:
-    """The same Python, with Lightning and Hugging Face Transformers."""
-    packages.download(*packages.PYTORCH, *FRAMEWORKS)
-    install = f"p2p-fleet/current/bin/uv pip install --python venvs/torch {' '.join(FRAMEWORKS)}"
-    shared_lab.laptop.run(f"p2pctl fleet run -- {shlex.quote(install)}")
-    return torch_python
+def container_tools() -> None:
+    DOWNLOADS["container_tools"]()
+
+
+@pytest.fixture(scope="session")
+def jupyter() -> None:
+    DOWNLOADS["jupyter"]()
+
+
+@pytest.fixture(scope="session")
+def dask() -> None:
+    DOWNLOADS["dask"]()

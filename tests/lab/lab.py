@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import http.client
 import json
 import re
 import shlex
 import shutil
+import ssl
 import subprocess
 import tempfile
 from collections.abc import Callable, Iterable
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, Self
 
@@ -37,7 +40,7 @@ PROGRAMS = {
     "newuidmap": "uidmap",
     packages.SYSTEM_PYTHON: "python3",
 }
-INVENTORY = "config/hosts.yaml"
+INVENTORY, PORT = "config/hosts.yaml", 8770
 
 
 def why_not() -> str:
@@ -59,7 +62,19 @@ def why_not() -> str:
 
 def eventually(condition: Callable[[], Any]) -> Any:
     """Return the first true value of `condition`. The limit allows for a first import of PyTorch on a busy machine."""
-    return wait_until(condition, seconds=6 * HUNG, every=0.5, longest=3)  # most conditions start p2pctl
+    return wait_until(condition, seconds=6 * HUNG, every=0.2, longest=1)
+
+
+class FromLaptop(http.client.HTTPConnection):
+    """An HTTPS connection from the laptop to a host's node. A request costs far less than a start of ``p2pctl``."""
+
+    def __init__(self, lab: Lab, host: Machine) -> None:
+        super().__init__(host.address, PORT)
+        self._laptop = lab.laptop
+        self._tls = ssl.create_default_context(cafile=lab.laptop.path("config/tls/ca.pem"))
+
+    def connect(self) -> None:
+        self.sock = self._tls.wrap_socket(self._laptop.connect(self.host, self.port), server_hostname=self.host)
 
 
 class Lab:
@@ -72,12 +87,18 @@ class Lab:
         lab["box-2"].cut_power()
 
     With `shared_folder`, every machine mounts the same writable folder at ``/shared``, like a network file system.
+    With `preinstalled`, the hosts have a Python with the node's dependencies, which makes ``fleet up`` much cheaper.
     """
 
-    def __init__(self, hosts: Iterable[Spec] = HOSTS, *, shared_folder: bool = False) -> None:
+    def __init__(
+        self, hosts: Iterable[Spec] = HOSTS, *, shared_folder: bool = False, preinstalled: bool = False
+    ) -> None:
         packages.download_dependencies()
         self.hosts: dict[str, Machine] = {}
         self.inventory: dict[str, Any] = {"hosts": {}}  # `up` writes it to the laptop
+        if preinstalled:
+            python = f"{packages.node_dependencies()}/bin/python"
+            self.inventory["defaults"] = {"python": python, "reuse_packages": True}
         self._machines: list[Machine] = []
         self._folder = Path(tempfile.mkdtemp(prefix="p2p-lab-"))
         self._shared = self._folder / "shared.mount" if shared_folder else None
@@ -128,18 +149,24 @@ class Lab:
         self.inventory["hosts"][spec.name] = {**login, "resources": resources, **entry}
         return host
 
-    def remove_host(self, host: Machine) -> None:
-        """Take a host out of the cluster and the inventory, and switch it off."""
-        self.laptop.run(f"p2pctl fleet remove {host.name}")
+    def forget(self, host: Machine) -> Machine:
+        """Delete a host from `hosts` and the inventory. The machine and the cluster do not notice."""
         del self.hosts[host.name], self.inventory["hosts"][host.name]
         self.write_inventory()
-        host.destroy()
+        return host
+
+    def revive(self) -> None:
+        """Boot the hosts that are off, and start their nodes."""
+        if stopped := [host for host in self.hosts.values() if not host.is_on]:
+            for host in stopped:
+                host.power_on()
+            self.up()
 
     def install(self) -> None:
         """Install a wheel of the checkout in ``~/venv`` on the laptop, and activate it in every shell."""
-        wheel = packages.build_wheel(self._folder / "dist")
-        self.laptop.write({f"dist/{wheel.name}": wheel.read_bytes()})
-        self.laptop.run(f"uv venv --seed venv && uv pip install --python venv dist/{wheel.name}")
+        name, wheel = packages.current_wheel()
+        self.laptop.write({f"dist/{name}": wheel})
+        self.laptop.run(f"uv venv --seed venv && uv pip install --python venv dist/{name}")
         self.laptop.write({".profile": ". ~/venv/bin/activate\n"})
 
     def write_inventory(self) -> None:
@@ -173,11 +200,54 @@ class Lab:
         """Return the output of ``p2pctl ARGUMENTS --json``."""
         return json.loads(self.laptop.run(f"p2pctl {arguments} --json"))
 
+    @property
+    def token(self) -> str:
+        return self.laptop.path("config/token").read_text().strip()
+
+    def request(self, host: Machine, method: str, path: str, body: Any = None, *, token: str = "") -> tuple[int, Any]:
+        """Return the status and the JSON or text of a node's response. The default token is the cluster's."""
+        with closing(FromLaptop(self, host)) as connection:
+            headers = {"Authorization": f"Bearer {token or self.token}", "Content-Type": "application/json"}
+            connection.request(method, path, body and json.dumps(body), headers)
+            with connection.getresponse() as response:
+                is_json = response.headers.get_content_type() == "application/json"
+                return response.status, json.load(response) if is_json else response.read().decode()
+
+    def get(self, path: str) -> Any:
+        """Return the response of any node. Waits while none can respond, as during an election."""
+
+        def respond() -> tuple[int, Any] | None:
+            for host in [host for host in self.hosts.values() if host.is_on]:
+                with suppress(OSError, http.client.HTTPException):
+                    if (response := self.request(host, "GET", path))[0] < 500:
+                        return response
+            return None
+
+        status, content = eventually(respond)
+        assert status == 200, (path, status, content)
+        return content
+
+    def job(self, job: str) -> dict[str, Any]:
+        return self.get(f"/jobs/{job}")
+
+    def leader(self) -> Machine:
+        return self[eventually(lambda: self.get("/status")["leader"])]
+
+    def wait_for_log(self, job: str, text: str, *, times: int = 1, rank: int | None = None) -> str:
+        """Return the standard output of the job's newest attempt, once it contains `text`."""
+        path = f"/jobs/{job}/logs" + ("" if rank is None else f"?rank={rank}")
+
+        def found() -> str | None:
+            status, log = self.request(next(host for host in self.hosts.values() if host.is_on), "GET", path)
+            return log if status == 200 and log.count(text) >= times else None
+
+        return eventually(found)
+
     def wait_for(self, job: str, *states: str) -> dict[str, Any]:
         """Return the job's record once it is in one of these states."""
 
         def reached() -> dict[str, Any] | None:
-            record = self.json(f"job {job}")
+            record = self.job(job)
             assert record["state"] in states or record["state"] not in ("completed", "failed", "cancelled"), record
             return record if record["state"] in states else None
 

@@ -48,7 +48,7 @@ class Machine:
         """Boot from the disk. Only sshd starts, as on a rented container."""
         assert not self.is_on, f"{self.name} is already on"
         wait_until(lambda: not disk.is_mounted(self._image))
-        mounts = ["ro", packages.WHEELS, disk.WHEELS]
+        mounts = ["ro", packages.WHEELS, disk.WHEELS, "ro", packages.ENVIRONMENTS, packages.ENVIRONMENTS_PREFIX]
         if self.spec.conda:
             mounts += ["ro", packages.conda(), packages.CONDA_PREFIX]
         if self.spec.engine == "apptainer":
@@ -81,6 +81,10 @@ class Machine:
         self.run(f'node=$(cat p2p-fleet/data/*/node.lock); kill "$node"; timeout {seconds} tail -f --pid "$node" '
                  "/dev/null || true")  # fmt: skip
         self.cut_power()
+
+    def start_node(self) -> None:
+        """Start the installed node as a provider's startup script does (docs/how-to/fleet.md)."""
+        self.run("setsid python3 -I p2p-fleet/fleet/keeper.py ~/p2p-fleet > /dev/null 2>&1 &")
 
     def disconnect(self) -> None:
         self._switch.set_connected(self.spec, False)
@@ -172,6 +176,9 @@ class Folder:
     def __init__(self, machine: Machine, name: str) -> None:
         self._machine, self._name = machine, name
         machine.run(f"mkdir {name}")
+
+    def start(self, script: str, **popen: Any) -> subprocess.Popen[str]:
+        return self._machine.start(f"cd {self._name}\n{script}", **popen)
 
     def attempt(self, script: str) -> subprocess.CompletedProcess[str]:
         return self._machine.attempt(f"cd {self._name}\n{script}")

@@ -14,16 +14,23 @@ import tomllib
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
+from typing import Any
 
 import uv
 
-from tests.support.nodes import ROOT
+from tests.support import garbage
+from tests.support.repository import ROOT
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "p2p-lab"
-WHEELS = CACHE / "wheels"
+WHEELS, ENVIRONMENTS = CACHE / "wheels", CACHE / "environments"
 SYSTEM_PYTHON = "/usr/bin/python3"
-CONDA_PREFIX, APPTAINER_PREFIX = "/opt/conda", "/opt/apptainer"
+CONDA_PREFIX, APPTAINER_PREFIX, ENVIRONMENTS_PREFIX = "/opt/conda", "/opt/apptainer", "/opt/environments"
 PYTORCH = ("torch==2.13.0", "numpy")
+FRAMEWORKS = (*PYTORCH, "lightning==2.6.6", "transformers==5.27.1", "accelerate==1.16.0")
+_FRAMEWORK_IMPORTS = """
+import torch._dynamo, torch.distributed.checkpoint, torch.distributed.fsdp, torch.distributed.run, lightning
+from transformers import GPT2LMHeadModel, Trainer
+"""
 
 
 def download(*requirements: str) -> None:
@@ -31,7 +38,7 @@ def download(*requirements: str) -> None:
 
     A wheel appears only when it is complete, because another lab may be installing from the same folder.
     """
-    key = hashlib.sha256(" ".join([python_version(), *requirements]).encode()).hexdigest()[:16]
+    key = _key(*requirements)
     done = WHEELS / f".downloaded-{key}"
     with _locked(key), tempfile.TemporaryDirectory(dir=CACHE) as folder:
         if not done.exists():
@@ -47,17 +54,55 @@ def download(*requirements: str) -> None:
 
 def download_dependencies() -> None:
     """Download the packages that this project needs to be built, to run, and to run its examples."""
-    pyproject = tomllib.loads((ROOT / "pyproject.toml").read_text())
+    pyproject = _pyproject()
     project, build = pyproject["project"], pyproject["build-system"]["requires"]
-    download(
-        "pip",
-        "setuptools",
-        "wheel",
-        "editables",
-        *build,
-        *project["dependencies"],
-        *project["optional-dependencies"]["examples"],
-    )
+    examples = project["optional-dependencies"]["examples"]
+    download("pip", "setuptools", "wheel", "editables", *build, *project["dependencies"], *examples)
+
+
+def environment(*requirements: str, imports: str = "") -> str:
+    """Return the path, on every machine, of a read-only virtual environment with these packages.
+
+    Its bytecode is compiled in advance. For large packages, the program `imports` limits that to the modules in use.
+    """
+    folder = ENVIRONMENTS / _key(imports, *requirements)
+    with _locked(f"environment-{folder.name}"):
+        if not (folder / ".complete").exists():
+            download(*requirements)
+            shutil.rmtree(folder, ignore_errors=True)
+            tool, python = (uv.find_uv_bin(), "--no-config", "--no-cache"), str(folder / "bin/python")
+            _run(*tool, "venv", "--relocatable", "--python", SYSTEM_PYTHON, str(folder))
+            install = ("pip", "install", "--python", python, "--no-index", "--find-links", str(WHEELS))
+            _run(*tool, *install, *(() if imports else ("--compile-bytecode",)), *requirements)
+            (site_packages(str(folder)) / garbage.PTH_NAME).write_text(garbage.PTH_LINE)
+            _run(python, "-I", "-c", imports)
+            _run("chmod", "-R", "a+rX", str(folder))
+            (folder / ".complete").touch()
+    return f"{ENVIRONMENTS_PREFIX}/{folder.name}"
+
+
+def site_packages(environment: str) -> Path:
+    """Return the folder on this machine that has the packages of an `environment`."""
+    return ENVIRONMENTS / Path(environment).name / f"lib/python{python_version()}/site-packages"
+
+
+def frameworks() -> str:
+    """Return an `environment` with PyTorch, Lightning and Hugging Face Transformers."""
+    return environment(*FRAMEWORKS, imports=_FRAMEWORK_IMPORTS)
+
+
+def node_dependencies() -> str:
+    """Return an `environment` with pip and the dependencies of this project."""
+    download_dependencies()
+    return environment("pip", *_pyproject()["project"]["dependencies"])
+
+
+@cache
+def current_wheel() -> tuple[str, bytes]:
+    """Return the name and the content of a wheel of this checkout."""
+    with tempfile.TemporaryDirectory() as folder:
+        wheel = build_wheel(Path(folder))
+        return wheel.name, wheel.read_bytes()
 
 
 def build_wheel(folder: Path, source: Path = ROOT) -> Path:
@@ -137,10 +182,19 @@ def python_version() -> str:
     return _run(SYSTEM_PYTHON, "-c", "import sys; print('%d.%d' % sys.version_info[:2])").strip()
 
 
+def _pyproject() -> dict[str, Any]:
+    return tomllib.loads((ROOT / "pyproject.toml").read_text())
+
+
+def _key(*words: str) -> str:
+    return hashlib.sha256(" ".join([python_version(), *words]).encode()).hexdigest()[:16]
+
+
 @contextlib.contextmanager
 def _locked(name: str) -> Iterator[None]:
-    WHEELS.mkdir(parents=True, exist_ok=True)
-    WHEELS.chmod(0o755)
+    for folder in (WHEELS, ENVIRONMENTS):
+        folder.mkdir(parents=True, exist_ok=True)
+        folder.chmod(0o755)
     with (CACHE / f"{name}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield

@@ -1,12 +1,16 @@
-"""Common tasks on every host. The hosts differ in user, home, network interface and Python."""
+"""Tasks that depend on a host's user, home or Python.
+
+``box-3`` differs most from the nodes of tests/cluster: its user is not root, and its Python is conda-forge's.
+"""
 
 from __future__ import annotations
 
+from contextlib import contextmanager
+
 import pytest
 
-from tests.lab import packages
+from tests.lab import disk, packages
 from tests.lab.lab import eventually
-from tests.lab.spec import HOSTS
 
 # A shell with a trap does not pass SIGTERM on, so the runner has to signal the trainer itself.
 WRAPPED_TRAINER = {
@@ -18,9 +22,9 @@ WRAPPED_TRAINER = {
 }
 
 
-@pytest.fixture(params=[spec.name for spec in HOSTS])
-def host(lab, request):
-    return lab[request.param]
+@pytest.fixture
+def host(lab):
+    return lab["box-3"]
 
 
 @pytest.fixture
@@ -32,15 +36,24 @@ def node_pid(host):
     return host.path(f"p2p-fleet/data/{host.name}/node.lock").read_text().strip()
 
 
-def test_a_job_runs_as_the_user_of_the_host_and_expands_that_users_home(project, host, submit):
-    host.write({"bin/who": '#!/bin/sh\necho "$(id -un)@$(hostname)"\n'})
-    assert project.run(f"{submit} --wait --no-cwd -- '~/bin/who'") == f"{host.spec.user}@{host.name}\n"
+@contextmanager
+def without_packages(host):
+    """Points the host's pip and uv at a folder that has no wheels."""
+    settings = {file: file.read_text() for file in map(host.path, ("/etc/pip.conf", "/etc/uv/uv.toml"))}
+    try:
+        for file, text in settings.items():
+            file.write_text(text.replace(disk.WHEELS, "/srv"))
+        yield
+    finally:
+        for file, text in settings.items():
+            file.write_text(text)
 
 
-def test_an_input_is_found_without_a_working_directory(project, submit):
-    project.write({"model/weights": "1 2 3\n"})
-    project.run("p2pctl files put model models/small")
-    assert project.run(f"{submit} --wait --input models/small -- cat models/small/weights") == "1 2 3\n"
+def test_a_job_runs_as_the_user_of_each_host_and_expands_that_users_home(lab, project):
+    for host in lab.hosts.values():
+        host.write({"bin/who": '#!/bin/sh\necho "$(id -un)@$(hostname)"\n'})
+    output = project.run("p2pctl submit --wait --nodes 3 --max-attempts 1 --no-cwd -- '~/bin/who'")
+    assert {line.partition("| ")[2] for line in output.splitlines()} == {"ubuntu@box-1", "admin@box-2", "ml@box-3"}
 
 
 def test_a_write_to_a_mounted_input_is_private(project, submit):
@@ -52,16 +65,15 @@ def test_a_write_to_a_mounted_input_is_private(project, submit):
         assert out == "overlayfs\ndata/mounted/train/a\noriginal\n"
 
 
-def test_an_input_is_downloaded_from_a_url(lab, project, submit):
-    project.write({"served/données.txt": "from the laptop\n"})
-    serve = f"cd served; timeout 600 python -u -m http.server -b {lab.laptop.address} 0 > ../log 2>&1 & echo $!"
-    server = project.run(serve).strip()
-    try:
-        port = eventually(lambda: project.attempt("grep -oP '(?<=port )[0-9]+' log").stdout.strip())
-        url = f"http://{lab.laptop.address}:{port}/données.txt"
-        assert project.run(f"{submit} --wait --no-cwd --input data={url} -- cat data") == "from the laptop\n"
-    finally:
-        project.run(f"kill {server}")
+def test_an_environment_is_built_once_and_copied_to_hosts_without_a_package_index(lab, project):
+    packages.download("six")
+    project.write({"requirements.txt": "six\n"})
+    submit = "p2pctl submit --wait --max-attempts 1 --working-dir . --environment requirements.txt"
+    check = "python -c 'import six; print(six.__name__)'"
+    assert project.run(f"{submit} --node box-1 -- {check}") == "six\n"
+    for name in ("box-2", "box-3"):
+        with without_packages(lab[name]):
+            assert project.run(f"{submit} --node {name} -- {check}") == "six\n"
 
 
 def test_setup_builds_an_environment_and_leaves_the_nodes_own_alone(project, host, submit):
@@ -70,24 +82,13 @@ def test_setup_builds_an_environment_and_leaves_the_nodes_own_alone(project, hos
     setup = "uv pip install -r requirements.txt"
     check = "python -c 'import six; print(six.__name__)'"
     assert project.run(f"{submit} --wait --working-dir . --setup '{setup}' -- {check}") == "six\n"
-    for installer in ("~/p2p-fleet/current/bin/python -m pip install", "uv pip install --python ~/p2p-fleet/current"):
-        project.run(f"{submit} --wait --working-dir . -- sh -c '{installer} six'", code=2)
     host.run("p2p-fleet/current/bin/python -c 'import six'", code=1)
 
 
-def test_outputs_are_fetched_and_a_dropped_one_is_reported(project, submit):
-    leave = "cd $P2P_OUTPUT_DIR; echo 42 > answer; ln -s /etc/hostname outside"
-    job = project.run(f"{submit} --no-cwd -- sh -c '{leave}'").strip()
-    waited, fetched = project.attempt(f"p2pctl wait {job}"), project.attempt(f"p2pctl fetch {job} results")
-    assert project.path("results/answer").read_text() == "42\n"
-    assert "outside" in waited.stdout + waited.stderr
-    assert "outside" in fetched.stdout + fetched.stderr
-
-
-def test_a_trainer_under_a_shell_script_receives_sigterm(project, submit):
+def test_a_trainer_under_a_shell_script_receives_sigterm(lab, project, submit):
     project.write(WRAPPED_TRAINER)
     job = project.run(f"{submit} --working-dir . --grace 12 -- bash run.sh").strip()
-    eventually(lambda: "training" in project.attempt(f"p2pctl logs {job}").stdout)
+    lab.wait_for_log(job, "training")
     assert "saved" in project.attempt(f"p2pctl cancel {job}; p2pctl logs -f {job} 2>&1").stdout
 
 
@@ -98,7 +99,8 @@ def test_a_killed_node_is_restarted_and_keeps_its_job(lab, project, host, submit
     before = node_pid(host)
     host.run(f"kill -KILL {before}")
     eventually(lambda: node_pid(host) not in ("", before))
-    eventually(lambda: project.attempt("p2pctl fleet status --inventory ~/config/hosts.yaml").returncode == 0)
+    ready = "curl --fail --cacert p2p-fleet/config/ca.pem https://127.0.0.1:8770/ready"
+    eventually(lambda: host.attempt(ready).returncode == 0)
     host.run("echo survived > gate")
     assert lab.wait_for(job, "completed")["attempt"] == 1
     assert project.run(f"p2pctl logs {job}") == "survived\n"

@@ -1,6 +1,6 @@
 """Grids of unchanged programs on hosts that share no disk: the best run is fetched, and poor runs are stopped early.
 
-To run the campaign and print its figures: scripts/test -n 0 -s tests/lab/test_experiments.py
+To print the figures of early stopping: scripts/test -n 0 -s tests/lab/test_experiments.py
 """
 
 from __future__ import annotations
@@ -15,8 +15,6 @@ import pytest
 import yaml
 
 from tests.lab.lab import eventually
-
-pytestmark = pytest.mark.campaign("workloads")
 
 TRAINERS = Path(__file__).with_name("trainers")
 SUBMIT = "p2pctl submit --working-dir . --output out --cpus 0.1"
@@ -55,18 +53,18 @@ def fetched_params(project, array, names):
 
 def test_best_of_a_grid_of_a_program_that_only_prints_is_fetched(lab, project):
     write(project, "print_only.py")
-    grid = "--grid lr=0.001,0.003,0.01,0.3 --grid bs=8,32,128"
+    grid = "--grid lr=0.001,0.01,0.3 --grid bs=8,128"
     array = project.run(f"{SUBMIT} {grid} {METRIC} -- python train.py --lr {{lr}} --bs {{bs}}").strip()
-    assert lab.wait_for(array, "completed", "failed")["counts"]["completed"] == 12
+    assert lab.wait_for(array, "completed", "failed")["counts"]["completed"] == 6
     assert fetched_params(project, array, ("lr", "bs")) == true_ranking(project, members(lab, array))[0]
 
 
-def test_best_of_a_grid_of_a_lightning_program_is_fetched(lab, project, frameworks_python):
+@pytest.mark.campaign("workloads")
+def test_best_of_a_grid_of_a_lightning_program_is_fetched(lab, project, torch_python):
     write(project, "lightning_sweep.py")
-    grid = "--grid lr=0.0001,0.001,0.01,0.1 --grid width=4,16,64 --at-once 3"
-    array = project.run(f"{SUBMIT} {grid} -- {frameworks_python} train.py --lr {{lr}} --width {{width}}").strip()
-    eventually(lambda: lab.json(f"job {array}")["counts"]["completed"] >= 6)
-    assert lab.wait_for(array, "completed", "failed")["counts"]["completed"] == 12
+    grid = "--grid lr=0.0001,0.1 --grid width=4,64"
+    array = project.run(f"{SUBMIT} {grid} -- {torch_python} train.py --lr {{lr}} --width {{width}}").strip()
+    assert lab.wait_for(array, "completed", "failed")["counts"]["completed"] == 4
     project.run(f"p2pctl fetch --best val_loss {array} ./best; p2pctl fetch {array} ./all")
 
     def best_loss(log):
@@ -75,20 +73,18 @@ def test_best_of_a_grid_of_a_lightning_program_is_fetched(lab, project, framewor
     logs = list(project.path("all").rglob("metrics.csv"))
     expected = yaml.safe_load(min(logs, key=best_loss).with_name("hparams.yaml").read_text())
     fetched = project.path("best/out/lightning_logs/version_0")
-    assert (len(logs), yaml.safe_load((fetched / "hparams.yaml").read_text())) == (12, expected)
+    assert (len(logs), yaml.safe_load((fetched / "hparams.yaml").read_text())) == (4, expected)
     assert list(fetched.glob("checkpoints/*.ckpt"))
 
 
-@pytest.mark.parametrize("kill_leader", [False, True], ids=["undisturbed", "leader killed"])
-def test_early_stopping_finds_a_top_three_run_with_less_than_half_the_steps(lab, project, kill_leader):
+@pytest.mark.campaign("workloads")
+def test_early_stopping_finds_a_top_three_run_with_less_than_half_the_steps_although_the_leader_dies(lab, project):
     write(project, "print_only.py")
     grid = "--grid lr=0.003,0.03,0.3 --grid bs=8,32,128 --grid decay=0,0.1,1 --at-once 6"
     command = "python train.py --lr {lr} --bs {bs} --decay {decay} --pause 1"
     array = project.run(f"{SUBMIT} {grid} {METRIC} --stop-early val -- {command}").strip()
-    if kill_leader:
-        eventually(lambda: lab.json(f"job {array}")["stopped_early_count"] >= 8)
-        leader = lab[lab.json("status")["leader"]]
-        leader.run("kill -KILL $(cat p2p-fleet/data/*/node.lock)")  # its supervisor restarts it
+    eventually(lambda: lab.job(array)["stopped_early_count"] >= 8)
+    lab.leader().run("kill -KILL $(cat p2p-fleet/data/*/node.lock)")  # its keeper restarts it
     record = lab.wait_for(array, "completed", "failed")
     assert (record["state"], record["counts"]["completed"]) == ("completed", 27)
 

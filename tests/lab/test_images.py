@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.lab import images
 from tests.lab.lab import eventually
 
@@ -16,20 +18,16 @@ sleep 1000 & wait
 """
 
 
+@pytest.mark.usefixtures("container_tools")
 def test_gang_runs_in_an_image_on_every_engine_and_leaves_no_container(lab, project):
     image = images.publish_busybox(lab)
     project.write({"meet.sh": MEET, "note": "uploaded"})
     job = project.run(f"p2pctl submit --image {image} --working-dir . --nodes 3 --max-attempts 1 -- sh meet.sh").strip()
-    lab.wait_for(job, "running")
-    expected = [f"{host.name} {host.spec.uid} uploaded in the image" for host in lab.hosts.values()]
-
-    def all_have_met():
-        lab.wait_for(job, "running")
-        log = project.run(f"p2pctl logs {job}")
-        return all(line in log for line in expected)
-
-    eventually(all_have_met)
+    for rank, member in enumerate(lab.wait_for(job, "running")["members"]):
+        host = lab[member["worker"]]
+        assert f"{host.name} {host.spec.uid} uploaded in the image\n" in lab.wait_for_log(job, "image\n", rank=rank)
     assert images.containers(lab)
     project.run(f"p2pctl cancel {job}")
-    eventually(lambda: project.run(f"p2pctl logs {job}").count("stopped") == 3)
+    for rank in range(3):
+        lab.wait_for_log(job, "stopped", rank=rank)
     eventually(lambda: not images.containers(lab))

@@ -1,99 +1,132 @@
-"""Hosts lose power, are reclaimed, and are added."""
+"""A host of the shared lab loses power. Its jobs wait half a minute for their leases, so each cut serves many tests."""
 
 from __future__ import annotations
 
 import json
+import time
+from contextlib import ExitStack, closing
+from types import SimpleNamespace
 
+import pytest
+
+from tests.lab.clients import Executor, Service
 from tests.lab.lab import eventually
-from tests.lab.spec import Spec
+from tests.lab.machine import Folder
+from tests.lab.test_shells import ask, on_terminal, wait_for_prompt
+from tests.lab.training import Training
+from tests.support.patience import patient
 
-# The first attempt saves, and saves again on SIGTERM. A later attempt prints the save that it finds.
-TRAIN = """
-import os, pathlib, signal, socket, sys
-checkpoints = pathlib.Path(os.environ["P2P_CHECKPOINT_DIR"])
-if found := sorted(checkpoints.iterdir()):
-    print("resumed from", found[-1].read_text(), "on", socket.gethostname())
-    sys.exit()
-
-def save(name):
-    pathlib.Path("draft").write_text(name)
-    pathlib.Path("draft").rename(checkpoints / name)
-
-signal.signal(signal.SIGTERM, lambda *_: (save("step-2"), sys.exit(143)))
-save("step-1")
-signal.pause()
-"""
+KEEP = "p2pctl submit --node box-1 --no-cwd -- sh -c 'echo logged; echo kept > $P2P_OUTPUT_DIR/file'"
+BUILD = "p2pctl submit --wait --node box-1 --working-dir . --setup 'echo built > library' -- cat library"
 
 
-def start_training(lab, project, host):
-    """Start the job on this host without pinning it there, and return once its first save is on another node."""
-    project.write({"train.py": TRAIN})
-    others = " ".join(name for name in lab.hosts if name != host.name)
-    project.run(f"for node in {others}; do p2pctl cordon $node; done")
-    try:
-        job = project.run("p2pctl submit --working-dir . --retry-backoff 0 -- python train.py").strip()
-        eventually(lambda: lab.json(f"job {job}")["checkpoints"])
-    finally:
-        project.run(f"for node in {others}; do p2pctl uncordon $node; done")
-    return job
+def node_behind_tunnel(lab):
+    done = lab.laptop.attempt("timeout 20 p2pctl --url 127.0.0.1:8770 status --json")
+    return json.loads(done.stdout or "{}").get("asked")
 
 
-def test_work_survives_a_power_cut_of_the_leader_and_the_host_rejoins(lab, project):
-    doomed = lab[lab.json("status")["leader"]]
-    lab.use(next(host for host in lab.hosts.values() if host is not doomed))
-    done = project.run(f"p2pctl submit --no-cwd --node {doomed.name} -- sh -c 'echo kept > $P2P_OUTPUT_DIR/f'").strip()
-    lab.wait_for(done, "completed")
-    job = start_training(lab, project, doomed)
-
-    doomed.cut_power()
-    worker = lab.wait_for(job, "completed")["worker"]
-    assert project.run(f"p2pctl logs {job}") == f"resumed from step-1 on {worker}\n"
-    assert project.run(f"p2pctl fetch {done} results >&2; cat results/f") == "kept\n"
-
-    doomed.power_on()
-    lab.up()
-    assert project.run(f"p2pctl submit --wait --no-cwd --node {doomed.name} -- hostname") == f"{doomed.name}\n"
+def assert_service_has_moved(cut):
+    lab, service = cut.lab, cut.service
+    assert max(service.first_responses(lab["box-2"])) - cut.time < patient(60)
+    record = lab.json(f"job {service.name}")
+    assert (record["id"], record["attempt"], record["failed_attempts"], record["ready"]) == (service.id, 2, 0, True)
+    assert "retry: lease_lapsed" in [step["reason"] for step in record["history"]]
+    assert lab.job(service.client)["attempt"] == 1
 
 
-def test_an_added_spot_host_hands_over_its_job_on_notice(lab, project):
-    spot = lab.add_host(Spec(name="spot-1", number=21, user="spot"), settings={"work": {"drain_on_sigterm": True}})
-    try:
-        lab.up()
-        spot.cut_power()  # a new installation must survive this too
-        spot.power_on()
-        lab.up()
-        job = start_training(lab, project, spot)
-        spot.spot_notice()
-        record = lab.wait_for(job, "completed")
-        assert project.run(f"p2pctl logs {job}") == f"resumed from step-2 on {record['worker']}\n"
-        assert record["failed_attempts"] == 0
-    finally:
-        lab.remove_host(spot)
+class TestLeader:
+    """``box-1`` is the leader, runs the jobs, and carries the laptop's tunnel and its connection to a shell."""
+
+    @pytest.fixture(scope="class")
+    @staticmethod
+    def cut(shared_lab, outbound_only, torch_python):
+        lab, doomed, laptop = shared_lab, shared_lab["box-1"], shared_lab.laptop
+        cut = SimpleNamespace(lab=lab, project=Folder(laptop, "leader"))
+        cut.project.write({"code": "any"})
+        with ExitStack() as stack:
+            stack.callback(lab.revive)
+            stack.callback(laptop.run, "p2pctl uncordon box-2")
+            stack.enter_context(outbound_only.in_use())
+            laptop.run("p2pctl cordon box-2")
+            options = "--not-node box-3 --not-node hidden"
+            cut.training = stack.enter_context(
+                closing(Training(lab, "training", torch_python, cuts=1, options=options))
+            )
+            cut.service = stack.enter_context(closing(Service(lab, doomed)))
+            cut.finished = laptop.run(KEEP).strip()
+            lab.wait_for(cut.finished, "completed")
+
+            tunnel = laptop.run("p2pctl fleet tunnel > tunnel.log 2>&1 & echo $!")
+            stack.callback(laptop.run, f"kill {tunnel}")
+            assert eventually(lambda: node_behind_tunnel(lab)) == doomed.name
+            lab.use(doomed)
+            cut.shell = stack.enter_context(on_terminal(lab, "p2pctl shell --node hidden --no-cwd"))
+            wait_for_prompt(cut.shell)
+            cut.shell_pid = ask(cut.shell, "echo $$")
+            stack.callback(laptop.attempt, f"p2pctl cancel {ask(cut.shell, 'echo $P2P_JOB_ID')}")
+            lab.use(lab["box-3"])
+
+            cut.training.wait_for_saves(doomed)
+            eventually(lambda: lab.leader() is doomed or laptop.attempt("p2pctl transfer --to box-1").returncode == 0)
+            laptop.run("p2pctl uncordon box-2")
+            assert cut.project.run(BUILD) == "built\n"
+            doomed.run("echo > other; sync other")  # commits the names of all new files, but not their content
+            status, cut.acknowledged = lab.request(doomed, "POST", "/jobs", {"command": ["true"], "not_before": "+2s"})
+            assert status == 201
+            cut.time = time.time()
+            cut.training.cut_power(doomed)
+            yield cut
+
+    def test_job_that_was_acknowledged_just_before_runs(self, cut):
+        assert cut.lab.wait_for(cut.acknowledged["id"], "completed")["worker"] != "box-1"
+
+    def test_output_and_log_of_its_finished_job_are_kept(self, cut):
+        script = f"p2pctl fetch {cut.finished} results >&2; cat results/file; p2pctl logs {cut.finished}"
+        assert cut.lab.laptop.run(script) == "kept\nlogged\n"
+
+    def test_tunnel_moves_to_another_host(self, cut):
+        assert eventually(lambda: node_behind_tunnel(cut.lab)) != "box-1"
+
+    def test_shell_on_another_host_reconnects(self, cut):
+        eventually(lambda: "reconnected" in cut.shell.raw)
+        assert ask(cut.shell, "echo $$") == cut.shell_pid
+
+    def test_service_responds_again_within_a_minute(self, cut):
+        assert_service_has_moved(cut)
+
+    def test_trainers_resume_and_reach_the_weights_of_an_undisturbed_run(self, cut):
+        cut.training.assert_resumed(cut.lab["box-2"])
+        cut.training.assert_same_weights()
+
+    def test_host_rejoins_and_the_result_of_its_setup_is_intact(self, cut):
+        cut.lab.revive()
+        assert cut.project.run(BUILD) == "built\n"
 
 
-def test_the_tunnel_moves_to_another_host_when_its_own_loses_power(lab):
-    tunnel = lab.laptop.run("p2pctl fleet tunnel > tunnel.log 2>&1 & echo $!").strip()
+class TestOutboundOnlyHost:
+    """Connections to its jobs pass through a tunnel that it has opened, and nothing closes that tunnel."""
 
-    def node():
-        done = lab.laptop.attempt("timeout 20 p2pctl --url 127.0.0.1:8770 status --json")
-        return json.loads(done.stdout or "{}").get("asked")
+    @pytest.fixture(scope="class")
+    @staticmethod
+    def cut(shared_lab, outbound_only):
+        lab = shared_lab
+        with ExitStack() as stack:
+            stack.callback(lab.laptop.run, "p2pctl uncordon box-2")
+            doomed = stack.enter_context(outbound_only.in_use())
+            lab.laptop.run("p2pctl cordon box-2")
+            service = stack.enter_context(closing(Service(lab, doomed)))
+            executor = stack.enter_context(closing(Executor(lab)))
+            cut = SimpleNamespace(lab=lab, service=service, executor=executor, time=time.time())
+            doomed.cut_power()
+            lab.laptop.run("p2pctl uncordon box-2")
+            yield cut
 
-    try:
-        first = eventually(node)
-        lab[first].cut_power()
-        assert eventually(node) != first
-    finally:
-        lab.laptop.run(f"kill {tunnel}")
+    def test_service_responds_again_within_a_minute(self, cut):
+        assert_service_has_moved(cut)
 
-
-def test_the_result_of_a_setup_is_intact_after_a_power_cut(lab, project):
-    """`sync other` commits the file system's journal, and with it the names of the files, but not their content."""
-    host = lab["box-2"]
-    project.write({"code": "any"})
-    job = "p2pctl submit --wait --node box-2 --working-dir . --setup 'echo built > library' -- cat library"
-    assert project.run(job) == "built\n"
-    host.run("echo > other; sync other")
-    host.cut_power()
-    host.power_on()
-    lab.up()
-    assert project.run(job) == "built\n"
+    def test_calls_of_an_executor_continue_on_another_host(self, cut):
+        before, after = cut.executor.results()
+        assert before == [["hidden", "model", number] for number in range(100)]
+        assert after == [["box-2", "model", number] for number in ("cut", *range(100))]
+        running = {job["id"] for job in cut.lab.get("/jobs?state=running")["jobs"]}
+        assert running <= {cut.service.id, cut.service.client}

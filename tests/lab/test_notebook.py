@@ -1,9 +1,10 @@
-"""A browser on the laptop runs a notebook on a host that accepts no connections."""
+"""The laptop uses a notebook on a host that accepts no connections."""
 
 from __future__ import annotations
 
 import json
 import re
+import shlex
 import shutil
 import signal
 import socket
@@ -15,9 +16,7 @@ import pytest
 from playwright.sync_api import expect, sync_playwright
 
 from tests.browser.conftest import ARGUMENTS
-from tests.lab import packages
-from tests.lab.lab import Lab, eventually
-from tests.lab.spec import HOSTS, Spec
+from tests.lab.lab import eventually
 from tests.support.patience import HUNG
 from tests.support.programs import needs
 
@@ -30,6 +29,26 @@ CELL = (
 KERNEL = {"kernelspec": {"name": "python3", "display_name": "Python 3", "language": "python"}}
 CELLS = [{"id": "a", "cell_type": "code", "metadata": {}, "source": CELL, "outputs": [], "execution_count": None}]
 NOTEBOOK = json.dumps({"nbformat": 4, "nbformat_minor": 5, "metadata": KERNEL, "cells": CELLS})
+# Runs a cell through Jupyter's protocol, as the browser does, and prints its output. Usage: run_cell.py URL CODE
+RUN_CELL = """
+import asyncio, sys, aiohttp, yarl
+
+async def main(url, code):
+    async with aiohttp.ClientSession(url.origin(), raise_for_status=True) as session:
+        kernel = await (await session.post("/api/kernels", params=url.query)).json()
+        socket = await session.ws_connect(f"/api/kernels/{kernel['id']}/channels", params=url.query)
+        header = {"msg_id": "1", "msg_type": "execute_request", "session": "1", "username": "", "version": "5.3"}
+        request = {"channel": "shell", "header": header, "parent_header": {}, "metadata": {}}
+        await socket.send_json({**request, "content": {"code": code, "silent": False}})
+        output = ""
+        while not output.endswith("\\n"):
+            message = await socket.receive_json()
+            assert message["msg_type"] != "error", message
+            output += message["content"]["text"] if message["msg_type"] == "stream" else ""
+        print(output, end="")
+
+asyncio.run(main(yarl.URL(sys.argv[1]), sys.argv[2]))
+"""
 
 
 @contextmanager
@@ -61,51 +80,53 @@ def bridge(laptop, port):
                 one.shutdown(socket.SHUT_RDWR)
 
 
-def start(laptop, arguments):
+def start(project, arguments):
     """Starts ``p2pctl notebook``, and returns it with the JSON that it prints."""
-    laptop.write({"out": "", "err": ""})
-    program = laptop.start(f"cd study; echo $$ > ../pid; exec p2pctl notebook --json {arguments} > ../out 2> ../err")
-    eventually(lambda: program.poll() is not None or laptop.path("out").read_text().endswith("\n"))
-    assert program.poll() is None, laptop.path("err").read_text()
-    return program, json.loads(laptop.path("out").read_text())
+    project.write({"study/pyproject.toml": PROJECT, "study/work.ipynb": NOTEBOOK, "out": "", "err": ""})
+    program = project.start(f"cd study; echo $$ > ../pid; exec p2pctl notebook --json {arguments} > ../out 2> ../err")
+    eventually(lambda: program.poll() is not None or project.path("out").read_text().endswith("\n"))
+    assert program.poll() is None, project.path("err").read_text()
+    return program, json.loads(project.path("out").read_text())
+
+
+@pytest.mark.usefixtures("jupyter", "hidden")
+def test_notebook_on_a_gpu_is_reattached_runs_a_cell_and_its_files_are_fetched(project):
+    first, started = start(project, "--gpus 1 --node hidden")
+    job = started["job"]
+    project.run(f"kill -{signal.SIGINT} $(cat pid)")
+    assert first.wait(HUNG) == 130
+    assert f"To return: p2pctl notebook {job}" in project.path("err").read_text()
+
+    second, again = start(project, job)
+    address = urlsplit(again["url"])
+    assert address.query == urlsplit(started["url"]).query
+    assert project.run(f"curl -s -o /dev/null -w '%{{http_code}}' {address.netloc}/api/contents") == "403"
+    assert project.run(shlex.join(["python", "-c", RUN_CELL, again["url"], CELL])) == "hidden 2.10 True 42\n"
+
+    project.run(f"p2pctl cancel {job}")
+    eventually(lambda: second.poll() is not None)
+    assert address.query.removeprefix("token=") not in project.run(f"p2pctl job {job} --json; p2pctl logs {job} 2>&1")
+    assert project.run(f"p2pctl fetch --watch {job} got > /dev/null || true; cat got/result.txt") == "saved"
 
 
 @pytest.mark.campaign("workloads")
-def test_cell_runs_in_a_browser_and_the_open_tab_does_not_keep_the_gpu():
+@pytest.mark.usefixtures("jupyter", "hidden")
+def test_cell_runs_in_a_browser_and_the_open_tab_does_not_keep_the_gpu(lab, project):
     chromium = shutil.which("chromium-headless-shell") or needs("chromium")
-    packages.download("jupyterlab")
-    packages.download("idna==2.10")
-    with Lab(HOSTS[:1]) as lab:
-        lab.add_host(Spec(name="hidden", number=21, gpus=HOSTS[1].gpus), advertise="none")
-        lab.install()
-        lab.up()
-        lab["hidden"].block_inbound()
-        laptop = lab.laptop
-        laptop.write({"study/pyproject.toml": PROJECT, "study/work.ipynb": NOTEBOOK})
-        first, started = start(laptop, "--gpus 1 --node hidden --idle-timeout 45")
-        job = started["job"]
-        laptop.run(f"kill -{signal.SIGINT} $(cat pid)")
-        assert first.wait(HUNG) == 130
-        assert f"To return: p2pctl notebook {job}" in laptop.path("err").read_text()
+    program, started = start(project, "--gpus 1 --node hidden --idle-timeout 45")
+    job, address = started["job"], urlsplit(started["url"])
+    with bridge(lab.laptop, address.port) as port, sync_playwright() as playwright:
+        page = playwright.chromium.launch(executable_path=chromium, args=ARGUMENTS).new_page()
+        page.set_default_timeout(HUNG * 1000)
+        page.goto(f"http://127.0.0.1:{port}/lab/tree/work.ipynb?{address.query}")
+        expect(page.locator("#jp-main-statusbar")).to_contain_text(re.compile("Idle"), timeout=HUNG * 1000)
+        page.locator(".jp-Notebook .cm-content").first.click()
+        page.keyboard.press("Shift+Enter")
+        expect(page.locator(".jp-OutputArea-output")).to_contain_text("hidden 2.10 True 42", timeout=HUNG * 1000)
+        eventually(lambda: program.poll() is not None)  # with the tab still open
 
-        second, again = start(laptop, job)
-        address = urlsplit(again["url"])
-        assert address.query == urlsplit(started["url"]).query
-        with bridge(laptop, address.port) as port, sync_playwright() as playwright:
-            page = playwright.chromium.launch(executable_path=chromium, args=ARGUMENTS).new_page()
-            page.set_default_timeout(HUNG * 1000)
-            assert page.request.get(f"http://127.0.0.1:{port}/api/contents").status == 403
-            page.goto(f"http://127.0.0.1:{port}/lab/tree/work.ipynb?{address.query}")
-            expect(page.locator("#jp-main-statusbar")).to_contain_text(re.compile("Idle"), timeout=HUNG * 1000)
-            page.locator(".jp-Notebook .cm-content").first.click()
-            page.keyboard.press("Shift+Enter")
-            expect(page.locator(".jp-OutputArea-output")).to_contain_text("hidden 2.10 True 42", timeout=HUNG * 1000)
-            eventually(lambda: second.poll() is not None)  # with the tab still open
-
-        said = laptop.path("err").read_text()
-        assert "is idle, and stops in" in said
-        assert f"To download: p2pctl fetch {job}" in said
-        assert lab.json(f"job {job}")["reason"] == "idle"
-        token = address.query.removeprefix("token=")
-        assert token not in laptop.run(f"p2pctl job {job} --json; p2pctl logs {job} 2>&1")
-        assert laptop.run(f"p2pctl fetch {job} got > /dev/null; cat got/result.txt") == "saved"
+    said = project.path("err").read_text()
+    assert "is idle, and stops in" in said
+    assert f"To download: p2pctl fetch {job}" in said
+    assert lab.job(job)["reason"] == "idle"
+    assert project.run(f"p2pctl fetch {job} got > /dev/null; cat got/result.txt") == "saved"

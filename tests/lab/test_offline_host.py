@@ -7,8 +7,6 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-import pytest
-
 from tests.lab.lab import Lab, eventually
 from tests.lab.machine import Folder
 
@@ -36,10 +34,9 @@ def change_routes(lab: Lab, rules: list[str], verb: str) -> None:
         subprocess.run(["nsenter", f"-t{lab[name]._init}", "--net", "sh", "-ec", script], check=True)
 
 
-@pytest.mark.campaign("workloads")
 def test_offline_hosts_get_a_url_from_another_host_and_the_server_is_asked_once(lab, project):
-    project.write({"model.bin": "weights"})
-    url = f"http://{SERVER}:{PORT}/model.bin"
+    project.write({"données.bin": "weights"})
+    url = f"http://{SERVER}:{PORT}/données.bin"
     submit = f"p2pctl submit --wait --max-attempts 1 --input model={url}"
     with serving(lab, project):
         direct = f"python3 -c \"import socket; socket.create_connection(('{SERVER}', {PORT}), 1)\""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.cluster.test_python_page import LIBRARIES, SAID
 from tests.lab import packages
 from tests.support.documents import Page
@@ -49,25 +51,42 @@ def test_files_page(project):
     assert project.path("copy/weights.bin").read_text() == "weights\n"
 
 
-def test_engines_page(project):
-    packages.download("dask[distributed]", "ray")
+@pytest.mark.usefixtures("dask")
+def test_dask_block_of_the_engines_page(project):
+    assert "0 | 328350 with 3 workers" in project.run(Page("docs/how-to/engines.md").take("bash")[0])
+
+
+@pytest.mark.campaign("workloads")
+def test_other_blocks_of_the_engines_page(project):
+    """They install Ray and PyTorch on the hosts."""
+    packages.download("ray")
     packages.download(*packages.PYTORCH)
     with Page("docs/how-to/engines.md") as page:
-        dask, ray, torchrun = page.take("bash")
-    assert "0 | 328350 with 3 workers" in project.run(dask)
+        _, ray, torchrun = page.take("bash")
     assert "0 | 328350 with 2 nodes" in project.run(ray)
     ranks = sorted(project.run(torchrun).splitlines())
     assert ranks == ["0 | rank 0 of 4", "0 | rank 1 of 4", "1 | rank 2 of 4", "1 | rank 3 of 4"]
 
 
+def test_function_runs_in_the_environment_at_the_same_place_in_the_home_of_the_host(lab, project):
+    call = "import p2p; print(p2p.Client(max_attempts=1, node='box-2').submit(len, b'x' * 200_000).result())"
+    project.write({"main.py": call})
+    missing = project.attempt("python main.py").stderr
+    assert "venv/bin/python: not found" in missing and "Client(python=" in missing
+    lab["box-2"].run("python3 -m venv --without-pip venv")
+    try:
+        assert project.run("python main.py") == "200000\n"
+    finally:
+        lab["box-2"].run("rm -r venv")
+
+
+@pytest.mark.campaign("workloads")
 def test_python_page(lab, project):
     """The user has created the same environment on every machine, each under a different home directory."""
     libraries = (*LIBRARIES, "submitit", "hydra-core")
     packages.download(*libraries)
     install = f"pip install --python venv {' '.join(libraries)}"
     lab.laptop.run(f"uv {install}")
-    missing = project.attempt("python -c 'import p2p; p2p.Client(max_attempts=1).submit(int).result()'").stderr
-    assert "venv/bin/python: not found" in missing and "Client(python=" in missing
     uv = "p2p-fleet/current/bin/uv"
     lab.laptop.run(f"p2pctl fleet run -- '{uv} venv venv && {uv} {install} p2p-fleet/wheels/*.whl'")
     with Page("docs/how-to/python.md") as page:
@@ -79,8 +98,6 @@ def test_python_page(lab, project):
         assert expected in project.run("python train.py")
     project.write({"train.py": hydra})
     assert "train.log" in project.run(multirun)
-    project.write({"train.py": "import p2p\nprint(p2p.Client().submit(len, b'x' * 200_000).result())"})
-    assert project.run("python train.py") == "200000\n"
 
 
 def test_slurm_script_runs_with_a_working_directory(project):

@@ -1,10 +1,9 @@
-"""A pipeline from one file, on hosts that share no disk: prepare, train a grid, and evaluate the best run."""
+"""A pipeline from one file, on hosts that share no disk: prepare, train a grid, stop its poor runs early, and
+evaluate the best run."""
 
 from __future__ import annotations
 
 import json
-
-import pytest
 
 PROGRAMS = {
     "prepare.py": """
@@ -13,12 +12,14 @@ pathlib.Path("out").mkdir()
 json.dump([(x / 10, 3 * x / 10) for x in range(1, 11)], open("out/points.json", "w"))
 """,
     "train.py": """
-import json, pathlib, sys
+import json, pathlib, sys, time
 rate, weight, points = float(sys.argv[1]), 0.0, json.load(open("data/out/points.json"))
-for step in range(20):
+loss = 1.0
+while loss > 1e-8:  # with a small rate, this takes days
+    time.sleep(0.05)
     weight -= rate * sum(2 * (weight * x - y) * x for x, y in points) / len(points)
     loss = sum((weight * x - y) ** 2 for x, y in points) / len(points)
-    print(f"val loss {loss:.9f}")
+    print(f"val loss {loss:.12f}", flush=True)
 pathlib.Path("weight").write_text(str(weight))
 """,
     "evaluate.py": """
@@ -34,7 +35,9 @@ jobs:
   - <<: *step
     name: train
     from: {data: prepare}
-    grid: {rate: [0.01, 0.1, 0.5, 2.55]}
+    grid: {rate: [0.5, 1, 0.000001]}
+    at_once: 1
+    stop_early: val
     metrics: {val: 'val loss ([0-9.]+)'}
     command: [python3, train.py, "{rate}"]
     outputs: weight
@@ -57,16 +60,14 @@ def run(project, argument):
     return submitted["ids"], submitted["created"], project.run(f"cat ../report-{argument}/report").strip()
 
 
-@pytest.mark.campaign("workloads")
-def test_pipeline_passes_files_between_hosts_and_only_a_changed_step_runs_again(project):
+def test_best_run_of_a_grid_reaches_the_next_step_and_only_a_changed_step_runs_again(lab, project):
     project.write(PROGRAMS)
     ids, created, report = run(project, 10)
-    assert (created, report) == ([True, True, True], "0.5 30")
-    prepare, best, evaluate = (
-        json.loads(project.run(f"p2pctl job --json {id}")) for id in (ids[0], f"{ids[1]}.3", ids[2])
-    )
+    assert (created, report) == ([True, True, True], "1 30")
+    prepare, best, poor, evaluate = map(lab.job, (ids[0], f"{ids[1]}.2", f"{ids[1]}.3", ids[2]))
+    assert (best["stopped_early"], poor["stopped_early"]) == (False, True)
     assert [job["worker"] for job in (prepare, best, evaluate)] == ["box-1", "box-2", "box-3"]
     assert evaluate["from"]["model"]["member"] == best["id"]
 
     again, created, report = run(project, 100)
-    assert (again[:2], created, report) == (ids[:2], [False, False, True], "0.5 300")
+    assert (again[:2], created, report) == (ids[:2], [False, False, True], "1 300")

@@ -1,6 +1,6 @@
 """Slurm's clients and distributed frameworks, unchanged from PyPI, on a cluster that is set up like a Slurm site.
 
-The laptop and the hosts have the same user and share a folder, which contains the Python environment. The laptop has
+The laptop and the hosts have the same user and Python environment, and share a folder. The laptop has
 the programs of ``p2pctl slurm install`` on its PATH.
 """
 
@@ -16,30 +16,20 @@ from tests.lab.lab import Lab, eventually
 from tests.lab.machine import Folder
 from tests.lab.spec import HOSTS, LAPTOP, SHARED
 
-pytestmark = pytest.mark.campaign("workloads")
+campaign = pytest.mark.campaign("workloads")
 
-CLIENTS = (
-    *("submitit==1.5.4", "dask-jobqueue==0.9.0", "parsl==2026.10.26"),
-    *("snakemake==9.27.2", "snakemake-executor-plugin-slurm==2.8.0"),
-)
-FRAMEWORKS = (*packages.PYTORCH, "lightning==2.6.6", "accelerate==1.16.0", "jax==0.10.2")
+SMALL_CLIENTS = ("submitit==1.5.4", "dask-jobqueue==0.9.0")
+LARGE_CLIENTS = ("parsl==2026.10.26", "snakemake==9.27.2", "snakemake-executor-plugin-slurm==2.8.0")
 SITE = [replace(spec, user=LAPTOP.user, user_id=LAPTOP.uid) for spec in HOSTS]
 
 
 @pytest.fixture(scope="module")
 def shared_lab():
     """Replaces the default lab for the fixture `lab`."""
-    packages.download(*CLIENTS)
-    packages.download(*FRAMEWORKS)
-    with Lab(SITE, shared_folder=True) as lab:
+    with Lab(SITE, shared_folder=True, preinstalled=True) as lab:
         lab.install()
         lab.up()
-        lab.laptop.run(
-            f"uv venv --python {packages.SYSTEM_PYTHON} {SHARED}/venv\n"
-            f"uv pip install --link-mode copy --python {SHARED}/venv {' '.join(CLIENTS + FRAMEWORKS)}\n"
-            "p2pctl slurm install ~/slurm\n"
-            f"echo 'PATH=~/slurm:{SHARED}/venv/bin:$PATH' >> .profile"
-        )
+        lab.laptop.run("p2pctl slurm install ~/slurm")
         yield lab
 
 
@@ -47,8 +37,28 @@ def shared_lab():
 def project(lab, request):
     """An empty folder that all machines share."""
     folder = Folder(lab.laptop, SHARED + "/" + re.sub(r"\W+", "-", request.node.name))
+    activate(lab, "/usr")
     yield folder
     folder.attempt("scancel --me")
+
+
+def activate(lab, environment):
+    lab.laptop.write({".profile": f". ~/venv/bin/activate; PATH=~/slurm:{environment}/bin:$PATH\n"})
+
+
+@pytest.fixture
+def small_clients(lab, project):
+    activate(lab, packages.environment(*SMALL_CLIENTS, imports="import dask_jobqueue, submitit"))
+
+
+@pytest.fixture
+def large_clients(lab, project):
+    activate(lab, packages.environment(*LARGE_CLIENTS))
+
+
+@pytest.fixture
+def frameworks(lab, project):
+    activate(lab, packages.frameworks())
 
 
 def run_python(project, program):
@@ -141,7 +151,7 @@ print(step, restarts, job_id == job.job_id, "Requeued job" in job.stdout(), fina
         pytest.param(SUBMITIT_REQUEUE, "7 1 True True COMPLETED", id="requeue"),
     ],
 )
-def test_submitit(project, program, expected):
+def test_submitit(project, small_clients, program, expected):
     assert run_python(project, SUBMITIT + program).strip() == expected
 
 
@@ -201,25 +211,28 @@ rule broken:
 SNAKEMAKE = "snakemake --executor slurm --jobs 2 --slurm-init-seconds-before-status-checks 3"
 
 
-def test_dask_jobqueue_starts_workers_on_two_hosts_and_cancels_them(project):
+def test_dask_jobqueue_starts_workers_on_two_hosts_and_cancels_them(project, small_clients):
     assert run_python(project, DASK).split() == ["45", "2"]
     wait_for_empty_queue(project)
 
 
+@campaign
 @pytest.mark.parametrize(("launcher", "nodes"), [("SingleNodeLauncher", 1), ("SrunLauncher", 2)])
-def test_parsl_starts_a_worker_on_each_node_and_cancels_them(lab, project, launcher, nodes):
+def test_parsl_starts_a_worker_on_each_node_and_cancels_them(lab, project, large_clients, launcher, nodes):
     hosts = run_python(project, PARSL.format(launcher=launcher, nodes=nodes, address=LAPTOP.address)).split()
     assert len(set(hosts) & lab.hosts.keys()) == nodes
     wait_for_empty_queue(project)
 
 
-def test_snakemake_runs_a_workflow(project):
+@campaign
+def test_snakemake_runs_a_workflow(project, large_clients):
     project.write({"Snakefile": SNAKEFILE})
     project.run(SNAKEMAKE)
     assert re.fullmatch(r"1 box-\d\n2 box-\d\n", project.path("total").read_text())
 
 
-def test_snakemake_reports_a_failed_job(project):
+@campaign
+def test_snakemake_reports_a_failed_job(project, large_clients):
     project.write({"Snakefile": SNAKEFILE})
     assert "SLURM status is: 'FAILED'" in project.run(f"{SNAKEMAKE} never 2>&1", code=1)
 
@@ -287,20 +300,25 @@ def assert_one_group(project, program, *, tasks_per_node, command="srun python t
     assert len({host for host, *_ in reports}) == 2
 
 
-def test_lightning_forms_one_group(project):
+@campaign
+def test_lightning_forms_one_group(project, frameworks):
     assert_one_group(project, LIGHTNING, tasks_per_node=2)
 
 
-def test_accelerate_forms_one_group(project):
+@campaign
+def test_accelerate_forms_one_group(project, frameworks):
     assert_one_group(project, ACCELERATE, tasks_per_node=2)
 
 
-def test_accelerate_launch_forms_one_group(project):
+@campaign
+def test_accelerate_launch_forms_one_group(project, frameworks):
     assert_one_group(project, ACCELERATE, tasks_per_node=1, command=ACCELERATE_LAUNCH)
 
 
+@campaign
 def test_jax_forms_one_group(lab, project):
     """On CPUs, JAX's collectives listen on the address of the host's own name, which Debian maps to 127.0.1.1."""
+    activate(lab, packages.environment("jax==0.10.2", imports="import jax.experimental.multihost_utils"))
     stock = {host: host.path("/etc/hosts").read_text() for host in lab.hosts.values()}
     try:
         for host, text in stock.items():
@@ -342,6 +360,7 @@ def finish(project, job):
     return re.findall(r"^(?:first|second) step.*", project.path("log").read_text(), re.MULTILINE)
 
 
+@campaign
 def test_steps_survive_a_restart_of_both_nodes(lab, project):
     project.write({"job.sh": TWO_STEPS})
     job = project.run("sbatch --parsable job.sh").strip()
@@ -352,6 +371,7 @@ def test_steps_survive_a_restart_of_both_nodes(lab, project):
     assert finish(project, job) == ["first step, attempt 0"] * 2 + ["second step"] * 2
 
 
+@campaign
 def test_a_power_cut_of_the_second_host_requeues_the_job(lab, project):
     project.write({"job.sh": TWO_STEPS})
     job = project.run("sbatch --parsable job.sh").strip()

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import http.client
 import itertools
 import json
 import secrets
-import ssl
 import threading
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -17,10 +15,9 @@ import pytest
 from p2p.api.server.permissions import ADMIN, MEMBER, NODE, OPEN, ROLES, VIEWER
 from tests.cluster.test_roles import try_route
 from tests.lab.capture import Capture
-from tests.lab.lab import Lab, eventually
+from tests.lab.lab import PORT, FromLaptop, Lab, eventually
 from tests.lab.machine import Folder
 
-PORT = 8770
 SECRET, NOT_SECRET = f"hf_{secrets.token_hex(16)}", f"plain_{secrets.token_hex(16)}"
 # The job uses its own credential until the file ~/stop appears, and fails with the first request that is rejected.
 POLL = """
@@ -47,16 +44,6 @@ class User:
         return self.folder.run(f"export XDG_CONFIG_HOME=$PWD/.config\n{script}", code=code)
 
 
-class FromLaptop(http.client.HTTPConnection):
-    def __init__(self, lab, host):
-        super().__init__(host.address, PORT)
-        self._laptop = lab.laptop
-        self._tls = ssl.create_default_context(cafile=lab.laptop.path("config/tls/ca.pem"))
-
-    def connect(self):
-        self.sock = self._tls.wrap_socket(self._laptop.connect(self.host, self.port), server_hostname=self.host)
-
-
 class Team:
     """`confidential` has every value that must not appear on the network."""
 
@@ -64,30 +51,22 @@ class Team:
         self.lab, self.capture = lab, capture
         self.val, self.ann, self.ada = User(lab, "val", "viewer"), User(lab, "ann", "member"), User(lab, "ada", "admin")
         (context,) = lab.laptop.path(".config/p2p").glob("context-*.json")
-        tokens = (self.cluster_token, json.loads(context.read_text())["token"], self.val.token, self.ann.token)
+        tokens = (lab.token, json.loads(context.read_text())["token"], self.val.token, self.ann.token)
         self.confidential = {SECRET, NOT_SECRET, self.ada.token, *tokens}
 
-    @property
-    def cluster_token(self):
-        return self.lab.laptop.path("config/token").read_text().strip()
-
     def follower(self):
-        leader = self.lab.json("status")["leader"]
-        return next(host for host in self.lab.hosts.values() if host.name != leader)
+        leader = self.lab.leader()
+        return next(host for host in self.lab.hosts.values() if host is not leader)
 
     def request(self, host, token, method, path, body=None):
-        with closing(FromLaptop(self.lab, host)) as connection:
-            headers = {"Authorization": f"Bearer {token}", "Content-Type": "application/json"}
-            connection.request(method, path, body and json.dumps(body), headers)
-            with connection.getresponse() as response:
-                return response.status, json.load(response)
+        return self.lab.request(host, method, path, body, token=token)
 
 
 @pytest.fixture(scope="module")
 def team():
     """The only setting makes the nodes write snapshots of the journal, which would otherwise take 50,000 entries."""
-    with Lab() as lab, closing(Capture(lab.switch)) as capture:
-        lab.inventory["defaults"] = {"settings": {"cluster": {"snapshot_entries": 10}}}
+    with Lab(preinstalled=True) as lab, closing(Capture(lab.switch)) as capture:
+        lab.inventory["defaults"]["settings"] = {"cluster": {"snapshot_entries": 10}}
         lab.install()
         lab.up()
         yield Team(lab, capture)
@@ -112,6 +91,19 @@ def test_leader_applies_the_role_of_a_request_that_a_follower_forwards(team):
     assert json.loads(team.val.run(f"p2pctl job {ann} --json"))["user"] == "ann"
 
 
+def test_only_the_owner_and_admins_enter_a_job_and_each_entry_is_audited(team):
+    lab, ann, cy = team.lab, team.ann, User(team.lab, "cy", "member")
+    job = ann.run(f"p2pctl submit --no-cwd --node {team.follower().name} -- sh -c 'echo up; sleep 100000'").strip()
+    lab.wait_for_log(job, "up")
+    assert "ann" in cy.run(f"p2pctl exec {job} -- true 2>&1", code=1)
+    assert "needs the role member" in team.val.run(f"p2pctl shell {job} 2>&1", code=1)
+    ann.run(f"p2pctl exec {job} -- true")
+    team.ada.run(f"p2pctl exec {job} -- true")
+    entries = [line for line in team.ada.run("p2pctl audit").splitlines() if f"ENTER /jobs/{job}" in line]
+    assert sorted((" ann " in line, " ada " in line) for line in entries) == [(False, True), (True, False)]
+    ann.run(f"p2pctl cancel {job}")
+
+
 def test_no_database_snapshot_backup_or_log_contains_a_secret(team):
     """The control is a value of ``--env``, which the same search finds in all of these places."""
     lab = team.lab
@@ -134,7 +126,7 @@ def test_no_database_snapshot_backup_or_log_contains_a_secret(team):
 
 
 def test_rotating_the_cluster_token_and_revoking_a_user_fails_no_other_request(team):
-    lab, hosts, old = team.lab, list(team.lab.hosts.values()), team.cluster_token
+    lab, hosts, old = team.lab, list(team.lab.hosts.values()), team.lab.token
     bob, done, jobs = User(lab, "bob", "member"), threading.Event(), []
     team.ann.folder.write({"poll/poll.py": POLL})
     submit = "p2pctl submit --working-dir poll --max-attempts 1"
@@ -167,7 +159,7 @@ def test_rotating_the_cluster_token_and_revoking_a_user_fails_no_other_request(t
     statuses = sum((one.result() for one in loads), Counter())
     had_election = team.request(hosts[0], team.val.token, "GET", "/status")[1]["term"] != term  # on a starved machine
     assert statuses.keys() - ({503, 504} if had_election else set()) == {200, 201}
-    assert team.cluster_token == printed != old
+    assert lab.token == printed != old
     assert "revoked" in bob.run("p2pctl jobs 2>&1", code=1)
 
     team.confidential |= {bob.token, printed, *(host.run("touch stop; cat job-token") for host in hosts)}
@@ -182,14 +174,16 @@ def test_removed_host_that_starts_again_stays_out_and_raises_an_alert(team):
     host.cut_power()
     assert f"locked out: {host.name}" in lab.laptop.run(f"p2pctl fleet remove {host.name} 2>&1")
     host.power_on()
-    host.run("setsid python3 -I p2p-fleet/fleet/keeper.py ~/p2p-fleet > /dev/null 2>&1 &")
-    eventually(lambda: f"node_refused:{host.name}" in lab.laptop.attempt("p2pctl alerts").stdout)
+    host.start_node()
+    lab.laptop.run("cp config/hosts.yaml config/old.yaml")
+    lab.forget(host)
+    eventually(lambda: "node_refused" in json.dumps(lab.get("/alerts")))
+    assert f"node_refused:{host.name}" in lab.laptop.attempt("p2pctl alerts").stdout
     ready = f"curl -s --cacert p2p-fleet/config/ca.pem https://127.0.0.1:{PORT}/ready"
     eventually(lambda: f"p2pctl nodes readmit {host.name}" in host.attempt(ready).stdout)
     assert host.name not in [row["node"] for row in lab.json("voters list")["voters"]]
-    assert "was removed from the cluster" in lab.laptop.run("p2pctl fleet up 2>&1", code=1)
-    assert team.ann.run("p2pctl submit --wait --no-cwd -- hostname").strip() in lab.hosts.keys() - {host.name}
-    del lab.hosts[host.name], lab.inventory["hosts"][host.name]
+    assert "was removed from the cluster" in lab.laptop.run("p2pctl fleet up --inventory config/old.yaml 2>&1", code=1)
+    assert team.ann.run("p2pctl submit --wait --no-cwd -- hostname").strip() in lab.hosts
 
 
 def test_capture_of_all_the_above_contains_no_token_and_no_secret(team):

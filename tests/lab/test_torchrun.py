@@ -7,6 +7,7 @@ import json
 import pytest
 
 from tests.lab.lab import eventually
+from tests.lab.machine import Folder
 
 TRAIN = """
 import json, os, socket
@@ -59,10 +60,22 @@ print("saved")
 """
 
 
-def test_two_nodes_train_one_model(project, torch_python):
+@pytest.fixture(scope="module", autouse=True)
+def slow_save(shared_lab, torch_python):
+    """A cancelled job on ``box-3``, which saves while the other tests run."""
+    project = Folder(shared_lab.laptop, "slow-save")
+    project.write({"save.py": SLOW_SAVE})
+    submit = "p2pctl submit --working-dir . --node box-3 --grace 600 --torchrun"
+    job = project.run(f"{submit} -- {torch_python} save.py").strip()
+    shared_lab.wait_for_log(job, "training")
+    project.run(f"p2pctl cancel {job}")
+    return job
+
+
+def train_one_model(project, python):
     project.write({"train.py": TRAIN})
     project.run(
-        f"job=$(p2pctl submit --working-dir . --nodes 2 --max-attempts 1 --torchrun -- {torch_python} train.py)\n"
+        f"job=$(p2pctl submit --working-dir . --nodes 2 --max-attempts 1 --torchrun -- {python} train.py)\n"
         'p2pctl wait "$job" || { p2pctl logs "$job"; exit 1; }\n'
         'p2pctl fetch "$job" results'
     )
@@ -71,6 +84,10 @@ def test_two_nodes_train_one_model(project, torch_python):
     assert first["weights"] == second["weights"]
     assert min(first["accuracy"], second["accuracy"]) > 0.9
     assert project.path("results/rank-0/model.pt").stat().st_size > 0
+
+
+def test_two_nodes_train_one_model(project, torch_python):
+    train_one_model(project, torch_python)
 
 
 def test_a_gang_that_uses_torch_distributed_directly_finds_its_interfaces(project, torch_python):
@@ -96,22 +113,16 @@ def test_the_job_exits_with_the_code_of_the_process_that_failed(lab, project, to
     assert (record["exit_code"], record["attempt"]) == (42, 1)
 
 
-def test_processes_have_the_whole_grace_period_to_save(lab, project, torch_python):
-    project.write({"save.py": SLOW_SAVE})
-    job = project.run(f"p2pctl submit --working-dir . --grace 600 --torchrun -- {torch_python} save.py").strip()
-    eventually(lambda: "training" in project.attempt(f"p2pctl logs {job}").stdout)
-    assert "saved" in project.run(f"p2pctl cancel {job} && p2pctl logs -f {job} || true")
-
-
 @pytest.mark.parametrize("ending", ["cancel", "crash"])
 def test_no_process_is_left_on_any_host(lab, project, torch_python, ending):
     project.write({"busy.py": "import signal\nprint('training')\nsignal.pause()"})
     job = project.run(
-        f"p2pctl submit --working-dir . --nodes 2 --max-attempts 1 --torchrun --nproc-per-node 2 -- {torch_python}"
-        " busy.py"
+        "p2pctl submit --working-dir . --nodes 2 --not-node box-3 --max-attempts 1 --torchrun --nproc-per-node 2"
+        f" -- {torch_python} busy.py"
     ).strip()
-    eventually(lambda: project.attempt(f"p2pctl logs {job}").stdout.count("training") == 4)
-    hosts = [lab[member["worker"]] for member in lab.json(f"job {job}")["members"]]
+    for rank in (0, 1):
+        lab.wait_for_log(job, "training", times=2, rank=rank)
+    hosts = [lab[member["worker"]] for member in lab.job(job)["members"]]
     if ending == "cancel":
         project.run(f"p2pctl cancel {job}")
     else:
@@ -119,3 +130,7 @@ def test_no_process_is_left_on_any_host(lab, project, torch_python, ending):
         assert lab.wait_for(job, "failed")["reason"]
     for host in hosts:
         eventually(lambda host=host: host.attempt("pgrep -f 'busy[.]py'").returncode == 1)
+
+
+def test_processes_have_the_whole_grace_period_to_save(project, slow_save):
+    assert "saved" in project.attempt(f"p2pctl logs -f {slow_save}").stdout

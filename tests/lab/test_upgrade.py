@@ -1,13 +1,15 @@
-"""A cluster that each release has created with its own ``p2pctl`` is upgraded in place, and then switched to TLS."""
+"""A cluster that each release has created with its own ``p2pctl`` is upgraded in place while a job runs."""
 
 from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from tests.lab import packages
 from tests.lab.lab import Lab
 from tests.lab.machine import Folder
-from tests.support.builds import FIRST_RELEASE, SECOND_RELEASE, unpack
+from tests.support.builds import FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, unpack
 from tests.support.documents import Page
 
 SWITCH = "p2pctl fleet down --keep-jobs && p2pctl fleet up"
@@ -18,7 +20,38 @@ print(queue.get_job(queue.add_job(command=["true"]))["command"])
 """
 
 
-def test_each_release_upgrades_in_place_and_keeps_its_jobs_token_and_programs(tmp_path):
+def test_newest_release_is_upgraded_node_by_node_and_keeps_its_job_files_and_client(tmp_path):
+    source = unpack(THIRD_RELEASE, tmp_path / "source")
+    with Lab(preinstalled=True) as lab:
+        laptop, wheel = lab.laptop, packages.build_wheel(tmp_path, source)
+        laptop.write({wheel.name: wheel.read_bytes(), "work/program.py": PROGRAM, "work/data": "uploaded\n"})
+        laptop.run(f"uv venv old && uv pip install --python old {wheel.name}")
+        lab.write_inventory()
+        laptop.run("old/bin/p2pctl fleet up")
+        for host in (hosts := lab.hosts.values()):
+            host.run("mkfifo gate")
+        script = "echo started; cat ~/gate data > out"
+        submit = "old/bin/p2pctl submit --working-dir work --output out --max-attempts 1"
+        jobs = {host: laptop.run(f"{submit} --node {host.name} -- sh -c '{script}'").strip() for host in hosts}
+        for job in jobs.values():
+            lab.wait_for_log(job, "started")
+        release = "readlink p2p-fleet/current; cat p2p-fleet/data/*/node.lock"
+        before = {host: set(host.run(release).split()) for host in jobs}
+
+        lab.install()
+        laptop.run("p2pctl fleet upgrade && p2pctl fleet status")
+        for host, job in jobs.items():
+            assert not before[host] & set(host.run(release).split()), "it runs another release in another process"
+            host.run("echo survived > gate")
+            assert lab.wait_for(job, "completed")["attempt"] == 1
+        for client, job in zip(("old/bin/p2pctl", "p2pctl"), jobs.values(), strict=False):
+            assert laptop.run(f"{client} fetch {job} {job} >&2; cat {job}/out") == "survived\nuploaded\n"
+        assert laptop.run("old/bin/python work/program.py") == "['true']\n"
+        assert laptop.run("p2pctl submit --wait --working-dir work -- cat data") == "uploaded\n"
+
+
+@pytest.mark.campaign("churn")
+def test_older_releases_are_upgraded_and_switched_to_tls_and_keep_their_jobs_token_and_programs(tmp_path):
     """The first release has one host and the second has two. Both clusters are upgraded concurrently to save time."""
     sources = [unpack(commit, tmp_path / commit) for commit in (FIRST_RELEASE, SECOND_RELEASE)]
     with Lab() as lab, ThreadPoolExecutor() as pool:
