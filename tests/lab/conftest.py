@@ -38,7 +38,7 @@ def _lab_and_hidden_host(request: pytest.FixtureRequest) -> Iterator[tuple[Lab, 
         for name, download in DOWNLOADS.items():
             if name in used:
                 background.submit(download)  # after a failure, the fixture repeats it and reports the error
-        with Lab() as lab:
+        with Lab(preinstalled=True) as lab:
             lab.install()
             yield lab, OutboundOnlyHost.start_with(lab)
 

@@ -87,7 +87,7 @@ class Lab:
         lab["box-2"].cut_power()
 
     With `shared_folder`, every machine mounts the same writable folder at ``/shared``, like a network file system.
-    With `preinstalled`, the hosts have a Python with the node's dependencies, which makes ``fleet up`` much cheaper.
+    With `preinstalled`, hosts without conda reuse the node's dependencies from a mount, so ``fleet up`` is cheaper.
     """
 
     def __init__(
@@ -96,9 +96,7 @@ class Lab:
         packages.download_dependencies()
         self.hosts: dict[str, Machine] = {}
         self.inventory: dict[str, Any] = {"hosts": {}}  # `up` writes it to the laptop
-        if preinstalled:
-            python = f"{packages.node_dependencies()}/bin/python"
-            self.inventory["defaults"] = {"python": python, "reuse_packages": True}
+        self._python = f"{packages.node_dependencies()}/bin/python" if preinstalled else ""
         self._machines: list[Machine] = []
         self._folder = Path(tempfile.mkdtemp(prefix="p2p-lab-"))
         self._shared = self._folder / "shared.mount" if shared_folder else None
@@ -146,6 +144,8 @@ class Lab:
         )
         resources = {"cpus": 4, "memory_mb": 8_000, "gpus": [dict(gpu) for gpu in spec.gpus]}
         login = {"address": spec.address, "port": spec.ssh_port, "user": spec.user}
+        if self._python and not spec.conda:
+            entry |= {"python": self._python, "reuse_packages": True}
         self.inventory["hosts"][spec.name] = {**login, "resources": resources, **entry}
         return host
 
@@ -231,7 +231,7 @@ class Lab:
         return self.get(f"/jobs/{job}")
 
     def leader(self) -> Machine:
-        return self[eventually(lambda: self.get("/status")["leader"])]
+        return self[eventually(lambda: self.get("/status?brief=1")["leader_id"])]
 
     def wait_for_log(self, job: str, text: str, *, times: int = 1, rank: int | None = None) -> str:
         """Return the standard output of the job's newest attempt, once it contains `text`."""

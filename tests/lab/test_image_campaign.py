@@ -50,9 +50,8 @@ def test_frameworks_in_an_image_resume_after_a_power_cut(lab, image, torch_pytho
     for machine in (lab.laptop, *lab.hosts.values()):
         machine.run(f'ln -sfn "$HOME" {HOME_LINK}')
     options = {"options": f"--image {image} --env HOME=home", "laptop_python": torch_python}
-    test_power_cuts.train_through_power_cuts(
-        lab, "in-image", "python", cuts=1, prepare=f"ln -s {HOME_LINK} home", **options
-    )
+    options |= {"programs": ["with_lightning.py"], "prepare": f"ln -s {HOME_LINK} home"}
+    test_power_cuts.train_through_power_cuts(lab, "in-image", "python", cuts=1, **options)
 
 
 def test_best_of_a_grid_in_an_image_is_fetched(lab, project):

@@ -48,10 +48,9 @@ class TestLeader:
             stack.callback(laptop.run, "p2pctl uncordon box-2")
             stack.enter_context(outbound_only.in_use())
             laptop.run("p2pctl cordon box-2")
-            options = "--not-node box-3 --not-node hidden"
-            cut.training = stack.enter_context(
-                closing(Training(lab, "training", torch_python, cuts=1, options=options))
-            )
+            programs, options = ("with_lightning.py", "with_torch.py"), "--not-node box-3 --not-node hidden"
+            cut.training = Training(lab, "training", torch_python, cuts=1, programs=programs, options=options)
+            stack.callback(cut.training.close)
             cut.service = stack.enter_context(closing(Service(lab, doomed)))
             cut.finished = laptop.run(KEEP).strip()
             lab.wait_for(cut.finished, "completed")

@@ -19,7 +19,7 @@ def test_rented_host_joins_over_tls_runs_a_job_and_is_released_when_idle(lab, pr
     guest = lab.forget(lab.add_host(Spec(name="guest", number=17, user="ann")))
     guest.block_inbound()
     project.write(FILES)
-    project.run(f"{ADD} --up up --down down --list list")
+    project.run(f"{ADD} --up up --down down --list list --inventory ~/config/hosts.yaml")
     submit = "p2pctl submit --no-cwd --label site=far --output result"
     job = project.run(f"{submit} -- sh -ec 'whoami > result; p2pctl nodes'").strip()
 

@@ -66,7 +66,7 @@ class Team:
 def team():
     """The only setting makes the nodes write snapshots of the journal, which would otherwise take 50,000 entries."""
     with Lab(preinstalled=True) as lab, closing(Capture(lab.switch)) as capture:
-        lab.inventory["defaults"]["settings"] = {"cluster": {"snapshot_entries": 10}}
+        lab.inventory["defaults"] = {"settings": {"cluster": {"snapshot_entries": 10}}}
         lab.install()
         lab.up()
         yield Team(lab, capture)

@@ -62,24 +62,24 @@ class Run:
 
 
 class Training:
-    """One job for each of Lightning, Hugging Face Trainer and a plain loop, long enough for `cuts` power cuts.
+    """One job for each of `programs`, long enough for `cuts` power cuts.
 
     The script `prepare` runs in their folder, and `options` are those of ``p2pctl submit``. The undisturbed runs use
     `python` too, unless `laptop_python` is given.
     """
 
-    def __init__(self, lab, name, python, *, cuts, options="", prepare="", laptop_python=""):
+    def __init__(self, lab, name, python, *, cuts, programs=tuple(WEIGHTS), options="", prepare="", laptop_python=""):
         self.lab, self.project = lab, new_project(lab, name)
         self.project.run(prepare)
         saves = SAVES_AT_FIRST + SAVES_PER_CUT * cuts
         self.runs = {
-            file: Run(lab, self.project, f"--cpus 0.5 {options} -- {python} {file} {saves}") for file in WEIGHTS
+            file: Run(lab, self.project, f"--cpus 0.5 {options} -- {python} {file} {saves}") for file in programs
         }
-        self.lost = {file: Counter() for file in WEIGHTS}
+        self.lost = {file: Counter() for file in programs}
         self._saved = {}
         self._expected = {
-            file: undisturbed(lab, f"{name}-{file}", f"{laptop_python or python} {file} {saves}").path(weights)
-            for file, weights in WEIGHTS.items()
+            file: undisturbed(lab, f"{name}-{file}", f"{laptop_python or python} {file} {saves}").path(WEIGHTS[file])
+            for file in programs
         }
 
     def wait_for_saves(self, host):
@@ -102,8 +102,8 @@ class Training:
 
     def assert_same_weights(self):
         finish(self.lab, self.project, self.runs)
-        for file, weights in WEIGHTS.items():
-            fetched = self.project.path(f"fetched/{file}/{weights}")
+        for file in self.runs:
+            fetched = self.project.path(f"fetched/{file}/{WEIGHTS[file]}")
             assert fetched.read_bytes() == self._expected[file].read_bytes(), f"{file}: the weights differ"
 
     def close(self):
