@@ -34,9 +34,9 @@ PARTS = {
     "versions": "the lowest dependency versions",
     "slurm": "a real Slurm",
     "kubernetes": "a real Kubernetes control plane",
-    "churn": "in the lab: every machine is replaced six times",
-    "power-cuts": "in the lab: 20 power cuts under training frameworks",
-    "workloads": "in the lab: further frameworks, images and Slurm clients",
+    "churn": "in the lab: every machine is replaced twice at a fixed pace, and upgrades from the older releases",
+    "power-cuts": "in the lab: repeated power cuts under training frameworks",
+    "workloads": "in the lab: further frameworks, engines, images and Slurm clients, and an S3 server",
 }
 
 

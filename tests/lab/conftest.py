@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from functools import partial
 
 import pytest
 
@@ -20,7 +19,6 @@ DOWNLOADS = {
     "container_tools": packages.container_tools,
     "torch_python": packages.frameworks,
     "jupyter": lambda: (packages.download("jupyterlab"), packages.download("idna==2.10")),
-    "dask": partial(packages.download, "dask[distributed]"),
 }
 
 
@@ -87,8 +85,3 @@ def container_tools() -> None:
 @pytest.fixture(scope="session")
 def jupyter() -> None:
     DOWNLOADS["jupyter"]()
-
-
-@pytest.fixture(scope="session")
-def dask() -> None:
-    DOWNLOADS["dask"]()

@@ -2,11 +2,14 @@
 
 The file ``addresses`` lists the nodes. When a file ``stop`` appears, the program waits for its jobs, checks everything
 that was acknowledged, and prints a JSON report. It imports nothing from this project.
+
+Usage: steady_stream.py SECONDS_BETWEEN_JOBS
 """
 
 import json
 import ssl
 import subprocess
+import sys
 import threading
 import time
 import urllib.request
@@ -17,7 +20,7 @@ from pathlib import Path
 TOKEN = Path("~/config/token").expanduser().read_text().strip()
 TLS = ssl.create_default_context(cafile=Path("~/config/tls/ca.pem").expanduser())
 JOB = 'echo "log of $1"; sleep "$2"; if [ "$3" ]; then echo "output of $1" > "$P2P_OUTPUT_DIR/result"; fi'
-REQUEST_SECONDS, PATIENCE_SECONDS = 2, 120
+REQUEST_SECONDS, PATIENCE_SECONDS, INTERVAL_SECONDS = 2, 120, float(sys.argv[1])
 jobs, names, acknowledged_at = {}, [], []
 STOP = Path("stop")
 preferred = [""]
@@ -57,7 +60,7 @@ def submit_jobs():
         acknowledged_at.append(time.monotonic())
         if STOP.exists():
             return
-        time.sleep(0.5)
+        time.sleep(INTERVAL_SECONDS)
 
 
 def put_files():
@@ -69,7 +72,7 @@ def put_files():
             names.append(name)
         if STOP.exists():
             return
-        time.sleep(5)
+        time.sleep(10 * INTERVAL_SECONDS)
 
 
 def losses_of_job(number):
@@ -102,5 +105,5 @@ if __name__ == "__main__":
     putting.start()
     submit_jobs()
     putting.join()
-    pause = max(later - earlier for earlier, later in pairwise(acknowledged_at)) - 0.5
+    pause = max(later - earlier for earlier, later in pairwise(acknowledged_at)) - INTERVAL_SECONDS
     print(json.dumps({"jobs": len(jobs), "names": len(names), "longest_pause": pause, "lost": losses()}))

@@ -93,10 +93,10 @@ class Fleet:
 class Stream:
     """``steady_stream.py`` on the laptop."""
 
-    def __init__(self, fleet):
+    def __init__(self, fleet, *, every):
         self._fleet = fleet
         fleet.project.write({"stream.py": Path(__file__).with_name("steady_stream.py").read_text()})
-        self._program = fleet.project.start("python stream.py", stdout=subprocess.PIPE)
+        self._program = fleet.project.start(f"python stream.py {every}", stdout=subprocess.PIPE)
         eventually(lambda: fleet.lab.get("/files")["files"])
 
     def report(self):
@@ -122,7 +122,7 @@ class TestOneClusterLosesEveryMachine:
 
     def test_nothing_is_lost_when_machines_leave_by_notice_removal_and_power_cut(self, fleet):
         """The pace depends on the speed of this machine, so the pauses of writes are not checked."""
-        lab, stream = fleet.lab, Stream(fleet)
+        lab, stream = fleet.lab, Stream(fleet, every=1.5)
 
         def remove(host):
             lab.laptop.run(f"p2pctl fleet remove --kill-jobs {host.name}")
@@ -195,7 +195,7 @@ def replace(fleet, *, every, notice):
 def test_machines_are_replaced_again_and_again_at_a_fixed_pace():
     with Lab(hosts=(), preinstalled=True) as lab:
         fleet = Fleet(lab)
-        stream = Stream(fleet)
+        stream = Stream(fleet, every=0.5)
         replace(fleet, every=30, notice=True)
         replace(fleet, every=60, notice=False)
         report = stream.report()

@@ -1,4 +1,4 @@
-"""The pages that need a checkout on the laptop, on five new hosts: fleet.md, then training.md."""
+"""The pages that need a checkout on the laptop, on new hosts that install all dependencies themselves."""
 
 from __future__ import annotations
 
@@ -25,25 +25,39 @@ RENTED = (
 SHELL = "cd checkout; . .venv/bin/activate"
 
 
+def check_out(lab: Lab, extras: str = "") -> None:
+    """Give the laptop the guides' prerequisite: a checkout in which ``scripts/setup`` has run."""
+    listed = subprocess.check_output([*GIT, "ls-files", "-z", "--cached", "--others", "--exclude-standard"])
+    names = [name for name in listed.decode().split("\0") if (ROOT / name).is_file()]
+    lab.laptop.write({f"checkout/{name}": (ROOT / name).read_bytes() for name in names})
+    lab.laptop.run(f"checkout/scripts/setup {extras}")
+
+
+@pytest.mark.campaign("workloads")
+def test_training_page():
+    with Lab(RENTED[:2]) as lab:
+        check_out(lab, "examples")
+        lab.inventory["defaults"] = {"extras": ["examples"]}
+        lab.write_inventory()
+        blocks = "\n".join(Page("docs/how-to/training.md").take("bash"))
+        trained = lab.laptop.run(f"{SHELL}\np2pctl fleet up --inventory ~/config/hosts.yaml\n{blocks}")
+    assert "network.npz" in trained and "newest_against_first" in trained
+
+
 @pytest.fixture(scope="module")
 def rented() -> Iterator[Lab]:
-    """Five hosts, and a laptop with the guide's prerequisite: a checkout in which ``scripts/setup`` has run."""
     with Lab(RENTED) as lab:
-        listed = subprocess.check_output([*GIT, "ls-files", "-z", "--cached", "--others", "--exclude-standard"])
-        names = [name for name in listed.decode().split("\0") if (ROOT / name).is_file()]
-        lab.laptop.write({f"checkout/{name}": (ROOT / name).read_bytes() for name in names})
-        lab.laptop.run("checkout/scripts/setup examples")
+        check_out(lab)
         yield lab
 
 
-def test_fleet_page_then_training_page(rented):
+def test_fleet_page(rented):
     def run(script):
         return rented.laptop.run(f"{SHELL}\n{script}")
 
     with Page("docs/how-to/fleet.md") as page:
         hosts, _ = page.take("yaml")  # tests/cluster/test_fleet.py runs the blocks about hosts without internet
         login, up, tunnel, use, _ = page.take("bash")
-    hosts = hosts.replace("defaults:\n", "defaults:\n  extras: [examples]\n")  # needed by the training page
     rented.laptop.write({"checkout/config/hosts.yaml": hosts})
     run(login)
     assert len(re.findall(r"^(box|gpu)-\d +ok +nohup .* yes ", run(up), re.MULTILINE)) == 5
@@ -53,9 +67,6 @@ def test_fleet_page_then_training_page(rented):
     eventually(lambda: "/dashboard" in rented.laptop.path("tunnel.log").read_text())
     assert "GPU 0: NVIDIA H100" in run(use)
     assert run("p2pctl --url 127.0.0.1:8770 submit --wait --no-cwd --node gpu-2 -- hostname") == "gpu-2\n"
-
-    trained = run("\n".join(Page("docs/how-to/training.md").take("bash")))
-    assert "network.npz" in trained and "newest_against_first" in trained
     run(f"kill {pid}")
 
 

@@ -51,18 +51,13 @@ def test_files_page(project):
     assert project.path("copy/weights.bin").read_text() == "weights\n"
 
 
-@pytest.mark.usefixtures("dask")
-def test_dask_block_of_the_engines_page(project):
-    assert "0 | 328350 with 3 workers" in project.run(Page("docs/how-to/engines.md").take("bash")[0])
-
-
 @pytest.mark.campaign("workloads")
-def test_other_blocks_of_the_engines_page(project):
-    """They install Ray and PyTorch on the hosts."""
-    packages.download("ray")
+def test_engines_page(project):
+    packages.download("dask[distributed]", "ray")
     packages.download(*packages.PYTORCH)
     with Page("docs/how-to/engines.md") as page:
-        _, ray, torchrun = page.take("bash")
+        dask, ray, torchrun = page.take("bash")
+    assert "0 | 328350 with 3 workers" in project.run(dask)
     assert "0 | 328350 with 2 nodes" in project.run(ray)
     ranks = sorted(project.run(torchrun).splitlines())
     assert ranks == ["0 | rank 0 of 4", "0 | rank 1 of 4", "1 | rank 2 of 4", "1 | rank 3 of 4"]

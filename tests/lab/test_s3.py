@@ -15,6 +15,8 @@ from tests.lab.seaweedfs import BUCKET, SeaweedFS
 from tests.support.cli import DONE, REFUSED, SECONDS, Said, command, environment, p2pctl
 from tests.support.nodes import QUICK, ROOT, ClusterProcesses, NodeProcess, wait_until
 
+pytestmark = pytest.mark.campaign("workloads")
+
 PAGE = 1_000  # keys in one response of S3
 
 
