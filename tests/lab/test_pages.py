@@ -82,7 +82,7 @@ def test_python_page(lab, project):
     packages.download(*libraries)
     install = f"pip install --python venv {' '.join(libraries)}"
     lab.laptop.run(f"uv {install}")
-    uv = "p2p-fleet/current/bin/uv"
+    uv = f"{packages.node_dependencies()}/bin/uv"
     lab.laptop.run(f"p2pctl fleet run -- '{uv} venv venv && {uv} {install} p2p-fleet/wheels/*.whl'")
     with Page("docs/how-to/python.md") as page:
         programs = page.take("python") + Page("docs/how-to/submitit.md").take("python")
