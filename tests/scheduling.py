@@ -18,11 +18,8 @@ GROUPS = (
     # These share a browser. Chromium drops its requests when the machine gains or loses an address, so the tests
     # that add one must never run beside them.
     ("tests/browser/", "tests/cluster/test_cluster_partition.py", "tests/kubernetes/"),
-    # The tests that start labs of their own, and those that share one. At most two labs run at the same time.
-    tuple(
-        f"tests/lab/test_{name}.py"
-        for name in ("churn", "fleet_page", "s3", "scripts_lab", "slurm_clients", "team", "upgrade")
-    ),
+    # Two halves of the lab's tests, with one lab each at a time. All tests of the shared lab are in the second.
+    tuple(f"tests/lab/test_{name}.py" for name in ("churn", "fleet_page", "s3", "slurm_clients", "team")),
     ("tests/lab/",),
 )
 

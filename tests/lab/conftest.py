@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 import pytest
 
@@ -20,6 +21,14 @@ DOWNLOADS = {
     "torch_python": packages.frameworks,
     "jupyter": lambda: (packages.download("jupyterlab"), packages.download("idna==2.10")),
 }
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """The shared lab lasts until its worker exits, so the tests that start labs of their own run before it."""
+    places = [place for place, item in enumerate(items) if item.path.parent == Path(__file__).parent]
+    ordered = sorted((items[place] for place in places), key=lambda item: "_lab_and_hidden_host" in item.fixturenames)
+    for place, item in zip(places, ordered, strict=True):
+        items[place] = item
 
 
 @pytest.fixture(scope="session", autouse=True)
