@@ -21,7 +21,8 @@ def _outside_campaigns(file: str) -> set[str]:
     aliases = {ast.unparse(one.targets[0]) for one in body if isinstance(one, ast.Assign) and _is_campaign(one.value)}
     return {
         test.name
-        for test in body
+        for one in body
+        for test in (one.body if isinstance(one, ast.ClassDef) and not one.decorator_list else [one])
         if isinstance(test, ast.FunctionDef | ast.AsyncFunctionDef)
         and "pytestmark" not in aliases
         and not any(_is_campaign(mark) or ast.unparse(mark) in aliases for mark in test.decorator_list)

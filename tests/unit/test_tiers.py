@@ -55,8 +55,8 @@ def test_nightly_workflow_runs_every_part():
 
 
 def test_every_promise_names_a_test_that_ci_runs():
-    rows = PAGE.read_text().partition("## What CI proves")[2].partition("\n## ")[0].partition("|---|---|\n")[2]
-    named = {row: re.findall(r"`(\S+)::(\w+)`", row) for row in rows.strip().splitlines()}
+    rows = PAGE.read_text().partition("## What CI proves")[2].partition("|---|---|\n")[2].partition("\n\n")[0]
+    named = {row: re.findall(r"`([\w/]+)::(\w+)`", row) for row in rows.strip().splitlines()}
     assert named and all(named.values())
     tests = [f"tests/{file}.py::{test}" for found in named.values() for file, test in found]
     assert [test for test in tests if not runs_in_ci(test)] == []

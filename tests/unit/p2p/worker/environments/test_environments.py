@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import platform
+import subprocess
 
 import pytest
 
@@ -124,6 +126,20 @@ async def test_conda_environment_works_at_another_path_on_another_node(make_node
         assert os.path.normpath(certificates) == f"{node.folder}/jobs/job-1.1/work/.venv/ssl/cert.pem"
         node.work.tidy()
         assert not (node.folder / "jobs/job-1.1/work/.venv/bin/python3.12").exists()
+    assert [node.builds for node in nodes] == [1, 0]
+
+
+async def test_pixi_environment_is_built_once_for_all_nodes(make_node, tmp_path, monkeypatch):
+    channel = ("--override-channels", "--channel", "conda-forge")
+    subprocess.run([needs("micromamba"), "create", "-qy", "--prefix", tmp_path / "pixi", *channel, "pixi"], check=True)
+    monkeypatch.setenv("PATH", str(tmp_path / "pixi/bin"), prepend=os.pathsep)
+    nodes = make_node("n1"), make_node("n2")
+    subdir = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}[platform.machine()]
+    manifest = f'[workspace]\nchannels = ["conda-forge"]\nplatforms = ["{subdir}"]\n[dependencies]\njq = "*"\n'
+    for node in nodes:
+        node.project["pixi.toml"] = manifest
+        said = await node.run("command -v jq; jq -n '6 * 7'", environment="pixi.toml")
+        assert said.split() == ["WORK/.pixi/envs/default/bin/jq", "42"]
     assert [node.builds for node in nodes] == [1, 0]
 
 
