@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import subprocess
 import sys
 from pathlib import Path
+
+import pytest
 
 from tests.support.programs import lack
 from tests.support.repository import GIT
@@ -20,8 +23,14 @@ def unpack(commit: str, into: Path) -> Path:
     return into
 
 
+def needs_runner_of(commit: str) -> None:
+    if commit == FIRST_RELEASE and not hasattr(os, "pidfd_open"):
+        pytest.skip("the first release cannot run jobs on conda's Python")
+
+
 def node_prefix(commit: str, into: Path) -> list[str]:
     """A `NodeProcess.prefix` that runs the node of this commit instead of the present one."""
+    needs_runner_of(commit)
     there = unpack(commit, into)
     script, python = there / "run", shlex.quote(sys.executable)
     script.write_text(

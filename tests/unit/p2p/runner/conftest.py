@@ -14,7 +14,7 @@ import pytest
 from p2p.runner.client import AttemptReport, RunnerClient, StartSpec
 from p2p.runner.orphans import PROCESS_NAME
 from p2p.syscalls import ProcessHandle
-from tests.support.builds import FIRST_RELEASE, unpack
+from tests.support.builds import needs_runner_of, unpack
 from tests.support.patience import patient
 from tests.unit.p2p.runner import starting
 
@@ -46,8 +46,7 @@ class Node:
 
     async def connect_to_build(self, commit: str) -> None:
         """Starts a runner built from `commit` and connects to it."""
-        if commit == FIRST_RELEASE and not hasattr(os, "pidfd_open"):
-            pytest.skip("the first release does not run on conda's Python")
+        needs_runner_of(commit)
         build = unpack(commit, self.root / "build")
         self.directory.mkdir(mode=0o700)
         runner = await asyncio.create_subprocess_exec(
