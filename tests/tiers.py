@@ -9,6 +9,7 @@ A test's folder gives its tier, and a mark overrides that:
 
 from __future__ import annotations
 
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -69,6 +70,7 @@ def tier_of(item: pytest.Item) -> str:
     return SYSTEM if _in_system_folder(item.path) else QUICK
 
 
+@cache
 def _in_system_folder(path: Path) -> bool:
     return any(folder in path.parents for folder in SYSTEM_FOLDERS)
 
@@ -89,7 +91,7 @@ def _is_wanted(item: pytest.Item, named: set[Path]) -> bool:
     if option.all_tiers:
         return True
     if option.system:
-        return tier == SYSTEM and (LAB not in item.path.parents or bool(named))
+        return tier == SYSTEM and (item.path.parent != LAB or bool(named))
     return item.path in named or tier == QUICK or (tier == SYSTEM and bool(named))
 
 
