@@ -311,6 +311,8 @@ class Client:
     def job(self, id: str) -> Any:
         """The `Job`, `Map` or `Runs` with this id, which any client may have submitted. For the `job` of an executor's
         future, the result is that of the future's call, although its worker runs other calls too."""
+        if not id:
+            raise InvalidInput("id", "is empty; an executor's future has a job only once a worker has taken its call")
         if (call := call_of(id)) is not None:
             return Job(self, id, is_call=True).following(call)
         record = self.connection.get(f"/jobs/{quote(id, safe='')}")

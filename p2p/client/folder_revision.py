@@ -8,10 +8,8 @@ from __future__ import annotations
 
 import os
 import stat
-import sys
 from collections.abc import Mapping
 from contextlib import suppress
-from functools import cached_property
 from pathlib import Path
 
 from p2p.client.folder_watch import changed_at
@@ -20,12 +18,12 @@ from p2p.files.choose import folders_above
 from p2p.files.scan import Scanned
 from p2p.files.tree import Entry, tree_of
 
-SOURCES = (
+CODE = (
     ".py", ".pyi", ".pyx", ".pxd", ".ipynb", ".sh", ".bash", ".sbatch", ".slurm", ".r", ".jl", ".m", ".lua", ".pl",
     ".c", ".cc", ".cpp", ".cu", ".cuh", ".h", ".hpp", ".f", ".f90", ".rs", ".go", ".java", ".scala", ".js",
     ".ts", ".rb", ".sql", ".so", "makefile", "dockerfile", ".md", ".rst",
-    ".yaml", ".yml", ".toml", ".json", ".ini", ".cfg", ".gin", ".lock", "requirements.txt",
 )  # fmt: skip
+SETTINGS = (".yaml", ".yml", ".toml", ".json", ".ini", ".cfg", ".gin", ".lock", "requirements.txt")
 LOGS = (".log", ".out", ".err")
 Entries = Mapping[bytes, Entry]
 
@@ -68,8 +66,9 @@ class Revision:
         if path not in self._writes:
             if self.seen.get(path) == self._seen_before.get(path):  # it was withheld earlier
                 return False
-            if self.is_log(path) or _is_source(sent):
-                is_ours = path in self._generated or (self._follows_child(path) and path not in self._imported)
+            if self.is_log(path) or _is_code(sent) or os.fsdecode(path).lower().endswith(SETTINGS):
+                # Libraries start child processes unnoticed, so that alone must not release an edit of the code.
+                is_ours = path in self._generated or (self._follows_child(path) and not _is_code(sent))
                 if not is_ours or self._is_output(path):
                     self.withheld.append(path)
                     return False
@@ -98,20 +97,10 @@ class Revision:
             return sum(changed_at((self._top / os.fsdecode(path)).lstat())) >= self._writes.child_at_ns
         return True
 
-    @cached_property
-    def _imported(self) -> set[bytes]:
-        files = set()
-        for module in sys.modules.copy().values():
-            with suppress(AttributeError, KeyError, TypeError, ValueError):
-                name = object.__getattribute__(module, "__dict__")["__file__"]  # without loading a lazy module
-                if "site-packages" not in name:
-                    files.add(os.fsencode(Path(name).resolve().relative_to(self._top).as_posix()))
-        return files
 
-
-def _is_source(entry: Entry) -> bool:
+def _is_code(entry: Entry) -> bool:
     name = os.fsdecode(entry.path).lower()
-    return name.endswith(SOURCES) or (entry.is_file and bool(entry.mode & stat.S_IXUSR) and not Path(name).suffix)
+    return name.endswith(CODE) or (entry.is_file and bool(entry.mode & stat.S_IXUSR) and not Path(name).suffix)
 
 
 def _with_kept(entries: Entries, kept: Entries) -> Entries:

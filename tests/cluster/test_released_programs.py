@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from coordination.errors import InvalidInput
 from p2p import Client
 from p2p.client.calls import Failed
 from p2p.client.own_writes import unrecorded
@@ -43,6 +44,8 @@ def test_job_of_an_executors_future_has_the_calls_result(running_node):
         assert [client.job(call.job).result(0) for call in calls] == [8, 16]
     (stored,) = {call.job.encode().decode() for call in calls}
     assert client.job(stored).result(NEVER) == [8, 16]
+    with pytest.raises(InvalidInput, match="only once a worker has taken its call"):
+        client.job("")
 
 
 def test_stored_id_of_a_worker_gives_a_small_result_and_explains_a_large_one(running_node):

@@ -5,9 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-import sys
 from contextlib import suppress
-from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
@@ -107,12 +105,11 @@ def test_data_of_an_unknown_writer_arrives_with_a_warning_despite_equal_size_and
     assert ["may have made it" in message for message in caplog.messages] == [True, True]
 
 
-def test_source_that_a_child_process_writes_arrives_unless_it_is_imported(project, caplog, monkeypatch):
-    monkeypatch.setitem(sys.modules, "our_train", SimpleNamespace(__file__=str(project.top / "train.py")))
+def test_after_a_child_process_changed_settings_arrive_and_changed_code_stays_pinned(project, caplog):
     subprocess.run("printf 2 | tee train.py conf.yaml lib/model.py", shell=True, cwd=project.top, check=True)
-    assert project.job_files() == FILES | {"conf.yaml": "2", "lib/model.py": "2"}
+    assert project.job_files() == FILES | {"conf.yaml": "2"}
     withheld, guessed = caplog.messages
-    assert "train.py has changed, but" in withheld and "model.py have changed, and" in guessed
+    assert "train.py have changed, but" in withheld and "conf.yaml has changed, and" in guessed
 
 
 def test_folder_is_not_read_again_for_a_growing_log_or_without_changes(project):
