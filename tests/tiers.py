@@ -21,7 +21,7 @@ SYSTEM_FOLDERS = tuple(
     ROOT / "tests" / name
     for name in (
         *("browser", "cluster", "kubernetes", "lab", "runbook", "slurm"),
-        *("unit/p2p/runner", "unit/p2p/worker/environments"),  # no node, but real processes and installers
+        *("unit/p2p/deploy", "unit/p2p/runner", "unit/p2p/worker/environments"),  # processes, fleets and installers
     )
 )
 QUICK, SYSTEM = "quick", "system"
@@ -55,14 +55,15 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 def pytest_configure(config: pytest.Config) -> None:
     config.addinivalue_line("markers", "quick: runs in plain `scripts/test`, although it starts real nodes")
-    config.addinivalue_line("markers", "system: runs with the system tests, because it starts other programs")
+    config.addinivalue_line("markers", "system: runs with the system tests, because it takes seconds")
     config.addinivalue_line("markers", "campaign(part): runs only with --all, with --part, or when its file is named")
 
 
 def tier_of(item: pytest.Item) -> str:
     """`QUICK`, `SYSTEM`, or the name of a part."""
     if mark := item.get_closest_marker("campaign"):
-        assert mark.args[0] in PARTS, f"{item.nodeid}: the parts are {', '.join(PARTS)}"
+        if mark.args[0] not in PARTS:
+            raise pytest.UsageError(f"{item.nodeid}: there is no part {mark.args[0]!r}, only {', '.join(PARTS)}")
         return mark.args[0]
     for mark in item.iter_markers():  # the closest first
         if mark.name in (QUICK, SYSTEM):

@@ -193,3 +193,10 @@ def _ends_something(command: str) -> int:
     if "/stack" in command:  # needs a running job, and other commands cancel and retry it
         return -1
     return 2 * ("/admin/shutdown" in command) + ("-X DELETE" in command)
+
+
+def test_example_of_the_testing_guide_passes(node: NodeProcess) -> None:
+    with Page("docs/testing.md") as page:
+        (example,) = page.take("python")
+    exec(example, names := {"pytest": pytest})
+    names["test_jobs_complete"](node, 2)

@@ -24,6 +24,8 @@ from p2p.raft.storage.disk import CHECKPOINT_PAGES, KEPT_LOG_BYTES, DiskLog
 from tests.conformance.stores import NODE, VOTER, append, entries, entry, load, voters
 from tests.support.mounts import mounted
 
+pytestmark = pytest.mark.system
+
 SECTOR = 512
 ROUNDS = [
     int(os.environ.get("P2P_CAMPAIGN", "0")) or 50,

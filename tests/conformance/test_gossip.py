@@ -20,6 +20,8 @@ from tests.conformance.gossips import FAST, Cluster, Peer
 from tests.support.patience import HUNG
 from tests.support.ports import free_port
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture
 async def cluster() -> AsyncIterator[Cluster]:

@@ -50,6 +50,7 @@ def test_help_is_printed_to_a_pipe() -> None:
     assert "submit" in done.stdout
 
 
+@pytest.mark.system
 def test_help_is_rendered_on_a_terminal(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
     for words in ([], *([name] for name in COMMANDS)):

@@ -110,6 +110,7 @@ def test_leader_steps_down_while_its_queue_has_no_space(harness: DriverHarness, 
     assert harness.proposed(b"2")[0][1] == b"2"
 
 
+@pytest.mark.system
 def test_entries_unapplied_at_a_stop_are_applied_after_the_restart(machine: SmallDisk) -> None:
     harness = DriverHarness(machine=machine).start()
     machine.full.set()

@@ -219,6 +219,7 @@ async def test_a_deposed_leader_grants_no_lease(leader: Leader) -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
+@pytest.mark.system
 async def test_no_worker_ever_gets_a_job_that_was_meant_for_another(leader: Leader, seed: int) -> None:
     """Entries are applied late and in pieces, and requests are repeated and interleaved. A large job fits only one
     worker, so a job that got another job's number would land on the wrong worker."""

@@ -231,7 +231,7 @@ def _ranking(candidates: Candidates, need: Need) -> list[tuple[str, tuple[int, .
     return [(candidate.name, candidate.gpus) for candidate in candidates.candidates(need)]
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", [pytest.param(n, marks=[pytest.mark.system] if n % 5 else []) for n in range(SEEDS)])
 def test_planner_decides_like_brute_force(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     if seed % 2:
         for name, value in SMALL_LIMITS.items():

@@ -117,6 +117,7 @@ async def test_retry_after_beyond_the_retry_window_is_honoured() -> None:
         assert len(receiver.bodies) == 1
 
 
+@pytest.mark.system
 async def test_notices_delayed_by_an_outage_are_sent_afterwards_if_still_current(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -95,6 +95,7 @@ async def test_invalid_parts_are_rejected(
         assert (await expects(only.a, large)).body["missing"] == "0-2"
 
 
+@pytest.mark.system
 async def test_oversized_request_is_rejected_before_its_body_is_sent(
     tmp_path: Path, large: Scanned, monkeypatch: pytest.MonkeyPatch
 ) -> None:

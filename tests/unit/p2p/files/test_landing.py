@@ -264,6 +264,7 @@ def _random_files(rng: random.Random) -> Files:
 
 
 @pytest.mark.parametrize(("ranks", "rank_folders"), [(1, False), (3, False), (2, True)])
+@pytest.mark.system
 def test_an_updated_folder_equals_a_newly_fetched_one(laptop: Laptop, ranks: int, rank_folders: bool) -> None:
     rng = random.Random(ranks)
     for step in range(40):

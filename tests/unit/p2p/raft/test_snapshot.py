@@ -27,6 +27,8 @@ from tests.support.memory_log import MemoryLog
 from tests.support.nodes import wait_until
 from tests.unit.p2p.raft.driving import NODE, SECONDS
 
+pytestmark = pytest.mark.system
+
 Entries = list[tuple[int, int, bytes]]
 
 

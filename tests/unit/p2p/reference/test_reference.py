@@ -19,6 +19,8 @@ from p2p.reference.__main__ import PAGES, main
 from p2p.reference.fields import plain, type_of
 from tests.support.nodes import ROOT
 
+pytestmark = pytest.mark.system
+
 
 @pytest.mark.parametrize("name", PAGES)
 def test_page_is_up_to_date(name: str) -> None:

@@ -21,6 +21,7 @@ def steps_of(files: ReportFiles, folder: Path, wanted: Window | None = None) -> 
 
 
 @pytest.mark.parametrize("seed", range(10))
+@pytest.mark.system
 def test_incremental_reads_equal_fresh_reads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
     for name, value in (("MOST_KEPT", 8), ("BOOKMARK_LINES", 5), ("BLOCK_BYTES", 64)):
         monkeypatch.setattr(report_file, name, value)

@@ -20,6 +20,8 @@ from tests.support.gpus import HAS_GPU
 from tests.support.nodes import ROOT, wait_until
 from tests.support.patience import HUNG
 
+pytestmark = pytest.mark.system
+
 DATA = ROOT / "tests/data/nvml"
 FIRST, SECOND = (f"GPU-11111111-2222-3333-4444-55555555550{n}" for n in (1, 2))
 READINGS = sorted(path.name for path in DATA.glob("*.json"))

@@ -19,6 +19,8 @@ from p2p.worker.snapshots.half_saves import is_whole
 from p2p.worker.snapshots.restore import ASIDE, Contents
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
 
+pytestmark = pytest.mark.system
+
 
 @pytest.fixture
 def job(tmp_path):
