@@ -18,6 +18,7 @@ NEWEST_PYTHON = "3.14"  # the newest for which every dependency has a wheel
 TOOLS = ("pytest", "pytest-asyncio", "pytest-xdist", "hypothesis")  # any version, since users do not need them
 SMOKE = (
     "tests/unit/test_packages.py",
+    "tests/unit/coordination/leader/test_new_leader.py",  # depends on the order of asyncio's callbacks
     "tests/cluster/test_one_node.py::test_process_gets_its_exact_arguments_and_its_result_and_logs_are_kept",
     "tests/cluster/test_one_node.py::test_job_survives_a_killed_node_and_keeps_its_exit_code",
     "tests/cluster/test_cluster_failover.py::test_kill_9_of_the_leader_loses_and_duplicates_nothing",
