@@ -84,20 +84,20 @@ def test_several_callers_can_receive_one_tree_concurrently(tmp_path: Path) -> No
         assert store.sweep() == 0
 
 
-@pytest.mark.parametrize("link", [False, True], ids=["copied", "linked"])
+@pytest.mark.parametrize(("link", "step"), [(False, "hash_file"), (True, "hash_file"), (True, "_link")])
 def test_concurrent_adds_of_the_same_file_do_not_interfere(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, link: bool
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, link: bool, step: str
 ) -> None:
-    """Two jobs on a node save the same weights, and one finishes while the other is still reading them."""
+    """Two jobs on a node save the same weights, and one finishes just before this `step` of the other."""
     first, second = (written(tmp_path / name, {"weights": LARGE, "step": b"1"}) for name in ("a", "b"))
-    store, read = Store(tmp_path / "store"), incoming.hash_file
+    store, original = Store(tmp_path / "store"), getattr(incoming, step)
 
-    def overtaken(handle: int) -> object:
-        monkeypatch.setattr(incoming, "hash_file", read)
+    def overtaken(*arguments: object) -> object:
+        monkeypatch.setattr(incoming, step, original)
         store.add(second.tree, second.files, link=link)
-        return read(handle)
+        return original(*arguments)
 
-    monkeypatch.setattr(incoming, "hash_file", overtaken)
+    monkeypatch.setattr(incoming, step, overtaken)
     store.add(first.tree, first.files, link=link)
     assert store.verify(first.tree.root)
     assert not list((tmp_path / "store/incoming").iterdir())
