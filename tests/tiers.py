@@ -35,7 +35,7 @@ PARTS = {
     "versions": "the lowest dependency versions",
     "slurm": "a real Slurm",
     "kubernetes": "a real Kubernetes control plane",
-    "churn": "in the lab: every machine is replaced twice at a fixed pace, and upgrades from the older releases",
+    "churn": "in the lab: machines are replaced at a fixed pace, and upgrades from the older releases",
     "power-cuts": "in the lab: repeated power cuts under training frameworks",
     "workloads": "in the lab: further frameworks, engines, images and Slurm clients, and an S3 server",
 }

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import uv
 
-from tests.support.programs import needs
+from tests.support.programs import from_conda
 from tests.support.repository import ROOT
 
 NEWEST_PYTHON = "3.14"  # the newest for which every dependency has a wheel
@@ -49,9 +49,8 @@ def environment(folder: Path, base: str | Path, resolution: str) -> Path:
 
 
 def test_newest_python_runs_jobs_and_survives_a_killed_leader(tmp_path):
-    channel = ("--override-channels", "--channel", "conda-forge")
-    run(needs("micromamba"), "create", "--yes", "--prefix", tmp_path / "conda", *channel, f"python={NEWEST_PYTHON}")
-    python = environment(tmp_path / "venv", tmp_path / "conda/bin/python", "highest")
+    base = from_conda(tmp_path / "conda", f"python={NEWEST_PYTHON}") / "python"
+    python = environment(tmp_path / "venv", base, "highest")
     run(python, "-m", "pytest", "-q", "-p", "no:cacheprovider", f"--basetemp={tmp_path}/t", *SMOKE)
 
 

@@ -111,7 +111,7 @@ def voters(lab):
 
 
 class TestOneClusterLosesEveryMachine:
-    """The tests run in this order, and each continues with the machines that are left."""
+    """The second test continues with the machines that the first one leaves."""
 
     @pytest.fixture(scope="class")
     @staticmethod

@@ -6,6 +6,7 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+from pathlib import Path
 from typing import NoReturn
 
 import pytest
@@ -37,6 +38,15 @@ def needs_packages(*names: str) -> None:
     done = subprocess.run(command, capture_output=True, text=True)
     if done.returncode != 0:
         lack(f"uv cannot install {', '.join(names)}, for which it needs PyPI:\n{done.stderr}")
+
+
+def from_conda(folder: Path, package: str) -> Path:
+    """Installs a package of conda-forge into a new environment, and returns the folder with its programs."""
+    channel = ("--override-channels", "--channel", "conda-forge")
+    subprocess.run(
+        [needs("micromamba"), "create", "--quiet", "--yes", "--prefix", folder, *channel, package], check=True
+    )
+    return folder / "bin"
 
 
 def lack(why: str) -> NoReturn:

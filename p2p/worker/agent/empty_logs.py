@@ -1,4 +1,4 @@
-"""Records in the queue which finished attempts wrote nothing, so that an empty log can be told from a lost one.
+"""Records in the queue which finished attempts wrote nothing, to distinguish an empty log from a lost one.
 
 These attempts have no tree. A batch of them costs one journal entry, and no result waits for it.
 """

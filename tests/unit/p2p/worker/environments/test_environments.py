@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import platform
-import subprocess
 
 import pytest
 
@@ -14,7 +13,7 @@ from p2p.worker.agent.job_setup import SetupFailed
 from p2p.worker.environments import host, installers, uv_run
 from p2p.worker.environments.host import Python
 from tests.support.package_index import Index, make_source_package, make_wheel
-from tests.support.programs import needs
+from tests.support.programs import from_conda, needs
 
 PROJECT = '[project]\nname = "x"\nversion = "0"\nrequires-python = ">=3.11"\ndependencies = ["tiny"]\n'
 REQUIREMENTS = {"environment": "requirements.txt"}
@@ -130,9 +129,7 @@ async def test_conda_environment_works_at_another_path_on_another_node(make_node
 
 
 async def test_pixi_environment_is_built_once_for_all_nodes(make_node, tmp_path, monkeypatch):
-    channel = ("--override-channels", "--channel", "conda-forge")
-    subprocess.run([needs("micromamba"), "create", "-qy", "--prefix", tmp_path / "pixi", *channel, "pixi"], check=True)
-    monkeypatch.setenv("PATH", str(tmp_path / "pixi/bin"), prepend=os.pathsep)
+    monkeypatch.setenv("PATH", str(from_conda(tmp_path / "pixi", "pixi")), prepend=os.pathsep)
     nodes = make_node("n1"), make_node("n2")
     subdir = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}[platform.machine()]
     manifest = f'[workspace]\nchannels = ["conda-forge"]\nplatforms = ["{subdir}"]\n[dependencies]\njq = "*"\n'
