@@ -96,6 +96,9 @@ def stop_client_threads() -> Iterator[None]:
 
 @pytest.fixture(autouse=True, scope="module")
 def collect_garbage() -> Iterator[None]:
-    """An unclosed socket or process is an error when it is collected, which should fail the file that leaked it."""
+    """An unclosed socket or process is an error when it is collected, which should fail the file that leaked it.
+    What earlier files have left alive is frozen, or each collection would take longer than most files' tests."""
+    gc.collect()
+    gc.freeze()
     yield
     gc.collect()
