@@ -12,6 +12,8 @@ from contextlib import contextmanager
 from p2p.portable import interrupt_after
 
 AGAIN_SECONDS = 0.01
+# The longest wait for another thread. A signal does not end the wait if it arrives just before, or on another thread.
+WAKE_SECONDS = 0.2
 
 
 @contextmanager

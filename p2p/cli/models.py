@@ -16,6 +16,7 @@ from urllib.parse import quote
 
 from coordination.wording import size_of
 from p2p.cli.client import Client, ask_until
+from p2p.cli.interrupts import WAKE_SECONDS
 from p2p.cli.output.terminal import Bar
 from p2p.errors import CliError, Usage
 
@@ -139,7 +140,7 @@ def _spread(
             while left and len(under_way) < min(2 * len(having), MOST_AT_ONCE):
                 node = left.pop(0)
                 under_way[pool.submit(_take, client, model, node, shares[node], bar)] = node
-            for ended in wait(under_way, return_when=FIRST_COMPLETED).done:
+            for ended in wait(under_way, WAKE_SECONDS, return_when=FIRST_COMPLETED).done:
                 node, why = under_way.pop(ended), ended.result()
                 if not why:
                     having.add(node)

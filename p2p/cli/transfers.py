@@ -20,6 +20,7 @@ from coordination.http.link import Address, LinkBroken, LinkRefused
 from coordination.leader.lost_files import reports_loss
 from p2p.cli.client import Client
 from p2p.cli.follow import BRIEF_SECONDS, Contact
+from p2p.cli.interrupts import WAKE_SECONDS
 from p2p.cli.output import terminal
 from p2p.cli.output.byte_bar import Bytes, counting
 from p2p.errors import CliError, Failed, Unreachable, Usage
@@ -119,8 +120,9 @@ def fetch_all(
                 threads[-1].start()
             for number, one in enumerate(wanted):
                 while number not in found:
-                    which, result = ended.get()
-                    found[which] = result
+                    with suppress(queue.Empty):
+                        which, result = ended.get(timeout=WAKE_SECONDS)
+                        found[which] = result
                 result = found.pop(number)
                 if not isinstance(result, Landed | CliError):
                     raise result

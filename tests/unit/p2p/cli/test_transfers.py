@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import signal
 import socket
 import threading
@@ -32,7 +31,7 @@ def test_ctrl_c_stops_transfers_from_an_unresponsive_node(tmp_path: Path, monkey
         def interrupt() -> None:
             taken.append(server.accept()[0])
             taken[0].recv(1)
-            os.kill(os.getpid(), signal.SIGINT)
+            signal.raise_signal(signal.SIGINT)  # on this thread, which does not wake the main one
 
         taken: list[socket.socket] = []
         thread = threading.Thread(target=interrupt)
