@@ -66,7 +66,8 @@ class Client:
     machine's node). `context` selects another context, with its URLs, token and CA.
 
     Jobs run in a copy of `working_dir`; with None nothing is uploaded. Later jobs get the changes that this program
-    makes to it, but not other edits of its source files, unless `pin_working_dir` is False.
+    makes to it, but not other edits of its source files. With `pin_working_dir` True they get no changes, and with
+    False all.
 
     `python` runs functions: a path that is the same on all nodes, or a command such as ``["uv", "run", "python"]``
     (default: that of the job's `environment`, `setup` or `image`, or else this one). `progress` shows a bar while
@@ -81,7 +82,7 @@ class Client:
         working_dir: str | Path | None = ".",
         python: str | Sequence[str] | None = None,
         progress: bool | None = None,
-        pin_working_dir: bool = True,
+        pin_working_dir: bool | None = None,
         **fields: Unpack[Fields],
     ) -> None:
         self.connection = Connection(resolve(url, token=token, context=context))

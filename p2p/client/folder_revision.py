@@ -30,10 +30,13 @@ Entries = Mapping[bytes, Entry]
 
 class Revision:
     """The next version of the folder `top`. `sent` is the version that jobs get so far, and `seen` is what the folder
-    contained when it was last read. `generated` are the files that the program has written earlier."""
+    contained when it was last read. `generated` are the files that the program has written earlier. With
+    `pins_all`, no change is taken."""
 
-    def __init__(self, top: Path, sent: Entries, seen: Entries, writes: Writes, generated: set[bytes]) -> None:
-        self._top, self._writes, self._generated = top, writes, generated
+    def __init__(
+        self, top: Path, sent: Entries, seen: Entries, writes: Writes, generated: set[bytes], *, pins_all: bool = False
+    ) -> None:
+        self._top, self._writes, self._generated, self._pins_all = top, writes, generated, pins_all
         self._before, self._seen_before = sent, seen
         self.sent, self.seen = sent, seen
         self.own: list[bytes] = []  # changes that the program has made
@@ -48,10 +51,10 @@ class Revision:
         for path, entry in self._before.items():
             if entry != self.seen.get(path) and not self._is_taken(path, entry):
                 kept[path] = entry
-        for path in self.seen.keys() - self._before.keys():
+        for path in () if self._pins_all else self.seen.keys() - self._before.keys():
             self._note_taken(path, self.seen[path])
-        self.sent = _with_kept(self.seen, kept)
-        if not kept:
+        self.sent = self._before if self._pins_all else _with_kept(self.seen, kept)
+        if self.sent is self.seen:
             return found
         # The node has the earlier contents. If it has lost one, the upload fails on the digest.
         places = {entry.object: self._top / os.fsdecode(path) for path, entry in kept.items() if entry.is_file}
@@ -63,6 +66,9 @@ class Revision:
         return {path for path, entry in self.sent.items() if entry != self.seen.get(path)}
 
     def _is_taken(self, path: bytes, sent: Entry) -> bool:
+        if self._pins_all:
+            self.withheld.append(path)
+            return False
         if path not in self._writes:
             if self.seen.get(path) == self._seen_before.get(path):  # it was withheld earlier
                 return False

@@ -32,12 +32,14 @@ Record = dict[str, Any]
 
 
 class PinnedFolder:
-    """One directory, which is uploaded on first use. Unless it `pins`, every use uploads it as it is. Thread-safe."""
+    """One directory, which is uploaded on first use. If `pins` is True that version stays, and if it is False every
+    use uploads the directory as it is. Thread-safe."""
 
-    def __init__(self, connection: Connection, path: Path, *, pins: bool = True) -> None:
-        self._connection, self.path, self.pins = connection, path, pins
+    def __init__(self, connection: Connection, path: Path, *, pins: bool | None = None) -> None:
+        self._connection, self.path = connection, path
+        self.pins, self._pins_all = pins is None or bool(pins), bool(pins)
         self._lock = threading.Lock()
-        self._recorder = Recorder(path) if pins else None
+        self._recorder = Recorder(path) if self.pins else None
         self._watch: FolderWatch | None = None
         self._fields: Record = {}
         self._sent: Entries = {}
@@ -87,7 +89,8 @@ class PinnedFolder:
         self._named.clear()
 
     def _send_changes(self, writes: Writes) -> None:
-        before, revision = self._fields, Revision(self.path, self._sent, self._seen, writes, self._generated)
+        before = self._fields
+        revision = Revision(self.path, self._sent, self._seen, writes, self._generated, pins_all=self._pins_all)
         try:
             self._send(revision)
         except InvalidInput as error:

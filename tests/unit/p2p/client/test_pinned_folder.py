@@ -92,6 +92,17 @@ def test_edited_sources_stay_pinned_while_own_changes_arrive(project, caplog):
     assert project.job_files() == {"config.txt": "3", "train.py": "edited", "conf.yaml": "edited", "run.log": "1"}
 
 
+def test_no_change_arrives_if_everything_is_pinned(project, caplog):
+    project.folder = PinnedFolder(Mock(address=lambda: Mock(headers={})), project.top, pins=True)
+    assert project.job_files() == FILES
+    project.write({"new.txt": "2"})
+    assert project.job_files() == FILES
+    project.write({"config.txt": "2"})
+    assert project.job_files() == FILES
+    (warning,) = caplog.messages
+    assert "config.txt has changed" in warning
+
+
 def test_data_of_an_unknown_writer_arrives_with_a_warning_despite_equal_size_and_mtime(project, caplog):
     before = (project.top / "config.txt").stat()
     with by_unknown_writer():
