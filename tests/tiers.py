@@ -28,7 +28,8 @@ QUICK, SYSTEM = "quick", "system"
 PARTS = {
     "simulation": "more seeds of the simulators, and the bugs planted in the protocol cores",
     "properties": "many new examples for every property test, and queues with thousands of jobs",
-    "crashes": "kill -9 at random moments, and long runs of the demo and of pools",
+    "crashes": "kill -9 at random moments, and long runs of the demo",
+    "pools": "long runs of pools, and leaders that are killed while a pool grows",
     "interfaces": "Schemathesis on the HTTP API, and every dashboard page at every size",
     "libraries": "third-party libraries and engines on one machine, and all scripts recorded under Slurm",
     "faults": "every fault of tests/tools/regressions.py is reintroduced and must be found",

@@ -17,6 +17,7 @@ jobs:
           - simulation
           - properties
           - crashes
+          - pools
           - interfaces
           - libraries
           - faults

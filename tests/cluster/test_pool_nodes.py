@@ -30,7 +30,7 @@ def cache(tmp_path_factory):
     return tmp_path_factory.mktemp("releases")
 
 
-@pytest.mark.campaign("crashes")
+@pytest.mark.campaign("pools")
 def test_foreground_node_offers_its_allocation_survives_a_crash_and_leaves_nothing(tmp_path, cache):
     gpus = "resources.gpus=[{model: A, memory_mb: 8}, {model: B, memory_mb: 8}, {model: C, memory_mb: 8}]"
     with NodeProcess(tmp_path / "own", ["--no-populate"]) as own, ManualPool(tmp_path / "pool", own, cache) as pool:
@@ -125,7 +125,7 @@ def test_join_token_works_once_for_one_machine_and_the_certificate_is_stored_enc
     use(first, "a", 401)
 
 
-@pytest.mark.campaign("crashes")
+@pytest.mark.campaign("pools")
 def test_machines_share_a_certificate_and_stop_when_the_cluster_is_lost(secured, tmp_path):
     leader, pool = secured
     assert pool.add(f"on_lost=echo $P2P_MACHINE > {tmp_path}/lost", "settings.work.notice_seconds=1").code == 0

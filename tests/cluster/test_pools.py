@@ -16,7 +16,7 @@ from tests.support.nodes import QUICK, ROOT, ClusterProcesses, wait_until
 from tests.support.processes import kill_all
 
 LOCAL = ROOT / "examples/pools/local"
-KILLS = int(os.environ.get("P2P_CRASH_ROUNDS", "4"))  # four rounds cover every moment of the kill
+KILLS = int(os.environ.get("P2P_CRASH_ROUNDS", "20"))
 # Records each request with the number of machines that exist at that moment, before the example's script continues.
 COUNTED = """
 flock "$HOME/lock" sh -c 'mkdir -p "$HOME/p2p-local-pool/$1"; echo "$1 $(ls "$HOME/p2p-local-pool" | grep -c ^local-)" >> "$HOME/requests"' sh "$1"
@@ -129,7 +129,7 @@ def test_jobs_overflow_into_a_pool_and_their_results_outlive_its_machines(home):
         assert pool_of(node)["spent"] > 0 and "pool_" not in p2pctl("alerts", via=node).out
 
 
-@pytest.mark.campaign("crashes")
+@pytest.mark.campaign("pools")
 def test_a_dead_node_and_a_machine_that_is_not_deleted_are_shown(home):
     """The machine is released once its node is locked out."""
     with own_nodes(home) as cluster:
@@ -149,7 +149,7 @@ def test_a_dead_node_and_a_machine_that_is_not_deleted_are_shown(home):
     "kills",
     [
         1,
-        pytest.param(KILLS, marks=pytest.mark.campaign("crashes")),
+        pytest.param(KILLS, marks=pytest.mark.campaign("pools")),
     ],
 )
 def test_leaders_die_while_a_pool_grows(home, kills):

@@ -13,7 +13,7 @@ import yaml
 from examples.learner import plan
 from tests.support.nodes import QUICK, ClusterProcesses, wait_until
 
-ROUNDS = int(os.environ.get("P2P_CRASH_ROUNDS", "6"))
+ROUNDS = int(os.environ.get("P2P_CRASH_ROUNDS", "20"))
 
 
 @pytest.fixture

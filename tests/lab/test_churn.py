@@ -22,7 +22,7 @@ from tests.support.documents import Page
 
 NOTICE_SECONDS = 20
 SPOT = {"work": {"drain_on_sigterm": True, "notice_seconds": NOTICE_SECONDS}}
-ROUNDS = int(os.environ.get("P2P_CRASH_ROUNDS", "3"))
+ROUNDS = int(os.environ.get("P2P_CRASH_ROUNDS", "9"))
 # The first attempt saves, and saves again on SIGTERM. A later attempt prints the save that it finds.
 TRAIN = """
 import os, pathlib, signal, socket, sys

@@ -21,7 +21,7 @@ from tests.lab.trainers.pace import STEPS_PER_SAVE
 
 pytestmark = pytest.mark.campaign("power-cuts")
 
-CUTS = int(os.environ.get("P2P_CRASH_ROUNDS", "4"))
+CUTS = int(os.environ.get("P2P_CRASH_ROUNDS", "20"))
 SEED = int(os.environ.get("P2P_SEED", "1"))
 MAX_DELAY_SECONDS = 20  # two saves
 COMPARE = """
