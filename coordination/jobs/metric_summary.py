@@ -6,6 +6,7 @@ import json
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
+from typing import NotRequired
 
 from typing_extensions import TypedDict
 
@@ -17,12 +18,14 @@ READ_RESULT_BYTES = 4_096  # the numbers of a larger result.json are added by th
 
 class MetricSummary(TypedDict):
     """The values of one metric of a job. `last` is null if it was NaN or infinite, and `min` and `max` are null if all
-    values were. `step` is that of the last value, or null for a number that is only in the job's result."""
+    values were. `step` is that of the last value, or null for a number that is only in the job's result.
+    `incomplete` says why the values may differ from those of the job's files."""
 
     last: float | None
     min: float | None
     max: float | None
     step: float | None
+    incomplete: NotRequired[str]
 
 
 Summary = dict[str, MetricSummary]

@@ -37,8 +37,9 @@ METRICS = 12  # `AttemptDone.metrics`
 NOTIFICATIONS = 12  # `SettleNotifications`
 POOLS = 15  # no new entry, but a leader of a lower level would not release the machines of pools
 EMPTY_LOGS = 16  # `KeepLogs` without a tree
+RESUMING = 17  # what is recorded about resumed attempts
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
-LEVEL = max(EMPTY_LOGS, *(feature.level for feature in FEATURES.values()))
+LEVEL = max(RESUMING, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
     "Submit": {"ask": 2, "bounded": BOUNDED, "lists": BOUNDED, "asked_ms": 3, "at_once": IN_PARTS},
     "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5},
