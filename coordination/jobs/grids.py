@@ -102,6 +102,8 @@ def with_values(spec: Mapping[str, Any], row: Mapping[str, str], labels: Contain
         own["cwd"] = fill(spec["cwd"], row)
     if spec.get("output_paths"):
         own["output_paths"] = [fill(path, row) for path in spec["output_paths"]]
+    if spec.get("resume_with"):
+        own["resume_with"] = [fill(word, row) for word in spec["resume_with"]]
     return {**spec, **own}
 
 
@@ -110,6 +112,7 @@ def labels_of(array: Mapping[str, Any]) -> set[str]:
     if not isinstance(array.get("grid"), list):
         return set()
     texts = [*array["command"], *(array.get("output_paths") or ()), *(array.get("env") or {}).values()]
+    texts += array.get("resume_with") or ()
     return set(array["grid"][0]) - names_in(" ".join([*texts, array.get("name") or "", array.get("cwd") or ""]))
 
 

@@ -25,7 +25,7 @@ from typing_extensions import TypedDict
 from config import secret_names
 from config.submitter import MAX_CHARS as MAX_USER_CHARS
 from config.units import LATEST, listed
-from coordination.jobs import environment_files, images, metric_patterns, output_paths, services
+from coordination.jobs import environment_files, images, metric_patterns, output_paths, resume_arguments, services
 from coordination.jobs.declaration import Feature, Route, job_field
 from coordination.jobs.field_types import (
     AS_WRITTEN,
@@ -481,6 +481,16 @@ class JobSpec(StrictModel):
         checked="each is a relative path without `..`, `~`, patterns or variables, and is not inside an input; in an "
         "array with an absolute `cwd`, each has `{array_index}`",
     )
+    resume_with: Annotated[list[Argument], BeforeValidator(resume_arguments.split)] = job_field(
+        "arguments to append to the command if the attempt's restored snapshot has the paths in them; a pattern gives "
+        "the newest match; a string is split as by a shell",
+        list,
+        max_length=resume_arguments.MAX_WORDS,
+        json_schema_extra={"x-or": [{"type": "string"}]},
+        feature=Feature("resume_with", "arguments for resuming", level=17, when=bool),
+        checked="the job has a folder, and is not `interactive`; a path is in a declared output; a shell script reads "
+        "its arguments",
+    )
     metrics: Annotated[
         dict[str, Annotated[Text, Field(max_length=metric_patterns.LONGEST_PATTERN)]],
         BeforeValidator(metric_patterns.by_name),
@@ -715,6 +725,8 @@ class JobSpec(StrictModel):
             raise ValueError("metrics: the output of a job without a folder (folder: false, --no-folder) is discarded")
         if not self.folder and self.outputs:
             raise ValueError("outputs: a job without a folder (folder: false, --no-folder) cannot keep files")
+        if not self.folder and self.resume_with:
+            raise ValueError("resume_with: a job without a folder (folder: false, --no-folder) has no snapshots")
         if self.is_array and "array_index" in self.params:
             raise ValueError("params: array_index is set by the array and cannot be given")
         if self.kind == "command" and self.command is None:
@@ -794,6 +806,7 @@ class JobSpec(StrictModel):
             grid=(self.grid, "it is a single session"),
             max_attempts=(self.max_attempts not in (None, 1), "it never runs a second time"),
             cache=(self.cache, "its result depends on what the user does"),
+            resume_with=(self.resume_with, "it never runs a second time"),
         )
         return self
 

@@ -185,11 +185,11 @@ class Kinds:
                 raise InvalidInput(f"params.{key}", f"kind {name!r} needs it")
         return [_PLACEHOLDER.sub(lambda m: param_text(values[m[1]]), part) for part in kind.command]
 
-    def outputs(self, spec: JobSpec, name: str) -> list[str]:
-        """The outputs of a job, with ``{param}`` filled in from the same values as in its command."""
+    def filled(self, words: list[str], spec: JobSpec, name: str) -> list[str]:
+        """Paths or arguments of a job, with ``{param}`` filled in from the same values as in its command."""
         values = spec.params if spec.command is not None else {**self.by_name[name].params, **spec.params}
         texts = {key: param_text(value) for key, value in values.items()}
-        return [_PLACEHOLDER.sub(lambda m: texts.get(m[1], m[0]), path) for path in spec.outputs]
+        return [_PLACEHOLDER.sub(lambda m: texts.get(m[1], m[0]), word) for word in words]
 
 
 def _seconds(text: str) -> float:

@@ -16,7 +16,7 @@ def template_of(spec: JobSpec, values: Mapping[str, Any]) -> dict[str, Any]:
     """The value of `TEMPLATE`. `values` has the job's fields with its params filled in."""
     if not spec.params:
         return {}
-    given = {"command": spec.command, "outputs": spec.outputs}
+    given = {"command": spec.command, "outputs": spec.outputs, "resume_with": spec.resume_with}
     return {name: value for name, value in given.items() if value and value != values[name]}
 
 

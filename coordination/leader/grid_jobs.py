@@ -53,7 +53,8 @@ class GridJob:
             if (name := error.field.removeprefix("params.")) in names:
                 raise InvalidInput("grid", f"{name}: {error.detail}") from None
             raise
-        used = names_in(" ".join([*command, *spec.outputs, *env.values(), spec.name or "", spec.cwd or ""]))
+        used = names_in(" ".join([*command, *spec.outputs, *spec.resume_with, *env.values()]))
+        used |= names_in(f"{spec.name or ''} {spec.cwd or ''}")
         if unused := [name for name in names if name not in used]:
             problem, where = f"nothing uses {first_of(unused)}", "the command, an output, the name, `env` or `cwd`"
             if not is_rows or unused == names:
@@ -79,7 +80,8 @@ class GridJob:
             for name in sorted(names_in(" ".join(spec.outputs)) & self._longest.keys()) if spec.input_paths else ():
                 for value in self._grid.values(name)[:MAX_COMPARED]:
                     self._check_outputs({**self._longest, name: value})
-            filled = self._kinds.outputs(self._with_params(spec.params | _unfilled(*self._longest)), self._kind)
+            with_params = self._with_params(spec.params | _unfilled(*self._longest))
+            filled = self._kinds.filled(spec.outputs, with_params, self._kind)
             paths = output_paths.outermost(map(output_paths.normalize, filled))
         except ValueError as error:
             raise InvalidInput("outputs", str(error)) from None
@@ -87,6 +89,10 @@ class GridJob:
             for path in paths:
                 self._check_separate(path)
         return paths
+
+    @property
+    def first_run(self) -> dict[str, str]:
+        return self._grid.row(1)
 
     def member_bytes(self, carried: Mapping[str, Any]) -> int:
         """An upper bound for the size of a member's spec, which is not built. Raises InvalidInput."""

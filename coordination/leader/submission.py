@@ -16,9 +16,10 @@ from pydantic import ValidationError
 
 from config import json_text
 from coordination.errors import InvalidInput
-from coordination.jobs import fields, halving, links, output_paths, provenance, services, sources
+from coordination.jobs import fields, halving, links, output_paths, provenance, resume_arguments, services, sources
 from coordination.jobs.features import needed_by
 from coordination.jobs.field_types import exit_codes
+from coordination.jobs.grids import fill
 from coordination.jobs.ids import new_ids
 from coordination.jobs.indexes import MAX_ARRAY_BYTES, PLACEHOLDER, parse
 from coordination.jobs.job import IDLE_SECONDS, MAX_BATCH_JOBS, MAX_JOB_BYTES, JobSpec
@@ -178,6 +179,8 @@ class Submission:
             self._warn(grid.warnings)
         elif spec.outputs:
             values["outputs"] = self._output_paths(spec, name)
+        if spec.resume_with:
+            values["resume_with"] = self._resume_with(spec, name, values, grid.first_run if grid else {})
         if spec.links:
             _check_links(spec, values["outputs"])
         carried = {key: values[key] for key in OWN if values[key] is not None} | fields.to_store(values)
@@ -263,11 +266,24 @@ class Submission:
 
     def _output_paths(self, spec: JobSpec, kind: str) -> list[str]:
         members = parse(spec.array).size if spec.array is not None else None
-        filled = self._kinds.outputs(spec, kind)
+        filled = self._kinds.filled(spec.outputs, spec, kind)
         try:
             return output_paths.resolve(filled, cwd=spec.cwd, inputs=spec.input_paths, members=members)
         except ValueError as error:
             raise InvalidInput("outputs", str(error)) from None
+
+    def _resume_with(self, spec: JobSpec, kind: str, values: Mapping[str, Any], run: Mapping[str, str]) -> list[str]:
+        """The arguments with the job's params filled in. Those of a grid are checked with the values of one `run`."""
+        unfilled = spec.model_copy(update={"params": spec.params | {name: f"{{{name}}}" for name in run}})
+        words = self._kinds.filled(spec.resume_with, unfilled, kind)
+        run = {**run, "array_index": "1"} if spec.array is not None else run
+        try:
+            resume_arguments.check_command(values["command"], spec.slurm.script if spec.slurm else None)
+            arguments, outputs = ([fill(text, run) for text in texts] for texts in (words, values["outputs"]))
+            self._warn(resume_arguments.check_paths(arguments, outputs, spec.cwd and fill(spec.cwd, run)))
+        except ValueError as error:
+            raise InvalidInput("resume_with", str(error)) from None
+        return words
 
     def finish(
         self, *, lists: bool = False, files: Mapping[str, Version] = MappingProxyType({})

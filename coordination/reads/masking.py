@@ -9,7 +9,7 @@ from config.urls import without_passwords
 from coordination.access.callers import CALLER, Role
 
 _SECRET = re.compile(r"KEY|TOKEN|SECRET|PASSW|CREDENTIAL|AUTH", re.IGNORECASE)
-_WITH_URLS = ("command", "setup", "params", "grid", "env", "error", "from")
+_WITH_URLS = ("command", "setup", "params", "grid", "env", "error", "from", "resume_with", "resumed_with")
 
 
 def masked(job: dict[str, Any]) -> dict[str, Any]:

@@ -26,7 +26,7 @@ from coordination.jobs import grids
 from coordination.jobs.fields import with_defaults
 from coordination.jobs.indexes import parse
 from coordination.jobs.lane import shown_hints, shown_requires
-from coordination.queue import audit_table, rung_table
+from coordination.queue import audit_table, resume_notes, rung_table
 from coordination.queue.access_table import AccessReads
 from coordination.queue.arrays import STATES, standing
 from coordination.queue.commands import NewJob
@@ -64,7 +64,7 @@ _IN_ARRAY_RECORDS = (
     "notify",
     "name", "user", "command", "params", "env", "working_dir", "setup", "links", "inputs", "output_paths", "slurm",
     "git", "rerun_of", "environment", "setup_depends", "image",
-    "stop_early",
+    "stop_early", "resume_with",
 )  # fmt: skip
 _BEHIND_ALL = "\x7f"  # sorts behind all characters of ids
 _AS_STORED = re.compile(r"[!#-\[\]-~]+")  # characters that JSON does not escape
@@ -689,7 +689,7 @@ def _record(row: tuple[Any, ...]) -> dict[str, Any]:
     carried = _shown_spec(spec)
     required = shown_requires(asked or requires)
     hints = shown_hints(requires)
-    return {
+    record = {
         "id": job_id,
         "number": seq,
         "kind": kind,
@@ -726,6 +726,7 @@ def _record(row: tuple[Any, ...]) -> dict[str, Any]:
         "result": _json(result),
         "checkpoint": _json(checkpoint),
     }
+    return resume_notes.show(record, carried)
 
 
 def _array_record(row: tuple[Any, ...]) -> dict[str, Any]:

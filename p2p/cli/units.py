@@ -4,6 +4,7 @@ flag's name to the errors."""
 from __future__ import annotations
 
 import os
+import shlex
 from collections.abc import Iterable, Mapping
 
 from config import secret_names
@@ -55,6 +56,14 @@ def environment(words: Iterable[str], variables: Mapping[str, str] | None = None
             raise InvalidValue(f"{name[:40]!r} is not set here; give it as {name[:40]}=VALUE")
         found[name] = value if sign else variables[name]
     return found
+
+
+def arguments(lines: Iterable[str]) -> list[str]:
+    """The words of these lines, split as by a shell."""
+    try:
+        return [word for line in lines for word in shlex.split(line)]
+    except ValueError as error:
+        raise InvalidValue(f"cannot be split into arguments: {str(error).lower()}") from None
 
 
 def secrets(words: Iterable[str]) -> dict[str, str]:

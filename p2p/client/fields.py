@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Mapping
 from functools import cache
+from pathlib import PurePath
 from typing import TYPE_CHECKING, Any
 
 from coordination.errors import InvalidInput
@@ -42,6 +43,8 @@ def body_of(fields: Mapping[str, Any]) -> dict[str, Any]:
         body["from"] = body.pop("from_")
     if "outputs" in body:
         body["outputs"] = _paths(body["outputs"])
+    if isinstance(words := body.get("resume_with"), list | tuple):
+        body["resume_with"] = [word.as_posix() if isinstance(word, PurePath) else word for word in words]
     if body.get("grid") is not None:
         body["grid"] = _plain(body["grid"])
     return {**body, **({"requires": requires} if requires else {})}

@@ -41,6 +41,7 @@ class Fields(TypedDict, total=False):
     inputs: Mapping[str, str] | Sequence[str] | str
     publish: str
     outputs: Sequence[str | PathLike[str]] | str | PathLike[str]
+    resume_with: Sequence[str | float | bool] | str
     metrics: Mapping[str, str] | Sequence[str] | str
     folder: bool
     preemptible: bool

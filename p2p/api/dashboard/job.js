@@ -316,6 +316,8 @@ function factsOf(job) {
     ["Notifications", (job.notifications ?? []).map(deliveryOf).reverse().join(" · ")],
     ["Unique key", job.service ? "" : (job.unique_key ?? "")],
     ["Array", job.array?.id ? h("span", {}, link("jobs", job.array.id), ` member ${job.array.index}`) : ""],
+    ["Resume with", job.resume_with?.join(" ") ?? ""],
+    ["Resumed", job.resumed_with?.length ? `attempt ${job.attempt} got ${job.resumed_with.join(" ")}` : ""],
     ["Stop early", job.stop_early ?? ""],
     ["Depends on", job.depends_on?.length ? h("span", {}, job.depends_on.slice(0, 50).map((one) => [link("jobs", one.split(":")[0], one), " "])) : ""],
     ["Working folder", [job.working_dir ? `a copy of ${job.working_dir.slice(0, 12)}` : "", job.cwd ?? ""].filter(Boolean).join(", subfolder ")],

@@ -242,6 +242,9 @@ class JobRecord(_InPipeline):
     inputs: Annotated[dict[str, Input], says("input files, by path in the job's folder")]
     output_paths: Annotated[list[str], says("the submitted `outputs`: paths relative to where the job runs")]
     slurm: Annotated[dict[str, Any] | None, says("the submitted `slurm`, without `script` and `environment`")]
+    resumed_with: NotRequired[
+        Annotated[list[str], says("the arguments that `resume_with` added to the newest attempt, if it was restored")]
+    ]
     published: NotRequired[Annotated[int, says("the version of the name `publish` that holds its outputs")]]
     outputs: Annotated[list[LeftFiles], says("outputs of each attempt, newest first")]
     snapshot: Annotated[
@@ -356,6 +359,7 @@ class ArrayRow(_InPipeline):
     created_at: At
     finished_at: At | None
     reason: str | None
+    resume_with: list[str]
     stop_early: str | None
     stopped_early_count: NotRequired[Annotated[int, says("only with `stop_early`: completed members that it stopped")]]
     seconds_left: Annotated[

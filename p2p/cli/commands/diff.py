@@ -132,7 +132,7 @@ def _is_short(text: str | None) -> bool:
 def _shown(field: str, value: Any) -> str:
     if value is None:
         return "(not set)"
-    if field == "command":
+    if field in ("command", "resume_with"):
         return shlex.join(value)
     text = value if isinstance(value, str) and value else json.dumps(value, ensure_ascii=False)
     return text if len(text) <= MAX_VALUE_CHARS else f"{text[:MAX_VALUE_CHARS]}…"

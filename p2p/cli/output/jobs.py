@@ -216,6 +216,8 @@ def _facts(record: JsonObject, now: float) -> list[str]:
         ("interactive", _interactive(record)),
         ("kind", record["kind"]),
         ("command", command(record)),
+        ("resume with", shlex.join(record.get("resume_with") or ())),
+        ("resumed", _resumed(record)),
         ("user", record.get("user")),
         ("group", record.get("group")),
         ("priority", record.get("priority")),
@@ -255,6 +257,11 @@ def _facts(record: JsonObject, now: float) -> list[str]:
         ("took" if outcome.is_over(record) else "runs for", span(taken(record, now)) if has_run(record) else None),
     ]  # fmt: skip
     return [_fact(name, value) for name, value in facts if value not in (None, "", [])]
+
+
+def _resumed(record: JsonObject) -> str:
+    added = record.get("resumed_with")
+    return f"attempt {record['attempt']} got {shlex.join(added)}" if added else ""
 
 
 def _rung(rung: JsonObject) -> str:

@@ -27,7 +27,7 @@ IMPLEMENTED = table_of("""
     nice? no-requeue nodelist/w= nodes/N= ntasks/n= ntasks-per-gpu= ntasks-per-node= open-mode= output/o= overcommit/O
     parsable partition/p= priority= qos/q= quiet/Q requeue secret= signal= time/t= tmp= unbuffered/u wait/W wckey=
     working-dir= wrap= yes mail-type= mail-user=
-""") | exact_table_of("outputs=")
+""") | exact_table_of("outputs= resume-with=")
 # These ask for what happens anyway, or permit something that never happens.
 SATISFIED = table_of("""
     get-user-env? ignore-pbs oversubscribe/s share time-min= use-min-nodes verbose/v wait-all-nodes=

@@ -56,6 +56,7 @@ def request_of(job: Options, name: str, now: datetime, machines: Machines) -> Re
     _add_step_defaults(request, job)
     request.flags["name"] = request.variables["SLURM_JOB_NAME"] = job.text("job-name") or name
     request.flags["output"] = [_output_path(one, path, request.flags["name"]) for one, path in job.outputs()]
+    request.flags["resume-with"] = [words] if (words := job.text("resume-with")) else None
     request.flags["notify"] = mail.notify_of(job, request.notes)
     request.flags["secret"] = [word for one in job.given for word in one.secrets]
     for option, variable in _VARIABLES.items():

@@ -42,6 +42,7 @@ EXAMPLES: dict[str, dict[str, Any]] = {  # a job that needs each feature
     "snapshots": {"outputs": "out"},
     "links": {"working_dir": ROOT, "links": {"data": "/mnt/data"}},
     "stop_early": {"array": 1, "stop_early": "val"},
+    "resume_with": {"resume_with": "--resume"},
     "not_nodes": {"requires": {"not_nodes": ["elsewhere"]}},
     "job_sources": {"from": "source"},
     "publish_outputs": {"publish": "models/best"},

@@ -1,0 +1,150 @@
+"""The syntax of `resume_with`: which of its words name a path, and which commands can take the words. Pure.
+
+The leader checks a job with these rules, and `p2p.worker.snapshots.resume_choice` looks for the paths in a snapshot.
+"""
+
+from __future__ import annotations
+
+import posixpath
+import re
+import shlex
+from collections.abc import Collection, Mapping, Sequence
+from fnmatch import fnmatchcase
+from typing import Any, NamedTuple
+
+from coordination.jobs.output_paths import WHOLE_DIRECTORY, is_on_host
+
+MAX_WORDS = 100
+ANY_DEPTH = "**"
+CHECKPOINTS, OUTPUTS, START = "P2P_CHECKPOINT_DIR", "P2P_OUTPUT_DIR", "PWD"
+VARIABLE = re.compile(rf"\$(\{{)?(?P<name>{CHECKPOINTS}|{OUTPUTS}|{START})(?(1)\}}|\b)")
+_KEY = re.compile(r"[-+]*[\w.-]+=")  # as in --resume=PATH, and in Hydra's +ckpt_path=PATH
+_PATH_LIKE = re.compile(r"[/*]|^\.$|\.(?:pt|pth|ckpt|tar|pkl|safetensors|h5|keras|zip|bin|npz|msgpack|db|json|txt)$")
+_NO_CHECKPOINT = re.compile(r"://|\.(?:ya?ml|toml|ini|cfg|gin|py)$")
+_UNFILLED = re.compile(r"\$[A-Za-z_{(][\w}]*|\{[A-Za-z_][\w.-]*\}")
+_SHELLS = frozenset({"sh", "bash", "dash", "ksh", "zsh", "ash"})
+_SCRIPT_FLAG = re.compile(r"-[a-zA-Z]*c[a-zA-Z]*")
+_WITH_VALUE = re.compile(r"[-+][a-zA-Z]*[oO]|--rcfile|--init-file")
+_READS_ARGUMENTS = re.compile(r"\$\{?[@*1-9#]|\bgetopts\b")
+
+
+class PathWord(NamedTuple):
+    """A word that names a path. The word is `before`, `top`, the path below that, and `after`.
+
+    `top` is the directory of the `variable` as it was written, such as ``./`` or ``$P2P_OUTPUT_DIR/``. `steps` are the
+    components below it, which may be patterns. They are None if no snapshot can contain the path."""
+
+    before: str
+    top: str
+    variable: str
+    steps: tuple[str, ...] | None
+    after: str
+
+
+def split(value: Any) -> Any:
+    """Splits a text into words as a shell does, without expanding anything."""
+    if not isinstance(value, str):
+        return value
+    try:
+        return shlex.split(value)
+    except ValueError as error:
+        raise ValueError(f"cannot be split into arguments: {str(error).lower()}") from None
+
+
+def path_in(word: str, outputs: Collection[str], cwd: str | None) -> PathWord | None:
+    """The path in a word: the whole word, or what follows a key and ``=``. None if the word names no checkpoint."""
+    starts = [0]
+    while key := _KEY.match(word, starts[-1]):
+        starts.append(key.end())
+    readings = [_reading(word, start, cwd) for start in starts]
+    named = [output for output in outputs if output != WHOLE_DIRECTORY]
+    for one in readings:
+        if (one.variable != START and one.steps is not None) or any(_overlap(one.steps, path) for path in named):
+            return one
+    one = readings[min(len(readings) - 1, 1)]
+    value = word[len(one.before) :].rstrip("\"'")
+    if not (one.top or _PATH_LIKE.search(value)) or _NO_CHECKPOINT.search(value):
+        return None
+    return one if WHOLE_DIRECTORY in outputs else one._replace(steps=None)
+
+
+def _reading(word: str, start: int, cwd: str | None) -> PathWord:
+    value = word[start:]
+    quote = value[0] if len(value) > 2 and value[0] == value[-1] in "\"'" else ""
+    value = value[len(quote) : len(value) - len(quote)]
+    top, variable = "./" if value.startswith("./") else "", START
+    if found := VARIABLE.match(value):
+        top, variable = f"{found[0]}/", found["name"]
+    elif cwd is not None and cwd.startswith("/"):
+        top = inside if f"{value}/".startswith(inside := f"{posixpath.normpath(cwd).rstrip('/')}/") else top
+    steps = tuple(step for step in value[len(top) :].split("/") if step not in ("", "."))
+    is_inside = f"{value}/".startswith(top) if top else bool(value) and not is_on_host(value)
+    after = "/" * value.endswith("/") + quote
+    return PathWord(word[:start] + quote, top, variable, steps if is_inside and ".." not in steps else None, after)
+
+
+def _overlap(steps: Sequence[str] | None, output: str) -> bool:
+    """Whether a path may be this output, or lie below or above it."""
+    for step, name in zip(steps or (), output.split("/"), strict=False):
+        if step == ANY_DEPTH:
+            return True
+        if not matches(step, name):
+            return False
+    return steps is not None
+
+
+def matches(step: str, name: str) -> bool:
+    """As in a shell, a wildcard does not match a leading dot."""
+    return step == name or (fnmatchcase(name, step) and (step.startswith(".") or not name.startswith(".")))
+
+
+def check_paths(words: Sequence[str], outputs: Collection[str], cwd: str | None) -> list[str]:
+    """Raises ValueError if the words could never be added. Returns warnings. Placeholders must be filled in."""
+    paths = {word: path for word in words if (path := path_in(word, outputs, cwd)) is not None}
+    for path in paths.values():
+        if unfilled := _UNFILLED.search("/".join(path.steps or ())):
+            raise ValueError(
+                f"nothing fills in {unfilled[0][:80]}; a path can have params, patterns, "
+                f"${CHECKPOINTS}, ${OUTPUTS} and ${START}"
+            )
+    outside = [word[len(path.before) :].rstrip("\"'") for word, path in paths.items() if path.steps is None]
+    if not outside:
+        return []
+    problem = f"{outside[0][:200]!r} is in no declared output, so it is never restored"
+    if len(outside) < len(paths):
+        return [f"resume_with: {problem}; it is passed as written"]
+    if is_on_host(outside[0]) or outside[0].startswith(("$", "..")):
+        raise ValueError(f"{problem}; give a path below the directory where the job runs, or in ${CHECKPOINTS}")
+    declared = f"; the job declares {', '.join(outputs)[:200]}" if outputs else ""
+    raise ValueError(f"{problem}; declare its directory as an output (--output){declared}")
+
+
+def check_command(command: Sequence[str], batch_script: str | None) -> None:
+    """Raises ValueError if the command would ignore further arguments."""
+    if command[0] == "p2p-call":
+        raise ValueError("a function takes no command-line arguments; let it load its checkpoint if that exists")
+    script = command[at] if (at := _script_position(command)) is not None else None
+    if batch_script is not None and re.match(rf"#!.*\b(?:{'|'.join(_SHELLS)})\b", batch_script):
+        script = batch_script
+    if script is not None and not _READS_ARGUMENTS.search(script):
+        raise ValueError(
+            'the shell script would ignore the arguments; put "$@" where they belong, as in: python train.py "$@"'
+        )
+
+
+def appended(command: Sequence[str], words: Sequence[str], env: Mapping[str, str]) -> list[str]:
+    """The command with these further arguments, whose variables get their values from the job's environment."""
+    name = ["sh"] if _script_position(command) == len(command) - 1 else []  # or the first argument would be $0
+    return [*command, *name, *(VARIABLE.sub(lambda found: env[found["name"]], word) for word in words)]
+
+
+def _script_position(command: Sequence[str]) -> int | None:
+    """The position of SCRIPT in ``sh -c SCRIPT``, which may follow a launcher such as ``env`` or ``uv run``."""
+    for shell in (at for at, word in enumerate(command) if word.rpartition("/")[2] in _SHELLS):
+        at, has_script = shell + 1, False
+        while at < len(command) and command[at].startswith(("-", "+")):
+            has_script = has_script or _SCRIPT_FLAG.fullmatch(command[at]) is not None
+            at += 2 if _WITH_VALUE.fullmatch(command[at]) else 1
+        if has_script and at < len(command):
+            return at
+    return None

@@ -1,0 +1,89 @@
+"""Gives an attempt the arguments of `resume_with`, if it is restored from a snapshot that has their paths.
+
+A snapshot also contains the files that were in the outputs before the first attempt. That attempt did not resume from
+them, so no later attempt does.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+
+from coordination import job_warnings
+from coordination.errors import Refused
+from coordination.jobs.ids import id_time_ms
+from p2p.files.content import hash_file
+from p2p.job_user import acting
+from p2p.worker.agent.dispatcher_client import LeaderDispatcher
+from p2p.worker.allocations import LocalJob
+from p2p.worker.report_file import opened
+from p2p.worker.snapshots.places import Places
+from p2p.worker.snapshots.restore import Contents
+from p2p.worker.snapshots.resume_choice import SavedFiles, choose
+
+
+def may_resume(job: LocalJob) -> bool:
+    get = job.description.get
+    return bool(get("resume_with") and (get("snapshots") or get("checkpoints")))
+
+
+def initial_files(job: LocalJob) -> dict[bytes, bytes]:
+    """The contents, as in an `Entry`, of the files that the job's upload, setup and sources have put into its outputs.
+    Call it before the snapshot is restored. Blocks."""
+    if not (job.description.get("working_dir") or job.description.get("from")):
+        return {}
+    places, found = Places(job), {}
+    private = list(filter(places.is_private, places.declared))
+    for path, stamp in places.list().items():
+        if not stamp.is_directory and any(place.holds(path) for place in private):
+            with acting(job.user):
+                found[path] = _content(places.locate(path), is_file=stamp.is_file)
+    return found
+
+
+def _content(path: bytes, *, is_file: bool) -> bytes:
+    if not is_file:
+        return os.readlink(path) if os.path.islink(path) else b""  # noqa: PTH114, PTH115 - the path is bytes
+    with opened(os.fsdecode(path)) as handle:
+        return b"" if handle is None else hash_file(handle)[1]
+
+
+def set_arguments(job: LocalJob, contents: Contents, initial: Mapping[bytes, bytes]) -> None:
+    """Sets `job.resume_arguments`, or else adds a warning to `job.saved_problem`. Blocks."""
+    get = job.description.get
+    saved = _saved_files(job, contents, initial)
+    job.resume_arguments, lacks = choose(get("resume_with", ()), get("output_paths") or (), get("cwd"), saved)
+    if lacks and not job.rank:
+        warning = f"{job_warnings.NOT_RESUMED_WITH}the restored snapshot has {lacks}"
+        job.saved_problem = job_warnings.joined([job.saved_problem, warning]) or ""
+
+
+def _saved_files(job: LocalJob, contents: Contents, initial: Mapping[bytes, bytes]) -> SavedFiles:
+    """In a directory of the host, only its age shows that a file is not the job's."""
+    places = Places(job)
+    on_host = [place for place in places.declared if not places.is_private(place)]
+    submitted_ns = (id_time_ms(job.id.partition(".")[0]) or 0) * 1_000_000
+
+    def is_initial(path: bytes, time_ns: int) -> bool:
+        if path in initial:
+            return path in contents.entries and contents.entries[path].content == initial[path]
+        return 0 < time_ns < submitted_ns and any(place.holds(path) for place in on_host)
+
+    files = {path: time for path, time in contents.newest.items() if not is_initial(path, time)}
+    return SavedFiles(files, {path: entry.content for path, entry in contents.entries.items() if entry.is_link})
+
+
+async def record(dispatcher: LeaderDispatcher, job: LocalJob) -> None:
+    """Has the queue record how the attempt resumes, before it starts. Raises the errors of a call to the leader."""
+    if job.rank or not (job.resume_arguments or job.saved_problem):
+        return
+    arguments = [job.mask.text(_printable(word)) for word in job.resume_arguments]
+    try:
+        await dispatcher.note_resume(*job.key, arguments, job.mask.text(_printable(job.saved_problem)))
+    except Refused as error:
+        if error.status not in (404, 422):  # the attempt can run without the record
+            raise
+
+
+def _printable(text: str) -> str:
+    return os.fsencode(text).decode(errors="backslashreplace")

@@ -1,0 +1,127 @@
+"""Chooses the arguments of `resume_with` for a restored snapshot. Pure.
+
+The choice depends only on the snapshot, and not on the rank or the disk, so all members of a gang make the same one.
+"""
+
+from __future__ import annotations
+
+import os
+import posixpath
+import re
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from coordination.job_warnings import first_of
+from coordination.jobs import resume_arguments
+from coordination.jobs.resume_arguments import ANY_DEPTH, PathWord
+from p2p.worker.snapshots import names
+from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, OUTPUTS, user_path
+
+MOST_LINKS = 8  # in a chain
+_PLACES = {
+    resume_arguments.START: DECLARED,
+    resume_arguments.CHECKPOINTS: CHECKPOINTS,
+    resume_arguments.OUTPUTS: OUTPUTS,
+}
+# Programs write these before their first checkpoint.
+_NO_CHECKPOINT = re.compile(
+    rb"\.(?:ya?ml|toml|ini|cfg|md|py|png|jpe?g|svg|html|pdf|lock)$|/\.(?:git)?keep$"
+    rb"|(?:args|config|params|command)\.(?:json|txt)$"
+)
+_NEEDS_QUOTES = re.compile(r"[=,()\[\]{}]")  # in a value of Hydra, and Lightning's names have "="
+
+
+class Choice(NamedTuple):
+    """The arguments to add. If there are none, `lacks` says what the snapshot lacks and what it has."""
+
+    arguments: list[str]
+    lacks: str = ""
+
+
+def choose(words: Sequence[str], outputs: Collection[str], cwd: str | None, saved: SavedFiles) -> Choice:
+    """The arguments still contain their variables, whose values differ between the members of a gang."""
+    paths = [resume_arguments.path_in(word, outputs, cwd) for word in words]
+    if not saved.files:
+        return Choice([])
+    arguments = list(words)
+    wanted = [(at, path, path.steps) for at, path in enumerate(paths) if path is not None and path.steps is not None]
+    for at, path, steps in wanted:
+        if (found := saved.newest(_PLACES[path.variable], steps)) is None:
+            return Choice([], f"no {(path.top + '/'.join(steps))[:200]!r}, only {saved.in_words()}")
+        if found != steps:
+            arguments[at] = _with_match(path, "/".join(found))
+    if not wanted and not any(map(_may_be_checkpoint, saved.files)):
+        return Choice([], f"no checkpoint, only {saved.in_words()}")
+    return Choice(arguments)
+
+
+def _with_match(path: PathWord, found: str) -> str:
+    is_override = path.before.endswith("=") and not path.before.startswith("-")
+    quote = "'" if is_override and _NEEDS_QUOTES.search(found) else ""
+    return f"{path.before}{quote}{path.top}{found}{path.after}{quote}"
+
+
+def _may_be_checkpoint(path: bytes) -> bool:
+    return not (names.is_log(path) or names.is_draft(path.split(b"/", 2)[-1]) or _NO_CHECKPOINT.search(path))
+
+
+class SavedFiles:
+    """The files that earlier attempts have saved, with their modification times. `links` has the targets of those that
+    are links. Paths are those of a listing (`places`)."""
+
+    def __init__(self, files: Mapping[bytes, int], links: Mapping[bytes, bytes]) -> None:
+        self.files, self._links = files, links
+        self._times = dict(files)  # a directory has the time of its newest file
+        self._children: dict[bytes, set[bytes]] = {}
+        for file, time in files.items():
+            path, counts = file, True
+            while b"/" in path:
+                counts = counts and not names.is_draft(path.rpartition(b"/")[2])
+                path, _, name = path.rpartition(b"/")
+                self._children.setdefault(path, set()).add(name)
+                if counts:
+                    self._times[path] = max(time, self._times.get(path, time))
+
+    def newest(self, place: bytes, steps: Sequence[str]) -> tuple[str, ...] | None:
+        """The components of the newest match. Of equally new ones, the last in natural order."""
+        found = max(self._matches(place, steps, ()), key=lambda one: (one[0], _natural(one[1])), default=None)
+        return None if found is None else found[1]
+
+    def _matches(
+        self, path: bytes, steps: Sequence[str], above: tuple[str, ...]
+    ) -> Iterator[tuple[int, tuple[str, ...]]]:
+        path = self._followed(path)
+        if not steps:
+            if path in self._times:
+                yield self._times[path], above
+            return
+        step, rest = steps[0], steps[1:]
+        if step == ANY_DEPTH:
+            yield from self._matches(path, rest, above)
+        for child in self._children.get(path, ()):
+            name, below = os.fsdecode(child), path + b"/" + child
+            if name != step and (names.is_draft(child) or not resume_arguments.matches(step, name)):
+                continue
+            if step != ANY_DEPTH:
+                yield from self._matches(below, rest, (*above, name))
+            elif below not in self._links:  # a link may lead back up
+                yield from self._matches(below, steps, (*above, name))
+
+    def _followed(self, path: bytes) -> bytes:
+        """The target of a link. A link with an absolute target stands for itself, because only its node can tell."""
+        for _ in range(MOST_LINKS):
+            if (target := self._links.get(path)) is None or target.startswith(b"/"):
+                return path
+            path = posixpath.normpath(path + b"/../" + target)
+        return b""
+
+    def in_words(self) -> str:
+        """The newest files, with possible checkpoints first."""
+        order = sorted(self.files, key=lambda path: (not _may_be_checkpoint(path), -self.files[path], path))
+        return first_of([user_path(path) for path in order])
+
+
+def _natural(steps: Sequence[str]) -> tuple[list[str | int], str]:
+    """Sorts ``checkpoint-900`` before ``checkpoint-1000``."""
+    path = "/".join(steps)
+    return [int(part) if at % 2 else part for at, part in enumerate(re.split(r"([0-9]+)", path))], path

@@ -1,0 +1,98 @@
+"""Which arguments of `resume_with` a restored snapshot gives."""
+
+from __future__ import annotations
+
+import shlex
+
+import pytest
+
+from coordination.jobs.resume_arguments import appended
+from p2p.files.tree import Entry
+from p2p.worker.agent import resuming
+from p2p.worker.allocations import LocalJob
+from p2p.worker.snapshots.restore import Contents
+from p2p.worker.snapshots.resume_choice import SavedFiles, choose
+
+FILES = {
+    b"declared/out/last.pt": 5,
+    b"declared/out/my run/epoch=3.ckpt": 5,
+    b"declared/out/checkpoint-900/model.pt": 7,
+    b"declared/out/checkpoint-1000/model.pt": 7,
+    b"declared/out/checkpoint-1000/config.json": 1,
+    b"declared/out/checkpoint-1100.tmp/model.pt": 9,
+    b"declared/out/checkpoint-1200/model.pt.tmp": 9,
+    b"declared/out/step-9.pt": 3,
+    b"declared/out/step-2.pt": 4,
+    b"declared/out/latest": 8,
+    b"declared/out/dangling": 8,
+    b"checkpoints/state-1.pt": 2,
+}
+LINKS = {b"declared/out/latest": b"checkpoint-900", b"declared/out/dangling": b"checkpoint-1"}
+
+
+def chosen(text, files=FILES, outputs=("out",), cwd=None):
+    return choose(shlex.split(text), outputs, cwd, SavedFiles(files, LINKS))
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("--resume out/last.pt", None),
+        ("--resume=./out/last.pt --config configs/resume.yaml", None),
+        ("resume=True model=out/last.pt lr=0.1", None),
+        ("--resume out/latest/model.pt", None),
+        ("--resume out", None),
+        ("--resume latest", None),
+        ("--from out/checkpoint-*/", "--from out/checkpoint-1000/"),
+        ("--from=./out/step-*.pt", "--from=./out/step-2.pt"),
+        ("--from ${P2P_CHECKPOINT_DIR}/state-*.pt", "--from ${P2P_CHECKPOINT_DIR}/state-1.pt"),
+        ("--from $PWD/**/*.ckpt", "--from '$PWD/out/my run/epoch=3.ckpt'"),
+        ("+ckpt_path=out/*/*.ckpt", "\"+ckpt_path='out/my run/epoch=3.ckpt'\""),
+        ("'ckpt_path=\"out/my run/*\"'", "'ckpt_path=\"out/my run/epoch=3.ckpt\"'"),
+    ],
+)
+def test_arguments_are_added_with_the_newest_match(text, expected):
+    assert chosen(text) == (shlex.split(expected or text), "")
+
+
+@pytest.mark.parametrize("path", ["out/best.pt", "out/dangling", "out/checkpoint-12*", "$P2P_OUTPUT_DIR/last.pt"])
+def test_missing_path_adds_nothing_and_is_named(path):
+    arguments, lacks = chosen(f"--model out/last.pt --resume {path}")
+    assert arguments == []
+    assert lacks.startswith(f"no {path!r}, only 'out/")
+
+
+def test_option_without_a_path_needs_more_than_logs_and_configuration():
+    early = {b"declared/out/train.log": 2, b"declared/out/args.yaml": 1}
+    assert chosen("--resume", early) == ([], "no checkpoint, only 'out/train.log', 'out/args.yaml'")
+    assert chosen("--resume", {}) == ([], "")
+
+
+def test_paths_in_a_whole_directory_and_absolute_ones_are_recognized():
+    assert chosen("--resume auto --from out/step-*", outputs=["."]).arguments[1::2] == ["auto", "out/step-2.pt"]
+    assert chosen("--from gone.pt", outputs=["."]).arguments == []
+    assert chosen("--from /data/out/step-*", cwd="/data").arguments == ["--from", "/data/out/step-2.pt"]
+
+
+def test_variables_are_filled_in_and_a_shell_keeps_its_first_argument():
+    command = ["bash", "-o", "pipefail", "-lc", 'train "$@"']
+    assert appended(command, ["a=$PWD/x"], {"PWD": "/w"}) == [*command, "sh", "a=/w/x"]
+    assert appended([*command, "name"], ["a"], {}) == [*command, "name", "a"]
+
+
+def test_members_of_a_gang_agree_although_their_times_differ():
+    saves = [[(b"declared/out/a", 1), (b"declared/out/b", 2)], [(b"declared/out/a", 3), (b"declared/out/b", 2)]]
+    merged = [Contents(), Contents()]
+    for contents, order in zip(merged, (saves, saves[::-1]), strict=True):
+        for path, time in (*order[0], *order[1]):
+            contents.add(Entry(path, 0o100644, 1, b"x"), time)
+    assert merged[0].newest == merged[1].newest
+
+
+def test_file_that_is_older_than_the_job_does_not_count_in_a_directory_of_the_host(tmp_path):
+    description = {"cwd": str(tmp_path), "output_paths": ["out"], "resume_with": ["out/*"]}
+    job = LocalJob(id="000000010" + "a" * 12, attempt=2, description=description, directory=str(tmp_path / "job"))
+    resuming.set_arguments(job, Contents(newest={b"declared/out/trial.pt": 31_000_000}), {})
+    assert (job.resume_arguments, job.saved_problem) == ([], "")
+    resuming.set_arguments(job, Contents(newest={b"declared/out/own.pt": 33_000_000}), {})
+    assert job.resume_arguments == ["out/own.pt"]
