@@ -21,6 +21,7 @@ CHECKPOINT_LOST = "it began anew, "
 SAVE_INTERRUPTED = "its last save is not used for a retry, because it may be incomplete: "
 NOT_RESTORED = "the next attempt does not get the last files of the one that was stopped: "
 SNAPSHOT_RESTORED = "its files were restored "
+NOT_RESUMED_WITH = "the arguments of --resume-with were not added: "
 OUTPUT_ABSENT = "it did not write a declared output: "
 CURVES_INCOMPLETE = "its curves are incomplete: "
 METRICS = "its metrics: "
@@ -42,6 +43,7 @@ _OTHERS = (
     SAVE_INTERRUPTED,
     NOT_RESTORED,
     SNAPSHOT_RESTORED,
+    NOT_RESUMED_WITH,
     OUTPUT_ABSENT,
     CURVES_INCOMPLETE,
     METRICS,

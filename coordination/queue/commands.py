@@ -303,6 +303,17 @@ class KeepLogs:
 
 
 @dataclass(frozen=True, slots=True)
+class NoteResume:
+    """Records the `arguments` of `resume_with` that an attempt gets, and the `warnings` about its restored snapshot."""
+
+    at_ms: int
+    id: str
+    attempt: int
+    arguments: tuple[str, ...]
+    warnings: str
+
+
+@dataclass(frozen=True, slots=True)
 class ReachRungs:
     """Records an array member's `values` at rungs of early stopping, and compares each with those of the other members
     (`rung_table`). The result is whether the job must stop. It is False for an attempt that is not the newest."""
@@ -600,13 +611,13 @@ _COMMANDS = (
     Submit, Claim, Begin, Finish, Expire, Release, Cancel, Retry, Wake, Clear, Prune, ForgetWorkers,
     ClaimGang, MarkNode, RetryMany, PutSchedule, DropSchedule, RunSchedule, Lay, PutFiles, DropFiles, KeepSnapshots,
     KeepLogs, MarkJobs, DeleteFiles, ChangeAccess, Audit, Bind, ReachRungs,
-    SettleNotifications,
+    SettleNotifications, NoteResume,
 )  # fmt: skip
 Command = (
     Submit | Claim | Begin | Finish | Expire | Release | Cancel | Retry | Wake | Clear | Prune | ForgetWorkers
     | ClaimGang | MarkNode | RetryMany | PutSchedule | DropSchedule | RunSchedule | Lay | PutFiles | DropFiles
     | KeepSnapshots | KeepLogs | MarkJobs | DeleteFiles | ChangeAccess | Audit | Bind | ReachRungs
-    | SettleNotifications
+    | SettleNotifications | NoteResume
 )  # fmt: skip
 _TYPES: dict[str, type[Any]] = {kind.__name__: kind for kind in _COMMANDS}
 _ITEMS: dict[str, tuple[int, type[Any]]] = {

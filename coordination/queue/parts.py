@@ -20,7 +20,7 @@ from coordination.jobs.indexes import parse
 from coordination.queue import commands as c
 from coordination.queue.dependencies import renamed, stands_for
 
-_BLIND = (c.Claim, c.ClaimGang, c.Finish, c.Expire, c.Wake, c.KeepSnapshots, c.KeepLogs, c.ReachRungs)
+_BLIND = (c.Claim, c.ClaimGang, c.Finish, c.Expire, c.Wake, c.KeepSnapshots, c.KeepLogs, c.ReachRungs, c.NoteResume)
 
 
 def is_blind(command: c.Command) -> bool:

@@ -39,6 +39,7 @@ from coordination.queue import (
     metric_table,
     publishing,
     restarts,
+    resume_notes,
     rung_table,
 )
 from coordination.queue import commands as c
@@ -230,6 +231,7 @@ class QueueState:
             c.KeepSnapshots: self._on_keep_snapshots,
             c.KeepLogs: lambda index, command: log_table.add(self._run, command),
             c.ReachRungs: lambda _, command: rung_table.reach(self._run, self._arrays, command),
+            c.NoteResume: lambda _, command: resume_notes.add(self._run, command),
             c.SettleNotifications: lambda _, command: self._notifications.settle(command),
             c.Audit: lambda _, command: audit_table.add(self._run, command),
             c.ChangeAccess: lambda _, command: access_table.change(self._run, command),

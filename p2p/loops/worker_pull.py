@@ -26,7 +26,7 @@ from p2p.raft.driver import Overloaded
 from p2p.runner.client import ActivitySample, AttemptReport, RunnerBusy, RunnerClient, RunnerUnavailable
 from p2p.runner.protocol import RunnerError
 from p2p.worker import gang_interface
-from p2p.worker.agent import unprotected_files
+from p2p.worker.agent import resuming, unprotected_files
 from p2p.worker.agent.attempt_results import ResultOutbox
 from p2p.worker.agent.capacity import CapacityReporter, Site
 from p2p.worker.agent.checkpoints import Checkpoints
@@ -100,6 +100,7 @@ class WorkerPullLoop(Loop):
         self._secrets = JobSecrets(allocations.node, dispatcher, self.runner, self._until_answered)
         if files is not None:
             files.fetch_secrets, files.pull_image = self._secrets.fetch, allocations.images.pull
+            files.record_resume = lambda job: self._until_answered(lambda: resuming.record(dispatcher, job))
             files.snapshots.runner_pid = lambda: self.runner.runner_pid
         self._folders = asyncio.Lock()  # one thread at a time deletes job folders
         self.metrics = MetricWatch(allocations, dispatcher, stores_metrics)

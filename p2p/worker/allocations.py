@@ -17,7 +17,7 @@ from typing import Any
 
 from config import secret_names, submitter
 from config.settings import WorkerSettings
-from coordination.jobs import provenance
+from coordination.jobs import provenance, resume_arguments
 from coordination.jobs.validation import MAX_DEPTH, nested_deeper
 from coordination.leader.job_secrets import SecretValues
 from coordination.reads import trace
@@ -83,6 +83,7 @@ class LocalJob:
     preparing: str = ""  # what it waits for before it starts, such as "running its setup"
     variables: dict[str, str] = field(default_factory=dict)  # that activate its prepared environment
     command: list[str] | None = None  # replaces its own, if its prepared environment needs other options
+    resume_arguments: Sequence[str] = ()  # chosen from `resume_with`, and appended to its command
     image: launch.Image | None = None  # once it is pulled
     image_warning: str = ""  # why the image may be outdated
     unprepared_cause: str = "files_missing"  # the failure reason if its files cannot be prepared
@@ -329,6 +330,8 @@ class Allocations:
         argv, container = job.command or description["command"], ""
         env: Mapping[str, str]
         env = given = self.environment_of(job, cwd or folder)
+        if job.resume_arguments:
+            argv = resume_arguments.appended(argv, job.resume_arguments, given)
         if "image" in description:
             argv, env, container = launch.job_command(
                 job,

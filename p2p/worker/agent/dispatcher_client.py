@@ -24,6 +24,7 @@ from coordination.leader.leases import ActivityReport, AttemptId, Notice
 from coordination.leader.live_metrics import LiveMetrics
 from coordination.leader.log_keeper import keep_logs
 from coordination.leader.lost_files import Absence
+from coordination.leader.resume_keeper import note_resume
 from coordination.leader.rung_keeper import reach_rungs
 from coordination.leader.snapshot_keeper import SnapshotReceipt
 from coordination.leader.snapshot_offers import Candidate, SnapshotOffer
@@ -49,6 +50,7 @@ class LeaderDispatcher(Protocol):
     def send_metrics(self, items: Sequence[LiveMetrics]) -> Awaitable[None]: ...
     def offer_snapshots(self, offers: Sequence[SnapshotOffer]) -> Awaitable[SnapshotReceipt]: ...
     def reach_rungs(self, job: str, attempt: int, values: Sequence[Rung]) -> Awaitable[bool]: ...
+    def note_resume(self, job: str, attempt: int, arguments: Sequence[str], warnings: str) -> Awaitable[None]: ...
     def describe(self, keys: list[Key]) -> Awaitable[dict[Key, dict[str, Any]]]: ...
     def secrets_of(self, job: str, attempt: int, worker: str) -> Awaitable[SecretValues]: ...
     def finish(self, items: tuple[AttemptDone, ...]) -> Awaitable[list[Refused | None]]: ...
@@ -166,6 +168,14 @@ class DispatcherClient:
             return await reach_rungs(self._local, job, attempt, values)
         body = {"job": job, "attempt": attempt, "values": list(values)}
         return bool((await self._call("rungs", body, FINISH_SECONDS)).get("stop"))
+
+    async def note_resume(self, job: str, attempt: int, arguments: Sequence[str], warnings: str) -> None:
+        """See `resume_keeper.note_resume`."""
+        if self._local.leads:
+            await note_resume(self._local, job, attempt, arguments, warnings)
+            return
+        body = {"job": job, "attempt": attempt, "arguments": list(arguments), "warnings": warnings}
+        await self._call("resume", body, FINISH_SECONDS)
 
     async def describe(self, keys: list[Key]) -> dict[Key, dict[str, Any]]:
         if self._local.leads:
@@ -406,6 +416,12 @@ async def _rungs(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]
     return {"stop": await reach_rungs(dispatcher, str(body["job"]), int(body["attempt"]), values)}
 
 
+async def _resume(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
+    arguments = [str(word) for word in body["arguments"]]
+    await note_resume(dispatcher, str(body["job"]), int(body["attempt"]), arguments, str(body["warnings"]))
+    return {}
+
+
 async def _describe(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
     found = await dispatcher.describe([(str(job), int(attempt)) for job, attempt in body["keys"]])
     return {"jobs": list(found.values())}
@@ -492,6 +508,7 @@ _HANDLERS: dict[str, Handler] = {
     "snapshots": _snapshots,
     "logs": _logs,
     "rungs": _rungs,
+    "resume": _resume,
     "describe": _describe,
     "secrets": _secrets,
     "finish": _finish,

@@ -58,6 +58,7 @@ class JobFiles:
         self._tasks: dict[Key, asyncio.Task[None]] = {}
         self.fetch_secrets: Callable[[LocalJob], Awaitable[str]]  # set by the worker; see `JobSecrets.fetch`
         self.pull_image: Callable[[LocalJob], Awaitable[str]]  # set by the worker; see `Images.pull`
+        self.record_resume: Callable[[LocalJob], Awaitable[None]]  # set by the worker; see `resuming.record`
 
     # -- before a job starts -----------------------------------------------------------------------------------------
 
@@ -108,6 +109,8 @@ class JobFiles:
         await self.snapshots.restore(job)
         if any(map(job.description.get, RESTORED)):
             await self._files.run(metric_files.record_start, job)
+        if job.description.get("resume_with"):
+            await self.record_resume(job)
         await self._files.run(self.undeclared.mark_start, job)
 
     def cancel(self, key: Key) -> bool:

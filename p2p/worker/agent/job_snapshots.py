@@ -26,7 +26,7 @@ from p2p.raft.driver import Overloaded
 from p2p.runner.client import AttemptReport
 from p2p.runner.processes import Stat
 from p2p.tasks import cancel_all
-from p2p.worker.agent import snapshot_restore
+from p2p.worker.agent import resuming, snapshot_restore
 from p2p.worker.agent.session_files import SessionPlaces, SessionWriters, is_session
 from p2p.worker.agent.snapshot_copies import SnapshotCopies
 from p2p.worker.agent.undeclared import UndeclaredFiles
@@ -122,7 +122,10 @@ class JobSnapshots:
         """Raises OSError and Unavailable."""
         if any(map(job.description.get, RESTORED)):
             others = [other for other in self._running if other.id != job.id and not other.ended]
+            initial = await self._files.run(resuming.initial_files, job) if resuming.may_resume(job) else None
             contents = await snapshot_restore.restore(self._files, job, others)
+            if initial is not None:
+                await self._files.run(resuming.set_arguments, job, contents, initial)
             await self._files.run((await self._attempt(job)).watcher.start_from, contents)
 
     # -- while it runs -------------------------------------------------------------------------------------------------

@@ -30,17 +30,21 @@ ASIDE = ".p2p-replaced"  # beside an output in a directory of the host
 
 @dataclass
 class Contents:
-    """The files to restore. `own` are this member's paths, and `conflicts` those that differ between members."""
+    """The files to restore. `own` are this member's paths, and `conflicts` those that differ between members.
+    `newest` has the time of each file on the member that wrote it last, and so is the same for all members."""
 
     entries: dict[bytes, Entry] = field(default_factory=dict)
     directories: set[bytes] = field(default_factory=set)
     times: dict[bytes, int] = field(default_factory=dict)
     own: set[bytes] = field(default_factory=set)
     conflicts: set[bytes] = field(default_factory=set)
+    newest: dict[bytes, int] = field(default_factory=dict)
 
     def add(self, entry: Entry, mtime_ns: int | None) -> None:
         """Adds an entry unless it conflicts with an earlier one, so no path is ever below a link."""
         path, is_directory = entry.path, stat.S_ISDIR(entry.mode)
+        if not is_directory:
+            self.newest[path] = max(mtime_ns or 0, self.newest.get(path, 0))
         above = [path] if is_directory else []
         while (path := parent_of(path)) and path not in self.directories:
             above.append(path)
