@@ -39,7 +39,8 @@ def send_folders(client: Client, jobs: Sequence[FileJob], path: Path, *, yes: bo
             working.leave_out_outputs([job.body for job in jobs if job.folder == folder])
     for number, _, folder in uploads:
         try:
-            sent[folder] = sent.get(folder) or found[folder].send(client, yes=yes)
+            if folder not in sent:
+                sent[folder] = found[folder].send(client, [job.body for job in jobs if job.folder == folder], yes=yes)
         except Usage as error:
             raise refused(number, "working_dir", error) from None
     return [

@@ -98,6 +98,15 @@ def report_reuse(jobs: Sequence[Mapping[str, Any]], response: Mapping[str, Any])
         terminal.err(terminal.plain(f"p2pctl: {line}"))
 
 
+def warn_about_earlier_outputs(jobs: Iterable[Mapping[str, Any]]) -> None:
+    """For jobs that run in a directory of the host. Call it before they are submitted, and can write there."""
+    if jobs := [job for job in jobs if job.get("outputs")]:
+        from p2p.files import earlier_outputs
+
+        if warning := earlier_outputs.on_host(jobs):
+            terminal.err(terminal.plain(f"p2pctl: {warning}"))
+
+
 def warn_about_open_ports(jobs: Iterable[Mapping[str, Any]]) -> None:
     if warning := exposure.warning(jobs):
         terminal.err(terminal.plain(f"p2pctl: {warning}"))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import difflib
 import os
 import sys
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ from p2p.cli import transfers
 from p2p.cli.client import Client
 from p2p.cli.output import terminal
 from p2p.errors import Usage
+from p2p.files import earlier_outputs
 from p2p.files.tree import BadTree
 from p2p.files.working_dir import WorkingDir
 from p2p.portable import with_slashes
@@ -77,8 +79,10 @@ class WorkingFolder(WorkingDir):
             hint = f"did you mean {near[0]}?" if near else "give its path relative to --working-dir"
             raise Usage(f"--environment: there is no file {name} in {self.top}", hint)
 
-    def send(self, client: Client, *, yes: bool) -> dict[str, Any]:
-        """Uploads the directory, and returns the fields of a job that runs in it."""
+    def send(self, client: Client, jobs: Iterable[Mapping[str, Any]] = (), *, yes: bool) -> dict[str, Any]:
+        """Uploads the directory for these jobs, and returns the fields of a job that runs in it."""
+        if warning := earlier_outputs.in_upload(self.chosen, jobs):
+            terminal.err(terminal.plain(f"p2pctl: {warning}"))
         try:
             with transfers.sending(client) as sender:
                 return sender.send_working_dir(self, (lambda size: None) if yes else _confirm)

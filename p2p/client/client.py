@@ -290,6 +290,8 @@ class Client:
         return self._places[key][1]
 
     def _post_job(self, body: Record, key: str | None) -> Record:
+        if body.get("outputs") and "working_dir" in body and (folder := self._folder()):
+            folder.check_outputs(body)
         response = self.connection.post("/jobs", body, key=key)
         if response.get("cached"):
             log.info("the job is unchanged, so %s is reused", response["id"])

@@ -19,7 +19,8 @@ from p2p.client.folder import send_folder
 from p2p.client.folder_revision import Entries, Revision
 from p2p.client.folder_watch import FINE_TICK_NS, FolderWatch
 from p2p.client.own_writes import Recorder, Writes, unrecorded
-from p2p.files.choose import MADE_ANEW
+from p2p.files import earlier_outputs
+from p2p.files.choose import MADE_ANEW, Chosen
 
 log = logging.getLogger("p2p.client")
 
@@ -42,6 +43,8 @@ class PinnedFolder:
         self._recorder = Recorder(path) if self.pins else None
         self._watch: FolderWatch | None = None
         self._fields: Record = {}
+        self._chosen = Chosen()
+        self._checked: set[str] = set()  # the outputs that `check_outputs` has seen with these files
         self._sent: Entries = {}
         self._seen: Entries = {}
         self._generated: set[bytes] = set()
@@ -114,7 +117,7 @@ class PinnedFolder:
         began = time.time_ns()
         with unrecorded():
             fields, directory = send_folder(self._connection, self.path, warn=self._warn, revise=revision.apply)
-        pinned = revision.pinned
+        pinned, self._chosen, self._checked = revision.pinned, directory.chosen, set()
         self._logs = set(filter(revision.is_log, pinned))
         if pinned - self._logs and "git" in self._fields:  # the checkout's commit is not that of the pinned sources
             fields["git"] = {**self._fields["git"], "dirty": True}
@@ -124,6 +127,14 @@ class PinnedFolder:
             self._watch = FolderWatch(self.path, directory.chosen.sizes, self._logs, began)
 
     # -- warnings ----------------------------------------------------------------------------------------------------
+
+    def check_outputs(self, job: Record) -> None:
+        """Warns if the uploaded version has files in the job's declared outputs."""
+        with self._lock:
+            if (key := repr([job.get(name) for name in ("cwd", "outputs", "grid", "array")])) not in self._checked:
+                self._checked.add(key)
+                if warning := earlier_outputs.in_upload(self._chosen, [job]):
+                    self._warn(warning)
 
     def _report(self, revision: Revision, *, is_new: bool) -> None:
         self._warn_of(revision.withheld, f"but this client's jobs keep using the version that it uploaded; {REFRESH}")

@@ -97,7 +97,7 @@ def changes_of(client: Client, old: JsonObject, flags: JsonObject, options: Mapp
             flags["cwd"] = old.get("cwd", ".")
         started = words or old.get("command", [])
         changes = submitting.with_folder(
-            client, flags, started, options["working_dir"], no_cwd=no_cwd, yes=options["yes"]
+            client, flags, started, options["working_dir"], no_cwd=no_cwd, yes=options["yes"], earlier=old
         )
         return {name: value for name, value in changes.items() if words or name != "command"}
     if no_cwd or (cwd is not None and not was_uploaded):

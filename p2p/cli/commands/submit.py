@@ -61,6 +61,7 @@ FIELDS: dict[str, tuple[str, Callable[[Any], Any] | None]] = {
     "secret": ("secrets", units.secrets),
     "input": ("inputs", units.inputs),
     "output": ("outputs", None),
+    "resume-with": ("resume_with", units.arguments),
     "metric": ("metrics", None),
     "no-folder": ("folder", operator.not_),
 }
@@ -380,6 +381,16 @@ def submit(
             PLACE,
         ),
     ] = None,
+    resume_with: Annotated[
+        list[str] | None,
+        _flag(
+            "resume-with",
+            "ARGUMENTS",
+            "Arguments to append to the command when a retry's restored snapshot has the path in them: '--resume "
+            "out/last.pt'. A pattern such as out/checkpoint-* gives the newest match. Repeatable.",
+            PLACE,
+        ),
+    ] = None,
     metric: Annotated[
         list[str] | None,
         _flag(
@@ -440,8 +451,8 @@ def submit(
     shares one directory, so each of its paths must contain {array_index}.
 
     --grid and --grid-file submit one array whose members are named by their values. {NAME} is replaced in the command,
-    --output, --name, --env and --cwd. Values are passed exactly as written. Put a value that contains a comma in
-    double quotes: --grid 'layers="64,64",128'.
+    --output, --resume-with, --name, --env and --cwd. Values are passed exactly as written. Put a value that contains a
+    comma in double quotes: --grid 'layers="64,64",128'.
 
     --cluster dask and --cluster ray start that engine on all --nodes and run the command once. The command finds the
     cluster automatically, and the cluster stops when the command exits. The engine must be installed in the command's
@@ -558,9 +569,17 @@ def _in_flags(error: Failed, flags: Mapping[str, Any]) -> Failed:
 
 
 def with_folder(
-    client: Client, flags: dict[str, Any], command: list[str], given: str, *, no_cwd: bool, yes: bool
+    client: Client,
+    flags: dict[str, Any],
+    command: list[str],
+    given: str,
+    *,
+    no_cwd: bool,
+    yes: bool,
+    earlier: Mapping[str, Any] | None = None,
 ) -> dict[str, Any]:
-    """Validate the flags, upload the working directory, and return the body of the job."""
+    """Validate the flags, upload the working directory, and return the body of the job. For a rerun, that body changes
+    the `earlier` one."""
     from p2p.cli import working_folder
 
     try:
@@ -572,7 +591,8 @@ def with_folder(
             raise Usage(f"--cwd: nothing in {place} is uploaded", "use --no-cwd to start at the top of the folder")
         if body.get("environment") and not body.get("from"):  # another job's outputs may provide the file
             working.check_environment(body["environment"])
-        return {**body, **working.send(client, yes=yes)}
+        whole = {**(earlier or {}), "cwd": None, **body}
+        return {**body, **working.send(client, [whole], yes=yes)}
     except Usage as error:
         error.sentence = error.sentence if error.sentence.startswith("-") else f"--working-dir: {error.sentence}"
         raise
@@ -588,6 +608,7 @@ def _full_ids(client: Client, depends_on: list[str] | None) -> list[str] | None:
 
 
 def submit_one(client: Client, body: dict[str, Any], flags: Mapping[str, Any], key: str) -> tuple[list[str], Any]:
+    submission.warn_about_earlier_outputs([body])
     try:
         response = submission.post_jobs(client, body, key=key)
     except Unknown as error:
@@ -608,6 +629,7 @@ def _submit_file(client: Client, file: Path, *, yes: bool) -> tuple[list[str], A
 
     jobs = jobs_folders.send_folders(client, jobs_file.read(file), file, yes=yes)
     git_state.add_to([job.body for job in jobs])
+    submission.warn_about_earlier_outputs(job.body for job in jobs)
     with terminal.progress("submitting", total=len(jobs)) as bar:
         response = jobs_file.submit(client, jobs, file, bar.done)
     jobs.sort(key=lambda job: job.step or 0)

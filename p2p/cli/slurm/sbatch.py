@@ -22,7 +22,7 @@ from p2p.cli.slurm import options, script
 from p2p.cli.slurm.options import Given, Options
 from p2p.cli.slurm.request import request_of
 from p2p.cli.slurm.submit import Source, body_of, machines_of, say, submit, unknown_nodes
-from p2p.cli.submission import MAX_STDIN_BYTES, hint_at_secrets
+from p2p.cli.submission import MAX_STDIN_BYTES, hint_at_secrets, warn_about_earlier_outputs
 from p2p.engines import exposure
 from p2p.errors import Failed, Usage
 from p2p.slurm.spec import NOWHERE, RUN_ARGUMENTS
@@ -60,6 +60,9 @@ def sbatch(
 
     --output is the log file, as in Slurm. --outputs PATH keeps a file or directory that the script writes, like
     --output of `p2pctl submit`. It may be repeated, and PATH may contain %a and %x.
+
+    --resume-with ARGUMENTS appends arguments to those of the script when it is restored from a snapshot, as with
+    `p2pctl submit`. The script must pass them on with "$@".
 
     --secret NAME passes a secret, as with `p2pctl submit`. It may be repeated.
     """
@@ -141,6 +144,7 @@ def _submit(
     body = body_of(client, job, request, source, arguments) | (fields or {})
     if warning := exposure.warning([body]):
         say(warning)
+    warn_about_earlier_outputs([body])
     response = _submit_with_mail(client, body) if "notify" in body else submit(client, body)
     hint_at_secrets([{"env": body["slurm"]["environment"]}])
     return response
