@@ -100,7 +100,7 @@ def _change_batch(body: Body, changes: Body) -> None:
         variables |= {name: changes[field]} if field in changes else {}
     if "array" in changes:
         variables |= _array_variables(changes["array"])
-    if "working_dir" in changes:
+    if "working_dir" in changes or ("cwd" in changes and "working_dir" in body):
         variables.pop("SLURM_SUBMIT_DIR", None)
         batch["into_outputs"] = True
     for name in (*changes.get("env", ()), *changes.get("secrets", ())):  # an exported value would override the new one
@@ -120,7 +120,7 @@ def unused_params(body: Body, changes: Body) -> list[str]:
     if "command" not in body:
         return []
     grid = body.get("grid") or [{}]
-    used = names_in(" ".join([*body["command"], *body.get("outputs", ())]))
+    used = names_in(" ".join([*body["command"], *body.get("outputs", ()), *body.get("resume_with", ())]))
     return [
         name
         for name in changes.get("params", ())

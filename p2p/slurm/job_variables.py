@@ -43,7 +43,9 @@ def of_script(batch: Batch, node: Mapping[str, str], socket_name: str, port: int
     env = {name: value for name, value in node.items() if not name.startswith(("SLURM_", "SLURMD_"))}
     if "P2P_GANG_NODES" in node:
         env = {name: value for name, value in env.items() if name not in OF_A_RANK}
-    env |= _exported(batch.environment) | {"SLURM_SUBMIT_DIR": node["PWD"]} | batch.variables
+    env |= _exported(batch.environment) | batch.variables
+    if not (submitted_in := batch.variables.get("SLURM_SUBMIT_DIR", ".")).startswith("/"):
+        env["SLURM_SUBMIT_DIR"] = os.path.normpath(Path(node["PWD"], submitted_in))
     env["PATH"] = _path(folder / FOLDER, batch.environment.get("PATH", ""), node["PATH"])
     names, number = ",".join(host_names(node)), node["P2P_JOB_NUMBER"]
     env |= {

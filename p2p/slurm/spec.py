@@ -21,9 +21,9 @@ class Batch:
     """A script and its options. The field names are stored with jobs, so new fields need defaults."""
 
     script: str
-    path: str = ""  # of the submitted file, if there is one
+    path: str = ""  # of the submitted file, if there is one; see `p2p.cli.slurm.job_copy`
     # Slurm's variables that are known at submission. SLURM_TASKS_PER_NODE and SLURM_JOB_CPUS_PER_NODE are required, and
-    # define the allocation. SLURM_SUBMIT_DIR defaults to the directory in which the job starts.
+    # define the allocation. SLURM_SUBMIT_DIR defaults to the directory where the job starts, and may be relative to it.
     variables: dict[str, str] = field(default_factory=dict)
     # The submitter's variables, which replace the node's. PATH is merged with the node's instead.
     environment: dict[str, str] = field(default_factory=dict)

@@ -6,6 +6,7 @@ Each field is a property of `Job`. It is empty if the job has no such value; eac
 from __future__ import annotations
 
 import math
+import os
 import posixpath
 import time
 from collections.abc import Sequence
@@ -14,7 +15,7 @@ from dataclasses import dataclass
 from p2p.cli.call import JsonObject
 from p2p.cli.job_numbers import array_number_of, number_of, own_number_of
 from p2p.cli.output import jobs as show_jobs
-from p2p.cli.slurm import states
+from p2p.cli.slurm import job_copy, states
 from p2p.cli.slurm.notation import CLUSTER, PARTITION, clock, date, memory, ranges
 from p2p.slurm import file_names
 
@@ -288,11 +289,14 @@ class Job:
 
     @property
     def command(self) -> str:
-        return str(self._batch.get("path") or "") if self._batch else show_jobs.command(self.row)
+        if not self._batch:
+            return show_jobs.command(self.row)
+        return job_copy.script_of(self.row, self._batch.get("path") or "")
 
     @property
     def directory(self) -> str:
-        return str(self.row.get("cwd") or "")
+        cwd = str(self.row.get("cwd") or "")
+        return job_copy.in_copy(self.row, cwd) or cwd
 
     @property
     def stdin(self) -> str:
@@ -313,7 +317,9 @@ class Job:
         variables |= {"SLURMD_NODENAME": self.first_node or "%N", "SLURM_ARRAY_JOB_ID": self.array_number}
         if self.index and "indexes" not in self.row:
             variables["SLURM_ARRAY_TASK_ID"] = self.index
-        folder = "$P2P_OUTPUT_DIR" if self._batch.get("into_outputs") and stream != "input" else self.directory
+        is_own = self.row["id"] == os.environ.get("P2P_JOB_ID")
+        outputs = (is_own and os.environ.get("P2P_OUTPUT_DIR")) or "$P2P_OUTPUT_DIR"
+        folder = outputs if self._batch.get("into_outputs") and stream != "input" else self.directory
         return posixpath.join(folder, file_names.expand(pattern, variables))
 
     def _variable(self, name: str) -> str:

@@ -16,7 +16,7 @@ from p2p.cli.commands.submit import job_of, with_folder
 from p2p.cli.ids import full_id
 from p2p.cli.output import terminal
 from p2p.cli.output_options import InvalidOutput
-from p2p.cli.slurm import exports
+from p2p.cli.slurm import exports, job_copy
 from p2p.cli.slurm.layout import Machine
 from p2p.cli.slurm.options import Options
 from p2p.cli.slurm.request import Request, labels_of
@@ -33,7 +33,7 @@ OPTIONS_OF_FIELDS = {
     "nodes": "nodes", "not_before": "begin", "requires.cpus": "cpus-per-task", "requires.gpu_model": "gres",
     "requires.gpus": "gres", "requires.labels": "constraint", "requires.memory_mb": "mem", "requires.node": "nodelist",
     "outputs": "outputs", "secrets": "secret", "timeout_seconds": "time", "slurm.environment": "export",
-    "env": "export", "priority": "priority", "requires.not_nodes": "exclude",
+    "env": "export", "priority": "priority", "requires.not_nodes": "exclude", "resume_with": "resume-with",
 }  # fmt: skip
 
 
@@ -92,10 +92,24 @@ def body_of(
     )
     flags |= {"slurm": asdict(batch), "signal": "group", "stdin": source.stdin}
     try:
-        return _placed(client, job, flags, [PROGRAM, source.name, *arguments])
+        body = _placed(client, job, flags, [PROGRAM, source.name, *arguments])
     except InvalidOutput as error:
         given, _ = job.outputs()[error.position]
         raise given.wrong("outputs", error.reason) from None
+    if upload is not None:
+        _refer_to_copy(body, source, Path(upload).expanduser())
+    return body
+
+
+def _refer_to_copy(body: dict[str, Any], source: Source, top: Path) -> None:
+    """Notes where the script and the current directory are in the job's copy of the uploaded directory."""
+    batch = body["slurm"]
+    if here := job_copy.submit_dir(top, body.get("cwd")):
+        batch["variables"]["SLURM_SUBMIT_DIR"] = here
+    if source.path and (path := job_copy.marked(source.path, top)):
+        batch["path"] = path
+    elif source.path and source.script.mentions("Command"):
+        say(f"{source.shown} is outside --working-dir, so Command= of scontrol leads out of the job's copy")
 
 
 def _environment(job: Options, flags: dict[str, Any], script: Script, *, shares_files: bool) -> dict[str, str]:
