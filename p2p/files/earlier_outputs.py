@@ -68,7 +68,7 @@ def _outputs_of(jobs: Iterable[Job]) -> dict[str, None]:
         for output in job.get("outputs") or ():
             if posixpath.normpath(output) != output_paths.WHOLE_DIRECTORY:
                 path = posixpath.join(job.get("cwd") or "", output)
-                with suppress(ValueError):  # the leader reports an invalid grid or array
+                with suppress(ValueError, TypeError):  # the leader reports an invalid grid or array
                     found |= {posixpath.normpath(fill(path, values)): None for values in _runs(job, path)}
     return found
 
