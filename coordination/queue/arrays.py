@@ -271,6 +271,18 @@ class ArrayTable:
         self.touch(array)
         self.save(array)
 
+    def resume(self, array: Array, template: NewJob, indexes: str) -> None:
+        """Like `reopen`, but also undoes `close`. Further members are copied from `template`. `indexes` may differ from
+        the present ones only in their limit."""
+        self.to_come -= array.to_come
+        array.closed, array.reason, array.indexes = 0, None, parse(indexes)
+        self.reopen(array)
+        self.to_come += array.to_come
+        self._templates[array.seq] = template
+        self._grids.pop(array.seq, None)
+        row = (msgpack.packb(template[:-1]), indexes, array.seq)
+        self._run("UPDATE arrays SET template = ?, indexes = ? WHERE seq = ?", row)
+
     def waiting_for_their_turn(self, array: Array, limit: int) -> Iterator[int]:
         """The numbers of parked members, in queue order."""
         for (seq,) in self._run(

@@ -459,6 +459,29 @@ class RetryMany:
 
 
 @dataclass(frozen=True, slots=True)
+class RetryArray:
+    """Requeues the finished jobs among these `members` of an array, and creates the members that a cancellation has
+    left out. `lost` is as in `Retry`. `indexes` are the array's own, with a new limit. All these members get the
+    `changes` to their specs (JSON, see `specs.changed`), and the remaining fields, which are those of `NewJob`.
+
+    The result is False if the array is unknown or being cancelled, or if another one holds its unique key. This command
+    needs the level `RESUMING`."""
+
+    at_ms: int
+    id: str
+    members: tuple[str, ...]
+    lost: tuple[str, ...]
+    indexes: str
+    changes: str
+    priority: int
+    requires: str
+    max_attempts: int
+    backoff_ms: int
+    timeout_ms: int
+    no_retry: str
+
+
+@dataclass(frozen=True, slots=True)
 class PutSchedule:
     """Adds a schedule, or replaces the one of the same name. If only the job differs, the next due time stays."""
 
@@ -600,13 +623,13 @@ _COMMANDS = (
     Submit, Claim, Begin, Finish, Expire, Release, Cancel, Retry, Wake, Clear, Prune, ForgetWorkers,
     ClaimGang, MarkNode, RetryMany, PutSchedule, DropSchedule, RunSchedule, Lay, PutFiles, DropFiles, KeepSnapshots,
     KeepLogs, MarkJobs, DeleteFiles, ChangeAccess, Audit, Bind, ReachRungs,
-    SettleNotifications,
+    SettleNotifications, RetryArray,
 )  # fmt: skip
 Command = (
     Submit | Claim | Begin | Finish | Expire | Release | Cancel | Retry | Wake | Clear | Prune | ForgetWorkers
     | ClaimGang | MarkNode | RetryMany | PutSchedule | DropSchedule | RunSchedule | Lay | PutFiles | DropFiles
     | KeepSnapshots | KeepLogs | MarkJobs | DeleteFiles | ChangeAccess | Audit | Bind | ReachRungs
-    | SettleNotifications
+    | SettleNotifications | RetryArray
 )  # fmt: skip
 _TYPES: dict[str, type[Any]] = {kind.__name__: kind for kind in _COMMANDS}
 _ITEMS: dict[str, tuple[int, type[Any]]] = {

@@ -32,6 +32,7 @@ from coordination.jobs.job import FINISHED, IN_PROGRESS, NOT_STARTED, JobState
 from coordination.jobs.lane import Head
 from coordination.queue import (
     access_table,
+    array_retries,
     audit_table,
     deleted_files,
     kept_jobs,
@@ -221,6 +222,7 @@ class QueueState:
             c.ClaimGang: self._on_claim_gang,
             c.MarkNode: self._on_mark_node,
             c.RetryMany: self._on_retry_many,
+            c.RetryArray: self._on_retry_array,
             c.PutSchedule: lambda _, command: self._schedules.put(command, self.now_ms),
             c.DropSchedule: lambda _, command: self._schedules.drop(command),
             c.RunSchedule: lambda _, command: self._schedules.run(command),
@@ -1529,6 +1531,12 @@ class QueueState:
                 if not isinstance(answer, Refused):
                     retried.append(id)
         return retried
+
+    def _on_retry_array(self, index: int, command: c.RetryArray) -> bool:
+        members = array_retries.prepare(self._run, self._q, self._arrays, command)
+        for id in members or ():
+            self._on_retry(index, c.Retry(command.at_ms, id, lost=command.lost, rerun=True))
+        return members is not None
 
     def _on_wake(self, index: int, command: c.Wake) -> int:
         due = [cast(int, s) for (s,) in self._run(self._q["due_jobs"], (self.now_ms, command.limit)).fetchall()]

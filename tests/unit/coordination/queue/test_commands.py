@@ -38,6 +38,7 @@ EVERY_COMMAND = [
     c.MarkNode(1, "w", True, False, 0, "why"),
     c.MarkNode(1, "w", False, True, 5, "why"),
     c.RetryMany(1, ("a", "b")),
+    c.RetryArray(1, "a", ("a.2",), ("0" * 64,), "1-3%2", "{}", 50, "{}", 3, 0, 0, ""),
     c.PutSchedule(1, "s", "{}", "api", 5),
     c.DropSchedule(1, "s", "file"),
     c.RunSchedule(1, "s", 5, 9, (new_job("a", array="1-3%2", no_retry="2"),), ""),
