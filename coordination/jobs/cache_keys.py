@@ -10,13 +10,17 @@ from typing import Any
 
 from coordination.job_warnings import first_of
 
+# The keys of a spec that say how a job is placed and stopped.
+SETTINGS = (
+    "grace_seconds", "lost_after_seconds", "own_limit", "fence", "signal", "preemptible", "cuda_devices", "one_cpu",
+)  # fmt: skip
 # The keys of a spec that do not affect a job's outputs. Any other key counts, so a new field never gives stale results.
 NOT_IN_KEY = frozenset({
-    "name", "git", "rerun_of", "template", "not_sent", "notify", "publish", "publisher", "awaits",
-    "grace_seconds", "lost_after_seconds", "own_limit", "fence", "signal", "preemptible", "cuda_devices", "one_cpu",
+    "name", "git", "rerun_of", "template", "not_sent", "notify", "publish", "publisher", "awaits", *SETTINGS,
 })  # fmt: skip
 PREFIX = "cache:"  # of the unique key of a job with `cache`
 TRACE_VARIABLE = "TRACEPARENT"  # differs in each request
+_KEY = re.compile(rf"({PREFIX}[0-9a-f]{{40}})(?:/\w+)?")
 _ON_NODE = re.compile(r"""(?:^|[\s="'])(~?/(?!dev/)\w[^\s"';|&)]*)""")
 
 
@@ -33,6 +37,17 @@ def key_of(spec: Mapping[str, Any], array: str) -> str:
     if isinstance(spec.get("grid"), dict):  # the order of its names decides which member has which values
         parts["grid"] = list(spec["grid"].items())
     return PREFIX + sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()[:40]
+
+
+def beside(key: str, id: str) -> str:
+    """The unique key for another run of a step, which is created even if an unfinished job holds the step's `key`."""
+    return f"{key}/{id}"
+
+
+def step_of(unique_key: str | None) -> str | None:
+    """The key of the step that a job with this unique key is a run of, if any."""
+    found = _KEY.fullmatch(unique_key or "")
+    return found[1] if found else None
 
 
 def not_compared(spec: Mapping[str, Any]) -> str:

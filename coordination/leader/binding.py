@@ -7,15 +7,18 @@ from __future__ import annotations
 
 import asyncio
 import json
+import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 
 from coordination import job_warnings
 from coordination.jobs.indexes import MAX_ARRAY_BYTES
 from coordination.jobs.job import FINISHED, MAX_JOB_BYTES
 from coordination.jobs.objective import Objective
+from coordination.leader import ended_services
 from coordination.leader.batches import entry_slices
+from coordination.leader.ended_services import Exits
 from coordination.leader.operator_orders import OrderedQueue
 from coordination.queue import commands as c
 from coordination.queue import deleted_files, specs
@@ -24,6 +27,10 @@ from coordination.reads.sources import Unbound
 
 JsonObject = dict[str, Any]
 AT_ONCE = 50  # jobs per query
+
+
+class Leader(OrderedQueue, ended_services.Leader, Protocol):
+    """The part of the dispatcher that this module uses."""
 
 
 class NoFiles(Exception):
@@ -35,7 +42,7 @@ class _Abandoned(Exception):
 
 
 class _Unfinished(Exception):
-    """The source was retried after it had released the job."""
+    """The source was retried after it had released the job, or is a service that is still exiting."""
 
 
 def ready(reader: QueueReader) -> list[int]:
@@ -43,17 +50,17 @@ def ready(reader: QueueReader) -> list[int]:
     return reader.sources.ready()
 
 
-async def bind_ready(leader: OrderedQueue, numbers: Sequence[int]) -> None:
+async def bind_ready(leader: Leader, numbers: Sequence[int]) -> None:
     """Binds these jobs and arrays, or ends those that cannot get their files."""
     for some in entry_slices(tuple(numbers), AT_ONCE):
-        commands = await leader.ask(partial(_decide, some, leader.now_ms()))
+        commands = await leader.ask(partial(_decide, some, leader.now_ms(), Exits.of(leader)))
         for result in await asyncio.gather(*map(leader.propose, commands), return_exceptions=True):
             if isinstance(result, BaseException):
                 raise result
 
 
-def _decide(numbers: Sequence[int], now_ms: int, reader: QueueReader) -> list[c.Bind]:
-    sources, commands = _Sources(reader), []
+def _decide(numbers: Sequence[int], now_ms: int, exits: Exits, reader: QueueReader) -> list[c.Bind]:
+    sources, commands = _Sources(reader, exits), []
     for job in filter(None, map(reader.sources.unbound, numbers)):
         try:
             commands.append(c.Bind(now_ms, job.seq, *_bound(job, sources)))
@@ -91,8 +98,8 @@ def _each(by_path: Mapping[str, JsonObject], bind: Callable[[JsonObject], JsonOb
 class _Sources:
     """Reads sources from one snapshot of the queue. Each method returns the keys to add to the source in the spec."""
 
-    def __init__(self, reader: QueueReader) -> None:
-        self._reader = reader
+    def __init__(self, reader: QueueReader, exits: Exits) -> None:
+        self._reader, self._exits = reader, exits
         self._of_arrays: dict[tuple[str, str | None], JsonObject] = {}
 
     def version(self, input: JsonObject) -> JsonObject:
@@ -112,11 +119,8 @@ class _Sources:
     def outputs(self, job: Unbound, source: JsonObject) -> JsonObject:
         id, best = source["job"], source.get("best")
         array = self._reader.array_row(id)
-        if array is None and json.loads(job.spec).get("interactive"):
-            record = self._record(id, any_end=True)
-            return _placed({"": record}) if record["state"] == "completed" else _last_files(record)
         if array is None:
-            return _placed({"": self._record(id)})
+            return self._single(job, self._record(id, any_end=True))
         if array["state"] not in FINISHED:
             raise _Unfinished
         # A job that is submitted or retried after the cancellation of an array is meant to use what is there.
@@ -126,6 +130,17 @@ class _Sources:
         if (id, best) not in self._of_arrays:
             self._of_arrays[id, best] = self._best(array, best) if best else self._members(array)
         return self._of_arrays[id, best]
+
+    def _single(self, job: Unbound, record: JsonObject) -> JsonObject:
+        if record["state"] == "completed":
+            return _placed({"": record})
+        if json.loads(job.spec).get("interactive"):
+            return _last_files(record)
+        if not record["service"]:
+            raise NoFiles(f"{record['id']} did not complete")
+        if self._exits.has(record):
+            raise _Unfinished
+        return _state_of(record)
 
     def _record(self, id: str, *, any_end: bool = False) -> JsonObject:
         record = self._reader.job(id, history=False)
@@ -141,10 +156,19 @@ class _Sources:
         ids = self._reader.sources.completed_members(array["number"], array["count"]).values()
         if len(ids) < array["counts"]["completed"]:
             raise NoFiles(f"the records of some members of {array['id']} were deleted")
-        placed = _placed({id.rpartition(".")[2]: self._record(id) for id in ids})
+        records = {id.rpartition(".")[2]: self._record(id) for id in ids}
+        empty = [index for index, record in records.items() if _stopped_without_files(record)]
+        if len(empty) == len(records):
+            raise NoFiles(f"every completed member of {array['id']} was stopped early, before it had saved any outputs")
+        placed = _placed({index: record for index, record in records.items() if index not in empty})
+        warnings = []
         if len(ids) < array["count"]:
-            placed["warning"] = f"has only the {len(ids):,} of {array['count']:,} members that completed"
-        return placed
+            warnings.append(f"has only the {len(ids):,} of {array['count']:,} members that completed")
+        if empty:
+            which = "members {}, which were" if empty[1:] else "member {}, which was"
+            stopped = which.format(job_warnings.first_of(empty))
+            warnings.append(f"has no folder for {stopped} stopped early before saving any outputs")
+        return placed | ({"warning": "; ".join(warnings)} if warnings else {})
 
     def _best(self, array: JsonObject, best: str) -> JsonObject:
         goal, size, completed = Objective.parse(best), array["count"], array["counts"]["completed"]
@@ -179,15 +203,37 @@ def _placed(records: Mapping[str, JsonObject]) -> JsonObject:
     return trees | ({"rank_folders": True} if some["nodes"] > 1 and not some["output_paths"] else {})
 
 
-def _last_files(record: JsonObject) -> JsonObject:
-    """What the newest attempt of a failed or cancelled job left, for a person to examine."""
+def _stopped_without_files(record: JsonObject) -> bool:
+    has_files = any(one["files"] for one in record["outputs"] if one["attempt"] == record["attempt"])
+    return record["stopped_early"] and not has_files and "files_deleted" not in record
+
+
+def _state_of(service: JsonObject) -> JsonObject:
+    """The files with which a failed or cancelled service would restart. Its published files may have half a save."""
+    if not _in_snapshot(service):
+        return _last_files(service)
+    placed, snapshot = _last_files(service | {"outputs": []}), service["snapshot"]
+    if not snapshot["final"]:
+        when = time.strftime("%Y-%m-%d at %H:%M:%S UTC", time.gmtime(snapshot["at"]))
+        placed["warning"] = (
+            f"is the snapshot of {when}, when {service['id']} was still running; later changes are missing"
+        )
+    return placed
+
+
+def _in_snapshot(record: JsonObject) -> list[JsonObject]:
+    """The outputs in the newest snapshot of a job, in the form of those that it has published."""
     snapshot = record.get("snapshot") or {}
-    taken = [
+    return [
         {**one["outputs"], "attempt": snapshot["attempt"], "rank": one["rank"]}
         for one in snapshot.get("members", ())
         if one["outputs"]
     ]
-    left = [*taken, *record["outputs"]]  # an attempt's published files replace its snapshot
+
+
+def _last_files(record: JsonObject) -> JsonObject:
+    """What the newest attempt of a failed or cancelled job left."""
+    left = [*_in_snapshot(record), *record["outputs"]]  # an attempt's published files replace its snapshot
     return _placed({"": record | {"outputs": left, "attempt": max((one["attempt"] for one in left), default=0)}})
 
 

@@ -2,6 +2,7 @@
 
 The key becomes the job's `unique_key`, so the queue itself keeps two concurrent submissions from both creating it. Jobs
 are looked up in their order, because the key of each includes the ids that its dependencies have after their lookup.
+`partial_arrays` completes an array that lacks some results, and `refreshes` lets a rerun replace a result.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from typing import Any, Protocol, TypeVar
 from coordination.errors import Refused
 from coordination.jobs import cache_keys
 from coordination.jobs.indexes import parse
+from coordination.leader import partial_arrays
 from coordination.leader.file_holders import FileHolders
 from coordination.leader.lost_files import LOST
 from coordination.queue import commands as c
@@ -29,6 +31,7 @@ MOST_WARNINGS = 10
 
 class Leader(Protocol):
     files: FileHolders
+    level: Callable[[], int]
 
     async def ask(self, question: Callable[[QueueReader], T]) -> T: ...
     async def propose(self, command: c.Command) -> Any: ...
@@ -36,35 +39,44 @@ class Leader(Protocol):
 
 
 class Reuse:
-    """The lookups of one submission. `positions` are those of its jobs with `cache`."""
+    """The lookups of one submission. `positions` are those of its jobs with `cache`, and `request` is its
+    idempotency key."""
 
-    def __init__(self, leader: Leader, jobs: Sequence[c.NewJob], positions: Collection[int]) -> None:
-        self._leader, self._jobs, self._positions = leader, jobs, positions
+    def __init__(self, leader: Leader, jobs: Sequence[c.NewJob], positions: Collection[int], request: str) -> None:
+        self._leader, self._jobs, self._positions, self._request = leader, jobs, positions, request
+        absences = {root: leader.files.absence(root) for root in leader.files.missing}
+        self._lost = {root for root, absence in absences.items() if absence and absence.state == LOST}
         self._instead: dict[str, str] = {}  # the id that a job would have had -> the id that stands for it
         self._first: dict[str, str] = {}  # key -> the job of this submission that is created with it
         self._reused: dict[int, str] = {}  # by position
         self._published: dict[str, JsonObject] = {}  # by reused job: the version that now has its outputs
-        self._warnings: dict[int, list[str]] = {}
+        self._retried: dict[str, tuple[Earlier, c.NewJob]] = {}  # the reused arrays of which members run again
+        self._warnings: dict[int, list[str]] = {}  # about reused jobs, by position
+        self._passed_over: list[str] = []  # warnings about arrays that have results, but are not reused
 
     async def remaining(self) -> tuple[c.NewJob, ...]:
-        """The jobs to create. Also publishes the outputs of the reused ones. Raises Refused."""
+        """The jobs to create. Also publishes the outputs of the reused ones, and retries the missing members of
+        reused arrays. Raises Refused."""
         remaining, to_publish = [], []
         for n, given in enumerate(self._jobs):
             job = renamed(given, self._instead)
             if n in self._positions:
                 spec = json.loads(job.spec)
                 key = cache_keys.key_of(spec, job.array)
-                if earlier := await self._earlier(key, job):
+                earlier, is_held = await self._leader.ask(partial(self._look_up, key, job))
+                if earlier is not None and (notes := await self._adopt(earlier, job)) is not None:
                     self._instead[job.id] = self._reused[n] = earlier.id
-                    self._warnings[n] = [cache_keys.not_compared(spec), await self._not_notified(earlier, spec)]
+                    self._warnings[n] = [*notes, cache_keys.not_compared(spec), await self._not_notified(earlier, spec)]
                     to_publish += [(earlier.id, spec)] if "publish" in spec else []
                     continue
                 if self._first.setdefault(key, job.id) != job.id:
                     self._instead[job.id] = self._first[key]
-                job = job._replace(unique_key=key)
+                job = job._replace(unique_key=cache_keys.beside(key, self._first[key]) if is_held else key)
             remaining.append(job)
         for id, spec in to_publish:
             await self._publish(id, spec)
+        for earlier, job in self._retried.values():
+            await self._retry(earlier, job)
         return tuple(_with_versions(job, self._published) for job in remaining)
 
     def response(self, made: Mapping[str, Any]) -> JsonObject:
@@ -82,21 +94,49 @@ class Reuse:
         if any(job.array for job in self._jobs):
             response["counts"] = [parse(job.array).size if job.array else None for job in self._jobs]
         warnings = [f"{id} is reused, but {one}" for n, id in reused.items() for one in self._warnings[n] if one]
+        warnings += self._passed_over
         if len(warnings) > MOST_WARNINGS:
             warnings[MOST_WARNINGS:] = [f"there are {len(warnings) - MOST_WARNINGS:,} more such warnings"]
         return {**made, **response, "warnings": [*made.get("warnings", ()), *warnings]}
 
-    async def _earlier(self, key: str, job: c.NewJob) -> Earlier | None:
+    def _look_up(self, key: str, job: c.NewJob, reader: QueueReader) -> tuple[Earlier | None, bool]:
+        """The job or array to reuse, and whether an unfinished one holds the key."""
         dependencies = [split(dep)[0] for dep in job.depends_on]
-        for earlier in await self._leader.ask(lambda reader: reader.cached.with_key(key, dependencies)):
-            absences = filter(None, map(self._leader.files.absence, earlier.roots))
-            if not any(absence.state == LOST for absence in absences):
-                return earlier
+        earlier = reader.cached.newest(key, dependencies, retried=self._retried, lost=self._lost)
+        return earlier, bool(reader.holders([key]))
+
+    async def _adopt(self, earlier: Earlier, job: c.NewJob) -> list[str] | None:
+        """Plans the retry of the members that `earlier` lacks. Returns the warnings, or None if it cannot be reused."""
+        if not earlier.is_partial or earlier.id in self._retried:
+            return []
+        if await self._leader.ask(lambda reader: reader.cached.is_answered(self._request)):
+            return []  # a repeated request starts nothing
+        if self._may_fail(job) and await self._leader.ask(partial(partial_arrays.keeps_failing, earlier, job)):
+            return [partial_arrays.stays_failed(earlier)]  # otherwise the later steps could never be reused
+        level, now_ms = self._leader.level(), self._leader.now_ms()
+        obstacle = await self._leader.ask(partial(partial_arrays.obstacle, earlier, job, level, now_ms))
+        if not obstacle:
+            self._retried[earlier.id] = (earlier, job)
+            return [partial_arrays.runs_again(earlier, job)]
+        if not earlier.is_finished:
+            return [f"its failed and cancelled members do not run again, because {obstacle}"]
+        self._passed_over.append(f"{earlier.id} is incomplete and {obstacle}, so all members run again")
         return None
+
+    def _may_fail(self, array: c.NewJob) -> bool:
+        """Whether a later step with `cache` accepts the failure of this array, and no step needs its success."""
+        accepted = any(f"{array.id}:ended" in self._jobs[n].depends_on for n in self._positions)
+        return accepted and not any(array.id in job.depends_on for job in self._jobs)
+
+    async def _retry(self, earlier: Earlier, job: c.NewJob) -> None:
+        for command in partial_arrays.commands(earlier, job, self._leader.now_ms()):
+            if not await self._leader.propose(command):
+                problem = "it is being cancelled, or another array of the same step is unfinished"
+                raise Refused(409, f"{earlier.id} cannot be completed, because {problem}; submit again later")
 
     async def _not_notified(self, earlier: Earlier, spec: JsonObject) -> str:
         """A warning if the user may wait for a notification that an unfinished job will not send."""
-        if earlier.is_completed or "notify" not in spec:
+        if (earlier.is_finished and earlier.id not in self._retried) or "notify" not in spec:
             return ""
         record = await self._leader.ask(lambda reader: reader.job(earlier.id) or reader.array_row(earlier.id) or {})
         return "" if record.get("notify") == spec["notify"] else "it keeps its own `notify`"

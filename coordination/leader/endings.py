@@ -8,7 +8,7 @@ up abandoned attempts in the queue when their job is next in line.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterator
 from typing import NamedTuple
 
 from coordination.leader.leases import AttemptId
@@ -36,6 +36,9 @@ class Endings:
 
     def __contains__(self, seq: object) -> bool:
         return seq in self._by_seq
+
+    def __iter__(self) -> Iterator[int]:
+        return iter(self._by_seq)
 
     def workers(self, seq: int) -> list[str]:
         """The workers on which the job's last attempt is still exiting."""

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from coordination.access.callers import CALLER, Role
 from coordination.errors import InvalidInput, not_owner
+from coordination.jobs import services
 from coordination.jobs.indexes import parse
 from coordination.jobs.job import JobSpec
 from coordination.jobs.metric_patterns import misspelled
@@ -45,6 +46,7 @@ class Steps:
         self.warnings: list[str] = []
         # All of these are by the position of the job.
         self._sources: dict[int, dict[str, dict[str, Any]]] = {}
+        self._services: dict[int, set[str]] = {}  # its sources that are services, as it names them
         self._names: dict[int, str] = {}  # what it publishes
         self._unversioned: dict[int, dict[str, str]] = {}  # its inputs that a dependency might publish, by path
         self.awaited: dict[int, dict[str, dict[str, Any]]] = {}  # those that a dependency does publish, as stored
@@ -71,6 +73,8 @@ class Steps:
             for path, source in sources.items():
                 field = join(self._prefix(n), "from")
                 self._check_source(reader, path, source, field if is_in_place(path) else join(field, path))
+                if self._is_service(reader, source["job"]):
+                    self._services.setdefault(n, set()).add(source["job"])
                 if "best" in source and len(self.warnings) < MOST_WARNINGS:
                     self._check_metric(reader, source, join(self._prefix(n), "from", path, "best"))
         if self._unversioned and (self._names or reader.sources.any_publishes()):
@@ -114,6 +118,11 @@ class Steps:
                 f"the source's output {output[:80]!r} would arrive at {f'{path}/{output}'[:160]!r}; "
                 f"use the path '.' to get it at {output[:80]!r}, or a folder with another name",
             )
+
+    def _is_service(self, reader: QueueReader, job: str) -> bool:
+        if (at := self._in_batch(job)) is not None:
+            return self._jobs[at].max_attempts == services.UNLIMITED
+        return reader.sources.is_service(job)
 
     def _check_metric(self, reader: QueueReader, source: Mapping[str, Any], field: str) -> None:
         if (at := self._in_batch(source["job"])) is not None:
@@ -168,6 +177,9 @@ class Steps:
             ids.update(id for one in self.awaited.get(n, {}).values() for id in one["published_by"])
             changes = {"from": sources or None, specs.AWAITS: sorted(ids)}
             jobs[n] = jobs[n]._replace(spec=specs.changed(jobs[n].spec, changes))
+        for n, named in self._services.items():  # a service never completes
+            depends_on = (f"{dep}:ended" if dep in named else dep for dep in jobs[n].depends_on)
+            jobs[n] = jobs[n]._replace(depends_on=tuple(dict.fromkeys(depends_on)))
         return positions
 
     def _id(self, job: str) -> str:

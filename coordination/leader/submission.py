@@ -80,8 +80,9 @@ class Submission:
         self.secrets: dict[tuple[str | None, str], str] = {}  # see `job_secrets.Wanted`
         self.notify: dict[tuple[str | None, tuple[str, ...]], None] = {}  # the distinct (user, `notify`)
         self.warnings: dict[str, None] = {}  # an ordered set
-        self._service_keys: set[str] = set()
+        self.service_keys: set[str] = set()
         self.with_cache: set[int] = set()  # positions
+        self.reruns: set[int] = set()  # positions of the jobs that may replace a cached result
         self._pattern: Pattern | None = None  # the job before this one
         self._lanes: dict[tuple[Any, ...], str] = {}  # texts of lanes: most jobs of a batch have one in common
         self._tagged: dict[tuple[str, ...], str] = {}  # the same with tags, by the plain text and the tags
@@ -138,6 +139,8 @@ class Submission:
             raise InvalidInput(join(self._prefix(n), error.field), error.detail) from None
         if spec.cache:
             self.with_cache.add(n)
+        elif spec.rerun_of and self._jobs[-1].unique_key is None:
+            self.reruns.add(n)
         self._pattern = pattern_of(body, spec, self._jobs[-1])
 
     def _prefix(self, n: int) -> str:
@@ -248,9 +251,9 @@ class Submission:
 
     def _service_key(self, values: Mapping[str, Any]) -> str:
         key = services.key_of(values["user"], values["name"])
-        if key in self._service_keys:
+        if key in self.service_keys:
             raise InvalidInput("name", f"an earlier job of this batch is already the service {values['name']}")
-        self._service_keys.add(key)
+        self.service_keys.add(key)
         return key
 
     def _with_tags(self, lane: str, values: Mapping[str, Any]) -> str:

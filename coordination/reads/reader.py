@@ -151,6 +151,7 @@ class QueueReader:
         self.stored = StoredJobs(self._execute, self.files)
         self.audit = partial(audit_table.newest, self._execute)
         self.services_named = partial(services.named, self._execute)
+        self.ended_services = partial(services.ended, self._execute)
         self.access = AccessReads(self._execute)
         self.notifications = NotificationReads(self._execute)
         self.metrics = MetricReads(self._execute)

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+from coordination.jobs import services
 from coordination.queue import gates, publishing
 from coordination.queue.commands import NewJob
 from coordination.queue.specs import AWAITS
@@ -51,6 +52,10 @@ class SourceReads:
         """The names in the field `metrics` of an array."""
         rows = self._run("SELECT template FROM arrays WHERE id = ?", (array,)).fetchall()
         return [name for (template,) in rows for name in json.loads(_spec_of(template)).get("metrics", ())]
+
+    def is_service(self, id: str) -> bool:
+        query = "SELECT 1 FROM jobs WHERE id = ? AND max_attempts = ?"
+        return bool(self._run(query, (id, services.UNLIMITED)).fetchall())
 
     def first_awaited(self, ids: Iterable[str]) -> tuple[str, str | None] | None:
         """The first of these jobs and arrays whose outputs another job awaits, and that job."""

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 import msgpack
 
 from coordination.errors import InvalidInput
-from coordination.jobs import fields, grids, sources
+from coordination.jobs import cache_keys, fields, grids, sources
 from coordination.jobs.indexes import PLACEHOLDER, parse
 from coordination.jobs.job import IDLE_SECONDS, JobSpec
 from coordination.jobs.kinds import Kinds
@@ -99,7 +99,7 @@ def body_of(stored: Stored, kinds: Kinds) -> dict[str, Any]:
         "max_attempts": job.max_attempts,
         "retry_backoff_seconds": job.backoff_ms / 1000,
         "no_retry_exit_codes": [int(one) if one.isdigit() else one for one in job.no_retry.split(",") if one],
-        "unique_key": None if carried.get("cache") else job.unique_key and _OWNER.sub("", job.unique_key),
+        "unique_key": None if cache_keys.step_of(job.unique_key) else job.unique_key and _OWNER.sub("", job.unique_key),
         "array": (job.array or None) if stored.member is None else str(stored.member),
         "user": None,
         "env": {name: value for name, value in values["env"].items() if name != trace.VARIABLE},

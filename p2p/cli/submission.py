@@ -91,9 +91,14 @@ def hint_at_secrets(jobs: Iterable[Mapping[str, Any]], *, in_file: bool = False)
 def report_reuse(jobs: Sequence[Mapping[str, Any]], response: Mapping[str, Any]) -> None:
     """Prints which jobs of a batch were not created because of `cache`."""
     rows = zip(jobs, response["ids"], response.get("cached", ()), strict=False)
-    reused = [f"{job.get('name') or 'the job'} is unchanged, so {id} is reused" for job, id, cached in rows if cached]
+    reused = [
+        f"{job.get('name') or 'the job'} is unchanged, so {id} is reused; to refresh it: p2pctl rerun {id}"
+        for job, id, cached in rows
+        if cached
+    ]
     if len(reused) > MOST_REUSED:
         reused = [f"{len(reused):,} of {len(jobs):,} jobs are unchanged, so earlier ones are reused"]
+        reused[0] += "; to refresh one: p2pctl rerun ID"
     for line in reused:
         terminal.err(terminal.plain(f"p2pctl: {line}"))
 

@@ -51,7 +51,7 @@ def rerun(call: Call, id: str, **options: Any) -> Answer:
     words after -- replace its arguments. --working-dir uploads new code.
 
     An array or grid is submitted again as a whole. ARRAY.INDEX submits only that member. The new job runs even if
-    the earlier one had --cache.
+    the earlier one had --cache, and replaces the cached result if it is otherwise unchanged and completes.
 
     The cluster has the code only if the job was submitted with --working-dir. Otherwise the new job runs whatever is in
     its directory now. To continue a failed job from its checkpoint, use `p2pctl retry`.

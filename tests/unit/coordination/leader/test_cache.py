@@ -14,12 +14,14 @@ from coordination.jobs.job import JobSpec
 from coordination.jobs.schedules import Schedule
 from coordination.leader.lost_files import LOST, Absence
 from coordination.queue import commands as c
+from coordination.reads.specs import body_of
 from tests.unit.coordination.leader import test_pipelines
 from tests.unit.coordination.leader.test_new_leader import leading
 from tests.unit.coordination.leader.test_pipelines import root_of
 
 STEP = {"command": ["run"], "working_dir": "a" * 64, "cache": True, "max_attempts": 1}
 GRID = {"command": ["run", "{a}", "{b}"], "grid": {"a": [1, 2], "b": [3]}}
+BEST = {"from": {"model": {"job": "#0", "best": "val"}}}
 
 
 class Leader(test_pipelines.Leader):
@@ -35,6 +37,26 @@ class Leader(test_pipelines.Leader):
                 if created:
                     self.complete(job, val=1)
         return response["ids"]
+
+    async def rerun(self, id: str, **changes: Any) -> str:
+        """Submits what ``p2pctl rerun`` does."""
+        stored = self.reader.stored.find(id)
+        stored = stored._replace(job=stored.job._replace(depends_on=tuple(self.record(id)["depends_on"])))
+        body = body_of(stored, self.dispatcher.kinds) | {"cache": False, "rerun_of": id} | changes
+        response = await self.dispatcher.submit([body], batch=True, key="", digest="")
+        assert response["created"] == [True]
+        return (await self.settled(response["ids"][0]))["id"]
+
+    async def half_failed(self, *later: dict[str, Any], **more: Any) -> list[str]:
+        """Submits `GRID` and these steps. Its first member completes, and its second fails."""
+        ids = (await self.send(GRID, *later, **more))["ids"]
+        self.complete(f"{ids[0]}.1", val=2)
+        self.complete(f"{ids[0]}.2", ok=False)
+        await self.settled(ids[0])
+        return ids
+
+    def states(self, array: str) -> list[str]:
+        return [self.record(f"{array}.{n + 1}")["state"] for n in range(self.record(array)["made"])]
 
 
 @pytest.fixture
@@ -88,7 +110,7 @@ async def test_unfinished_and_concurrent_and_repeated_steps_are_created_once(lea
 
 @pytest.mark.parametrize("step", [{}, GRID], ids=["job", "array"])
 @pytest.mark.parametrize("how", ["deleted", "lost", "pruned"])
-async def test_step_whose_outputs_are_gone_runs_again(leader: Leader, step: dict[str, Any], how: str) -> None:
+async def test_job_whose_outputs_are_gone_runs_again(leader: Leader, step: dict[str, Any], how: str) -> None:
     (id,) = await leader.ran(step)
     job = f"{id}.1" if step else id
     if how == "deleted":
@@ -97,7 +119,113 @@ async def test_step_whose_outputs_are_gone_runs_again(leader: Leader, step: dict
         leader.dispatcher.files.note_survey({root_of(job): Absence(LOST)}, set(), {})
     else:
         leader.apply(c.Prune(leader.clock.now, ("completed",), leader.clock.now + 1, -1, 1))
-    assert (await leader.send(step))["created"] == [True]
+    response = await leader.send(step)
+    if step and how != "pruned":
+        assert (response["ids"], leader.states(id)) == ([id], ["pending", "completed"])
+        leader.complete(job)
+        leader.dispatcher.files.note_survey({}, set(), {})
+        assert (await leader.send(step))["warnings"] == []
+    else:
+        assert response["created"] == [True]
+
+
+async def test_only_the_failed_member_runs_again_with_the_new_limits(leader: Leader) -> None:
+    grid, _ = await leader.half_failed(BEST)
+    more = {"requires": {"memory_mb": 64}, "timeout_seconds": 5, "grace_seconds": 1, "priority": 9}
+    response = await leader.send(GRID | more, BEST)
+    assert (response["ids"][0], response["cached"]) == (grid, [True, False])
+    assert "only 1 of 2 members have results; member 2 will run again" in response["warnings"][0]
+    assert leader.states(grid) == ["completed", "pending"]
+    member = leader.record(f"{grid}.2")
+    assert {key: member[key] for key in more} == more
+    leader.complete(f"{grid}.2", val=1)
+    best = await leader.settled(response["ids"][1])
+    assert (best["from"]["model"]["member"], best["warnings"]) == (f"{grid}.2", [])
+    leader.complete(best["id"])
+    again = await leader.send(GRID, BEST)
+    assert (again["ids"], again["warnings"]) == (response["ids"], [])
+
+
+async def test_member_that_keeps_failing_is_left_so_that_the_later_step_is_reused(leader: Leader) -> None:
+    grid, _ = await leader.half_failed(BEST)
+    ids = (await leader.send(GRID, BEST))["ids"]
+    leader.complete(f"{grid}.2", ok=False)
+    leader.complete((await leader.settled(ids[1]))["id"])
+    response = await leader.send(GRID, BEST)
+    assert (response["ids"], leader.states(grid)) == (ids, ["completed", "failed"])
+    assert f"p2pctl retry {grid}.2" in response["warnings"][0]
+    for steps in ([GRID], [GRID, BEST, {"from": "#0:all"}], [GRID | {"timeout_seconds": 9}, BEST]):
+        await leader.send(*steps)
+        assert leader.states(grid) == ["completed", "pending"]
+        leader.complete(f"{grid}.2", ok=False)
+
+
+async def test_step_that_was_bound_before_a_member_ran_again_is_not_reused(leader: Leader) -> None:
+    grid, best = await leader.half_failed(BEST)
+    await leader.dispatcher.retry(f"{grid}.2", key="")
+    leader.complete(f"{grid}.2", val=1)
+    leader.complete(best)
+    assert (await leader.send(GRID, BEST))["cached"] == [True, False]
+
+
+async def test_cancelled_grid_continues_with_the_members_that_it_never_created(leader: Leader) -> None:
+    step = GRID | {"grid": {"a": [1, 2, 3, 4], "b": [3]}, "at_once": 1}
+    (grid,) = (await leader.send(step))["ids"]
+    leader.complete(f"{grid}.1")
+    await leader.dispatcher.cancel([grid], "enough", key="")
+    assert "2 that never started" in (await leader.send(step | {"at_once": 2, "priority": 9}))["warnings"][0]
+    assert (leader.states(grid), leader.state.array_backlog) == (["completed", "pending", "pending"], 1)
+    for n in (2, 3, 4):
+        leader.complete(f"{grid}.{n}")
+    assert (leader.record(grid)["state"], leader.record(f"{grid}.4")["priority"]) == ("completed", 9)
+
+
+async def test_repeated_request_and_another_user_retry_no_member(leader: Leader) -> None:
+    (grid,) = await leader.half_failed(key="k")
+    assert (await leader.send(GRID, key="k"))["ids"] == [grid]
+    assert (await leader.send(GRID, user="bob"))["created"] == [True]
+    assert leader.states(grid) == ["completed", "failed"]
+
+
+@pytest.mark.parametrize(("change", "level", "why"), [({"group": "g"}, c.LEVEL, "group"), ({}, 16, "earlier release")])
+async def test_grid_that_cannot_be_completed_says_why_all_of_it_runs(
+    leader: Leader, change: dict[str, Any], level: int, why: str
+) -> None:
+    await leader.half_failed()
+    leader.dispatcher.level = lambda: level
+    response = await leader.send(GRID | change)
+    assert response["created"] == [True] and why in response["warnings"][0]
+
+
+async def test_completed_rerun_replaces_the_result_and_later_steps_run_again(leader: Leader) -> None:
+    steps = [{"publish": "data"}, {"from": "#0:a", "inputs": ["data"], "publish": "model"}, {"from": "#1:b"}]
+    first = await leader.ran(*steps)
+    other = await leader.rerun(first[1], requires={"cpus": 2})
+    newest = await leader.rerun(other)
+    for job in (newest, other):
+        leader.complete(job)
+    response = await leader.send(*steps)
+    assert (response["ids"][:2], response["cached"]) == ([first[0], newest], [True, True, False])
+    leader.apply(c.DeleteFiles(leader.clock.now, (newest,), "rm", force=True))
+    assert (await leader.send(*steps))["cached"] == [True, False, False]
+
+
+async def test_changed_or_failed_rerun_replaces_nothing(leader: Leader) -> None:
+    job, grid = await leader.ran({}, GRID)
+    for change in ({"command": ["other"]}, {"env": {"A": "1"}}, {"user": "bob"}):
+        leader.complete(await leader.rerun(job, **change))
+    leader.complete(await leader.rerun(job), ok=False)
+    again = await leader.rerun(grid)
+    leader.complete(f"{again}.1")
+    leader.complete(f"{again}.2", ok=False)
+    assert (await leader.send({}, GRID))["ids"] == [job, grid]
+
+
+async def test_grid_with_a_member_that_always_fails_can_be_refreshed(leader: Leader) -> None:
+    again = await leader.rerun(*await leader.half_failed())
+    leader.complete(f"{again}.1")
+    leader.complete(f"{again}.2", ok=False)
+    assert (await leader.send(GRID))["ids"] == [again]
 
 
 async def test_reuse_of_an_unfinished_step_warns_that_its_notifications_stay(leader: Leader) -> None:

@@ -13,6 +13,7 @@ import pytest
 
 from config.settings import QueueSettings
 from coordination.access.callers import CALLER, Caller, Role
+from coordination.causes import STOPPED_EARLY
 from coordination.errors import InvalidInput, Refused
 from coordination.job_warnings import OUTPUT_ABSENT
 from coordination.leader.recurring import Scheduler
@@ -140,6 +141,19 @@ async def test_failed_member_cancels_a_job_that_takes_all_unless_it_accepts_any_
     assert (await leader.settled(strict))["reason"] == f"dependency {source} failed"
     assert list(leader.record(lenient)["from"]["a"]["trees"]) == ["2"]
     assert "only the 1 of 2 members" in leader.record(lenient)["warnings"][0]
+
+
+async def test_members_that_were_stopped_early_without_files_are_left_out(leader: Leader) -> None:
+    source, job = await leader.post({"array": 3, "stop_early": "val"}, {"from": "#0:runs"})
+    leader.complete(f"{source}.1")
+    for member, outputs in ((f"{source}.2", None), (f"{source}.3", Outputs(root_of("saved"), 5, 1).packed())):
+        leader.apply(c.Claim(leader.clock.now, "w", (c.Pick(leader.record(member)["number"], None),)))
+        leader.apply(c.ReachRungs(leader.clock.now, (c.Rung(1, None),), member, 1, "val", False, 3))
+        done = c.AttemptDone(member, 1, "w", True, None, None, 143, True, 1, STOPPED_EARLY, outputs=outputs)
+        leader.apply(c.Finish(leader.clock.now, (done,)))
+    record = await leader.settled(job)
+    assert list(record["from"]["runs"]["trees"]) == ["1", "3"]
+    assert "has no folder for member 2, which was stopped early" in record["warnings"][0]
 
 
 async def test_cancelled_array_cancels_a_job_that_waits_for_its_best_until_that_is_retried(leader: Leader) -> None:

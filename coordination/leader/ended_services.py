@@ -1,0 +1,88 @@
+"""The files of a failed or cancelled service: when they are final, and whether its replacement gets them."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterable, Mapping
+from typing import Any, NamedTuple, Protocol
+
+from coordination.job_warnings import first_of
+from coordination.jobs import services
+from coordination.jobs.output_paths import is_on_host
+from coordination.leader.rounds import PlacementRounds
+from coordination.queue.commands import NewJob
+from coordination.reads.reader import QueueReader
+from coordination.scheduling.wall_time import ENDS_SLACK_MS
+
+JsonObject = Mapping[str, Any]
+
+
+class Leader(Protocol):
+    """The part of the dispatcher that this module uses."""
+
+    rounds: PlacementRounds
+
+    def now_ms(self) -> int: ...
+    def led_for_seconds(self) -> float: ...
+
+
+class Exits(NamedTuple):
+    """The jobs whose process may still be exiting. A job counts as cancelled before that, and before its worker has
+    stored its last snapshot. Create this before reading the queue, so that no snapshot arrives in between."""
+
+    numbers: frozenset[int]
+    now: float  # unix seconds
+    led_since: float
+
+    @classmethod
+    def of(cls, leader: Leader) -> Exits:
+        now = leader.now_ms() / 1000
+        return cls(frozenset(leader.rounds.endings), now, now - leader.led_for_seconds())
+
+    def has(self, record: JsonObject) -> bool:
+        """A new leader does not know whether a process has exited, so it assumes the whole grace period."""
+        if record["finished_at"] >= self.led_since:
+            return record["number"] in self.numbers
+        until: float = record["finished_at"] + record["grace_seconds"] + ENDS_SLACK_MS / 1000
+        return record["worker"] is not None and self.now < until
+
+
+def warnings(jobs: Iterable[NewJob], exits: Exits, reader: QueueReader) -> list[str]:
+    """A warning for each new service that does not get the files of the one that it replaces."""
+    found = []
+    for job in jobs:
+        if job.max_attempts == services.UNLIMITED and job.unique_key is not None:
+            spec = json.loads(job.spec)
+            earlier = [record for id in reader.ended_services(job.unique_key) if (record := reader.job(id))]
+            if old := _left_behind(spec, earlier, exits):
+                found.append(_warning(spec, old))
+    return list(filter(None, found))
+
+
+def _left_behind(spec: JsonObject, earlier: list[dict[str, Any]], exits: Exits) -> JsonObject | None:
+    """The newest of the `earlier` services that has saved files, unless the new one gets them. One that started empty
+    by mistake does not count if the new one names an older service."""
+    ids = {record["id"] for record in earlier}
+    named = ids & _sources(spec)
+    for record in earlier:
+        if record["id"] in named:
+            return None
+        has_outputs = record["output_paths"] and ((record["snapshot"] or {}).get("files") or exits.has(record))
+        if (has_outputs or record["checkpoints"]) and (not named or ids & _sources(record)):
+            return record
+    return None
+
+
+def _sources(job: JsonObject) -> set[str]:
+    return {source["job"] for source in job.get("from", {}).values()}
+
+
+def _warning(spec: JsonObject, old: JsonObject) -> str:
+    id, cwd = old["id"], spec.get("cwd") or ""
+    saved = first_of([path[:80] for path in old["output_paths"]]) or "$P2P_CHECKPOINT_DIR"
+    problem = f"the service {spec['name']} replaces {id}, but does not get its files ({saved})"
+    if not old["output_paths"]:
+        return f"{problem}; to download them: p2pctl fetch --checkpoints {id}"
+    if not is_on_host(cwd):
+        return f"{problem}; to keep them, cancel the new service and submit it again with --from {id}:."
+    return "" if cwd == old["cwd"] else f"{problem}; to put them into its directory: p2pctl fetch {id} {cwd[:200]}"
