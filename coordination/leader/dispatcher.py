@@ -28,7 +28,7 @@ from coordination.jobs.fields import DEFAULTS, SENT
 from coordination.jobs.file_names import split_version
 from coordination.jobs.indexes import parse
 from coordination.jobs.kinds import Kinds
-from coordination.leader import binding, job_secrets, older_voters, quota_rules
+from coordination.leader import binding, ended_services, job_secrets, older_voters, quota_rules, refreshes
 from coordination.leader.another_try import decide_retries
 from coordination.leader.batches import MOST_ENDS, MOST_ITEMS, entry_slices, laid_out, parts_of
 from coordination.leader.cache import Reuse
@@ -389,7 +389,7 @@ class Dispatcher:
         bounded = level >= c.BOUNDED
         if submission.steps:
             await self.ask(submission.steps.check)
-        shares = bounded and not submission.with_cache  # `Reuse` reads the dependencies from each job
+        shares = bounded and not (submission.with_cache or submission.reruns)  # their keys include their dependencies
         jobs, lists = submission.finish(lists=shares, files=await self.versions_of(submission))
         if level < c.LEVEL:
             older_voters.check_jobs(jobs, level, self.voters_below)
@@ -401,7 +401,12 @@ class Dispatcher:
             raise Refused(
                 503, "a voter runs an earlier version that does not support :ended and :failed; upgrade it first"
             )
-        reuse = Reuse(self, jobs, submission.with_cache) if submission.with_cache else None
+        if submission.reruns:
+            jobs = await self.ask(partial(refreshes.with_keys, jobs, submission.reruns))
+        if submission.service_keys:
+            exits = ended_services.Exits.of(self)
+            submission.steps.warnings += await self.ask(partial(ended_services.warnings, jobs, exits))
+        reuse = Reuse(self, jobs, submission.with_cache, key) if submission.with_cache else None
         result = await self._create(await reuse.remaining() if reuse else jobs, lists, key, digest, bounded=bounded)
         if submission.notify:
             result = {**result, **self.describe_notify(submission.notify)}
