@@ -21,6 +21,7 @@ class MetricsCsv:
 
     def __init__(self, path: str) -> None:
         self._lines = Lines(path)
+        self.problems: dict[str, None] = {}
         self._header: list[str] = []
         self._row = 0  # rows read of this version of the file
         self._returned = 0  # rows returned of any version

@@ -23,6 +23,7 @@ class OwnReports:
     def __init__(self, folder: str) -> None:
         self._reports, self._logged = Lines(f"{folder}/{REPORTS}"), Lines(f"{folder}/{progress_log.FILE}")
         self._progress_path = f"{folder}/{progress_log.PROGRESS}"
+        self.problems: dict[str, None] = {}
         self._has_reports = False
         self._progress_ms = 0  # the time of the newest progress that was returned
         self._last_progress: Sample | None = None
@@ -78,7 +79,7 @@ class OwnReports:
 
 def _samples(report: Any) -> list[Sample]:
     """The report as one sample or none. Its time is not needed, because curves are drawn from the original file."""
-    numbers = numbers_of(report, finite=False)
+    numbers = numbers_of(report, finite=False, most=None)
     if step_name(numbers) is not None:
         numbers = {name: value for name, value in numbers.items() if name not in TOTALS}
     return [Sample(0.0, numbers)] if numbers else []

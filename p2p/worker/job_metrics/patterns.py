@@ -93,6 +93,7 @@ class Output:
         self._stream, self._offset = Stream(path), 0
         self._is_cut = False  # the offset is inside a line whose beginning was dropped
         self.has_gap = False
+        self.written_at = 0.0  # the latest time at which the last block can have been written
 
     def read(self, *, final: bool) -> bytes | None:
         """A block ends before a carriage return, which shows that the next line is redrawn."""
@@ -108,6 +109,10 @@ class Output:
         if not end:
             return None
         self._offset, data = at + end, data[:end]
+        try:
+            self.written_at = os.lstat(self._stream.path).st_mtime
+        except OSError:
+            self.written_at = time.time()
         if self._is_cut:
             self._is_cut, data = False, data[len(data.splitlines()[0]) :]
         return data
@@ -115,7 +120,7 @@ class Output:
 
 class Patterns:
     """The patterns of one attempt. If one is named like a step, such as ``epoch``, its last value is the step of the
-    others. Otherwise the matches of each pattern are numbered from 1."""
+    others. Otherwise, and before the first step, samples have no step."""
 
     kind = "patterns"
 
@@ -123,9 +128,12 @@ class Patterns:
         self._patterns, self._matcher = dict(patterns), matcher
         self._outputs = [Output(f"{folder}/{name}") for name in ("stdout", "stderr")]
         self._allowance = dict.fromkeys(patterns, ALLOWANCE_SECONDS)  # of the patterns that are still in use
-        self._step_name, self._step = step_name(patterns), 0.0
+        self.problems: dict[str, None] = {}
+        self.incomplete: dict[str, str] = {}  # why some values of a metric are missing, by its name
+        self._step_name = step_name(patterns)
+        self._step: float | None = None
         self._matches: Counter[str] = Counter()
-        self._last: dict[str, tuple[float, str]] = {}  # the step and the text of each pattern's last match
+        self._last: dict[str, tuple[float | None, str]] = {}  # the step and the text of each pattern's last match
         self._problems: dict[str, str] = {}
         self._block, self._waiting = b"", list[str]()  # the current block, and the patterns that have not seen it
         self._found: defaultdict[int, list[_Match]] = defaultdict(list)  # in that block, by line
@@ -158,11 +166,12 @@ class Patterns:
         if "problem" in response or self._allowance[name] <= 0:
             self._problems[name] = f"{response.get('problem', matching.TOO_SLOW)}, and was dropped"
             del self._allowance[name]
+            self.incomplete[name] = "its pattern was dropped"
         for line, is_redrawn, text in response.get("found", ()):
             self._found[line].append((name, is_redrawn, text))
 
     def _samples(self, lines: list[list[_Match]]) -> list[Sample]:
-        samples, now = [], time.time()
+        samples, now = [], self._outputs[-1].written_at
         for matches in lines:
             for name, is_redrawn, text in sorted(matches, key=lambda match: match[0] != self._step_name):
                 if (value := self._value(name, text)) is None:
@@ -173,8 +182,8 @@ class Patterns:
                 self._matches[name] += 1
                 if name == self._step_name:
                     self._step = value
-                elif self._step_name is None:
-                    samples.append(Sample(now, {"step": self._matches[name], name: value}))
+                elif self._step_name is None or self._step is None:
+                    samples.append(Sample(now, {name: value}))
                 else:
                     samples.append(Sample(now, {self._step_name: self._step, name: value}))
         return samples

@@ -14,6 +14,7 @@ LONGEST_LINE = 1 << 20
 
 class Source(Protocol):
     kind: str  # a metric is taken only from sources of the kind that reported it first
+    problems: dict[str, None]  # what was skipped or guessed, in order; a warning is the source's name and such a text
 
     def read(self, *, final: bool) -> list[Sample] | None:
         """The samples of the next block, or None if there is nothing new. Values may be NaN. With `final`, the job has

@@ -33,6 +33,7 @@ class EventFile:
 
     def __init__(self, path: str) -> None:
         self._path, self._folder, self._offset = path, path.rpartition("/")[0], 0
+        self.problems: dict[str, None] = {}
 
     def read(self, *, final: bool) -> list[Sample] | None:
         with opened(self._path) as handle:

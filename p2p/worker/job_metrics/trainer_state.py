@@ -35,6 +35,7 @@ class TrainerStates:
 
     def __init__(self) -> None:
         self.paths: list[str] = []  # the run's files, oldest first
+        self.problems: dict[str, None] = {}
         self._versions: dict[str, tuple[int, int]] = {}  # of the files that were parsed, and whether they were valid
         self._valid = ""  # the newest file that could be parsed
         self._returned = 0
