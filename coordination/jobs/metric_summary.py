@@ -1,9 +1,12 @@
-"""The summary of a job's metrics, and the form in which the summary of one attempt is sent and stored. Pure."""
+"""The summary of a job's metrics, and the form in which it is sent and stored. Pure.
+
+An attempt that was restored from a snapshot reports the summary of the whole job, because the snapshot has the earlier
+values. Summaries are joined here only for attempts that resumed from something else, or ran on an older release.
+"""
 
 from __future__ import annotations
 
 import json
-import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import NotRequired
@@ -33,21 +36,26 @@ Summary = dict[str, MetricSummary]
 
 @dataclass(slots=True)
 class Extent:
-    """A `MetricSummary` of one attempt, with the step of its first value."""
+    """A `MetricSummary` as an attempt reports it, with the step of its first value. With `follows`, it is complete once
+    it is joined with an earlier extent that has reached that step."""
 
     last: float | None = None
     min: float | None = None
     max: float | None = None
     step: float | None = None
     first_step: float | None = None
+    incomplete: str = ""
+    follows: float | None = None
 
-    def add(self, step: float | None, value: float) -> None:
-        if step is not None:
-            self.step = step
-            if self.first_step is None:
-                self.first_step = step
-        self.last = None if math.isnan(value) else value
-        self._widen(self.last)
+    def end_with(self, value: float) -> None:
+        self.last = value
+        self._widen(value)
+
+    def summary(self) -> MetricSummary:
+        found: MetricSummary = {"last": self.last, "min": self.min, "max": self.max, "step": self.step}
+        if self.incomplete:
+            found["incomplete"] = self.incomplete
+        return found
 
     def _widen(self, value: float | None) -> None:
         if value is not None:
@@ -58,24 +66,37 @@ class Extent:
 
     def after(self, earlier: Extent) -> Extent:
         """This attempt's extent, joined with that of an earlier attempt if this one resumed from a later step."""
-        if self.first_step is None or earlier.first_step is None or self.first_step <= earlier.first_step:
+        if self.first_step is None or earlier.first_step is None:
             return self
-        joined = replace(self, first_step=earlier.first_step)
+        if self.first_step <= earlier.first_step and self.follows != 0:
+            return (
+                self if self.follows is None else replace(self, incomplete=earlier.incomplete, follows=earlier.follows)
+            )
+        is_bridged = self.follows is not None and (earlier.step or 0) >= self.follows
+        incomplete = earlier.incomplete or ("" if is_bridged else self.incomplete)
+        joined = replace(self, first_step=earlier.first_step, incomplete=incomplete, follows=None)
         joined._widen(earlier.min)
         joined._widen(earlier.max)
         return joined
 
 
 def packed(extents: Mapping[str, Extent]) -> bytes | None:
-    """JSON: ``{name: [last, min, max, step, first step]}``. None if there are no metrics."""
-    rows = {name: (one.last, one.min, one.max, one.step, one.first_step) for name, one in extents.items()}
+    """JSON: ``{name: [last, min, max, step, first step]}``, and the other two fields if it is incomplete. None if
+    there are no metrics."""
+    rows = {
+        name: (one.last, one.min, one.max, one.step, one.first_step, one.incomplete, one.follows)[
+            : 7 if one.incomplete else 5
+        ]
+        for name, one in extents.items()
+    }
     return json.dumps(rows, separators=(",", ":")).encode() if rows else None
 
 
 def add_result(extents: dict[str, Extent], numbers: Mapping[str, float]) -> None:
     """Adds the numbers of a job's result as the last values of their metrics."""
     for name, value in numbers.items():
-        extents.setdefault(name, Extent()).add(None, value)
+        extents[name] = replace(extents.get(name) or Extent())
+        extents[name].end_with(value)
 
 
 def of_job(attempts: Sequence[bytes], result: Mapping[str, float]) -> Summary:
@@ -84,10 +105,15 @@ def of_job(attempts: Sequence[bytes], result: Mapping[str, float]) -> Summary:
         return {name: {"last": value, "min": value, "max": value, "step": None} for name, value in result.items()}
     if len(attempts) == 1 and not result:  # like the case above, this is common and takes half the time
         rows = json_text.read(attempts[0]).items()
-        return {name: {"last": row[0], "min": row[1], "max": row[2], "step": row[3]} for name, row in rows}
+        return {
+            name: {"last": row[0], "min": row[1], "max": row[2], "step": row[3]}
+            if len(row) < 6
+            else Extent(*row[:7]).summary()
+            for name, row in rows
+        }
     extents: dict[str, Extent] = {}
     for body in attempts:
         for name, row in json_text.read(body).items():
-            extents[name] = Extent(*row[:5]).after(extents[name]) if name in extents else Extent(*row[:5])
+            extents[name] = Extent(*row[:7]).after(extents[name]) if name in extents else Extent(*row[:7])
     add_result(extents, result)
-    return {name: {"last": one.last, "min": one.min, "max": one.max, "step": one.step} for name, one in extents.items()}
+    return {name: one.summary() for name, one in extents.items()}

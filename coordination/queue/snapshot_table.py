@@ -23,7 +23,8 @@ class Snapshot(NamedTuple):
 
     The next attempt is restored from the tree `whole`. `outputs` and `checkpoints` are the parts of it that users
     fetch, and None if they are empty. `name` is the newest entry of $P2P_CHECKPOINT_DIR. `resumes` is set if there are
-    checkpoints or declared outputs, from which another attempt can continue."""
+    checkpoints or declared outputs, from which another attempt can continue. `metrics` is the job's summary at that
+    moment (`metric_summary.packed`)."""
 
     whole: Outputs
     outputs: Outputs | None = None
@@ -31,6 +32,7 @@ class Snapshot(NamedTuple):
     name: str = ""
     resumes: bool = False
     ending: str = RUNNING
+    metrics: str = ""
 
     @property
     def trees(self) -> dict[str, Outputs]:
@@ -53,7 +55,8 @@ class Snapshot(NamedTuple):
             raise ValueError("ending: not a known way to end")
         outputs, checkpoints = (value.get(part) and Outputs.of(value[part]) for part in PARTS[1:])
         whole = Outputs.of(value.get("whole"))
-        return cls(whole, outputs or None, checkpoints or None, name, bool(value.get("resumes")), ending)
+        metrics = value["metrics"] if isinstance(value.get("metrics"), str) else ""
+        return cls(whole, outputs or None, checkpoints or None, name, bool(value.get("resumes")), ending, metrics)
 
 
 class Recorded(NamedTuple):

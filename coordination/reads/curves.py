@@ -189,7 +189,18 @@ def _says_little(chart: Chart) -> tuple[bool, bool]:
 
 
 def thinned(points: list[Point], most: int) -> list[Point]:
-    """Up to `most` evenly spaced points, including the first and the last."""
+    """Up to `most` evenly spaced points, including the first and the last, and the lowest and the highest."""
     if len(points) <= most:
         return points
-    return [points[round(at * (len(points) - 1) / (most - 1))] for at in range(most)]
+    spacing = (len(points) - 1) / (most - 1)
+    chosen = [round(at * spacing) for at in range(most)]
+    taken = {0, most - 1}
+    for extreme in (min, max):
+        at = extreme(range(len(points)), key=lambda at: points[at][1])
+        free = [place for place in range(most) if place not in taken]
+        if at in chosen:
+            taken.add(chosen.index(at))
+        elif free:
+            taken.add(place := min(free, key=lambda place: abs(chosen[place] - at)))
+            chosen[place] = at
+    return [points[at] for at in sorted(chosen)]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Mapping
+from operator import itemgetter
 from typing import Any
 
 from config import json_text
@@ -13,7 +14,13 @@ from coordination.jobs.metric_summary import READ_RESULT_BYTES, Summary
 from coordination.jobs.objective import Candidate
 from coordination.reads.curves import numbers_of
 
-_ATTEMPTS = "SELECT seq, body FROM metrics WHERE seq BETWEEN ? AND ? ORDER BY seq, attempt"
+# An attempt that was lost with its node has no result, and its newest snapshot has its summary.
+_ATTEMPTS = (
+    "SELECT seq, attempt, body FROM metrics WHERE seq BETWEEN ?1 AND ?2 UNION ALL "
+    "SELECT seq, attempt, json_extract(CAST(body AS TEXT), '$.metrics') FROM snapshots AS s "
+    "WHERE seq BETWEEN ?1 AND ?2 AND rank = 0 AND n = (SELECT max(n) FROM snapshots WHERE seq = s.seq) "
+    "AND NOT EXISTS (SELECT 1 FROM metrics WHERE seq = s.seq AND attempt >= s.attempt)"
+)
 _RESULTS = "SELECT seq, result FROM jobs WHERE seq BETWEEN ? AND ? AND length(result) <= ?"
 _COMPLETED = "SELECT seq, id, reason GLOB ? FROM jobs WHERE seq BETWEEN ? AND ? AND +state = 'completed' ORDER BY seq"
 _NUMBERS = "SELECT seq + 1, seq + size FROM arrays WHERE id = ?1 UNION ALL SELECT seq, seq FROM jobs WHERE id = ?1"
@@ -31,8 +38,9 @@ class MetricReads:
         """The summaries of the jobs with these numbers that have metrics, by number. `live` has the summaries of
         running attempts, from `coordination.leader.live_metrics`."""
         attempts = defaultdict(list)
-        for seq, body in self._run(_ATTEMPTS, (first, last)):
-            attempts[seq].append(body)
+        for seq, _, body in sorted(self._run(_ATTEMPTS, (first, last)), key=itemgetter(0, 1)):
+            if body:
+                attempts[seq].append(body)
         rows = self._run(_RESULTS, (first, last, READ_RESULT_BYTES))
         results = {seq: numbers for seq, result in rows if (numbers := result_numbers(result))}
         for seq, body in (live or {}).items():

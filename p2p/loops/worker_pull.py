@@ -103,6 +103,8 @@ class WorkerPullLoop(Loop):
             files.snapshots.runner_pid = lambda: self.runner.runner_pid
         self._folders = asyncio.Lock()  # one thread at a time deletes job folders
         self.metrics = MetricWatch(allocations, dispatcher, stores_metrics)
+        if files is not None:
+            files.snapshots.metrics, self.metrics.on_ahead = self.metrics.for_snapshot, files.snapshots.note_new_metrics
         is_saving = files.snapshots.is_saving if files is not None else lambda job: False
         self._early_stops = EarlyStops(self.metrics, dispatcher, self._stop, is_saving)
         self._idle = IdleWatch(allocations, self.runner.sample, self._stop)

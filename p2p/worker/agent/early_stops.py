@@ -22,11 +22,12 @@ from p2p.raft.driver import Overloaded
 from p2p.worker.agent.dispatcher_client import LeaderDispatcher
 from p2p.worker.agent.metric_watch import MetricWatch, Series
 from p2p.worker.allocations import Key, LocalJob
-from p2p.worker.job_metrics.collector import Point
+from p2p.worker.job_metrics.series import Point
 
 log = logging.getLogger(__name__)
 
 POLL_SECONDS = 1.0
+TOGETHER_SECONDS = 5.0  # values at one step that are closer than this are one report
 
 
 @dataclass(slots=True)
@@ -98,25 +99,30 @@ def _new_rungs(watched: list[_Watched]) -> list[tuple[_Watched, list[Rung]]]:
     """What to report, best values first: a poor run passes a rung if it is judged before the others. Blocks."""
     news = []
     for one in (one for one in watched if not one.lost):
-        points, one.is_complete = one.read()
-        rungs = rungs_of(one.rule, points, is_retry=one.job.attempt > 1, beyond=one.answered)
+        points, one.is_complete, lacks_earlier = one.read()
+        rungs = rungs_of(one.rule, points, lacks_earlier=lacks_earlier, beyond=one.answered)
         if rungs or one.answered < 0:
             news.append((one, rungs))
     return sorted(news, key=lambda new: [new[0].rule.objective.rank(rung.value) for rung in new[1]])
 
 
-def rungs_of(rule: halving.Halving, points: Sequence[Point], *, is_retry: bool = False, beyond: int = 0) -> list[Rung]:
-    """The rungs that these reports reach, each with the best value until then, or None if the run has diverged."""
-    earlier = 0
-    if is_retry:
-        points = list({point.step: point for point in points}.values())  # a restored log may have some steps twice
-        earlier = _reports_before(points)
+def rungs_of(
+    rule: halving.Halving, points: Sequence[Point], *, lacks_earlier: bool = False, beyond: int = 0
+) -> list[Rung]:
+    """The rungs that these values reach, each with the best value until then, or None if the run has diverged."""
+    reports = [at for at, point in enumerate(points) if not at or _is_progress(points[at - 1], point)]
+    earlier = _reports_before([points[at] for at in reports[:2]]) if lacks_earlier else 0
     rungs = []
-    for rung in rule.rungs(earlier + len(points)):
+    for rung in rule.rungs(earlier + len(reports)):
         if rung > max(beyond, earlier):
-            values = [point.value for point in points[: rung - earlier]]
+            values = [point.value for point in points[: reports[rung - earlier - 1] + 1]]
             rungs.append(Rung(rung, float(min(values, key=rule.objective.rank)) if math.isfinite(values[-1]) else None))
     return rungs
+
+
+def _is_progress(before: Point, point: Point) -> bool:
+    """Several ranks may report at one step, but a long step, such as an epoch, may also have several evaluations."""
+    return point.step != before.step or (point.value != before.value and point.at - before.at > TOGETHER_SECONDS)
 
 
 def _reports_before(points: Sequence[Point]) -> int:

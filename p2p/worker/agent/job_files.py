@@ -26,7 +26,6 @@ from p2p.filestore.store import BadPart, Missing
 from p2p.job_user import acting
 from p2p.runner.client import AttemptReport
 from p2p.tasks import cancel_all
-from p2p.worker.agent import metric_files
 from p2p.worker.agent.job_outputs import outputs_of
 from p2p.worker.agent.job_setup import SetupFailed
 from p2p.worker.agent.job_snapshots import RESTORED, STOPPED_FOR, JobSnapshots
@@ -106,8 +105,6 @@ class JobFiles:
         if job.description.get("links"):  # after the inputs, so that none is written through a link
             await self._files.run(_create_links, job)
         await self.snapshots.restore(job)
-        if any(map(job.description.get, RESTORED)):
-            await self._files.run(metric_files.record_start, job)
         await self._files.run(self.undeclared.mark_start, job)
 
     def cancel(self, key: Key) -> bool:

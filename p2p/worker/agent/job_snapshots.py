@@ -12,6 +12,7 @@ import os
 import time
 from collections.abc import Callable, Collection, Coroutine, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from signal import SIGKILL
 from typing import Any
 
@@ -26,7 +27,7 @@ from p2p.raft.driver import Overloaded
 from p2p.runner.client import AttemptReport
 from p2p.runner.processes import Stat
 from p2p.tasks import cancel_all
-from p2p.worker.agent import snapshot_restore
+from p2p.worker.agent import metric_files, snapshot_restore
 from p2p.worker.agent.session_files import SessionPlaces, SessionWriters, is_session
 from p2p.worker.agent.snapshot_copies import SnapshotCopies
 from p2p.worker.agent.undeclared import UndeclaredFiles
@@ -35,8 +36,8 @@ from p2p.worker.inspection import processes as job_processes
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.activity import Activity, End
 from p2p.worker.snapshots.capture import STAGING, Capture
-from p2p.worker.snapshots.places import Places
-from p2p.worker.snapshots.watcher import Final, Taken, Watcher
+from p2p.worker.snapshots.places import Listing, Places
+from p2p.worker.snapshots.watcher import Final, Metrics, Taken, Watcher
 from p2p.worker.snapshots.weights import is_weights
 from p2p.worker.snapshots.writers import JobWriters
 
@@ -79,6 +80,7 @@ class JobSnapshots:
         self._leader_clock = 0.0  # seconds that the leader's clock is ahead of this node's
         self.runner_pid: Callable[[], int | None] = lambda: None
         self.undeclared = UndeclaredFiles()  # set by `JobFiles`
+        self.metrics: Callable[[LocalJob, Listing], Metrics] = lambda job, listing: Metrics()  # set by the worker
         files.old.is_in_use = self._is_in_use
         delete(files.store.folder / STAGING)
 
@@ -95,7 +97,7 @@ class JobSnapshots:
             started = time.monotonic() if job.started_ms is None else _monotonic(job.started_ms)
             activity = Activity(places, writers, started=started, borrowed=borrowed)
             capture = Capture(places, self._files.store, lambda size: self._files.make_room(size))  # noqa: PLW0108 - it is set later
-            watcher = Watcher(activity, capture, writers, in_gang=job.nodes > 1)
+            watcher = Watcher(activity, capture, writers, in_gang=job.nodes > 1, metrics=partial(self.metrics, job))
             self._attempts.setdefault(job.key, _Attempt(job, watcher, SnapshotCopies(self._files, job)))
         return self._attempts[job.key]
 
@@ -123,6 +125,7 @@ class JobSnapshots:
         if any(map(job.description.get, RESTORED)):
             others = [other for other in self._running if other.id != job.id and not other.ended]
             contents = await snapshot_restore.restore(self._files, job, others)
+            await self._files.run(metric_files.record_start, job, contents.history)
             await self._files.run((await self._attempt(job)).watcher.start_from, contents)
 
     # -- while it runs -------------------------------------------------------------------------------------------------
@@ -151,6 +154,11 @@ class JobSnapshots:
         if job.key in self._attempts or job.nodes > 1 or job.description.get("output_paths") or is_session(job):
             return True
         return _has_entries(f"{job.directory}/{OUTPUTS}") or _has_entries(f"{job.directory}/{CHECKPOINTS}")
+
+    def note_new_metrics(self, job: LocalJob) -> None:
+        """The job has reported a value that may describe its last save. May be called from any thread."""
+        if (attempt := self._attempts.get(job.key)) is not None:
+            attempt.watcher.note_new_metrics()
 
     def is_saving(self, job: LocalJob) -> bool:
         """Whether the job has weights or a temporary file open for writing among the files that it keeps. Blocks."""

@@ -7,8 +7,10 @@ is its own. Files that were uploaded, given as inputs or restored from an earlie
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
+from pathlib import Path
+from typing import Any
 
 import msgpack
 
@@ -16,23 +18,38 @@ from p2p.files.content import read_fully
 from p2p.job_user import acting
 from p2p.worker.agent.changes import changes, has_work_folder
 from p2p.worker.allocations import LocalJob
-from p2p.worker.job_metrics.collector import is_metric_file
+from p2p.worker.job_metrics import file_sources, history
+from p2p.worker.job_metrics.collector import MOST_FILES
+from p2p.worker.job_metrics.file_sources import is_metric_file
 from p2p.worker.report_file import opened
 from p2p.worker.snapshots.places import DECLARED, Place, Places, list_place
 
 MANIFEST = "metrics.manifest"  # in the attempt's folder: the files that were in its places before it started
-MOST_MANIFEST_BYTES = 16 << 20
+INHERITED = "metrics.inherited"  # likewise: the history of its snapshot, and the checksums of the restored samples
+MOST_BYTES = 64 << 20  # of each
 # Where Lightning and PyTorch write their logs by default, and what shows that a folder has some.
 DEFAULT_FOLDERS = {"lightning_logs": "version_*", "runs": "*/*tfevents*"}
 
 Version = tuple[int, int]  # a file's modification time and size
 
 
-def record_start(job: LocalJob) -> None:
+def record_start(job: LocalJob, packed_history: bytes = b"") -> None:
     """Call when the job's places are restored, before its process starts. Raises OSError."""
     with acting(job.user):
         if found := _versions(_in_places(Places(job).all)):
             (job.folder / MANIFEST).write_bytes(msgpack.packb(found))
+        if packed_history:
+            checksums = file_sources.checksums(_oldest_first(found), MOST_FILES)
+            by_path = {os.fsencode(path): sums for path, sums in checksums.items()}
+            (job.folder / INHERITED).write_bytes(msgpack.packb([packed_history, by_path]))
+
+
+def inherited(job: LocalJob) -> tuple[history.History | None, dict[str, bytes]]:
+    """What `record_start` has noted for the attempt's `Collector`. The history is None if there is none."""
+    with acting(job.user), suppress(OSError, ValueError, TypeError, AttributeError):
+        packed, checksums = _read(job.folder / INHERITED)
+        return history.unpacked(packed), {os.fsdecode(path): bytes(sums) for path, sums in checksums.items()}
+    return None, {}
 
 
 def find(job: LocalJob) -> list[str]:
@@ -44,11 +61,11 @@ def find(job: LocalJob) -> list[str]:
         undeclared = (os.fsencode(job.work) + b"/" + change.path for change in changes(job))
         found = _versions(_in_places(places)) | _versions(undeclared)
         before = _read_manifest(job) if found else {}
-    return [
-        os.fsdecode(path)
-        for path in sorted(found, key=lambda path: (found[path], path))
-        if found[path] != before.get(path)
-    ]
+    return _oldest_first({path: version for path, version in found.items() if version != before.get(path)})
+
+
+def _oldest_first(versions: Mapping[bytes, Version]) -> list[str]:
+    return [os.fsdecode(path) for path in sorted(versions, key=lambda path: (versions[path], path))]
 
 
 def in_shared_directory(job: LocalJob) -> str | None:
@@ -87,8 +104,14 @@ def _versions(paths: Iterator[bytes]) -> dict[bytes, Version]:
 
 
 def _read_manifest(job: LocalJob) -> dict[bytes, Version]:
-    with opened(job.folder / MANIFEST) as handle, suppress(OSError, ValueError, TypeError):
-        if handle is not None:
-            size = min(os.fstat(handle).st_size, MOST_MANIFEST_BYTES)
-            return dict(msgpack.unpackb(read_fully(handle, size, 0), use_list=False))
+    with suppress(OSError, ValueError, TypeError):
+        return dict(_read(job.folder / MANIFEST))
     return {}
+
+
+def _read(path: Path) -> Any:
+    """None if the file is missing. Raises OSError and ValueError."""
+    with opened(path) as handle:
+        if handle is None:
+            return None
+        return msgpack.unpackb(read_fully(handle, min(os.fstat(handle).st_size, MOST_BYTES), 0), use_list=False)

@@ -2,7 +2,7 @@
 
 `p2p.worker.job_metrics` does the reading, in slices of time so that one job's large files delay no other job. The
 summaries of running attempts go to the leader's memory, and the last one is part of the attempt's result. Of a gang,
-only rank 0 is read.
+only rank 0 is read. Each snapshot gets all values so far, which the next attempt continues.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ import os
 import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -24,11 +25,16 @@ from coordination.reads.metrics import result_numbers
 from p2p.worker import progress_log, report_file
 from p2p.worker.agent import changes, metric_files
 from p2p.worker.agent.dispatcher_client import LeaderDispatcher
-from p2p.worker.allocations import CHECKPOINTS, OUTPUTS, Allocations, Key, LocalJob
+from p2p.worker.allocations import CHECKPOINT_FILE, CHECKPOINTS, OUTPUTS, Allocations, Key, LocalJob
 from p2p.worker.job_environment import STDIN_FILE
-from p2p.worker.job_metrics import not_compared
-from p2p.worker.job_metrics.collector import Collector, Point
+from p2p.worker.job_metrics import history, not_compared
+from p2p.worker.job_metrics.collector import Collector
+from p2p.worker.job_metrics.file_sources import is_metric_file
 from p2p.worker.job_metrics.patterns import Matcher
+from p2p.worker.job_metrics.series import Point
+from p2p.worker.snapshots.places import Listing
+from p2p.worker.snapshots.save_time import last_save
+from p2p.worker.snapshots.watcher import Metrics
 
 log = logging.getLogger(__name__)
 
@@ -38,6 +44,7 @@ FIRST_SECONDS = 1.0  # the age of an attempt before which it is not read periodi
 SEARCH_SECONDS = 30.0  # the longest interval between searches for new files; it is shorter for a young attempt
 SEARCH_CPU_SHARE = 0.0025  # of one core for all attempts: large directories lengthen the interval
 FINAL_SECONDS = 60.0  # of reading after the exit, for which the result waits
+SNAPSHOT_SECONDS = 5.0  # of reading, for which a snapshot of a running attempt waits
 RESEND_SECONDS = 20.0  # an unchanged summary is sent again, because a new leader has none
 _REPORTS = frozenset({report_file.REPORTS, progress_log.PROGRESS, progress_log.FILE})
 _USUAL = frozenset({"stdout", "stderr", "result.json", STDIN_FILE, OUTPUTS, CHECKPOINTS})  # in an attempt's folder
@@ -65,17 +72,28 @@ NOTHING, NO_REPORTS = Collected(), Collected(may_have_reports=False)
 class Series(NamedTuple):
     points: list[Point]
     is_complete: bool  # the attempt has exited, and everything is read
+    lacks_earlier: bool = False  # it is a retry without the values of earlier attempts
 
 
 @dataclass(slots=True)
 class _Attempt:
-    collector: Collector
+    """Use with its lock."""
+
+    new_collector: Callable[[], Collector]  # blocks
     lock: threading.Lock = field(default_factory=threading.Lock)
     search_at: float = 0.0  # monotonic
     final_seconds: float | None = None  # spent since the exit
     collected: Collected | None = None  # once everything is read
     sent: LiveMetrics | None = None
     sent_at: float = 0.0
+    listed: frozenset[bytes] = frozenset()  # the files with metrics in its last snapshot
+    saved_counts: dict[str, int] = field(default_factory=dict)  # of metrics that had no value after the last save then
+    _collector: Collector | None = None
+
+    @property
+    def collector(self) -> Collector:
+        self._collector = self._collector or self.new_collector()
+        return self._collector
 
 
 class MetricWatch:
@@ -88,23 +106,25 @@ class MetricWatch:
         self._allocations, self._dispatcher, self.is_stored = allocations, dispatcher, is_stored
         self._attempts: dict[Key, _Attempt] = {}
         self._matcher = Matcher()
+        self.on_ahead: Callable[[LocalJob], None] = lambda job: None  # see `JobSnapshots.note_new_metrics`
 
     def follow(self, job: LocalJob, name: str) -> Callable[[], Series]:
         """Returns a function that reads what is new and returns all values of a metric so far. It blocks, and still
-        works after the attempt has been reported. Only a job with ``stop_early`` has series."""
+        works after the attempt has been reported."""
         attempt = self._attempt(job)
 
         def read() -> Series:
             with attempt.lock:
                 self._read(job, attempt, time.monotonic() + SLICE_SECONDS)
-                return Series(attempt.collector.series(name), attempt.collected is not None)
+                lacks_earlier = job.attempt > 1 and not attempt.collector.has_history
+                return Series(attempt.collector.series(name), attempt.collected is not None, lacks_earlier)
 
         return read
 
     def _attempt(self, job: LocalJob) -> _Attempt:
         if (attempt := self._attempts.get(job.key)) is None:
-            collector = Collector(job, self._matcher, keeps_series=bool(job.description.get("stop_early")))
-            attempt = self._attempts.setdefault(job.key, _Attempt(collector))
+            new = _Attempt(lambda: Collector(job, self._matcher, *metric_files.inherited(job)))
+            attempt = self._attempts.setdefault(job.key, new)
         return attempt
 
     def _read(self, job: LocalJob, attempt: _Attempt, until: float) -> bool:
@@ -115,7 +135,7 @@ class MetricWatch:
             cpu_before, age = time.thread_time(), time.time() - job.started_ms / 1000
             _search(job, attempt.collector)
             affordable = (time.thread_time() - cpu_before) * len(self._attempts) / SEARCH_CPU_SHARE
-            is_urgent = job.description.get("stop_early") and not attempt.collector.extents()
+            is_urgent = job.description.get("stop_early") and not any(attempt.collector.counts().values())
             attempt.search_at = time.monotonic() + (
                 affordable / 20 if is_urgent else max(min(age / 4, SEARCH_SECONDS), affordable)
             )
@@ -152,6 +172,10 @@ class MetricWatch:
                 is_behind |= not self._read(job, attempt, time.monotonic() + SLICE_SECONDS)
                 summary, warnings = metric_summary.packed(attempt.collector.extents()), attempt.collector.warnings()
                 warnings += not_compared.while_running(job, attempt.collector)
+                counts = attempt.collector.counts()
+                if any(count > attempt.saved_counts.get(name, count) for name, count in counts.items()):
+                    attempt.saved_counts = {}
+                    self.on_ahead(job)
             live, now = LiveMetrics(job.id, job.attempt, summary, tuple(warnings)), time.monotonic()
             if (summary or warnings) and (live != attempt.sent or now - attempt.sent_at >= RESEND_SECONDS):
                 attempt.sent, attempt.sent_at = live, now
@@ -163,6 +187,31 @@ class MetricWatch:
             await self._dispatcher.send_metrics(changed)
         except (Refused, OutcomeUnknown) as error:  # there is no leader, or it runs an older release
             log.debug("the metrics of running jobs will be sent again: %s", error)
+
+    def for_snapshot(self, job: LocalJob, listing: Listing) -> Metrics:
+        """Reads the values that the job had reported when its files were listed. Blocks."""
+        if job.rank:
+            return Metrics()
+        attempt, saved_at = self._attempt(job), last_save(listing)
+        with suppress(OSError):
+            saved_at = max(saved_at, (job.folder / CHECKPOINT_FILE).lstat().st_mtime)
+        listed = frozenset(path for path in listing if is_metric_file(os.fsdecode(path.rpartition(b"/")[2])))
+        with attempt.lock:
+            if listed - attempt.listed:
+                attempt.search_at = 0.0
+            if not job.ended:
+                self._read(job, attempt, time.monotonic() + SNAPSHOT_SECONDS)
+            elif attempt.collected is None:
+                self._read_rest(job, attempt, time.monotonic() + FINAL_SECONDS)
+            saved, counts = attempt.collector.history(saved_at), attempt.collector.counts()
+            summary = metric_summary.packed(attempt.collector.extents(final=True))
+            attempt.listed = listed
+            attempt.saved_counts = {
+                name: count
+                for name, count in counts.items()
+                if name not in saved or saved[name].sure == len(saved[name].points)
+            }
+        return Metrics(history.packed(saved), (summary or b"").decode())
 
     # -- finished attempts ---------------------------------------------------------------------------------------------
 
@@ -189,7 +238,7 @@ class MetricWatch:
                 collector = attempt.collector
                 warnings = collector.warnings(complete=completed)
                 warnings += not_compared.at_end(job, collector) if completed else []
-                attempt.collected = Collected(collector.extents(), warnings)
+                attempt.collected = Collected(collector.extents(final=True), warnings)
             return attempt.collected
 
     def _read_rest(self, job: LocalJob, attempt: _Attempt, until: float) -> bool:
@@ -200,6 +249,7 @@ class MetricWatch:
         attempt.final_seconds = (attempt.final_seconds or 0.0) + time.monotonic() - started
         if not is_read and attempt.final_seconds >= FINAL_SECONDS:
             attempt.collector.warn(f"the last values are missing, because reading took over {FINAL_SECONDS:.0f} s")
+            attempt.collector.draw()
         return is_read or attempt.final_seconds >= FINAL_SECONDS
 
     def forget(self, key: Key) -> None:

@@ -1,113 +1,102 @@
-"""Merges the sources of one attempt into its summary, its series, and the file from which its curves are drawn.
+"""Merges the sources of one attempt into the values of its metrics, which continue those of its snapshot.
 
-That file, `progress_log.COLLECTED`, has the format of ``reports.jsonl`` and is stored with the attempt's logs. It omits
-the job's own reports, which are drawn from their own files. A restarted node reads all sources again and replaces it.
+The job's summary, curves and rungs, and the history in its next snapshot, all come from these values. A restarted node
+reads all sources again.
 """
 
 from __future__ import annotations
 
-import json
 import logging
 import math
-import os
 import time
-from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
-from typing import NamedTuple
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
 
 from coordination import job_warnings
+from coordination.jobs import halving
 from coordination.jobs.metric_summary import MOST_METRICS, Extent
-from coordination.reads.curves import GREATEST, LONGEST_NAME, MOST_NUMBERS, Sample, step_name
+from coordination.reads.curves import GREATEST, LONGEST_NAME, Sample, step_name
 from p2p.job_user import acting, as_node
-from p2p.worker import progress_log
 from p2p.worker.allocations import LocalJob
-from p2p.worker.job_metrics import lightning, tensorboard, trainer_state
+from p2p.worker.job_metrics import file_sources
+from p2p.worker.job_metrics.curve_file import CurveFile, Drawn
+from p2p.worker.job_metrics.file_sources import Restored
+from p2p.worker.job_metrics.history import History, Saved, plain
+from p2p.worker.job_metrics.metric import Metric, Start
 from p2p.worker.job_metrics.own_reports import OwnReports
 from p2p.worker.job_metrics.patterns import Matcher, Patterns
+from p2p.worker.job_metrics.series import Point, Series
 from p2p.worker.job_metrics.source import Source, Unreadable
-from p2p.worker.report_file import FLAGS
 
 log = logging.getLogger(__name__)
 
 MOST_FILES = 200
-DRAWN_POINTS = 500  # of a metric are written each time its number of values doubles, after the first 1,000
-MOST_POINTS = 20_000  # of a series; then every second one is dropped
-OUTPUT = "its output"
-
-
-class Point(NamedTuple):
-    """One value of a metric, which may be NaN. Without a reported step, the values are numbered from 1."""
-
-    step: float
-    value: float
-
-
-@dataclass(slots=True)
-class _Metric:
-    kind: str  # of its source
-    extent: Extent = field(default_factory=Extent)
-    count: int = 0
-    points: list[Point] = field(default_factory=list)
-    undrawn: Sample | None = None  # its last value, if that was left out of the file
-
-
-def is_metric_file(name: str) -> bool:
-    return name in (lightning.FILE, trainer_state.FILE) or tensorboard.IN_NAME in name
+DRAW_SECONDS = 10.0  # between updates of the curves while there is unread data
+OUTPUT, REPORTS = "its output", "its reports"
+UNREAD = "the last values were not read"
 
 
 class Collector:
-    """Not thread-safe."""
+    """`history` is that of the restored snapshot, and `restored` has the checksums of its files. Not thread-safe."""
 
-    def __init__(self, job: LocalJob, matcher: Matcher, *, keeps_series: bool = False) -> None:
-        self._job, self._keeps_series = job, keeps_series
+    def __init__(
+        self,
+        job: LocalJob,
+        matcher: Matcher,
+        history: History | None = None,
+        restored: Mapping[str, bytes] | None = None,
+    ) -> None:
+        self._job, self.has_history = job, history is not None
+        self._restored = {path: Restored(sums) for path, sums in (restored or {}).items()}
         patterns = job.description.get("metrics") or {}
         self._patterns = Patterns(job.directory, patterns, matcher) if patterns else None
+        self._pattern_step = step_name(patterns)
         # By path. A source that has failed stays as None, so that it is not added again.
-        self._sources: dict[str, Source | None] = {OUTPUT: self._patterns, "its reports": OwnReports(job.directory)}
-        self._metrics = {job.mask.text(name): _Metric(Patterns.kind) for name in patterns}
+        self._sources: dict[str, Source | None] = {OUTPUT: self._patterns, REPORTS: OwnReports(job.directory)}
+        self._metrics = {job.mask.text(name): Metric(Patterns.kind) for name in patterns}
+        if text := job.description.get("stop_early"):  # it always has a place, and every report up to the last rung
+            objective = self._metrics.setdefault(halving.parse(text).objective.metric, Metric())
+            objective.own = Series(head=halving.MOST_REPORTS)
+        for name, saved in (history or {}).items():
+            metric = self._metrics.setdefault(name, Metric())
+            metric.saved, metric.is_drawn = saved, saved.is_drawn
         self._masked: dict[str, str] = {}
         self._left_out: dict[str, None] = {}  # a few names beyond the limit
         self._not_finite: dict[str, None] = {}
         self._problems: dict[str, None] = {}
-        self._has_written = False
+        self._incomplete: dict[str, str] = {}  # by the kind of a source that has failed
+        self._curves, self._drawn_at = CurveFile(job.directory), time.monotonic()
+        self._read_at = 0.0  # unix time: everything written until then has been read
+        self._is_behind = False
 
     def add_files(self, paths: Sequence[str]) -> None:
         """`paths` are all files that pass `is_metric_file`, oldest first."""
-        runs: dict[str, list[str]] = {}
-        # For a metric that Lightning writes to both, the CSV file wins, because its values have double precision.
-        for path in sorted(paths, key=lambda path: not path.endswith(f"/{lightning.FILE}")):
-            if path.endswith(f"/{trainer_state.FILE}"):
-                runs.setdefault(trainer_state.run_folder(path), []).append(path)
-            elif path.endswith(f"/{lightning.FILE}"):
-                self._add_source(path, lightning.MetricsCsv(path))
-            else:
-                self._add_source(path, tensorboard.EventFile(path))
-        for folder, states in runs.items():
-            if isinstance(
-                source := self._add_source(folder, trainer_state.TrainerStates()), trainer_state.TrainerStates
-            ):
-                source.paths = states
-
-    def _add_source(self, path: str, source: Source) -> Source | None:
-        if path not in self._sources and len(self._sources) - 2 >= MOST_FILES:
+        if not file_sources.update(self._sources, paths, MOST_FILES + 2):
             self.warn(f"only {MOST_FILES} files with metrics are read")
-            return None
-        return self._sources.setdefault(path, source)
 
     def read(self, until: float, *, final: bool = False) -> bool:
         """Reads what is new, and returns whether that is all. It stops after the first block that ends later than
         `until` (monotonic)."""
+        began = time.time()
         with acting(self._job.user):
-            for path in self._sources:
-                while (source := self._sources[path]) and (samples := self._next(path, source, final)) is not None:
-                    self._write([drawn for sample in samples if (drawn := self._add(source.kind, sample))])
-                    if time.monotonic() >= until:
-                        return False
-            if final:
-                self._write([metric.undrawn for metric in self._metrics.values() if metric.undrawn is not None])
+            self._is_behind = not self._read_sources(until, final)
+            if not self._is_behind:
+                self._read_at = began
+            if not self._is_behind or time.monotonic() - self._drawn_at >= DRAW_SECONDS:
+                self.draw()
+        return not self._is_behind
+
+    def _read_sources(self, until: float, final: bool) -> bool:
+        for path in self._sources:
+            while (source := self._sources[path]) and (samples := self._next(path, source, final)) is not None:
+                for sample in self._restored[path].new_of(samples) if path in self._restored else samples:
+                    self._add(source.kind, sample)
+                if time.monotonic() >= until:
+                    return False
         return True
 
     def _next(self, path: str, source: Source, final: bool) -> list[Sample] | None:
+        name = path if path in (OUTPUT, REPORTS) else repr(path.rpartition("/")[2])
         try:
             return source.read(final=final)
         except Unreadable as error:
@@ -116,64 +105,62 @@ class Collector:
             problem = f"cannot be read ({type(error).__name__}: {error})"
             with as_node():
                 log.warning("job %s, attempt %d: %r cannot be read", *self._job.key, path, exc_info=True)
+        finally:
+            self._problems.update((f"{name} {text}", None) for text in source.problems)
         self._sources[path] = None
         if problem:
-            self.warn(f"{path if path == OUTPUT else repr(path.rpartition('/')[2])} {problem}")
+            self.warn(f"{name} {problem}")
+            self._incomplete[source.kind] = self._job.mask.text(f"{name} was not read to its end")
         return None
 
-    def _add(self, kind: str, sample: Sample) -> Sample | None:
-        """Returns the part of the sample that belongs in the file."""
-        axis = step_name(sample.numbers)
-        if axis is not None and not abs(sample.numbers[axis]) < GREATEST:
-            return None
-        at_step = {} if axis is None else {axis: _plain(sample.numbers[axis])}
-        drawn = {}
+    def _add(self, kind: str, sample: Sample) -> None:
+        axis = step_name(sample.numbers) or (self._pattern_step if kind == Patterns.kind else None)
+        step = None if axis is None else sample.numbers.get(axis, 0)
+        if step is not None and not abs(step) < GREATEST:
+            return
+        step, at = step and plain(step), sample.at or time.time()
         for reported, number in sample.numbers.items():
             name = self._masked.get(reported) or self._job.mask.text(reported)
             if reported == axis or (metric := self._metric(name, kind)) is None:
                 continue
             self._masked[reported] = name
-            metric.count += 1
-            value = number if abs(number) < GREATEST else math.nan
-            self._record(metric, Point(metric.count if axis is None else at_step[axis], value))
-            if math.isnan(value):
-                self._not_finite[name] = None
-            elif kind == OwnReports.kind:
-                continue
-            elif (metric.count - 1) % (1 << max((metric.count // DRAWN_POINTS).bit_length() - 1, 0)):
-                metric.undrawn = Sample(sample.at, {**at_step, name: value})
-            else:
-                drawn[name], metric.undrawn = value, None
-        return Sample(sample.at, at_step | drawn) if drawn else None
+            if not abs(number) < GREATEST:
+                number, self._not_finite[name] = math.nan, None  # noqa: PLW2901
+            metric.own.axis = metric.own.axis or axis
+            metric.is_drawn = kind != OwnReports.kind or metric.own.axis is not None
+            metric.own.add(step, number, at, self._read_at)
 
-    def _metric(self, name: str, kind: str) -> _Metric | None:
+    def _metric(self, name: str, kind: str) -> Metric | None:
         if name not in self._metrics:
             if len(self._metrics) >= MOST_METRICS or len(name) > LONGEST_NAME:
                 if len(self._left_out) < job_warnings.MOST_NAMED:
                     self._left_out[name[:LONGEST_NAME]] = None
                 return None
-            self._metrics[name] = _Metric(kind)
-        return self._metrics[name] if self._metrics[name].kind == kind else None
+            self._metrics[name] = Metric(kind)
+        metric = self._metrics[name]
+        metric.kind = metric.kind or kind
+        return metric if metric.kind == kind else None
 
-    def _record(self, metric: _Metric, point: Point) -> None:
-        metric.extent.add(*point)
-        if self._keeps_series:
-            if len(metric.points) >= MOST_POINTS:
-                del metric.points[1::2]
-            metric.points.append(point)
+    @property
+    def _start(self) -> Start:
+        job = self._job
+        has_checkpoint = any(map(job.description.get, ("checkpoint", "checkpoints", "snapshots")))
+        repeats_files = any(one.skipped for one in self._restored.values())  # then their values are only in the history
+        replaced = job.replaced_unread and not repeats_files
+        return Start(job.attempt > 1, self.has_history, has_checkpoint, job.has_read_restored, replaced)
 
-    def _write(self, samples: list[Sample]) -> None:
-        if not samples:
-            return
-        lines = (line for sample in samples for line in _lines(sample))
-        path = f"{self._job.directory}/{progress_log.COLLECTED}"
+    def draw(self) -> None:
+        """Updates the curves, and `LocalJob.steps_restarted`. The attempt's own reports are drawn from their files."""
+        start, drawn, self._drawn_at = self._start, {}, time.monotonic()
+        for name, metric in self._metrics.items():
+            values = metric.values(start)
+            self._job.steps_restarted = self._job.steps_restarted or values.restart
+            if metric.is_drawn:
+                points = values.points[: values.inherited] if metric.kind == OwnReports.kind else values.points
+                drawn[name] = Drawn(metric.axis or "step", points, values.inherited)
         try:
-            if not self._has_written and os.path.lexists(path):
-                os.unlink(path)  # noqa: PTH108 - a string
-            handle = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_CREAT | FLAGS, 0o644)
-            with open(handle, "w", encoding="ascii") as file:  # noqa: PTH123 - a handle
-                self._has_written = True
-                file.writelines(f"{line}\n" for line in lines)
+            with acting(self._job.user):
+                self._curves.update(drawn)
         except OSError as error:
             self.warn(f"some values could not be saved for its curves ({error.strerror})")
 
@@ -181,15 +168,46 @@ class Collector:
         self._problems[problem] = None
 
     def series(self, name: str) -> list[Point]:
-        """The values of a metric in the order in which they were reported. Empty without `keeps_series`."""
-        return list(self._metrics[name].points) if name in self._metrics else []
+        """The values of a metric in the order in which they were reported. Without steps, those of the snapshot count
+        only once the program has read a checkpoint."""
+        if (metric := self._metrics.get(name)) is None:
+            return []
+        start = self._start
+        if metric.axis is None and start.has_read is False and not self._restored:
+            return list(metric.own.points)
+        return metric.values(start).points
 
-    def extents(self) -> dict[str, Extent]:
-        return {name: metric.extent for name, metric in self._metrics.items() if metric.count}
+    def extents(self, *, final: bool = False) -> dict[str, Extent]:
+        """With `final`, nothing more will be read."""
+        start, found = self._start, {}
+        for name, metric in self._metrics.items():
+            if (extent := metric.extent(start)) is not None:
+                reason = self._why_incomplete(name, metric, final=final)
+                found[name] = replace(extent, incomplete=reason, follows=None) if reason else extent
+        return found
+
+    def history(self, saved_at: float) -> dict[str, Saved]:
+        """The values for a snapshot whose last save was at a unix time."""
+        start, found = self._start, {}
+        for name, metric in self._metrics.items():
+            if (saved := metric.to_save(start, saved_at, self._why_incomplete(name, metric, final=True))) is not None:
+                found[name] = saved
+        return found
+
+    def counts(self) -> dict[str, int]:
+        """How many values this attempt has reported of each metric."""
+        return {name: metric.own.count for name, metric in self._metrics.items()}
+
+    def _why_incomplete(self, name: str, metric: Metric, *, final: bool) -> str:
+        of_pattern = self._patterns.incomplete.get(name) if self._patterns is not None else None
+        return of_pattern or self._incomplete.get(metric.kind) or (UNREAD if final and self._is_behind else "")
 
     def warnings(self, *, complete: bool = False) -> list[str]:
         """What was skipped, each with a prefix of `job_warnings`. For `complete`, see `Patterns.warnings`."""
-        found = self._patterns.warnings(complete=complete) if self._patterns is not None else []
+        inherits = any(
+            metric.saved is not None for metric in self._metrics.values()
+        )  # then little may be left to print
+        found = self._patterns.warnings(complete=complete and not inherits) if self._patterns is not None else []
         if self._left_out:
             limit = f"a job has at most {MOST_METRICS} metrics, with names of up to {LONGEST_NAME} characters"
             found.append(f"{limit}, so some were left out, such as {', '.join(map(repr, self._left_out))}")
@@ -199,16 +217,3 @@ class Collector:
         if self._problems:
             found.append(job_warnings.first_of(list(self._problems)))
         return [self._job.mask.text(job_warnings.METRICS + problem) for problem in found]
-
-
-def _lines(sample: Sample) -> Iterator[str]:
-    """The numbers are nested under an empty name, because a metric may be named "at". A line holds a limited number of
-    them, so the step is repeated if necessary."""
-    step, *numbers = sample.numbers.items()
-    for start in range(0, max(len(numbers), 1), MOST_NUMBERS - 1):
-        some = dict([step, *numbers[start : start + MOST_NUMBERS - 1]])
-        yield json.dumps({"at": round(sample.at, 3), "": some}, separators=(",", ":"))
-
-
-def _plain(step: float) -> float:
-    return int(step) if step == int(step) else step

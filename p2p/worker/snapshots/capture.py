@@ -25,7 +25,7 @@ from p2p.worker.snapshots import manifest
 from p2p.worker.snapshots.growth import ends_with
 from p2p.worker.snapshots.manifest import Manifest
 from p2p.worker.snapshots.names import parent_of
-from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, OUTPUTS, Listing, Places, Stamp, user_path
+from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, HISTORY, OUTPUTS, Listing, Places, Stamp, user_path
 
 STAGING = "staging"  # in the store's folder
 PINNED = 100  # this many of the newest files are opened first, so the job can replace them during the copy
@@ -69,15 +69,19 @@ class Files:
     def checkpoints(self, without: Collection[bytes] = ()) -> Tree:
         return tree_of(self.below(CHECKPOINTS, without))
 
-    def whole(self, without: Collection[bytes] = ()) -> Tree:
-        """All places under their prefixes, and the manifest."""
+    def whole(self, without: Collection[bytes] = (), history: bytes = b"") -> Tree:
+        """All places under their prefixes, the manifest, and the history of the job's metrics."""
         times = {path: stamp.mtime_ns for path, stamp in self.listing.items() if path not in without}
         links = {path: target for path, target in self.outside_links.items() if path in times}
-        written = self.staging / "manifest"
-        written.write_bytes(Manifest(times, links).packed())
+        added = {manifest.PATH: Manifest(times, links).packed(), HISTORY: history}
+        return tree_of([*self.below(b"", without), *(self._entry(path, data) for path, data in added.items() if data)])
+
+    def _entry(self, path: bytes, data: bytes) -> Entry:
+        written = self.staging / os.fsdecode(path)
+        written.write_bytes(data)
         scanned = scan(written)
         self.sources |= scanned.files
-        return tree_of([*self.below(b"", without), scanned.tree.entries[0]._replace(path=manifest.PATH)])
+        return scanned.tree.entries[0]._replace(path=path)
 
 
 class Capture:

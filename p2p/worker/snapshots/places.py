@@ -17,6 +17,7 @@ from p2p.job_user import acting
 from p2p.worker.allocations import LocalJob
 
 OUTPUTS, CHECKPOINTS, DECLARED = b"outputs", b"checkpoints", b"declared"
+HISTORY = b"metrics"  # beside them in the tree of a snapshot: `p2p.worker.job_metrics.history`
 _NOT_SOURCE = frozenset(map(os.fsencode, MADE_ANEW))
 _ENVIRONMENT = frozenset(map(os.fsencode, MARKS))
 _NODE_DATA = frozenset(map(os.fsencode, OF_A_NODE))

@@ -23,20 +23,22 @@ from p2p.filestore.store import Store
 from p2p.worker.snapshots import manifest
 from p2p.worker.snapshots.manifest import Manifest
 from p2p.worker.snapshots.names import parent_of
-from p2p.worker.snapshots.places import CHECKPOINTS, Place, Places, Stamp, list_place
+from p2p.worker.snapshots.places import CHECKPOINTS, HISTORY, Place, Places, Stamp, list_place
 
 ASIDE = ".p2p-replaced"  # beside an output in a directory of the host
 
 
 @dataclass
 class Contents:
-    """The files to restore. `own` are this member's paths, and `conflicts` those that differ between members."""
+    """The files to restore. `own` are this member's paths, and `conflicts` those that differ between members.
+    `history` has the job's metrics."""
 
     entries: dict[bytes, Entry] = field(default_factory=dict)
     directories: set[bytes] = field(default_factory=set)
     times: dict[bytes, int] = field(default_factory=dict)
     own: set[bytes] = field(default_factory=set)
     conflicts: set[bytes] = field(default_factory=set)
+    history: bytes = b""
 
     def add(self, entry: Entry, mtime_ns: int | None) -> None:
         """Adds an entry unless it conflicts with an earlier one, so no path is ever below a link."""
@@ -65,7 +67,9 @@ def contents_of(trees: Mapping[int, Tree], rank: int, store: Store) -> Contents:
     for member in sorted(trees, key=lambda member: (member != rank, member)):
         entries = {entry.path: entry for entry in trees[member].entries}
         listed = entries.pop(manifest.PATH, None)
-        times, links = _read_manifest(listed, store) if listed is not None else Manifest({}, {})
+        times, links = Manifest.unpacked(_read(listed, store)) if listed is not None else Manifest({}, {})
+        if (history := entries.pop(HISTORY, None)) is not None and member == rank:
+            contents.history = _read(history, store)
         for path, target in links.items():
             check_entry(Entry(path, stat.S_IFDIR, 0, b""))  # the path, as that of any entry
             entries.setdefault(path, Entry(path, stat.S_IFLNK | 0o777, 0, target))
@@ -87,10 +91,10 @@ def checkpoint_contents(tree: Tree, rank: int) -> Contents:
     return contents
 
 
-def _read_manifest(entry: Entry, store: Store) -> Manifest:
+def _read(entry: Entry, store: Store) -> bytes:
     with tempfile.TemporaryDirectory(dir=store.folder) as folder:
-        store.copy_object(entry._replace(mode=0o600), Path(folder, "manifest"))
-        return Manifest.unpacked(Path(folder, "manifest").read_bytes())
+        store.copy_object(entry._replace(mode=0o600), Path(folder, "file"))
+        return Path(folder, "file").read_bytes()
 
 
 class Restore:

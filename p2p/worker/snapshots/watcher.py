@@ -40,6 +40,13 @@ class Taken(NamedTuple):
     period: Period
 
 
+class Metrics(NamedTuple):
+    """The job's metrics for a snapshot: all values for its tree, and their summary for the queue."""
+
+    history: bytes = b""
+    summary: str = ""
+
+
 class Step(NamedTuple):
     """`delay` is the seconds until the next scan."""
 
@@ -63,7 +70,8 @@ class Final(NamedTuple):
 
 
 class Watcher:
-    """May be called from any thread. With `in_gang`, the first snapshot is taken even if nothing has changed."""
+    """May be called from any thread. With `in_gang`, the first snapshot is taken even if nothing has changed.
+    `metrics` reads the metrics that belong to a listing."""
 
     def __init__(
         self,
@@ -73,7 +81,9 @@ class Watcher:
         *,
         in_gang: bool = False,
         clock: Callable[[], float] = monotonic,
+        metrics: Callable[[Listing], Metrics] = lambda listing: Metrics(),
     ) -> None:
+        self._metrics = metrics
         self._activity, self.capture, self._writers, self._clock = activity, capture, writers, clock
         self._lock = threading.Lock()
         self._in_gang = self.is_wanted = in_gang  # `is_wanted`: take a snapshot even if nothing has changed
@@ -107,6 +117,10 @@ class Watcher:
             for entry in restored
             if (listing[entry.path].size, listing[entry.path].mtime_ns) == (entry.size, contents.times.get(entry.path))
         }
+
+    def note_new_metrics(self) -> None:
+        """Asks for a snapshot, as rarely as for a log that has grown."""
+        self._activity.logs_grew = True
 
     def before_stop(self) -> None:
         """Call this just before the job is signalled. Does nothing during a capture, so that the stop is not
@@ -233,7 +247,8 @@ class Watcher:
         out, which are stored too."""
         if not files.listing and self._in_gang:
             return None
-        whole = files.whole(without)
+        metrics = self._metrics(files.listing)
+        whole = files.whole(without, metrics.history)
         if complete is None or without:
             outputs, checkpoints = files.outputs(without), files.checkpoints(without)
         else:
@@ -252,6 +267,7 @@ class Watcher:
             name=newest.partition(b"/")[2].decode(errors="backslashreplace"),
             resumes=_resumes(files),
             ending=ending,
+            metrics=metrics.summary,
         )
 
     # -- when it has finished ------------------------------------------------------------------------------------------

@@ -98,8 +98,7 @@ def test_file_of_a_release_stores_metrics_rungs_notifications_and_cache_keys(tmp
     queue.claim("old.1", "old.2")
     for id, value, stops in (("old.1", 1.0, False), ("old.2", 2.0, True)):
         assert bool(queue.apply(c.ReachRungs(T0, (c.Rung(2, value),), id, 1, "val", False, 3))) == stops
-    (extent := Extent()).add(2, 1.0)
-    queue.finish("old.1", metrics=packed({"val": extent}))
+    queue.finish("old.1", metrics=packed({"val": Extent(1.0, 1.0, 1.0, 2, 2)}))
     assert [summary["val"]["min"] for summary in reader.metrics.of("old.1").values()] == [1.0]
 
     watched = new_job("new", unique_key="cache:job", spec=b'{"command":["true"],"notify":["end"]}')

@@ -5,19 +5,18 @@ import math
 import pytest
 
 from coordination.jobs import metric_summary
-from coordination.jobs.metric_summary import Extent
 from coordination.jobs.objective import Objective
 from coordination.queue import commands as c
+from coordination.queue.file_table import Outputs
+from coordination.queue.snapshot_table import Snapshot
 from coordination.reads.metrics import MetricReads
+from p2p.worker.job_metrics.series import Point, extent_of
 from tests.unit.coordination.drive import Queue, connection, new_job
 
 
 def packed(first_step=1, **metrics):
-    extents = {name: Extent() for name in metrics}
-    for name, values in metrics.items():
-        for step, value in enumerate(values, first_step):
-            extents[name].add(step, value)
-    return metric_summary.packed(extents)
+    points = {name: [Point(*one) for one in enumerate(values, first_step)] for name, values in metrics.items()}
+    return metric_summary.packed({name: extent_of(some) for name, some in points.items()})
 
 
 def reads(queue):
@@ -64,6 +63,14 @@ def test_an_earlier_attempt_counts_only_if_the_next_one_resumed(queue, first_ste
     assert summary(queue, live={queue.column("a", "seq"): later})["loss"]["min"] == lowest
     queue.finish("a", attempt=2, metrics=later)
     assert summary(queue)["loss"]["min"] == lowest
+
+
+def test_attempt_without_a_result_has_the_summary_of_its_snapshot(queue):
+    snapshot = Snapshot(Outputs("0" * 64, 1, 1), metrics=packed(loss=[3, 1]).decode())
+    queue.apply(c.KeepSnapshots(1, (c.JobSnapshot("a", 1, 1, (snapshot.packed(),)),)))
+    assert summary(queue)["loss"]["min"] == 1
+    queue.finish("a", metrics=packed(loss=[3, 1, 2]))
+    assert summary(queue)["loss"]["last"] == 2
 
 
 def test_best_member_is_the_first_completed_one_with_the_best_value():

@@ -14,7 +14,7 @@ from coordination.jobs import halving
 from p2p.worker.agent.early_stops import EarlyStops, rungs_of
 from p2p.worker.agent.metric_watch import MetricWatch
 from p2p.worker.allocations import LocalJob
-from p2p.worker.job_metrics.collector import Point
+from p2p.worker.job_metrics.series import Point
 
 NAN = math.nan
 
@@ -41,11 +41,11 @@ def test_value_at_a_rung_is_the_best_until_then(text, values, rungs):
     [
         pytest.param([9, 19, 29, 39, 49, 59], [(2, 8), (6, 4)], id="from the beginning"),
         pytest.param([49, 59, 69], [(6, 8)], id="resumed"),
-        pytest.param([9, 19, 29, 19, 29, 39], [(2, 6)], id="repeated steps"),
+        pytest.param([9, 9, 19, 19, 29, 29], [(2, 7)], id="two ranks"),
     ],
 )
 def test_reports_of_a_later_attempt_are_counted_by_their_steps(steps, rungs):
-    assert rungs_of(halving.parse("val"), points([9, 8, 7, 6, 5, 4], steps), is_retry=True) == rungs
+    assert rungs_of(halving.parse("val"), points([9, 8, 7, 6, 5, 4], steps), lacks_earlier=True) == rungs
 
 
 class Worker:

@@ -26,7 +26,6 @@ from p2p.worker.agent.attempt_results import ResultOutbox
 from p2p.worker.agent.metric_watch import MetricWatch
 from p2p.worker.allocations import Allocations
 from p2p.worker.job_metrics import matching, patterns, source, tensorboard
-from p2p.worker.job_metrics.collector import Collector
 
 SAMPLES = Path(__file__).parents[4] / "data/metrics"
 EVENTS = next((SAMPLES / "torch").glob("*tfevents*"))
@@ -59,7 +58,7 @@ class Node:
         self.write(stream, text, "ab")
 
     def series(self, name):
-        return [tuple(point) for point in self.watch.follow(self.job, name)().points]
+        return [point[:2] for point in self.watch.follow(self.job, name)().points]
 
     def values(self, name):
         return [value for _, value in self.series(name)]
@@ -90,7 +89,6 @@ def matcher():
 @pytest.fixture
 def node(tmp_path, matcher, monkeypatch):
     monkeypatch.setattr(metric_watch, "Matcher", lambda: matcher)
-    monkeypatch.setattr(metric_watch, "Collector", lambda job, matcher, **_: Collector(job, matcher, keeps_series=True))
     for name, value in {"SLICE_SECONDS": math.inf, "SEARCH_SECONDS": 0, "SEARCH_CPU_SHARE": math.inf}.items():
         monkeypatch.setattr(metric_watch, name, value)
     return Node(tmp_path)

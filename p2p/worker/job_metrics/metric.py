@@ -1,0 +1,85 @@
+"""One metric of a running job: the values that its attempt has reported, after those of its snapshot."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field, replace
+from typing import NamedTuple
+
+from coordination.jobs.metric_summary import Extent
+from p2p.worker.job_metrics import history
+from p2p.worker.job_metrics.history import Continued, Saved
+from p2p.worker.job_metrics.series import Series, extent_of, thinned
+
+STARTS_LATE = "the values of an earlier attempt are missing"
+
+
+class Start(NamedTuple):
+    """What is known about the start of an attempt. See the fields of `LocalJob`."""
+
+    is_retry: bool = False
+    has_history: bool = False
+    has_checkpoint: bool = False
+    has_read: bool | None = None
+    replaced_unread: bool = False
+
+
+@dataclass(slots=True)
+class Metric:
+    """`kind` is that of its source, or empty until the attempt has reported it."""
+
+    kind: str = ""
+    own: Series = field(default_factory=Series)
+    saved: Saved | None = None
+    is_drawn: bool = True
+    _cached: tuple[tuple[int, Start], Continued, Extent | None] | None = None
+
+    @property
+    def axis(self) -> str | None:
+        return self.saved.axis if self.saved is not None and not self.own.count else self.own.axis
+
+    def values(self, start: Start) -> Continued:
+        return self._computed(start)[0]
+
+    def extent(self, start: Start) -> Extent | None:
+        """None without values."""
+        return self._computed(start)[1]
+
+    def _computed(self, start: Start) -> tuple[Continued, Extent | None]:
+        if self._cached is None or self._cached[0] != (self.own.count, start):
+            values = self._continued(start)
+            self._cached = (self.own.count, start), values, self._extent(values, start) if values.points else None
+        return self._cached[1:]
+
+    def _continued(self, start: Start) -> Continued:
+        """Without steps, only the files show whether the program has resumed."""
+        if self.saved is None or (start.replaced_unread and self.saved.axis is None):
+            return Continued(list(self.own.points))
+        return history.continued(self.saved, self.own, has_read=start.has_read)
+
+    def _extent(self, values: Continued, start: Start) -> Extent:
+        extent = replace(extent_of(values.points), incomplete=values.doubt)
+        if self.saved is not None or not start.is_retry or start.replaced_unread:
+            return extent
+        if self.axis is None:
+            follows = 0.0 if start.has_checkpoint and not start.has_history else math.nan
+        else:
+            interval = history.usual_interval([], values.points)
+            follows = step - 1.5 * interval if (step := values.points[0].step) > 1.5 * interval else math.nan
+        return extent if math.isnan(follows) else replace(extent, incomplete=STARTS_LATE, follows=follows)
+
+    def to_save(self, start: Start, saved_at: float, incomplete: str) -> Saved | None:
+        """For a snapshot whose last save was at a unix time. `incomplete` is a reason that the sources know."""
+        values, extent = self._computed(start)
+        if extent is None:
+            return None
+        if self.saved is not None and not self.own.count:
+            return self.saved
+        points = thinned(values.points, self.own.head)
+        sure, lost = (
+            max(count - len(values.points) + len(points), 0)
+            for count in history.around_save(values.points, values.inherited, saved_at)
+        )
+        why = incomplete or values.incomplete or (extent.incomplete if extent.follows is not None else "")
+        is_late = lost > sure and points[lost - 1].at > saved_at + history.ROUNDING_SECONDS
+        return Saved(points, self.axis, sure, lost, is_late, why, values.unsure, self.is_drawn)

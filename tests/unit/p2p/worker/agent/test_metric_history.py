@@ -1,0 +1,128 @@
+"""An attempt continues the metrics of its snapshot. `cluster/test_interrupted_grids.py` has the real interruptions."""
+
+import json
+import math
+import random
+import shutil
+
+import pytest
+
+from coordination.jobs import metric_summary
+from coordination.reads.curves import of_job
+from p2p.worker import progress_log
+from p2p.worker.agent import metric_files, metric_watch
+from p2p.worker.job_metrics import history, series
+from p2p.worker.job_metrics.history import Saved
+from p2p.worker.job_metrics.metric import STARTS_LATE, Metric, Start
+from p2p.worker.job_metrics.series import Point, Series
+from p2p.worker.snapshots.places import Places
+from tests.support.resuming_trainer import SOURCES, Trainer, patterns
+from tests.unit.p2p.worker.agent.test_metric_watch import matcher, node  # noqa: F401 - fixtures
+
+
+@pytest.mark.parametrize("source", SOURCES)
+@pytest.mark.parametrize(
+    "seed", [0, 1, *(pytest.param(n, marks=pytest.mark.campaign("properties")) for n in range(2, 60))]
+)
+def test_values_after_random_interruptions_are_those_of_an_undisturbed_run(node, source, seed):  # noqa: F811
+    rng = random.Random(seed)
+    values, style = [number / 100 for number in rng.sample(range(100), 9)], (rng.choice([1, 2, 3]), seed % 2)
+    stops, job, stored, samples = [*sorted(rng.uniform(1, 8) for _ in range(3)), math.inf], None, b"", []
+    for attempt, stop in enumerate(stops, 1):
+        earlier, job = job, node.start(attempt=attempt, metrics=patterns(source))
+        if earlier is not None:
+            shutil.copytree(earlier.outputs_folder, job.outputs_folder, dirs_exist_ok=True)
+        metric_files.record_start(job, stored)
+        trainer = Trainer(source, values, *style, out=job.outputs_folder, job_dir=job.folder)
+        trainer.print = lambda line: node.print(f"{line}\n")
+        for position in trainer.run():
+            if rng.random() < 0.3:
+                node.series("val")
+            if rng.random() < 0.1:
+                node.watch = metric_watch.MetricWatch(node.allocations, node)  # the node restarts
+            if position >= stop:
+                break
+        stored = node.watch.for_snapshot(job, Places(job).list()).history
+        samples.append(progress_log.read(job.folder).samples if rng.random() < 0.5 else [])
+    assert node.values("val") == values
+    summary = node.end()[0]["val"]
+    assert "incomplete" not in summary or ("step" not in source and "after a save" in summary.pop("incomplete"))
+    assert summary == {"last": values[-1], "min": min(values), "max": max(values), "step": 9}
+    assert job.steps_restarted == ""
+    if source != "reports":  # which are drawn over time
+        curves = of_job([*samples[:-1], progress_log.read(job.folder).samples])
+        assert next(curve.points for curve in curves if curve.name == "val") == list(enumerate(values, 1))
+
+
+def saved(values, steps=None, *, sure=None, lost=None):
+    points = [Point(*one, n) for n, one in enumerate(zip(steps or range(1, 99), values, strict=False), 1)]
+    sure = len(points) if sure is None else sure
+    stored = Saved(points, steps and "epoch", sure, lost or len(points), is_late=sure < len(points))
+    return history.unpacked(history.packed({"val": stored}))["val"]
+
+
+def metric(earlier, values, steps=None):
+    own = Series(axis=steps and "epoch")
+    for at, value in enumerate(values):
+        own.add(steps and steps[at], value, 0, 0)
+    return Metric("patterns", own, earlier)
+
+
+RESUMED = Start(is_retry=True, has_history=True, has_checkpoint=True)
+CASES = {
+    "repeated steps replace lost work": (saved([5, 4, 1], [1, 2, 3]), [3, 2], [3, 4], [5, 4, 3, 2], ""),
+    "a first evaluation at step 0": (saved([5, 1, 4], [1, 2, 3]), [9, 3], [0, 4], [5, 1, 4, 3], ""),
+    "a checkpoint inside a step": (saved([5, 1, 2], [1, 2, 2], sure=2, lost=2), [3, 4], [2, 3], [5, 1, 3, 4], ""),
+    "folds": (saved([5, 1, 4, 6, 7], [1, 2, 3, 1, 2]), [8, 9], [2, 3], [5, 1, 4, 6, 8, 9], ""),
+    "unflushed values": (saved([5, 4], [1, 2]), [3], [5], [5, 4, 3], "between epoch 2 and 5 were lost"),
+    "irregular steps": (saved([5, 4, 3], [1, 2, 6]), [2], [20], [5, 4, 3, 2], ""),
+    "no steps, lost work": (saved([5, 4, 1], sure=1, lost=2), [3, 2], None, [5, 4, 3, 2], ""),
+    "no steps, a best value in doubt": (saved([5, 1], sure=1), [3], None, [5, 1, 3], "the value 1 came after a save"),
+}
+
+
+@pytest.mark.parametrize(("earlier", "values", "steps", "expected", "doubt"), CASES.values(), ids=CASES)
+def test_attempt_continues_the_saved_values(earlier, values, steps, expected, doubt):
+    joined = metric(earlier, values, steps).values(RESUMED)
+    assert ([point.value for point in joined.points], joined.restart) == (expected, "")
+    assert (doubt in joined.doubt, bool(joined.doubt)) == (True, bool(doubt))
+
+
+def test_values_of_overwritten_files_are_dropped():
+    stepped = metric(saved([5, 1, 4], [1, 2, 3]), [6, 5], [1, 2])
+    assert (stepped.extent(RESUMED).min, stepped.values(RESUMED).restart) == (5, "its epoch went back from 3 to 1")
+    assert metric(saved([5, 1, 4]), [6, 5]).extent(RESUMED._replace(replaced_unread=True)).min == 5
+
+
+@pytest.mark.parametrize("steps", [[4, 5], None], ids=["steps", "no steps"])
+def test_attempt_that_resumes_without_a_snapshot_is_complete_only_with_the_earlier_summary(steps):
+    first = metric_summary.packed({"val": metric(None, [5, 1, 4], steps and [1, 2, 3]).extent(Start())})
+    second = metric_summary.packed({"val": metric(None, [3, 2], steps).extent(Start(True, has_checkpoint=True))})
+    assert metric_summary.of_job([second], {})["val"]["incomplete"] == STARTS_LATE
+    joined = metric_summary.of_job([first, second], {})["val"]
+    assert (joined["min"], "incomplete" in joined) == (1, False)
+
+
+def test_long_series_keeps_its_extremes_in_bounded_space(monkeypatch):
+    for name, value in {"MOST_POINTS": 40, "STRETCHES": 8, "NEWEST": 5}.items():
+        monkeypatch.setattr(series, name, value)
+    values, earlier = random.Random(1).sample(range(10_000), 900), None
+    for start in range(0, 900, 300):
+        joined = metric(earlier, values[start : start + 300], range(start, start + 300))
+        earlier = joined.to_save(RESUMED, 1.0, "")
+    extent = joined.extent(RESUMED)
+    assert (extent.min, extent.max, extent.last, extent.incomplete) == (min(values), max(values), values[-1], "")
+    assert len(earlier.points) <= 41
+
+
+def test_objective_has_a_place_among_too_many_metrics(node):  # noqa: F811
+    node.start(stop_early="m150")
+    node.write("reports.jsonl", json.dumps({f"m{n}": n for n in range(200)}) + "\n")
+    assert node.end()[0]["m150"]["last"] == 150
+
+
+def test_summary_says_that_the_last_values_were_not_read(node, monkeypatch):  # noqa: F811
+    monkeypatch.setattr(metric_watch, "FINAL_SECONDS", 0)
+    node.start()
+    node.write("reports.jsonl", '{"val": 1}\n')
+    assert node.watch.finish(node.job, 0, completed=True).extents["val"].incomplete == "the last values were not read"
