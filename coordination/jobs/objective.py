@@ -9,27 +9,13 @@ The command line imports this module, so it uses only the standard library.
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from coordination.jobs.direction import by_name, needs_direction
+
 LONGEST_NAME = 200
 MOST_NAMED = 3  # runs in one note
-_LOWER = r"loss|err|perplexity|(?<![a-z])(ppl|mse|rmse|mae|wer|cer|fid)(?![a-z])"
-_HIGHER = (
-    r"accuracy|precision|recall|reward|bleu|rouge|"
-    r"(?<![a-z])(acc|f1|auc|auroc|m?ap|m?iou|dice|r2|psnr|ssim|score)(?![a-z])"
-)
-
-
-def lower_is_better(name: str) -> bool:
-    """A guess from the name of a metric."""
-    return re.search(_LOWER, name.lower()) is not None
-
-
-def higher_is_better(name: str) -> bool:
-    """A guess from the name of a metric."""
-    return re.search(_HIGHER, name.lower()) is not None and not lower_is_better(name)
 
 
 class Notation(NamedTuple):
@@ -64,11 +50,17 @@ class Notation(NamedTuple):
 def check_direction(text: str) -> None:
     """For objectives that the cluster acts on unattended. Raises ValueError if the default direction looks wrong."""
     written = Notation.parse(text)
-    if written.direction is None and higher_is_better(written.metric):
+    if written.direction is None and needs_direction(written.metric):
         raise ValueError(
             f"needs a direction, because a higher {written.metric} may be better: "
             f"write {written.stem}:max for the highest value, or {written.stem}:min for the lowest"
         )
+
+
+def doubted(field: str, text: str) -> list[str]:
+    """A warning for the submission of an objective that has no direction, although its name suggests the highest."""
+    doubt = None if Notation.parse(text).direction else Objective.parse(text).doubt()
+    return [f"{field}: {doubt}"] if doubt else []
 
 
 class Candidate(NamedTuple):
@@ -115,6 +107,21 @@ class Objective(NamedTuple):
         """``lowest val`` or ``highest last acc``"""
         return f"{self.direction} {'last ' * self.last}{self.metric}"
 
+    @property
+    def better(self) -> str:
+        """``lower val`` or ``higher last acc``"""
+        return f"{'higher' if self.maximize else 'lower'} {'last ' * self.last}{self.metric}"
+
+    def doubt(self, *, rises: bool = False, option: str = "") -> str | None:
+        """For an objective that was written without a direction: why the default may be wrong, if the name of the
+        metric or its rising curves suggest that. `option` precedes the advised objective."""
+        is_named = by_name(self.metric) == "max"
+        if not (is_named or rises):
+            return None
+        why = "its name suggests that higher is better" if is_named else "most runs end near their highest value"
+        highest = f"{option} {self._replace(maximize=True)}".lstrip()
+        return f"no direction was given, so the {self.in_words} wins, but {why}; for the highest, use {highest}"
+
     def score(self, summary: Mapping[str, Mapping[str, Any]]) -> float | None:
         """The value by which a run is ranked. None if it is missing or not finite."""
         part = "last" if self.last else "max" if self.maximize else "min"
@@ -138,10 +145,14 @@ class Objective(NamedTuple):
         scored = [(run, score) for run in reported if (score := self.score(run.metrics)) is not None]
         if not scored:
             return None
-        winner, score = min(scored, key=lambda one: (self._diverged(one[0]), one[0].stopped_early, self.rank(one[1])))
+        places = [(self._diverged(run), run.stopped_early, self.rank(score)) for run, score in scored]
+        first = min(places)
+        tied = [one for one, place in zip(scored, places, strict=True) if place == first]
+        winner, score = tied[0]
         diverged = [run.id for run in reported if self._diverged(run) and run is not winner]
         better = [one for one in scored if not self._diverged(one[0]) and self.rank(one[1]) < self.rank(score)]
         notes = [*self._doubts(winner), *self._about_diverged(diverged), *self._about_stopped(better)]
+        notes += self._about_tie([run.id for run, _ in tied], score, len(runs))
         return Best(winner.id, score, len(diverged) + len(better), len(runs) - len(reported), notes)
 
     def _diverged(self, run: Candidate) -> bool:
@@ -156,18 +167,25 @@ class Objective(NamedTuple):
         if winner.stopped_early:
             yield f"{winner.id} was stopped early, but no run that ran to its end has a finite last {self.metric}"
 
+    def _about_tie(self, ids: Sequence[str], score: float, compared: int) -> Iterable[str]:
+        if len(ids) > 1:
+            who = f"all {compared:,} runs" if len(ids) == compared else _named(ids)
+            yield f"{who} tie for the {self.in_words} ({score:g}), and {ids[0]} wins only because it is the first"
+
     def _about_diverged(self, ids: Sequence[str]) -> Iterable[str]:
         if ids:
-            more = f" and {len(ids) - MOST_NAMED:,} more" if len(ids) > MOST_NAMED else ""
             were, their = ("was", "its") if len(ids) == 1 else ("were", "their")
-            named = ", ".join(ids[:MOST_NAMED]) + more
-            yield f"{named} {were} passed over, because {their} last {self.metric} is NaN or infinite"
+            yield f"{_named(ids)} {were} passed over, because {their} last {self.metric} is NaN or infinite"
 
     def _about_stopped(self, better: Sequence[tuple[Candidate, float]]) -> Iterable[str]:
         if better:
             run, score = min(better, key=lambda one: self.rank(one[1]))
             like = f", like {len(better) - 1:,} more" if len(better) > 1 else ""
             yield (
-                f"{run.id} has a {'higher' if self.maximize else 'lower'} {self.metric} ({score:g}), but was passed "
+                f"{run.id} has a {self.better} ({score:g}), but was passed "
                 f"over because it was stopped early{like}; to run it to its end: p2pctl rerun {run.id}"
             )
+
+
+def _named(ids: Sequence[str]) -> str:
+    return ", ".join(ids[:MOST_NAMED]) + (f" and {len(ids) - MOST_NAMED:,} more" if len(ids) > MOST_NAMED else "")

@@ -10,9 +10,11 @@ from operator import itemgetter
 from typing import Any, NamedTuple
 
 from coordination.errors import InvalidInput
+from coordination.jobs.direction import by_name
 from coordination.jobs.job import JobState
-from coordination.jobs.objective import Candidate, Objective, higher_is_better, lower_is_better
+from coordination.jobs.objective import Objective
 from coordination.jobs.result_rows import NUMBER, UNFINISHED, parse_sort
+from coordination.reads import choice
 from coordination.reads.curves import STEPS, TOTALS
 from coordination.reads.runs import Run
 
@@ -45,9 +47,11 @@ class Table:
     def __init__(self, sort: str | None, *, desc: bool, metrics: Sequence[str], most_metrics: int | None) -> None:
         """Raises InvalidInput."""
         self._sort: tuple[str, str | None] | None = None
+        self._has_direction = desc
         if sort is not None:
             name, direction, last = parse_sort(sort)
             self._sort, desc = (name, "last" if last else direction), desc or direction == "max"
+            self._has_direction |= direction is not None
         self._desc, self._named, self._most = desc, metrics, most_metrics
         self._runs: list[Run] = []
         self._ranks: dict[str, tuple[int, list[Any], str]] = {}  # of all metrics
@@ -71,7 +75,7 @@ class Table:
         lower = name.lower()
         if name in STEPS or name in TOTALS or _BOOKKEEPING.search(lower):
             return 3
-        return 0 if _HELD_OUT.search(lower) else 1 if lower_is_better(name) or higher_is_better(name) else 2
+        return 0 if _HELD_OUT.search(lower) else 1 if by_name(name) else 2
 
     def _metrics(self) -> list[str]:
         return [name for *_, name in sorted(self._ranks.values())]
@@ -97,7 +101,7 @@ class Table:
         changing = {
             name for run in runs for name, one in run["metrics"].items() if not one["min"] == one["max"] == one["last"]
         }
-        best, passed_over, warnings = _best(self._runs, order)
+        best, warnings = self._best(order, included)
         if is_early and order and order.value:
             warnings.append(f"no run has reported {order.name} yet")
         return {
@@ -109,11 +113,32 @@ class Table:
             "params": params,
             "common_params": _common_params(runs),
             "metrics": [_described(name, order, included, changing) for name in metrics],
-            "sort": order and order._asdict(),
-            "best": best,
-            "passed_over": passed_over,
+            "sort": order and {**order._asdict(), "rises": bool(order.value) and choice.rises(order.name, runs)},
+            "best": best and best.run,
+            "best_note": best and best.note,
+            "passed_over": best.passed_over if best else 0,
             "warnings": warnings,
         }
+
+    def _best(self, order: Order | None, included: Sequence[str]) -> tuple[choice.Choice | None, list[str]]:
+        """The best completed run if the table is sorted by a metric, and the warnings about the metrics."""
+        runs = self._runs
+        if order is None or order.value is None:
+            return None, choice.incomplete(runs, included)
+        goal = Objective.of_sort(order.name, order.value, order.descending)
+        best = choice.choose(goal, runs)
+        warnings = [] if self._has_direction else choice.about_direction(goal, runs)
+        if best is not None:
+            warnings += best.warnings
+            completed = sum(run["state"] == "completed" for run in runs)
+            if best.unscored:
+                warnings.append(f"no value of {goal.metric} in {best.unscored:,} of {completed:,} completed runs")
+            runs = [run for run in runs if run["state"] != "completed" or not _is_incomplete(run, goal.metric)]
+        return best, warnings + choice.incomplete(runs, included)
+
+
+def _is_incomplete(run: Run, metric: str) -> bool:
+    return "incomplete" in run["metrics"].get(metric, ())
 
 
 def _keep(runs: Iterable[Run], names: Iterable[str]) -> int:
@@ -180,26 +205,13 @@ def _natural(text: str) -> list[Any]:
     return [float(part) if n % 2 else part for n, part in enumerate(re.split(r"([0-9]+)", text.casefold()))]
 
 
-def _best(runs: Iterable[Run], order: Order | None) -> tuple[Run | None, int, list[str]]:
-    """The best completed run, the number of runs that were passed over, and warnings."""
-    if order is None or order.value is None:
-        return None, 0, []
-    completed = {run["id"]: run for run in sorted(runs, key=itemgetter("number")) if run["state"] == "completed"}
-    goal = Objective.of_sort(order.name, order.value, order.descending)
-    best = goal.best(Candidate(id, run["metrics"], run["stopped_early"]) for id, run in completed.items())
-    if best is None:
-        return None, 0, []
-    unscored = f"no value of {order.name} in {best.unscored:,} of {len(completed):,} completed runs"
-    return completed[best.id], best.passed_over, best.notes + ([unscored] if best.unscored else [])
-
-
 def _common_params(runs: Sequence[Run]) -> dict[str, Any]:
     first = runs[0]["params"] if len(runs) > 1 else {}
     return {name: value for name, value in first.items() if all(run["params"].get(name) == value for run in runs)}
 
 
 def _described(name: str, order: Order | None, included: Collection[str], changing: Collection[str]) -> dict[str, Any]:
-    is_higher = higher_is_better(name)
+    is_higher = by_name(name) == "max"
     is_sorted = order is not None and order.name == name and order.value in ("min", "max")
     return {
         "name": name,

@@ -1,4 +1,4 @@
-"""Reads jobs as the runs of an experiment: their parameters, metrics, duration and GPU hours.
+"""Reads jobs as the runs of an experiment: their parameters, metrics, outputs, duration and GPU hours.
 
 A request is divided into `Span`s of job numbers, and each span is one query. Other reads can then run in between.
 `coordination.reads.results` combines the runs into a table.
@@ -12,8 +12,10 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from config import json_text
+from coordination import job_warnings
 from coordination.jobs import grids
 from coordination.jobs.indexes import PLACEHOLDER, parse
+from coordination.jobs.metric_summary import Summary
 from coordination.reads.masking import masked
 from coordination.reads.metrics import MetricReads
 from coordination.reads.numbers import JobNumbers
@@ -24,13 +26,23 @@ MAX_DIGITS = 18
 _HELD = ("claimed", "running")
 _JOBS = """
 SELECT j.seq, id, state, attempt, claimed_ms, started_ms, finished_ms, requires,
-       json_extract(CAST(spec AS TEXT), '$.name', '$.params'), state = 'completed' AND reason IS NOT NULL
+       json_extract(CAST(spec AS TEXT), '$.name', '$.params'), state = 'completed' AND reason IS NOT NULL, error,
+       CASE WHEN EXISTS (SELECT 1 FROM outputs o WHERE o.seq = j.seq AND o.attempt = j.attempt AND files) THEN 'stored'
+            WHEN EXISTS (SELECT 1 FROM deleted_files d WHERE d.seq = j.seq) THEN 'deleted' ELSE 'none' END
 FROM jobs j JOIN shapes USING (shape) WHERE j.seq BETWEEN ? AND ?"""
 # The row of a job has the times of its only attempt, unless the job was requeued or cancelled.
 _HISTORIES = """
 SELECT h.seq, n, at_ms, h.state, h.attempt FROM jobs j CROSS JOIN history h ON h.seq = j.seq
 WHERE j.seq BETWEEN ? AND ? AND (j.attempt > 1 OR (j.attempt = 1 AND j.state IN ('waiting', 'pending', 'cancelled')))
 ORDER BY h.seq, n"""
+# The summaries of earlier releases have no `incomplete`. Their jobs have these warnings instead.
+_CUT_SHORT = ("the last values are missing", "some output exceeded the log's size limit")
+_PARTIAL = (
+    job_warnings.OUTPUTS_DROPPED,
+    job_warnings.SOME_OUTPUTS_DROPPED,
+    job_warnings.OUTPUT_ABSENT,
+    job_warnings.STOPPED_IN_SAVE,
+)
 
 
 class Span(NamedTuple):
@@ -99,19 +111,26 @@ class RunReads:
         running = {seq: live[seq] for seq, _, state, *_ in rows if state in _HELD and seq in live}
         summaries = MetricReads(self._execute).between(*bounds, running)
         for row in rows:
-            seq, id, state, attempt, claimed, started, finished, requires, described, is_stopped = row
+            seq, id, state, attempt, claimed, started, finished, requires, described, is_stopped, error, outputs = row
             if seq in histories:
                 attempts = _attempts(histories[seq], now_ms, newest=attempt, started=started)
             else:
                 attempts = [Attempt(claimed, started, finished or now_ms)] if claimed else []
             run = _run(id, seq, state, *json_text.read(described))
             run |= {"stopped_early": bool(is_stopped), "attempts": attempt, "metrics": summaries.get(seq, {})}
+            run["outputs"] = outputs
+            if error:
+                _add_warnings(run, job_warnings.split(error, completed=state == "completed").warnings)
             runs.append(run | _cost(attempts, _gpus(requires)))
         to_come, to_come_as = self._to_come(span)
         deleted = span.last - span.first + 1 - len(runs) - len(to_come)
         return Stored(
             runs, to_come, to_come_as, deleted, sum(steps[-1][0] > len(steps) for steps in histories.values())
         )
+
+    def members(self, array: str) -> list[Run]:
+        """The runs of a finished array that have a record."""
+        return [run for span in self.spans([array]) for run in self.stored(span, 0, {}).runs]
 
     def _to_come(self, span: Span) -> tuple[range, str]:
         query = "SELECT seq + made + 1, closed OR state <> '' FROM arrays WHERE seq = ?"
@@ -140,12 +159,30 @@ def _run(id: str, number: int, state: str, name: str | None, params: dict[str, A
         "name": name,
         "state": state,
         "stopped_early": False,
+        "restarted": False,
+        "outputs": "none",
         "attempts": 0,
         "params": masked({"params": params})["params"] if params and "@" in repr(params) else params or {},
         "metrics": {},
         "duration_seconds": None,
         "gpu_hours": 0.0,
     }
+
+
+def _add_warnings(run: Run, warnings: Sequence[str]) -> None:
+    """Adds what the warnings of a job say about its metrics and its outputs. Those of a gang start with a rank."""
+    for warning in warnings:
+        run["restarted"] |= job_warnings.CHECKPOINT_LOST in warning
+        if run["outputs"] == "stored" and any(prefix in warning for prefix in _PARTIAL):
+            run["outputs"] = "partial"
+        if job_warnings.METRICS in warning and (why := next((one for one in _CUT_SHORT if one in warning), None)):
+            _mark_incomplete(run["metrics"], why)
+
+
+def _mark_incomplete(metrics: Summary, why: str) -> None:
+    for summary in metrics.values():
+        if summary["step"] is not None:  # otherwise it is from the job's result
+            summary.setdefault("incomplete", why)
 
 
 def _is_number(text: str) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from coordination.errors import InvalidInput
 from coordination.jobs import result_rows
-from coordination.jobs.objective import Notation
+from coordination.jobs.objective import Notation, Objective
 from coordination.wording import count
 from p2p.cli.call import JsonObject, warn
 from p2p.cli.client import Client
@@ -42,12 +42,14 @@ def choose(client: Client, ids: Sequence[str], objective: Notation, *, as_json: 
         hint = f"{unfinished}; add --watch to wait" if left else f"see the runs: p2pctl results {' '.join(ids)}"
         raise Failed(f"no completed run has a finite value of {sort['name'][:80]!r}", hint)
     if not as_json:
-        terminal.show([terminal.plain(winner(found))])
+        terminal.show([terminal.plain(line) for line in (winner(found), found.get("best_note")) if line])
     for warning in found["warnings"]:
         warn(terminal.plain(warning))
     if left:
         warn(f"{unfinished}, so the best may change; add --watch to wait")
-    hint_at_direction(found, "--best", is_explicit=objective.direction is not None)
+    doubt = Objective.parse(goal).doubt(rises=sort.get("rises", False), option="--best")
+    if doubt and objective.direction is None:  # the request has a direction, so that a parameter cannot match
+        warn(terminal.plain(doubt))
     score = found["best"]["metrics"][sort["name"]][sort["value"]]
     return {**found["best"], "objective": goal, "score": score, "unfinished": left}
 
@@ -77,14 +79,3 @@ def read(
         if error.status == 404:
             raise Failed("the cluster's leader runs a release without results", "upgrade the cluster") from None
         raise
-
-
-def hint_at_direction(found: JsonObject, option: str, *, is_explicit: bool) -> None:
-    """Point out that the lowest value was used of a metric whose name suggests that higher is better."""
-    sort = found["sort"]
-    if is_explicit or sort["value"] is None or sort["descending"]:
-        return
-    if any(metric["name"] == sort["name"] and metric["higher_is_better"] for metric in found["metrics"]):
-        name = terminal.plain(sort["name"])
-        stem = f"{name}:last" if sort["value"] == "last" else name
-        terminal.err(f"p2pctl: this uses the lowest {name}; if higher is better, use {option} {stem}:max")

@@ -27,15 +27,24 @@ export function runLink(id, text) {
 }
 
 /** The paragraphs above the table: the best run, the common parameters, and the metrics that have no column. */
-export function summary({ best, passed_over, sort, counts, common_params, metrics }) {
+export function summary({ best, best_note, passed_over, sort, counts, common_params, metrics }) {
   const hidden = metrics.filter((one) => !one.included).length;
   const common = assignments(common_params);
   const goal = sort?.value === "last" ? `${sort.descending ? "highest" : "lowest"} last` : WORDS[sort?.value];
   return [
     best && h("p", {}, `The ${goal} ${sort.name} of ${plural(counts.completed, "completed run")}${passed_over ? ` (${count(passed_over)} passed over)` : ""} is `, h("strong", {}, figure(best.metrics[sort.name][sort.value])), ", in ", runLink(best.id, assignments(best.params, common_params) || best.name || best.id), "."),
+    best_note && h("p", { class: "dim" }, `${best_note}.`),
     common && h("p", { class: "dim" }, `All runs have ${common}.`),
     hidden && h("p", { class: "dim" }, `${plural(hidden, "more metric has", "more metrics have")} no column. Sort by a metric to show it.`),
   ];
+}
+
+/** What the best member of a pipeline's source was chosen by, as in " (lowest val: 0.25)". Empty for any other source. */
+export function choiceOf({ best, score, note }) {
+  if (!best) return "";
+  const [, metric, suffixes] = best.trim().match(/^(.*?)((?::last)?(?::min|:max)?|(?::min|:max):last)$/is);
+  const goal = `${/:max/i.test(suffixes) ? "highest" : "lowest"} ${/:last/i.test(suffixes) ? "last " : ""}${metric}`;
+  return ` (${goal}${score === undefined ? "" : `: ${figure(score)}`}${note ? `; ${note}` : ""})`;
 }
 
 /** The number of runs, by state. */
@@ -49,7 +58,7 @@ function columnsOf({ params, common_params, metrics, gpu_hours }, seen) {
   const included = new Map(metrics.filter((one) => one.included).map((one) => [one.name, one]));
   for (const name of included.keys()) seen.add(name);
   const own = (from, name) => (Object.hasOwn(from, name) ? from[name] : undefined);
-  const number = (summary, part) => (!summary ? NONE : summary[part] === null ? "NaN" : figure(summary[part]));
+  const number = (summary, part) => (!summary ? NONE : `${summary[part] === null ? "NaN" : figure(summary[part])}${summary.incomplete ? " (incomplete)" : ""}`);
   return [
     { head: "State", key: "run.state", cell: (run) => (run.stopped_early ? pill("stopped", "stopped early") : pill(run.state)) },
     ...params.filter((name) => !Object.hasOwn(common_params, name)).map((name) => ({ head: name, key: `params.${name}`, cell: (run) => String(own(run.params, name) ?? NONE) })),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, NotRequired
 
 from typing_extensions import TypedDict
 
@@ -17,6 +17,7 @@ class RunMetric(TypedDict):
     min: float | None
     max: float | None
     step: Annotated[float | None, says("the step of the last value")]
+    incomplete: NotRequired[Annotated[str, says("why some values are missing")]]
 
 
 class Run(TypedDict):
@@ -27,6 +28,11 @@ class Run(TypedDict):
     name: str | None
     state: JobState
     stopped_early: bool
+    restarted: Annotated[bool, says("whether an attempt started again instead of resuming from its checkpoint")]
+    outputs: Annotated[
+        Literal["stored", "partial", "deleted", "none"],
+        says("the files of its newest attempt; `partial` if the job has a warning about them"),
+    ]
     attempts: int
     params: dict[str, Any]
     metrics: dict[str, RunMetric]
@@ -51,6 +57,7 @@ class ResultOrder(TypedDict):
     name: str
     value: Annotated[Literal["min", "max", "last"] | None, says("which value of a metric counts")]
     descending: bool
+    rises: Annotated[bool, says("whether the curves of the metric suggest that higher is better")]
 
 
 class Results(TypedDict):
@@ -67,6 +74,7 @@ class Results(TypedDict):
     metrics: Annotated[list[ResultMetric], says("all metrics: the one to sort by, then validation metrics and losses")]
     sort: ResultOrder | None
     best: Annotated[Run | None, says("the best completed run, if `sort` is a metric")]
+    best_note: Annotated[str | None, says("which run is the best by its last value, if that is another")]
     passed_over: Annotated[int, says("number of diverged or stopped runs that `best` ignores; see `warnings`")]
-    warnings: list[str]
+    warnings: Annotated[list[str], says("ties, incomplete values and other doubts about the table and `best`")]
     as_of: AsOf

@@ -13,7 +13,9 @@ from coordination.errors import InvalidInput, Refused
 from coordination.jobs.indexes import MAX_MEMBERS
 from coordination.jobs.result_rows import MOST_IDS
 from coordination.leader import live_metrics
+from coordination.leader.file_reports import missing_of_job
 from coordination.operations import check_text
+from coordination.reads.file_owners import OUTPUTS
 from coordination.reads.reader import QueueReader
 from coordination.reads.results import Table
 from coordination.reads.runs import Span, Stored, runs_to_come
@@ -73,6 +75,9 @@ async def results(request: web.Request) -> web.Response:
         if span.array is not None and stored.to_come:
             await asyncio.to_thread(table.add, runs_to_come(span.array, stored.to_come, stored.to_come_as))
     body = await asyncio.to_thread(table.page, OFFSET.of(request), LIMIT.of(request))
+    if best := body["best"]:
+        missing = await missing_of_job(node_context.dispatcher, best["id"])
+        body["warnings"] += [f"{best['id']}: {one.warning()}" for one in missing if one.owner.kind == OUTPUTS][:1]
     if deleted:
         body["warnings"].append(f"the results omit {count(deleted, 'deleted run')}; to retain runs: p2pctl keep ID")
     if cut_short:

@@ -11,7 +11,7 @@ import typer
 
 from config import json_text
 from coordination.jobs import result_rows
-from p2p.cli.best_run import hint_at_direction, parse, read
+from p2p.cli.best_run import parse, read
 from p2p.cli.call import Answer, Call, JsonObject, command, warn
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_ids
@@ -61,7 +61,8 @@ def results(
         raise Usage("--csv and --json exclude each other")
     if desc and sort is None:
         raise Usage("--desc needs --sort", "name a metric or a parameter, as in --sort accuracy --desc")
-    is_explicit = sort is None or parse("--sort", sort).direction is not None
+    if sort is not None:
+        parse("--sort", sort)
     client, room = call.client(), shutil.get_terminal_size((PIPE_COLUMNS, 0)).columns
     most = None if as_csv or call.as_json or metric else max(room // USUAL_COLUMN - 3, 1)
     found = read(client, full_ids(client, ids), sort=sort, desc=desc, metrics=metric or (), limit=limit, most=most)
@@ -71,7 +72,6 @@ def results(
     for warning in found["warnings"]:
         warn(terminal.plain(warning))
     if not as_csv:
-        hint_at_direction(found, "--sort", is_explicit=is_explicit)
         return Answer(found, output.table(found, room, all_metrics=bool(metric)))
     lines = _csv(found)
     if terminal.is_terminal(sys.stdout):

@@ -17,7 +17,7 @@ Json = Mapping[str, Any]
 WIDEST_CELL = 24
 MOST_NAMED = 8
 WORDS = {"min": "lowest", "max": "highest", "last": "last"}
-STOPPED, INDEX = "stopped early", "INDEX"
+STOPPED, INDEX, INCOMPLETE = "stopped early", "INDEX", " (incomplete)"
 # The order in which columns get a place. Those of rank ALWAYS are shown even if the lines wrap.
 ALWAYS, PARAMETER, FIRST_METRIC, COST, METRIC, SECOND_COLUMN = range(6)
 
@@ -116,7 +116,8 @@ def _metric_columns(metric: Json, rank: int, second: int, results: Json) -> Iter
 
 def _metric_cell(summary: Json, part: str) -> str:
     """The best value of a run that diverged is marked, because the column of last values may be hidden."""
-    return value(summary[part]) + (", then nan" if summary["last"] is None and summary[part] is not None else "")
+    diverged = ", then nan" if summary["last"] is None and summary[part] is not None else ""
+    return value(summary[part]) + diverged + INCOMPLETE * ("incomplete" in summary)
 
 
 def value(number: float | None) -> str:
@@ -151,6 +152,8 @@ def _summary(results: Json, hidden: Sequence[str], array: str | None) -> Iterato
         yield f"all runs have {assignments(results['common_params'])}"
     if results["best"]:
         yield winner(results)
+    if note := results.get("best_note"):
+        yield note
     if hidden:
         names = [name for name in hidden if name.removeprefix("last ") == name or name[5:] not in hidden]
         more = f" and {len(names) - MOST_NAMED:,} more" if len(names) > MOST_NAMED else ""

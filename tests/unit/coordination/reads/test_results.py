@@ -9,10 +9,12 @@ from pathlib import Path
 
 import pytest
 
+from coordination import job_warnings
 from coordination.causes import STOPPED_EARLY
 from coordination.errors import InvalidInput
 from coordination.jobs import result_rows
 from coordination.queue import commands as c
+from coordination.queue.file_table import Outputs
 from coordination.reads import results, runs
 from coordination.reads.reader import QueueReader
 from p2p.cli.output import results as output
@@ -127,9 +129,37 @@ def test_live_metrics_count_only_while_the_job_is_running(queue: Stored) -> None
     assert queue.read("j")[0][0]["metrics"] == {"val": {"last": 2, "min": 1, "max": 4, "step": 9}}
 
 
+def test_run_has_what_the_warnings_and_the_outputs_of_its_job_say(queue: Stored) -> None:
+    errors = {
+        "whole": None,
+        "cut": f"{job_warnings.METRICS}the last values are missing, because reading took over 60 s",
+        "again": f"{job_warnings.CHECKPOINT_LOST}because of a loss; {job_warnings.OUTPUT_ABSENT}'best.pt'",
+        "gone": None,
+        "empty": None,
+    }
+    queue.submit(*map(new_job, errors))
+    queue.claim(*errors)
+    for id, error in errors.items():
+        outputs = None if id == "empty" else Outputs("0" * 64, 5, 1).packed()
+        done = c.AttemptDone(id, 1, "w1", True, None, error, 0, True, 1, "exit", outputs=outputs)
+        queue.apply(c.Finish(queue.now, (done._replace(metrics=b'{"val":[2,1,4,9,1]}'),)))
+    queue.apply(c.DeleteFiles(queue.now, ("gone",), "by hand"))
+    found = [
+        (one["outputs"], one["restarted"], "incomplete" in one["metrics"]["val"]) for one in queue.read(*errors)[0]
+    ]
+    assert found == [
+        ("stored", False, False),
+        ("stored", False, True),
+        ("partial", True, False),
+        ("deleted", False, False),
+        ("none", False, False),
+    ]
+
+
 def run(number: int, params: dict | None = None, state: str = "completed", **series: list) -> dict:
     metrics = {name: summary(values) for name, values in series.items()}
     fields = {"id": f"r{number}", "number": number, "name": None, "state": state, "stopped_early": False, "attempts": 1}
+    fields |= {"restarted": False, "outputs": "stored"}
     return fields | {"params": params or {}, "metrics": metrics, "duration_seconds": 9 - number, "gpu_hours": 0}
 
 
@@ -188,10 +218,14 @@ def test_descending_order_uses_the_highest_value() -> None:
 
 
 def test_page_reports_the_totals_of_all_runs() -> None:
-    found = page(SWEEP, "val", offset=2, limit=2)
+    found = page(SWEEP, "val:min", offset=2, limit=2)
     assert (order(found), found["total"], found["best"]["id"]) == ("41", 5, "r2")
     assert found["counts"] == {"pending": 1, "completed": 3, "failed": 1}
-    assert found["warnings"] == ["r1 was passed over, because its last val is NaN or infinite"]
+    assert found["warnings"] == [
+        "r1 was passed over, because its last val is NaN or infinite",
+        "r2, r4 tie for the lowest val (2), and r2 wins only because it is the first",
+        "r3 has a lower val (1), but was left out because it failed",
+    ]
     assert page([run(1, val=[1]), run(2)], "val")["warnings"] == ["no value of val in 1 of 2 completed runs"]
 
 
@@ -219,6 +253,48 @@ def test_stopped_or_diverged_run_is_the_best_only_without_a_better_kind_of_run()
 def test_winner_has_a_warning_if_another_of_its_metrics_ended_as_nan() -> None:
     found = page([run(1, acc=[9, 5], loss=[1, None]), run(2, acc=[8], loss=[2])], "acc:max")
     assert found["warnings"] == ["r1 may have diverged, because its last loss is NaN or infinite"]
+
+
+GOOD, POOR = run(1, val=[5, 1]), run(2, val=[5, 2])
+CUT = POOR | {"metrics": {"val": summary([5, 2]) | {"incomplete": "the last values were not read"}}}
+
+
+@pytest.mark.parametrize(
+    ("some", "sort", "warning"),
+    [
+        ([GOOD, POOR], "val", None),
+        ([GOOD, run(2, val=[1, 9, 2])], "val", "all 2 runs tie for the lowest val (1), and r1 wins only"),
+        ([GOOD, run(2, val=[1]) | {"stopped_early": True}], "val", None),
+        ([GOOD, CUT], "val", "val are incomplete in r2 (the last values were not read), so the best run may be"),
+        ([GOOD, CUT], None, "the values of val are incomplete in r2 (the last values were not read)"),
+        ([GOOD | {"restarted": True}, POOR], "val", "r1 did not resume from its checkpoint"),
+        ([GOOD, POOR | {"restarted": True, "outputs": "deleted"}], "val", None),
+        ([GOOD | {"outputs": "deleted"}, POOR], "val", "be fetched; the best run with all its outputs is r2 (2)"),
+        ([GOOD | {"outputs": "partial"}], "val", "some outputs of r1 are missing or incomplete"),
+        ([GOOD | {"outputs": "none"}, POOR], "val", "r1 left no outputs"),
+        ([GOOD | {"outputs": "none"}, POOR | {"outputs": "none"}], "val", None),
+        ([GOOD | {"state": "running"}, POOR], "val", "r1 has a lower val (1), but was left out because it has not"),
+        ([GOOD, POOR | {"state": "failed"}], "val", None),
+        ([run(1, x=[1, 9]), run(2, x=[2, 8, 7.9])], "x", "most runs end near their highest value; for the highest"),
+        ([run(1, x=[1, 9])], "x:min", None),
+        ([run(1, loss=[1, 9])], "loss", None),
+        ([run(1, elo=[9])], "elo:last", "its name suggests that higher is better; for the highest, use elo:last:max"),
+    ],
+)
+def test_doubt_about_the_best_run_is_a_warning(some: list[dict], sort: str | None, warning: str | None) -> None:
+    found = page(some, sort)["warnings"]
+    assert [warning in one for one in found if warning] == [True] if warning else not found, found
+
+
+def test_incomplete_values_are_marked_in_the_table() -> None:
+    table = output.table(page([GOOD, CUT]), 42, all_metrics=False)[0]
+    assert [row[2] for row in table.rows] == ["1", "2 (incomplete)"]
+
+
+def test_note_names_the_best_run_by_last_values_if_that_is_another() -> None:
+    note = "r1 ended at 4; if the program keeps only its last model, use val:last, which chooses r2 (2)"
+    assert note in output.table(page([run(1, val=[9, 1, 4]), POOR], "val"), 200, all_metrics=False)
+    assert page([run(1, val=[9, 1, 1.5]), POOR], "val")["best_note"] is None
 
 
 def test_divergence_is_visible_without_the_column_of_last_values() -> None:
