@@ -53,6 +53,7 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
     "Finish": {"inherits": 2, "gang_warnings": 7, "late_outputs": SNAPSHOTS},
     "PutFiles": {"user": TEAMS, "only_own": TEAMS},
     "DropFiles": {"user": TEAMS, "only_own": TEAMS},
+    "ReachRungs": {"is_guessed": RESUMING, "trend": RESUMING},
     "NewJob": {"files": FILES},
     "AttemptDone": {"outputs": FILES, "saved": FILES, "metrics": METRICS},
 }
@@ -314,6 +315,8 @@ class ReachRungs:
     metric: str
     highest: bool
     factor: int
+    is_guessed: bool = False  # nothing says that lower is better, so the job passes while its array's curves rise
+    trend: float | None = None  # of the job's curve up to the last of `values`; see `direction.trend`
 
 
 @dataclass(frozen=True, slots=True)
