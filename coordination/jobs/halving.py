@@ -10,10 +10,12 @@ a rung is compared with the runs that reached it earlier, and continues only if 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
-from coordination.jobs.objective import Objective, check_direction
+from coordination.jobs import direction
+from coordination.jobs.metric_patterns import misspelled
+from coordination.jobs.objective import Notation, Objective, check_direction
 
 # Many programs report once before they train, which is too early to compare them. The rungs 2, 6, 18, 54, … are also
 # rare as a number of epochs, so runs are seldom stopped at their last report.
@@ -29,6 +31,30 @@ class Halving(NamedTuple):
     objective: Objective
     after: int = AFTER  # the first rung
     factor: int = FACTOR  # the ratio between rungs; one in this many runs passes each
+    has_direction: bool = True
+
+    @property
+    def is_disabled(self) -> bool:
+        """Whether the name of the metric contradicts the default direction, so that no run may be stopped."""
+        return not self.has_direction and direction.by_name(self.objective.metric) == "max"
+
+    @property
+    def is_guessed(self) -> bool:
+        """Whether only the curves can confirm or contradict the default direction."""
+        return not self.has_direction and direction.by_name(self.objective.metric) is None
+
+    def stops_nothing(self, why: str) -> str:
+        """The warning that the default direction is contradicted."""
+        metric = self.objective.metric
+        return (
+            f"early stopping stops no run, because no direction was given and {why}; "
+            f"submit with {metric}:max if higher is better, or with {metric}:min"
+        )
+
+    def about_name(self) -> list[str]:
+        """The warning for a rule that `is_disabled`."""
+        why = f"the name {self.objective.metric} suggests that higher is better"
+        return [self.stops_nothing(why)] if self.is_disabled else []
 
     def rungs(self, reports: int) -> Iterator[int]:
         """The rungs that a run has reached with this many reports."""
@@ -53,7 +79,8 @@ def parse(text: str) -> Halving:
         options[name] = int(value)
     if "," in text or "=" in text:
         raise ValueError("must be one metric and then its options, such as val_loss or acc:max,after=5,factor=2")
-    return Halving(Objective.parse(text), **options)
+    has_direction = Notation.parse(text).direction is not None
+    return Halving(Objective.parse(text), options.get("after", AFTER), options.get("factor", FACTOR), has_direction)
 
 
 def check(text: str) -> None:
@@ -61,6 +88,13 @@ def check(text: str) -> None:
     if parse(text).objective.last:
         raise ValueError("compares the best values so far, so write the metric without :last")
     check_direction(text.partition(",")[0])
+
+
+def warnings(text: str, patterns: Collection[str]) -> list[str]:
+    """The warnings for the submission of a valid value. `patterns` are the names in the job's field `metrics`."""
+    rule = parse(text)
+    typos = misspelled("stop_early", rule.objective.metric, patterns)
+    return [*typos, *(f"stop_early: {warning}" for warning in rule.about_name())]
 
 
 def survivors(runs: int, factor: int) -> int:

@@ -25,7 +25,6 @@ from coordination.jobs.job import IDLE_SECONDS, MAX_BATCH_JOBS, MAX_JOB_BYTES, J
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.lane import ONE_CPU, LaneKey, beside_files, lane_text, with_features
 from coordination.jobs.locality import environment_tag, url_tag
-from coordination.jobs.metric_patterns import misspelled
 from coordination.jobs.names import NameIndex
 from coordination.jobs.validation import first_problem, join
 from coordination.leader.alike import OWN, Pattern, pattern_of
@@ -168,7 +167,7 @@ class Submission:
         values["env"] = {**self._env, **kind.env, **spec.env}
         values["command"] = kinds.command(spec, name) if grid is None else grid.command(values["env"])
         if spec.stop_early is not None:
-            self._warn(misspelled("stop_early", halving.parse(spec.stop_early).objective.metric, spec.metrics))
+            self._warn(halving.warnings(spec.stop_early, spec.metrics))
         if spec.notify:
             self.notify[values["user"], tuple(spec.notify)] = None
         for variable, secret in spec.secrets.items():

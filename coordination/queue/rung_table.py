@@ -2,6 +2,9 @@
 
 A job has one row for each rung, whichever attempt reached it first, so repeated reports change nothing. A row with a
 `reason` stops the job. That decision also holds for its later attempts. See `coordination.jobs.halving` for the rule.
+
+If the direction of the metric is only a guess, a job also has a row with 0 `reports`, whose value is the trend of its
+curve. No job is stopped while the trends of its array rise (`coordination.jobs.direction`).
 """
 
 from __future__ import annotations
@@ -10,12 +13,16 @@ from collections.abc import Callable
 from typing import Any
 
 from coordination.causes import STOPPED_EARLY_REASON
-from coordination.jobs import halving
+from coordination.jobs import direction, halving
 from coordination.queue import commands as c
 from coordination.queue.arrays import Array, ArrayTable
 
 MOST_COMPARED = 1_000  # members, so that the work of an entry is bounded
 _EARLIER = "SELECT value FROM rungs WHERE reports = ? AND seq > ? AND seq <= ? ORDER BY seq DESC LIMIT ?"
+_VOTES = (
+    "SELECT value, (SELECT max(reports) FROM rungs own WHERE own.seq = rungs.seq) FROM rungs "
+    "WHERE reports = 0 AND seq > ? AND seq <= ? ORDER BY seq DESC LIMIT ?"
+)
 _COUNT_STOPPED = (
     "SELECT count(*) FROM jobs INDEXED BY jobs_by_state "
     "WHERE state = 'completed' AND seq > ? AND seq <= ? AND reason GLOB ?"
@@ -32,14 +39,34 @@ def reach(run: Run, arrays: ArrayTable, command: c.ReachRungs) -> bool:
     if stop_reason(run, seq) is not None:
         return True
     known = {rung["reports"] for rung in of_job(run, seq)}
+    if command.trend is not None and any(rung.reports > max(known, default=0) for rung in command.values):
+        run("INSERT OR REPLACE INTO rungs VALUES (?,0,?,NULL)", (seq, command.trend))
     for reports, value in command.values:
         if reports not in known:
             known.add(reports)
             reason = _judge(run, array, reports, value, command)
-            run("INSERT INTO rungs VALUES (?,?,?,?)", (seq, reports, value, reason))
-            if reason is not None:
-                return True
+            run("INSERT INTO rungs VALUES (?,?,?,NULL)", (seq, reports, value))
+            if reason is None or (
+                command.is_guessed and direction.votes_for_rising(_votes(run, array.seq, array.size))
+            ):
+                continue
+            run("UPDATE rungs SET reason = ? WHERE seq = ? AND reports = ?", (reason, seq, reports))
+            return True
     return False
+
+
+def _votes(run: Run, array_seq: int, size: int) -> list[direction.Vote]:
+    return [direction.Vote(*row) for row in run(_VOTES, (array_seq, array_seq + size, MOST_COMPARED))]
+
+
+def warnings(run: Run, array_seq: int, size: int, stop_early: str) -> list[str]:
+    """For the record of an array: why none of its members is stopped."""
+    rule = halving.parse(stop_early)
+    votes = _votes(run, array_seq, size) if rule.is_guessed else []
+    if not direction.votes_for_rising(votes):
+        return rule.about_name()
+    rising = sum(vote.trend > 0 for vote in votes)
+    return [rule.stops_nothing(f"{rule.objective.metric} rises in {rising:,} of {len(votes):,} runs")]
 
 
 def _judge(run: Run, array: Array, reports: int, value: float | None, command: c.ReachRungs) -> str | None:
@@ -70,7 +97,7 @@ def forget_stop(run: Run, seq: int) -> None:
 
 def of_job(run: Run, seq: int) -> list[dict[str, Any]]:
     """The rungs that a job has reached, as its record shows them."""
-    rows = run("SELECT reports, value, reason IS NULL FROM rungs WHERE seq = ? ORDER BY reports", (seq,))
+    rows = run("SELECT reports, value, reason IS NULL FROM rungs WHERE seq = ? AND reports ORDER BY reports", (seq,))
     return [{"reports": reports, "value": value, "passed": bool(passed)} for reports, value, passed in rows]
 
 

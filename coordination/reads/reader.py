@@ -284,6 +284,8 @@ class QueueReader:
         members = self._members(id)
         warnings = [*self._member_warnings(id, *members), *self._failure_hints(*members)]
         warnings += self.files.superseded_inputs(record)
+        if record["stop_early"]:
+            warnings += rung_table.warnings(self._execute, record["number"], record["count"], record["stop_early"])
         record |= self.files.deletion(members[0])
         return {**record, "left": self.files.left_between(*members), "warnings": warnings}
 
