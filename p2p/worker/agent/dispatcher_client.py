@@ -48,7 +48,7 @@ class LeaderDispatcher(Protocol):
     def keep(self, worker: str, saved: tuple[Began, ...]) -> Awaitable[None]: ...
     def send_metrics(self, items: Sequence[LiveMetrics]) -> Awaitable[None]: ...
     def offer_snapshots(self, offers: Sequence[SnapshotOffer]) -> Awaitable[SnapshotReceipt]: ...
-    def reach_rungs(self, job: str, attempt: int, values: Sequence[Rung]) -> Awaitable[bool]: ...
+    def reach_rungs(self, job: str, attempt: int, values: Sequence[Rung], trend: float) -> Awaitable[bool]: ...
     def describe(self, keys: list[Key]) -> Awaitable[dict[Key, dict[str, Any]]]: ...
     def secrets_of(self, job: str, attempt: int, worker: str) -> Awaitable[SecretValues]: ...
     def finish(self, items: tuple[AttemptDone, ...]) -> Awaitable[list[Refused | None]]: ...
@@ -160,11 +160,11 @@ class DispatcherClient:
             return
         await self._call("logs", {"worker": worker, "root": root, "items": list(items)}, FINISH_SECONDS)
 
-    async def reach_rungs(self, job: str, attempt: int, values: Sequence[Rung]) -> bool:
+    async def reach_rungs(self, job: str, attempt: int, values: Sequence[Rung], trend: float) -> bool:
         """See `rung_keeper.reach_rungs`."""
         if self._local.leads:
-            return await reach_rungs(self._local, job, attempt, values)
-        body = {"job": job, "attempt": attempt, "values": list(values)}
+            return await reach_rungs(self._local, job, attempt, values, trend)
+        body = {"job": job, "attempt": attempt, "values": list(values), "trend": trend}
         return bool((await self._call("rungs", body, FINISH_SECONDS)).get("stop"))
 
     async def describe(self, keys: list[Key]) -> dict[Key, dict[str, Any]]:
@@ -403,7 +403,7 @@ async def _logs(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
 
 async def _rungs(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
     values = [Rung(*one) for one in body["values"]]
-    return {"stop": await reach_rungs(dispatcher, str(body["job"]), int(body["attempt"]), values)}
+    return {"stop": await reach_rungs(dispatcher, str(body["job"]), int(body["attempt"]), values, body.get("trend"))}
 
 
 async def _describe(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 
 from coordination.causes import STOPPED_EARLY
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.jobs import halving
+from coordination.jobs import direction, halving
 from coordination.leader.leases import Notice
 from coordination.queue.commands import Rung
 from p2p.raft.driver import Overloaded
@@ -74,8 +74,8 @@ class EarlyStops:
         """An attempt that has exited is followed to its last value, which still counts for the other members."""
         watched = list(self._watched.values())
         try:
-            for one, rungs in await asyncio.to_thread(_new_rungs, watched):
-                one.lost = await self._dispatcher.reach_rungs(*one.job.key, rungs)
+            for one, rungs, trend in await asyncio.to_thread(_new_rungs, watched):
+                one.lost = await self._dispatcher.reach_rungs(*one.job.key, rungs, trend)
                 one.answered = rungs[-1].reports if rungs else 0
         except (Refused, OutcomeUnknown, Overloaded) as error:
             log.info("rungs will be reported again: %s", error)
@@ -94,14 +94,15 @@ class EarlyStops:
         return time.monotonic() >= loser.stop_by or not self._is_saving(loser.job)
 
 
-def _new_rungs(watched: list[_Watched]) -> list[tuple[_Watched, list[Rung]]]:
+def _new_rungs(watched: list[_Watched]) -> list[tuple[_Watched, list[Rung], float]]:
     """What to report, best values first: a poor run passes a rung if it is judged before the others. Blocks."""
     news = []
     for one in (one for one in watched if not one.lost):
         points, one.is_complete = one.read()
         rungs = rungs_of(one.rule, points, is_retry=one.job.attempt > 1, beyond=one.answered)
         if rungs or one.answered < 0:
-            news.append((one, rungs))
+            reached = points[: rungs[-1].reports] if rungs else []
+            news.append((one, rungs, direction.trend([point.value for point in reached])))
     return sorted(news, key=lambda new: [new[0].rule.objective.rank(rung.value) for rung in new[1]])
 
 

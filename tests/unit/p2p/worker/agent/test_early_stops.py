@@ -54,13 +54,14 @@ class Worker:
     def __init__(self, folder):
         self.folder, self.has_leader, self.losers, self.sent, self.stopped = folder, True, set(), [], set()
         self.metrics = MetricWatch(SimpleNamespace(jobs={}), self)
-        self.saving = set()
+        self.saving, self.trends = set(), {}
         self.stops = EarlyStops(self.metrics, self, self.stop, lambda job: job.id in self.saving)
 
-    async def reach_rungs(self, job, attempt, values):
+    async def reach_rungs(self, job, attempt, values, trend):
         if not self.has_leader:
             raise Refused(503, "no leader is known")
         self.sent.append((job, values))
+        self.trends[job] = trend
         return job in self.losers
 
     async def stop(self, notices):
@@ -100,6 +101,12 @@ async def test_rungs_wait_for_a_leader_and_are_then_sent_once_with_the_best_firs
     await worker.stops.poll()
     await worker.stops.poll()
     assert (worker.sent, worker.stopped) == ([("good", [(2, 1)]), ("poor", [(2, 8)])], {"poor"})
+
+
+async def test_trend_covers_the_reports_up_to_the_rung(worker):
+    worker.start("a", 1, 2, 0, 0, 0)
+    await worker.stops.poll()
+    assert worker.trends == {"a": 0.5}
 
 
 async def test_save_in_progress_delays_the_stop_for_at_most_the_grace_period(worker):
