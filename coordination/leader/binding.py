@@ -14,11 +14,12 @@ from typing import Any
 from coordination import job_warnings
 from coordination.jobs.indexes import MAX_ARRAY_BYTES
 from coordination.jobs.job import FINISHED, MAX_JOB_BYTES
-from coordination.jobs.objective import Objective
+from coordination.jobs.objective import Notation, Objective
 from coordination.leader.batches import entry_slices
 from coordination.leader.operator_orders import OrderedQueue
 from coordination.queue import commands as c
 from coordination.queue import deleted_files, specs
+from coordination.reads import choice
 from coordination.reads.reader import QueueReader
 from coordination.reads.sources import Unbound
 
@@ -148,15 +149,18 @@ class _Sources:
 
     def _best(self, array: JsonObject, best: str) -> JsonObject:
         goal, size, completed = Objective.parse(best), array["count"], array["counts"]["completed"]
-        runs = self._reader.metrics.candidates(array["id"])
-        if (found := goal.best(runs)) is None:
-            names = sorted({name for run in runs for name in run.metrics})
+        members = self._reader.runs.members(array["id"])
+        runs = [run for run in members if run["state"] == "completed"]
+        if (found := choice.choose(goal, members)) is None:
+            names = sorted({name for run in runs for name in run["metrics"]})
             known = f"they have {job_warnings.first_of(names)}" if names else "they have no metrics"
             known = "it ended as NaN or infinite" if goal.metric in names else known
             raise NoFiles(f"no completed member of {array['id']} has a value of {goal.metric!r}; {known}")
-        record = self._record(found.id)
+        record = self._record(found.run["id"])
         chosen = _placed({"": record}) | {"member": record["id"], "params": record["params"], "score": found.score}
-        ranked, warnings = len(runs) - found.unscored, found.notes
+        chosen |= {"note": found.note} if found.note else {}
+        ranked, warnings = len(runs) - found.unscored, found.warnings
+        warnings += [] if Notation.parse(best).direction else choice.about_direction(goal, members)
         if ranked < size:
             left_out = {
                 "did not complete": size - completed,
@@ -166,7 +170,7 @@ class _Sources:
             why = " and ".join(f"{n:,} {what}" for what, n in left_out.items() if n)
             warnings = [f"is the best of only {ranked:,} of {size:,} members, because {why}", *warnings]
         elif warnings:
-            warnings = [f"is from {found.id}", *warnings]
+            warnings = [f"is from {record['id']}", *warnings]
         if warnings:
             chosen["warning"] = "; ".join(warnings)
         return chosen

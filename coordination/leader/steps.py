@@ -14,7 +14,7 @@ from coordination.errors import InvalidInput, not_owner
 from coordination.jobs.indexes import parse
 from coordination.jobs.job import JobSpec
 from coordination.jobs.metric_patterns import misspelled
-from coordination.jobs.objective import Objective
+from coordination.jobs.objective import Objective, doubted
 from coordination.jobs.output_paths import contains
 from coordination.jobs.sources import MAX_FOLDERS, is_in_place
 from coordination.jobs.validation import join
@@ -121,6 +121,7 @@ class Steps:
         else:
             patterns = reader.sources.patterns(source["job"])
         self.warnings += misspelled(field, Objective.parse(source["best"]).metric, patterns)
+        self.warnings += doubted(field, source["best"])
 
     def _in_batch(self, dep: str) -> int | None:
         """The position of the job that ``#n`` names."""

@@ -95,11 +95,12 @@ class ReceivedSource(TypedDict):
     member: NotRequired[Annotated[str, says("id of the best member")]]
     params: NotRequired[Annotated[dict[str, Any], says("params of the best member")]]
     score: NotRequired[Annotated[float, says("the value by which it was chosen")]]
+    note: NotRequired[Annotated[str, says("which member is the best by its last value, if that is another")]]
     trees: NotRequired[
         Annotated[dict[str, dict[str, str]], says("roots of the outputs, by subfolder (or the empty string) and rank")]
     ]
     rank_folders: NotRequired[Annotated[bool, says("whether each rank's files are also below `rank-N`")]]
-    warning: NotRequired[Annotated[str, says("why some members of the array were left out")]]
+    warning: NotRequired[Annotated[str, says("why members were left out, and doubts about the best one")]]
 
 
 # `from` is a keyword, so it cannot be declared in a class.

@@ -126,9 +126,9 @@ async def test_best_member_is_chosen_among_those_that_completed(
     got = record["from"]["model"]
     assert (got["member"], got["params"], got["score"]) == (f"{source}.{index}", {"lr": str(index)}, score)
     assert got["trees"] == {"": {"0": root_of(f"{source}.{index}")}}
-    assert record["warnings"] == [
+    assert record["warnings"][0].startswith(
         "its inputs: 'model' is the best of only 3 of 5 members, because 1 did not complete and 1 had no value of val"
-    ]
+    )
 
 
 async def test_failed_member_cancels_a_job_that_takes_all_unless_it_accepts_any_end(leader: Leader) -> None:
