@@ -6,6 +6,7 @@ import re
 from typing import Any
 
 from coordination import job_warnings
+from coordination.jobs.objective import Objective
 from coordination.wording import last_line, plain, span
 
 NO_CODE, CANCELLED, TOO_LATE = 120, 121, 124
@@ -91,6 +92,16 @@ def warning_lines(record: JsonObject) -> list[str]:
     """``warning: ID: …`` for each warning. Those of an array name their member already."""
     whose = "" if "counts" in record else f"{record['id']}: "
     return [plain(f"warning: {whose}{warning}") for warning in warnings(record)]
+
+
+def choices(record: JsonObject) -> list[str]:
+    """``'model' is from ID.3, which has the lowest val: 0.25``, for each best member that a job or an array took."""
+    lines = []
+    for path, one in (record.get("from") or {}).items():
+        if "member" in one:
+            goal, note = Objective.parse(one["best"]).in_words, f" ({one['note']})" if "note" in one else ""
+            lines.append(plain(f"{path!r} is from {one['member']}, which has the {goal}: {one['score']:g}{note}"))
+    return lines
 
 
 def _split(record: JsonObject) -> job_warnings.Split:

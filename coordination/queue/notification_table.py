@@ -11,6 +11,8 @@ import json
 from collections.abc import Callable, Collection, Iterable
 from typing import Any, NamedTuple
 
+import msgpack
+
 from coordination.events import Event
 from coordination.events import EventType as E
 from coordination.jobs import notify
@@ -149,9 +151,18 @@ class NotificationReads:
         """The newest notifications of a user, newest first."""
         return self._rows("user = ? ORDER BY 1 DESC, 2 DESC, 3 DESC LIMIT ?", user, limit)
 
+    def _facts(self, seq: int, stored: str) -> dict[str, Any]:
+        """The stored facts, and the job's field `from` while it has a record."""
+        specs = [spec for (spec,) in self._run("SELECT spec FROM jobs WHERE seq = ?", (seq,))]
+        for (template,) in self._run("SELECT template FROM arrays WHERE seq = ?", (seq,)).fetchall():
+            specs.append(c.NewJob(*msgpack.unpackb(template, use_list=False)).spec)
+        return {**json.loads(stored), "from": json.loads(specs[0]).get("from", {}) if specs else {}}
+
     def _rows(self, condition: str, *values: Any) -> list[Notification]:
         rows = self._run(f"SELECT {_COLUMNS} FROM notifications WHERE {condition}", values)  # noqa: S608 - constants
         return [
-            Notification(at, seq, n, state, json.loads(facts), {to: tuple(how) for to, how in json.loads(sent).items()})
+            Notification(
+                at, seq, n, state, self._facts(seq, facts), {to: tuple(how) for to, how in json.loads(sent).items()}
+            )
             for at, seq, n, state, facts, sent in rows.fetchall()
         ]

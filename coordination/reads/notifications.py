@@ -34,7 +34,14 @@ def summary(one: Notification) -> str:
         text += f": {outcome.counts(facts)}" + (f" ({facts['reason']})" if facts["reason"] else "")
     elif facts["state"] in ("failed", "cancelled"):
         text += f": {masked_text(outcome.why(facts))[:MAX_REASON_CHARS]}"
-    return plain(text)
+    return plain("; ".join([text, *_choices(facts)]))
+
+
+def _choices(facts: dict[str, Any]) -> list[str]:
+    """The best members that a pipeline's step took, and the warnings about them."""
+    sources = facts.get("from", {}).items()
+    doubts = [f"warning: {path!r} {one['warning']}" for path, one in sources if "member" in one and "warning" in one]
+    return [masked_text(one)[:MAX_REASON_CHARS] for one in (*outcome.choices(facts), *doubts)]
 
 
 def next_step(one: Notification) -> str:

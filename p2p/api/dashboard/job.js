@@ -13,6 +13,7 @@ import { attemptOf, farBar, farOf, jobsPart, nameOf, readiness } from "./jobs.js
 import { logView } from "./logs.js";
 import { outputs } from "./outputs.js";
 import { pipelineOf } from "./pipeline.js";
+import { choiceOf } from "./results.js";
 import { answered } from "./source.js";
 import { now, refresh, state } from "./store.js";
 
@@ -325,7 +326,7 @@ function factsOf(job) {
     ["Packages", job.environment ?? ""],
     ["Setup", job.setup ?? ""],
     ["Inputs", Object.entries(job.inputs ?? {}).map(([path, one]) => `${path}: ${one.url ?? `${one.name}@${one.version || "next"}`}`).join(", ")],
-    ["From", Object.entries(job.from ?? {}).map(([path, one]) => `${path}: ${one.member ?? one.job}`).join(", ")],
+    ["From", Object.entries(job.from ?? {}).map(([path, one]) => `${path}: ${one.member ?? one.job}${choiceOf(one)}`).join(", ")],
     ["Publishes", job.published ? `${job.publish}@${job.published}` : (job.publish ?? "")],
     ["Outputs", (job.output_paths ?? []).join(", ")],
     ["Last snapshot", lastSnapshot(job)],

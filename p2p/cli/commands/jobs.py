@@ -191,6 +191,7 @@ def why(call: Call, id: Id) -> Answer:
     why += f"; {errors}" if (errors := _member_errors(client, record)) else ""
     data: JsonObject = {"id": record["id"], "state": record["state"], "user": record.get("user"), "why": why}
     lines: list[str | Table] = [show_jobs.line(f"{data['id']} is {data['state']}: {data['why']}")]
+    lines += [show_jobs.line(f"  {choice}") for choice in outcome.choices(record)]
     data["warnings"] = outcome.warnings(record)
     lines += [show_jobs.line(f"  warning: {warning}") for warning in data["warnings"]]
     if hint := show_jobs.stderr_hint(record):

@@ -235,6 +235,7 @@ def until_over(client: Client, ids: Sequence[str], within: float | None = None) 
     for record in records:
         ended = outcome.is_over(record)
         lines.append(outcome.sentence(record) if ended else f"{record['id']} is still {record['state']}")
+        lines += [f"{record['id']}: {choice}" for choice in outcome.choices(record)]
         lines += outcome.warning_lines(record)
     failed = [record["id"] for record in records if record.get("counts", {}).get("failed")]
     if failed:
@@ -273,6 +274,8 @@ def show_to_the_end(client: Client, id: str, within: float | None = None) -> Ans
         return Answer({"jobs": [record], "exit_code": outcome.TOO_LATE}, (), outcome.TOO_LATE)
     if record["state"] != "completed" or record.get("stopped_early"):
         say(outcome.sentence(record))
+    for choice in outcome.choices(record):
+        say(choice)
     for warning in outcome.warning_lines(record):
         say(warning)
     for files in show_jobs.files_left(record):

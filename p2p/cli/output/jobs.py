@@ -315,7 +315,7 @@ def _source(path: str, source: JsonObject) -> str:
         return text
     goal = Objective.parse(source["best"]).in_words
     score = f": {source['score']:g}" if "score" in source else ""
-    return f"{text} ({'; '.join(filter(None, [f'{goal}{score}', _named(source.get('params'))]))})"
+    return f"{text} ({'; '.join(filter(None, [f'{goal}{score}', _named(source.get('params')), source.get('note')]))})"
 
 
 def why(record: JsonObject, now: float) -> str:

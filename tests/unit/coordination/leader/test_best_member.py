@@ -11,8 +11,10 @@ import pytest
 
 from coordination.causes import STOPPED_EARLY
 from coordination.errors import InvalidInput
+from coordination.jobs import outcome
 from coordination.queue import commands as c
 from coordination.queue.file_table import Outputs
+from coordination.reads import notifications
 from tests.unit.coordination.leader.test_new_leader import leading
 from tests.unit.coordination.leader.test_pipelines import BEST, Leader, root_of
 from tests.unit.coordination.reads.test_metric_summaries import packed
@@ -46,6 +48,30 @@ async def test_diverged_or_stopped_member_is_not_the_best(leader: Leader, best: 
     [warning] = record["warnings"]
     assert f"{source}.1 was passed over, because its last val is NaN" in warning
     assert (f"p2pctl rerun {source}.2" in warning) == ("max" not in best)
+
+
+async def test_step_states_its_choice_and_has_the_warnings_of_the_results(leader: Leader) -> None:
+    source, job = await leader.post({"array": 2}, BEST | {"notify": "end"})
+    train(leader, f"{source}.1", 0, 9)
+    train(leader, f"{source}.2", 0, 5)
+    record = await leader.settled(job)
+    [choice], [warning] = outcome.choices(record), record["warnings"]
+    assert choice.startswith(f"'model' is from {source}.1, which has the lowest val: 0 ({source}.1 ended at 9; ")
+    assert "all 2 runs tie for the lowest val (0)" in warning
+    assert "for the highest, use val:max" in warning
+    leader.complete(job)
+    message = notifications.summary(*leader.reader.notifications.of_job(job, 1))
+    assert (choice in message, "all 2 runs tie" in message) == (True, True)
+
+
+async def test_name_that_contradicts_the_default_is_accepted_with_a_warning(leader: Leader) -> None:
+    jobs = [{"array": 2, "stop_early": "win_rate"}, {"from": {"m": {"job": "#0", "best": "win_rate"}}}]
+    bodies = [{"command": ["true"], **job} for job in jobs]
+    found = (await leader.dispatcher.submit(bodies, batch=True, key="", digest=""))["warnings"]
+    assert [one.partition(":")[0] for one in found if "win_rate:max" in one] == [
+        "jobs[0].stop_early",
+        "jobs[1].from.m.best",
+    ]
 
 
 async def test_stopped_source_without_outputs_is_named_as_the_cause(leader: Leader) -> None:
