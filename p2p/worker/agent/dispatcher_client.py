@@ -49,8 +49,8 @@ class LeaderDispatcher(Protocol):
     def keep(self, worker: str, saved: tuple[Began, ...]) -> Awaitable[None]: ...
     def send_metrics(self, items: Sequence[LiveMetrics]) -> Awaitable[None]: ...
     def offer_snapshots(self, offers: Sequence[SnapshotOffer]) -> Awaitable[SnapshotReceipt]: ...
-    def reach_rungs(self, job: str, attempt: int, values: Sequence[Rung]) -> Awaitable[bool]: ...
     def note_resume(self, job: str, attempt: int, arguments: Sequence[str], warnings: str) -> Awaitable[None]: ...
+    def reach_rungs(self, job: str, attempt: int, values: Sequence[Rung], trend: float) -> Awaitable[bool]: ...
     def describe(self, keys: list[Key]) -> Awaitable[dict[Key, dict[str, Any]]]: ...
     def secrets_of(self, job: str, attempt: int, worker: str) -> Awaitable[SecretValues]: ...
     def finish(self, items: tuple[AttemptDone, ...]) -> Awaitable[list[Refused | None]]: ...
@@ -162,11 +162,11 @@ class DispatcherClient:
             return
         await self._call("logs", {"worker": worker, "root": root, "items": list(items)}, FINISH_SECONDS)
 
-    async def reach_rungs(self, job: str, attempt: int, values: Sequence[Rung]) -> bool:
+    async def reach_rungs(self, job: str, attempt: int, values: Sequence[Rung], trend: float) -> bool:
         """See `rung_keeper.reach_rungs`."""
         if self._local.leads:
-            return await reach_rungs(self._local, job, attempt, values)
-        body = {"job": job, "attempt": attempt, "values": list(values)}
+            return await reach_rungs(self._local, job, attempt, values, trend)
+        body = {"job": job, "attempt": attempt, "values": list(values), "trend": trend}
         return bool((await self._call("rungs", body, FINISH_SECONDS)).get("stop"))
 
     async def note_resume(self, job: str, attempt: int, arguments: Sequence[str], warnings: str) -> None:
@@ -413,7 +413,7 @@ async def _logs(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
 
 async def _rungs(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
     values = [Rung(*one) for one in body["values"]]
-    return {"stop": await reach_rungs(dispatcher, str(body["job"]), int(body["attempt"]), values)}
+    return {"stop": await reach_rungs(dispatcher, str(body["job"]), int(body["attempt"]), values, body.get("trend"))}
 
 
 async def _resume(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
