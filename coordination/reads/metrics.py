@@ -8,10 +8,8 @@ from operator import itemgetter
 from typing import Any
 
 from config import json_text
-from coordination.causes import STOPPED_EARLY_REASON
 from coordination.jobs import metric_summary
 from coordination.jobs.metric_summary import READ_RESULT_BYTES, Summary
-from coordination.jobs.objective import Candidate
 from coordination.reads.curves import numbers_of
 
 # An attempt that was lost with its node has no result, and its newest snapshot has its summary.
@@ -22,7 +20,6 @@ _ATTEMPTS = (
     "AND NOT EXISTS (SELECT 1 FROM metrics WHERE seq = s.seq AND attempt >= s.attempt)"
 )
 _RESULTS = "SELECT seq, result FROM jobs WHERE seq BETWEEN ? AND ? AND length(result) <= ?"
-_COMPLETED = "SELECT seq, id, reason GLOB ? FROM jobs WHERE seq BETWEEN ? AND ? AND +state = 'completed' ORDER BY seq"
 _NUMBERS = "SELECT seq + 1, seq + size FROM arrays WHERE id = ?1 UNION ALL SELECT seq, seq FROM jobs WHERE id = ?1"
 
 
@@ -50,12 +47,6 @@ class MetricReads:
         return {
             seq: metric_summary.of_job(attempts[seq], results.get(seq, {})) for seq in sorted({*attempts, *results})
         }
-
-    def candidates(self, id: str) -> list[Candidate]:
-        """The completed members of an array, in the order of their indexes."""
-        numbers = self._numbers(id)
-        summaries, rows = self.between(*numbers), self._run(_COMPLETED, (f"{STOPPED_EARLY_REASON}*", *numbers))
-        return [Candidate(job, summaries.get(seq, {}), bool(is_stopped)) for seq, job, is_stopped in rows.fetchall()]
 
     def _numbers(self, id: str) -> tuple[int, int]:
         rows = list(self._run(_NUMBERS, (id,)))

@@ -102,8 +102,8 @@ def _new_rungs(watched: list[_Watched]) -> list[tuple[_Watched, list[Rung], floa
         points, one.is_complete, lacks_earlier = one.read()
         rungs = rungs_of(one.rule, points, lacks_earlier=lacks_earlier, beyond=one.answered)
         if rungs or one.answered < 0:
-            reached = points[: rungs[-1].reports] if rungs else []
-            news.append((one, rungs, direction.trend([point.value for point in reached])))
+            reached = _reports(points)[: rungs[-1].reports] if rungs else []
+            news.append((one, rungs, direction.trend([points[at].value for at in reached])))
     return sorted(news, key=lambda new: [new[0].rule.objective.rank(rung.value) for rung in new[1]])
 
 
@@ -111,7 +111,7 @@ def rungs_of(
     rule: halving.Halving, points: Sequence[Point], *, lacks_earlier: bool = False, beyond: int = 0
 ) -> list[Rung]:
     """The rungs that these values reach, each with the best value until then, or None if the run has diverged."""
-    reports = [at for at, point in enumerate(points) if not at or _is_progress(points[at - 1], point)]
+    reports = _reports(points)
     earlier = _reports_before([points[at] for at in reports[:2]]) if lacks_earlier else 0
     rungs = []
     for rung in rule.rungs(earlier + len(reports)):
@@ -119,6 +119,11 @@ def rungs_of(
             values = [point.value for point in points[: reports[rung - earlier - 1] + 1]]
             rungs.append(Rung(rung, float(min(values, key=rule.objective.rank)) if math.isfinite(values[-1]) else None))
     return rungs
+
+
+def _reports(points: Sequence[Point]) -> list[int]:
+    """The position of the first value of each report."""
+    return [at for at, point in enumerate(points) if not at or _is_progress(points[at - 1], point)]
 
 
 def _is_progress(before: Point, point: Point) -> bool:
