@@ -54,6 +54,7 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
     "PutFiles": {"user": TEAMS, "only_own": TEAMS},
     "DropFiles": {"user": TEAMS, "only_own": TEAMS},
     "ReachRungs": {"is_guessed": RESUMING, "trend": RESUMING},
+    "KeepSnapshots": {"by_attempt": RESUMING},
     "NewJob": {"files": FILES},
     "AttemptDone": {"outputs": FILES, "saved": FILES, "metrics": METRICS},
 }
@@ -150,6 +151,14 @@ class JobSnapshot(NamedTuple):
     attempt: int
     taken_ms: int
     members: tuple[bytes | None, ...]  # by rank: JSON, see `snapshot_table.Snapshot`; None for a member without files
+
+
+class SpareSnapshot(NamedTuple):
+    """The last snapshot of a job's earlier `attempt`, or else the job's snapshot number `n`."""
+
+    id: str
+    attempt: int
+    n: int
 
 
 class AttemptLog(NamedTuple):
@@ -285,10 +294,22 @@ class Finish:
 @dataclass(frozen=True, slots=True)
 class KeepSnapshots:
     """Records snapshots. Each is ignored if its job has completed or another attempt has been claimed; until then an
-    attempt that was given up still has the newest files."""
+    attempt that was given up still has the newest files. With `by_attempt`, the last snapshot of an attempt outlasts
+    those of later attempts (`attempt_snapshots`). The result lists the trees that the jobs have given up."""
 
     at_ms: int
     items: tuple[JobSnapshot, ...]
+    by_attempt: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class DropSnapshots:
+    """Drops snapshots to free space, but never the newest of a job. The result is as for `KeepSnapshots`. Needs the
+    level `RESUMING`."""
+
+    at_ms: int
+    items: tuple[SpareSnapshot, ...]
+    reason: str
 
 
 @dataclass(frozen=True, slots=True)
@@ -637,13 +658,13 @@ _COMMANDS = (
     Submit, Claim, Begin, Finish, Expire, Release, Cancel, Retry, Wake, Clear, Prune, ForgetWorkers,
     ClaimGang, MarkNode, RetryMany, PutSchedule, DropSchedule, RunSchedule, Lay, PutFiles, DropFiles, KeepSnapshots,
     KeepLogs, MarkJobs, DeleteFiles, ChangeAccess, Audit, Bind, ReachRungs,
-    SettleNotifications, NoteResume, RetryArray,
+    SettleNotifications, NoteResume, RetryArray, DropSnapshots,
 )  # fmt: skip
 Command = (
     Submit | Claim | Begin | Finish | Expire | Release | Cancel | Retry | Wake | Clear | Prune | ForgetWorkers
     | ClaimGang | MarkNode | RetryMany | PutSchedule | DropSchedule | RunSchedule | Lay | PutFiles | DropFiles
     | KeepSnapshots | KeepLogs | MarkJobs | DeleteFiles | ChangeAccess | Audit | Bind | ReachRungs
-    | SettleNotifications | NoteResume | RetryArray
+    | SettleNotifications | NoteResume | RetryArray | DropSnapshots
 )  # fmt: skip
 _TYPES: dict[str, type[Any]] = {kind.__name__: kind for kind in _COMMANDS}
 _ITEMS: dict[str, tuple[int, type[Any]]] = {
@@ -654,6 +675,7 @@ _ITEMS: dict[str, tuple[int, type[Any]]] = {
     "Finish": (1, AttemptDone),
     "Expire": (1, Lapse),
     "KeepSnapshots": (1, JobSnapshot),
+    "DropSnapshots": (1, SpareSnapshot),
     "KeepLogs": (1, AttemptLog),
     "ReachRungs": (1, Rung),
     "RunSchedule": (4, NewJob),

@@ -231,6 +231,7 @@ class QueueState:
             c.PutFiles: lambda _, command: self._files.put(command, self.now_ms),
             c.DropFiles: lambda _, command: self._files.drop(command),
             c.KeepSnapshots: self._on_keep_snapshots,
+            c.DropSnapshots: lambda _, command: self._snapshots.drop_spare(command),
             c.KeepLogs: lambda index, command: log_table.add(self._run, command),
             c.ReachRungs: lambda _, command: rung_table.reach(self._run, self._arrays, command),
             c.NoteResume: lambda _, command: resume_notes.add(self._run, command),
@@ -986,11 +987,13 @@ class QueueState:
                 self._files.save(row.seq, item.attempt, item.saved, self.now_ms)
         return returned
 
-    def _on_keep_snapshots(self, index: int, command: c.KeepSnapshots) -> None:
+    def _on_keep_snapshots(self, index: int, command: c.KeepSnapshots) -> list[str]:
+        given_up = set[str]()
         for item in command.items:
             row = self._row(item.id)
             if row is not None and row.attempt == item.attempt and row.state != S.COMPLETED:
-                self._snapshots.add(row.seq, item.attempt, item.taken_ms, item.members)
+                given_up |= self._snapshots.add(row.seq, item, by_attempt=command.by_attempt)
+        return sorted(given_up)
 
     def _was_lost_by(self, worker: str, row: _Row, *, claims: bool) -> bool:
         """Whether this job was requeued or failed only because this worker was silent. False for a gang, whose other

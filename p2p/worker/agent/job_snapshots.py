@@ -18,6 +18,7 @@ from typing import Any
 
 from coordination.causes import IDLE, STOPPED_EARLY
 from coordination.errors import OutcomeUnknown, Refused
+from coordination.leader.snapshot_warnings import NOT_KEPT, NOT_TAKEN
 from coordination.queue.commands import UNSPENT, Began
 from coordination.queue.snapshot_table import COMPLETED, FAILED, STOPPED
 from p2p.files.download import Unavailable
@@ -112,7 +113,7 @@ class JobSnapshots:
             if not task.cancelled() and (error := task.exception()) is not None:
                 log.error("the snapshots of job %s: %r", job.id, error, exc_info=error)
                 if (attempt := self._attempts.get(job.key)) is not None:
-                    attempt.copy_problem = f"snapshots have failed because of an internal error: {error!r}"
+                    attempt.copy_problem = f"{NOT_TAKEN}an internal error has occurred: {error!r}"
 
         self._tasks.add(task := asyncio.create_task(work, name=f"snapshots-of-{job.id}"))
         task.add_done_callback(ended)
@@ -192,7 +193,7 @@ class JobSnapshots:
             await attempt.copies.add(taken)
             attempt.copy_problem = ""
         except Unavailable as error:
-            attempt.copy_problem, attempt.watcher.is_wanted = f"the newest snapshot is not kept: {error}", True
+            attempt.copy_problem, attempt.watcher.is_wanted = f"{NOT_KEPT}{error}", True
         if attempt.copy_problem or attempt.job.nodes > 1:  # it may be long until a snapshot is recorded
             self._spawn(attempt.copies.discard_old(), attempt.job)
 
