@@ -69,9 +69,10 @@ def _forget(run: Callable[..., Any], seq: int, command: c.DeleteFiles) -> set[st
 
     saved = take("saved_files") | take("snapshot_trees")
     run("DELETE FROM snapshots WHERE seq = ?", (seq,))
+    run("DELETE FROM attempt_snapshots WHERE seq = ?", (seq,))
     if saved:  # a retry must not resume from a checkpoint.json whose files are gone
         run("UPDATE jobs SET checkpoint = NULL WHERE seq = ?", (seq,))
-    roots = saved | take("outputs")
+    roots = saved | take("outputs") | take("attempt_trees")
     if command.logs:
         roots |= take("stored_logs") - {EMPTY}
     if command.inputs:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple, Self
 
 from coordination.errors import Refused, not_owner
+from coordination.queue import attempt_snapshots
 from coordination.queue import commands as c
 
 _ROOT = re.compile(r"[0-9a-f]{64}")
@@ -164,8 +165,10 @@ class FileTable:
             for (n,) in self._run("SELECT n FROM snapshot_trees WHERE seq = ? AND root = ?", (seq, root)).fetchall():
                 for table in ("snapshots", "snapshot_trees"):
                     self._run(f"DELETE FROM {table} WHERE seq = ? AND n = ?", (seq, n))  # noqa: S608 - a constant
+            attempt_snapshots.forget_lost(self._run, seq, root)
 
     def forget_snapshots(self, seq: int) -> None:
+        attempt_snapshots.forget_completed(self._run, seq)
         for table in ("saved_files", "snapshots", "snapshot_trees"):
             self._run(f"DELETE FROM {table} WHERE seq = ?", (seq,))  # noqa: S608 - a constant
 

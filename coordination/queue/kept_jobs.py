@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from coordination.jobs.job import FINISHED
 from coordination.queue import commands as c
+from coordination.queue.attempt_snapshots import EARLIER_TREES
 from coordination.queue.dependencies import HELD
 
 PIN, UNPIN, FETCHED, WARN, UNWARN = "pin", "unpin", "fetched", "warn", "unwarn"
@@ -55,7 +56,8 @@ _WITH_FILES = (
 )
 # A tree that also has a name or is an input would stay if the job gave it up.
 _SIZES = (
-    "SELECT root, max(size) FROM (SELECT root, size FROM outputs WHERE seq = ?1 UNION ALL "
+    "SELECT root, max(size) FROM (SELECT root, size FROM outputs WHERE seq = ?1 UNION ALL "  # noqa: S608 - constants
+    f"SELECT t.root, t.size FROM {EARLIER_TREES} WHERE t.seq = ?1 UNION ALL "
     "SELECT t.value ->> 'root', t.value ->> 'size' FROM snapshots s, json_each(CAST(s.body AS TEXT)) t "
     "WHERE s.seq = ?1 AND t.type = 'object' AND t.value ->> 'root' IN (SELECT root FROM snapshot_trees r "
     "WHERE r.seq = ?1 AND (r.is_result OR (SELECT state FROM jobs WHERE seq = ?1) <> 'completed') "

@@ -97,6 +97,16 @@ CREATE TABLE IF NOT EXISTS snapshot_trees (
     PRIMARY KEY (seq, n, root)
 ) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS snapshot_trees_by_root ON snapshot_trees (root);
+CREATE TABLE IF NOT EXISTS attempt_snapshots (
+    seq INTEGER NOT NULL, attempt INTEGER NOT NULL, started_ms INTEGER NOT NULL, at_ms INTEGER NOT NULL, body TEXT,
+    dropped TEXT,
+    PRIMARY KEY (seq, attempt)
+) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS attempt_trees (
+    seq INTEGER NOT NULL, attempt INTEGER NOT NULL, root TEXT NOT NULL, size INTEGER NOT NULL,
+    PRIMARY KEY (seq, attempt, root)
+) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS attempt_trees_by_root ON attempt_trees (root);
 CREATE TABLE IF NOT EXISTS stored_logs (
     seq INTEGER NOT NULL, attempt INTEGER NOT NULL, worker TEXT NOT NULL, rank INTEGER NOT NULL, root TEXT NOT NULL,
     size INTEGER NOT NULL, at_ms INTEGER NOT NULL, final INTEGER NOT NULL,

@@ -149,6 +149,19 @@ CREATE TABLE snapshot_trees (
 ) WITHOUT ROWID;
 CREATE INDEX snapshot_trees_by_root ON snapshot_trees (root);
 
+-- The last snapshot of some attempts of each job (coordination/queue/attempt_snapshots). `body` is JSON, or NULL if the
+-- snapshot was `dropped` for that reason.
+CREATE TABLE attempt_snapshots (
+    seq INTEGER NOT NULL, attempt INTEGER NOT NULL, started_ms INTEGER NOT NULL, at_ms INTEGER NOT NULL, body TEXT,
+    dropped TEXT,
+    PRIMARY KEY (seq, attempt)
+) WITHOUT ROWID;
+CREATE TABLE attempt_trees (
+    seq INTEGER NOT NULL, attempt INTEGER NOT NULL, root TEXT NOT NULL, size INTEGER NOT NULL,
+    PRIMARY KEY (seq, attempt, root)
+) WITHOUT ROWID;
+CREATE INDEX attempt_trees_by_root ON attempt_trees (root);
+
 -- The logs and curves of attempts (coordination/queue/log_table). Many share a tree; `size` is the attempt's own part.
 CREATE TABLE stored_logs (
     seq INTEGER NOT NULL, attempt INTEGER NOT NULL, worker TEXT NOT NULL, rank INTEGER NOT NULL, root TEXT NOT NULL,

@@ -6,11 +6,13 @@ docs/internals/snapshots.md describes the trees and how long each is kept.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from itertools import groupby
 from operator import attrgetter
 from typing import Any, NamedTuple, Self
 
+from coordination.queue import attempt_snapshots
+from coordination.queue import commands as c
 from coordination.queue.file_table import KEPT, MAX_SAVED_NAME, Outputs
 
 # How the process had ended when a snapshot was taken. STOPPED: it was released, preempted or drained.
@@ -122,13 +124,15 @@ class SnapshotTable:
     def __init__(self, run: Callable[..., Any]) -> None:
         self._run = run
 
-    def add(self, seq: int, attempt: int, at_ms: int, members: Iterable[bytes | None]) -> None:
-        """Records a snapshot as the newest of its job, unless it is the newest already. `members` are in rank order."""
+    def add(self, seq: int, item: c.JobSnapshot, *, by_attempt: bool) -> set[str]:
+        """Records a snapshot as the newest of its job, unless it is the newest already. Returns the trees of the
+        snapshots that it displaces."""
+        _, attempt, at_ms, members = item
         bodies = {rank: body for rank, body in enumerate(members) if body is not None}
         new = {rank: Snapshot.unpacked(body) for rank, body in bodies.items()}
         newest = recorded(self._run, seq)[:1]
         if not new or (newest and (newest[0].attempt, newest[0].members) == (attempt, new)):
-            return
+            return set()
         n = self._run("SELECT coalesce(max(n), 0) + 1 FROM snapshots WHERE seq = ?", (seq,)).fetchone()[0]
         for rank, member in new.items():
             row = (seq, n, rank, attempt, at_ms, int(member.resumes), bodies[rank])
@@ -138,9 +142,30 @@ class SnapshotTable:
             self._run(
                 "INSERT OR IGNORE INTO snapshot_trees VALUES (?,?,?,?)", (seq, n, tree.root, int(tree in results))
             )
-        for table in ("snapshots", "snapshot_trees"):
-            self._run(f"DELETE FROM {table} WHERE seq = ? AND n <= ?", (seq, n - KEPT))  # noqa: S608 - a constant
         self._run("DELETE FROM saved_files WHERE seq = ?", (seq,))  # the snapshot contains what they were restored to
+        displaced = self._drop_up_to(seq, n - KEPT)
+        if by_attempt:
+            ended = [one for one in newest if one.attempt != attempt]  # it may be from before an upgrade
+            for one in (*ended, Recorded(attempt, at_ms, new)):
+                attempt_snapshots.note(self._run, seq, one.attempt, one.at_ms, one.as_json())
+            displaced |= attempt_snapshots.trim(self._run, seq)
+        return displaced
+
+    def drop_spare(self, command: c.DropSnapshots) -> list[str]:
+        dropped = set[str]()
+        query = "SELECT seq, (SELECT coalesce(max(n), 0) FROM snapshots WHERE seq = j.seq) FROM jobs j WHERE id = ?"
+        for id, attempt, n in command.items:
+            for seq, newest in self._run(query, (id,)).fetchall():
+                if attempt:
+                    dropped |= attempt_snapshots.drop(self._run, seq, attempt, command.reason)
+                elif n < newest:
+                    dropped |= self._drop_up_to(seq, n)
+        return sorted(dropped)
+
+    def _drop_up_to(self, seq: int, n: int) -> set[str]:
+        self._run("DELETE FROM snapshots WHERE seq = ? AND n <= ?", (seq, n))
+        rows = self._run("DELETE FROM snapshot_trees WHERE seq = ? AND n <= ? RETURNING root", (seq, n))
+        return {root for (root,) in rows}
 
     def to_restore(self, seq: int, *, has_checkpoint: bool) -> tuple[Recorded, ...]:
         """The snapshots for the next attempt, the newest first. `has_checkpoint`: it gets a ``checkpoint.json``.

@@ -9,14 +9,21 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+from coordination.queue.attempt_snapshots import EARLIER_TREES
 from coordination.queue.commands import NewJob
-from coordination.queue.snapshot_table import Snapshot
+from coordination.queue.snapshot_table import COMPLETED, Snapshot
 
 _SUMS = {
     "outputs": "SELECT seq, total(size) FROM (SELECT DISTINCT seq, root, size FROM outputs) GROUP BY seq",
     "logs": "SELECT seq, total(size) FROM stored_logs WHERE size > 0 GROUP BY seq",
     "snapshots": "SELECT seq, total(size) FROM saved_files JOIN jobs USING (seq) WHERE finished_ms IS NULL GROUP BY 1",
 }
+# Without the trees that count as the job's outputs or as its newest snapshot.
+_EARLIER = (
+    f"SELECT DISTINCT t.seq, t.root, t.size FROM {EARLIER_TREES} WHERE t.root NOT IN ("  # noqa: S608 - a constant
+    "SELECT root FROM outputs WHERE seq = t.seq UNION ALL SELECT root FROM snapshot_trees s WHERE seq = t.seq "
+    "AND (is_result OR j.state <> 'completed') AND n = (SELECT max(n) FROM snapshots WHERE seq = t.seq))"
+)
 _JOBS = (
     "SELECT seq, id, state, json_extract(CAST(spec AS TEXT), '$.name', '$.user') FROM jobs "
     "WHERE seq IN (SELECT value FROM json_each(?))"
@@ -74,8 +81,11 @@ def _parts(run: Callable[..., Any], tree_sizes: Mapping[str, int]) -> Iterator[t
     for seq, state, body in run(newest, ()).fetchall():
         snapshot = Snapshot.unpacked(body)
         published = {root for (root,) in run("SELECT root FROM outputs WHERE seq = ?", (seq,))}
-        trees = {snapshot.checkpoints} if state == "completed" else {snapshot.checkpoints, snapshot.outputs}
+        trees = {snapshot.checkpoints, snapshot.outputs}
+        if state == "completed":
+            trees = {snapshot.checkpoints} if snapshot.ending == COMPLETED else set()
         yield seq, "snapshots", sum(tree.size for tree in trees if tree is not None and tree.root not in published)
+    yield from ((seq, "snapshots", size) for seq, _, size in run(_EARLIER, ()))
     for root, size in tree_sizes.items():
         yield from ((seq, "inputs", size) for (seq,) in run(_UNNAMED_INPUTS, (root,)))
 

@@ -7,11 +7,13 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from coordination import job_warnings
-from coordination.queue import deleted_files, log_table
+from coordination.queue import attempt_snapshots, deleted_files, log_table
+from coordination.queue.attempt_snapshots import EARLIER_TREES
 from coordination.queue.file_table import owner_of
 from coordination.queue.snapshot_table import Recorded, recorded
 from coordination.reads import file_usage
 from coordination.reads.file_owners import FileOwners
+from coordination.reads.spare_snapshots import Spare, spare_snapshots
 
 
 class Version(NamedTuple):
@@ -77,6 +79,7 @@ _NEEDED = (
     "SELECT 1 FROM files WHERE root = ?1 UNION ALL SELECT 1 FROM outputs WHERE root = ?1 "  # noqa: S608 - constants
     "UNION ALL SELECT 1 FROM needed_files WHERE root = ?1 UNION ALL SELECT 1 FROM stored_logs WHERE root = ?1 "
     "UNION ALL SELECT 1 FROM saved_files s JOIN jobs j ON j.seq = s.seq WHERE s.root = ?1 AND j.finished_ms IS NULL "
+    f"UNION ALL SELECT 1 FROM {EARLIER_TREES} WHERE t.root = ?1 "
     f"UNION ALL SELECT 1 FROM {_SNAPSHOT_TREES} WHERE s.root = ?1 LIMIT 1"
 )
 # Each subquery reads its index in order, and only as far as the page needs.
@@ -89,6 +92,8 @@ _WANTED = (
     "UNION ALL SELECT * FROM (SELECT DISTINCT root, 0, 0 FROM stored_logs WHERE root > ?1 ORDER BY root LIMIT ?2) "
     "UNION ALL SELECT * FROM (SELECT DISTINCT s.root, 0, 0 FROM saved_files s JOIN jobs j ON j.seq = s.seq "
     "WHERE s.root > ?1 AND j.finished_ms IS NULL ORDER BY s.root LIMIT ?2) "
+    f"UNION ALL SELECT * FROM (SELECT DISTINCT t.root, 0, 0 FROM {EARLIER_TREES} "
+    "WHERE t.root > ?1 ORDER BY t.root LIMIT ?2) "
     f"UNION ALL SELECT * FROM (SELECT DISTINCT s.root, 0, 0 FROM {_SNAPSHOT_TREES} "
     "WHERE s.root > ?1 ORDER BY s.root LIMIT ?2)"
     ") GROUP BY root ORDER BY root LIMIT ?2"
@@ -169,8 +174,8 @@ class FileReads:
         ).fetchone()
         return {"jobs": row[0], "files": row[1] or 0, "size": row[2] or 0}
 
-    def saved_by(self, seq: int, *, completed: bool) -> dict[str, Any]:
-        """The fields ``snapshot`` and ``checkpoints`` in the record of job number `seq`."""
+    def saved_by(self, seq: int, attempt: int, *, completed: bool) -> dict[str, Any]:
+        """The fields about snapshots and checkpoints in the record of job number `seq`."""
         snapshots = recorded(self._run, seq)
         if completed:
             snapshots = [snapshot for snapshot in snapshots[:1] if snapshot.has_final_checkpoints]
@@ -179,7 +184,11 @@ class FileReads:
         return {
             "snapshot": snapshots[0].as_json() if snapshots else None,
             "checkpoints": [one.as_json() for one in saved],
+            **attempt_snapshots.fields_of(self._run, seq, attempt),
         }
+
+    def spare_snapshots(self) -> list[Spare]:
+        return spare_snapshots(self._run)
 
     def deletion(self, seq: int) -> dict[str, Any]:
         """The field ``files_deleted`` in the record of job or array number `seq`, if it has one."""

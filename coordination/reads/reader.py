@@ -256,7 +256,7 @@ class QueueReader:
             ]
         record["warnings"] += self.files.superseded_inputs(record)
         record["outputs"] = [{**left._asdict(), "ok": bool(left.ok)} for left in self.files.left_by(cast(int, row[0]))]
-        record |= self.files.saved_by(cast(int, row[0]), completed=record["state"] == "completed")
+        record |= self.files.saved_by(cast(int, row[0]), record["attempt"], completed=record["state"] == "completed")
         record |= self.files.deletion(cast(int, row[0]))
         if history:
             record["history"] = [

@@ -63,6 +63,7 @@ def _descriptions(db: apsw.Connection) -> dict[Any, Any]:
         ("stored_logs", "logs"),
         ("needed_files", "inputs"),
         ("saved_files", "checkpoint"),
+        ("attempt_trees", "earlier snapshot"),
         ("snapshot_trees", "snapshot"),
         ("outputs", "outputs"),
     )

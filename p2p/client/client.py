@@ -47,6 +47,7 @@ from p2p.client.run_calls import FOLDER, RAISED
 from p2p.client.watcher import Watcher
 from p2p.engines import exposure
 from p2p.files.job_changes import members_of
+from p2p.files.results import Choice
 from p2p.files.selection import Selection
 
 T = TypeVar("T")
@@ -434,6 +435,7 @@ class Client:
         include: str | Iterable[str] = (),
         exclude: str | Iterable[str] = (),
         checkpoints: bool = False,
+        attempt: int | None = None,
         overwrite: bool = False,
     ) -> Path:
         """Downloads a job's outputs, or its newest files if it has not completed, as ``p2pctl fetch`` does with the
@@ -441,7 +443,14 @@ class Client:
         stay as they are. Such files, and files that are not a final result, are reported as warnings of the logger
         ``p2p.client``."""
         selection = Selection(*([given] if isinstance(given, str) else given for given in (include, exclude)))
-        fetch(self.connection, _id(job), Path(into), selection, checkpoints=checkpoints, overwrite=overwrite)
+        fetch(
+            self.connection,
+            _id(job),
+            Path(into),
+            selection,
+            Choice(attempt, checkpoints=checkpoints),
+            overwrite=overwrite,
+        )
         return Path(into)
 
     def file(self, job: Named, path: str) -> bytes:

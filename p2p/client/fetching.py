@@ -28,10 +28,10 @@ log = logging.getLogger(__name__)
 
 
 def fetch(
-    connection: Connection, id: str, into: Path, selection: Selection, *, checkpoints: bool, overwrite: bool
+    connection: Connection, id: str, into: Path, selection: Selection, choice: Choice, *, overwrite: bool
 ) -> None:
     """Raises Unavailable and OSError."""
-    choice, nothing, had_files = Choice(checkpoints=checkpoints), list[Nothing](), False
+    nothing, had_files = list[Nothing](), False
     complete: list[FinalResult] = []
     for record in JobChanges(connection.get, id).all():
         folder = into if record["id"] == id else folder_of(record, into)
@@ -40,7 +40,7 @@ def fetch(
         if _fetch_job(connection, record, folder, choice, selection, complete, overwrite=overwrite):
             had_files = True
         else:
-            nothing.append(Nothing.of(record))
+            nothing.append(Nothing.of(record, choice.attempt))
     for body in request_bodies(complete, connection.address):
         connection.notify("/retention/fetched", body)
     for message, _ in why_nothing(nothing, choice):

@@ -2,7 +2,8 @@
 
 A job's result is the output of its completed attempt. Any other job has *partial* files: an attempt's published output
 or its snapshot, whichever is newer. They go to the same place as a result, which replaces them. Files requested with
-``--failed`` or ``--attempt`` go into a folder ``attempt-N`` instead.
+``--failed`` or ``--attempt`` go into a folder ``attempt-N`` instead. Of an earlier attempt that published nothing,
+``--attempt`` gives the last snapshot.
 """
 
 from __future__ import annotations
@@ -62,6 +63,7 @@ class Left(NamedTuple):
     skips_end: bool  # a snapshot is taken in place of what the attempt published at its end
     rank_folders: bool
     checkpoints: bool
+    is_replaced: bool = False  # the snapshot of an earlier attempt that was asked for
 
     @property
     def version(self) -> tuple[object, ...]:
@@ -83,6 +85,8 @@ class Left(NamedTuple):
     def origin(self, now: float) -> str:
         """``running; snapshot taken 4 s ago``."""
         age = "" if self.at is None else f" {span(max(now - self.at, 0))} ago"
+        if self.is_replaced:
+            return f"last snapshot of attempt {self.attempt}, taken{age}"
         what = f"snapshot taken{age}" if self.is_snapshot else f"attempt {self.attempt} ended{age}"
         return f"{self.state}; {what}"
 
@@ -108,7 +112,7 @@ def folder_of(record: JsonObject, folder: Path) -> Path:
 def left_by(record: JsonObject, into: Path, choice: Choice) -> Left | None:
     """The job's files to fetch, if any."""
     published = [] if choice.checkpoints else record.get("outputs") or []
-    snapshot = record.get("snapshot") or {}
+    snapshot = snapshot_of(record, choice.attempt)
     kind = "checkpoints" if choice.checkpoints else "outputs"
     taken = [Part(one["rank"], False, *_tree(one[kind])) for one in snapshot.get("members", ()) if one[kind]]
     attempt = _attempt(record, choice, [row["attempt"] for row in published] + [snapshot["attempt"] for _ in taken])
@@ -139,7 +143,14 @@ def left_by(record: JsonObject, into: Path, choice: Choice) -> Left | None:
         skips_end=skips_end,
         rank_folders=record.get("nodes", 1) > 1 and not record.get("output_paths") and not choice.checkpoints,
         checkpoints=choice.checkpoints,
+        is_replaced=bool(taken) and is_apart and attempt < record["attempt"],
     )
+
+
+def snapshot_of(record: JsonObject, attempt: int | None) -> JsonObject:
+    """The last snapshot of this earlier attempt if it is kept, or else the job's newest. Empty if there is none."""
+    earlier = (one for one in record.get("earlier_snapshots", ()) if one["attempt"] == attempt)
+    return next(earlier, record.get("snapshot") or {})
 
 
 def _tree(row: JsonObject) -> tuple[str, int, int]:
@@ -178,13 +189,18 @@ class Nothing(NamedTuple):
     output_paths: tuple[str, ...] = ()
     files_deleted: JsonObject | None = None
     stopped_early: bool = False
+    dropped: str | None = None  # why the snapshot of the requested attempt is not kept
 
     @classmethod
-    def of(cls, record: JsonObject) -> Nothing:
+    def of(cls, record: JsonObject, attempt: int | None = None) -> Nothing:
         has_left = bool(record.get("outputs") or record.get("snapshot"))
         output_paths = tuple(record.get("output_paths") or ())
         is_stopped = bool(record.get("stopped_early"))
-        return cls(record["id"], record["state"], has_left, output_paths, record.get("files_deleted"), is_stopped)
+        dropped = next(
+            (one["reason"] for one in record.get("dropped_snapshots", ()) if one["attempt"] == attempt), None
+        )
+        deleted = record.get("files_deleted")
+        return cls(record["id"], record["state"], has_left, output_paths, deleted, is_stopped, dropped)
 
 
 def why_nothing(jobs: Iterable[Nothing], choice: Choice) -> list[tuple[str, str]]:
@@ -201,6 +217,11 @@ def _why(job: Nothing, choice: Choice) -> tuple[str, str]:
         return f"{job.state}, but its files were {deletion(job.files_deleted)}", "see its record: p2pctl job {id}"
     if job.state != "completed" and (choice.completed or (choice.failed and not is_over)):
         return f"{job.state}, so it is skipped", "fetch its newest files with: p2pctl fetch {id}"
+    if job.dropped:
+        why = f"the last snapshot of attempt {choice.attempt} was dropped, because {job.dropped}"
+        return why, "see which attempts have files: p2pctl job {id}"
+    if choice.checkpoints and choice.attempt is not None:
+        return f"attempt {choice.attempt} has no snapshot of $P2P_CHECKPOINT_DIR", "see what it has: p2pctl job {id}"
     if choice.checkpoints:
         return f"{job.state}, and has no snapshot of $P2P_CHECKPOINT_DIR", "see what it has: p2pctl job {id}"
     if choice.attempt is not None:

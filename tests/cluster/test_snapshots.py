@@ -8,6 +8,7 @@ from urllib.parse import quote
 
 import pytest
 
+from p2p import Client
 from tests.support.documents import Page, activated
 from tests.support.nodes import QUICK, ClusterProcesses, wait_until
 
@@ -113,6 +114,7 @@ def test_a_declared_output_survives_its_machine_and_is_the_result(cluster):
     job.do(folder, "os.remove('out/old.pt'); os.remove('out/data'); write('out/model.pt', 'v2')")
     record = job.complete(folder)
     assert (job.file("out/model.pt"), job.file("out/old.pt"), record["warnings"]) == ("v2", None, [])
+    assert job.file("out/model.pt", "?attempt=1") == "v1"
     cluster.restore()
 
 
@@ -127,6 +129,7 @@ def test_the_output_directory_survives_a_release_but_not_a_start_from_the_beginn
     _, folder = job.running(3)
     assert read(folder / "outputs") == {}
     job.complete(folder)
+    assert job.file("best.pt", "?attempt=1") == "best"
 
 
 def test_a_crash_during_a_save_leaves_the_complete_one_before_it(cluster):
@@ -183,7 +186,7 @@ def test_a_misspelled_output_is_reported(cluster):
     assert "'otu'" in job.complete(job.running(1)[1])["warnings"][0]
 
 
-def test_every_member_of_a_gang_is_restored_to_the_same_save(cluster):
+def test_every_member_of_a_gang_is_restored_to_the_same_save(cluster, tmp_path):
     job = Puppet(cluster, outputs=["out"], nodes=2)
     folders = [job.running(1, rank)[1] for rank in range(2)]
     for rank, folder in enumerate(folders):
@@ -199,3 +202,6 @@ def test_every_member_of_a_gang_is_restored_to_the_same_save(cluster):
     record = job.complete(*folders)
     assert [job.file("out/shard-1.pt", f"?rank={rank}") for rank in range(2)] == [None, "v2"]
     assert "differ between members: 'out/host'" in record["warnings"][0]
+    assert job.file("out/shard-1.pt", "?attempt=1&rank=1&snapshot=1") == "v1"
+    Client(job.node.url).fetch(job.id, tmp_path, attempt=1)
+    assert read(tmp_path)["attempt-1/out/shard-1.pt"] == "v1"

@@ -181,6 +181,13 @@ class JobSnapshot(TypedDict):
     members: list[SnapshotMember]
 
 
+class DroppedSnapshot(TypedDict):
+    """An earlier attempt whose last snapshot is no longer kept."""
+
+    attempt: int
+    reason: str
+
+
 class HowFar(TypedDict):
     """A job's progress, derived from its own reports."""
 
@@ -251,6 +258,12 @@ class JobRecord(_InPipeline):
     snapshot: Annotated[
         JobSnapshot | None, says("the newest snapshot; a completed job keeps one only for its checkpoints")
     ]
+    earlier_snapshots: NotRequired[
+        Annotated[
+            list[JobSnapshot], says("only if there are any: the last snapshots of earlier attempts, newest first")
+        ]
+    ]
+    dropped_snapshots: NotRequired[Annotated[list[DroppedSnapshot], says("only if there are any; newest first")]]
     checkpoints: Annotated[list[SavedFiles], says("checkpoints in $P2P_CHECKPOINT_DIR, newest first")]
     pinned: NotRequired[Annotated[bool, says("only if it or its array is pinned against automatic deletion")]]
     fetched_at: NotRequired[Annotated[At, says("only if its final result was fetched")]]

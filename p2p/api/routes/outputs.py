@@ -22,6 +22,7 @@ from p2p.api.routes.logs import JOB, find_job, id_in_path
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import DeclaredAnswer, Header, flag, integer, operation
 from p2p.files.download import Unavailable
+from p2p.files.results import snapshot_of
 from p2p.files.tree import Entry, Tree
 
 routes = web.RouteTableDef()
@@ -32,7 +33,9 @@ ATTEMPT = integer(
     least=1,
     most=1 << 31,
 )
-SNAPSHOT = flag("snapshot", "1: the latest snapshot, even if its attempt has published outputs")
+SNAPSHOT = flag(
+    "snapshot", "1: the latest snapshot, or the last of `attempt`, even if its attempt has published outputs"
+)
 RANK = integer("rank", "rank of a gang member", least=0, most=1 << 20)
 AFTER = integer("after", "number of entries to skip", least=0, most=1 << 30, default=0)
 LIMIT = integer("limit", "maximum number of entries", least=0, most=10_000, default=1_000)
@@ -65,7 +68,8 @@ async def listing(request: web.Request) -> web.Response:
 
     If the newest attempt has published no outputs, because it is running or its node was lost, the files are those of
     the latest snapshot, and `snapshot` gives its time. The same applies if the attempt failed without a final snapshot,
-    because it may have died during a save. `attempt` then selects the files as they were when it exited.
+    because it may have died during a save. `attempt` then selects the files as they were when it exited. Of an
+    earlier attempt without outputs it selects the last snapshot.
     """
     node_context = context(request)
     job = await _job(request)
@@ -132,10 +136,14 @@ def _chosen(request: web.Request, job: dict[str, Any]) -> dict[str, Any] | None:
     attempt, rank, only_snapshot = ATTEMPT.of(request), RANK.of(request), SNAPSHOT.of(request)
     published, snapshots = (
         [one for one in trees if attempt in (None, one["attempt"]) and rank in (None, one["rank"])]
-        for trees in (job["outputs"], _snapshot_trees(job))
+        for trees in (job["outputs"], _snapshot_trees(job, attempt))
     )
     if snapshots and (only_snapshot or not published):
         return snapshots[0]
+    for dropped in job.get("dropped_snapshots", ()) if only_snapshot or not published else ():
+        if dropped["attempt"] == attempt:
+            what = f"the last snapshot of attempt {attempt} of job {job['id']}"
+            raise Refused(404, f"{what} was dropped, because {dropped['reason']}", field="attempt")
     if only_snapshot:
         raise Refused(404, f"job {job['id']} has no such snapshot", field="snapshot")
     if not published and (attempt, rank) != (None, None):
@@ -151,10 +159,10 @@ def _chosen(request: web.Request, job: dict[str, Any]) -> dict[str, Any] | None:
     return next((one for one in published if one["ok"]), published[0] if published else None)
 
 
-def _snapshot_trees(job: dict[str, Any]) -> list[dict[str, Any]]:
-    """The outputs in the latest snapshot, shaped like the rows of `outputs`."""
-    snapshot = job.get("snapshot")  # an older leader sends none
-    if snapshot is None or job["state"] == "completed":
+def _snapshot_trees(job: dict[str, Any], attempt: int | None) -> list[dict[str, Any]]:
+    """The outputs in the latest snapshot, or in the last of an earlier `attempt`, shaped like the rows of `outputs`."""
+    snapshot = snapshot_of(job, attempt)
+    if not snapshot or (job["state"] == "completed" and attempt in (None, job["attempt"])):
         return []
     taken = {"at": snapshot["at"], "final": snapshot["final"]}
     return [

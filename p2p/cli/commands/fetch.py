@@ -29,7 +29,7 @@ from p2p.errors import CliError, Failed, Usage
 from p2p.files.fetch_record import FinalResult, final_result, is_among, request_bodies
 from p2p.files.job_changes import Ask, JobChanges, record_of
 from p2p.files.landing import Landed, Wanted
-from p2p.files.results import TRIES, Choice, Left, Place, folder_of, left_by, places
+from p2p.files.results import TRIES, Choice, Left, Place, folder_of, left_by, places, snapshot_of
 from p2p.files.selection import Selection
 
 app = typer.Typer()
@@ -81,7 +81,9 @@ def fetch(
     attempt: Annotated[
         int | None,
         typer.Option(
-            "--attempt", metavar="N", help="Fetch the files of this attempt, into attempt-N unless it completed."
+            "--attempt",
+            metavar="N",
+            help="Fetch the outputs or the last snapshot of this attempt, into attempt-N unless it completed.",
         ),
     ] = None,
     overwrite: Annotated[
@@ -300,7 +302,8 @@ class _Fetching:
 
     def _note_checkpoints(self, record: JsonObject, left: Left | None) -> None:
         outputs = {part.rank: part.root for part in left.parts} if left else {}
-        members = (record.get("snapshot") or {}).get("members", ())
+        snapshot, attempt = snapshot_of(record, self._choice.attempt), self._choice.attempt
+        members = snapshot.get("members", ()) if attempt in (None, snapshot.get("attempt")) else ()
         roots = [(one["checkpoints"]["root"], outputs.get(one["rank"])) for one in members if one["checkpoints"]]
         self._with_checkpoints.pop(record["id"], None)
         is_skipped = left is None and (
@@ -312,5 +315,6 @@ class _Fetching:
     def _mention_checkpoints(self) -> None:
         for job, roots in list(self._with_checkpoints.items())[:MOST_COMPARED]:
             if not all(is_among(*pair, self._client.way) for pair in roots):
-                say(f"{job} also has files in $P2P_CHECKPOINT_DIR: p2pctl fetch --checkpoints {job}")
+                attempt = "" if self._choice.attempt is None else f" --attempt {self._choice.attempt}"
+                say(f"{job} also has files in $P2P_CHECKPOINT_DIR: p2pctl fetch --checkpoints{attempt} {job}")
                 return

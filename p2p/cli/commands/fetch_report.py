@@ -38,7 +38,7 @@ class FetchReport:
         """Notes a job's record, and what will be fetched of it."""
         id = record["id"]
         if left is None:
-            self._nothing[id] = Nothing.of(record)
+            self._nothing[id] = Nothing.of(record, self._choice.attempt)
         else:
             self._nothing.pop(id, None)
         if record["state"] == "running" and (problem := (record.get("progress") or {}).get("checkpoint_error")):
@@ -165,5 +165,5 @@ def _line(left: Left, landed: Landed, *, name_state: bool) -> str:
     """``results/3: 2 files, 1.2 MB, 1 deleted (running; snapshot taken 4 s ago)``."""
     what = f"{files_of(landed.files)}, {size_of(landed.size)}" if landed.is_new else "up to date"
     deleted = f", {landed.deleted:,} deleted" if landed.deleted else ""
-    origin = left.origin(time.time()) if left.is_partial else left.state if name_state else ""
+    origin = left.origin(time.time()) if left.is_partial or left.is_replaced else left.state if name_state else ""
     return f"{terminal.plain(left.into)}: {what}{deleted}{f' ({origin})' if origin else ''}"

@@ -7,9 +7,12 @@ import re
 import shlex
 import time
 from collections.abc import Iterator
+from itertools import groupby
+from operator import itemgetter
 from typing import Any
 
 from coordination.jobs import outcome, provenance
+from coordination.jobs.names import shortened_list
 from coordination.jobs.objective import Objective
 from coordination.jobs.sources import is_in_place
 from coordination.reads.progress import PREPARING, WAITS_FOR_UPGRADE
@@ -183,6 +186,7 @@ def job(record: JsonObject, now: float, node_trouble: str = "") -> list[str | Ta
             lines.append(_fact(name, json.dumps(record[name])))
     if snapshot := _snapshot(record, now):
         lines.append(_fact("snapshot", snapshot))
+    lines += (_fact("earlier", text) for text in _earlier_snapshots(record))
     if deleted := record.get("files_deleted"):
         lines.append(_fact("files", deletion(deleted) + ", including its logs" * deleted["logs"]))
     shown: list[str | Table] = [*lines, *(_fact("left", text) for text in files_left(record))]
@@ -281,6 +285,16 @@ def _snapshot(record: JsonObject, now: float) -> str:
     if snapshot["final"] or snapshot["attempt"] != record["attempt"]:
         parts.append(f"{'at the end of' if snapshot['final'] else 'during'} attempt {snapshot['attempt']}")
     return f"{', '.join(parts)}: p2pctl fetch {record['id']}"
+
+
+def _earlier_snapshots(record: JsonObject) -> Iterator[str]:
+    for one in record.get("earlier_snapshots", ()):
+        if one["files"]:
+            size, attempt = f"{files_of(one['files'])}, {size_of(one['size'])}", one["attempt"]
+            yield f"{size}, last snapshot of attempt {attempt}: p2pctl fetch --attempt {attempt} {record['id']}"
+    for reason, dropped in groupby(record.get("dropped_snapshots", ()), itemgetter("reason")):
+        attempts = shortened_list([str(one["attempt"]) for one in dropped])
+        yield f"the last snapshot of attempt {attempts} was dropped, because {reason}"
 
 
 def result_of(record: JsonObject) -> list[JsonObject]:

@@ -40,6 +40,8 @@ TABLES = (
     "saved_files",
     "snapshots",
     "snapshot_trees",
+    "attempt_snapshots",
+    "attempt_trees",
     "needed_files",
     "stored_logs",
     "metrics",

@@ -51,6 +51,8 @@ EVERY_COMMAND = [
     c.PutFiles(1, "data/a", "0" * 64, 5, 1, "data", ("new",), -1, 3),
     c.DropFiles(1, "data/a", 2),
     c.KeepSnapshots(1, (c.JobSnapshot("a", 1, 1, (b"{}", None)),)),
+    c.KeepSnapshots(1, (c.JobSnapshot("a", 1, 1, (b"{}", None)),), by_attempt=True),
+    c.DropSnapshots(1, (c.SpareSnapshot("a", 1, 0),), "space was needed on w"),
     c.KeepLogs(1, (c.AttemptLog("a", 1, 0, 5, 1, True),), "w", "0" * 64),
     c.NoteResume(1, "a.1", 2, ("--resume", "out/last.pt"), ""),
     c.ReachRungs(1, (c.Rung(2, 0.5), c.Rung(6, None)), "a.1", 1, "val", False, 3),

@@ -200,6 +200,13 @@ def test_job_shows_the_age_and_size_of_its_snapshot(more: dict[str, Any], expect
     assert details(job(**{"output_paths": ["out"], **more})).get("snapshot") == expected
 
 
+def test_job_shows_the_snapshots_of_earlier_attempts() -> None:
+    kept = job(id="j", earlier_snapshots=[{"attempt": 1, "files": 2, "size": 9}])
+    assert details(kept)["earlier"] == "2 files, 9 B, last snapshot of attempt 1: p2pctl fetch --attempt 1 j"
+    dropped = job(dropped_snapshots=[{"attempt": attempt, "reason": "of a limit"} for attempt in (3, 2)])
+    assert details(dropped)["earlier"] == "the last snapshot of attempt 2, 3 was dropped, because of a limit"
+
+
 def test_job_shows_its_declared_outputs() -> None:
     assert details(job(output_paths=["out", "my logs"]))["outputs"] == "out 'my logs'"
 

@@ -1,0 +1,47 @@
+"""Lists the snapshots that give way when a node has no room for new files (`p2p.filestore.snapshot_space`)."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from coordination.queue.attempt_snapshots import EARLIER_TREES
+from coordination.queue.commands import SpareSnapshot
+from coordination.queue.kept_jobs import IS_PINNED
+
+
+class Spare(NamedTuple):
+    """A snapshot, and those of its trees that nothing more important needs."""
+
+    snapshot: SpareSnapshot
+    roots: tuple[str, ...]
+
+
+_NEWEST = "(SELECT max(n) FROM snapshots WHERE seq = j.seq)"
+_IS_FREED = (
+    "NOT EXISTS (SELECT 1 FROM files WHERE root = t.root UNION ALL SELECT 1 FROM outputs WHERE root = t.root "  # noqa: S608 - constants
+    "UNION ALL SELECT 1 FROM needed_files WHERE root = t.root UNION ALL SELECT 1 FROM snapshot_trees s "
+    f"WHERE s.seq = j.seq AND s.n = {_NEWEST} AND s.root = t.root AND (s.is_result OR j.state <> 'completed'))"
+)
+# A job that waits for its next attempt may still need its fallback.
+_FALLBACKS = (
+    "SELECT j.id, 0, t.n, json_group_array(t.root) FROM snapshot_trees t JOIN jobs j ON j.seq = t.seq "  # noqa: S608 - constants
+    f"WHERE j.state = 'running' AND t.n < {_NEWEST} AND {_IS_FREED} GROUP BY t.seq, t.n"
+)
+_EARLIER = (
+    f"SELECT j.id, t.attempt, 0, json_group_array(t.root) FROM {EARLIER_TREES} "  # noqa: S608 - constants
+    f"JOIN attempt_snapshots a ON a.seq = t.seq AND a.attempt = t.attempt WHERE NOT {IS_PINNED} AND {_IS_FREED} "
+    "GROUP BY t.seq, t.attempt "
+    "ORDER BY row_number() OVER (PARTITION BY t.seq ORDER BY a.at_ms - a.started_ms DESC, t.attempt DESC) DESC, a.at_ms"
+)
+
+
+def spare_snapshots(run: Callable[..., Any]) -> list[Spare]:
+    """The least valuable first: the second newest snapshots of running jobs, and then those of earlier attempts. The
+    longest attempt of each job comes after the shorter attempts of all jobs. `run` executes a statement."""
+    return [
+        Spare(SpareSnapshot(id, attempt, n), tuple(json.loads(roots)))
+        for query in (_FALLBACKS, _EARLIER)
+        for id, attempt, n, roots in run(query, ())
+    ]
