@@ -15,7 +15,7 @@ UNRANKED = 16
 # The sources whose alerts belong to the current leader. All other alerts belong to the node that raised them.
 SHARED = frozenset({
     "queue", "cordon", "node", "members", "other_code", "work", "files", "archive", "retention", "pruning", "operator",
-    "pools",
+    "pools", "snapshots",
 })  # fmt: skip
 
 
@@ -105,6 +105,10 @@ FILES_FEW_COPIES = AlertType("files_few_copies", "files", UNRANKED, WARNING, Non
 FILES_OVER_SHARE = AlertType("files_over_share", "file_store", UNRANKED, WARNING, None,
     "Files that are still needed have exceeded `files.disk_share` of the disk for five minutes.",
     "Free space with `p2pctl rm` or `p2pctl files drop`.")
+SNAPSHOTS_FAILING = AlertType("snapshots_failing", "snapshots", UNRANKED, WARNING, 3600,
+    "For 30 s, the snapshots of a running job could not be stored or got no second copy, usually because a node is "
+    "[full](../how-to/files.md#when-disks-are-full). An interruption would lose the job's recent work.",
+    "Free space with `p2pctl rm` or `p2pctl files drop`, raise `files.disk_share`, or add a node.")
 OUTPUTS_EXPIRING = AlertType("outputs_expiring", "retention", UNRANKED, WARNING, None,
     "Results that were never fetched [will be deleted](../how-to/files.md#retention) after a day, or "
     "are close to `queue.keep_finished`.", "Run `p2pctl fetch` or `p2pctl keep`.")

@@ -1,25 +1,38 @@
-"""Writes the snapshots that workers offer to the journal. `snapshot_offers` decides which."""
+"""Writes the snapshots that workers offer to the journal, and drops old ones for nodes that need their space.
+
+`snapshot_offers` decides which are written, and `p2p.filestore.snapshot_space` which are dropped.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
-from typing import Any, NamedTuple, Protocol
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, NamedTuple, Protocol, TypeVar
 
 from coordination.errors import Refused
+from coordination.leader.file_holders import FileHolders
+from coordination.leader.file_reports import all_missing
 from coordination.leader.snapshot_offers import SnapshotOffer, SnapshotOffers
 from coordination.queue import commands as c
 from coordination.queue.snapshot_table import Snapshot
+from coordination.reads.reader import QueueReader
+from coordination.reads.spare_snapshots import Spare
+
+T = TypeVar("T")
+MAX_SUPERSEDED = 50_000  # trees that the leader remembers; a node deletes any others once they are an hour old
+MAX_LISTED = 1_000  # superseded trees, and spare snapshots, in one response
 
 
 class Leader(Protocol):
     """The part of the dispatcher that this module uses."""
 
+    files: FileHolders
     level: Callable[[], int]
 
     def check_leads(self) -> None: ...
     def now_ms(self) -> int: ...
     def mono_ms(self) -> int: ...
     async def propose(self, command: c.Command) -> Any: ...
+    async def ask(self, question: Callable[[QueueReader], T]) -> T: ...
 
 
 class SnapshotReceipt(NamedTuple):
@@ -30,11 +43,20 @@ class SnapshotReceipt(NamedTuple):
     clock_ms: int
 
 
+class OldSnapshots(NamedTuple):
+    """What a node has of old snapshots. `superseded` are the trees of replaced ones, which something else may still
+    need. `spare` has the least valuable first."""
+
+    superseded: Sequence[str]
+    spare: Sequence[Spare]
+
+
 class SnapshotKeeper:
     """Part of the dispatcher. Workers repeat their offers, so a new leader needs nothing from the previous one."""
 
     def __init__(self, dispatcher: Leader) -> None:
         self._dispatcher, self._offers = dispatcher, SnapshotOffers()
+        self._superseded: dict[str, None] = {}  # the oldest first
 
     async def offer(self, offers: Sequence[SnapshotOffer]) -> SnapshotReceipt:
         """Raises Refused: 409 while a voter cannot read snapshots, and 422 for one that no voter could apply."""
@@ -57,10 +79,35 @@ class SnapshotKeeper:
             if any(one.packed for one in members)
         )
         if items:
-            await dispatcher.propose(c.KeepSnapshots(now_ms, items))
+            self._note_superseded(await dispatcher.propose(c.KeepSnapshots(now_ms, items, by_attempt=True)))
         for offer, members in chosen:
             self._offers.note_recorded(offer, members, now)
         return SnapshotReceipt([self._offers.recorded_serial(offer) for offer in offers], dispatcher.mono_ms())
+
+    async def old_on(self, node: str) -> OldSnapshots:
+        """A job with missing files keeps its fallback, which may be the only snapshot that it has left."""
+        leader = self._dispatcher
+        spare = await leader.ask(lambda reader: reader.files.spare_snapshots()) if leader.level() >= c.RESUMING else []
+        lacking = {one.owner.id for one in await all_missing(leader)}
+        spare = [one for one in spare if one.snapshot.attempt or one.snapshot.id not in lacking]
+        return OldSnapshots(
+            [root for root in self._superseded if node in leader.files.ever_had(root)][-MAX_LISTED:],
+            [one for one in spare if any(node in leader.files.ever_had(root) for root in one.roots)][:MAX_LISTED],
+        )
+
+    async def drop_spare(self, node: str, items: Sequence[c.SpareSnapshot]) -> None:
+        """Raises Refused (409) while a voter cannot read the entry."""
+        leader = self._dispatcher
+        if leader.level() < c.RESUMING:
+            raise Refused(409, "snapshots are dropped for space once every voter is upgraded; nothing was done")
+        command = c.DropSnapshots(leader.now_ms(), tuple(items), f"space was needed on {node}")
+        self._note_superseded(await leader.propose(command))
+
+    def _note_superseded(self, roots: Iterable[str]) -> None:
+        self._superseded.update(dict.fromkeys(roots))
+        if len(self._superseded) > MAX_SUPERSEDED:
+            held = [root for root in self._superseded if self._dispatcher.files.ever_had(root)]
+            self._superseded = dict.fromkeys(held[-MAX_SUPERSEDED // 2 :])
 
 
 def _check(offer: SnapshotOffer) -> None:

@@ -12,6 +12,8 @@ from coordination.job_warnings import MOST_NAMED
 from coordination.leader.leases import Lease, LeaseTable
 
 PREFIX = "a retry may lose recent work: "
+# How a worker introduces a snapshot that it cannot store, and one of which it gets no second copy.
+NOT_TAKEN, NOT_KEPT = "no snapshot can be taken: ", "the newest snapshot is not kept: "
 
 
 def of_job(leases: LeaseTable, job: str) -> list[str]:
@@ -30,6 +32,19 @@ def of_array(leases: LeaseTable, array: str) -> list[str]:
     first = sorted(warned, key=lambda job: int(job.removeprefix(prefix)))[:MOST_NAMED]
     count = [f"{len(warned):,} running members have warnings"] if len(warned) > len(first) else []
     return [*(f"{job}: {warned[job]}" for job in first), *count]
+
+
+def unprotected(leases: LeaseTable) -> dict[str, str]:
+    """The running jobs whose newest files cannot be stored or copied, each with its node and the cause. A job that is
+    only in the middle of a long save is not among them."""
+    return {
+        job: f"on {lease.worker}, {error[error.index(start) :]}"
+        for job in leases.by_job
+        for lease in leases.members(job)
+        if (error := _checkpoint_error(lease))
+        for start in (NOT_TAKEN, NOT_KEPT)
+        if start in error
+    }
 
 
 def _checkpoint_error(lease: Lease) -> str:

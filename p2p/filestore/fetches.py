@@ -127,7 +127,13 @@ class Fetches:
     def _download(self, fetch: Fetch, sources: Sequence[Address]) -> None:
         begun = self._store.arriving(fetch.root)
         arrival = self._store.receive(begun.tree if begun is not None else fetch_tree(fetch.root, sources, fetch.links))
-        self._make_room(arrival.missing_bytes)
+        touched_at = arrival.touched_at
+        try:
+            self._make_room(arrival.missing_bytes)
+        except OSError:
+            if begun is None:
+                self._store.withdraw(arrival, untouched_since=touched_at)
+            raise
         while True:
             fetch.left = arrival.missing_bytes
             Download(arrival, links=fetch.links, pace=self._pace, done=fetch.count).run(sources)

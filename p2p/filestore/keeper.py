@@ -8,6 +8,9 @@ space, because a user may have placed it here on purpose. Three rules take prece
 - Nothing is deleted while no leader responds.
 - Nothing is deleted in the first minute after a leader returns, since results may still be unreported.
 
+Old snapshots are exempt from these waits (`snapshot_space`). When files do not fit, superseded snapshots are deleted
+before anything else, and spare ones after everything else.
+
 Archived trees are only a cache, and are evicted for space even if they are needed (`eviction`). The entries of
 `tree_cache` keep their trees until `cache_limits` evicts them.
 
@@ -28,6 +31,7 @@ from config.settings import FileSettings
 from coordination.errors import OutcomeUnknown, Refused
 from p2p.files.download import Pace
 from p2p.filestore.sizes import size_text
+from p2p.filestore.snapshot_space import SnapshotSpace
 from p2p.filestore.store import Held, Store
 
 YOUNG_SECONDS = 3600.0
@@ -73,11 +77,12 @@ class Keeper:
         free_caches: Callable[[Callable[[], int]], None] = lambda lacking: None,
         surplus: Callable[[Collection[str], bool], set[str]] = lambda roots, named: set(),
         evictable: Callable[[], Iterable[Held]] = tuple,
+        snapshots: SnapshotSpace | None = None,
         now: Callable[[], float] = time.time,
     ) -> None:
         self._store, self._settings, self._needed, self._now = store, settings, needed, now
         self._reserve, self._free_disk, self._surplus = reserve_bytes, free_disk, surplus
-        self._evictable, self._free_caches = evictable, free_caches
+        self._evictable, self._free_caches, self._snapshots = evictable, free_caches, snapshots
         self._lock = threading.Lock()  # serializes deletion decisions
         self._swept_at = float("-inf")
         self._answers_since: float | None = None  # since when a leader has responded to every query
@@ -102,6 +107,7 @@ class Keeper:
             if dropped:
                 self._sweep()
             headroom = int(HEADROOM * (self._store.used_bytes + self._room()))
+            self._free_superseded(headroom)
             dropped += self._drop_until(lambda: headroom - self._room(), self._evictable())
             over = self._store.used_bytes - self.share_bytes()
             return dropped + (self._free(lambda: self._store.used_bytes - self.share_bytes()) if over > 0 else 0)
@@ -118,6 +124,7 @@ class Keeper:
         with self._lock:
             if self._swept_at == float("-inf"):
                 self._sweep()
+            self._free_superseded(wanted)
             self._free_disk(wanted + self._reserve)
             why = "the others are needed, or were used within the last hour"
             if wanted > self._room():
@@ -127,6 +134,7 @@ class Keeper:
                         why = "it is not yet known whether others can be deleted"
                 except NO_LEADER:
                     why = "there is no leader to confirm that others can be deleted"
+            self._free_spare(wanted)
             if wanted > (room := self._room()):
                 if size <= (self._store.used_bytes + room) // 2:  # a huge upload must not displace everything else
                     self._refused = size, self._now()
@@ -135,6 +143,24 @@ class Keeper:
                 if wanted > size:
                     problem += f", and {size_text(wanted - size)} are on their way already"
                 raise NoRoom(f"{problem}; {why}")
+
+    def _free_superseded(self, wanted: int) -> None:
+        """`old_trees` drops most superseded snapshots, but rarely sweeps. That sweep needs no leader."""
+        self._sweep_for(wanted)
+        if self._snapshots is not None and wanted > self._room():
+            with suppress(*NO_LEADER):
+                self._snapshots.drop_superseded()
+            self._sweep_for(wanted)
+
+    def _free_spare(self, wanted: int) -> None:
+        if self._snapshots is not None and (lacking := wanted - self._room()) > 0:
+            with suppress(*NO_LEADER):
+                self._snapshots.drop_spare(lacking)
+            self._sweep_for(wanted)
+
+    def _sweep_for(self, wanted: int) -> None:
+        if self._store.has_garbage and wanted > self._room():
+            self._sweep()
 
     def free_bytes(self) -> int:
         """How many more bytes fit without deleting anything."""

@@ -24,9 +24,9 @@ from coordination.http.link import Address, LinkBroken, LinkRefused, Links
 from coordination.leader.cached_trees import CacheReport, Request, Turn
 from coordination.leader.file_holders import ARCHIVE, FilesReport
 from coordination.leader.lost_files import Absence
-from coordination.leader.snapshot_keeper import SnapshotReceipt
+from coordination.leader.snapshot_keeper import OldSnapshots, SnapshotReceipt
 from coordination.leader.snapshot_offers import SnapshotOffer
-from coordination.queue.commands import Began
+from coordination.queue.commands import Began, SpareSnapshot
 from coordination.scheduling.space import shortage
 from p2p.cluster.cluster import Cluster
 from p2p.files.download import Pace, Unavailable, fetch_tree
@@ -67,6 +67,8 @@ class LeaderFiles(Protocol):
     async def surplus_files(self, node: str, roots: Sequence[str], *, named: bool) -> set[str]: ...
     async def missing_files(self, roots: Sequence[str]) -> dict[str, Absence]: ...
     async def offer_snapshots(self, offers: Sequence[SnapshotOffer]) -> SnapshotReceipt: ...
+    async def old_snapshots(self, node: str) -> OldSnapshots: ...
+    async def drop_snapshots(self, node: str, items: Sequence[SpareSnapshot]) -> None: ...
     async def keep(self, worker: str, saved: tuple[Began, ...]) -> None: ...
 
 

@@ -18,6 +18,7 @@ from p2p.filestore.keeper import ASK_AT_ONCE
 from p2p.filestore.store import Store
 
 # A sweep reads every tree's list, so it runs after this many deleted bytes and for at most this share of the time.
+# A node that lacks space sweeps immediately (`Keeper.make_room`).
 SWEEP_BYTES, SWEEP_SHARE = 2 << 30, 0.02
 T = TypeVar("T")
 

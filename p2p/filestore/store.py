@@ -83,6 +83,7 @@ class Store:
         self.losses = 0  # how often damaged objects were deleted
         self.lost: set[str] = set()  # trees that were dropped as corrupt
         self._damaged: set[Incoming] = set()  # their arrivals
+        self._forgotten = self._swept = 0  # trees that were dropped, and how many of them a sweep has seen
         self.used_bytes = 0  # by objects; known from the first `sweep` on
         for entry in os.scandir(self._trees):
             root, _, rest = entry.name.partition(".")
@@ -394,7 +395,22 @@ class Store:
                 self._decoded.pop(root, None)
                 if held is not None:
                     self._file_of(held).unlink(missing_ok=True)
+                    self._forgotten += 1
             sync_names([self._trees], self._trees)  # before any of their objects is deleted
+
+    def withdraw(self, arrival: Incoming, *, untouched_since: float) -> None:
+        """Forgets an arrival that was rejected before any data came, so that it keeps no objects of other trees."""
+        with self._lock, suppress(FileNotFoundError):
+            is_idle = not arrival.is_busy and arrival.touched_at <= untouched_since
+            if is_idle and self.arriving(arrival.tree.root) is arrival and os.listdir(arrival.folder) == ["tree"]:  # noqa: PTH208
+                del self._arrivals[arrival.tree.root]
+                self._throw_away(arrival.folder)
+                self._forgotten += 1
+
+    @property
+    def has_garbage(self) -> bool:
+        """Whether trees were dropped whose objects no sweep has deleted yet."""
+        return self._swept < self._forgotten
 
     def sweep(self, *, abandoned_seconds: float = ABANDONED_SECONDS) -> int:
         """Deletes unreferenced objects and abandoned arrivals. Returns the bytes of the remaining objects."""
@@ -402,7 +418,7 @@ class Store:
             self._abandon(time.time() - abandoned_seconds)
             with self._lock:
                 self._spared = set()
-                roots, arrivals = list(self._held), dict(self._arrivals)
+                roots, arrivals, forgotten = list(self._held), dict(self._arrivals), self._forgotten
             try:
                 named = set[str]()
                 for root in roots:
@@ -420,6 +436,7 @@ class Store:
             self._folders.sweep(lambda root: root in self._held or root in self._arrivals)
             for entry in os.scandir(self._trash):
                 delete(Path(entry.path))
+            self._swept = forgotten
         return self.used_bytes
 
     def _abandon(self, before: float) -> None:

@@ -2,7 +2,8 @@
 
 The leader raises the first two, because it knows which node has each tree. A loss is reported immediately. Too few
 copies are reported only after a delay, because `p2p.loops.file_copies` normally adds them soon. The disk alert means
-that `p2p.filestore.keeper` found too little to delete. The leader also runs `file_expiry` here.
+that `p2p.filestore.keeper` found too little to delete. The leader also runs `file_expiry` here, and raises the alert
+about running jobs whose snapshots fail.
 """
 
 from __future__ import annotations
@@ -13,12 +14,20 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
-from coordination.alert_catalogue import CRITICAL, FILES_FEW_COPIES, FILES_LOST, FILES_OVER_SHARE, OUTPUTS_EXPIRING
+from coordination.alert_catalogue import (
+    CRITICAL,
+    FILES_FEW_COPIES,
+    FILES_LOST,
+    FILES_OVER_SHARE,
+    OUTPUTS_EXPIRING,
+    SNAPSHOTS_FAILING,
+)
 from coordination.alerts import AlertBook
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.file_expiry import FileExpiry
 from coordination.leader.file_reports import MissingFiles, all_missing
 from coordination.leader.lost_files import LOST, Absence
+from coordination.leader.snapshot_warnings import unprotected
 from coordination.reads.file_owners import INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT, Owner
 from coordination.reads.files import Version
 from coordination.scheduling.space import shortage
@@ -28,6 +37,7 @@ from p2p.loops.base import Loop
 EXPIRY_SECONDS = 60.0
 INTERVAL_SECONDS, LOSS_SECONDS, SOON_SECONDS = 30.0, 5.0, 2.0
 PATIENCE_SECONDS = 300.0  # how long a shortage of copies or disk space may last without an alert
+UNPROTECTED_SECONDS = 30.0  # a worker has retried a failed snapshot a few times within this time
 GATHER_SECONDS = 30.0  # all nodes report their trees to a new leader within this time
 PAGE = 1_000
 SHOWN = 5
@@ -71,16 +81,18 @@ class FileAlertsLoop(Loop):
         self._short_since: dict[tuple[str, int], float] = {}
         self._trees_short_since: dict[str, float] = {}
         self._over_since: float | None = None
+        self._unprotected_since: dict[str, float] = {}  # by job
 
     async def turn(self) -> None:
         await self._look_at_disk()
         if not self._dispatcher.leads:
             self.short, self.interval_seconds = None, SOON_SECONDS
-            self._short_since, self._trees_short_since = {}, {}
+            self._short_since, self._trees_short_since, self._unprotected_since = {}, {}, {}
         elif self._knows_holders():
             self._dispatcher.files.on_missing = self.poke
+            has_unprotected = self._look_at_snapshots()
             has_loss = await self._look_at_copies()
-            self.interval_seconds = LOSS_SECONDS if has_loss else INTERVAL_SECONDS
+            self.interval_seconds = LOSS_SECONDS if has_loss or has_unprotected else INTERVAL_SECONDS
             await self._expire()
 
     async def _expire(self) -> None:
@@ -94,6 +106,20 @@ class FileAlertsLoop(Loop):
         if self._dispatcher.leads:
             breaches = {OUTPUTS_EXPIRING.name: message} if message else {}
             self._alerts.reconcile(OUTPUTS_EXPIRING.source, breaches, self._dispatcher.now_ms())
+
+    def _look_at_snapshots(self) -> bool:
+        """Returns whether the snapshots of a job fail, or the alert about that is still active."""
+        jobs, now = unprotected(self._dispatcher.leases), self._monotonic()
+        is_active = bool(self._alerts.names(SNAPSHOTS_FAILING.source))
+        first = now - UNPROTECTED_SECONDS if is_active else now  # a new leader does not repeat the delay
+        self._unprotected_since = since = {job: self._unprotected_since.get(job, first) for job in jobs}
+        breaches = {}
+        if old := [job for job in jobs if now - since[job] >= UNPROTECTED_SECONDS]:
+            breaches[SNAPSHOTS_FAILING.name] = (
+                f"an interruption would lose the recent work of {_first(old)}: {jobs[old[0]]}. {FREE_SPACE}"
+            )
+        self._alerts.reconcile(SNAPSHOTS_FAILING.source, breaches, self._dispatcher.now_ms())
+        return bool(jobs) or is_active
 
     # -- copies ------------------------------------------------------------------------------------------------------
 

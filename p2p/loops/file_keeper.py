@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable
+from typing import TypeVar
 
 from coordination.errors import Refused, in_words
 from p2p.cluster.transient import TRANSIENT_ERRORS
@@ -11,9 +12,11 @@ from p2p.filestore.cache_limits import CacheLimits
 from p2p.filestore.eviction import evictable
 from p2p.filestore.keeper import NO_LEADER, Keeper
 from p2p.filestore.node_files import NodeFiles
+from p2p.filestore.snapshot_space import SnapshotSpace
 from p2p.filestore.store import Held
 from p2p.loops.base import Loop
 
+T = TypeVar("T")
 INTERVAL_SECONDS = 300.0
 ANSWER_SECONDS = 20.0
 
@@ -36,6 +39,12 @@ class FileKeeperLoop(Loop):
             free_caches=self.caches.free,
             surplus=self._surplus,
             evictable=self._evictable,
+            snapshots=SnapshotSpace(
+                files.store,
+                old=lambda: self._from_thread(lambda: files.leader.old_snapshots(files.node)),
+                give_up=lambda items: self._from_thread(lambda: files.leader.drop_snapshots(files.node, items)),
+                needed=self._needed_or_in_use,
+            ),
         )
         files.make_room, files.measure_space = self.keeper.make_room, self.keeper.free_bytes
         files.on_cached = self._on_cached
@@ -66,10 +75,10 @@ class FileKeeperLoop(Loop):
     def _archived(self, roots: Collection[str]) -> set[str]:
         return self._from_thread(lambda: self._files.archived(list(roots)))
 
-    def _from_thread(self, question: Callable[[], Awaitable[set[str]]]) -> set[str]:
+    def _from_thread(self, question: Callable[[], Awaitable[T]]) -> T:
         return asyncio.run_coroutine_threadsafe(self._ask(question), self._event_loop).result()
 
-    async def _ask(self, question: Callable[[], Awaitable[set[str]]]) -> set[str]:
+    async def _ask(self, question: Callable[[], Awaitable[T]]) -> T:
         try:
             async with asyncio.timeout(ANSWER_SECONDS):
                 return await question()

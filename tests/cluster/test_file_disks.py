@@ -12,7 +12,7 @@ import pytest
 from coordination.http.link import Link, LinkRefused, address
 from p2p.files.tree import Entry, tree_of
 from p2p.files.upload import upload
-from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess
+from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, wait_until
 from tests.unit.p2p.files.trees import written
 
 ROOM = 50e6  # bytes available for files on each node
@@ -60,3 +60,19 @@ def test_upload_without_free_space_is_rejected_before_any_data_is_sent(nodes: Cl
         link.post("/trees", tree.raw)
     link.close()
     assert refused.value.status == 507
+
+
+def test_earlier_snapshots_give_way_to_the_copy_of_a_new_one(nodes: ClusterProcesses) -> None:
+    """Each attempt overwrites the model, and a node has room for two of them."""
+    node = nodes["n1"]
+    script = f"head -c {int(ROOM * 0.4)} /dev/urandom > model; touch $P2P_JOB_DIR/saved; sleep 1000"
+    job = node.submit(command=["sh", "-c", script], outputs=["model"])
+    for attempt in (1, 2, 3):
+        wait_until((node.data / "jobs" / f"{job}.{attempt}" / "saved").exists)
+        node.wait_for(job, "running")
+        assert node.request("POST", f"/jobs/{job}/{'release' if attempt < 3 else 'cancel'}")[0] == 200
+    wait_until(lambda: node.job(job)["outputs"])
+    wait_until(lambda: node.request("GET", f"/jobs/{job}/files")[1]["left"][0]["nodes"] == ["n1", "n2"])
+    status, problem = node.request("GET", f"/jobs/{job}/files?attempt=1")
+    assert (status, "was dropped, because space was needed on n" in problem["detail"]) == (404, True)
+    assert node.request("GET", f"/jobs/{job}/files?attempt=2")[1]["files"][0]["path"] == "model"

@@ -26,9 +26,10 @@ from coordination.leader.log_keeper import keep_logs
 from coordination.leader.lost_files import Absence
 from coordination.leader.resume_keeper import note_resume
 from coordination.leader.rung_keeper import reach_rungs
-from coordination.leader.snapshot_keeper import SnapshotReceipt
+from coordination.leader.snapshot_keeper import OldSnapshots, SnapshotReceipt
 from coordination.leader.snapshot_offers import Candidate, SnapshotOffer
-from coordination.queue.commands import AttemptDone, AttemptLog, Began, Rung
+from coordination.queue.commands import AttemptDone, AttemptLog, Began, Rung, SpareSnapshot
+from coordination.reads.spare_snapshots import Spare
 from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.cluster.leader_tracker import Deposed, LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
@@ -247,6 +248,21 @@ class DispatcherClient:
         body = {"node": node, "roots": list(roots), "named": named}
         return set((await self._call("surplus_files", body, CALL_SECONDS, "surplus"))["surplus"])
 
+    async def old_snapshots(self, node: str) -> OldSnapshots:
+        """See `SnapshotKeeper.old_on`. An older leader responds with 404."""
+        if self._local.leads:
+            return await self._local.snapshots.old_on(node)
+        response = await self._call("old_snapshots", {"node": node}, CALL_SECONDS, "superseded", "spare")
+        spare = [Spare(SpareSnapshot(*snapshot), tuple(roots)) for snapshot, roots in response["spare"]]
+        return OldSnapshots(response["superseded"], spare)
+
+    async def drop_snapshots(self, node: str, items: Sequence[SpareSnapshot]) -> None:
+        """See `SnapshotKeeper.drop_spare`."""
+        if self._local.leads:
+            await self._local.snapshots.drop_spare(node, items)
+        else:
+            await self._call("drop_snapshots", {"node": node, "items": list(items)}, FINISH_SECONDS)
+
     async def missing_files(self, roots: Sequence[str]) -> dict[str, Absence]:
         """The needed trees among `roots` that no live node has, and why."""
         body = {"roots": list(roots)}
@@ -406,6 +422,16 @@ async def _snapshots(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, 
     return (await dispatcher.snapshots.offer(offers))._asdict()
 
 
+async def _old_snapshots(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
+    return (await dispatcher.snapshots.old_on(str(body["node"])))._asdict()
+
+
+async def _drop_snapshots(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
+    items = [SpareSnapshot(str(job), int(attempt), int(n)) for job, attempt, n in body["items"]]
+    await dispatcher.snapshots.drop_spare(str(body["node"]), items)
+    return {}
+
+
 async def _logs(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
     await keep_logs(dispatcher, str(body["worker"]), str(body["root"]), [AttemptLog(*item) for item in body["items"]])
     return {}
@@ -506,6 +532,8 @@ _HANDLERS: dict[str, Handler] = {
     "keep": _keep,
     "metrics": _metrics,
     "snapshots": _snapshots,
+    "old_snapshots": _old_snapshots,
+    "drop_snapshots": _drop_snapshots,
     "logs": _logs,
     "rungs": _rungs,
     "resume": _resume,

@@ -10,6 +10,7 @@ import math
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from coordination.job_warnings import first_of
 from coordination.leader.snapshot_offers import Candidate, SnapshotOffer
 from coordination.queue.file_table import Saved
 from coordination.queue.snapshot_table import Snapshot
@@ -62,9 +63,10 @@ class SnapshotCopies:
         self._files.on_change()
         copies = min(self._files.settings.copies, 2)  # more are made later
         for tree in dict.fromkeys(taken.snapshot.trees.values()) if taken.snapshot is not None else ():
-            nodes = await self._files.spread(tree.root, copies, near=self._nodes)
+            nodes, _, refusals = await self._files.replicate(tree.root, copies, near=self._nodes)
             if len(nodes) < copies and self._files.others() and not is_final:
-                raise Unavailable("no other node accepts a copy")
+                reasons = f" ({first_of(refusals)})" if refusals else ""
+                raise Unavailable(f"no other node accepts a copy{reasons}")
             self._nodes = nodes
         serial = self._copied[-1].serial + 1 if self._copied else 1
         others = [one for one in self._copied if one.taken.period is not taken.period] if self._job.nodes > 1 else []

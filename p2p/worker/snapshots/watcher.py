@@ -10,6 +10,7 @@ from time import monotonic, thread_time
 from typing import NamedTuple
 
 from coordination.job_warnings import first_of
+from coordination.leader.snapshot_warnings import NOT_TAKEN
 from coordination.queue.file_table import Outputs
 from coordination.queue.snapshot_table import COMPLETED, RUNNING, Snapshot
 from p2p.files.tree import BadTree, Tree
@@ -148,7 +149,7 @@ class Watcher:
             try:
                 outcome = self._try()
             except (BadTree, BadPart, OSError) as error:
-                self._obstacle = f"no snapshot can be taken: {error}"
+                self._obstacle = f"{NOT_TAKEN}{error}"
                 return Step(max(ERROR_SECONDS, (self._clock() - now) / BUSY_SHARE))
             if isinstance(outcome, Taken):
                 self._logs_at = now + max(LOGS_SECONDS, (self._clock() - now) / LOGS_SHARE)

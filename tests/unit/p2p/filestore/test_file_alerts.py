@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
@@ -12,9 +13,10 @@ from config.settings import FileSettings
 from coordination.alerts import AlertBook
 from coordination.events import EventBus
 from coordination.leader.file_holders import FilesReport
+from coordination.leader.snapshot_warnings import NOT_TAKEN
 from coordination.queue import commands as c
 from p2p.filestore.store import Store
-from p2p.loops.file_alerts import GATHER_SECONDS, PATIENCE_SECONDS, FileAlertsLoop
+from p2p.loops.file_alerts import GATHER_SECONDS, PATIENCE_SECONDS, UNPROTECTED_SECONDS, FileAlertsLoop
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 
 ROOTS = {"data/a": "a" * 64, "data/everywhere": "b" * 64, "data/once": "c" * 64}
@@ -120,4 +122,24 @@ async def test_files_that_stay_over_their_disk_share_raise_an_alert(watch: Watch
     severity, told = (await watch.look(after=PATIENCE_SECONDS))["files_over_share"]
     assert severity == "warning" and told.startswith("files use 1000.0 GB, ")
     watch.files.store.used_bytes = 0
+    assert await watch.look() == {}
+
+
+async def test_snapshots_that_keep_failing_raise_an_alert_until_one_succeeds(watch: Watch) -> None:
+    def report(job: str, problem: str) -> None:
+        watch.leader.dispatcher.leases.by_job[job].progress = json.dumps({"checkpoint_error": problem}).encode()
+
+    for node in ("n1", "n2", "n3"):
+        watch.has(node)
+    for job in ("full", "saving"):
+        watch.leader.give(job, "n2")
+    await watch.leader.turn()
+    report("full", f"{NOT_TAKEN}there is no room")
+    report("saving", "the newest files are in no snapshot yet, because 'model.pt' keeps changing")
+    assert await watch.look() == {}
+    _, message = (await watch.look(after=UNPROTECTED_SECONDS))["snapshots_failing"]
+    assert "work of full: on n2, no snapshot can be taken: there is no room" in message
+    watch.loop = watch.another()
+    assert "snapshots_failing" in await watch.look()
+    report("full", "")
     assert await watch.look() == {}

@@ -62,12 +62,9 @@ class Node:
     async def holders(self, roots):
         return {root: ["n2"] for root in roots}
 
-    async def spread(self, root, copies=0, near=()):
+    async def replicate(self, root, copies=0, near=()):
         self.copied.append(root)
-        return ["n1", *self.takes]
-
-    async def replicate(self, root):
-        return Copies(await self.spread(root), 2, [] if self.takes else ["n2: its disk is full"])
+        return Copies(["n1", *self.takes], 2, [] if self.takes else ["n2: its disk is full"])
 
     async def discard(self, roots, nodes):
         needed = {tree.root for one in self.recorded[-2:] for tree in one.trees.values()}
@@ -139,7 +136,8 @@ async def test_a_snapshot_is_offered_only_once_another_node_has_it(node):
     job, node.takes = node.add("a"), []
     await node.save(job, name="step-1")
     await node.turn()
-    assert (node.entries, job.snapshot_problem) == ([], "the newest snapshot is not kept: no other node accepts a copy")
+    problem = "the newest snapshot is not kept: no other node accepts a copy (n2: its disk is full)"
+    assert (node.entries, job.snapshot_problem) == ([], problem)
     node.takes = ["n3"]
     await node.save(job, name="step-1")
     await node.turn()

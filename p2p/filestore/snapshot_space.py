@@ -1,0 +1,86 @@
+"""Frees the space of old snapshots for a node that has no room for new files. Blocks. `Keeper` decides when.
+
+Superseded snapshots are normally deleted by the job's node (`old_trees`), but a holder may have been away or busy, and
+a node that restarts forgets them. Spare snapshots are still recorded, so the leader must drop them first.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+
+from coordination.leader.snapshot_keeper import OldSnapshots
+from coordination.queue.commands import SpareSnapshot
+from coordination.reads.spare_snapshots import Spare
+from p2p.filestore.store import Missing, Store
+
+
+class SnapshotSpace:
+    """The three functions query the leader, and raise one of `keeper.NO_LEADER` without one. `needed` includes the
+    trees that a job on this node is about to record."""
+
+    def __init__(
+        self,
+        store: Store,
+        *,
+        old: Callable[[], OldSnapshots],
+        give_up: Callable[[Sequence[SpareSnapshot]], object],
+        needed: Callable[[Collection[str]], set[str]],
+    ) -> None:
+        self._store, self._old, self._give_up, self._needed = store, old, give_up, needed
+
+    def drop_superseded(self) -> None:
+        """Drops the trees of replaced snapshots, however recently they were used. A sweep frees their space."""
+        self._drop(self._old().superseded)
+
+    def drop_spare(self, lacking: int) -> None:
+        """Drops the least valuable spare snapshots that free `lacking` bytes, or none if all of them would not."""
+        spares = self._old().spare
+        if chosen := choose(self._own_objects(spares), lacking) if spares else []:
+            self._give_up([spares[at].snapshot for at in chosen])
+            self._drop({root for at in chosen for root in spares[at].roots})
+
+    def _drop(self, roots: Iterable[str]) -> None:
+        here = [held for root in roots if (held := self._store.find(root)) is not None]
+        needed = self._needed([held.root for held in here]) if here else set()
+        for held in here:
+            if held.root not in needed:
+                self._store.drop(held.root, unused_since=held.used_at)
+
+    def _own_objects(self, spares: Sequence[Spare]) -> list[dict[str, int]]:
+        """For each snapshot, the sizes of the objects that only spare snapshots refer to."""
+        roots = {root for spare in spares for root in spare.roots}
+        staying = set(self._objects(held.root for held in self._store.held() if held.root not in roots))
+        staying.update(id for arrival in self._store.arrivals() for id in arrival.sizes)
+        return [{id: size for id, size in self._objects(spare.roots).items() if id not in staying} for spare in spares]
+
+    def _objects(self, roots: Iterable[str]) -> dict[str, int]:
+        sizes: dict[str, int] = {}
+        for root in roots:
+            with suppress(Missing):
+                sizes |= {one.object: one.size for one in self._store.tree(root).entries if one.is_file and one.size}
+        return sizes
+
+
+def choose(snapshots: Sequence[Mapping[str, int]], lacking: int) -> list[int]:
+    """The positions of the first snapshots that together free `lacking` bytes, without those that free nothing. Each
+    snapshot is given as the sizes of its objects, and an object is freed with the last snapshot that has it."""
+    users, freed = Counter(id for objects in snapshots for id in objects), 0
+    for last, objects in enumerate(snapshots):
+        users.subtract(objects.keys())
+        freed += sum(size for id, size in objects.items() if not users[id])
+        if freed >= lacking:
+            return _necessary(snapshots[: last + 1], {id for id, count in users.items() if not count}, freed - lacking)
+    return []
+
+
+def _necessary(snapshots: Sequence[Mapping[str, int]], freed: set[str], surplus: int) -> list[int]:
+    """Spares the snapshots without which enough is still freed, the most valuable first."""
+    chosen = []
+    for at, objects in reversed(list(enumerate(snapshots))):
+        if (size := sum(objects[id] for id in freed.intersection(objects))) <= surplus:
+            freed, surplus = freed.difference(objects), surplus - size
+        else:
+            chosen.append(at)
+    return chosen[::-1]
