@@ -11,6 +11,7 @@ from contextlib import suppress
 from p2p.interactive import entry, protocol
 from p2p.interactive.process import NotStarted, Process, login_command, shell_code
 from p2p.interactive.protocol import Terminal
+from p2p.runner.processes import host_folder
 from p2p.steps import wire
 from p2p.steps.wire import Message
 from p2p.tasks import cancel_all, in_thread
@@ -48,7 +49,7 @@ async def _hand_over(connection: socket.socket, request: Message) -> bool:
     """Passes the connection to the main process of an interactive job."""
     for _ in range(int(ATTACH_SECONDS / RETRY_SECONDS)):
         with socket.socket(socket.AF_UNIX) as terminal, suppress(ConnectionError):
-            terminal.connect(protocol.terminal_address(os.environ["P2P_JOB_DIR"]))
+            terminal.connect(protocol.terminal_address(host_folder(os.environ)))
             if not entry.is_trusted(terminal):
                 return False
             socket.send_fds(terminal, [b"\0"], [connection.fileno()])

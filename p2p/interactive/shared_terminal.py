@@ -17,6 +17,7 @@ from contextlib import closing, suppress
 from p2p.interactive import entry, protocol
 from p2p.interactive.process import NotStarted, Process, login_command, shell_code
 from p2p.interactive.protocol import Terminal
+from p2p.runner.processes import host_folder
 from p2p.steps import wire
 from p2p.steps.wire import Message
 from p2p.tasks import cancel_all, in_thread, spawn
@@ -57,7 +58,7 @@ class SharedTerminal:
 
     async def run(self) -> int:
         """Returns the exit code of the command."""
-        with socket.create_server(protocol.terminal_address(os.environ["P2P_JOB_DIR"]), family=socket.AF_UNIX) as door:
+        with socket.create_server(protocol.terminal_address(host_folder(os.environ)), family=socket.AF_UNIX) as door:
             door.setblocking(False)
             for work in (self._accept(door), self._keep_alive(), self._exit_if_unused()):
                 spawn(self._tasks, work)

@@ -15,7 +15,7 @@ POLL_SECONDS = 0.5
 
 def of_job() -> set[Path]:
     """Includes those of ``p2pctl exec``, ssh, tmux and JupyterLab. Blocks."""
-    found, folder = set(), os.environ["P2P_JOB_DIR"]
+    found, folder = set(), processes.host_folder(os.environ)
     for process in processes.scan():
         with suppress(OSError):
             device = Path(f"/proc/{process.pid}/fd/0").readlink() if process.pid == process.session else Path()

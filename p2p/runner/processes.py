@@ -10,7 +10,7 @@ from __future__ import annotations
 import ctypes
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
@@ -20,6 +20,7 @@ TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 PAGE_MB = os.sysconf("SC_PAGE_SIZE") / 1024 / 1024
 COMMAND_BYTES = 80  # of a command line, for display
 EXEC_LOOKS, EXEC_SECONDS = 20, 0.002  # together far longer than an exec takes
+HOST_FOLDER = "P2P_HOST_JOB_DIR"  # an attempt's folder, if the job sees it at another path than the host does
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _PR_SET_NAME, _PR_SET_CHILD_SUBREAPER = 15, 36  # <linux/prctl.h>
 
@@ -122,9 +123,15 @@ def mark_of(pid: int, *, looks: int = 1) -> JobMark | None:
     values = {name: value for name, _, value in (entry.partition(b"=") for entry in entries)}
     try:
         attempt = int(values[b"P2P_ATTEMPT"])
-        return JobMark(os.fsdecode(values[b"P2P_JOB_ID"]), attempt, os.fsdecode(values[b"P2P_JOB_DIR"]))
+        folder = values.get(HOST_FOLDER.encode()) or values[b"P2P_JOB_DIR"]
+        return JobMark(os.fsdecode(values[b"P2P_JOB_ID"]), attempt, os.fsdecode(folder))
     except (KeyError, ValueError):
         return None
+
+
+def host_folder(env: Mapping[str, str]) -> str:
+    """The path that identifies the attempt with these variables on this host."""
+    return env.get(HOST_FOLDER) or env.get("P2P_JOB_DIR", "")
 
 
 def initial_environment() -> dict[str, str]:

@@ -54,9 +54,9 @@ async def enter(runner: RunnerClient, job: LocalJob, module: str) -> socket.sock
 def _command(job: LocalJob, module: str, name: str) -> list[str]:
     """Blocks. `job.mounts` is empty after a restart of the node, but their directory remains."""
     command = [*import_path.isolated_command(module), name]
-    pid = str(job.pid) if (job.folder / MOUNTS).exists() else ""
-    ids = "" if job.user is None else user_processes.ids_of(job.user)
-    return [sys.executable, "-I", "-S", str(LAUNCHER), pid, ids, *command] if pid or ids else command
+    if (job.folder / MOUNTS).exists():
+        command = [sys.executable, "-I", "-S", str(LAUNCHER), str(job.pid), *command]
+    return command if job.user is None else user_processes.command_line(job.user, (), "/", command)
 
 
 def _start_in_container(job: LocalJob, module: str, name: str) -> str:

@@ -1,33 +1,27 @@
-"""Joins the mounts of a running job, becomes its user, and then executes a command.
+"""Joins the mounts of a running job, and then executes a command.
 
-This file runs as a script with the job's environment (`p2p.worker.entrance`). It loads all its code first, because the
-job controls the files that it sees afterwards, and it may still be root then.
+This file runs as a script with the job's environment, and as the job's user (`p2p.worker.entrance`).
 """
 
 from __future__ import annotations
 
 import ctypes
 import os
-import runpy
 import sys
 from pathlib import Path
 
 NOT_RUNNABLE = 126
 
 
-def main(pid: str, ids: str, *command: str) -> int:
-    """`pid` is the process whose mounts to join, and `ids` the user as for `user_launcher`. Either may be empty."""
-    become_user = runpy.run_path(str(Path(__file__).with_name("user_launcher.py")))["main"]
+def main(pid: str, *command: str) -> int:
+    """`pid` is the process whose mounts to join."""
     entries = (entry.partition(b"=") for entry in Path("/proc/self/environ").read_bytes().split(b"\0"))
     environment = {name: value for name, _, value in entries if name}  # Python adds LC_CTYPE to its own
     try:
-        if pid:
-            _join(pid)
+        _join(pid)
     except OSError as error:
         sys.stderr.write(f"cannot enter the job's mounts: {error.strerror}\n")
         return NOT_RUNNABLE
-    if ids:
-        return int(become_user(ids, "", "/", *command))
     os.execve(command[0], command, environment)  # noqa: S606
 
 

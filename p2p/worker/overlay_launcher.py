@@ -1,4 +1,6 @@
-"""Mounts a job's large inputs as overlays in a private mount namespace, and then executes the job's command.
+"""Makes a job's mounts in a private mount namespace, and then executes the job's command.
+
+They are overlays of its large inputs, and its folder at the path of an earlier attempt (docs/internals/snapshots.md).
 
 This file runs as a script in front of the command (`p2p.worker.overlays`), so it imports only the standard library. The
 command keeps the script's pid, environment and signal dispositions. The kernel removes the mounts when the job's last
@@ -13,32 +15,41 @@ import json
 import os
 import shutil
 import signal
+import stat
 import sys
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 CLONE_NEWNS, CLONE_NEWUSER = 0x20000, 0x10000000
-MS_BIND, MS_REC, MS_SLAVE = 0x1000, 0x4000, 0x80000
+MS_RDONLY, MS_REMOUNT, MS_BIND, MS_REC, MS_SLAVE = 0x1, 0x20, 0x1000, 0x4000, 0x80000
 NOT_RUNNABLE, NOT_FOUND = 126, 127  # the exit codes of shells
 # Mount options, the best first. With metacopy, chmod and chown do not copy a file's content, but only the real root may
 # use it. A user namespace needs userxattr. With index=on, a write would show in all files that have equal content.
 OPTIONS = (",index=off,redirect_dir=on,metacopy=on", ",index=off,userxattr", ",index=off")
+ROOT, HOMES = Path("/"), Path("/home")
+OTHER_JOBS = ".host"  # in a rebuilt directory of job folders: that directory as the host has it
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def main(plan: str, *command: str) -> int:
-    """`plan` is JSON: ``{"mounts": [[lower, target, scratch], ...], "cwd": path}``. Without a command, only tests
-    whether the mounts work. Returns an exit code if the command was not executed."""
+    """`plan` is JSON: ``{"mounts": [[lower, target, scratch], ...], "cwd": path, "folder": path, "paths": [...]}``.
+    Without a command, only tests whether the mounts work. Returns an exit code if the command was not executed."""
     order = json.loads(plan)
     try:
         environment = _original_environment()
+        # In a user namespace, the owners of the host's directories cannot be told apart.
+        tops = _tops(Path(order["folder"]), [*map(Path, order["paths"])]) if order.get("paths") else {}
         _enter_namespace()
         for lower, target, scratch in order["mounts"]:
             _mount_input(Path(lower), Path(target), Path(scratch))
             if not command:
                 (Path(target) / os.urandom(8).hex()).touch()
+        if tops:
+            _move_folder(Path(order["folder"]), tops)
     except OSError as error:
-        return _fail("cannot mount the job's inputs" if command else "", error, NOT_RUNNABLE)
+        return _fail("cannot make the job's mounts" if command else "", error, NOT_RUNNABLE)
     if not command:
         return 0
     try:
@@ -123,7 +134,7 @@ def _mount_overlay(lower: Path, upper: Path, work: Path) -> None:
     for folder in (upper, work):
         folder.mkdir(parents=True, exist_ok=True)
     # Descriptors stand in for the paths, which may contain the commas and colons that separate mount options.
-    paths = [f"/proc/self/fd/{os.open(folder, os.O_PATH)}" for folder in (lower, upper, work)]
+    paths = [_pinned(folder) for folder in (lower, upper, work)]
     for options in OPTIONS:
         try:
             _mount("overlay", upper, "overlay", 0, "lowerdir={},upperdir={},workdir={}".format(*paths) + options)
@@ -132,6 +143,93 @@ def _mount_overlay(lower: Path, upper: Path, work: Path) -> None:
                 raise
         else:
             return
+
+
+def _tops(folder: Path, paths: Sequence[Path]) -> dict[Path, Path]:
+    """The paths that will lead to `folder`, each with the directory to rebuild. Only the first is indispensable."""
+    tops = {paths[0]: _top_of(paths[0]), folder: folder.parent}
+    for path in paths[1:]:
+        with suppress(OSError):
+            tops[path] = _top_of(path)
+    return tops
+
+
+def _top_of(path: Path) -> Path:
+    """The deepest ancestor that only this user and root can replace. A rebuilt directory is read-only, so where the job
+    could create files, this creates one empty directory on the host to rebuild instead."""
+    owners = (0, os.geteuid(), ROOT.stat().st_uid)
+    for step in reversed(path.parents):
+        try:
+            status = step.lstat()
+        except OSError:
+            with suppress(OSError):
+                if step.parent != HOMES:  # it would keep a future account from getting its home
+                    step.mkdir(0o755, exist_ok=True)
+                    return step
+            return step.parent
+        if not stat.S_ISDIR(status.st_mode) or status.st_uid not in owners:
+            if stat.S_ISDIR(status.st_mode) and not step.parent.stat().st_mode & stat.S_IWOTH:
+                return step
+            if os.access(step.parent, os.W_OK):
+                raise OSError(errno.EEXIST, f"{step} is a link, a file or another user's directory")
+            return step.parent
+    return path.parent
+
+
+def _move_folder(folder: Path, tops: Mapping[Path, Path]) -> None:
+    """Mounts `folder` at the first path of `tops`. The others become links to it, so that every path resolves alike."""
+    first, source = next(iter(tops)), _pinned(folder)
+    for top in dict.fromkeys(tops.values()):
+        host = _pinned(top)
+        _mount("tmpfs", top, "tmpfs", 0, "mode=755")
+        rebuilt = Path("/..") if top == ROOT else top  # the path / does not lead into a mount on top of it
+        paths = [path.relative_to(top) for path in tops if tops[path] == top]
+        _rebuild(host, rebuilt, paths)
+        for path in paths:
+            if top / path == first:
+                _bind(source, rebuilt / path)
+            else:
+                (rebuilt / path).symlink_to(first)
+        _mount("none", rebuilt, "", MS_REMOUNT | MS_BIND | MS_RDONLY)  # files that are created here would be lost
+        if top == ROOT:
+            os.chroot(rebuilt)
+
+
+def _rebuild(host: Path, empty: Path, paths: Sequence[Path]) -> None:
+    """Fills `empty` with the entries of `host`, and creates the parents of the relative `paths`, which stay free."""
+    steps = {path.parts[0] for path in paths}
+    has_jobs = any(len(path.parts) == 1 for path in paths)
+    try:
+        names = [entry.name for entry in host.iterdir() if entry.name not in steps]
+    except OSError:
+        if os.access(host, os.X_OK) and not has_jobs:
+            raise OSError(errno.EACCES, f"{empty} cannot be listed") from None
+        names = []  # the host has nothing here that this user can reach
+    if has_jobs and names:  # there may be thousands, and links are cheaper than mounts
+        _bind(host, empty / OTHER_JOBS)
+    for name in names:
+        with suppress(FileNotFoundError, FileExistsError):
+            if has_jobs or (host / name).is_symlink():
+                (empty / name).symlink_to(f"{OTHER_JOBS}/{name}" if has_jobs else (host / name).readlink())
+            else:
+                _bind(host / name, empty / name)
+    for step in steps:
+        if below := [path.relative_to(step) for path in paths if path.parts[0] == step and path.parts[1:]]:
+            (empty / step).mkdir()
+            _rebuild(host / step, empty / step, below)
+
+
+def _pinned(folder: Path) -> Path:
+    """A path that leads to this directory even after a mount has covered it."""
+    return Path(f"/proc/self/fd/{os.open(folder, os.O_PATH)}")
+
+
+def _bind(source: Path, target: Path) -> None:
+    if os.path.exists(source) and not os.path.isdir(source):  # noqa: PTH110, PTH112 - Path raises for a stale mount
+        target.touch()
+    else:
+        target.mkdir()
+    _mount(str(source), target, "", MS_BIND | MS_REC)
 
 
 def _mount(source: str, target: Path, kind: str, flags: int, options: str = "") -> None:

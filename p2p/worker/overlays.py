@@ -1,18 +1,22 @@
-"""Overlay mounts of large inputs: whether they suit a job and this host, and the command line that makes them.
+"""A job's private mounts: whether they suit the job and this host, and the command line that makes them.
 
-An overlay shows the node's one copy of an input, and keeps the job's writes in the job's own directory.
-`overlay_launcher` mounts it in a namespace that only the job's processes see.
+An overlay shows the node's one copy of an input, and keeps the job's writes in the job's own directory. A `View` shows
+the job's folder at an earlier attempt's path. `overlay_launcher` mounts both in a namespace that only the job sees.
 """
 
 from __future__ import annotations
 
 import json
+import os
 import re
 import subprocess
 import sys
 from collections.abc import Sequence
 from pathlib import Path
-from typing import NamedTuple
+from typing import Any, NamedTuple
+
+from p2p.job_user import JobUser
+from p2p.worker.folder_paths import View
 
 LAUNCHER = Path(__file__).with_name("overlay_launcher.py")
 PROBE_SECONDS = 60.0
@@ -29,17 +33,34 @@ class Mount(NamedTuple):
     scratch: str  # a directory for the kernel, on the file system of `target`
 
 
-def command_line(mounts: Sequence[Mount], cwd: str, command: Sequence[str]) -> list[str]:
-    """The command that mounts the overlays, enters `cwd`, which may be inside one, and executes `command`."""
-    return [sys.executable, "-I", "-S", str(LAUNCHER), json.dumps({"mounts": mounts, "cwd": cwd}), *command]
+def command_line(mounts: Sequence[Mount], cwd: str, command: Sequence[str], view: View | None = None) -> list[str]:
+    """The command that makes the mounts, enters `cwd`, which may be inside one, and executes `command`."""
+    plan = {"mounts": mounts, "cwd": cwd} | (view._asdict() if view is not None else {})
+    return [sys.executable, "-I", "-S", str(LAUNCHER), json.dumps(plan), *command]
 
 
 def probe(lower: Path, scratch: Path) -> str:
     """Mounts the directory `lower` in `scratch` and writes to it. Returns why that fails, or "". Blocks."""
     (scratch / "target").mkdir(parents=True, exist_ok=True)
-    command = command_line([Mount(str(lower), str(scratch / "target"), str(scratch))], "/", ())
+    return _try(command_line([Mount(str(lower), str(scratch / "target"), str(scratch))], "/", ()))
+
+
+def probe_view(view: View, user: JobUser | None) -> str:
+    """Mounts a folder at its earlier paths, as the job's user. Returns why that fails, or "". Blocks."""
+    ids = (
+        {} if user is None else {"user": user.uid, "group": user.gid, "extra_groups": user.groups, "env": _libraries()}
+    )
+    return _try(command_line((), "/", (), view), **ids)
+
+
+def _libraries() -> dict[str, str]:
+    """The only variable of the node that its Python may need. The job's user can read those of its own processes."""
+    return {name: os.environ[name] for name in ("LD_LIBRARY_PATH",) if name in os.environ}
+
+
+def _try(command: Sequence[str], **options: Any) -> str:
     try:
-        done = subprocess.run(command, capture_output=True, check=False, timeout=PROBE_SECONDS)
+        done = subprocess.run(command, capture_output=True, check=False, timeout=PROBE_SECONDS, **options)
     except (OSError, subprocess.TimeoutExpired) as error:
         return f"the test mount failed with {type(error).__name__}"
     if done.returncode == 0:
@@ -48,11 +69,11 @@ def probe(lower: Path, scratch: Path) -> str:
 
 
 def incompatible_program(command: Sequence[str]) -> str | None:
-    """A program in the command that is known not to work with overlays."""
+    """A program in the command that is known not to work with private mounts."""
     found = _NEEDS_HOST.search(" ".join(command))
     return found[1] if found else None
 
 
 def may_have_caused(error: str) -> bool:
-    """Whether a job's last lines look like a side effect of an overlay."""
+    """Whether a job's last lines look like a side effect of private mounts."""
     return _SYMPTOMS.search(error) is not None

@@ -74,11 +74,8 @@ def environment(user: JobUser, commands: Path | None, env: Mapping[str, str]) ->
 def command_line(user: JobUser, folders: Sequence[str], cwd: str, command: Sequence[str]) -> list[str]:
     """The command that gives `folders` to the user, and executes `command` in `cwd` as that user. Its environment must
     be `disguised`."""
-    return [sys.executable, "-I", "-S", user_launcher.__file__, ids_of(user), "\n".join(folders), cwd, *command]
-
-
-def ids_of(user: JobUser) -> str:
-    return ",".join(map(str, (user.uid, user.gid, *user.groups)))
+    ids = ",".join(map(str, (user.uid, user.gid, *user.groups)))
+    return [sys.executable, "-I", "-S", user_launcher.__file__, ids, "\n".join(folders), cwd, *command]
 
 
 def disguised(env: Mapping[str, str]) -> dict[str, str]:

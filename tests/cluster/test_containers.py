@@ -330,3 +330,14 @@ def test_ssh_and_scp_enter_an_image_without_python(site: Site, tmp_path: Path) -
         assert (tmp_path / name).read_text() == "in the image\n"
     site.node.request("POST", f"/jobs/{job}/cancel", {})
     wait_until(lambda: not site.engine.containers())
+
+
+def test_resumed_container_has_the_earlier_path_and_can_be_entered(site: Site) -> None:
+    script = f'if [ -e state ]; then echo resumed >> "$(cat state)/state"; {FOREVER}; fi; pwd -P > state; exit 1'
+    job = site.submit(script, outputs=["state"], max_attempts=2, retry_backoff_seconds=0)
+    wait_until(lambda: "ready" in log_of(site.node, job))
+    first = (site.node.data / "jobs" / f"{job}.1/work").resolve()
+    said = site.p2pctl("exec", job, "--", "sh", "-c", "pwd -P; cat state")
+    site.node.request("POST", f"/jobs/{job}/cancel", {})
+    site.ended(job)
+    assert said.out == f"{first}\n{first}\nresumed\n", said.err

@@ -19,7 +19,7 @@ from p2p.worker import user_processes
 from tests.support import cli
 from tests.support.cli import DONE
 from tests.support.inside import p2pctl
-from tests.support.nodes import ROOT, NodeProcess
+from tests.support.nodes import ROOT, NodeProcess, wait_until
 from tests.support.secured import log_of, secured_node
 from tests.support.ssh_client import Ssh
 
@@ -196,6 +196,18 @@ def test_command_that_enters_a_job_runs_as_its_user(node: NodeProcess, public: P
     said = cli.p2pctl("exec", job, "--", "sh", "-c", script, **client_of(node))
     assert (said.code, said.out) == (1, f"{USER}\nx\n"), said.err
     p2pctl("cancel", job, **client_of(node))
+
+
+@needs_root
+def test_resumed_job_has_the_earlier_path_and_can_be_entered(node: NodeProcess) -> None:
+    script = (
+        'if [ -e state ]; then echo resumed >> "$(cat state)/state"; echo ready; sleep 1000; fi; pwd -P > state; false'
+    )
+    job = node.submit(command=["sh", "-c", script], outputs=["state"], retry_backoff_seconds=0)
+    wait_until(lambda: "ready" in log_of(node, job))
+    said = cli.p2pctl("exec", job, "--", "sh", "-c", 'id -un; cat "$PWD/state"', **client_of(node))
+    p2pctl("cancel", job, **client_of(node))
+    assert said.out == f"{USER}\n{(node.data / 'jobs').resolve()}/{job}.1/work\nresumed\n", said.err
 
 
 @needs_root

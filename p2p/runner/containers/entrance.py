@@ -12,6 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from p2p.runner.containers.channel import Channel, entrance_address
+from p2p.runner.processes import host_folder
 
 INIT = "p2p.runner.containers.init"
 REQUEST_SECONDS = 5.0
@@ -22,7 +23,7 @@ class Entrance:
         self._env, self._stderr, self._listener = env, stderr, socket.socket(socket.AF_UNIX)
         self.descriptors: list[int] = []  # readable when a request waits
         with suppress(OSError):  # the job runs anyway
-            self._listener.bind(entrance_address(env.get("P2P_JOB_DIR", "")))
+            self._listener.bind(entrance_address(host_folder(env)))
             self._listener.listen()
             self.descriptors.append(self._listener.fileno())
 

@@ -21,6 +21,7 @@ from p2p.startup import import_path
 from p2p.worker.containers import node_python
 from p2p.worker.containers.engines import APPTAINER, Container, Engine, Mount
 from p2p.worker.containers.node_python import NodePython
+from p2p.worker.folder_paths import View
 
 LEFTOVER_SECONDS = 5.0  # as in the runner
 # The runner enforces a job's memory limit. The engine's limit is this much higher, and catches what polling misses.
@@ -62,6 +63,7 @@ class Job(Protocol):
     user: JobUser | None
     gpus: tuple[str, ...]
     image: Image | None
+    view: View | None
 
 
 class Launch(NamedTuple):
@@ -101,6 +103,7 @@ def _launch(
     name = f"p2p-{re.sub(r'[^A-Za-z0-9.-]', '-', job.id)[:40]}-{job.attempt}-{secrets.token_hex(8)}"
     indexes = [index for index in env.get("P2P_GPU_INDEXES", "").split(",") if index]
     mounts = [*runtime.mounts(), *(Mount(path, path) for path in sorted({job.directory, *image.shared}))]
+    mounts += [Mount(job.directory, path) for path in (job.view.paths if job.view is not None else ())]
     if ca := env.get("P2P_TLS_CA"):
         mounts.append(Mount(ca, ca, writable=False))
     container = Container(

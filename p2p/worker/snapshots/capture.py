@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import secrets
 import stat
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -21,6 +21,7 @@ from p2p.filestore.store import Store
 from p2p.job_user import acting
 from p2p.portable import READ_NO_FOLLOW
 from p2p.syscalls import copy_range
+from p2p.worker import folder_paths
 from p2p.worker.snapshots import manifest
 from p2p.worker.snapshots.growth import ends_with
 from p2p.worker.snapshots.manifest import Manifest
@@ -41,6 +42,7 @@ class Files:
 
     listing: Listing
     staging: Path
+    paths: Sequence[str] = ()  # of the attempt's folder, for the manifest
     entries: dict[bytes, Entry] = field(default_factory=dict)  # files and links
     outside_links: dict[bytes, bytes] = field(default_factory=dict)
     skipped: dict[bytes, str] = field(default_factory=dict)
@@ -73,7 +75,7 @@ class Files:
         """All places under their prefixes, the manifest, and the history of the job's metrics."""
         times = {path: stamp.mtime_ns for path, stamp in self.listing.items() if path not in without}
         links = {path: target for path, target in self.outside_links.items() if path in times}
-        added = {manifest.PATH: Manifest(times, links).packed(), HISTORY: history}
+        added = {manifest.PATH: Manifest(times, links, self.paths).packed(), HISTORY: history}
         return tree_of([*self.below(b"", without), *(self._entry(path, data) for path, data in added.items() if data)])
 
     def _entry(self, path: bytes, data: bytes) -> Entry:
@@ -98,7 +100,7 @@ class Capture:
         staging = self._store.folder / STAGING / secrets.token_hex(8)
         staging.mkdir(mode=0o700, parents=True)
         try:
-            yield Files(listing, staging)
+            yield Files(listing, staging, folder_paths.read(self._places.folder))
         finally:
             delete(staging)
 

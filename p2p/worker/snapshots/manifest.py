@@ -1,35 +1,40 @@
-"""A snapshot's metadata: modification times, and links that point outside their directory.
+"""A snapshot's metadata: modification times, links that point outside their directory, and its folder's paths.
 
 Programs find their newest checkpoint by its modification time, so that must be restored.
 """
 
 from __future__ import annotations
 
+import os
+from collections.abc import Sequence
 from typing import NamedTuple, Self
 
 import msgpack
 
 from p2p.files.tree import BadTree
+from p2p.worker import folder_paths
 
 PATH = b"manifest"  # in the tree of a snapshot
 VERSION = 1
 
 
 class Manifest(NamedTuple):
-    """Both are keyed by the paths of a listing. `times` are in nanoseconds."""
+    """`times`, in nanoseconds, and `links` are keyed by the paths of a listing. For `paths`, see `folder_paths`."""
 
     times: dict[bytes, int]
     links: dict[bytes, bytes]
+    paths: Sequence[str] = ()
 
     def packed(self) -> bytes:
-        return bytes(msgpack.packb([VERSION, sorted(self.times.items()), sorted(self.links.items())]))
+        paths = [*map(os.fsencode, self.paths)]
+        return bytes(msgpack.packb([VERSION, sorted(self.times.items()), sorted(self.links.items()), paths]))
 
     @classmethod
     def unpacked(cls, raw: bytes) -> Self:
         try:
-            version, times, links, *_ = msgpack.unpackb(raw)
+            version, times, links, *later = msgpack.unpackb(raw)
             if version == VERSION:
-                return cls(dict(times), dict(links))
+                return cls(dict(times), dict(links), folder_paths.valid(later[0] if later else ()))
         except (ValueError, TypeError, msgpack.UnpackException) as error:
             raise BadTree(f"the manifest of the snapshot is corrupt: {type(error).__name__}") from None
         raise BadTree(f"the snapshot has version {version}; this build reads {VERSION}")

@@ -64,7 +64,7 @@ class Place(NamedTuple):
 
 class Places:
     def __init__(self, job: LocalJob) -> None:
-        self._folder, self.user = job.folder, job.user
+        self.folder, self.user = job.folder, job.user
         given = (path for field in ("inputs", "links") for path in job.description.get(field) or ())
         others = [job.folder.parent, *(job.work / path for path in given)]
         paths = outermost(job.description.get("output_paths") or ())  # a placeholder may have nested them
@@ -83,7 +83,7 @@ class Places:
 
     def is_private(self, place: Place) -> bool:
         """Whether a place is in the attempt's own folder, and not in a directory of the host that others may use."""
-        return Path(os.path.realpath(place.path)).is_relative_to(os.path.realpath(self._folder))
+        return Path(os.path.realpath(place.path)).is_relative_to(os.path.realpath(self.folder))
 
     def list(self) -> Listing:
         listing: Listing = {}

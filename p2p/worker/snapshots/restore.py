@@ -41,6 +41,8 @@ class Contents:
     conflicts: set[bytes] = field(default_factory=set)
     newest: dict[bytes, int] = field(default_factory=dict)
     history: bytes = b""
+    own_paths: list[str] = field(default_factory=list)  # at which this member has seen its folder
+    other_paths: list[str] = field(default_factory=list)  # of the other members
 
     def add(self, entry: Entry, mtime_ns: int | None) -> None:
         """Adds an entry unless it conflicts with an earlier one, so no path is ever below a link."""
@@ -71,7 +73,8 @@ def contents_of(trees: Mapping[int, Tree], rank: int, store: Store) -> Contents:
     for member in sorted(trees, key=lambda member: (member != rank, member)):
         entries = {entry.path: entry for entry in trees[member].entries}
         listed = entries.pop(manifest.PATH, None)
-        times, links = Manifest.unpacked(_read(listed, store)) if listed is not None else Manifest({}, {})
+        times, links, paths = Manifest.unpacked(_read(listed, store)) if listed is not None else Manifest({}, {})
+        (contents.own_paths if member == rank else contents.other_paths).extend(paths)
         if (history := entries.pop(HISTORY, None)) is not None and member == rank:
             contents.history = _read(history, store)
         for path, target in links.items():

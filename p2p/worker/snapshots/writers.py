@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import stat
 import subprocess
@@ -19,6 +20,7 @@ from p2p.worker.snapshots.places import Places
 STOP_SECONDS, STOP_CHECK_SECONDS = 1.0, 0.001  # for processes to act on SIGSTOP
 # Resumes the processes when its input closes, even if the node has died.
 _CONTINUE = 'read line; kill -s CONT "$@"'
+_ATTEMPT = re.compile(rb"\.[0-9]+(?=/)")  # the end of the name of an attempt's folder
 
 
 class Writers(Protocol):
@@ -39,9 +41,11 @@ class JobWriters:
 
     def open_files(self, places: Places) -> dict[bytes, bool]:
         tops = [(os.fsencode(os.path.realpath(place.path)), place.prefix) for place in places.all]
+        folder = os.fsencode(os.path.realpath(places.folder))
         found: dict[bytes, bool] = {}
         for process in self._members():
-            for descriptor, location in _written(process.pid):
+            for descriptor, shown in _written(process.pid):
+                location = _on_host(shown, f"/proc/{process.pid}/fd/{descriptor}", folder)
                 for top, prefix in tops:
                     if location == top or location.startswith(top + b"/"):
                         path = prefix + location[len(top) :]
@@ -76,6 +80,15 @@ def _written(pid: int) -> Iterator[tuple[str, bytes]]:
             with suppress(OSError):
                 if entry.stat(follow_symlinks=False).st_mode & stat.S_IWUSR:
                     yield entry.name, os.fsencode(Path(entry.path).readlink())
+
+
+def _on_host(shown: bytes, descriptor: str, folder: bytes) -> bytes:
+    """The node's path of an open file. A resumed job may see its `folder` at the path of an earlier attempt."""
+    for earlier in () if shown.startswith(folder + b"/") else _ATTEMPT.finditer(shown):
+        with suppress(OSError):
+            if os.path.samefile(descriptor, location := folder + shown[earlier.end() :]):  # noqa: PTH121 - bytes
+                return location
+    return shown
 
 
 def _appends(pid: int, descriptor: str) -> bool:

@@ -1,0 +1,135 @@
+"""Lets a resumed attempt see its folder at the absolute path that its restored files name. Blocks.
+
+The folder is mounted there if the job and the host allow that. Otherwise the job gets links if possible, and a warning.
+Everything here is done with the permissions of the job's user, because a job can forge the paths.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import stat
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+
+from coordination import job_warnings
+from coordination.jobs.job import INPUT_MODE
+from p2p.job_user import acting
+from p2p.worker import folder_paths, overlays
+from p2p.worker.agent import mount_rules
+from p2p.worker.allocations import CHECKPOINT_FILE, LocalJob, read_end
+from p2p.worker.folder_paths import View
+from p2p.worker.snapshots import mentions
+from p2p.worker.snapshots.places import Places, user_path
+from p2p.worker.snapshots.restore import Contents
+
+SCRIPT_BYTES = 64 << 10
+ASIDE = ".earlier"  # the suffix of an earlier attempt's directory that a link has replaced
+
+
+def arrange(job: LocalJob, contents: Contents, *, is_alone: bool) -> str:
+    """Sets `job.view`. Returns a warning or "". `is_alone`: no earlier attempt of the job is still at work on this
+    node. Raises OSError."""
+    job.view = None
+    with acting(job.user):
+        named = _named_paths(job, contents)
+    if not named:
+        return ""
+    own = [path for path in named if path in contents.own_paths]
+    if not (obstacle := _obstacle(job, view := View(job.directory, tuple(named)))):
+        with acting(job.user):
+            (job.folder / mount_rules.MOUNTS).mkdir(exist_ok=True)
+            folder_paths.write(job.folder, [view.paths[0], job.directory, *own])
+        job.view = view
+        return ""
+    with acting(job.user):
+        folder_paths.write(job.folder, [job.directory, *own])
+        linked = tuple(path for path in own if is_alone and job.image is None and _link(job, Path(path)))
+    path, file = next(iter(named.items()))
+    if path in linked:
+        job.view = View(job.directory, linked, is_mounted=False)
+    effect = (
+        "Links lead from there to the files, but a program that resolves links, as Lightning does, may lose track of "
+        "its earlier checkpoints"
+        if job.view is not None
+        else "A program that uses the stored path may start again, or write files that are not kept"
+    )
+    return (
+        f"{job_warnings.SNAPSHOT_RESTORED}at another path than {path}, which {file} names, because {obstacle}. {effect}"
+    )
+
+
+def _named_paths(job: LocalJob, contents: Contents) -> dict[str, str]:
+    """The earlier paths that the restored state contains, the best first, each with a file that contains it."""
+    paths = folder_paths.valid(map(os.fsencode, [*contents.own_paths, *contents.other_paths]))
+    names = {path: os.fsencode(Path(path).name) for path in paths if Path(path).name != job.folder.name}
+    found = mentions.find(Places(job), contents, set(names.values())) if names else {}
+    checkpoint = json.dumps(job.description.get("checkpoint")).encode()
+    files = {name: CHECKPOINT_FILE for name in names.values() if name in checkpoint}
+    files |= {name: user_path(file) for name, file in found.items()}
+    return {path: files[name] for path, name in names.items() if name in files}
+
+
+def _obstacle(job: LocalJob, view: View) -> str:
+    """Why the folder cannot be mounted at these paths, or ""."""
+    if job.image is not None:  # the engine would create the mount point on the host, and as root
+        shared = (
+            top for top in (job.directory, *job.image.shared) for one in view.paths if Path(one).is_relative_to(top)
+        )
+        return next((f"its container shares {top} with the host" for top in shared), "")
+    if (mode := mount_rules.mode_of(job)) == "copy":
+        return f"the job has {INPUT_MODE}=copy"
+    if mode == "auto" and (
+        program := overlays.incompatible_program([*job.description["command"], *_script_lines(job)])
+    ):
+        return f"the command uses {program}"
+    problem = overlays.probe_view(view, job.user)
+    return problem and f"the host does not allow a mount there ({problem})"
+
+
+def _script_lines(job: LocalJob) -> Iterator[str]:
+    """The lines of the job's batch script and of the shell scripts in its command, without comments."""
+    words = " ".join(job.description["command"]).split()
+    with acting(job.user):
+        scripts = [read_end(job.cwd / word, SCRIPT_BYTES) for word in words if word.endswith((".sh", ".bash"))]
+    for script in (*scripts, (job.description.get("slurm") or {}).get("script", "")):
+        yield from (line.partition("#")[0] for line in script.splitlines())
+
+
+def _link(job: LocalJob, earlier: Path) -> bool:
+    """Makes `earlier` a directory with links to the job's directories. Returns whether that was possible. Only the
+    directories of this job's earlier attempt on this node are moved aside."""
+    is_own = earlier.parent == job.folder.parent and earlier.stem == job.id
+    links = {earlier / target.name: target for target in (job.work, job.outputs_folder, job.checkpoints_folder)}
+    with suppress(OSError):
+        if not _make_private(earlier, os.geteuid() if job.user is None else job.user.uid):
+            return False
+        if not is_own and not all(_is_free(link, job) for link in links):
+            return False
+        for link, target in links.items():
+            if link.is_symlink():
+                link.unlink()
+            elif link.exists():
+                link.rename(f"{link}{ASIDE}")
+            link.symlink_to(target)
+        return True
+    return False
+
+
+def _is_free(link: Path, job: LocalJob) -> bool:
+    """Whether nothing is at this path, or only a link that no other node's job uses."""
+    return not link.exists() or (link.is_symlink() and link.readlink().parent.parent == job.folder.parent)
+
+
+def _make_private(folder: Path, uid: int) -> bool:
+    """Creates a directory and its parents. Returns False if another user could redirect its path. Raises OSError."""
+    owners = (0, uid, Path("/").stat().st_uid)
+    for step in (*reversed(folder.parents), folder):
+        if not os.path.lexists(step):
+            if step.parent == Path("/home"):  # it would keep a future account from getting its home
+                return False
+            step.mkdir(mode=0o700 if step == folder else 0o755)
+        if step.lstat().st_uid not in owners or step.stat().st_uid not in owners:
+            return False
+    return stat.S_ISDIR(folder.lstat().st_mode)
