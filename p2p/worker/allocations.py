@@ -29,7 +29,15 @@ from p2p.runner.client import StartSpec
 from p2p.runner.environment import Environment
 from p2p.runner.masking import Mask
 from p2p.slurm import spec as slurm_spec
-from p2p.worker import experiment_trackers, job_environment, overlays, sources, thread_limits, user_processes
+from p2p.worker import (
+    experiment_trackers,
+    folder_paths,
+    job_environment,
+    overlays,
+    sources,
+    thread_limits,
+    user_processes,
+)
 from p2p.worker.containers import launch
 from p2p.worker.containers.images import Images
 from p2p.worker.gpu.accounting import CpuWork, GpuGrant, ownership
@@ -80,6 +88,7 @@ class LocalJob:
     has_folder: bool = True  # False if it was given none and created none
     prepared: bool = False  # its files are in its folder
     mounts: list[overlays.Mount] = field(default_factory=list)  # of its inputs, made when its process starts
+    view: folder_paths.View | None = None  # the earlier paths of its folder, if its restored files name any
     preparing: str = ""  # what it waits for before it starts, such as "running its setup"
     variables: dict[str, str] = field(default_factory=dict)  # that activate its prepared environment
     command: list[str] | None = None  # replaces its own, if its prepared environment needs other options
@@ -332,6 +341,9 @@ class Allocations:
         env = given = self.environment_of(job, cwd or folder)
         if job.resume_arguments:
             argv = resume_arguments.appended(argv, job.resume_arguments, given)
+        view = job.view if job.view is not None and job.view.is_mounted else None
+        if view is not None:
+            argv, cwd = [*map(view.shown, argv)], view.shown(cwd or folder)
         if "image" in description:
             argv, env, container = launch.job_command(
                 job,
@@ -345,6 +357,8 @@ class Allocations:
             cwd = "/"
         else:
             argv = job_environment.command_line(argv, stdin=has_stdin, home=job.home)
+            if job.mounts or view is not None:  # as the job's user
+                argv, cwd = overlays.command_line(job.mounts, cwd or folder, argv, view), None
         if job.user is not None and not container:
             folders = (folder, f"{folder}/{OUTPUTS}", f"{folder}/{CHECKPOINTS}")
             argv, cwd = user_processes.command_line(job.user, folders, cwd or folder, argv), "/"
@@ -352,10 +366,10 @@ class Allocations:
         return StartSpec(
             job=job.id,
             attempt=job.attempt,
-            argv=overlays.command_line(job.mounts, cwd or folder, argv) if job.mounts else argv,
+            argv=argv,
             env=env,
             directory=folder,
-            cwd=None if job.mounts else cwd,
+            cwd=cwd,
             timeout_seconds=description.get("timeout_seconds"),
             grace_seconds=description.get("grace_seconds", 30.0),
             log_cap_bytes=settings.log_cap_mb << 20,
@@ -373,7 +387,8 @@ class Allocations:
         shared = self._environment
         if job.description.get("image"):
             shared = launch.base_environment(shared, job.user, job.work if job.description.get("setup") else None)
-        return Environment(shared, self._own_environment(job, cwd, shared))
+        own = self._own_environment(job, cwd, shared)
+        return Environment(shared, own if job.view is None else job.view.variables(own, shared))
 
     def _own_environment(self, job: LocalJob, cwd: str, shared: Mapping[str, str]) -> dict[str, str]:
         """The variables that extend or override the `shared` environment."""
@@ -450,11 +465,17 @@ class Allocations:
 
     def prune(self, keep: int, hours: float, disk_share: float = 1.0, spared: Iterable[Key] = ()) -> int:
         """See `JobFolders.prune`. The folders of the attempts in `spared` stay."""
-        busy = {_folder_name(*key) for key in (*list(self.jobs), *spared)}
+        busy = self._busy() | {_folder_name(*key) for key in spared}
         return self._folders.prune(busy, keep=keep, hours=hours, disk_share=disk_share)
 
     def make_room(self, free_bytes: int) -> int:
-        return self._folders.make_room({_folder_name(*key) for key in list(self.jobs)}, free_bytes)
+        return self._folders.make_room(self._busy(), free_bytes)
+
+    def _busy(self) -> set[str]:
+        """The names of the folders in use. An earlier attempt's may have links to those of a resumed one. Blocks."""
+        jobs = list(self.jobs.values())
+        earlier = (path for job in jobs if job.attempt > 1 for path in folder_paths.read(job.folder))
+        return {Path(path).name for path in earlier} | {_folder_name(*job.key) for job in jobs}
 
 
 def _is_roots(directory: str) -> bool:

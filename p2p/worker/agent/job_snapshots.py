@@ -16,6 +16,7 @@ from functools import partial
 from signal import SIGKILL
 from typing import Any
 
+from coordination import job_warnings
 from coordination.causes import IDLE, STOPPED_EARLY
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.snapshot_warnings import NOT_KEPT, NOT_TAKEN
@@ -28,7 +29,7 @@ from p2p.raft.driver import Overloaded
 from p2p.runner.client import AttemptReport
 from p2p.runner.processes import Stat
 from p2p.tasks import cancel_all
-from p2p.worker.agent import metric_files, resuming, snapshot_restore
+from p2p.worker.agent import metric_files, resuming, same_path, snapshot_restore
 from p2p.worker.agent.session_files import SessionPlaces, SessionWriters, is_session
 from p2p.worker.agent.snapshot_copies import SnapshotCopies
 from p2p.worker.agent.undeclared import UndeclaredFiles
@@ -38,6 +39,7 @@ from p2p.worker.snapshots import names
 from p2p.worker.snapshots.activity import Activity, End
 from p2p.worker.snapshots.capture import STAGING, Capture
 from p2p.worker.snapshots.places import Listing, Places
+from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.watcher import Final, Metrics, Taken, Watcher
 from p2p.worker.snapshots.weights import is_weights
 from p2p.worker.snapshots.writers import JobWriters
@@ -130,7 +132,15 @@ class JobSnapshots:
             if initial is not None:
                 await self._files.run(resuming.set_arguments, job, contents, initial)
             await self._files.run(metric_files.record_start, job, contents.history)
+            await self._keep_path(job, contents)
             await self._files.run((await self._attempt(job)).watcher.start_from, contents)
+
+    async def _keep_path(self, job: LocalJob, contents: Contents) -> None:
+        unsaved = [one.job for one in self._attempts.values() if one.job.outputs is None]
+        at_work = {other.key for other in (*unsaved, *(one for one in self._running if not one.ended))} - {job.key}
+        is_alone = all(other != job.id for other, _ in at_work)
+        warning = await self._files.run(partial(same_path.arrange, job, contents, is_alone=is_alone))
+        job.saved_problem = job_warnings.joined([job.saved_problem, warning]) or ""
 
     # -- while it runs -------------------------------------------------------------------------------------------------
 

@@ -25,8 +25,6 @@ from p2p.worker.snapshots.restore import Contents, Restore, checkpoint_contents,
 log = logging.getLogger(__name__)
 
 BORROWED_FILE = "borrowed"  # in the attempt's folder, so that it outlasts a restart of the node
-# Lightning overwrites last.ckpt only if it runs at the same absolute path as before, which no two attempts do.
-LIGHTNING_VERSIONS = 'with {path}, so last.ckpt is not the newest checkpoint: resume with ckpt_path="last"'
 
 
 class _Source(NamedTuple):
@@ -117,8 +115,6 @@ def _lay_out(
     if contents.conflicts:
         named = job_warnings.first_of([user_path(path) for path in sorted(contents.conflicts)])
         warnings.append(f"with each member's own version of files that differ between members: {named}")
-    if versioned := [path for path in sorted(contents.entries) if path.endswith(b"/last-v1.ckpt")]:
-        warnings.append(LIGHTNING_VERSIONS.format(path=user_path(versioned[0])))
     return contents, [job_warnings.SNAPSHOT_RESTORED + warning for warning in warnings]
 
 

@@ -191,12 +191,6 @@ async def test_checkpoints_that_an_older_worker_recorded_are_restored(node):
     assert read(job.checkpoints_folder) == {"step-1": b"step-1"}
 
 
-async def test_a_stale_last_checkpoint_of_lightning_is_pointed_out(node):
-    job = node.add("a", snapshots=await node.inherited("last.ckpt", "last-v1.ckpt"))
-    await node.snapshots.restore(job)
-    assert 'ckpt_path="last"' in job.saved_problem
-
-
 @pytest.mark.parametrize("status", [404, 409], ids=["older leader", "older voter"])
 async def test_beside_an_older_voter_the_checkpoint_directory_is_recorded(node, status):
     job, node.refusal = node.add("a"), Refused(status, "no snapshots")
