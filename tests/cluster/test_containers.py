@@ -339,5 +339,5 @@ def test_resumed_container_has_the_earlier_path_and_can_be_entered(site: Site) -
     first = (site.node.data / "jobs" / f"{job}.1/work").resolve()
     said = site.p2pctl("exec", job, "--", "sh", "-c", "pwd -P; cat state")
     site.node.request("POST", f"/jobs/{job}/cancel", {})
-    site.ended(job)
+    wait_until(lambda: not site.engine.containers())
     assert said.out == f"{first}\n{first}\nresumed\n", said.err
