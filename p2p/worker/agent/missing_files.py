@@ -19,6 +19,7 @@ from coordination.job_warnings import BROKEN_LINK, LFS_POINTER, MOST_NAMED, NOT_
 from p2p.files.choose import OWN
 from p2p.files.omitted import CREDENTIAL, ENVIRONMENT, JOB_FILE, LFS, STEP_OUTPUT, as_line, covers, directory_of
 from p2p.job_user import acting
+from p2p.worker import folder_paths
 from p2p.worker.allocations import LocalJob, read_end
 
 TAIL_BYTES, TAIL_LINES = 16_384, 40  # of each stream
@@ -63,7 +64,9 @@ def explain(job: LocalJob, error: str) -> list[str]:
     def look() -> None:
         streams = [read_end(job.folder / name, TAIL_BYTES) for name in ("stderr", "stdout")]
         with suppress(OSError, ValueError), acting(job.user):
-            warnings.extend(Failure(job.description, job.work, [error, *streams]).warnings())
+            seen_at = folder_paths.read(job.folder)[0]
+            texts = [text.replace(f"{seen_at}/", f"{job.folder}/") for text in (error, *streams)]
+            warnings.extend(Failure(job.description, job.work, texts).warnings())
 
     # A link may lead to a network file system that hangs, which must not hold up the results of other jobs.
     thread = threading.Thread(target=look, name="missing-files", daemon=True)

@@ -80,6 +80,8 @@ def _obstacle(job: LocalJob, view: View) -> str:
         return next((f"its container shares {top} with the host" for top in shared), "")
     if (mode := mount_rules.mode_of(job)) == "copy":
         return f"the job has {INPUT_MODE}=copy"
+    if mode == "auto" and job.description.get("interactive"):
+        return "a mount could break sudo and ssh in an interactive job"
     if mode == "auto" and (
         program := overlays.incompatible_program([*job.description["command"], *_script_lines(job)])
     ):
