@@ -474,7 +474,7 @@ class Allocations:
     def _busy(self) -> set[str]:
         """The names of the folders in use. An earlier attempt's may have links to those of a resumed one. Blocks."""
         jobs = list(self.jobs.values())
-        earlier = (path for job in jobs if job.attempt > 1 for path in folder_paths.read(job.folder))
+        earlier = (path for job in jobs for path in folder_paths.read(job.folder))
         return {Path(path).name for path in earlier} | {_folder_name(*job.key) for job in jobs}
 
 

@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from coordination import job_warnings
 from coordination.jobs.job import INPUT_MODE
-from p2p.worker import folder_paths, overlays
+from p2p.worker import overlays
 
 FILE = "inputs.json"
 
@@ -36,8 +36,4 @@ def warnings(folder: Path, error: str | None) -> list[str]:
     if mounted and error and overlays.may_have_caused(error):
         paths = job_warnings.first_of([repr(path) for path in mounted])
         found.append(f"the overlay mount of {paths} may have caused this error; try --env {INPUT_MODE}=copy")
-    found = [job_warnings.INPUTS + warning for warning in found]
-    if error and overlays.may_have_caused(error) and (path := folder_paths.read(folder)[0]) != str(folder):
-        advice = f"which may have caused this error; try --env {INPUT_MODE}=copy"
-        found.append(f"{job_warnings.SNAPSHOT_RESTORED}in a private mount at {path}, {advice}")
-    return found
+    return [job_warnings.INPUTS + warning for warning in found]

@@ -19,7 +19,7 @@ from p2p.job_user import acting
 from p2p.runner.client import AttemptReport, RunnerClient
 from p2p.runner.logs import tail
 from p2p.worker import input_notes, progress_log
-from p2p.worker.agent import idle, missing_files
+from p2p.worker.agent import idle, missing_files, same_path
 from p2p.worker.agent.dispatcher_client import LeaderDispatcher
 from p2p.worker.agent.job_files import JobFiles, completed, ran_to_end
 from p2p.worker.agent.job_logs import JobLogs, is_long
@@ -258,7 +258,7 @@ def result_of(
     if cause == "exit" and not ok and _ran_out_of_gpu_memory(job, error or ""):
         cause = "cuda_oom"
     if not ok and cause in ("exit", "spawn_failed", SETUP_FAILED):
-        warnings += missing_files.explain(job, report.error or "")
+        warnings += missing_files.explain(job, report.error or "") + same_path.explain(job, report.error or "")
     if job.description.get("inputs"):
         with acting(job.user):
             warnings += input_notes.warnings(job.folder, None if ok else report.error)

@@ -60,6 +60,16 @@ def arrange(job: LocalJob, contents: Contents, *, is_alone: bool) -> str:
     )
 
 
+def explain(job: LocalJob, error: str) -> list[str]:
+    """The warnings for an attempt that has failed with `error`."""
+    if job.description.get("image") or not overlays.may_have_caused(error):
+        return []
+    if (path := folder_paths.read(job.folder)[0]) == str(job.folder):
+        return []
+    advice = f"which may have caused this error; try --env {INPUT_MODE}=copy"
+    return [f"{job_warnings.SNAPSHOT_RESTORED}in a private mount at {path}, {advice}"]
+
+
 def _named_paths(job: LocalJob, contents: Contents) -> dict[str, str]:
     """The earlier paths that the restored state contains, the best first, each with a file that contains it."""
     paths = folder_paths.valid(map(os.fsencode, [*contents.own_paths, *contents.other_paths]))

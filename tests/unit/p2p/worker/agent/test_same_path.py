@@ -20,7 +20,8 @@ from coordination.queue.snapshot_table import Recorded
 from coordination.scheduling.fit import Offer
 from p2p.job_user import JobUser
 from p2p.runner.processes import mark_of, read_stat
-from p2p.worker import folder_paths, input_notes, job_folders, overlays
+from p2p.worker import folder_paths, job_folders, overlays
+from p2p.worker.agent import same_path
 from p2p.worker.agent.job_snapshots import JobSnapshots
 from p2p.worker.allocations import Allocations
 from p2p.worker.snapshots import mentions
@@ -126,7 +127,7 @@ async def test_node_recognizes_the_process_and_its_files_after_the_earlier_folde
         assert JobWriters(lambda: [read_stat(process.pid)]).open_files(Places(job)) == {b"declared/out/model.pt": False}
         assert process.communicate()[0] == f"{first.folder}\n"
     assert attempts(job) == ["1", "2"]
-    assert "private mount" in input_notes.warnings(job.folder, "sudo: effective uid is not 0")[0]
+    assert "private mount" in same_path.explain(job, "sudo: effective uid is not 0")[0]
 
 
 async def test_overlay_is_inside_the_moved_folder(hosts, tmp_path):
