@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from config import email_address
 
 BEGIN, END, FAIL = EVENTS = ("begin", "end", "fail")
+WARNING = "warning"  # an attempt did not resume; every job with `notify` gets this event
 MAX_ADDRESSES = 5
 
 
@@ -38,4 +39,4 @@ def final_event(state: str, reason: str | None) -> str:
 
 def is_wanted(event: str, words: Iterable[str]) -> bool:
     """`end` includes failures."""
-    return any(word == event or (word, event) == (END, FAIL) for word in words)
+    return event == WARNING or any(word == event or (word, event) == (END, FAIL) for word in words)

@@ -127,6 +127,12 @@ CREATE INDEX IF NOT EXISTS kept_jobs_warned ON kept_jobs (seq) WHERE warned_ms I
 CREATE TABLE IF NOT EXISTS deleted_files (
     seq INTEGER PRIMARY KEY, at_ms INTEGER NOT NULL, reason TEXT NOT NULL, logs INTEGER NOT NULL, inputs INTEGER NOT NULL
 );
+-- Whether attempts resumed from their restored files (coordination/queue/resume_check_table).
+CREATE TABLE IF NOT EXISTS resume_checks (
+    seq INTEGER NOT NULL, attempt INTEGER NOT NULL, has_read INTEGER NOT NULL, saved TEXT NOT NULL, steps TEXT NOT NULL,
+    restored_from INTEGER NOT NULL, checkpoint TEXT NOT NULL, got_arguments INTEGER,
+    PRIMARY KEY (seq, attempt)
+) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS access (
     kind TEXT NOT NULL, name TEXT NOT NULL, body TEXT NOT NULL, PRIMARY KEY (kind, name)
 ) WITHOUT ROWID;

@@ -26,6 +26,7 @@ _FINAL = {E.WORK_COMPLETED: "completed", E.WORK_FAILED: "failed", E.WORK_CANCELL
 _OF_JOB = ("worker", "reason", "error", "exit_code", "started_ms")
 _JOB = f"SELECT {', '.join(_OF_JOB)} FROM jobs WHERE seq = ?"  # noqa: S608 - constants
 _WATCHED = "SELECT w.id, w.seq, w.began, w.facts FROM json_each(?) e CROSS JOIN watched w ON w.id = e.value"
+_WARNED = "SELECT 1 FROM notifications WHERE seq = ? AND json_extract(facts, '$.event') = ?"
 _COLUMNS = "at_ms, seq, n, state, facts, deliveries"
 
 
@@ -95,6 +96,14 @@ class NotificationTable:
             counts = {state: array.counts[state] for state in _FINAL.values()}
             counts["cancelled"] += array.size - array.made
             self._finished[array.id] = {"array": True, "state": array.state, "reason": array.reason, "counts": counts}
+
+    def on_not_resumed(self, check: c.ResumeCheck, now_ms: int) -> None:
+        """Adds a warning, unless the job or its array has had one."""
+        for one in self._find([check.id.partition(".")[0]]).values():
+            if not self._run(_WARNED, (one.seq, notify.WARNING)).fetchone():
+                (state,) = self._run("SELECT state FROM jobs WHERE id = ?", (check.id,)).fetchone()
+                facts = {"state": state, "array": "." in check.id, "check": check}
+                self._add(one, notify.WARNING, facts, now_ms)
 
     def settle(self, command: c.SettleNotifications) -> None:
         for item in command.items:

@@ -5,7 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from coordination.jobs import notify, outcome
+from coordination.queue.commands import ResumeCheck
 from coordination.queue.notification_table import Notification
+from coordination.reads import resume_warnings
 from coordination.reads.masking import masked_text
 from coordination.wording import plain, span
 
@@ -19,6 +21,8 @@ def subject(one: Notification) -> str:
     name = f" ({facts['name']})" if facts["name"] else ""
     owner = f" of {facts['user']}" if facts["user"] else ""
     what = {"running": "started", "cancelled": "was cancelled"}.get(facts["state"], facts["state"])
+    if facts["event"] == notify.WARNING:
+        what = "has a warning"
     return plain(f"{'Array' if facts.get('array') else 'Job'} {facts['id']}{name}{owner} {what}")
 
 
@@ -26,6 +30,10 @@ def summary(one: Notification) -> str:
     """The subject with the counts of an array, or with the node, run time and error of a job."""
     facts = one.facts
     text = subject(one)
+    if facts["event"] == notify.WARNING:
+        check = ResumeCheck(*facts["check"])
+        member = f"{check.id}: " if facts["array"] else ""
+        return plain(f"{text}: {member}{resume_warnings.text([check])}")
     if facts.get("worker") and facts["state"] != "cancelled":
         text += f" on {facts['worker']}"
     if facts.get("started_ms") and facts["event"] != notify.BEGIN:
@@ -47,6 +55,8 @@ def _choices(facts: dict[str, Any]) -> list[str]:
 def next_step(one: Notification) -> str:
     """The command that shows more."""
     facts = one.facts
+    if facts["event"] == notify.WARNING:
+        return f"p2pctl job {facts['id']}"
     if facts.get("array"):
         return f"p2pctl results {facts['id']}"
     verb = {"running": "logs --follow", "completed": "results", "failed": "logs"}.get(facts["state"], "job")

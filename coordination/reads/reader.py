@@ -26,7 +26,7 @@ from coordination.jobs import grids
 from coordination.jobs.fields import with_defaults
 from coordination.jobs.indexes import parse
 from coordination.jobs.lane import shown_hints, shown_requires
-from coordination.queue import audit_table, resume_notes, rung_table
+from coordination.queue import audit_table, resume_check_table, resume_notes, rung_table
 from coordination.queue.access_table import AccessReads
 from coordination.queue.arrays import STATES, standing
 from coordination.queue.commands import NewJob
@@ -34,7 +34,7 @@ from coordination.queue.dependencies import LIST
 from coordination.queue.kept_jobs import RetentionReads
 from coordination.queue.notification_table import NotificationReads
 from coordination.queue.sql import statements
-from coordination.reads import services
+from coordination.reads import resume_warnings, services
 from coordination.reads.allocations import AllocationReads
 from coordination.reads.cached import CachedReads
 from coordination.reads.ended_jobs import EndedJobs, Mark
@@ -152,6 +152,7 @@ class QueueReader:
         self.audit = partial(audit_table.newest, self._execute)
         self.services_named = partial(services.named, self._execute)
         self.ended_services = partial(services.ended, self._execute)
+        self.resume_check = partial(resume_check_table.of_attempt, self._execute)
         self.access = AccessReads(self._execute)
         self.notifications = NotificationReads(self._execute)
         self.metrics = MetricReads(self._execute)
@@ -254,6 +255,8 @@ class QueueReader:
                 for rank, attempt, worker, gpus, state, started in self._all("members", (row[0],))
                 if attempt == record["attempt"]
             ]
+        if record["attempt"] > 1:
+            record["warnings"][:0] = resume_warnings.of_job(self._execute, row[0])
         record["warnings"] += self.files.superseded_inputs(record)
         record["outputs"] = [{**left._asdict(), "ok": bool(left.ok)} for left in self.files.left_by(cast(int, row[0]))]
         record |= self.files.saved_by(cast(int, row[0]), record["attempt"], completed=record["state"] == "completed")
@@ -283,7 +286,8 @@ class QueueReader:
         if record is None:
             return None
         members = self._members(id)
-        warnings = [*self._member_warnings(id, *members), *self._failure_hints(*members)]
+        warnings = resume_warnings.of_array(self._execute, *members)
+        warnings += [*self._member_warnings(id, *members), *self._failure_hints(*members)]
         warnings += self.files.superseded_inputs(record)
         if record["stop_early"]:
             warnings += rung_table.warnings(self._execute, record["number"], record["count"], record["stop_early"])

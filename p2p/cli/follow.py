@@ -12,7 +12,9 @@ import re
 import threading
 import time
 import urllib.parse
-from collections.abc import Callable, Mapping
+from collections import deque
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
@@ -33,6 +35,7 @@ AGAIN_SECONDS = 0.3
 LAST_WORDS_SECONDS = 15.0
 NOT_FOUND = 404
 
+_NOT_RESUMED = re.compile(r"warning: \S+ attempt \d+ did not resume: ")  # see `coordination.reads.resume_warnings`
 _NUMBER = re.compile(r"[0-9.]+")
 JsonObject = dict[str, Any]
 Sink = Callable[[bytes], None]
@@ -61,6 +64,41 @@ class WaitNotice:
         if words not in self._shown and time.monotonic() - self._since > WAIT_NOTICE_SECONDS:
             self._shown.add(words)
             self._say(f"{record['id']} is {record['state']}: {why}")
+
+
+class ResumeNotice:
+    """Prints that a job did not resume while the user can still cancel it. Other warnings are shown when it ends."""
+
+    def __init__(self, say: Say) -> None:
+        self._say = say
+        self._shown: set[str] = set()
+
+    def update(self, record: JsonObject) -> None:
+        for line in () if outcome.is_over(record) else outcome.warning_lines(record):
+            if (found := _NOT_RESUMED.match(line)) and found[0] not in self._shown:
+                self._shown.add(found[0])
+                self._say(line)
+
+
+class LaterJobs:
+    """While a command waits for one job, passes the records of those that it waits for next to `on_record`. It
+    requests one record every LOOK_SECONDS."""
+
+    def __init__(self, client: Client, ids: Iterable[str], on_record: Callable[[JsonObject], None]) -> None:
+        self._client, self._ids, self._on_record = client, deque(ids), on_record
+        self._looked = time.monotonic()
+
+    def look(self, current: str) -> None:
+        if current in self._ids:
+            self._ids.remove(current)
+        if self._ids and time.monotonic() - self._looked >= LOOK_SECONDS:
+            id = self._ids.popleft()
+            with suppress(CliError):  # the command reports it when it waits for that job
+                self._on_record(record := self._client.get(f"/jobs/{urllib.parse.quote(id, safe='')}"))
+                if outcome.is_over(record):
+                    return
+            self._ids.append(id)
+            self._looked = time.monotonic()
 
 
 class Contact:
@@ -226,9 +264,10 @@ class Output:
 
     def _watch(self, threads: list[threading.Thread], *, strict: bool, until: float | None) -> None:
         """Poll the record until the job finishes, or until `until`."""
-        began, notice = time.monotonic(), WaitNotice(self._say)
+        began, notice, resumed = time.monotonic(), WaitNotice(self._say), ResumeNotice(self._say)
         while not outcome.is_over(self._record):
             notice.update(self._record)
+            resumed.update(self._record)
             with self._changed:
                 number = self._record["attempt"]
                 all_ended = all(self._ended.get(source, -1) >= number for source in self._sinks)

@@ -177,6 +177,6 @@ def notice_of(one: Notification, node: str) -> Notice:
         "command": wording.next_step(one),
         **facts.get("counts", {}),
     }
-    severity = "warning" if facts["event"] == notify.FAIL else "info"
+    severity = "warning" if facts["event"] in (notify.FAIL, notify.WARNING) else "info"
     key = f"job/{facts['id']}/{one.n}"
     return Notice("job", key, f"job_{facts['event']}", severity, wording.summary(one), "notify", node, at, at, job=job)

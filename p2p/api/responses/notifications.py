@@ -23,7 +23,7 @@ class JobNotification(TypedDict):
     """A message about a job or an array."""
 
     job: str
-    event: Literal["begin", "end", "fail"]
+    event: Literal["begin", "end", "fail", "warning"]
     at: At
     message: str
     state: Annotated[DeliveryState, says("pending while any delivery is retried; failed if any has failed")]

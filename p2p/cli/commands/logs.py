@@ -20,8 +20,10 @@ from p2p.cli.commands.jobs import Id, Ids
 from p2p.cli.follow import (
     Closed,
     Contact,
+    LaterJobs,
     Output,
     Part,
+    ResumeNotice,
     Sink,
     Source,
     WaitNotice,
@@ -214,7 +216,8 @@ def time_of(flag: str, text: str | None) -> float | None:
 def until_over(client: Client, ids: Sequence[str], within: float | None = None) -> Answer:
     """Wait at most `within` seconds for all jobs to finish. Raises Interrupted on Ctrl-C."""
     until = None if within is None else time.monotonic() + within
-    contact = Contact(say)
+    contact, resumed = Contact(say), ResumeNotice(say)
+    later = LaterJobs(client, ids, resumed.update)
     records = []
     try:
         with terminal.progress("waiting", total=len(ids)) as bar:
@@ -224,6 +227,8 @@ def until_over(client: Client, ids: Sequence[str], within: float | None = None) 
                 def on_record(record: JsonObject, notice: WaitNotice = notice) -> None:
                     bar.say(f"{record['id']}: {outcome.counts(record) if 'counts' in record else record['state']}")
                     notice.update(record)
+                    resumed.update(record)
+                    later.look(record["id"])
 
                 records.append(wait(client, id, contact, until=until, on_record=on_record))
                 bar.done(number + 1)

@@ -24,11 +24,12 @@ from coordination.leader.leases import ActivityReport, AttemptId, Notice
 from coordination.leader.live_metrics import LiveMetrics
 from coordination.leader.log_keeper import keep_logs
 from coordination.leader.lost_files import Absence
+from coordination.leader.resume_check_keeper import keep_resume_checks
 from coordination.leader.resume_keeper import note_resume
 from coordination.leader.rung_keeper import reach_rungs
 from coordination.leader.snapshot_keeper import OldSnapshots, SnapshotReceipt
 from coordination.leader.snapshot_offers import Candidate, SnapshotOffer
-from coordination.queue.commands import AttemptDone, AttemptLog, Began, Rung, SpareSnapshot
+from coordination.queue.commands import AttemptDone, AttemptLog, Began, ResumeCheck, Rung, SpareSnapshot
 from coordination.reads.spare_snapshots import Spare
 from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.cluster.leader_tracker import Deposed, LeaderTracker
@@ -52,6 +53,7 @@ class LeaderDispatcher(Protocol):
     def offer_snapshots(self, offers: Sequence[SnapshotOffer]) -> Awaitable[SnapshotReceipt]: ...
     def note_resume(self, job: str, attempt: int, arguments: Sequence[str], warnings: str) -> Awaitable[None]: ...
     def reach_rungs(self, job: str, attempt: int, values: Sequence[Rung], trend: float) -> Awaitable[bool]: ...
+    def keep_resume_checks(self, items: Sequence[ResumeCheck]) -> Awaitable[None]: ...
     def describe(self, keys: list[Key]) -> Awaitable[dict[Key, dict[str, Any]]]: ...
     def secrets_of(self, job: str, attempt: int, worker: str) -> Awaitable[SecretValues]: ...
     def finish(self, items: tuple[AttemptDone, ...]) -> Awaitable[list[Refused | None]]: ...
@@ -177,6 +179,13 @@ class DispatcherClient:
             return
         body = {"job": job, "attempt": attempt, "arguments": list(arguments), "warnings": warnings}
         await self._call("resume", body, FINISH_SECONDS)
+
+    async def keep_resume_checks(self, items: Sequence[ResumeCheck]) -> None:
+        """See `resume_check_keeper.keep_resume_checks`. An older leader responds with 404."""
+        if self._local.leads:
+            await keep_resume_checks(self._local, items)
+            return
+        await self._call("resume_checks", {"items": list(items)}, FINISH_SECONDS)
 
     async def describe(self, keys: list[Key]) -> dict[Key, dict[str, Any]]:
         if self._local.leads:
@@ -448,6 +457,11 @@ async def _resume(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any
     return {}
 
 
+async def _resume_checks(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
+    await keep_resume_checks(dispatcher, [ResumeCheck(*item) for item in body["items"]])
+    return {}
+
+
 async def _describe(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
     found = await dispatcher.describe([(str(job), int(attempt)) for job, attempt in body["keys"]])
     return {"jobs": list(found.values())}
@@ -537,6 +551,7 @@ _HANDLERS: dict[str, Handler] = {
     "logs": _logs,
     "rungs": _rungs,
     "resume": _resume,
+    "resume_checks": _resume_checks,
     "describe": _describe,
     "secrets": _secrets,
     "finish": _finish,

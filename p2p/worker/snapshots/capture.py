@@ -19,7 +19,6 @@ from p2p.files.scan import scan
 from p2p.files.tree import BadTree, Entry, Tree, tree_of
 from p2p.filestore.store import Store
 from p2p.job_user import acting
-from p2p.portable import READ_NO_FOLLOW
 from p2p.syscalls import copy_range
 from p2p.worker import folder_paths
 from p2p.worker.snapshots import manifest
@@ -27,6 +26,7 @@ from p2p.worker.snapshots.growth import ends_with
 from p2p.worker.snapshots.manifest import Manifest
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, HISTORY, OUTPUTS, Listing, Places, Stamp, user_path
+from p2p.worker.snapshots.reading import open_quietly
 
 STAGING = "staging"  # in the store's folder
 PINNED = 100  # this many of the newest files are opened first, so the job can replace them during the copy
@@ -171,7 +171,7 @@ class Capture:
     def _open(self, files: Files, path: bytes, stack: ExitStack) -> int | None:
         try:
             with acting(self._places.user):
-                handle = os.open(self._places.locate(path), READ_NO_FOLLOW)
+                handle = open_quietly(self._places.locate(path))
         except PermissionError as error:
             files.skipped[path] = f"{_relative(path)} cannot be read: {error.strerror}"
             return None

@@ -5,9 +5,9 @@ from __future__ import annotations
 import os
 from dataclasses import dataclass
 
-from p2p.portable import READ_NO_FOLLOW
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.places import Stamp
+from p2p.worker.snapshots.reading import open_quietly
 from p2p.worker.snapshots.weights import is_weights
 
 TAIL_BYTES = 64
@@ -46,7 +46,7 @@ class Growth:
         known = self._files.setdefault(path, _File(b"", APPENDS if names.is_log(path) else 0))
         old_end = before.size if before is not None else 0
         try:
-            handle = os.open(location, READ_NO_FOLLOW)
+            handle = open_quietly(location)
             try:
                 is_kept = ends_with(handle, old_end, known.tail)
                 known.tail = os.pread(handle, min(now.size, TAIL_BYTES), max(now.size - TAIL_BYTES, 0))

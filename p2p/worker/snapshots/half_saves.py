@@ -8,10 +8,10 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator
 from typing import NamedTuple
 
-from p2p.portable import READ_NO_FOLLOW
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import Listing, user_path
+from p2p.worker.snapshots.reading import open_quietly
 from p2p.worker.snapshots.weights import is_weights
 
 MOST_READ = 200  # of the changed files, the newest
@@ -101,7 +101,7 @@ def is_whole(location: bytes) -> bool | None:
     """Whether a file is complete, if its format shows that: ZIP (``torch.save``, ``.npz``, ``.keras``), safetensors,
     pickle or JSON. Otherwise None."""
     try:
-        handle = os.open(location, READ_NO_FOLLOW)
+        handle = open_quietly(location)
         try:
             return _is_whole(handle, os.fstat(handle).st_size, names.suffix(location))
         finally:

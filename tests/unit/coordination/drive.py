@@ -46,6 +46,7 @@ TABLES = (
     "stored_logs",
     "metrics",
     "rungs",
+    "resume_checks",
     "kept_jobs",
     "deleted_files",
     "watched",

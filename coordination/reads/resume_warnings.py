@@ -1,0 +1,62 @@
+"""The warning about attempts that did not resume (`coordination.queue.resume_check_table`)."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+
+from coordination.job_warnings import MOST_NAMED, first_of
+from coordination.queue import resume_check_table
+from coordination.queue.commands import ResumeCheck
+from coordination.queue.resume_check_table import Run
+
+MOST_CHARS = 300  # of each text in a `ResumeCheck`
+
+
+def of_job(run: Run, seq: int) -> list[str]:
+    """One warning for all attempts of a job, or none."""
+    checks = resume_check_table.failed(run, seq)
+    return [text(checks)] if checks else []
+
+
+def of_array(run: Run, after: int, before: int) -> list[str]:
+    """The warning of the first member that has one, and the other members. They run the same program."""
+    members = resume_check_table.failed_members(run, after, before)
+    if not members:
+        return []
+    first, *others = (resume_check_table.failed(run, seq) for seq in members[: 1 + MOST_NAMED])
+    named = first_of([*(checks[0].id for checks in others), *[""] * (len(members) - 1 - len(others))])
+    more = [f"other members did not resume either: {named}"] if others else []
+    return [f"{first[0].id}: {of_job(run, members[0])[0]}", *more]
+
+
+def text(checks: Sequence[ResumeCheck]) -> str:
+    """Describes the first of these attempts, before which the job had made its progress, and names the others."""
+    first, later = checks[0], [str(check.attempt) for check in checks[1:]]
+    sentences = [f"attempt {first.attempt} did not resume: {_evidence(first)}"]
+    if later:
+        sentences.append(f"Neither did attempt{'s' * (len(later) > 1)} {first_of(later)}")
+    sentences.append(_advice(first))
+    if first.restored_from:
+        sentences.append(f"To get the earlier files: p2pctl fetch --attempt {first.restored_from} {first.id}")
+    return ". ".join(sentences)
+
+
+def _evidence(check: ResumeCheck) -> str:
+    if check.has_read:
+        return f"{check.steps}, although it read a restored checkpoint"
+    unread = check.saved and f"it wrote {check.saved} without reading any restored checkpoint"
+    return ", and ".join(filter(None, [unread, check.steps]))
+
+
+def _advice(check: ResumeCheck) -> str:
+    if check.has_read:
+        return "Check that the program restores its step and optimizer, and not only its weights"
+    if check.got_arguments:
+        return "It got the arguments of --resume-with, so check that they make the program load its checkpoint"
+    if check.got_arguments is not None:
+        restored = f", such as {check.checkpoint!r}" if check.checkpoint else ""
+        return f"It did not get the arguments of --resume-with, which must name a restored path{restored}"
+    path = f'"{check.checkpoint}"' if " " in check.checkpoint else check.checkpoint or "PATH"
+    example = shlex.quote(f"--resume {path}")
+    return f"If the program has an option to resume, submit it with that option, as in --resume-with {example}"

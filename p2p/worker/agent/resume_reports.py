@@ -1,0 +1,99 @@
+"""Reports to the leader that an attempt did not resume: within seconds, and always before the attempt's result."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Iterable, Sequence
+
+from coordination import job_warnings
+from coordination.errors import OutcomeUnknown, Refused
+from coordination.queue.commands import AttemptDone, ResumeCheck
+from coordination.reads import resume_warnings
+from p2p.raft.driver import Overloaded
+from p2p.worker.agent.dispatcher_client import LeaderDispatcher
+from p2p.worker.allocations import Allocations, Key, LocalJob
+from p2p.worker.resume_check.checks import ResumeChecks
+
+log = logging.getLogger(__name__)
+
+LOOK_SECONDS = 1.0
+GANG_ROUNDS = 3  # a member's warning waits this many rounds, in which another member may report that it has read
+NOT_STORED = (404, 409, 422)  # from an older leader, from one that has an older voter, and for an invalid report
+
+
+class ResumeReports:
+    def __init__(self, checks: ResumeChecks, allocations: Allocations, dispatcher: LeaderDispatcher) -> None:
+        self._checks, self._allocations, self._dispatcher = checks, allocations, dispatcher
+        self._sent: dict[Key, ResumeCheck] = {}
+        self._rounds: dict[Key, int] = {}
+
+    async def run(self) -> None:
+        while True:
+            await asyncio.sleep(LOOK_SECONDS)
+            try:
+                await self.turn()
+            except (Refused, OutcomeUnknown, Overloaded) as error:
+                log.debug("whether attempts have resumed will be reported again: %s", error)
+
+    async def turn(self) -> None:
+        jobs = self._allocations.jobs
+        for known in (self._sent, self._rounds):
+            for key in known.keys() - jobs.keys():
+                del known[key]
+        if gone := [key for key in self._checks.attempts if key not in jobs]:
+            await asyncio.to_thread(self._checks.forget, gone)
+        if pending := list(filter(self._checks.is_pending, jobs.values())):
+            await asyncio.to_thread(self.update, pending)
+        await self._send([one for one in self._unsent(jobs.values()) if not self._waits_for_gang(one)])
+
+    def update(self, jobs: Iterable[LocalJob]) -> None:
+        """See `ResumeChecks.update`. Blocks."""
+        for job in jobs:
+            self._checks.update(job)
+
+    async def before_results(self, items: tuple[AttemptDone, ...]) -> tuple[AttemptDone, ...]:
+        """Sends what is left to report of these attempts, and returns their results. During an upgrade, the results
+        carry the warnings instead. Raises what the dispatcher raises."""
+        unsent = self._unsent(self._allocations.jobs[item.id, item.attempt] for item in items if item.attempt > 1)
+        try:
+            await self._send(unsent)
+        except Refused as error:
+            if error.status not in NOT_STORED:
+                raise
+            checks = {(one.id, one.attempt): one for one in unsent if one.saved or one.steps}
+            return tuple(_with_warning(item, checks.get((item.id, item.attempt))) for item in items)
+        return items
+
+    def _unsent(self, jobs: Iterable[LocalJob]) -> list[ResumeCheck]:
+        worth_sending = (
+            job
+            for job in jobs
+            if job.replaced_unread or job.steps_restarted or (job.has_read_restored and job.nodes > 1)
+        )
+        return [one for job in worth_sending if (one := self._report_of(job)) != self._sent.get(job.key)]
+
+    def _report_of(self, job: LocalJob) -> ResumeCheck:
+        restored_from, checkpoint, saved = self._checks.details(job)
+        texts = (checkpoint, saved, job.steps_restarted)
+        checkpoint, saved, steps = (job.mask.text(text)[: resume_warnings.MOST_CHARS] for text in texts)
+        return ResumeCheck(*job.key, bool(job.has_read_restored), saved, steps, restored_from, checkpoint)
+
+    def _waits_for_gang(self, check: ResumeCheck) -> bool:
+        key = (check.id, check.attempt)
+        if check.has_read or check.steps or self._allocations.jobs[key].nodes == 1:
+            return False
+        self._rounds[key] = self._rounds.get(key, 0) + 1
+        return self._rounds[key] <= GANG_ROUNDS
+
+    async def _send(self, checks: Sequence[ResumeCheck]) -> None:
+        if checks:
+            await self._dispatcher.keep_resume_checks(checks)
+            self._sent.update({(one.id, one.attempt): one for one in checks})
+
+
+def _with_warning(item: AttemptDone, check: ResumeCheck | None) -> AttemptDone:
+    if check is None:
+        return item
+    warning = f"{job_warnings.CHECKPOINT_LOST}as {resume_warnings.text([check])}"
+    return item._replace(error=job_warnings.joined([item.error, warning]))

@@ -1,0 +1,198 @@
+"""Keeps `LocalJob.has_read_restored` and `LocalJob.replaced_unread` up to date for the attempts of a node."""
+
+from __future__ import annotations
+
+import logging
+import os
+import threading
+import time
+from collections.abc import Collection
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+import msgpack
+
+from p2p.files.content import read_fully
+from p2p.filestore.store import Missing, Store
+from p2p.job_user import acting
+from p2p.worker.allocations import Key, LocalJob
+from p2p.worker.job_metrics.collector import is_metric_file
+from p2p.worker.report_file import FLAGS, opened
+from p2p.worker.resume_check import roles
+from p2p.worker.resume_check.first_access import FirstAccess
+from p2p.worker.resume_check.restored import RestoredFiles, Verdict, Version
+from p2p.worker.snapshots.places import DECLARED, Listing, Places, Stamp, user_path
+from p2p.worker.snapshots.restore import Contents
+
+log = logging.getLogger(__name__)
+
+MANIFEST = "restored.manifest"  # in the attempt's folder, so that it outlasts a restart of the node
+MOST_MANIFEST_BYTES = 64 << 20
+CPU_SHARE = 0.005  # of one core, for a running attempt without a verdict: large directories lengthen the interval
+
+
+class Details(NamedTuple):
+    """What a warning names. `restored_from` is an attempt or 0, `checkpoint` a path or pattern for ``resume_with``, and
+    `saved` the file that was written although no checkpoint was read."""
+
+    restored_from: int = 0
+    checkpoint: str = ""
+    saved: str = ""
+
+
+@dataclass(slots=True)
+class _Check:
+    lock: threading.Lock = field(default_factory=threading.Lock)
+    is_loaded: bool = False
+    files: RestoredFiles | None = None  # until the verdict is final
+    details: Details = field(default_factory=Details)
+    look_at: float = 0.0  # monotonic
+
+
+class ResumeChecks:
+    """Thread-safe. All methods but `details` and `is_pending` block."""
+
+    def __init__(self) -> None:
+        self._events = FirstAccess()
+        self._checks: dict[Key, _Check] = {}
+
+    def start(self, job: LocalJob, contents: Contents, store: Store) -> None:
+        """Call this after the node's last read of the restored files, and before `Watcher.start_from`. An interactive
+        job is not checked, because a person decides what it reads. Nor is one that resumes from ``checkpoint.json``."""
+        if not contents.entries or job.description.get("interactive") or job.description.get("checkpoint") is not None:
+            return
+        places, uploaded = Places(job), _uploaded(job, store)
+        listing = places.list()
+        checkpoints = _checkpoints(job, contents, listing, uploaded)
+        captured = {
+            path
+            for path, stamp in checkpoints.items()
+            if (stamp.size, stamp.mtime_ns) == (contents.entries[path].size, contents.times.get(path))
+        }
+        check = self._checks.setdefault(job.key, _Check())
+        with check.lock, acting(job.user):
+            _close(check)
+            check.is_loaded, check.files = True, RestoredFiles(places, self._events, listing.keys())
+            check.files.observe(checkpoints, captured)
+            versions = check.files.versions
+            snapshots = job.description.get("snapshots") or [{}]
+            check.details = Details(snapshots[0].get("attempt", 0), _option([one.path for one in versions]))
+            job.has_read_restored = False if versions else None
+            _write(job, [check.details, job.has_read_restored, list(listing), versions])
+            if not versions:
+                _close(check)
+
+    def update(self, job: LocalJob) -> None:
+        """Brings the job's two fields up to date. The first call after the job has exited makes them final, and must
+        precede the storing of its outputs. Costs nothing once there is a verdict."""
+        if not _may_be_restored(job):
+            return
+        check = self._checks.setdefault(job.key, _Check())
+        with check.lock:
+            try:
+                with acting(job.user):
+                    self._update(job, check)
+            except Exception:  # the result of the job must not wait for this
+                log.exception("whether job %s, attempt %d has resumed is unknown", *job.key)
+                job.has_read_restored = None
+                _close(check)
+
+    def _update(self, job: LocalJob, check: _Check) -> None:
+        if not check.is_loaded:
+            check.is_loaded = True
+            self._load(job, check)
+        has_ended, cpu = job.ended, time.thread_time()
+        if check.files is not None and (has_ended or time.monotonic() >= check.look_at):
+            verdict = check.files.look()
+            check.look_at = time.monotonic() + (time.thread_time() - cpu) / CPU_SHARE
+            if verdict.is_final or has_ended:
+                _settle(job, check, verdict)
+
+    def _load(self, job: LocalJob, check: _Check) -> None:
+        """Continues after a restart of the node. The job may have put anything in the manifest's place."""
+        with opened(job.folder / MANIFEST) as handle, suppress(OSError, ValueError, TypeError, AttributeError):
+            if handle is None:
+                return
+            raw = read_fully(handle, min(os.fstat(handle).st_size, MOST_MANIFEST_BYTES), 0)
+            (restored_from, checkpoint, saved), has_read, present, rows = msgpack.unpackb(raw)
+            places, details = (
+                Places(job),
+                Details(min(abs(int(restored_from)), job.attempt), str(checkpoint), str(saved)),
+            )
+            versions = [Version(path, Stamp(*map(int, stamp)), bytes(tail), at) for path, stamp, tail, at in rows]
+            if versions and all(places.of(version.path) for version in versions):
+                check.files = RestoredFiles(places, self._events, set(present), versions)
+            check.details, job.replaced_unread = details, bool(saved)
+            job.has_read_restored = None if has_read is None else bool(has_read)
+
+    def is_pending(self, job: LocalJob) -> bool:
+        """Whether `update` may change anything."""
+        check = self._checks.get(job.key)
+        return _may_be_restored(job) and (check is None or not check.is_loaded or check.files is not None)
+
+    def details(self, job: LocalJob) -> Details:
+        check = self._checks.get(job.key)
+        return Details() if check is None else check.details
+
+    @property
+    def attempts(self) -> list[Key]:
+        return list(self._checks)
+
+    def forget(self, keys: Collection[Key]) -> None:
+        for check in filter(None, (self._checks.pop(key, None) for key in keys)):
+            with check.lock:
+                _close(check)
+
+
+def _may_be_restored(job: LocalJob) -> bool:
+    return job.attempt > 1 and job.started_ms is not None
+
+
+def _uploaded(job: LocalJob, store: Store) -> set[tuple[bytes, bytes]]:
+    """The name and content of each file of the working directory. With ``--output .`` they are restored too."""
+    with suppress(Missing):
+        if root := job.description.get("working_dir"):
+            with store.using(root) as tree:
+                return {(entry.path.rpartition(b"/")[2], entry.content) for entry in tree.entries}
+    return set()
+
+
+def _checkpoints(job: LocalJob, contents: Contents, listing: Listing, uploaded: set[tuple[bytes, bytes]]) -> Listing:
+    """The restored files whose reading shows that the program resumes. The node itself reads those with metrics."""
+    found = {}
+    for path, entry in contents.entries.items():
+        name, stamp = path.rpartition(b"/")[2], listing.get(path)
+        if stamp is None or not (stamp.is_file and stamp.size) or (name, entry.content) in uploaded:
+            continue
+        if roles.may_be_checkpoint(path) and not is_metric_file(os.fsdecode(name)):
+            found[path] = stamp
+    if job.description.get("service") and not any(map(roles.likelihood, found)):
+        return {}  # a server rewrites its status files at every start
+    return found
+
+
+def _option(newest_first: list[bytes]) -> str:
+    declared = [path for path in newest_first if path.startswith(DECLARED + b"/")]
+    return roles.for_option(declared).partition(b"/")[2].decode(errors="backslashreplace") if declared else ""
+
+
+def _settle(job: LocalJob, check: _Check, verdict: Verdict) -> None:
+    if verdict.saved:
+        check.details = check.details._replace(saved=user_path(verdict.saved))
+    job.has_read_restored, job.replaced_unread = verdict.has_read, bool(verdict.saved)
+    _write(job, [check.details, verdict.has_read, [], []])
+    _close(check)
+
+
+def _close(check: _Check) -> None:
+    if check.files is not None:
+        check.files.close()
+        check.files = None
+
+
+def _write(job: LocalJob, record: list[object]) -> None:
+    """Without the manifest, a restart of the node makes the verdict unknown."""
+    flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | FLAGS
+    with suppress(OSError), open(os.open(job.folder / MANIFEST, flags, 0o600), "wb") as file:  # noqa: PTH123
+        file.write(msgpack.packb(record))

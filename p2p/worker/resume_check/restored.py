@@ -1,0 +1,210 @@
+"""Judges whether one attempt reads its restored checkpoints before it replaces them. Blocks.
+
+There are two kinds of evidence. inotify gives the order of reads and writes, and works on ``noatime`` mounts. The
+access time shows memory maps, ignores the node's own reads (`snapshots.reading`), and outlasts a restart of the node.
+A file without either kind of evidence makes the verdict unknown, because a false alarm is worse than no warning.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from p2p.worker.resume_check import roles
+from p2p.worker.resume_check.first_access import Access, FirstAccess
+from p2p.worker.snapshots.growth import TAIL_BYTES, ends_with
+from p2p.worker.snapshots.places import Listing, Places, Stamp
+from p2p.worker.snapshots.reading import open_quietly
+
+MOST_FILES = 500  # of an attempt are observed: the newest of those that look most like checkpoints
+MOST_HELD = 32  # descriptors of an attempt, which keep the access times of deleted files
+
+
+class Version(NamedTuple):
+    """A file as it was restored. `atime_ns` is None if reads do not change its access time."""
+
+    path: bytes
+    stamp: Stamp
+    tail: bytes
+    atime_ns: int | None
+
+
+class Verdict(NamedTuple):
+    """`has_read` is None if that cannot be observed. `saved` is the path that was written although nothing was read."""
+
+    has_read: bool | None
+    saved: bytes = b""
+
+    @property
+    def is_final(self) -> bool:
+        return self.has_read is not False or bool(self.saved)
+
+
+@dataclass(slots=True)
+class _File:
+    version: Version
+    watch: int | None = None
+    held: int | None = None
+    is_appended: bool = False
+    is_replaced: bool = False
+
+
+class _Unobservable(Exception):
+    """The program may have read a file."""
+
+
+class RestoredFiles:
+    """`present` are all paths that existed at the start. Not thread-safe. Use it with the job user's permissions."""
+
+    def __init__(
+        self, places: Places, events: FirstAccess, present: Collection[bytes], versions: Iterable[Version] = ()
+    ) -> None:
+        self._places, self._events = places, events
+        self._files = {version.path: _File(version) for version in versions}  # newest first
+        self._earlier, self._judged = roles.EarlierSaves(present), set(present)
+
+    @property
+    def versions(self) -> list[Version]:
+        return [file.version for file in self._files.values()]
+
+    def observe(self, checkpoints: Listing, captured: Collection[bytes]) -> None:
+        """Starts to observe these files before the job starts, which changes their inodes' times. `captured` are the
+        paths that the next snapshot need not read."""
+        newest_first = sorted(checkpoints, key=lambda path: -checkpoints[path].mtime_ns)
+        chosen = set(sorted(newest_first, key=roles.likelihood, reverse=True)[:MOST_FILES])
+        for path in filter(chosen.__contains__, newest_first):
+            with suppress(OSError):  # the job cannot read it either
+                version, has_events = self._try_out(path)
+                watch = self._events.watch(self._places.locate(path)) if has_events and path in captured else None
+                file = self._files[path] = _File(version, watch)
+                if watch is None and version.atime_ns is not None:
+                    self._hold(file, path)
+
+    def _try_out(self, path: bytes) -> tuple[Version, bool]:
+        """Reads the file to see what the file system reports. The first read fills the cache, as the restore has."""
+        location, watch = self._places.locate(path), None
+        handle = os.open(location, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+        try:
+            offset = max(os.fstat(handle).st_size - TAIL_BYTES, 0)
+            os.pread(handle, TAIL_BYTES, offset)
+            atime_ns, watch = _reset_atime(handle), self._events.watch(location)
+            tail = os.pread(handle, TAIL_BYTES, offset)
+            self._events.collect()
+            has_atime = atime_ns not in (None, os.fstat(handle).st_atime_ns)
+            atime_ns = _reset_atime(handle) if has_atime else None
+            return Version(path, Stamp.of(os.fstat(handle)), tail, atime_ns), self._events.of(watch) is Access.READ
+        finally:
+            self._events.forget(watch)
+            os.close(handle)
+
+    def look(self) -> Verdict:
+        # In this order, the events include every read that preceded a change in the listing.
+        listing = self._places.list()
+        self._events.collect()
+        by_identity = {_identity(stamp): path for path, stamp in listing.items()}
+        is_known = True
+        for file in self._files.values():
+            try:
+                if not file.is_replaced and self._is_read(file, listing, by_identity):
+                    return Verdict(True)
+            except _Unobservable:
+                is_known = False
+        if not is_known:
+            return Verdict(None)
+        essential = roles.essential([path for path, file in self._files.items() if not file.is_appended])
+        replaced = next((path for path in essential if self._files[path].is_replaced), None)
+        return Verdict(False, replaced or self._new_run(listing))
+
+    def _is_read(self, file: _File, listing: Listing, by_identity: Mapping[tuple[int, int], bytes]) -> bool:
+        """If it is not, notes whether the file was replaced or appended to."""
+        path, stamp, _, atime_ns = file.version
+        now, access = listing.get(path), self._events.of(file.watch)
+        is_in_place = now is not None and now.inode == stamp.inode
+        found = by_identity.get(_identity(stamp)) or (path if is_in_place else None)
+        if access is Access.READ:
+            # A snapshot reads a file again after a rename or a chmod. Only the access time tells that from the program.
+            is_moved = _identity(stamp) in by_identity and now != stamp
+            if not is_moved or atime_ns is None:
+                return True
+            access = Access.UNKNOWN
+        has_grown = is_in_place and access is not Access.DELETED and self._has_grown(file.version, listing[path])
+        if access is Access.UNKNOWN or (access is Access.WRITTEN and has_grown):
+            self._events.forget(file.watch)
+            file.watch = None
+            if atime_ns is None:
+                raise _Unobservable
+            if found is not None:
+                self._hold(file, found)
+            if self._atime_ns(file, found) != atime_ns:
+                return True
+        elif access is Access.NONE:
+            if found is not None and atime_ns is not None:
+                with suppress(_Unobservable):  # it was deleted just now
+                    if self._is_mapped(file, found):
+                        return True
+            if found in (None, path):  # it is unchanged, or it is deleted and some process still has it open
+                return False
+        if now is not None and now.inode != stamp.inode and (now.size, now.mtime_ns) == (stamp.size, stamp.mtime_ns):
+            raise _Unobservable  # another member of a gang has restored it again on a shared disk
+        file.is_appended = has_grown
+        file.is_replaced = now is not None and now.mtime_ns != stamp.mtime_ns and not has_grown
+        return False
+
+    def _is_mapped(self, file: _File, path: bytes) -> bool:
+        """Whether the access time has changed without an event."""
+        has_changed = self._atime_ns(file, path) != file.version.atime_ns
+        if has_changed:
+            self._events.collect()
+        return has_changed and self._events.of(file.watch) in (Access.NONE, Access.READ)
+
+    def _hold(self, file: _File, path: bytes) -> None:
+        if file.held is None and sum(other.held is not None for other in self._files.values()) < MOST_HELD:
+            with suppress(OSError):
+                file.held = os.open(self._places.locate(path), os.O_PATH | os.O_NOFOLLOW)
+
+    def _atime_ns(self, file: _File, path: bytes | None) -> int:
+        with suppress(OSError):
+            if file.held is not None:
+                return os.fstat(file.held).st_atime_ns
+            if path is not None:
+                return os.lstat(self._places.locate(path)).st_atime_ns
+        raise _Unobservable
+
+    def _has_grown(self, version: Version, now: Stamp) -> bool:
+        if now.size <= version.stamp.size or roles.likelihood(version.path) == roles.WEIGHTS:
+            return False
+        with suppress(OSError), open(open_quietly(self._places.locate(version.path)), "rb", buffering=0) as file:  # noqa: PTH123
+            return ends_with(file.fileno(), version.stamp.size, version.tail)
+        return False
+
+    def _new_run(self, listing: Listing) -> bytes:
+        """A new checkpoint that does not continue the restored ones, or nothing."""
+        new = sorted(path for path in listing.keys() - self._judged if listing[path].is_file and listing[path].size)
+        self._judged.update(new)
+        return max(filter(self._earlier.starts_again, new), key=roles.likelihood, default=b"")
+
+    def close(self) -> None:
+        for file in self._files.values():
+            self._events.forget(file.watch)
+            if file.held is not None:
+                os.close(file.held)
+        self._files = {}
+        self._events.close_if_unused()
+
+
+def _identity(stamp: Stamp) -> tuple[int, int]:
+    """Stays the same when a file is renamed. The time is part of it, because inode numbers are reused."""
+    return stamp.inode, stamp.mtime_ns
+
+
+def _reset_atime(handle: int) -> int | None:
+    """With ``relatime``, a read changes only an access time that is not after the modification time."""
+    try:
+        mtime_ns = os.fstat(handle).st_mtime_ns
+        os.utime(handle, ns=(mtime_ns - 1_000_000_000, mtime_ns))
+    except PermissionError:  # a file of the host may be another user's
+        return None
+    return os.fstat(handle).st_atime_ns

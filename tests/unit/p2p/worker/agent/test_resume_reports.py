@@ -1,0 +1,115 @@
+"""The warning about an attempt that did not resume, from the worker to the job's record and its notification."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+
+import pytest
+
+from coordination import job_warnings
+from coordination.errors import Refused
+from coordination.leader.resume_check_keeper import keep_resume_checks
+from coordination.queue import commands as c
+from coordination.reads import resume_warnings
+from p2p.cli import follow
+from p2p.worker.agent.resume_reports import ResumeReports
+from p2p.worker.allocations import LocalJob
+from p2p.worker.resume_check.checks import ResumeChecks
+from tests.unit.coordination.drive import dump
+from tests.unit.coordination.leader.test_new_leader import leading
+from tests.unit.p2p.alerting.test_job_notifications import Leader
+
+STEPS = "its epoch went back from 7 to 1"
+
+
+@pytest.fixture
+async def leader(tmp_path):
+    async with leading(Leader(str(tmp_path / "state.db"))) as made:
+        yield made
+
+
+def unread(id, attempt=2):
+    return c.ResumeCheck(id, attempt, False, "'out/best.pt'", "", attempt - 1, "out/last.pt")
+
+
+def warnings(leader, id):
+    return (leader.reader.job(id) or leader.reader.array(id))["warnings"]
+
+
+async def retried(leader, **fields):
+    id = await leader.submit("fail", max_attempts=9, **fields)
+    for member in [f"{id}.{n}" for n in range(1, 6)] if "array" in fields else [id]:
+        leader.run(member, ok=False)
+        leader.run(member, ok=False)
+    return id
+
+
+async def test_warning_outlasts_later_attempts_and_notifies_once(leader):
+    id = await retried(leader)
+    await keep_resume_checks(leader.dispatcher, [unread(id)])
+    leader.run(id)
+    await keep_resume_checks(leader.dispatcher, [unread(id, 3), unread(id), unread(id, 4), unread("unknown")])
+    assert warnings(leader, id) == [
+        "attempt 2 did not resume: it wrote 'out/best.pt' without reading any restored checkpoint. Neither did "
+        "attempt 3. If the program has an option to resume, submit it with that option, as in --resume-with "
+        f"'--resume out/last.pt'. To get the earlier files: p2pctl fetch --attempt 1 {id}"
+    ]
+    (sent,) = leader.notifications(id)
+    assert sent["message"].startswith(f"Job {id} of ann has a warning: attempt 2 did not resume: it wrote")
+    leader.prune()
+    assert not dump(leader.state)["resume_checks"]
+
+
+@pytest.mark.parametrize("order", [1, -1])
+async def test_one_member_that_reads_is_enough_unless_the_steps_start_again(leader, order):
+    id = await retried(leader)
+    read = unread(id)._replace(has_read=True, saved="")
+    for check in [unread(id), read][::order]:
+        await keep_resume_checks(leader.dispatcher, [check])
+    assert warnings(leader, id) == []
+    await keep_resume_checks(leader.dispatcher, [read._replace(steps=STEPS)])
+    assert f"{STEPS}, although it read a restored checkpoint" in warnings(leader, id)[0]
+
+
+async def test_array_has_one_warning_and_one_notification(leader):
+    id = await retried(leader, array="1-5")
+    await keep_resume_checks(leader.dispatcher, [unread(f"{id}.{n}") for n in range(1, 6)])
+    first, others = warnings(leader, id)
+    assert first.startswith(f"{id}.1: attempt 2 did not resume")
+    assert others == f"other members did not resume either: {id}.2, {id}.3, {id}.4, and 1 more"
+    assert leader.events(id) == ["warning"]
+    said = []
+    notice = follow.ResumeNotice(said.append)
+    for _ in range(2):
+        notice.update(leader.reader.array(id))
+    assert said == [f"warning: {first}"]
+
+
+async def test_invalid_report_is_rejected(leader):
+    with pytest.raises(Refused, match="attempt numbers"):
+        await keep_resume_checks(leader.dispatcher, [unread("a")._replace(attempt=1 << 63)])
+
+
+async def test_beside_an_older_voter_the_result_carries_the_warning(leader, monkeypatch):
+    monkeypatch.setattr(leader.dispatcher, "level", lambda: c.RESUMING - 1)
+    job = LocalJob(id="a", attempt=2, description={}, directory="", steps_restarted=STEPS)
+    dispatcher = SimpleNamespace(keep_resume_checks=lambda items: keep_resume_checks(leader.dispatcher, items))
+    reports = ResumeReports(ResumeChecks(), SimpleNamespace(jobs={job.key: job}), dispatcher)
+    (item,) = await reports.before_results((c.AttemptDone("a", 2, "w", False, None, "boom", 1, True, 1, "exit"),))
+    cause, (warning,) = job_warnings.split(item.error)
+    assert (cause, f"attempt 2 did not resume: {STEPS}" in warning) == ("boom", True)
+
+
+def test_wait_also_looks_at_the_jobs_that_it_waits_for_later(monkeypatch):
+    monkeypatch.setattr(follow, "LOOK_SECONDS", 0)
+    states, seen = {"/jobs/b": "completed", "/jobs/c": "running"}, []
+    client = SimpleNamespace(get=lambda path: {"id": path[-1], "state": states[path]})
+    later = follow.LaterJobs(client, "abc", lambda record: seen.append(record["id"]))
+    for _ in range(3):
+        later.look("a")
+    assert seen == ["b", "c", "c"]
+
+
+@pytest.mark.parametrize(("got", "advice"), [(True, "It got the arguments"), (False, "path, such as 'out/last.pt'")])
+def test_job_with_resume_with_gets_other_advice(got, advice):
+    assert advice in resume_warnings.text([unread("a")._replace(got_arguments=got)])
