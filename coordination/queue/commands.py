@@ -172,6 +172,19 @@ class AttemptLog(NamedTuple):
     final: bool  # the process had exited
 
 
+class ResumeCheck(NamedTuple):
+    """What a worker has seen of an attempt, or of one member of a gang, whose files were restored."""
+
+    id: str
+    attempt: int
+    has_read: bool  # it has read a restored checkpoint
+    saved: str  # the quoted path that it wrote without having read one, or ""
+    steps: str  # how its steps started again, or ""
+    restored_from: int  # the attempt that took the snapshot; 0 if unknown
+    checkpoint: str  # the path or pattern of a restored checkpoint, or ""
+    got_arguments: bool | None = None  # those of `resume_with`; None if the job has none. The leader sets it
+
+
 class Rung(NamedTuple):
     """The value of a run's metric after a number of reports. None stands for NaN and the infinities."""
 
@@ -333,6 +346,15 @@ class NoteResume:
     attempt: int
     arguments: tuple[str, ...]
     warnings: str
+
+
+@dataclass(frozen=True, slots=True)
+class KeepResumeChecks:
+    """Records whether attempts resumed (`resume_check_table`), whatever the state of their jobs. The first attempt of a
+    job or array that did not resume adds a notification. Needs level `RESUMING`."""
+
+    at_ms: int
+    items: tuple[ResumeCheck, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -658,13 +680,13 @@ _COMMANDS = (
     Submit, Claim, Begin, Finish, Expire, Release, Cancel, Retry, Wake, Clear, Prune, ForgetWorkers,
     ClaimGang, MarkNode, RetryMany, PutSchedule, DropSchedule, RunSchedule, Lay, PutFiles, DropFiles, KeepSnapshots,
     KeepLogs, MarkJobs, DeleteFiles, ChangeAccess, Audit, Bind, ReachRungs,
-    SettleNotifications, NoteResume, RetryArray, DropSnapshots,
+    SettleNotifications, NoteResume, RetryArray, DropSnapshots, KeepResumeChecks,
 )  # fmt: skip
 Command = (
     Submit | Claim | Begin | Finish | Expire | Release | Cancel | Retry | Wake | Clear | Prune | ForgetWorkers
     | ClaimGang | MarkNode | RetryMany | PutSchedule | DropSchedule | RunSchedule | Lay | PutFiles | DropFiles
     | KeepSnapshots | KeepLogs | MarkJobs | DeleteFiles | ChangeAccess | Audit | Bind | ReachRungs
-    | SettleNotifications | NoteResume | RetryArray | DropSnapshots
+    | SettleNotifications | NoteResume | RetryArray | DropSnapshots | KeepResumeChecks
 )  # fmt: skip
 _TYPES: dict[str, type[Any]] = {kind.__name__: kind for kind in _COMMANDS}
 _ITEMS: dict[str, tuple[int, type[Any]]] = {
@@ -678,6 +700,7 @@ _ITEMS: dict[str, tuple[int, type[Any]]] = {
     "DropSnapshots": (1, SpareSnapshot),
     "KeepLogs": (1, AttemptLog),
     "ReachRungs": (1, Rung),
+    "KeepResumeChecks": (1, ResumeCheck),
     "RunSchedule": (4, NewJob),
     "ChangeAccess": (1, AccessChange),
     "Audit": (1, AuditRecord),

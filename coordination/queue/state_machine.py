@@ -40,6 +40,7 @@ from coordination.queue import (
     metric_table,
     publishing,
     restarts,
+    resume_check_table,
     resume_notes,
     rung_table,
 )
@@ -235,6 +236,7 @@ class QueueState:
             c.KeepLogs: lambda index, command: log_table.add(self._run, command),
             c.ReachRungs: lambda _, command: rung_table.reach(self._run, self._arrays, command),
             c.NoteResume: lambda _, command: resume_notes.add(self._run, command),
+            c.KeepResumeChecks: self._on_keep_resume_checks,
             c.SettleNotifications: lambda _, command: self._notifications.settle(command),
             c.Audit: lambda _, command: audit_table.add(self._run, command),
             c.ChangeAccess: lambda _, command: access_table.change(self._run, command),
@@ -994,6 +996,10 @@ class QueueState:
             if row is not None and row.attempt == item.attempt and row.state != S.COMPLETED:
                 given_up |= self._snapshots.add(row.seq, item, by_attempt=command.by_attempt)
         return sorted(given_up)
+
+    def _on_keep_resume_checks(self, index: int, command: c.KeepResumeChecks) -> None:
+        for check in resume_check_table.add(self._run, command.items):
+            self._notifications.on_not_resumed(check, self.now_ms)
 
     def _was_lost_by(self, worker: str, row: _Row, *, claims: bool) -> bool:
         """Whether this job was requeued or failed only because this worker was silent. False for a gang, whose other

@@ -40,7 +40,9 @@ from p2p.worker.agent.job_logs import JobLogs
 from p2p.worker.agent.job_secrets import JobSecrets
 from p2p.worker.agent.job_snapshots import TURN_SECONDS
 from p2p.worker.agent.metric_watch import MetricWatch
+from p2p.worker.agent.resume_reports import ResumeReports
 from p2p.worker.allocations import Allocations, Key, LocalJob, write_input_files
+from p2p.worker.resume_check.checks import ResumeChecks
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -103,13 +105,16 @@ class WorkerPullLoop(Loop):
             files.record_resume = lambda job: self._until_answered(lambda: resuming.record(dispatcher, job))
             files.snapshots.runner_pid = lambda: self.runner.runner_pid
         self._folders = asyncio.Lock()  # one thread at a time deletes job folders
+        resume_checks = files.snapshots.resume_checks if files is not None else ResumeChecks()
+        self._resumes = ResumeReports(resume_checks, allocations, dispatcher)
         self.metrics = MetricWatch(allocations, dispatcher, stores_metrics)
+        self.metrics.check_resume = resume_checks.update
         if files is not None:
             files.snapshots.metrics, self.metrics.on_ahead = self.metrics.for_snapshot, files.snapshots.note_new_metrics
         is_saving = files.snapshots.is_saving if files is not None else lambda job: False
         self._early_stops = EarlyStops(self.metrics, dispatcher, self._stop, is_saving)
         self._idle = IdleWatch(allocations, self.runner.sample, self._stop)
-        self._outbox = ResultOutbox(dispatcher, allocations, self.stats, files, logs, self.metrics)
+        self._outbox = ResultOutbox(dispatcher, allocations, self.stats, files, logs, self.metrics, self._resumes)
         self._lost = asyncio.Event()
         # Whether the runner is connected and the leader knows its attempts, which are then all attempts of this node.
         self._synced = False
@@ -198,6 +203,7 @@ class WorkerPullLoop(Loop):
                         ("snapshot", self._take_snapshots),
                         ("warn", self._warn_of_unprotected_files),
                         ("metrics", lambda: self.metrics.run(self._heartbeat_seconds)),
+                        ("resumes", self._resumes.run),
                         ("stop-early", self._early_stops.run),
                         ("idle", self._idle.run),
                         ("report", self._report),

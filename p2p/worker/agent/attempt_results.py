@@ -26,6 +26,7 @@ from p2p.worker.agent.job_logs import JobLogs, is_long
 from p2p.worker.agent.job_secrets import SECRET_MISSING, mask_report_files
 from p2p.worker.agent.metric_watch import NO_REPORTS, NOTHING, SLICE_SECONDS, Collected, MetricWatch
 from p2p.worker.agent.pending_logs import LogSource
+from p2p.worker.agent.resume_reports import ResumeReports
 from p2p.worker.allocations import (
     CHECKPOINT_FILE,
     MAX_CHECKPOINT_BYTES,
@@ -67,9 +68,10 @@ class ResultOutbox:
         files: JobFiles | None = None,
         logs: JobLogs | None = None,
         metrics: MetricWatch | None = None,
+        resumes: ResumeReports | None = None,
     ) -> None:
         self._dispatcher, self._allocations, self._stats = dispatcher, allocations, stats
-        self._files, self._logs, self._metrics = files, logs, metrics
+        self._files, self._logs, self._metrics, self._resumes = files, logs, metrics, resumes
         self._logs_seen: set[Key] = set()
         # Results that wait for their logs. The report is here once it waits for nothing else.
         self._awaiting_logs: dict[Key, AttemptReport | None] = {}
@@ -124,6 +126,8 @@ class ResultOutbox:
     def _look(self, ended: list[tuple[AttemptReport, LocalJob]], logs: JobLogs | None) -> _Looked:
         """Blocks."""
         files = self._files
+        if self._resumes is not None:
+            self._resumes.update(job for _, job in ended)
         for _, job in ended:
             job.has_folder = job.gets_folder or os.access(job.directory, os.F_OK)
             if job.has_folder and job.mask:
@@ -181,6 +185,8 @@ class ResultOutbox:
         keys = [(item.id, item.attempt) for item in items]
         if not keys:
             return
+        if self._resumes is not None:
+            items = await self._resumes.before_results(items)
         answers = await self._dispatcher.finish(items)
         refused = sum(answer is not None for answer in answers)
         self._stats["jobs_reported"] += len(keys) - refused

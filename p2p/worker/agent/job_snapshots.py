@@ -35,6 +35,7 @@ from p2p.worker.agent.snapshot_copies import SnapshotCopies
 from p2p.worker.agent.undeclared import UndeclaredFiles
 from p2p.worker.allocations import CHECKPOINTS, OUTPUTS, Key, LocalJob
 from p2p.worker.inspection import processes as job_processes
+from p2p.worker.resume_check.checks import ResumeChecks
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.activity import Activity, End
 from p2p.worker.snapshots.capture import STAGING, Capture
@@ -84,6 +85,7 @@ class JobSnapshots:
         self.runner_pid: Callable[[], int | None] = lambda: None
         self.undeclared = UndeclaredFiles()  # set by `JobFiles`
         self.metrics: Callable[[LocalJob, Listing], Metrics] = lambda job, listing: Metrics()  # set by the worker
+        self.resume_checks = ResumeChecks()
         files.old.is_in_use = self._is_in_use
         delete(files.store.folder / STAGING)
 
@@ -133,6 +135,7 @@ class JobSnapshots:
                 await self._files.run(resuming.set_arguments, job, contents, initial)
             await self._files.run(metric_files.record_start, job, contents.history)
             await self._keep_path(job, contents)
+            await self._files.run(self.resume_checks.start, job, contents, self._files.store)
             await self._files.run((await self._attempt(job)).watcher.start_from, contents)
 
     async def _keep_path(self, job: LocalJob, contents: Contents) -> None:
@@ -294,6 +297,7 @@ class JobSnapshots:
         for attempt in self._attempts.values():
             attempt.watcher.capture.is_aborted = True
         await cancel_all(self._tasks)
+        await asyncio.to_thread(self.resume_checks.forget, self.resume_checks.attempts)
 
 
 def _graceful_from(attempt: _Attempt, report: AttemptReport, ended_at: float) -> float:

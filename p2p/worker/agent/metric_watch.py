@@ -107,6 +107,7 @@ class MetricWatch:
         self._attempts: dict[Key, _Attempt] = {}
         self._matcher = Matcher()
         self.on_ahead: Callable[[LocalJob], None] = lambda job: None  # see `JobSnapshots.note_new_metrics`
+        self.check_resume: Callable[[LocalJob], None] = lambda job: None  # see `ResumeChecks.update`
 
     def follow(self, job: LocalJob, name: str) -> Callable[[], Series]:
         """Returns a function that reads what is new and returns all values of a metric so far. It blocks, and still
@@ -139,6 +140,7 @@ class MetricWatch:
             attempt.search_at = time.monotonic() + (
                 affordable / 20 if is_urgent else max(min(age / 4, SEARCH_SECONDS), affordable)
             )
+        self.check_resume(job)
         return attempt.collector.read(until)
 
     # -- running attempts ----------------------------------------------------------------------------------------------

@@ -1,0 +1,29 @@
+"""A real node warns about a program that ignores its restored checkpoint, and not about one that reads it."""
+
+from __future__ import annotations
+
+from tests.support.inside import p2pctl
+from tests.support.nodes import NodeProcess, wait_until
+
+WARNING = "attempt 2 did not resume: it wrote 'out/last.txt' without reading any restored checkpoint"
+FIRST = "mkdir -p out; [ -e out/last.txt ] || { echo 7 > out/last.txt; exit 1; }; "
+
+
+def submit(node: NodeProcess, script: str) -> str:
+    command = ["sh", "-c", FIRST + script]
+    return node.submit(command=command, outputs=["out"], retry_backoff_seconds=0, requires={"cpus": 0.1})
+
+
+def test_short_attempt_has_the_warning_with_its_result(running_node: NodeProcess) -> None:
+    restarts = submit(running_node, "echo 1 > out/last.txt; cp out/last.txt out/best.txt")
+    resumes = submit(running_node, "cat out/last.txt > out/new; mv out/new out/last.txt")
+    assert WARNING in p2pctl("wait", restarts, via=running_node).out
+    assert running_node.wait_for(resumes, "completed")["warnings"] == []
+
+
+def test_running_job_has_the_warning_and_keeps_it_when_cancelled(running_node: NodeProcess) -> None:
+    id = submit(running_node, "echo 1 > out/last.txt; exec sleep 600")
+    wait_until(lambda: WARNING in p2pctl("why", id, via=running_node).out)
+    assert WARNING in p2pctl("wait", "--within", "0.1s", id, via=running_node).err
+    p2pctl("cancel", id, via=running_node)
+    assert WARNING in p2pctl("job", id, via=running_node).out
