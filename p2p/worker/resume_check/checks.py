@@ -17,7 +17,7 @@ from p2p.files.content import read_fully
 from p2p.filestore.store import Missing, Store
 from p2p.job_user import acting
 from p2p.worker.allocations import Key, LocalJob
-from p2p.worker.job_metrics.collector import is_metric_file
+from p2p.worker.job_metrics.file_sources import is_metric_file
 from p2p.worker.report_file import FLAGS, opened
 from p2p.worker.resume_check import roles
 from p2p.worker.resume_check.first_access import FirstAccess
@@ -103,7 +103,7 @@ class ResumeChecks:
             check.is_loaded = True
             self._load(job, check)
         has_ended, cpu = job.ended, time.thread_time()
-        if check.files is not None and (has_ended or time.monotonic() >= check.look_at):
+        if check.files is not None and (has_ended or time.monotonic() >= check.look_at or check.files.was_read()):
             verdict = check.files.look()
             check.look_at = time.monotonic() + (time.thread_time() - cpu) / CPU_SHARE
             if verdict.is_final or has_ended:

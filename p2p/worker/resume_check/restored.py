@@ -100,6 +100,11 @@ class RestoredFiles:
             self._events.forget(watch)
             os.close(handle)
 
+    def was_read(self) -> bool:
+        """Whether inotify has reported a read. Unlike `look`, this lists no files."""
+        self._events.collect()
+        return any(self._events.of(file.watch) is Access.READ for file in self._files.values())
+
     def look(self) -> Verdict:
         # In this order, the events include every read that preceded a change in the listing.
         listing = self._places.list()
