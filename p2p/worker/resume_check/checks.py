@@ -60,7 +60,8 @@ class ResumeChecks:
     def start(self, job: LocalJob, contents: Contents, store: Store) -> None:
         """Call this after the node's last read of the restored files, and before `Watcher.start_from`. An interactive
         job is not checked, because a person decides what it reads. Nor is one that resumes from ``checkpoint.json``."""
-        if not contents.entries or job.description.get("interactive") or job.description.get("checkpoint") is not None:
+        get = job.description.get
+        if job.attempt == 1 or not contents.entries or get("interactive") or get("checkpoint") is not None:
             return
         places, uploaded = Places(job), _uploaded(job, store)
         listing = places.list()
