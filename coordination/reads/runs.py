@@ -16,6 +16,7 @@ from coordination import job_warnings
 from coordination.jobs import grids
 from coordination.jobs.indexes import PLACEHOLDER, parse
 from coordination.jobs.metric_summary import Summary
+from coordination.queue import resume_table
 from coordination.reads.masking import masked
 from coordination.reads.metrics import MetricReads
 from coordination.reads.numbers import JobNumbers
@@ -110,6 +111,7 @@ class RunReads:
         runs, rows = [], self._execute(_JOBS, bounds).fetchall()
         running = {seq: live[seq] for seq, _, state, *_ in rows if state in _HELD and seq in live}
         summaries = MetricReads(self._execute).between(*bounds, running)
+        restarted = set(resume_table.failed_members(self._execute, span.first - 1, span.last + 1))
         for row in rows:
             seq, id, state, attempt, claimed, started, finished, requires, described, is_stopped, error, outputs = row
             if seq in histories:
@@ -118,7 +120,7 @@ class RunReads:
                 attempts = [Attempt(claimed, started, finished or now_ms)] if claimed else []
             run = _run(id, seq, state, *json_text.read(described))
             run |= {"stopped_early": bool(is_stopped), "attempts": attempt, "metrics": summaries.get(seq, {})}
-            run["outputs"] = outputs
+            run |= {"outputs": outputs, "restarted": seq in restarted}
             if error:
                 _add_warnings(run, job_warnings.split(error, completed=state == "completed").warnings)
             runs.append(run | _cost(attempts, _gpus(requires)))

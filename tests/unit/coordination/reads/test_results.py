@@ -156,6 +156,14 @@ def test_run_has_what_the_warnings_and_the_outputs_of_its_job_say(queue: Stored)
     ]
 
 
+def test_run_with_an_attempt_that_did_not_resume_is_marked(queue: Stored) -> None:
+    queue.submit(new_job("a", array="1-3"))
+    queue.claim("a.1", "a.2", "a.3")
+    checks = (c.ResumeCheck(id, 1, id == "a.2", "'best.pt'", "", 0, "") for id in ("a.1", "a.2", "a.3"))
+    queue.apply(c.NoteResumes(queue.now, tuple(checks)))
+    assert [one["restarted"] for one in queue.read("a")[0]] == [True, False, True]
+
+
 def run(number: int, params: dict | None = None, state: str = "completed", **series: list) -> dict:
     metrics = {name: summary(values) for name, values in series.items()}
     fields = {"id": f"r{number}", "number": number, "name": None, "state": state, "stopped_early": False, "attempts": 1}
