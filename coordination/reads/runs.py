@@ -16,7 +16,7 @@ from coordination import job_warnings
 from coordination.jobs import grids
 from coordination.jobs.indexes import PLACEHOLDER, parse
 from coordination.jobs.metric_summary import Summary
-from coordination.queue import resume_table
+from coordination.queue import resume_check_table
 from coordination.reads.masking import masked
 from coordination.reads.metrics import MetricReads
 from coordination.reads.numbers import JobNumbers
@@ -111,7 +111,7 @@ class RunReads:
         runs, rows = [], self._execute(_JOBS, bounds).fetchall()
         running = {seq: live[seq] for seq, _, state, *_ in rows if state in _HELD and seq in live}
         summaries = MetricReads(self._execute).between(*bounds, running)
-        restarted = set(resume_table.failed_members(self._execute, span.first - 1, span.last + 1))
+        restarted = set(resume_check_table.failed_members(self._execute, span.first - 1, span.last + 1))
         for row in rows:
             seq, id, state, attempt, claimed, started, finished, requires, described, is_stopped, error, outputs = row
             if seq in histories:

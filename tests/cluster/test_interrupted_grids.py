@@ -19,7 +19,6 @@ SETTINGS = {
     **QUICK,
     "queue": {"lease_seconds": 6, "heartbeat_seconds": 0.5},
     "health": {"interval_seconds": 0.5},
-    "resources": {"cpus": 4},
 }
 FAULTS = ("crash", "release", "preemption", "lost node", "lost leader")
 EPOCHS, RUNS = 12, 2
@@ -28,7 +27,10 @@ SEEDS = range(2, 2 + int(os.environ.get("P2P_CAMPAIGN", "10")))
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
-    with ClusterProcesses(tmp_path_factory.mktemp("grids"), 3, flags=["--no-populate"], settings=SETTINGS) as made:
+    folder = tmp_path_factory.mktemp("grids")
+    (folder / "resources.yaml").write_text("cpus: 4")
+    flags = ["--no-populate", "--resources", str(folder / "resources.yaml")]
+    with ClusterProcesses(folder, 3, flags=flags, settings=SETTINGS) as made:
         yield made.start(voters=3)
 
 

@@ -1,15 +1,17 @@
 """The summaries of jobs' metrics in the queue, and the choice of the best run."""
 
 import math
+from contextlib import closing
 
 import pytest
 
 from coordination.jobs import metric_summary
-from coordination.jobs.objective import Objective
+from coordination.jobs.objective import Candidate, Objective
 from coordination.queue import commands as c
 from coordination.queue.file_table import Outputs
 from coordination.queue.snapshot_table import Snapshot
 from coordination.reads.metrics import MetricReads
+from coordination.reads.reader import QueueReader
 from p2p.worker.job_metrics.series import Point, extent_of
 from tests.unit.coordination.drive import Queue, connection, new_job
 
@@ -73,14 +75,17 @@ def test_attempt_without_a_result_has_the_summary_of_its_snapshot(queue):
     assert summary(queue)["loss"]["last"] == 2
 
 
-def test_best_member_is_the_first_completed_one_with_the_best_value():
-    queue = Queue()
+def test_best_member_is_the_first_completed_one_with_the_best_value(tmp_path):
+    queue = Queue(str(tmp_path / "state.db"))
     queue.submit(new_job("a", array="1-6", max_attempts=1))
     runs = [[math.nan], [2, 0.5, 9], [0.5], [0.1], None, [1, math.nan]]
     for index, values in enumerate(runs, 1):
         queue.claim(f"a.{index}")
         queue.finish(f"a.{index}", ok=index != 4, metrics=values and packed(val=values))
-    members = reads(queue).candidates("a")
+    queue.state.commit()
+    with closing(QueueReader(queue.state._path)) as reader:
+        runs = reader.runs.members("a")
+    members = [Candidate(run["id"], run["metrics"], False) for run in runs if run["state"] == "completed"]
     assert Objective("val").best(members)[:2] == ("a.2", 0.5)
     assert Objective.parse("val:max").best(members)[:2] == ("a.2", 9)
     assert Objective("absent").best(members) is None
