@@ -23,6 +23,7 @@ from typing import Any, NamedTuple
 
 from coordination.jobs.validation import MAX_DEPTH, nested_deeper
 from coordination.reads.curves import MOST_NUMBERS, Sample, has_too_many, numbers_of
+from p2p.worker.number_text import with_numbers
 
 REPORTS = "reports.jsonl"
 MOST_BYTES = 16 << 20  # read at a time; if more is unread, only the end of the file is read
@@ -38,6 +39,7 @@ TOO_LARGE = f"{REPORTS} is larger than {MOST_BYTES >> 20} MiB, so its beginning 
 NOT_JSON = f"lines of {REPORTS} that are not JSON were skipped"
 NOT_FINITE = f"values in {REPORTS} that are NaN or infinite were skipped"
 _NOT_FINITE = re.compile(rb'": ?(?:NaN|-?Infinity)')  # as Python's json module writes them
+_STRING_VALUE = re.compile(rb':\s*"')
 FLAGS = os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC  # a job may have put anything there
 
 
@@ -192,7 +194,7 @@ def gaps_in(folder: str) -> list[str] | None:
             if _NOT_FINITE.search(line):
                 gaps.add(NOT_FINITE)
             is_wide = TOO_MANY not in gaps and line.count(b":") > MOST_NUMBERS
-            is_odd = NOT_JSON not in gaps and line and not (line.startswith(b'{"') and line.endswith(b"}"))
+            is_odd = NOT_JSON not in gaps and line and not looks_valid(line)
             try:
                 report = parse(line) if is_wide or is_odd else None
             except ValueError:
@@ -201,6 +203,10 @@ def gaps_in(folder: str) -> list[str] | None:
             if report is not None and _sample(report, None) is not None and has_too_many(report):
                 gaps.add(TOO_MANY)
         return sorted(gaps)
+
+
+def looks_valid(line: bytes) -> bool:
+    return line.startswith(b'{"') and line.endswith(b"}")
 
 
 @contextmanager
@@ -246,14 +252,14 @@ def _samples_from(handle: int, start: _Bookmark) -> Iterator[Sample]:
 
 
 def parse(line: bytes) -> Any:
-    """Raises ValueError."""
+    """The value of a line, in which numbers that were written as strings are numbers. Raises ValueError."""
     try:
         report = json.loads(line)
     except RecursionError:
         raise ValueError("nested too deeply") from None
     if line.count(b"{") > MAX_DEPTH and nested_deeper(report, MAX_DEPTH):
         raise ValueError("nested too deeply")
-    return report
+    return with_numbers(report) if _STRING_VALUE.search(line) else report
 
 
 def _sample(report: Any, previous: float | None) -> Sample | None:

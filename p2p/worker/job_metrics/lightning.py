@@ -1,62 +1,159 @@
-"""The source for ``metrics.csv``, as the CSVLogger of Lightning writes it.
+"""The source for ``metrics.csv``, as the CSVLogger of Lightning and other programs write it.
 
 Each row has a step and some of the metrics. When a new metric appears, Lightning rewrites the file with the same rows
-and another column. A file without a step column is some other table, and is ignored.
+and another column. A file without a step column may be another table, with one row for each class, and is not read.
 """
 
 from __future__ import annotations
 
-import csv
+import re
 import time
-from contextlib import suppress
+from collections import Counter
 
-from coordination.reads.curves import Sample, step_name
-from p2p.worker.job_metrics.source import Lines, Unreadable
+from coordination.reads.curves import Sample
+from p2p.worker.job_metrics.csv_header import Header, cells_of, header_in
+from p2p.worker.job_metrics.source import LONGEST_LINE, TOO_LONG, Lines, Unreadable
+from p2p.worker.number_text import is_number_like, number_in_cell
 
 FILE = "metrics.csv"
+MOST_TITLES = 100  # lines before the header
+NO_STEP = "was not read, because it has no column named step or epoch"
+_MISSING = frozenset({"", "-", "--", "na", "n/a", "#n/a", "<na>", "none", "null"})
+_OF_TOTAL = re.compile(r"\s*(\d+) ?/ ?\d+\s*")
+_DATE_OR_TIME = re.compile(r"\s*\d+[-/:.]\d")
 
 
 class MetricsCsv:
     kind = "csv"
 
     def __init__(self, path: str) -> None:
-        self._lines = Lines(path)
+        self._lines = Lines(path, may_be_utf_16=True)
         self.problems: dict[str, None] = {}
-        self._header: list[str] = []
+        self._kinds: set[str] = set()  # of the problems
+        self._header: Header | None = None
+        self._titles = 0
         self._row = 0  # rows read of this version of the file
         self._returned = 0  # rows returned of any version
         self._first_row = ""  # tells a rewritten file from a new one
+        self._numeric: set[str] = set()  # the columns that have had a number
+        self._labels: tuple[float | None, dict[str, str]] = (None, {})  # the step and the words of the last row
 
     def read(self, *, final: bool) -> list[Sample] | None:
         if (lines := self._lines.read(final=final)) is None:
+            if final:
+                self._check_end()
             return None
-        rows = [_cells(line) for line in lines if line.strip()]
         if self._lines.at_start:
-            self._header, self._row = [], 0
-        if rows and not self._header:
-            self._header = [name.strip() for name in rows.pop(0)]
-        if step_name(self._header) is None:
-            raise Unreadable
-        now = time.time()
-        return [Sample(now, numbers) for cells in rows if (numbers := self._if_new(cells))]
+            self._header, self._row, self._titles = None, 0, 0
+        if self._lines.has_skipped:
+            if self._header is None:
+                raise Unreadable(f"was not read, because its header is longer than {LONGEST_LINE >> 20} MiB")
+            self.problems[TOO_LONG] = None
+        now, samples, cut = time.time(), [], len(lines) - 1 if self._lines.is_unterminated else None
+        for n, line in enumerate(map(_decoded, lines)):
+            if not line.strip(" \t,;"):
+                continue
+            if self._header is None:
+                self._header, self._titles = header_in(line), self._titles + 1
+                if self._titles > MOST_TITLES:
+                    raise Unreadable(NO_STEP)
+            elif (numbers := self._numbers(self._header, line, may_be_cut=n == cut)) and self._is_new(numbers):
+                samples.append(Sample(now, numbers))
+        return samples
 
-    def _if_new(self, cells: list[str]) -> dict[str, float]:
-        numbers = {}
-        for name, cell in zip(self._header, cells, strict=True) if len(cells) == len(self._header) else ():
-            if name and cell:
-                with suppress(ValueError):
-                    numbers[name] = float(cell)
+    def _check_end(self) -> None:
+        if self._header is None and self._titles:
+            raise Unreadable(NO_STEP)
+        if self._header is not None and self._row and self._numeric <= {self._header.step} and not self.problems:
+            raise Unreadable("has no numbers besides its steps")
+
+    def _is_new(self, numbers: dict[str, float]) -> bool:
         if self._row == 0 and (first_row := repr(sorted(numbers.items()))) != self._first_row:
             self._first_row, self._returned = first_row, 0
         self._row += 1
-        if self._row <= self._returned:
+        is_new, self._returned = self._row > self._returned, max(self._row, self._returned)
+        return is_new
+
+    def _numbers(self, header: Header, line: str, *, may_be_cut: bool) -> dict[str, float]:
+        cells, numbers, texts = cells_of(line, header.delimiter), {}, {}
+        for name, cell in zip(header.names, cells, strict=False):
+            if name and cell:
+                try:
+                    numbers[name] = float(cell)
+                except ValueError:
+                    texts[name] = cell.strip()
+        if not numbers and (repeated := header_in(line)) is not None and not repeated.is_indexed:
+            self._header = repeated  # a program that resumed has appended to the file
             return {}
-        self._returned = self._row
+        if line.startswith("#") or (header.is_indexed and not numbers and not cells[0]):
+            return {}
+        if len(cells) != len(header.names) and not self._is_usable(header, cells, may_be_cut=may_be_cut):
+            return {}
+        if self._row == 0 and (twice := _duplicate(header.names)):
+            self._warn("twice", f"has several columns named {twice[:40]!r}, and only the last one is read")
+        if texts and not self._add_texts(header, texts, numbers):
+            return {}
+        self._numeric.update(numbers)
         return numbers
 
+    def _is_usable(self, header: Header, cells: list[str], *, may_be_cut: bool) -> bool:
+        """For a row with another number of cells than the header."""
+        if any(map(str.strip, cells[len(header.names) :])):
+            self._warn("long", "has rows with more cells than its header, which were skipped")
+            return False
+        if any(header.names[len(cells) :]):
+            if may_be_cut:
+                self._warn("cut", "ends in an incomplete row, which was skipped")
+                return False
+            self._warn("short", "has rows with fewer cells than its header, which were read as its first columns")
+        return True
 
-def _cells(line: bytes) -> list[str]:
+    def _add_texts(self, header: Header, texts: dict[str, str], numbers: dict[str, float]) -> bool:
+        """Adds the cells that are numbers in another notation, and returns whether the row is usable."""
+        labels = {}
+        for name, text in texts.items():
+            is_step = name == header.step
+            if text.lower() in _MISSING:
+                continue
+            decimal_comma = False if is_step else header.delimiter == ";" or None
+            done = found[1] if is_step and (found := _OF_TOTAL.fullmatch(text)) else text
+            if (number := number_in_cell(done, decimal_comma=decimal_comma)) is not None:
+                numbers[name] = number
+            elif header.is_indexed and self._row == 0 and not is_number_like(text) and not _DATE_OR_TIME.match(text):
+                raise Unreadable(NO_STEP)
+            elif is_step or name in self._numeric or is_number_like(text):
+                self._warn(
+                    "text",
+                    f"has values that are not numbers, such as {text[:40]!r} of {name[:40]!r}, which were skipped",
+                )
+                if is_step:
+                    return False
+            elif not _DATE_OR_TIME.match(text):
+                labels[name] = text
+        self._check_labels(numbers.get(header.step), labels, numbers)
+        return True
+
+    def _check_labels(self, step: float | None, labels: dict[str, str], numbers: dict[str, float]) -> None:
+        """A column such as ``split`` may say that the rows of one step belong to different curves."""
+        before, self._labels = self._labels, (step, labels)
+        if step is not None and step == before[0] and len(numbers) > 1:
+            for name in (name for name, label in labels.items() if before[1].get(name, label) != label):
+                self._warn(
+                    "mixed", f"has a row for each {name[:40]!r} of a step, and their values are mixed in one curve"
+                )
+
+    def _warn(self, kind: str, problem: str) -> None:
+        if kind not in self._kinds:
+            self._kinds.add(kind)
+            self.problems[problem] = None
+
+
+def _duplicate(names: list[str]) -> str | None:
+    return next((name for name, count in Counter(names).items() if name and count > 1), None)
+
+
+def _decoded(line: bytes) -> str:
     try:
-        return next(csv.reader([line.decode("utf-8-sig", "replace")]), [])
-    except csv.Error:
-        return []
+        return line.decode().removeprefix("\ufeff")
+    except UnicodeDecodeError:
+        return line.decode("cp1252", "replace")

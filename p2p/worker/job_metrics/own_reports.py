@@ -7,14 +7,14 @@ from __future__ import annotations
 
 import json
 import os
-from contextlib import suppress
 from typing import Any
 
 from coordination.reads.curves import TOTALS, Sample, numbers_of, step_name
 from p2p.worker import progress_log
 from p2p.worker.allocations import MAX_PROGRESS_BYTES, read_json
-from p2p.worker.job_metrics.source import Lines
-from p2p.worker.report_file import REPORTS, parse
+from p2p.worker.job_metrics.source import TOO_LONG, Lines
+from p2p.worker.number_text import unread_in, with_numbers
+from p2p.worker.report_file import REPORTS, looks_valid, parse
 
 
 class OwnReports:
@@ -44,10 +44,19 @@ class OwnReports:
     def _reported(self, lines: list[bytes]) -> list[Sample]:
         samples = []
         for line in lines:
-            with suppress(ValueError):  # `report_file` warns about such lines
-                if isinstance(report := parse(line), dict):
-                    report.pop("at", None)
-                samples += _samples(report)
+            try:
+                report = parse(line)
+            except ValueError:
+                if looks_valid(line.strip()):  # `report_file` warns about the others
+                    self.problems[f"has lines in {REPORTS} that are not JSON, which were skipped"] = None
+                continue
+            if isinstance(report, dict):
+                report.pop("at", None)
+            if not self.problems and b'"' in line and (unread := next(unread_in(report), None)):
+                self.problems[f"has a value of {unread[0][:40]!r} that is not a number: {unread[1][:40]!r}"] = None
+            samples += _samples(report)
+        if self._reports.has_skipped:
+            self.problems[TOO_LONG] = None
         if samples and not self._has_reports:
             self._has_reports = True
             if samples[0] == self._last_progress:  # a job may write each report to both files
@@ -67,7 +76,7 @@ class OwnReports:
             body = read_json(self._progress_path, MAX_PROGRESS_BYTES)
         except (OSError, ValueError):
             return []  # absent or half-written
-        return self._progress(at_ms, json.loads(body or b"null"))
+        return self._progress(at_ms, with_numbers(json.loads(body or b"null")))
 
     def _progress(self, at_ms: int, report: Any) -> list[Sample]:
         samples = _samples(report)

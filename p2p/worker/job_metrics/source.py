@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import os
 from typing import Protocol
 
@@ -10,6 +11,8 @@ from p2p.worker.report_file import CHECKED_BYTES, opened
 
 BLOCK_BYTES = 128 << 10  # read in one step, which takes some tens of milliseconds at most
 LONGEST_LINE = 1 << 20
+TOO_LONG = f"has a line of more than {LONGEST_LINE >> 20} MiB, which was skipped"
+_UTF_16 = {codecs.BOM_UTF16_LE: "utf-16-le", codecs.BOM_UTF16_BE: "utf-16-be"}
 
 
 class Source(Protocol):
@@ -22,34 +25,51 @@ class Source(Protocol):
 
 
 class Unreadable(Exception):
-    """A source cannot be read any further. The warning is its name and this text; without a text there is none."""
+    """A source cannot be read any further. The warning is its name and this text."""
 
 
 class Lines:
     """The lines of a growing file. If the file is rewritten, reading starts again from its beginning."""
 
-    def __init__(self, path: str) -> None:
-        self._path, self._offset = path, 0
+    def __init__(self, path: str, *, may_be_utf_16: bool = False) -> None:
+        self._path, self._offset, self._may_be_utf_16 = path, 0, may_be_utf_16
         self._checked = b""  # the bytes before the offset
+        self._utf_16: str | None = None
+        self._is_cut = False  # the offset is inside a line that is too long
         self.at_start = True  # whether the last block was the first of the file
+        self.is_unterminated = False  # the last line of that block
+        self.has_skipped = False  # a line that is too long
 
     def read(self, *, final: bool) -> list[bytes] | None:
-        """The next complete lines, or None if there are none."""
+        """The next complete lines, or None if there are none. UTF-16 is converted to UTF-8."""
         with opened(self._path) as handle:
             if handle is None:
                 return None
-            data = self._after_offset(handle, BLOCK_BYTES)
-            if len(data) == BLOCK_BYTES and not _complete(data):
-                data = self._after_offset(handle, LONGEST_LINE)
-        if len(data) < LONGEST_LINE and not (final and len(data) < BLOCK_BYTES):
-            data = data[: _complete(data)]
-        elif len(data) == LONGEST_LINE:
-            data = data[: _complete(data)] or data  # the pieces of a longer line are not valid, and are skipped
+            data = self._after_offset(handle, length := BLOCK_BYTES)
+            if self._offset == 0:
+                self._utf_16, self._is_cut = _UTF_16.get(data[:2]) if self._may_be_utf_16 else None, False
+            if len(data) == BLOCK_BYTES and not self._complete(data):
+                data = self._after_offset(handle, length := LONGEST_LINE)
+        complete = self._complete(data)
+        is_too_long = not complete and len(data) == LONGEST_LINE
+        if not is_too_long and not (final and len(data) < length):
+            data = data[:complete]
         if not data:
             return None
-        self.at_start = self._offset == 0
+        self.at_start, self.is_unterminated = self._offset == 0, complete < len(data)
         self._offset, self._checked = self._offset + len(data), (self._checked + data)[-CHECKED_BYTES:]
-        return data.splitlines()
+        lines = (data.decode(self._utf_16, "replace").encode() if self._utf_16 else data).splitlines()
+        skipped, self._is_cut = self._is_cut or is_too_long, is_too_long
+        self.has_skipped |= skipped
+        return lines[skipped:]
+
+    def _complete(self, data: bytes) -> int:
+        """The length of the lines that have their line end."""
+        ends = ["\n".encode(self._utf_16 or "ascii"), "\r".encode(self._utf_16 or "ascii")]
+        last = max(map(data.rfind, ends))
+        while last > 0 and last % len(ends[0]):  # the halves of two characters
+            last = max(data.rfind(end, 0, last + 1) for end in ends)
+        return last + len(ends[0]) if last >= 0 else 0
 
     def _after_offset(self, handle: int, length: int) -> bytes:
         """One system call reads both the checked and the new bytes, so that they are of the same version."""
@@ -58,8 +78,3 @@ class Lines:
             return data[len(self._checked) :]
         self._offset, self._checked = 0, b""
         return os.pread(handle, length, 0)
-
-
-def _complete(data: bytes) -> int:
-    """The length of the lines that have their line end."""
-    return max(data.rfind(b"\n"), data.rfind(b"\r")) + 1

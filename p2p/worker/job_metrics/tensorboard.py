@@ -9,11 +9,13 @@ from __future__ import annotations
 import os
 import struct
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import lru_cache
 from typing import Any
 
 from coordination.reads.curves import Sample
 from p2p.files.content import read_fully
+from p2p.worker.job_metrics.placeholders import HPARAMS, Placeholders, Scalar
 from p2p.worker.job_metrics.source import BLOCK_BYTES, Unreadable
 from p2p.worker.report_file import opened
 
@@ -24,6 +26,7 @@ _HEADER, _CHECKSUM_BYTES = struct.Struct("<QI"), 4
 _WALL_TIME, _STEP, _SUMMARY = 1, 2, 5  # of Event
 _TAG, _SIMPLE_VALUE, _TENSOR, _METADATA = 1, 2, 8, 9  # of Summary.Value
 _DTYPE, _SHAPE, _CONTENT = 1, 2, 4  # of TensorProto
+_CONTENT_OF_PLUGIN, _EXPERIMENT, _METRIC_INFOS = 2, 2, 5  # of PluginData, HParamsPluginData and Experiment
 # By dtype: the format of the tensor's raw content, and the field that has the value otherwise.
 _DTYPES = {1: ("<f", 5), 2: ("<d", 6), 3: ("<i", 7), 9: ("<q", 10)}
 
@@ -34,25 +37,30 @@ class EventFile:
     def __init__(self, path: str) -> None:
         self._path, self._folder, self._offset = path, path.rpartition("/")[0], 0
         self.problems: dict[str, None] = {}
+        self._placeholders = Placeholders()
 
     def read(self, *, final: bool) -> list[Sample] | None:
         with opened(self._path) as handle:
             events = self._next_events(handle) if handle is not None else None
-        if events is None:
-            return None
+        scalars: list[Scalar] = []
+        for event in events or ():
+            with suppress(ValueError, TypeError, IndexError, struct.error):  # the next record is intact
+                scalars += self._scalars(event)
+        scalars += self._placeholders.flush(final=final and events is None)
+        if final and events is None and (tags := self._placeholders.without_values()):
+            self.problems[f"has only a placeholder for {tags[0]!r}, which was skipped"] = None
+        return self._samples(scalars) if scalars or events is not None else None
+
+    def _samples(self, scalars: list[Scalar]) -> list[Sample]:
+        """Writers use one event for each scalar, so those of one step are joined."""
         samples: list[Sample] = []
-        for event in events:
-            try:
-                at, numbers = self._scalars(event)
-            except (ValueError, TypeError, IndexError, struct.error):
-                continue  # the next record is intact
-            if len(numbers) < 2:
+        numbers: dict[str, float] = {}
+        for at, step, tag, value in scalars:
+            if (name := metric_name(self._folder, tag)) == "step":
                 continue
-            last = samples[-1].numbers if samples else {}
-            if last.get("step") == numbers["step"] and len(last.keys() & numbers.keys()) == 1:
-                samples[-1] = Sample(at, {**last, **numbers})  # writers use one event for each scalar
-            else:
-                samples.append(Sample(at, numbers))
+            if numbers.get("step") != step or name in numbers:
+                samples.append(Sample(at, numbers := {"step": step}))
+            numbers[name], samples[-1] = value, Sample(at, numbers)
         return samples
 
     def _next_events(self, handle: int) -> list[bytes] | None:
@@ -75,16 +83,31 @@ class EventFile:
             self._offset = start + at + length + _CHECKSUM_BYTES
         return events if self._offset > start else None
 
-    def _scalars(self, data: bytes) -> tuple[float, dict[str, float]]:
-        event = dict(_fields(data))
-        numbers: dict[str, float] = {}
+    def _scalars(self, data: bytes) -> list[Scalar]:
+        event, scalars = dict(_fields(data)), list[Scalar]()
+        at, step = struct.unpack("<d", event.get(_WALL_TIME, bytes(8)))[0], _signed(event.get(_STEP, 0))
         for _, encoded in _fields(event.get(_SUMMARY, b"")):
             value = dict(_fields(encoded))
-            tag, number = bytes(value.get(_TAG, b"")).decode(errors="replace"), _scalar(value)
-            if tag and number is not None and (tag, number) != ("hp_metric", -1):  # Lightning's placeholder
-                numbers[metric_name(self._folder, tag)] = number
-        numbers["step"] = _signed(event.get(_STEP, 0))
-        return struct.unpack("<d", event.get(_WALL_TIME, bytes(8)))[0], numbers
+            if (tag := bytes(value.get(_TAG, b"")).decode(errors="replace")).startswith(HPARAMS):
+                scalars += self._placeholders.add_hparams(tag, _declared_metrics(value))
+            elif tag and (number := _scalar(value)) is not None:
+                scalars += self._placeholders.add(Scalar(at, step, tag, number))
+        return scalars
+
+
+def _declared_metrics(value: dict[int, Any]) -> set[str] | None:
+    """The tags of the metrics that a value of the hparams plugin declares, or None if it has no content."""
+    if not (content := _nested(value.get(_METADATA, b""), 1, _CONTENT_OF_PLUGIN)):
+        return None
+    infos = (info for field, info in _fields(_nested(content, _EXPERIMENT)) if field == _METRIC_INFOS)
+    return {_nested(info, 1, 2).decode(errors="replace") for info in infos}  # MetricInfo.name.tag
+
+
+def _nested(data: bytes, *path: int) -> bytes:
+    for field in path:
+        if not isinstance(data := dict(_fields(data)).get(field, b""), bytes):
+            raise TypeError("not a message")
+    return data
 
 
 def metric_name(folder: str, tag: str) -> str:

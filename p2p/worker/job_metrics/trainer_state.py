@@ -15,6 +15,7 @@ from typing import Any
 from coordination.reads.curves import Sample, numbers_of
 from p2p.files.content import read_fully
 from p2p.worker.job_metrics.source import Unreadable
+from p2p.worker.number_text import with_numbers
 from p2p.worker.report_file import opened
 
 FILE = "trainer_state.json"
@@ -46,9 +47,12 @@ class TrainerStates:
             self._pending = self._newest_history()[self._returned :]
             self._returned += len(self._pending)
         if not self._pending:
+            if final and self._versions and not self._valid:
+                self.problems[f"has a {FILE} that is not JSON with a log_history, so it was not read"] = None
             return None
         entries, self._pending, now = self._pending[:STEP_ENTRIES], self._pending[STEP_ENTRIES:], time.time()
-        return [Sample(now, numbers_of(entry, finite=False, most=None)) for entry in entries if isinstance(entry, dict)]
+        reports = (with_numbers(entry) for entry in entries if isinstance(entry, dict))
+        return [Sample(now, numbers_of(report, finite=False, most=None)) for report in reports]
 
     def _newest_history(self) -> list[Any]:
         """The history in the newest complete file, or nothing if that file has been read before."""

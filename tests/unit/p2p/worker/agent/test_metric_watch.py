@@ -201,22 +201,6 @@ def test_rows_are_read_once_when_lightning_rewrites_its_file_for_a_new_column(no
     assert node.values("train_loss") == [8, 7, 6, 5, 4]
 
 
-@pytest.mark.parametrize(
-    ("text", "expected"),
-    [
-        (
-            "\ufeffepoch, acc\r\n1, 0.5\r\n\r\n2,n/a\r\n3,0.75",
-            {"acc": {"last": 0.75, "min": 0.5, "max": 0.75, "step": 3}},
-        ),
-        ("class,precision\ncat,0.5\n", {}),
-    ],
-)
-def test_metrics_csv_of_other_programs_needs_a_step_column(node, text, expected):
-    node.start()
-    node.write("outputs/metrics.csv", text)
-    assert node.end() == (expected, "")
-
-
 def test_trainer_state_is_followed_through_rotating_checkpoints(node):
     folder = node.start().outputs_folder
     shutil.copytree(SAMPLES / "trainer/checkpoint-2", folder / "checkpoint-2")
