@@ -1,8 +1,8 @@
 """The program that matches the patterns of jobs against their output. It imports only the standard library.
 
 A regular expression can take exponential time, and holds the interpreter's lock meanwhile, so the node never runs one
-itself. Each line of stdin is a request, ``[pattern, CPU seconds, text]``. The response is
-``{"found": [[line, is redrawn, text], …], "seconds": …}`` or ``{"problem": …}``.
+itself. Each line of stdin is a request, ``[pattern, CPU seconds, lines, are masked]``. The response is
+``{"found": [[number of the line, text], …], "seconds": …}`` or ``{"problem": …}``.
 """
 
 from __future__ import annotations
@@ -17,9 +17,7 @@ from typing import Any
 
 TOO_SLOW = "takes too much CPU time"
 MOST_CAPTURED = 40  # characters
-_ESCAPE = re.compile(r"\x1b(?:\[[0-?]{0,40}[ -/]{0,4}[@-~]|\([A-Z])")  # colours and cursor movements
-_ERASED = re.compile(r"\r +\r(?=[^\r\n]*\n)")  # tqdm erases its bar to print an ordinary line
-_LINE_END = re.compile(r"(\r\n|\n|[\r\x08]+)")  # Keras redraws its bar with backspaces
+MASK = "***"  # replaces a secret in the logs
 _WITH_EXPONENT = re.compile(r"([-+]?[0-9.]{1,40})[eE][-+]?[0-9]{1,3}")
 # The parts of numbers that a pattern such as [0-9.]+ omits: a whole NaN or infinity, or a sign. A hyphen is no sign.
 _OMITTED = re.compile(
@@ -28,14 +26,15 @@ _OMITTED = re.compile(
 _STAND_INS = ("0.000000", "0", "0.0", "0.00", "0.000", "0.0000", "0.0e-00")  # one for each usual format of a number
 
 
-def lines_of(text: str) -> list[tuple[str, bool]]:
-    """Each line without escape sequences, and whether it is part of a progress bar that is drawn repeatedly."""
-    parts = ["\n", *_LINE_END.split(_ERASED.sub("\n", _ESCAPE.sub("", text))), "\n"]
-    return [
-        (parts[at], not (parts[at - 1].endswith("\n") and parts[at + 1].endswith("\n")))
-        for at in range(1, len(parts), 2)
-        if parts[at]
-    ]
+def captured_unless_masked(pattern: re.Pattern[str], line: str) -> str | None:
+    """Like `captured`, but MASK if the number depends on the digits that a mask may hide."""
+    for digits in ("1111", "1", "1.11") if MASK in line else ():
+        one, other = (captured(pattern, line.replace(MASK, digits.replace("1", digit))) for digit in "12")
+        if one != other:
+            return MASK
+        if one is not None:
+            return one
+    return captured(pattern, line)
 
 
 def captured(pattern: re.Pattern[str], line: str) -> str | None:
@@ -85,16 +84,14 @@ def _number_span(match: re.Match[str]) -> tuple[int, int]:
     return start, end
 
 
-def search(pattern: str, seconds: float, lines: list[tuple[str, bool]]) -> dict[str, Any]:
+def search(pattern: str, seconds: float, lines: list[str], are_masked: bool) -> dict[str, Any]:
     started = time.process_time()
     try:
         try:
             signal.setitimer(signal.ITIMER_PROF, seconds)
-            compiled = re.compile(pattern)
+            compiled, find = re.compile(pattern), captured_unless_masked if are_masked else captured
             found = [
-                (n, redrawn, text[:MOST_CAPTURED])
-                for n, (line, redrawn) in enumerate(lines)
-                if (text := captured(compiled, line)) is not None
+                (n, text[:MOST_CAPTURED]) for n, line in enumerate(lines) if (text := find(compiled, line)) is not None
             ]
         finally:
             signal.setitimer(signal.ITIMER_PROF, 0)
@@ -113,8 +110,7 @@ def main() -> None:
     warnings.simplefilter("ignore")
     signal.signal(signal.SIGPROF, _interrupt)
     for line in sys.stdin:
-        pattern, seconds, text = json.loads(line)
-        sys.stdout.write(json.dumps(search(pattern, seconds, lines_of(text))) + "\n")
+        sys.stdout.write(json.dumps(search(*json.loads(line))) + "\n")
         sys.stdout.flush()
 
 

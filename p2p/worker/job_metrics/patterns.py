@@ -1,35 +1,41 @@
 """The source for the job field ``metrics``: numbers that regular expressions find in stdout and stderr.
 
 The patterns run in another process (`matching`). Each has an allowance of CPU time that grows with the output, and one
-that exceeds it is dropped with a warning.
+that exceeds it is dropped with a warning. Not every match is a report: `ranks` removes the copies that other ranks
+print, and `bars` the frames of progress bars. `printed_steps` finds the step of each report.
 """
 
 from __future__ import annotations
 
 import json
+import math
 import os
 import select
 import subprocess
 import sys
 import threading
 import time
-from collections import Counter, defaultdict
-from collections.abc import Mapping
+from bisect import bisect_right
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
 from coordination.reads.curves import Sample, step_name
 from p2p.job_user import as_node
 from p2p.runner.stream import Stream
-from p2p.worker.job_metrics import matching
+from p2p.worker.job_metrics import matching, rank_processes
+from p2p.worker.job_metrics.bars import Bars
+from p2p.worker.job_metrics.printed_lines import Line, Printed, lines_of
+from p2p.worker.job_metrics.printed_steps import OTHER, Steps
+from p2p.worker.job_metrics.ranks import Copies, Ranks
 from p2p.worker.job_metrics.source import Unreadable
 
 BLOCK_BYTES = 32 << 10  # of output; a longer line is searched in pieces
 ALLOWANCE_SECONDS = 1.0  # of CPU time that a pattern can save up
 SECONDS_PER_BYTE = 5e-6  # added to the allowance; an ordinary pattern needs a hundredth of this
 RESPONSE_SECONDS = 60.0  # then the process is killed, in case its own timer has failed
-
-_Match = tuple[str, bool, str]  # the metric, whether its line is redrawn, and the captured text
+CAPPED = "some output exceeded the log's size limit before the patterns were applied to it"
 
 
 class Matcher:
@@ -44,9 +50,9 @@ class Matcher:
     def is_running(self) -> bool:
         return self._process is not None
 
-    def search(self, pattern: str, seconds: float, text: str) -> dict[str, Any]:
+    def search(self, pattern: str, seconds: float, lines: list[str], *, are_masked: bool) -> dict[str, Any]:
         """See `matching`. Raises Unreadable."""
-        request = json.dumps([pattern, seconds, text]).encode() + b"\n"
+        request = json.dumps([pattern, seconds, lines, are_masked]).encode() + b"\n"
         with self._lock, as_node():
             for _ in range(2):  # the process may have been killed since the last request
                 try:
@@ -89,13 +95,14 @@ class Matcher:
 class Output:
     """Reads one stream of a job in whole lines."""
 
-    def __init__(self, path: str) -> None:
-        self._stream, self._offset = Stream(path), 0
+    def __init__(self, folder: str, name: str) -> None:
+        self.name, self._stream, self._offset = name, Stream(f"{folder}/{name}"), 0
+        self._heading: int | None = None
         self._is_cut = False  # the offset is inside a line whose beginning was dropped
         self.has_gap = False
         self.written_at = 0.0  # the latest time at which the last block can have been written
 
-    def read(self, *, final: bool) -> bytes | None:
+    def read(self, *, final: bool) -> list[Line] | None:
         """A block ends before a carriage return, which shows that the next line is redrawn."""
         at, data = self._stream.read(self._offset, BLOCK_BYTES)
         if data and at > self._offset:
@@ -115,7 +122,9 @@ class Output:
             self.written_at = time.time()
         if self._is_cut:
             self._is_cut, data = False, data[len(data.splitlines()[0]) :]
-        return data
+        lines = lines_of(data.decode(errors="replace"), self._heading)
+        self._heading = lines[-1].heading if lines else self._heading
+        return lines
 
 
 class Patterns:
@@ -124,19 +133,30 @@ class Patterns:
 
     kind = "patterns"
 
-    def __init__(self, folder: str, patterns: Mapping[str, str], matcher: Matcher) -> None:
-        self._patterns, self._matcher = dict(patterns), matcher
-        self._outputs = [Output(f"{folder}/{name}") for name in ("stdout", "stderr")]
-        self._allowance = dict.fromkeys(patterns, ALLOWANCE_SECONDS)  # of the patterns that are still in use
+    def __init__(
+        self,
+        folder: str,
+        patterns: Mapping[str, str],
+        matcher: Matcher,
+        *,
+        main_process: Callable[[], int | None] = lambda: None,
+        are_masked: bool = True,
+    ) -> None:
+        """`main_process` returns a pid while the job's processes descend from it."""
+        self._patterns, self._matcher, self._are_masked = dict(patterns), matcher, are_masked
         self.problems: dict[str, None] = {}
-        self.incomplete: dict[str, str] = {}  # why some values of a metric are missing, by its name
-        self._step_name = step_name(patterns)
-        self._step: float | None = None
-        self._matches: Counter[str] = Counter()
-        self._last: dict[str, tuple[float | None, str]] = {}  # the step and the text of each pattern's last match
-        self._problems: dict[str, str] = {}
-        self._block, self._waiting = b"", list[str]()  # the current block, and the patterns that have not seen it
-        self._found: defaultdict[int, list[_Match]] = defaultdict(list)  # in that block, by line
+        self._outputs = [Output(folder, name) for name in OTHER]
+        self._allowance = dict.fromkeys(patterns, ALLOWANCE_SECONDS)  # of the patterns that are still in use
+        self._step_name, self._steps = step_name(patterns), Steps()
+        ranks = Ranks(folder, lambda: rank_processes.count(main_process()))
+        self._copies = {name: Copies(name, ranks) for name in patterns}
+        self._bars = {name: Bars(by_epoch=self._step_name in (None, "epoch")) for name in patterns}
+        self._streams: defaultdict[str, set[str]] = defaultdict(set)  # in which each pattern has found a number
+        self._pattern_problems: dict[str, str] = {}
+        self._missing: dict[str, str] = {}
+        self._block, self._waiting = list[Line](), list[str]()  # the current block, and patterns that have not seen it
+        self._found: dict[str, list[Printed]] = {}  # in that block
+        self._lines_before = 0
 
     def read(self, *, final: bool) -> list[Sample] | None:
         """Each call applies one pattern to the current block, so that no call takes much longer than one allowance."""
@@ -144,15 +164,13 @@ class Patterns:
             with as_node():  # the runner creates the logs, and the job's user may be unable to open them
                 block = self._next_block(final)
             if block is None:
-                return None
-            self._block, self._waiting = block, list(self._allowance)
+                return self._held_back(final) or None
+            self._lines_before += len(self._block)
+            self._block, self._waiting, self._found = block, list(self._allowance), {}
         self._search(self._waiting.pop(0))
-        if self._waiting:
-            return []
-        lines, self._found = self._found, defaultdict(list)
-        return self._samples([lines[line] for line in sorted(lines)])
+        return [] if self._waiting else self._samples(self._with_steps(self._reports(final)))
 
-    def _next_block(self, final: bool) -> bytes | None:
+    def _next_block(self, final: bool) -> list[Line] | None:
         for _ in self._outputs if self._allowance else ():
             self._outputs.reverse()  # a stream that never pauses must not hide the other one
             if (block := self._outputs[-1].read(final=final)) is not None:
@@ -160,46 +178,95 @@ class Patterns:
         return None
 
     def _search(self, name: str) -> None:
-        seconds = self._allowance[name] + len(self._block) * SECONDS_PER_BYTE
-        response = self._matcher.search(self._patterns[name], seconds, self._block.decode(errors="replace"))
+        output, texts = self._outputs[-1], [line.text for line in self._block]
+        seconds = self._allowance[name] + (sum(map(len, texts)) + len(texts)) * SECONDS_PER_BYTE
+        response = self._matcher.search(self._patterns[name], seconds, texts, are_masked=self._are_masked)
         self._allowance[name] = min(seconds - response.get("seconds", 0.0), ALLOWANCE_SECONDS)
         if "problem" in response or self._allowance[name] <= 0:
-            self._problems[name] = f"{response.get('problem', matching.TOO_SLOW)}, and was dropped"
+            self._pattern_problems[name] = f"{response.get('problem', matching.TOO_SLOW)}, and was dropped"
+            self._missing[name] = "its pattern was dropped"
             del self._allowance[name]
-            self.incomplete[name] = "its pattern was dropped"
-        for line, is_redrawn, text in response.get("found", ()):
-            self._found[line].append((name, is_redrawn, text))
-
-    def _samples(self, lines: list[list[_Match]]) -> list[Sample]:
-        samples, now = [], self._outputs[-1].written_at
-        for matches in lines:
-            for name, is_redrawn, text in sorted(matches, key=lambda match: match[0] != self._step_name):
-                if (value := self._value(name, text)) is None:
-                    continue
-                if is_redrawn and self._last.get(name) == (self._step, text):
-                    continue
-                self._last[name] = (self._step, text)
-                self._matches[name] += 1
-                if name == self._step_name:
-                    self._step = value
-                elif self._step_name is None or self._step is None:
-                    samples.append(Sample(now, {name: value}))
-                else:
-                    samples.append(Sample(now, {self._step_name: self._step, name: value}))
-        return samples
+        self._found[name] = [
+            Printed(value, self._block[n], self._lines_before + n, output.written_at, output.name)
+            for n, text in response.get("found", ())
+            if (value := self._value(name, text)) is not None
+        ]
+        if self._found[name]:
+            self._streams[name].add(output.name)
 
     def _value(self, name: str, text: str) -> float | None:
+        if text == matching.MASK and self._are_masked:
+            self._pattern_problems.setdefault(name, "skipped a number in which the value of a secret is masked")
+            if name == self._step_name:
+                return math.nan
+            self._missing.setdefault(name, "a value was skipped, because a secret is masked in it")
+            return None
         try:
             return float(text.strip(" \t'\"()[]{},;%").rstrip("."))
         except ValueError:
-            self._problems.setdefault(name, f"captured {text!r}, which is not a number")
+            self._pattern_problems.setdefault(name, f"captured {text!r}, which is not a number")
             return None
+
+    def _reports(self, final: bool) -> list[tuple[str, Printed]]:
+        """Those of the current block. The step pattern is taken first, so that it applies to its own line."""
+        stream, by_step = self._outputs[-1].name, False
+        starts, steps = [-1], [self._steps.current(stream)]
+        if (name := self._step_name) is not None:
+            for one in self._copies[name].removed(self._found.pop(name, ()), by_step=False, final=final):
+                self._steps.advance(stream, one.value)
+                starts.append(one.order)
+                steps.append(one.value)
+            by_step = self._copies[name].ranks == 1  # otherwise one rank may print its step before another's value
+        reports: list[tuple[str, Printed]] = []
+        for name, found in self._found.items():
+            values = [one._replace(step=steps[bisect_right(starts, one.order) - 1]) for one in found]
+            for one in self._copies[name].removed(values, by_step=by_step, final=final):
+                reports += ((name, report) for report in self._bars[name].add(one))
+        return reports
+
+    def _held_back(self, final: bool) -> list[Sample]:
+        reports = [(name, one) for name, bars in self._bars.items() for one in bars.flush(final=final)]
+        return self._samples(self._with_steps(reports) + self._steps.flush(final=final))
+
+    def _with_steps(self, reports: list[tuple[str, Printed]]) -> list[tuple[str, Printed]]:
+        if self._step_name is None:
+            return reports
+        return [(name, placed) for name, one in reports for placed in self._steps.add(name, one)]
+
+    def _samples(self, reports: Iterable[tuple[str, Printed]]) -> list[Sample]:
+        samples = []
+        for name, one in sorted(reports, key=lambda report: report[1].order):
+            if self._step_name is None or one.step is None:
+                samples.append(Sample(one.at, {name: one.value}))
+            elif math.isnan(one.step):
+                self._missing.setdefault(name, "a value was skipped, because its step is masked or not a number")
+            else:
+                samples.append(Sample(one.at, {self._step_name: one.step, name: one.value}))
+        return samples
+
+    @property
+    def incomplete(self) -> dict[str, str]:
+        """Why some values of a metric are missing, by its name."""
+        gaps = {output.name for output in self._outputs if output.has_gap}
+        capped = {name: CAPPED for name in self._patterns if gaps.intersection(self._streams.get(name, gaps))}
+        return {name: why for name, why in (capped | self._missing).items() if name != self._step_name}
 
     def warnings(self, *, complete: bool) -> list[str]:
         """With `complete`, the program has run to its end, so every pattern should have matched."""
-        unmatched = {name: "matched no line of stdout or stderr" for name in self._patterns if not self._matches[name]}
-        problems = (unmatched if complete else {}) | self._problems
+        unmatched = {
+            name: "matched no line of stdout or stderr" for name in self._patterns if name not in self._streams
+        }
+        problems = (unmatched if complete else {}) | self._pattern_problems
         found = [f"the pattern of {name!r} {problem}" for name, problem in problems.items()]
-        if any(output.has_gap for output in self._outputs):
-            found.append("some output exceeded the log's size limit before the patterns were applied to it")
-        return found
+        found += (
+            f"the steps of {name!r} may be wrong, because it is printed to {stream} and {self._step_name!r} to "
+            f"{OTHER[stream]} (run the program with 2>&1)"
+            for name, stream in self._steps.uncertain(complete=complete)
+        )
+        found += (
+            f"{copies.differing} ranks print different values of {name!r}, and each counts as a report (add a pattern "
+            "named step or epoch)"
+            for name, copies in self._copies.items()
+            if copies.differing and self._step_name is None
+        )
+        return [*found, CAPPED] if any(output.has_gap for output in self._outputs) else found
