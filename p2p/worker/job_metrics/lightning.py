@@ -23,6 +23,10 @@ _OF_TOTAL = re.compile(r"\s*(\d+) ?/ ?\d+\s*")
 _DATE_OR_TIME = re.compile(r"\s*\d+[-/:.]\d")
 
 
+class _OtherTable(Exception):
+    """The file has no curves."""
+
+
 class MetricsCsv:
     kind = "csv"
 
@@ -31,7 +35,7 @@ class MetricsCsv:
         self.problems: dict[str, None] = {}
         self._kinds: set[str] = set()  # of the problems
         self._header: Header | None = None
-        self._titles = 0
+        self._titles, self._is_ignored = 0, False
         self._row = 0  # rows read of this version of the file
         self._returned = 0  # rows returned of any version
         self._first_row = ""  # tells a rewritten file from a new one
@@ -39,6 +43,13 @@ class MetricsCsv:
         self._labels: tuple[float | None, dict[str, str]] = (None, {})  # the step and the words of the last row
 
     def read(self, *, final: bool) -> list[Sample] | None:
+        try:
+            return None if self._is_ignored else self._read(final)
+        except _OtherTable as error:  # unlike Unreadable, it does not make the metrics of other files incomplete
+            self.problems[str(error)], self._is_ignored = None, True
+            return None
+
+    def _read(self, final: bool) -> list[Sample] | None:
         if (lines := self._lines.read(final=final)) is None:
             if final:
                 self._check_end()
@@ -56,16 +67,16 @@ class MetricsCsv:
             if self._header is None:
                 self._header, self._titles = header_in(line), self._titles + 1
                 if self._titles > MOST_TITLES:
-                    raise Unreadable(NO_STEP)
+                    raise _OtherTable(NO_STEP)
             elif (numbers := self._numbers(self._header, line, may_be_cut=n == cut)) and self._is_new(numbers):
                 samples.append(Sample(now, numbers))
         return samples
 
     def _check_end(self) -> None:
         if self._header is None and self._titles:
-            raise Unreadable(NO_STEP)
+            raise _OtherTable(NO_STEP)
         if self._header is not None and self._row and self._numeric <= {self._header.step} and not self.problems:
-            raise Unreadable("has no numbers besides its steps")
+            raise _OtherTable("has no numbers besides its steps")
 
     def _is_new(self, numbers: dict[str, float]) -> bool:
         if self._row == 0 and (first_row := repr(sorted(numbers.items()))) != self._first_row:
@@ -120,7 +131,7 @@ class MetricsCsv:
             if (number := number_in_cell(done, decimal_comma=decimal_comma)) is not None:
                 numbers[name] = number
             elif header.is_indexed and self._row == 0 and not is_number_like(text) and not _DATE_OR_TIME.match(text):
-                raise Unreadable(NO_STEP)
+                raise _OtherTable(NO_STEP)
             elif is_step or name in self._numeric or is_number_like(text):
                 self._warn(
                     "text",
