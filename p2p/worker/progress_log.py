@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 
 from coordination.reads.curves import Sample, has_too_many, numbers_of
 from p2p.worker.allocations import MAX_PROGRESS_BYTES, read_json
+from p2p.worker.number_text import with_numbers
 from p2p.worker.report_file import FLAGS, TICK_SECONDS, TOO_LARGE, TOO_MANY, ReportFiles, Window, gaps_in
 
 FILE = ".progress.jsonl"
@@ -35,7 +36,7 @@ class Reported(NamedTuple):
 
 def add(folder: Path, at_ms: int, progress: bytes) -> None:
     """Appends the numbers of a ``progress.json``. Disk errors only leave a gap in the curve. Blocks."""
-    if not (numbers := numbers_of(json.loads(progress))):
+    if not (numbers := numbers_of(with_numbers(json.loads(progress)))):
         return
     line = json.dumps([at_ms, numbers], separators=(",", ":")).encode() + b"\n"
     with suppress(OSError):
@@ -87,7 +88,7 @@ def _own_reports(folder: Path, files: ReportFiles, wanted: Window | None) -> Rep
     last, problems = _last_progress(file)
     with suppress(OSError):
         at = file.stat().st_mtime
-        if (numbers := numbers_of(last)) and (not samples or at > samples[-1].at + TICK_SECONDS):
+        if (numbers := numbers_of(with_numbers(last))) and (not samples or at > samples[-1].at + TICK_SECONDS):
             samples.append(Sample(at, numbers))  # since the last heartbeat
     if wanted is not None:
         samples = [sample for sample in samples if sample.at > wanted.after][: wanted.limit]

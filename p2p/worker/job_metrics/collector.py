@@ -49,7 +49,7 @@ class Collector:
         self._job, self.has_history = job, history is not None
         self._restored = {path: Restored(sums) for path, sums in (restored or {}).items()}
         patterns = job.description.get("metrics") or {}
-        self._patterns = Patterns(job.directory, patterns, matcher) if patterns else None
+        self._patterns = _patterns_of(job, matcher) if patterns else None
         self._pattern_step = step_name(patterns)
         # By path. A source that has failed stays as None, so that it is not added again.
         self._sources: dict[str, Source | None] = {OUTPUT: self._patterns, REPORTS: OwnReports(job.directory)}
@@ -217,3 +217,14 @@ class Collector:
         if self._problems:
             found.append(job_warnings.first_of(list(self._problems)))
         return [self._job.mask.text(job_warnings.METRICS + problem) for problem in found]
+
+
+def _patterns_of(job: LocalJob, matcher: Matcher) -> Patterns:
+    def main_process() -> int | None:
+        """The processes of a container do not descend from the job's."""
+        return None if job.ended or job.description.get("image") else job.pid
+
+    get = job.description.get
+    return Patterns(
+        job.directory, get("metrics", {}), matcher, main_process=main_process, are_masked=bool(get("secrets"))
+    )
