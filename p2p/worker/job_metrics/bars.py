@@ -23,6 +23,7 @@ class _EpochBar:
     position: tuple[int, int]
     is_reported: bool  # the frame's value
     has_reports: bool = False
+    is_validated: bool = False  # it was drawn again after it was full and other lines followed, as Lightning does
     positions: int = 1  # at which the frame's value was drawn
     changes: int = 0  # of values that were not reported
 
@@ -76,6 +77,7 @@ class Bars:
                 epoch, one, position, is_reported=is_carried, has_reports=is_carried and is_same_epoch
             )
             return reports
+        bar.is_validated |= bar.is_full and one.line.is_redrawn and one.order > bar.frame.order + 1
         if _is_equal(one, bar.frame):
             bar.positions += position != bar.position
         else:
@@ -92,7 +94,8 @@ class Bars:
         bar, self._bar = self._bar, None
         if bar is None:
             return []
-        if bar.is_full and not bar.has_reports and self._last is not None and self._last.step != bar.frame.step:
+        has_own_step = self._last is not None and self._last.step != bar.frame.step
+        if bar.is_full and not bar.has_reports and (bar.is_validated or has_own_step):
             bar.is_reported = False  # the epoch ended with the same value as the previous one
         return self._report_frame(bar)
 

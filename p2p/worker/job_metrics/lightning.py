@@ -40,6 +40,7 @@ class MetricsCsv:
         self._returned = 0  # rows returned of any version
         self._first_row = ""  # tells a rewritten file from a new one
         self._numeric: set[str] = set()  # the columns that have had a number
+        self._words: dict[str, str] = {}  # the first one of each column
         self._labels: tuple[float | None, dict[str, str]] = (None, {})  # the step and the words of the last row
 
     def read(self, *, final: bool) -> list[Sample] | None:
@@ -70,6 +71,8 @@ class MetricsCsv:
                     raise _OtherTable(NO_STEP)
             elif (numbers := self._numbers(self._header, line, may_be_cut=n == cut)) and self._is_new(numbers):
                 samples.append(Sample(now, numbers))
+        for name in sorted(self._numeric.intersection(self._words)):
+            self._warn_of_text(name, self._words[name])
         return samples
 
     def _check_end(self) -> None:
@@ -132,15 +135,14 @@ class MetricsCsv:
                 numbers[name] = number
             elif header.is_indexed and self._row == 0 and not is_number_like(text) and not _DATE_OR_TIME.match(text):
                 raise _OtherTable(NO_STEP)
-            elif is_step or name in self._numeric or is_number_like(text):
-                self._warn(
-                    "text",
-                    f"has values that are not numbers, such as {text[:40]!r} of {name[:40]!r}, which were skipped",
-                )
+            elif is_step or is_number_like(text):
+                self._warn_of_text(name, text)
                 if is_step:
                     return False
-            elif not _DATE_OR_TIME.match(text):
-                labels[name] = text
+            else:
+                self._words.setdefault(name, text)
+                if not _DATE_OR_TIME.match(text):
+                    labels[name] = text
         self._check_labels(numbers.get(header.step), labels, numbers)
         return True
 
@@ -152,6 +154,9 @@ class MetricsCsv:
                 self._warn(
                     "mixed", f"has a row for each {name[:40]!r} of a step, and their values are mixed in one curve"
                 )
+
+    def _warn_of_text(self, name: str, text: str) -> None:
+        self._warn("text", f"has values that are not numbers and were skipped, such as {text[:40]!r} of {name[:40]!r}")
 
     def _warn(self, kind: str, problem: str) -> None:
         if kind not in self._kinds:

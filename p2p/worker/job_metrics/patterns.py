@@ -98,6 +98,7 @@ class Output:
     def __init__(self, folder: str, name: str) -> None:
         self.name, self._stream, self._offset = name, Stream(f"{folder}/{name}"), 0
         self._heading: int | None = None
+        self.lines = 0  # read so far
         self._is_cut = False  # the offset is inside a line whose beginning was dropped
         self.has_gap = False
         self.written_at = 0.0  # the latest time at which the last block can have been written
@@ -124,6 +125,7 @@ class Output:
             self._is_cut, data = False, data[len(data.splitlines()[0]) :]
         lines = lines_of(data.decode(errors="replace"), self._heading)
         self._heading = lines[-1].heading if lines else self._heading
+        self.lines += len(lines)
         return lines
 
 
@@ -156,7 +158,6 @@ class Patterns:
         self._missing: dict[str, str] = {}
         self._block, self._waiting = list[Line](), list[str]()  # the current block, and patterns that have not seen it
         self._found: dict[str, list[Printed]] = {}  # in that block
-        self._lines_before = 0
 
     def read(self, *, final: bool) -> list[Sample] | None:
         """Each call applies one pattern to the current block, so that no call takes much longer than one allowance."""
@@ -165,7 +166,6 @@ class Patterns:
                 block = self._next_block(final)
             if block is None:
                 return self._held_back(final) or None
-            self._lines_before += len(self._block)
             self._block, self._waiting, self._found = block, list(self._allowance), {}
         self._search(self._waiting.pop(0))
         return [] if self._waiting else self._samples(self._with_steps(self._reports(final)))
@@ -187,7 +187,7 @@ class Patterns:
             self._missing[name] = "its pattern was dropped"
             del self._allowance[name]
         self._found[name] = [
-            Printed(value, self._block[n], self._lines_before + n, output.written_at, output.name)
+            Printed(value, self._block[n], output.lines - len(self._block) + n, output.written_at, output.name)
             for n, text in response.get("found", ())
             if (value := self._value(name, text)) is not None
         ]
@@ -235,7 +235,7 @@ class Patterns:
 
     def _samples(self, reports: Iterable[tuple[str, Printed]]) -> list[Sample]:
         samples = []
-        for name, one in sorted(reports, key=lambda report: report[1].order):
+        for name, one in sorted(reports, key=lambda report: (report[1].stream, report[1].order)):
             if self._step_name is None or one.step is None:
                 samples.append(Sample(one.at, {name: one.value}))
             elif math.isnan(one.step):

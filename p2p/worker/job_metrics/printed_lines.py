@@ -46,7 +46,7 @@ class Printed(NamedTuple):
 
     value: float
     line: Line
-    order: int  # of the line, among those of both streams
+    order: int  # of the line, in its stream
     at: float
     stream: str
     step: float | None = None  # the last one in the same stream; NaN if that was masked

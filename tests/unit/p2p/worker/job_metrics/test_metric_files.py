@@ -62,6 +62,7 @@ def test_table_is_read_in_its_usual_spellings(tmp_path, monkeypatch, content, st
         ("step,loss\n1,0.5 ± 0.1\n", [], "'0.5 ± 0.1' of 'loss'"),
         ('step,loss\n1,"1,234"\n', [], "'1,234' of 'loss'"),
         ("step,loss\n1,2\nmean,2\n", [2], "'mean' of 'step'"),
+        ("step,loss\n1,error\n2,3\n", [3], "'error' of 'loss'"),
         ("step,loss\n1,low\n", [], "no numbers"),
         ("step,split,loss\n1,train,2\n1,val,3\n", [2, 3], "a row for each 'split'"),
         ("step,loss,loss\n1,2,3\n", [3], "several columns named 'loss'"),

@@ -136,11 +136,12 @@ LIGHTNING = bar(0, "9", 4) + bar(1, "99999") + "\n" + bar(1, "8", 4) + bar(2, "8
         (bar(1, "98765") + "\n" + bar(2, "4321", 1) + "\n", [5, 1]),
         (LIGHTNING + bar(2, "7", 4)[1:] + "\n", [9, 8, 7]),
         (bar(1, "99999") + bar(2, "88888") + bar(2, "7", 4) + "\nlast val=7\n", [9, 8, 7]),
+        (bar(0, "9", 4) + bar(1, "99999") + "\n\rValidation" + bar(1, "9", 4) + bar(2, "99"), [9, 9]),
         (keras(1, 5) + keras(2, 5), [5, 5]),
         ("".join(f"\r\x1b[2K━━━━ {n}0% val=3" for n in range(3)) + "\r\x1b[2Kval 2\n\r\x1b[2Kval 2\n", [3, 2, 2]),
         ("".join(f"{n}0%|█| val=3\n" for n in (1, 2, 10)), [3]),
     ],
-    ids=["running value", "Lightning", "final line", "Keras", "rich", "frames on their own lines"],
+    ids=["running value", "Lightning", "final line", "plateau", "Keras", "rich", "frames on their own lines"],
 )
 @pytest.mark.parametrize("piece", [7, 1_000])
 def test_frames_of_a_progress_bar_add_no_reports(tmp_path, output, values, piece):
