@@ -12,6 +12,8 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any, NamedTuple
 
+from coordination.jobs.number_text import with_numbers
+
 STEPS = ("step", "global_step", "iteration", "epoch", "turn", "done")  # the first of these that a job reports
 TOTALS = frozenset({"of", "steps", "total", "epochs"})  # the totals that accompany a step
 TIME, INDEX, JOB = "time", "index", "job"
@@ -104,7 +106,7 @@ def of_job(
     """The curves of one job. `attempts` has the samples of each attempt, oldest first, and `reported` is the last full
     report. Times are relative to `began_at`. `over` is the metric for the x axis, or TIME."""
     samples = [Sample(round(at - began_at, 3), numbers) for at, numbers in _continued(attempts)]
-    if numbers := numbers_of(result):
+    if numbers := numbers_of(with_numbers(result)):
         step = _step(samples[-1]) if samples else None
         known = {step: samples[-1].numbers[step]} if step is not None else {}
         samples.append(Sample(round(ended_at - began_at, 3), {**known, **numbers}))

@@ -10,6 +10,7 @@ from typing import Any
 from config import json_text
 from coordination.jobs import metric_summary
 from coordination.jobs.metric_summary import READ_RESULT_BYTES, Summary
+from coordination.jobs.number_text import with_numbers
 from coordination.reads.curves import numbers_of
 
 # An attempt that was lost with its node has no result, and its newest snapshot has its summary.
@@ -56,4 +57,4 @@ class MetricReads:
 def result_numbers(result: bytes | str) -> dict[str, float]:
     """The numbers in a job's result. A result that is a bare number has the name ``result``."""
     value = json_text.read(result)
-    return numbers_of(value if isinstance(value, dict) else {"result": value})
+    return numbers_of(with_numbers(value) if isinstance(value, dict) else {"result": value})

@@ -14,9 +14,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from coordination.jobs.number_text import with_numbers
 from coordination.reads.curves import Sample, has_too_many, numbers_of
 from p2p.worker.allocations import MAX_PROGRESS_BYTES, read_json
-from p2p.worker.number_text import with_numbers
 from p2p.worker.report_file import FLAGS, TICK_SECONDS, TOO_LARGE, TOO_MANY, ReportFiles, Window, gaps_in
 
 FILE = ".progress.jsonl"

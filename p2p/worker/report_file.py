@@ -21,9 +21,9 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from coordination.jobs.number_text import with_numbers
 from coordination.jobs.validation import MAX_DEPTH, nested_deeper
 from coordination.reads.curves import MOST_NUMBERS, Sample, has_too_many, numbers_of
-from p2p.worker.number_text import with_numbers
 
 REPORTS = "reports.jsonl"
 MOST_BYTES = 16 << 20  # read at a time; if more is unread, only the end of the file is read
@@ -62,12 +62,14 @@ class _Bookmark(NamedTuple):
 @dataclass(slots=True)
 class _Series:
     """Evenly spaced samples with the same names. Rare reports, such as evaluations, form their own series and are not
-    thinned out by frequent ones."""
+    thinned out by frequent ones. The samples with the lowest and highest value of each name stay too."""
 
     last: Sample
     kept: list[Sample] = field(default_factory=list)
     seen: int = 0
     stride: int = 1
+    lowest: dict[str, Sample] = field(default_factory=dict)
+    highest: dict[str, Sample] = field(default_factory=dict)
 
     def add(self, sample: Sample) -> None:
         if self.seen % self.stride == 0:
@@ -75,9 +77,15 @@ class _Series:
             if len(self.kept) > MOST_KEPT:
                 self.kept, self.stride = self.kept[::2], self.stride * 2
         self.seen, self.last = self.seen + 1, sample
+        for name, value in sample.numbers.items() if sample.numbers.keys() == self.kept[0].numbers.keys() else ():
+            if value < self.lowest.setdefault(name, sample).numbers[name]:
+                self.lowest[name] = sample
+            elif value > self.highest.setdefault(name, sample).numbers[name]:
+                self.highest[name] = sample
 
     def samples(self) -> list[Sample]:
-        return self.kept if self.kept[-1].at == self.last.at else [*self.kept, self.last]
+        chosen = (*self.lowest.values(), *self.highest.values(), *self.kept, self.last)
+        return list({sample.at: sample for sample in chosen}.values())
 
 
 class ReportFile:

@@ -7,13 +7,12 @@ and another column. A file without a step column may be another table, with one 
 from __future__ import annotations
 
 import re
-import time
 from collections import Counter
 
+from coordination.jobs.number_text import is_number_like, number_in_cell
 from coordination.reads.curves import Sample
 from p2p.worker.job_metrics.csv_header import Header, cells_of, header_in
 from p2p.worker.job_metrics.source import LONGEST_LINE, TOO_LONG, Lines, Unreadable
-from p2p.worker.number_text import is_number_like, number_in_cell
 
 FILE = "metrics.csv"
 MOST_TITLES = 100  # lines before the header
@@ -61,7 +60,7 @@ class MetricsCsv:
             if self._header is None:
                 raise Unreadable(f"was not read, because its header is longer than {LONGEST_LINE >> 20} MiB")
             self.problems[TOO_LONG] = None
-        now, samples, cut = time.time(), [], len(lines) - 1 if self._lines.is_unterminated else None
+        samples, cut = [], len(lines) - 1 if self._lines.is_unterminated else None
         for n, line in enumerate(map(_decoded, lines)):
             if not line.strip(" \t,;"):
                 continue
@@ -70,7 +69,7 @@ class MetricsCsv:
                 if self._titles > MOST_TITLES:
                     raise _OtherTable(NO_STEP)
             elif (numbers := self._numbers(self._header, line, may_be_cut=n == cut)) and self._is_new(numbers):
-                samples.append(Sample(now, numbers))
+                samples.append(Sample(self._lines.written_at, numbers))
         for name in sorted(self._numeric.intersection(self._words)):
             self._warn_of_text(name, self._words[name])
         return samples

@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import json
 import os
+from collections.abc import Mapping
 from typing import Any
 
+from coordination.jobs.number_text import unread_in, with_numbers
 from coordination.reads.curves import TOTALS, Sample, numbers_of, step_name
 from p2p.worker import progress_log
 from p2p.worker.allocations import MAX_PROGRESS_BYTES, read_json
 from p2p.worker.job_metrics.source import TOO_LONG, Lines
-from p2p.worker.number_text import unread_in, with_numbers
 from p2p.worker.report_file import REPORTS, looks_valid, parse
 
 
@@ -26,7 +27,7 @@ class OwnReports:
         self.problems: dict[str, None] = {}
         self._has_reports = False
         self._progress_ms = 0  # the time of the newest progress that was returned
-        self._last_progress: Sample | None = None
+        self._last_progress: Mapping[str, float] | None = None
 
     def read(self, *, final: bool) -> list[Sample] | None:
         if (lines := self._reports.read(final=final)) is not None:
@@ -54,12 +55,12 @@ class OwnReports:
                 report.pop("at", None)
             if not self.problems and b'"' in line and (unread := next(unread_in(report), None)):
                 self.problems[f"has a value of {unread[0][:40]!r} that is not a number: {unread[1][:40]!r}"] = None
-            samples += _samples(report)
+            samples += _samples(report, self._reports.written_at)
         if self._reports.has_skipped:
             self.problems[TOO_LONG] = None
         if samples and not self._has_reports:
             self._has_reports = True
-            if samples[0] == self._last_progress:  # a job may write each report to both files
+            if samples[0].numbers == self._last_progress:  # a job may write each report to both files
                 del samples[0]
         return samples
 
@@ -79,16 +80,16 @@ class OwnReports:
         return self._progress(at_ms, with_numbers(json.loads(body or b"null")))
 
     def _progress(self, at_ms: int, report: Any) -> list[Sample]:
-        samples = _samples(report)
-        if not samples or (at_ms <= self._progress_ms and samples[0] == self._last_progress):
+        samples = _samples(report, at_ms / 1000)
+        if not samples or (at_ms <= self._progress_ms and samples[0].numbers == self._last_progress):
             return []
-        self._progress_ms, self._last_progress = at_ms, samples[0]
+        self._progress_ms, self._last_progress = at_ms, samples[0].numbers
         return samples
 
 
-def _samples(report: Any) -> list[Sample]:
-    """The report as one sample or none. Its time is not needed, because curves are drawn from the original file."""
+def _samples(report: Any, at: float) -> list[Sample]:
+    """The report as one sample or none."""
     numbers = numbers_of(report, finite=False, most=None)
     if step_name(numbers) is not None:
         numbers = {name: value for name, value in numbers.items() if name not in TOTALS}
-    return [Sample(0.0, numbers)] if numbers else []
+    return [Sample(at, numbers)] if numbers else []

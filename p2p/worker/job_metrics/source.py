@@ -39,6 +39,7 @@ class Lines:
         self.at_start = True  # whether the last block was the first of the file
         self.is_unterminated = False  # the last line of that block
         self.has_skipped = False  # a line that is too long
+        self.written_at = 0.0  # the latest unix time at which the last block can have been written
 
     def read(self, *, final: bool) -> list[bytes] | None:
         """The next complete lines, or None if there are none. UTF-16 is converted to UTF-8."""
@@ -50,6 +51,7 @@ class Lines:
                 self._utf_16, self._is_cut = _UTF_16.get(data[:2]) if self._may_be_utf_16 else None, False
             if len(data) == BLOCK_BYTES and not self._complete(data):
                 data = self._after_offset(handle, length := LONGEST_LINE)
+            self.written_at = os.fstat(handle).st_mtime
         complete = self._complete(data)
         is_too_long = not complete and len(data) == LONGEST_LINE
         if not is_too_long and not (final and len(data) < length):

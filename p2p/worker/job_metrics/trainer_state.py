@@ -12,10 +12,10 @@ import re
 import time
 from typing import Any
 
+from coordination.jobs.number_text import with_numbers
 from coordination.reads.curves import Sample, numbers_of
 from p2p.files.content import read_fully
 from p2p.worker.job_metrics.source import Unreadable
-from p2p.worker.number_text import with_numbers
 from p2p.worker.report_file import opened
 
 FILE = "trainer_state.json"

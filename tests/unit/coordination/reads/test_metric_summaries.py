@@ -49,7 +49,7 @@ def test_summary_is_stored_however_the_attempt_ends_and_is_pruned_with_the_job(q
 
 
 def test_numbers_of_the_result_are_the_last_values(queue):
-    queue.finish("a", result=b'{"loss": 0.5, "test": {"acc": 0.9}, "note": "x"}', metrics=packed(loss=[3, 1]))
+    queue.finish("a", result=b'{"loss": 0.5, "test": {"acc": "0.9"}, "note": "x"}', metrics=packed(loss=[3, 1]))
     assert summary(queue) == {
         "loss": {"last": 0.5, "min": 0.5, "max": 3, "step": 2},
         "test.acc": {"last": 0.9, "min": 0.9, "max": 0.9, "step": None},
@@ -82,14 +82,14 @@ def test_best_member_is_the_first_completed_one_with_the_best_value(tmp_path):
     for index, values in enumerate(runs, 1):
         queue.claim(f"a.{index}")
         queue.finish(f"a.{index}", ok=index != 4, metrics=values and packed(val=values))
-    queue.state.commit()
     with closing(QueueReader(queue.state._path)) as reader:
         runs = reader.runs.members("a")
+    queue.state.close()
     members = [Candidate(run["id"], run["metrics"], False) for run in runs if run["state"] == "completed"]
     assert Objective("val").best(members)[:2] == ("a.2", 0.5)
     assert Objective.parse("val:max").best(members)[:2] == ("a.2", 9)
     assert Objective("absent").best(members) is None
-    assert summary(queue, "a.6") == {"val": {"last": None, "min": 1, "max": 1, "step": 2}}
+    assert runs[5]["metrics"] == {"val": {"last": None, "min": 1, "max": 1, "step": 2}}
 
 
 def test_older_voters_get_results_without_the_summary():

@@ -15,7 +15,7 @@ import pytest
 
 from coordination.jobs import metric_summary
 from coordination.jobs.job import JobSpec
-from coordination.reads.curves import Sample, of_job
+from coordination.reads.curves import Sample, of_job, thinned
 from coordination.scheduling.fit import Offer
 from p2p.runner.client import AttemptReport
 from p2p.runner.masking import Mask
@@ -256,7 +256,8 @@ def test_long_series_is_thinned_for_curves_but_not_for_the_summary(node):
     node.write("outputs/metrics.csv", "step,at\n" + "".join(f"{n},{abs(n - 4_321)}\n" for n in range(6_000)))
     assert node.end()[0]["at"] == {"last": 1_678, "min": 0, "max": 4_321, "step": 5_999}
     assert len((node.job.folder / progress_log.COLLECTED).read_bytes().splitlines()) < 2_500
-    assert node.curves()["at"][-1] == (5_999, 1_678)
+    drawn = thinned(node.curves()["at"], 20)
+    assert (drawn[-1], min(value for _, value in drawn)) == ((5_999, 1_678), 0)
 
 
 def test_secrets_are_masked_in_names(node):
