@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import random
+import re
 import sys
 
 import pytest
@@ -62,7 +63,7 @@ def interrupt(cluster, fault, jobs, gates, number):
             up(cluster).wait_for(job, "running")
             assert p2pctl("release", job, via=up(cluster)).code == DONE
     elif fault == "preemption":
-        urgent = up(cluster).submit(command=["true"], requires={"cpus": 4, "nodes": 3}, priority=90)
+        urgent = up(cluster).submit(command=["true"], requires={"cpus": 4}, nodes=3, priority=90)
         up(cluster).wait_for(urgent, "completed")
     elif fault != "crash":
         doomed = cluster.leader() if fault == "lost leader" else cluster.followers()[0]
@@ -124,7 +125,7 @@ def test_interrupted_grids_give_the_answer_of_undisturbed_ones(cluster, tmp_path
         assert record["attempt"] > 3
         assert not [warning for warning in record["warnings"] if "resume" in warning]
     record = up(cluster).wait_for(restarted, "completed")
-    assert [warning for warning in record["warnings"] if "--resume-with" in warning]
-    earlier = p2pctl("fetch", "--attempt", record["attempt"] - 1, restarted, tmp_path / "earlier", via=up(cluster))
-    assert earlier.code == DONE
-    assert 0 < len(json.loads((tmp_path / "earlier/out/last.ckpt").read_text())) < EPOCHS
+    (warning,) = (warning for warning in record["warnings"] if "did not resume" in warning)
+    attempt = re.search(r"--resume-with .* p2pctl fetch --attempt (\d+)", warning)[1]
+    assert p2pctl("fetch", "--attempt", attempt, restarted, tmp_path, via=up(cluster)).code == DONE
+    assert 0 < len(json.loads((tmp_path / f"attempt-{attempt}/out/last.ckpt").read_text())) < EPOCHS
