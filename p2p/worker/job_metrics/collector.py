@@ -147,7 +147,8 @@ class Collector:
         has_checkpoint = any(map(job.description.get, ("checkpoint", "checkpoints", "snapshots")))
         repeats_files = any(one.skipped for one in self._restored.values())  # then their values are only in the history
         replaced = job.replaced_unread and not repeats_files
-        return Start(job.attempt > 1, self.has_history, has_checkpoint, job.has_read_restored, replaced)
+        has_read = job.description.get("checkpoint") is not None or job.has_read_restored
+        return Start(job.attempt > 1, self.has_history, has_checkpoint, has_read, replaced)
 
     def draw(self) -> None:
         """Updates the curves, and `LocalJob.steps_restarted`. The attempt's own reports are drawn from their files."""
@@ -173,7 +174,7 @@ class Collector:
         if (metric := self._metrics.get(name)) is None:
             return []
         start = self._start
-        if metric.axis is None and start.has_read is False and not self._restored:
+        if metric.axis is None and not start.has_read and not any(one.skipped for one in self._restored.values()):
             return list(metric.own.points)
         return metric.values(start).points
 

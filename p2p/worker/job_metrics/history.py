@@ -20,6 +20,7 @@ VERSION = 1
 NEAR = 5  # steps on each side of an interruption, which show the usual interval
 TICK_SECONDS = 0.05  # by which the time of a file may lag behind the clock
 ROUNDING_SECONDS = 1e-6  # times that are this close may be equal, and then show no order
+MAY_HAVE_RESTARTED = "an attempt may have started again, and without steps the earlier values were kept"
 _POINT = struct.Struct("<4d")
 
 
@@ -102,11 +103,12 @@ def around_save(points: Sequence[Point], inherited: int, saved_at: float) -> tup
 
 
 def continued(saved: Saved, own: Series, *, has_read: bool | None = None) -> Continued:
-    """Joins an attempt's `own` values with those of its snapshot. `has_read` is whether it has read a checkpoint."""
+    """Joins an attempt's `own` values with those of its snapshot. `has_read` is whether it has read a checkpoint,
+    or None if that is unknown, usually because the snapshot has none."""
     if not own.points:
         return _joined(saved, len(saved.points) if saved.axis else saved.lost, [])
     if saved.axis is None or saved.axis != own.axis:
-        return _by_values(saved, own)
+        return _by_values(saved, own, has_read)
     return _by_steps(saved, own.points, has_read)
 
 
@@ -117,14 +119,16 @@ def _joined(saved: Saved, kept: int, own: Sequence[Point], *, is_counted: bool =
     return Continued(before + after, kept, *((saved.incomplete, saved.unsure) if kept else ("", None)))
 
 
-def _by_values(saved: Saved, own: Series) -> Continued:
-    """A deterministic program repeats the values that it had not saved."""
+def _by_values(saved: Saved, own: Series, has_read: bool | None) -> Continued:
+    """A deterministic program repeats the values that it had not saved, or all if it starts again."""
     points, is_counted = saved.points, own.axis is None
-    for start in range(len(points) - 1, saved.sure - 1, -1):
+    for start in (*(() if has_read else (0,)), *range(len(points) - 1, saved.sure - 1, -1)):
         pairs = ((points[at], new) for at, new in zip(range(start, len(points)), own.points, strict=False))
         if all(old.value == new.value for old, new in pairs):
             return _joined(saved, start, own.points, is_counted=is_counted)
     joined = _joined(saved, saved.lost, own.points, is_counted=is_counted)
+    if has_read is None:
+        return joined._replace(incomplete=joined.incomplete or MAY_HAVE_RESTARTED)
     return joined._replace(unsure=points[saved.lost - 1].value) if saved.is_late and saved.lost > 1 else joined
 
 

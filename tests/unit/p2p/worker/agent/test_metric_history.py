@@ -33,6 +33,7 @@ def test_values_after_random_interruptions_are_those_of_an_undisturbed_run(node,
         if earlier is not None:
             shutil.copytree(earlier.outputs_folder, job.outputs_folder, dirs_exist_ok=True)
         metric_files.record_start(job, stored)
+        job.has_read_restored = attempt > 1
         trainer = Trainer(source, values, *style, out=job.outputs_folder, job_dir=job.folder)
         trainer.print = lambda line: node.print(f"{line}\n")
         for position in trainer.run():
@@ -68,7 +69,7 @@ def metric(earlier, values, steps=None):
     return Metric("patterns", own, earlier)
 
 
-RESUMED = Start(is_retry=True, has_history=True, has_checkpoint=True)
+RESUMED = Start(is_retry=True, has_history=True, has_checkpoint=True, has_read=True)
 CASES = {
     "repeated steps replace lost work": (saved([5, 4, 1], [1, 2, 3]), [3, 2], [3, 4], [5, 4, 3, 2], ""),
     "a first evaluation at step 0": (saved([5, 1, 4], [1, 2, 3]), [9, 3], [0, 4], [5, 1, 4, 3], ""),
@@ -92,6 +93,12 @@ def test_values_of_overwritten_files_are_dropped():
     stepped = metric(saved([5, 1, 4], [1, 2, 3]), [6, 5], [1, 2])
     assert (stepped.extent(RESUMED).min, stepped.values(RESUMED).restart) == (5, "its epoch went back from 3 to 1")
     assert metric(saved([5, 1, 4]), [6, 5]).extent(RESUMED._replace(replaced_unread=True)).min == 5
+
+
+def test_without_steps_or_a_checkpoint_only_repeated_values_show_a_restart():
+    again, other = (metric(saved([5, 1, 4]), own).values(RESUMED._replace(has_read=None)) for own in ([5, 1], [6, 2]))
+    assert (len(again.points), again.doubt) == (2, "")
+    assert (len(other.points), other.doubt) == (5, history.MAY_HAVE_RESTARTED)
 
 
 @pytest.mark.parametrize("steps", [[4, 5], None], ids=["steps", "no steps"])
