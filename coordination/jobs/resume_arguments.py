@@ -110,13 +110,15 @@ def check_paths(words: Sequence[str], outputs: Collection[str], cwd: str | None)
     outside = [word[len(path.before) :].rstrip("\"'") for word, path in paths.items() if path.steps is None]
     if not outside:
         return []
+    if outside[0].startswith("-") and " " in outside[0]:
+        raise ValueError(f"{outside[0][:200]!r} is one argument; give each argument as an item, or all as one string")
     problem = f"{outside[0][:200]!r} is in no declared output, so it is never restored"
     if len(outside) < len(paths):
         return [f"resume_with: {problem}; it is passed as written"]
     if is_on_host(outside[0]) or outside[0].startswith(("$", "..")):
         raise ValueError(f"{problem}; give a path below the directory where the job runs, or in ${CHECKPOINTS}")
-    declared = f"; the job declares {', '.join(outputs)[:200]}" if outputs else ""
-    raise ValueError(f"{problem}; declare its directory as an output (--output){declared}")
+    declared = f"give a path in {', '.join(outputs)[:200]}, or " if outputs else ""
+    raise ValueError(f"{problem}; {declared}declare its directory as an output (--output)")
 
 
 def check_command(command: Sequence[str], batch_script: str | None) -> None:

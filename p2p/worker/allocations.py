@@ -105,6 +105,7 @@ class LocalJob:
     saved: bytes | None = None  # its last $P2P_CHECKPOINT_DIR, while some voter predates snapshots
     saved_problem: str = ""  # warnings from the restoration of its snapshot
     has_read_restored: bool | None = None  # None if no checkpoint was restored, or reads cannot be seen
+    read_checkpoint_at: float = 0.0  # when the checkpoint that it has read was saved, if that is known
     replaced_unread: bool = False  # it has replaced restored checkpoints without having read any
     steps_restarted: str = ""  # such as "its epoch went back from 7 to 1"
     gang_interface: dict[str, str] = field(default_factory=dict)  # see `p2p.worker.gang_interface`

@@ -211,7 +211,7 @@ class MetricWatch:
             attempt.saved_counts = {
                 name: count
                 for name, count in counts.items()
-                if name not in saved or saved[name].sure == len(saved[name].points)
+                if name not in saved or saved[name].before(saved_at) == len(saved[name].points)
             }
         return Metrics(history.packed(saved), (summary or b"").decode())
 

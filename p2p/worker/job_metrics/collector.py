@@ -148,7 +148,7 @@ class Collector:
         repeats_files = any(one.skipped for one in self._restored.values())  # then their values are only in the history
         replaced = job.replaced_unread and not repeats_files
         has_read = job.description.get("checkpoint") is not None or job.has_read_restored
-        return Start(job.attempt > 1, self.has_history, has_checkpoint, has_read, replaced)
+        return Start(job.attempt > 1, self.has_history, has_checkpoint, has_read, replaced, job.read_checkpoint_at)
 
     def draw(self) -> None:
         """Updates the curves, and `LocalJob.steps_restarted`. The attempt's own reports are drawn from their files."""

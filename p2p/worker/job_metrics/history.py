@@ -8,35 +8,65 @@ from __future__ import annotations
 
 import math
 import struct
-from collections.abc import Mapping, Sequence
-from itertools import groupby, pairwise, takewhile
+from collections.abc import Callable, Mapping, Sequence
+from itertools import groupby, pairwise, starmap, takewhile
 from typing import Any, NamedTuple
 
 import msgpack
 
-from p2p.worker.job_metrics.series import Point, Series, extent_of
+from p2p.worker.job_metrics.series import Point, Series
 
 VERSION = 1
 NEAR = 5  # steps on each side of an interruption, which show the usual interval
 TICK_SECONDS = 0.05  # by which the time of a file may lag behind the clock
 ROUNDING_SECONDS = 1e-6  # times that are this close may be equal, and then show no order
 MAY_HAVE_RESTARTED = "an attempt may have started again, and without steps the earlier values were kept"
-_POINT = struct.Struct("<4d")
+_POINT = struct.Struct("<5d")
+
+
+class Doubts(NamedTuple):
+    """`incomplete` is that of a `MetricSummary`. The values matter only while they are the lowest or the highest: those
+    that were `kept` may be from lost work, and those that were `replaced` may still have their files."""
+
+    incomplete: str = ""
+    kept: tuple[float, ...] = ()
+    replaced: tuple[float, ...] = ()
+
+    def in_words(self, points: Sequence[Point]) -> str:
+        """Why the summary of these points may not describe the job's files, or ""."""
+        if self.incomplete or not (self.kept or self.replaced):
+            return self.incomplete
+        values = [point.value for point in points if not math.isnan(point.value)] or [math.nan]
+        for value in self.kept:
+            if value in (min(values), max(values)) and values.count(value) == 1:
+                return f"the value {value:g} came after a checkpoint, and may be from work that was lost"
+        for value in self.replaced:
+            if value < min(values) or value > max(values):
+                return f"the value {value:g} is from work that was repeated, but its model may still be in the outputs"
+        return ""
 
 
 class Saved(NamedTuple):
-    """One metric of a snapshot. The first `sure` points were reported before the last save, and those from `lost`
-    on are from lost work. `is_late`: the point before those may be too. `incomplete` is that of a `MetricSummary`, and
-    `unsure` is a value that an earlier attempt could not tell from lost work."""
+    """One metric of a snapshot, whose last save was at the unix time `saved_at`."""
 
     points: list[Point]
     axis: str | None
-    sure: int
-    lost: int
-    is_late: bool = False
-    incomplete: str = ""
-    unsure: float | None = None
+    saved_at: float
+    doubts: Doubts = Doubts()
     is_drawn: bool = True  # False for the job's own reports without a step, which are drawn over time
+
+    def before(self, at: float) -> int:
+        """How many points were certainly reported before a time."""
+        return len(self.points) - _trailing(self.points, lambda point: point.at >= at - ROUNDING_SECONDS)
+
+    def not_lost(self, at: float) -> int:
+        """How many points may belong to a checkpoint of this time. The first value after it may still describe it,
+        unless the checkpoint closely followed the previous value."""
+        points, sure = self.points, self.before(at)
+        kept = len(points) - _trailing(points, lambda point: point.since > at + TICK_SECONDS)
+        if 0 < sure < len(points) and points[sure].at - at > 4 * (at - points[sure - 1].at) + TICK_SECONDS:
+            return sure
+        return min(max(kept, sure + 1), len(points))
 
 
 History = Mapping[str, Saved]
@@ -48,92 +78,91 @@ class Continued(NamedTuple):
 
     points: list[Point]
     inherited: int = 0
-    incomplete: str = ""
-    unsure: float | None = None
+    doubts: Doubts = Doubts()
     restart: str = ""
 
-    @property
-    def doubt(self) -> str:
-        """Why the summary may not describe the job's files, or ""."""
-        if self.incomplete or self.unsure is None:
-            return self.incomplete
-        extent = extent_of(self.points)
-        is_unique = sum(point.value == self.unsure for point in self.points) == 1
-        if not is_unique or self.unsure not in (extent.min, extent.max):
-            return ""
-        return f"the value {self.unsure:g} came after a save, and may be from work that was lost"
+    def doubting(self, incomplete: str = "", kept: Sequence[Point] = (), replaced: Sequence[Point] = ()) -> Continued:
+        known = self.doubts
+        doubts = Doubts(known.incomplete or incomplete, _ends(known.kept, kept), _ends(known.replaced, replaced))
+        return self._replace(doubts=doubts)
+
+
+def _ends(known: Sequence[float], points: Sequence[Point]) -> tuple[float, ...]:
+    values = [*known, *(point.value for point in points if not math.isnan(point.value))]
+    return (min(values), max(values)) if values else ()
+
+
+def _trailing(points: Sequence[Point], condition: Callable[[Point], bool]) -> int:
+    return len(list(takewhile(condition, reversed(points))))
 
 
 def packed(history: History) -> bytes:
-    rows = {
-        name: [b"".join(_POINT.pack(*point[:4]) for point in saved.points), *saved[1:]]
-        for name, saved in history.items()
-    }
+    rows = {name: [b"".join(starmap(_POINT.pack, saved.points)), *saved[1:]] for name, saved in history.items()}
     return bytes(msgpack.packb([VERSION, rows]))
 
 
 def unpacked(raw: bytes) -> dict[str, Saved]:
-    """Raises ValueError."""
+    """Raises ValueError. A job can write to the copy in its folder."""
     try:
         version, rows, *_ = msgpack.unpackb(raw)
         if version != VERSION:
             raise ValueError(f"they have version {version}")
-        return {name: _saved(*row[: len(Saved._fields)]) for name, row in rows.items() if row[0]}
-    except (TypeError, AttributeError, LookupError, struct.error, msgpack.UnpackException) as error:
+        return {str(name): _saved(*row[: len(Saved._fields)]) for name, row in rows.items() if row[0]}
+    except (TypeError, AttributeError, LookupError, OverflowError, struct.error, msgpack.UnpackException) as error:
         raise ValueError(type(error).__name__) from None
 
 
-def _saved(data: bytes, axis: Any, sure: Any, lost: Any, is_late: Any, why: Any, unsure: Any, drawn: Any) -> Saved:
-    points = [Point(plain(step), *rest) for step, *rest in _POINT.iter_unpack(data)]
-    lost = min(max(int(lost), 1), len(points))  # the job can write to the copy in its folder
-    axis, unsure = (axis and str(axis)), (unsure and float(unsure))
-    return Saved(points, axis, min(max(int(sure), 0), lost), lost, bool(is_late), str(why), unsure, bool(drawn))
+def _saved(data: bytes, axis: Any, saved_at: Any, doubts: Any, is_drawn: Any) -> Saved:
+    points = [Point(plain(step), value, int(n), *times) for step, value, n, *times in _POINT.iter_unpack(data)]
+    known = Doubts(str(doubts[0]), tuple(map(float, doubts[1])), tuple(map(float, doubts[2])))
+    return Saved(points, None if axis is None else str(axis), float(saved_at), known, bool(is_drawn))
 
 
 def plain(step: float) -> float:
     return int(step) if step == int(step) else step
 
 
-def around_save(points: Sequence[Point], inherited: int, saved_at: float) -> tuple[int, int]:
-    """`Saved.sure` and `Saved.lost`. The first value after a save may still describe it, so it is never lost."""
-    own = points[inherited:]
-    sure = inherited + len(list(takewhile(lambda point: point.at < saved_at - ROUNDING_SECONDS, own)))
-    lost = inherited + len(list(takewhile(lambda point: point.since <= saved_at + TICK_SECONDS, own)))
-    return sure, min(max(lost, sure + 1), len(points))
-
-
-def continued(saved: Saved, own: Series, *, has_read: bool | None = None) -> Continued:
-    """Joins an attempt's `own` values with those of its snapshot. `has_read` is whether it has read a checkpoint,
-    or None if that is unknown, usually because the snapshot has none."""
+def continued(saved: Saved, own: Series, *, has_read: bool | None = None, read_at: float = 0.0) -> Continued:
+    """Joins an attempt's `own` values with those of its snapshot. `has_read` is whether it has read a checkpoint, or
+    None if that is unknown, usually because the snapshot has none. `read_at` is when that checkpoint was saved."""
+    resumed_at = min(read_at or math.inf, saved.saved_at)
     if not own.points:
-        return _joined(saved, len(saved.points) if saved.axis else saved.lost, [])
+        return _joined(saved, len(saved.points) if saved.axis else saved.not_lost(saved.saved_at), [])
     if saved.axis is None or saved.axis != own.axis:
-        return _by_values(saved, own, has_read)
-    return _by_steps(saved, own.points, has_read)
+        joined = _by_values(saved, own, has_read, resumed_at)
+    else:
+        joined = _by_steps(saved, own.points, has_read, resumed_at)
+    # A program saves its best model more often than its checkpoint, and may or may not overwrite it afterwards.
+    replaced = saved.points[joined.inherited : saved.before(saved.saved_at)] if joined.inherited else []
+    return joined.doubting(replaced=replaced)
 
 
 def _joined(saved: Saved, kept: int, own: Sequence[Point], *, is_counted: bool = False) -> Continued:
     before = saved.points[:kept]
     shift = (before[-1].number if before else 0) + 1 - (own[0].number if own else 1)
-    after = [Point(plain(n + shift) if is_counted else step, value, n + shift, *rest) for step, value, n, *rest in own]
-    return Continued(before + after, kept, *((saved.incomplete, saved.unsure) if kept else ("", None)))
+    after = [Point(n + shift if is_counted else step, value, n + shift, *times) for step, value, n, *times in own]
+    return Continued(before + after, kept, saved.doubts if kept else Doubts())
 
 
-def _by_values(saved: Saved, own: Series, has_read: bool | None) -> Continued:
-    """A deterministic program repeats the values that it had not saved, or all if it starts again."""
-    points, is_counted = saved.points, own.axis is None
-    for start in (*(() if has_read else (0,)), *range(len(points) - 1, saved.sure - 1, -1)):
+def _by_values(saved: Saved, own: Series, has_read: bool | None, resumed_at: float) -> Continued:
+    """A deterministic program repeats the values after its checkpoint, or all if it starts again."""
+    points, is_counted, sure = saved.points, own.axis is None, saved.before(resumed_at)
+    for start in (*(() if has_read else (0,)), *range(len(points) - 1, sure - 1, -1)):
         pairs = ((points[at], new) for at, new in zip(range(start, len(points)), own.points, strict=False))
         if all(old.value == new.value for old, new in pairs):
             return _joined(saved, start, own.points, is_counted=is_counted)
-    joined = _joined(saved, saved.lost, own.points, is_counted=is_counted)
+    kept = saved.not_lost(resumed_at)
+    joined = _joined(saved, kept, own.points, is_counted=is_counted)
     if has_read is None:
-        return joined._replace(incomplete=joined.incomplete or MAY_HAVE_RESTARTED)
-    return joined._replace(unsure=points[saved.lost - 1].value) if saved.is_late and saved.lost > 1 else joined
+        return joined.doubting(MAY_HAVE_RESTARTED)
+    # Values that were read together have one time. After the last save, only the last of them is likely to be late.
+    is_older = resumed_at < saved.saved_at - TICK_SECONDS
+    unsure = points[max(sure if is_older else kept - 1, 1) : kept]
+    return joined.doubting(kept=[point for point in unsure if point.at > resumed_at + ROUNDING_SECONDS])
 
 
-def _by_steps(saved: Saved, own: list[Point], has_read: bool | None) -> Continued:
-    points, steps = saved.points, _steps(saved.points)
+def _by_steps(saved: Saved, own: list[Point], has_read: bool | None, resumed_at: float) -> Continued:
+    points, steps, not_lost = saved.points, _steps(saved.points), saved.not_lost(resumed_at)
     if own[0].step <= steps[0] < steps[-1] and steps == sorted(steps):
         # Many programs evaluate once before they know their step. Only the next step shows whether this one resumed.
         later = [point for point in own if point.step > steps[0]]
@@ -141,25 +170,25 @@ def _by_steps(saved: Saved, own: list[Point], has_read: bool | None) -> Continue
             return _joined(saved, len(points), [point._replace(step=steps[-1]) for point in own])
         if later and later[0].step - steps[0] > 1.5 * (steps[1] - steps[0]):
             own = later
-        elif (later or has_read is False) and points[saved.lost - 1].step > own[0].step:
+        elif (later or has_read is False) and points[saved.not_lost(saved.saved_at) - 1].step > own[0].step:
             return Continued(own, restart=f"its {saved.axis} went back from {steps[-1]:,} to {own[0].step:,}")
-    kept = _before(saved, own[0].step)
+    kept = _before(points, own[0].step, not_lost)
     joined = _joined(saved, kept, own)
-    if kept and not joined.incomplete:
+    if kept:
         last, first = points[kept - 1].step, own[0].step
         if first - last > 1.5 * usual_interval(points[:kept], own):
-            return joined._replace(incomplete=f"the values between {saved.axis} {last:,} and {first:,} were lost")
+            return joined.doubting(f"the values between {saved.axis} {last:,} and {first:,} were lost")
     return joined
 
 
-def _before(saved: Saved, step: float) -> int:
+def _before(points: Sequence[Point], step: float, not_lost: int) -> int:
     """How many points precede the step at which the next attempt starts. Steps may start again within an attempt, as
     in a cross-validation, and a checkpoint may be from the middle of a step that has several values."""
-    points, kept = saved.points, len(saved.points)
+    kept = len(points)
     while kept and step <= points[kept - 1].step <= (points[kept].step if kept < len(points) else math.inf):
         kept -= 1
     if any(one.step == other.step and one.value != other.value for one, other in pairwise(points)):
-        while kept < saved.lost and points[kept].step == step:
+        while kept < not_lost and points[kept].step == step:
             kept += 1
     return kept
 

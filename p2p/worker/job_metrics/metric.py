@@ -22,6 +22,7 @@ class Start(NamedTuple):
     has_checkpoint: bool = False
     has_read: bool | None = None
     replaced_unread: bool = False
+    read_at: float = 0.0
 
 
 @dataclass(slots=True)
@@ -55,10 +56,10 @@ class Metric:
         """Without steps, only the files show whether the program has resumed."""
         if self.saved is None or (start.replaced_unread and self.saved.axis is None):
             return Continued(list(self.own.points))
-        return history.continued(self.saved, self.own, has_read=start.has_read)
+        return history.continued(self.saved, self.own, has_read=start.has_read, read_at=start.read_at)
 
     def _extent(self, values: Continued, start: Start) -> Extent:
-        extent = replace(extent_of(values.points), incomplete=values.doubt)
+        extent = replace(extent_of(values.points), incomplete=values.doubts.in_words(values.points))
         if self.saved is not None or not start.is_retry or start.replaced_unread:
             return extent
         if self.axis is None:
@@ -75,11 +76,6 @@ class Metric:
             return None
         if self.saved is not None and not self.own.count:
             return self.saved
-        points = thinned(values.points, self.own.head)
-        sure, lost = (
-            max(count - len(values.points) + len(points), 0)
-            for count in history.around_save(values.points, values.inherited, saved_at)
-        )
-        why = incomplete or values.incomplete or (extent.incomplete if extent.follows is not None else "")
-        is_late = lost > sure and points[lost - 1].at > saved_at + history.ROUNDING_SECONDS
-        return Saved(points, self.axis, sure, lost, is_late, why, values.unsure, self.is_drawn)
+        why = incomplete or (extent.incomplete if extent.follows is not None else "")
+        doubts = values.doubting(why).doubts
+        return Saved(thinned(values.points, self.own.head), self.axis, saved_at, doubts, self.is_drawn)

@@ -25,7 +25,7 @@ class Point(NamedTuple):
 
     step: float
     value: float
-    number: float = 0
+    number: int = 0
     at: float = 0.0
     since: float = 0.0
 
@@ -49,7 +49,7 @@ class Series:
 def thinned(points: list[Point], head: int) -> list[Point]:
     if len(points) <= head + MOST_POINTS:
         return points
-    length = 1 << int(points[-1].number // STRETCHES).bit_length()
+    length = 1 << (points[-1].number // STRETCHES).bit_length()
     kept = points[:head]
     for _, stretch in groupby(points[head:-NEWEST], lambda point: point.number // length):
         if finite := [point for point in stretch if not math.isnan(point.value)]:

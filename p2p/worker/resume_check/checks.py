@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 import msgpack
 
+from coordination.jobs.grids import param_text
 from p2p.files.content import read_fully
 from p2p.filestore.store import Missing, Store
 from p2p.job_user import acting
@@ -78,9 +79,9 @@ class ResumeChecks:
             check.files.observe(checkpoints, captured)
             versions = check.files.versions
             snapshots = job.description.get("snapshots") or [{}]
-            check.details = Details(snapshots[0].get("attempt", 0), _option([one.path for one in versions]))
+            check.details = Details(snapshots[0].get("attempt", 0), _option(job, [one.path for one in versions]))
             job.has_read_restored = False if versions else None
-            _write(job, [check.details, job.has_read_restored, list(listing), versions])
+            _write(job, [check.details, job.has_read_restored, 0.0, list(listing), versions])
             if not versions:
                 _close(check)
 
@@ -116,7 +117,7 @@ class ResumeChecks:
             if handle is None:
                 return
             raw = read_fully(handle, min(os.fstat(handle).st_size, MOST_MANIFEST_BYTES), 0)
-            (restored_from, checkpoint, saved), has_read, present, rows = msgpack.unpackb(raw)
+            (restored_from, checkpoint, saved), has_read, read_at, present, rows = msgpack.unpackb(raw)
             places, details = (
                 Places(job),
                 Details(min(abs(int(restored_from)), job.attempt), str(checkpoint), str(saved)),
@@ -125,7 +126,7 @@ class ResumeChecks:
             if versions and all(places.of(version.path) for version in versions):
                 check.files = RestoredFiles(places, self._events, set(present), versions)
             check.details, job.replaced_unread = details, bool(saved)
-            job.has_read_restored = None if has_read is None else bool(has_read)
+            job.has_read_restored, job.read_checkpoint_at = None if has_read is None else bool(has_read), float(read_at)
 
     def is_pending(self, job: LocalJob) -> bool:
         """Whether `update` may change anything."""
@@ -173,16 +174,23 @@ def _checkpoints(job: LocalJob, contents: Contents, listing: Listing, uploaded: 
     return found
 
 
-def _option(newest_first: list[bytes]) -> str:
+def _option(job: LocalJob, newest_first: list[bytes]) -> str:
+    """The path must suit all members of an array, so the folders that are named after one become patterns."""
     declared = [path for path in newest_first if path.startswith(DECLARED + b"/")]
-    return roles.for_option(declared).partition(b"/")[2].decode(errors="backslashreplace") if declared else ""
+    path = roles.for_option(declared).partition(b"/")[2].decode(errors="backslashreplace") if declared else ""
+    if not (array := job.description.get("array")):
+        return path
+    values = [*map(param_text, (job.description.get("params") or {}).values()), str(array["index"])]
+    *folders, name = path.split("/")
+    return "/".join([*("*" if any(value and value in one for value in values) else one for one in folders), name])
 
 
 def _settle(job: LocalJob, check: _Check, verdict: Verdict) -> None:
     if verdict.saved:
         check.details = check.details._replace(saved=user_path(verdict.saved))
+    job.read_checkpoint_at = verdict.read_at
     job.has_read_restored, job.replaced_unread = verdict.has_read, bool(verdict.saved)
-    _write(job, [check.details, verdict.has_read, [], []])
+    _write(job, [check.details, verdict.has_read, verdict.read_at, [], []])
     _close(check)
 
 

@@ -33,10 +33,12 @@ class Version(NamedTuple):
 
 
 class Verdict(NamedTuple):
-    """`has_read` is None if that cannot be observed. `saved` is the path that was written although nothing was read."""
+    """`has_read` is None if that cannot be observed. `saved` is the path that was written although nothing was read.
+    `read_at` is the time of the checkpoint that was read, if the program probably continues from it."""
 
     has_read: bool | None
     saved: bytes = b""
+    read_at: float = 0.0
 
     @property
     def is_final(self) -> bool:
@@ -114,7 +116,7 @@ class RestoredFiles:
         for file in self._files.values():
             try:
                 if not file.is_replaced and self._is_read(file, listing, by_identity):
-                    return Verdict(True)
+                    return Verdict(True, read_at=self._resumed_at(file.version))
             except _Unobservable:
                 is_known = False
         if not is_known:
@@ -122,6 +124,11 @@ class RestoredFiles:
         essential = roles.essential([path for path, file in self._files.items() if not file.is_appended])
         replaced = next((path for path in essential if self._files[path].is_replaced), None)
         return Verdict(False, replaced or self._new_run(listing))
+
+    def _resumed_at(self, read: Version) -> float:
+        """A program may also look at its best model, or at a file that is no checkpoint."""
+        is_checkpoint = b"best" not in read.path and read.path in roles.essential(list(self._files))
+        return read.stamp.mtime_ns / 1e9 if is_checkpoint and roles.likelihood(read.path) else 0.0
 
     def _is_read(self, file: _File, listing: Listing, by_identity: Mapping[tuple[int, int], bytes]) -> bool:
         """If it is not, notes whether the file was replaced or appended to."""

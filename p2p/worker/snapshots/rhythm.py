@@ -168,6 +168,7 @@ class Rhythm:
         """A series that has changed, and one that has not although it always changed with it, like the optimizer's
         state with the model's. If they have changed together only once, their names must suggest it too."""
         files = [series for series in self.changed.values() if not series.is_directory and not series.is_chatter]
+        files = [series for series in files if b"best" not in series.pattern]  # it has a rhythm of its own
         files.sort(key=lambda series: series.last)
         for series in {series.partners: series for series in files}.values():
             for partner in series.partners:

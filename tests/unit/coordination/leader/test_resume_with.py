@@ -24,7 +24,7 @@ def submitted(*changes):
 @pytest.mark.parametrize(
     ("change", "message"),
     [
-        ({"resume_with": "--resume ckpt/last.pt"}, "'ckpt/last.pt' is in no declared output.*declares out"),
+        ({"resume_with": "--resume ckpt/last.pt"}, "'ckpt/last.pt' is in no declared output.*a path in out"),
         ({"resume_with": "model=last.pt", "outputs": []}, "'last.pt' is in no declared output"),
         ({"resume_with": "--resume /last.pt"}, "give a path below"),
         ({"resume_with": "--resume out/../x"}, "in no declared output"),

@@ -221,3 +221,16 @@ def test_new_run_is_told_from_a_program_that_skips_existing_files(earlier, new, 
 )
 def test_suggested_path_is_the_last_checkpoint(files, option):
     assert roles.for_option([b"out/" + path for path in files.encode().split()]) == b"out/" + option.encode()
+
+
+@pytest.mark.parametrize(("read", "saved_at"), [("epoch-4.pt", 2), ("best.pt", 0), ("vocabulary", 0)])
+def test_time_of_the_checkpoint_that_was_read_is_noted(tmp_path, read, saved_at):
+    attempt = Attempt(tmp_path, "vocabulary", "epoch-4.pt", "best.pt")
+    attempt.do(f"read {read}, look, restart, look")
+    assert attempt.job.read_checkpoint_at == saved_at
+
+
+def test_suggested_path_suits_every_member_of_a_grid(tmp_path):
+    attempt = Attempt(tmp_path, "lr0.1/last.pt", array={"index": 2}, params={"lr": 0.1})
+    assert attempt.checks.details(attempt.job).checkpoint == "out/*/last.pt"
+    attempt.checks.forget(attempt.checks.attempts)

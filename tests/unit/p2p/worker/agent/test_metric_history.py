@@ -47,7 +47,7 @@ def test_values_after_random_interruptions_are_those_of_an_undisturbed_run(node,
         samples.append(progress_log.read(job.folder).samples if rng.random() < 0.5 else [])
     assert node.values("val") == values
     summary = node.end()[0]["val"]
-    assert "incomplete" not in summary or ("step" not in source and "after a save" in summary.pop("incomplete"))
+    assert "incomplete" not in summary or ("step" not in source and "after a checkpoint" in summary.pop("incomplete"))
     assert summary == {"last": values[-1], "min": min(values), "max": max(values), "step": 9}
     assert job.steps_restarted == ""
     if source != "reports":  # which are drawn over time
@@ -55,11 +55,11 @@ def test_values_after_random_interruptions_are_those_of_an_undisturbed_run(node,
         assert next(curve.points for curve in curves if curve.name == "val") == list(enumerate(values, 1))
 
 
-def saved(values, steps=None, *, sure=None, lost=None):
-    points = [Point(*one, n) for n, one in enumerate(zip(steps or range(1, 99), values, strict=False), 1)]
-    sure = len(points) if sure is None else sure
-    stored = Saved(points, steps and "epoch", sure, lost or len(points), is_late=sure < len(points))
-    return history.unpacked(history.packed({"val": stored}))["val"]
+def saved(values, steps=None, *, saved_at=100):
+    """The values came at the times 10, 20 and so on, and each was read within a second."""
+    pairs = enumerate(zip(steps or range(1, 99), values, strict=False), 1)
+    points = [Point(*one, n, n * 10, n * 10 - 1) for n, one in pairs]
+    return history.unpacked(history.packed({"val": Saved(points, steps and "epoch", saved_at)}))["val"]
 
 
 def metric(earlier, values, steps=None):
@@ -71,14 +71,21 @@ def metric(earlier, values, steps=None):
 
 RESUMED = Start(is_retry=True, has_history=True, has_checkpoint=True, has_read=True)
 CASES = {
-    "repeated steps replace lost work": (saved([5, 4, 1], [1, 2, 3]), [3, 2], [3, 4], [5, 4, 3, 2], ""),
+    "repeated steps replace lost work": (saved([5, 4, 1], [1, 2, 3], saved_at=21), [3, 2], [3, 4], [5, 4, 3, 2], ""),
     "a first evaluation at step 0": (saved([5, 1, 4], [1, 2, 3]), [9, 3], [0, 4], [5, 1, 4, 3], ""),
-    "a checkpoint inside a step": (saved([5, 1, 2], [1, 2, 2], sure=2, lost=2), [3, 4], [2, 3], [5, 1, 3, 4], ""),
-    "folds": (saved([5, 1, 4, 6, 7], [1, 2, 3, 1, 2]), [8, 9], [2, 3], [5, 1, 4, 6, 8, 9], ""),
+    "a checkpoint inside a step": (saved([5, 1, 2], [1, 2, 2], saved_at=21), [3, 4], [2, 3], [5, 1, 3, 4], ""),
+    "folds": (saved([5, 1, 4, 6, 7], [1, 2, 3, 1, 2], saved_at=41), [8, 9], [2, 3], [5, 1, 4, 6, 8, 9], ""),
     "unflushed values": (saved([5, 4], [1, 2]), [3], [5], [5, 4, 3], "between epoch 2 and 5 were lost"),
     "irregular steps": (saved([5, 4, 3], [1, 2, 6]), [2], [20], [5, 4, 3, 2], ""),
-    "no steps, lost work": (saved([5, 4, 1], sure=1, lost=2), [3, 2], None, [5, 4, 3, 2], ""),
-    "no steps, a best value in doubt": (saved([5, 1], sure=1), [3], None, [5, 1, 3], "the value 1 came after a save"),
+    "a saved best value is repeated": (
+        saved([5, 4, 1], [1, 2, 3]),
+        [3],
+        [3],
+        [5, 4, 3],
+        "1 is from work that was repeated",
+    ),
+    "no steps, lost work": (saved([5, 4, 1], saved_at=21), [3, 2], None, [5, 4, 3, 2], ""),
+    "no steps, a best value in doubt": (saved([5, 1], saved_at=19), [3], None, [5, 1, 3], "1 came after a checkpoint"),
 }
 
 
@@ -86,7 +93,14 @@ CASES = {
 def test_attempt_continues_the_saved_values(earlier, values, steps, expected, doubt):
     joined = metric(earlier, values, steps).values(RESUMED)
     assert ([point.value for point in joined.points], joined.restart) == (expected, "")
-    assert (doubt in joined.doubt, bool(joined.doubt)) == (True, bool(doubt))
+    said = joined.doubts.in_words(joined.points)
+    assert (doubt in said, bool(said)) == (True, bool(doubt))
+
+
+def test_without_steps_the_values_after_the_checkpoint_that_was_read_are_replaced():
+    joined = metric(saved([5, 4, 1], saved_at=31), [3]).values(RESUMED._replace(read_at=21))
+    assert [point.value for point in joined.points] == [5, 4, 3]
+    assert "1 is from work that was repeated" in joined.doubts.in_words(joined.points)
 
 
 def test_values_of_overwritten_files_are_dropped():
@@ -97,8 +111,8 @@ def test_values_of_overwritten_files_are_dropped():
 
 def test_without_steps_or_a_checkpoint_only_repeated_values_show_a_restart():
     again, other = (metric(saved([5, 1, 4]), own).values(RESUMED._replace(has_read=None)) for own in ([5, 1], [6, 2]))
-    assert (len(again.points), again.doubt) == (2, "")
-    assert (len(other.points), other.doubt) == (5, history.MAY_HAVE_RESTARTED)
+    assert (len(again.points), again.doubts.incomplete) == (2, "")
+    assert (len(other.points), other.doubts.incomplete) == (5, history.MAY_HAVE_RESTARTED)
 
 
 @pytest.mark.parametrize("steps", [[4, 5], None], ids=["steps", "no steps"])

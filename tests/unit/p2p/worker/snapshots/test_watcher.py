@@ -17,6 +17,7 @@ from p2p.files.tree import Entry
 from p2p.worker.snapshots import capture
 from p2p.worker.snapshots.half_saves import is_whole
 from p2p.worker.snapshots.restore import ASIDE, Contents
+from p2p.worker.snapshots.rhythm import Change, Rhythm
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
 
 pytestmark = pytest.mark.system
@@ -312,3 +313,11 @@ def test_a_host_log_may_grow_during_the_final_copy(tmp_path, monkeypatch):
     during_the_next_copy(monkeypatch, lambda: job.write("train.log", b"three\n", "ab"))
     (entry,) = job.end(COMPLETED).outputs.entries
     assert job.store.object_path(entry.object).read_bytes() == b"one\ntwo\n"
+
+
+def test_best_model_is_a_whole_save_without_the_checkpoint():
+    rhythm = Rhythm(0.0)
+    for at, paths in ((10, [b"out/best.pt", b"out/epoch-2.pt"]), (20, [b"out/best.pt"])):
+        rhythm.taken()
+        rhythm.note([Change(path, at) for path in paths], looked=at - 1, now=at, is_due=True)
+    assert rhythm.missing_partner(after_crash=True) is None
