@@ -66,16 +66,16 @@ class ResumeReports:
         return items
 
     def _unsent(self, jobs: Iterable[LocalJob]) -> list[ResumeCheck]:
-        worth_sending = (
-            job
-            for job in jobs
-            if job.replaced_unread or job.steps_restarted or (job.has_read_restored and job.nodes > 1)
-        )
+        worth_sending = filter(self._has_finding, jobs)
         return [one for job in worth_sending if (one := self._report_of(job)) != self._sent.get(job.key)]
 
+    def _has_finding(self, job: LocalJob) -> bool:
+        has_lost_checkpoint = job.replaced_unread and self._checks.details(job).has_checkpoint
+        return bool(has_lost_checkpoint or job.steps_restarted or (job.has_read_restored and job.nodes > 1))
+
     def _report_of(self, job: LocalJob) -> ResumeCheck:
-        restored_from, checkpoint, saved = self._checks.details(job)
-        texts = (checkpoint, saved, job.steps_restarted)
+        restored_from, checkpoint, saved, has_checkpoint = self._checks.details(job)
+        texts = (checkpoint, saved if has_checkpoint else "", job.steps_restarted)
         checkpoint, saved, steps = (job.mask.text(text)[: resume_warnings.MOST_CHARS] for text in texts)
         return ResumeCheck(*job.key, bool(job.has_read_restored), saved, steps, restored_from, checkpoint)
 

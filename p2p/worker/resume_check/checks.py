@@ -17,6 +17,7 @@ from p2p.files.content import read_fully
 from p2p.filestore.store import Missing, Store
 from p2p.job_user import acting
 from p2p.worker.allocations import Key, LocalJob
+from p2p.worker.job_metrics import history
 from p2p.worker.job_metrics.file_sources import is_metric_file
 from p2p.worker.report_file import FLAGS, opened
 from p2p.worker.resume_check import roles
@@ -34,11 +35,13 @@ CPU_SHARE = 0.005  # of one core, for a running attempt without a verdict: large
 
 class Details(NamedTuple):
     """What a warning names. `restored_from` is an attempt or 0, `checkpoint` a path or pattern for ``resume_with``, and
-    `saved` the file that was written although no checkpoint was read."""
+    `saved` the file that was written although no checkpoint was read. Without `has_checkpoint`, the restored files are
+    results, and replacing them is no reason for a warning."""
 
     restored_from: int = 0
     checkpoint: str = ""
     saved: str = ""
+    has_checkpoint: bool = False
 
 
 @dataclass(slots=True)
@@ -78,7 +81,10 @@ class ResumeChecks:
             check.files.observe(checkpoints, captured)
             versions = check.files.versions
             snapshots = job.description.get("snapshots") or [{}]
-            check.details = Details(snapshots[0].get("attempt", 0), _option([one.path for one in versions]))
+            paths = [one.path for one in versions]
+            has_checkpoint = roles.has_checkpoint(paths, is_training=_is_training(job, contents))
+            option = _option(paths) if has_checkpoint else ""
+            check.details = Details(snapshots[0].get("attempt", 0), option, has_checkpoint=has_checkpoint)
             job.has_read_restored = False if versions else None
             _write(job, [check.details, job.has_read_restored, list(listing), versions])
             if not versions:
@@ -116,10 +122,10 @@ class ResumeChecks:
             if handle is None:
                 return
             raw = read_fully(handle, min(os.fstat(handle).st_size, MOST_MANIFEST_BYTES), 0)
-            (restored_from, checkpoint, saved), has_read, present, rows = msgpack.unpackb(raw)
+            (restored_from, checkpoint, saved, has_checkpoint), has_read, present, rows = msgpack.unpackb(raw)
             places, details = (
                 Places(job),
-                Details(min(abs(int(restored_from)), job.attempt), str(checkpoint), str(saved)),
+                Details(min(abs(int(restored_from)), job.attempt), str(checkpoint), str(saved), bool(has_checkpoint)),
             )
             versions = [Version(path, Stamp(*map(int, stamp)), bytes(tail), at) for path, stamp, tail, at in rows]
             if versions and all(places.of(version.path) for version in versions):
@@ -168,9 +174,17 @@ def _checkpoints(job: LocalJob, contents: Contents, listing: Listing, uploaded: 
             continue
         if roles.may_be_checkpoint(path) and not is_metric_file(os.fsdecode(name)):
             found[path] = stamp
-    if job.description.get("service") and not any(map(roles.likelihood, found)):
+    if job.description.get("service") and roles.WEIGHTS not in map(roles.likelihood, found):
         return {}  # a server rewrites its status files at every start
     return found
+
+
+def _is_training(job: LocalJob, contents: Contents) -> bool:
+    """Whether the job is meant to resume, or has reported a series of values."""
+    with suppress(ValueError):
+        if any(len(metric.points) > 1 for metric in history.unpacked(contents.history).values()):
+            return True
+    return bool(job.description.get("resume_with"))
 
 
 def _option(newest_first: list[bytes]) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.names import parent_of
@@ -18,6 +18,13 @@ def _words(words: bytes) -> re.Pattern[bytes]:
 WEIGHTS = 2  # the highest `likelihood`
 _STATE = _words(rb"checkpoint|ckpt|chkpt|model|weight|optim|optimizer|state|last|latest|best|epoch|step|iter|resume")
 _COUNTER = _words(rb"checkpoint|ckpt|chkpt|model|weight|state|snapshot|epoch|step|iter|iteration")
+_SAVE = _words(
+    rb"save|saved|snapshot|backup|progress|restart|count|counter|net|network|agent|policy|actor|learner|trainer|study"
+)
+_RESULT = _words(
+    rb"result|output|answer|prediction|pred|submission|embedding|feature|summary|report|score|metric|eval|stat|status"
+)
+_NO_RESULT = _words(rb"checkpoint|ckpt|chkpt|state|resume")
 _SETTINGS = _words(rb"config|cfg|arg|argument|hparam|hyperparam|hyperparameter|opt(?=s?\.(?:txt|json))|option|setting")
 _SETTINGS_FORMAT = re.compile(rb"\.(?:ya?ml|toml|ini|cfg|conf|gin|env)$|(?<![a-z])params\.(?:json|txt)$")
 _NEVER = re.compile(
@@ -55,11 +62,24 @@ def likelihood(path: bytes) -> int:
     return is_state + bool(is_weights(path) or _MODEL_FORMAT.search(path))
 
 
+def is_result(path: bytes) -> bool:
+    """Whether a file is named like something that a program computes, and that a retry is expected to write again."""
+    name = _name(path)
+    return bool(_RESULT.search(name)) and not _NO_RESULT.search(name) and likelihood(name) < WEIGHTS
+
+
+def has_checkpoint(paths: Iterable[bytes], *, is_training: bool) -> bool:
+    """Whether one of these files, which `may_be_checkpoint`, is meant for resuming. Only in a training may that have
+    any name."""
+    return any(not is_result(path) and (is_training or _is_save(path) or _SAVE.search(_name(path))) for path in paths)
+
+
 def essential(newest_first: Sequence[bytes]) -> Sequence[bytes]:
     """The files that a resuming program would not replace before it has read one. If no name is a hint, that is the
     newest file, because a program writes its state last and notes about its start first."""
-    best = max(map(likelihood, newest_first), default=0)
-    return [path for path in newest_first if likelihood(path) == best] if best else newest_first[:1]
+    paths = [path for path in newest_first if not is_result(path)] or newest_first
+    best = max(map(likelihood, paths), default=0)
+    return [path for path in paths if likelihood(path) == best] if best else paths[:1]
 
 
 def for_option(newest_first: Sequence[bytes]) -> bytes:

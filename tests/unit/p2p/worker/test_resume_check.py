@@ -14,6 +14,7 @@ from types import SimpleNamespace
 import pytest
 
 from p2p.files.tree import Entry
+from p2p.worker.agent.resume_reports import ResumeReports
 from p2p.worker.allocations import LocalJob
 from p2p.worker.resume_check import checks, restored, roles
 from p2p.worker.resume_check.checks import ResumeChecks
@@ -124,6 +125,7 @@ def atime(tmp_path):
         ("started n trace", "write started, append trace", UNDECIDED),
         ("started n trace", "append trace, write n", RESTARTED),
         ("args.yaml a.log", "write args.yaml", UNKNOWN),
+        ("progress.json scores.npy", "write scores.npy", UNDECIDED),
         ("checkpoint-9/model.bin", "delete checkpoint-9, write checkpoint-1/model.bin", RESTARTED),
         ("checkpoint-9/model.bin", "write checkpoint-10/model.bin", UNDECIDED),
         ("last.pt", "write last.pt, look, restart", RESTARTED),
@@ -168,13 +170,37 @@ def test_uploaded_files_are_no_checkpoints(start):
     attempt = start("data.npy", "last.pt", uploaded=["out/data.npy"])
     attempt.do("read data.npy, write last.pt")
     assert attempt.look() == RESTARTED
-    assert attempt.checks.details(attempt.job) == (1, "out/last.pt", "'out/last.pt'")
+    assert attempt.checks.details(attempt.job) == (1, "out/last.pt", "'out/last.pt'", True)
+
+
+@pytest.mark.parametrize(
+    ("file", "resume_with", "is_warned"),
+    [
+        ("table.bin", [], False),
+        ("table.bin", ["--resume"], True),
+        ("results.pkl", ["--resume"], False),
+        ("best_scores.json", [], False),
+        ("best_eval_model.pt", [], True),
+        ("agent.zip", [], True),
+    ],
+)
+async def test_rewritten_results_cause_no_warning(start, file, resume_with, is_warned):
+    attempt, sent = start(file, resume_with=resume_with), []
+    attempt.do(f"write {file}, look, restart")
+    assert attempt.look() == RESTARTED  # so the earlier values of its metrics are replaced
+
+    async def keep(items):
+        sent.extend(items)
+
+    jobs = SimpleNamespace(jobs={attempt.job.key: attempt.job})
+    await ResumeReports(attempt.checks, jobs, SimpleNamespace(keep_resume_checks=keep)).turn()
+    assert bool(sent) == is_warned
 
 
 @pytest.mark.parametrize("field", ["service", "interactive", "checkpoint"])
 def test_services_shells_and_jobs_with_a_json_checkpoint_may_rewrite_their_status(start, field):
-    attempt = start("status", **{field: True})
-    attempt.write("status")
+    attempt = start("state.json", **{field: True})
+    attempt.write("state.json")
     assert attempt.look() == UNKNOWN
 
 
