@@ -20,6 +20,7 @@ from p2p.worker import folder_paths, overlays
 from p2p.worker.agent import mount_rules
 from p2p.worker.allocations import CHECKPOINT_FILE, LocalJob, read_end
 from p2p.worker.folder_paths import View
+from p2p.worker.resume_check import roles
 from p2p.worker.snapshots import mentions
 from p2p.worker.snapshots.places import Places, user_path
 from p2p.worker.snapshots.restore import Contents
@@ -74,7 +75,7 @@ def _named_paths(job: LocalJob, contents: Contents) -> dict[str, str]:
     """The earlier paths that the restored state contains, the best first, each with a file that contains it."""
     paths = folder_paths.valid(map(os.fsencode, [*contents.own_paths, *contents.other_paths]))
     names = {path: os.fsencode(Path(path).name) for path in paths if Path(path).name != job.folder.name}
-    found = mentions.find(Places(job), contents, set(names.values())) if names else {}
+    found = mentions.find(Places(job), contents, set(names.values()), roles.is_result) if names else {}
     checkpoint = json.dumps(job.description.get("checkpoint")).encode()
     files = {name: CHECKPOINT_FILE for name in names.values() if name in checkpoint}
     files |= {name: user_path(file) for name, file in found.items()}

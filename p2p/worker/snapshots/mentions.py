@@ -6,7 +6,7 @@ It searches for the folder's name alone, because formats escape or fold a path, 
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 
 from p2p.portable import READ_NO_FOLLOW
@@ -20,19 +20,22 @@ END_BYTES, MOST_LARGE_BYTES = 4 << 20, 256 << 20
 _TABLES = (b"csv", b"tsv", b"jsonl", b"ndjson")  # written like logs, but they may list files that the program reads
 
 
-def find(places: Places, contents: Contents, wanted: Collection[bytes]) -> dict[bytes, bytes]:
-    """For each of the `wanted` names that is found, the path in the listing of a file or link that contains it."""
+def find(
+    places: Places, contents: Contents, wanted: Collection[bytes], is_result: Callable[[bytes], bool]
+) -> dict[bytes, bytes]:
+    """For each of the `wanted` names that is found, the path in the listing of a file or link that contains it. Results
+    are skipped, because a retry writes them again."""
     found: dict[bytes, bytes] = {}
-    for path, data in _samples(places, contents):
+    for path, data in _samples(places, contents, lambda path: _is_record(path) or is_result(path)):
         found |= {name: path for name in wanted if name not in found and name in data}
         if len(found) == len(wanted):
             break
     return found
 
 
-def _samples(places: Places, contents: Contents) -> Iterator[tuple[bytes, bytes]]:
+def _samples(places: Places, contents: Contents, skip: Callable[[bytes], bool]) -> Iterator[tuple[bytes, bytes]]:
     """Links, then small files, then large ones, each with the newest first."""
-    entries = [entry for path, entry in contents.entries.items() if places.of(path) and not _is_record(path)]
+    entries = [entry for path, entry in contents.entries.items() if places.of(path) and not skip(path)]
     entries.sort(key=lambda entry: -contents.times.get(entry.path, 0))
     yield from ((entry.path, entry.content) for entry in entries if entry.is_link)
     for entry in [entry for entry in entries if entry.is_file and entry.size <= SMALL_BYTES][:MOST_SMALL_FILES]:
@@ -47,7 +50,7 @@ def _samples(places: Places, contents: Contents) -> Iterator[tuple[bytes, bytes]
 def _is_record(path: bytes) -> bool:
     """Whether a file names paths that no program follows, as logs, bytecode and the runs of wandb do."""
     is_log = names.is_log(path) and names.suffix(path) not in _TABLES
-    return is_log or path.endswith(b".pyc") or b"/wandb/" in path
+    return is_log or path.endswith((b".pyc", b".pid")) or b"/wandb/" in path
 
 
 def _ends(location: bytes, size: int) -> bytes:
