@@ -17,6 +17,8 @@ from config import json_text
 
 MOST_METRICS = 100  # of one job
 READ_RESULT_BYTES = 4_096  # the numbers of a larger result.json are added by the worker, and not at each read
+OLD_FIELDS = 5  # of a row that an earlier release has packed
+OLD_RETRY = "a retry ran on an older release, which leaves out the values of earlier attempts"
 
 
 class MetricSummary(TypedDict):
@@ -81,12 +83,10 @@ class Extent:
 
 
 def packed(extents: Mapping[str, Extent]) -> bytes | None:
-    """JSON: ``{name: [last, min, max, step, first step]}``, and the other two fields if it is incomplete. None if
-    there are no metrics."""
+    """JSON: ``{name: [last, min, max, step, first step, incomplete, follows]}``, or None if there are no metrics.
+    Earlier releases write and read only the first five fields."""
     rows = {
-        name: (one.last, one.min, one.max, one.step, one.first_step, one.incomplete, one.follows)[
-            : 7 if one.incomplete else 5
-        ]
+        name: (one.last, one.min, one.max, one.step, one.first_step, one.incomplete, one.follows)
         for name, one in extents.items()
     }
     return json.dumps(rows, separators=(",", ":")).encode() if rows else None
@@ -99,21 +99,27 @@ def add_result(extents: dict[str, Extent], numbers: Mapping[str, float]) -> None
         extents[name].end_with(value)
 
 
-def of_job(attempts: Sequence[bytes], result: Mapping[str, float]) -> Summary:
-    """Joins the `packed` summaries of a job's attempts, oldest first, and the numbers of its result."""
+def of_job(attempts: Sequence[bytes], result: Mapping[str, float], first_attempt: int = 1) -> Summary:
+    """Joins the `packed` summaries of a job's attempts, oldest first, and the numbers of its result. The first summary
+    is that of `first_attempt`."""
     if not attempts:
         return {name: {"last": value, "min": value, "max": value, "step": None} for name, value in result.items()}
     if len(attempts) == 1 and not result:  # like the case above, this is common and takes half the time
         rows = json_text.read(attempts[0]).items()
         return {
             name: {"last": row[0], "min": row[1], "max": row[2], "step": row[3]}
-            if len(row) < 6
+            if not any(row[5:6])
             else Extent(*row[:7]).summary()
             for name, row in rows
         }
     extents: dict[str, Extent] = {}
-    for body in attempts:
-        for name, row in json_text.read(body).items():
-            extents[name] = Extent(*row[:7]).after(extents[name]) if name in extents else Extent(*row[:7])
+    tables = [json_text.read(body) for body in attempts]
+    is_mixed = any(len(row) > OLD_FIELDS for table in tables for row in table.values())
+    for attempt, table in enumerate(tables, first_attempt):
+        for name, row in table.items():
+            own = Extent(*row[:7])
+            extents[name] = own.after(extents[name]) if name in extents else own
+            if is_mixed and attempt > 1 and len(row) == OLD_FIELDS and extents[name].first_step == own.first_step:
+                extents[name].incomplete = OLD_RETRY
     add_result(extents, result)
     return {name: one.summary() for name, one in extents.items()}

@@ -35,10 +35,11 @@ class MetricReads:
     def between(self, first: int, last: int, live: Mapping[int, bytes] | None = None) -> dict[int, Summary]:
         """The summaries of the jobs with these numbers that have metrics, by number. `live` has the summaries of
         running attempts, from `coordination.leader.live_metrics`."""
-        attempts = defaultdict(list)
-        for seq, _, body in sorted(self._run(_ATTEMPTS, (first, last)), key=itemgetter(0, 1)):
+        attempts, firsts = defaultdict(list), dict[int, int]()
+        for seq, attempt, body in sorted(self._run(_ATTEMPTS, (first, last)), key=itemgetter(0, 1)):
             if body:
                 attempts[seq].append(body)
+                firsts.setdefault(seq, attempt)
         rows = self._run(_RESULTS, (first, last, READ_RESULT_BYTES))
         results = {seq: numbers for seq, result in rows if (numbers := result_numbers(result))}
         for seq, body in (live or {}).items():
@@ -46,7 +47,8 @@ class MetricReads:
                 attempts[seq].append(body)
                 results.pop(seq, None)  # of an earlier attempt
         return {
-            seq: metric_summary.of_job(attempts[seq], results.get(seq, {})) for seq in sorted({*attempts, *results})
+            seq: metric_summary.of_job(attempts[seq], results.get(seq, {}), firsts.get(seq, 1))
+            for seq in sorted({*attempts, *results})
         }
 
     def _numbers(self, id: str) -> tuple[int, int]:
