@@ -94,6 +94,11 @@ def warning_lines(record: JsonObject) -> list[str]:
     return [plain(f"warning: {whose}{warning}") for warning in warnings(record)]
 
 
+def not_resumed_lines(record: JsonObject) -> list[str]:
+    """The `warning_lines` about attempts that did not resume (`coordination.reads.resume_warnings`)."""
+    return [line for line in warning_lines(record) if " did not resume: " in line]
+
+
 def choices(record: JsonObject) -> list[str]:
     """``'model' is from ID.3, which has the lowest val: 0.25``, for each best member that a job or an array took."""
     lines = []

@@ -16,6 +16,7 @@ from urllib.parse import quote, urlencode
 
 from coordination.errors import CoordinationError, Refused
 from coordination.http.connection import Connection, Interrupted
+from coordination.jobs import outcome
 from coordination.reads.ended_jobs import STATES
 
 log = logging.getLogger(__name__)
@@ -54,6 +55,7 @@ class _Lane:
         self._lock = threading.Lock()
         self._mark = ""  # the cursor up to which all jobs have been delivered
         self._new: list[str] = []  # these may have finished before the cursor
+        self._warned: set[str] = set()
         self._looked_at = time.monotonic()
         self.is_over = False
         threading.Thread(target=self._run, name="p2p-client", daemon=True).start()
@@ -129,6 +131,10 @@ class _Lane:
     def _deliver(self, id: str, record: Record) -> None:
         with self._lock:
             ended = self._wanted.get(id)
+        if ended is not None and id not in self._warned and (lines := outcome.not_resumed_lines(record)):
+            self._warned.add(id)  # the members of an array run the same program
+            log.warning("%s", lines[0])
         if ended is not None and ended(record):
             with self._lock:
                 self._wanted.pop(id, None)
+            self._warned.discard(id)

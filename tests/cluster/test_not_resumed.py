@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import pytest
+
+from p2p import Client
 from tests.support.inside import p2pctl
 from tests.support.nodes import NodeProcess, wait_until
 
@@ -14,11 +17,16 @@ def submit(node: NodeProcess, script: str) -> str:
     return node.submit(command=command, outputs=["out"], retry_backoff_seconds=0, requires={"cpus": 0.1})
 
 
-def test_short_attempt_has_the_warning_with_its_result(running_node: NodeProcess) -> None:
+def test_short_attempt_has_the_warning_with_its_result(
+    running_node: NodeProcess, caplog: pytest.LogCaptureFixture
+) -> None:
     restarts = submit(running_node, "echo 1 > out/last.txt; cp out/last.txt out/best.txt")
     resumes = submit(running_node, "cat out/last.txt > out/new; mv out/new out/last.txt")
     assert WARNING in p2pctl("wait", restarts, via=running_node).out
     assert running_node.wait_for(resumes, "completed")["warnings"] == []
+    client = Client(running_node.url, outputs="out", retry_backoff_seconds=0, cpus=0.1)
+    client.submit(["sh", "-c", FIRST + "echo 1 > out/last.txt"]).result()
+    assert caplog.text.count(WARNING) == 1
 
 
 def test_running_job_has_the_warning_and_keeps_it_when_cancelled(running_node: NodeProcess) -> None:
