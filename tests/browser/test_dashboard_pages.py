@@ -253,6 +253,9 @@ def test_a_running_job_shows_its_outputs_snapshot_and_warnings(
     files.get_by_label("Source of the files").select_option(label="attempt 1, failed")
     expect(files.get_by_role("rowheader")).to_have_text(["out/torn"])
     expect(files).not_to_contain_text("snapshot of")
+    job |= {"attempt": 3, "earlier_snapshots": [job["snapshot"] | {"attempt": 2}, job["snapshot"]], "snapshot": None}
+    expect(files.get_by_role("option")).to_have_text(["attempt 2, snapshot", "attempt 1, failed"])
+    expect(files).to_contain_text("p2pctl fetch --attempt")
 
 
 def test_dropped_results_are_shown_as_warnings(tab: Watched, node: NodeProcess) -> None:

@@ -12,12 +12,14 @@ const MOST = 200;
 
 const keyOf = (one) => `${one.attempt}.${one.rank}.${one.isSnapshot ? 1 : 0}`;
 
-/** The trees of a job's latest snapshot that no published outputs supersede (as in `p2p.api.routes.outputs`), then its published outputs. */
-function treesOf({ outputs: left = [], snapshot, state }) {
-  if (!snapshot || state === "completed") return left;
+const partsOf = ({ members, attempt: number, at }) => members.filter((one) => one.outputs).map(({ rank, outputs: tree }) => ({ ...tree, attempt: number, rank, at, isSnapshot: true }));
+
+/** The trees of a job's latest snapshot that no published outputs supersede (as in `p2p.api.routes.outputs`), its published outputs, and the last snapshots of earlier attempts that have none. */
+function treesOf({ outputs: left = [], snapshot, earlier_snapshots: earlier = [], state }) {
   const supersedes = (one) => one.attempt > snapshot.attempt || (one.attempt === snapshot.attempt && (one.ok || snapshot.final));
-  const members = snapshot.members.filter(({ rank, outputs: tree }) => tree && !left.some((one) => one.rank === rank && supersedes(one)));
-  return [...members.map(({ rank, outputs: tree }) => ({ ...tree, attempt: snapshot.attempt, rank, at: snapshot.at, isSnapshot: true })), ...left];
+  const latest = snapshot && state !== "completed" ? partsOf(snapshot).filter(({ rank }) => !left.some((one) => one.rank === rank && supersedes(one))) : [];
+  const trees = [...latest, ...left];
+  return [...trees, ...earlier.flatMap(partsOf).filter((part) => !trees.some((one) => one.attempt === part.attempt && one.rank === part.rank))];
 }
 
 export function outputs(job, signal) {
@@ -31,6 +33,8 @@ export function outputs(job, signal) {
   const more = h("p", { class: "dim" });
   const give = needs(h("button", { type: "button", onclick: () => look(true) }, "Show files"), "member");
   const node = h("section", { class: "card", "aria-labelledby": "left-title", hidden: true }, h("div", { class: "row" }, h("h2", { id: "left-title" }, "Files"), told, h("span", { class: "push" }), whose, give), rows.node, more);
+
+  let earlier = new Set(); // the choices that are snapshots of earlier attempts
 
   async function look(asks = false) {
     const wanted = whose.value;
@@ -53,7 +57,8 @@ export function outputs(job, signal) {
     place(rows.body, files.map(row));
     rows.node.hidden = !files.length;
     give.hidden = true;
-    say(more, `${others ? `The first ${MOST} are shown. ` : ""}p2pctl fetch ${job} FOLDER downloads all of them.`);
+    const option = earlier.has(whose.value) ? `--attempt ${number} ` : "";
+    say(more, `${others ? `The first ${MOST} are shown. ` : ""}p2pctl fetch ${option}${job} FOLDER downloads all of them.`);
   }
 
   function row(file) {
@@ -89,6 +94,7 @@ export function outputs(job, signal) {
       const left = treesOf(record);
       node.hidden = !left.length;
       if (!left.length || !changed(node, left)) return;
+      earlier = new Set((record.earlier_snapshots ?? []).flatMap(partsOf).map(keyOf));
       const gang = left.some((one) => one.rank);
       const newestFirst = [...left].sort((a, b) => b.attempt - a.attempt);
       // A new snapshot of the same attempt leaves the selection as it is.
