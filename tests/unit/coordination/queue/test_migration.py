@@ -15,10 +15,12 @@ from config.settings import ROOT
 from coordination.errors import Refused
 from coordination.jobs.metric_summary import Extent, packed
 from coordination.queue import commands as c
+from coordination.queue.file_table import Outputs
+from coordination.queue.snapshot_table import Snapshot
 from coordination.queue.sql import migrations
 from coordination.queue.state_machine import SCHEMA_VERSION, QueueState
 from coordination.reads.reader import QueueReader
-from tests.support.builds import FIRST_RELEASE, SECOND_RELEASE, unpack
+from tests.support.builds import FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, unpack
 from tests.unit.coordination.drive import T0, Queue, connection, dump, new_job
 
 DATA = ROOT / "tests/data"
@@ -85,9 +87,9 @@ def test_jobs_in_a_migrated_file_can_run(tmp_path: Path) -> None:
     assert (record["state"], record["requires"], record["no_retry_exit_codes"]) == ("completed", {"cpus": 1.0}, [])
 
 
-@pytest.mark.parametrize("release", [FIRST_RELEASE, SECOND_RELEASE])
+@pytest.mark.parametrize("release", [FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE])
 @pytest.mark.system
-def test_file_of_a_release_stores_metrics_rungs_notifications_and_cache_keys(tmp_path: Path, release: str) -> None:
+def test_file_of_a_release_stores_what_later_releases_added(tmp_path: Path, release: str) -> None:
     path, entry = str(tmp_path / "state.db"), c.encode(c.Submit(T0, (new_job("old", array="1-2"),), "", ""))
     env = {**os.environ, "PYTHONPATH": str(unpack(release, tmp_path / "build"))}
     subprocess.run([sys.executable, "-P", "-c", WRITE, path], input=entry, env=env, check=True)
@@ -111,8 +113,23 @@ def test_file_of_a_release_stores_metrics_rungs_notifications_and_cache_keys(tmp
             f"SELECT id FROM {table} INDEXED BY {table}_cached WHERE unique_key >= 'cache:' AND unique_key < 'cache;'"
         )
         assert connection(queue.state).execute(cached).fetchall() == [(id,)]
+    check_earlier_snapshots_and_resume_checks(queue, reader, "old.2")
     reader.close()
     queue.state.close()
+
+
+def check_earlier_snapshots_and_resume_checks(queue: Queue, reader: QueueReader, id: str) -> None:
+    """The job has been claimed once."""
+    tree = Outputs("a" * 64, 10, 1)
+    queue.apply(c.KeepSnapshots(T0, (c.JobSnapshot(id, 1, T0, (Snapshot(tree, tree).packed(),)),), by_attempt=True))
+    queue.apply(c.Release(T0, (id,), "asked"))
+    queue.claim(id)
+    queue.apply(c.KeepResumeChecks(T0, (c.ResumeCheck(id, 2, False, "'out/last.pt'", "", 1, ""),)))
+    record = reader.job(id)
+    assert record is not None
+    assert [one["attempt"] for one in record["earlier_snapshots"]] == [1]
+    assert record["warnings"][0].startswith("attempt 2 did not resume")
+    assert len(queue.rows("attempt_trees")) == 1
 
 
 def test_second_opening_changes_nothing(tmp_path: Path) -> None:
