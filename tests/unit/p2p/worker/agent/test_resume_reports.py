@@ -14,7 +14,7 @@ from coordination.reads import resume_warnings
 from p2p.cli import follow
 from p2p.worker.agent.resume_reports import ResumeReports
 from p2p.worker.allocations import LocalJob
-from p2p.worker.resume_check.checks import ResumeChecks
+from p2p.worker.resume_check.checks import Details, ResumeChecks
 from tests.unit.coordination.drive import dump
 from tests.unit.coordination.leader.test_new_leader import leading
 from tests.unit.p2p.alerting.test_job_notifications import Leader
@@ -94,10 +94,12 @@ async def test_beside_an_older_voter_the_result_carries_the_warning(leader, monk
     monkeypatch.setattr(leader.dispatcher, "level", lambda: c.RESUMING - 1)
     job = LocalJob(id="a", attempt=2, description={}, directory="", steps_restarted=STEPS)
     dispatcher = SimpleNamespace(keep_resume_checks=lambda items: keep_resume_checks(leader.dispatcher, items))
+    monkeypatch.setattr(ResumeChecks, "details", lambda self, job: Details(restored_from=1))
     reports = ResumeReports(ResumeChecks(), SimpleNamespace(jobs={job.key: job}), dispatcher)
     (item,) = await reports.before_results((c.AttemptDone("a", 2, "w", False, None, "boom", 1, True, 1, "exit"),))
     cause, (warning,) = job_warnings.split(item.error)
     assert (cause, f"attempt 2 did not resume: {STEPS}" in warning) == ("boom", True)
+    assert "fetch" not in warning
 
 
 def test_wait_also_looks_at_the_jobs_that_it_waits_for_later(monkeypatch):
