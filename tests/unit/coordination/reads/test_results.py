@@ -160,7 +160,7 @@ def test_run_with_an_attempt_that_did_not_resume_is_marked(queue: Stored) -> Non
     queue.submit(new_job("a", array="1-3"))
     queue.claim("a.1", "a.2", "a.3")
     checks = (c.ResumeCheck(id, 1, id == "a.2", "'best.pt'", "", 0, "") for id in ("a.1", "a.2", "a.3"))
-    queue.apply(c.NoteResumes(queue.now, tuple(checks)))
+    queue.apply(c.KeepResumeChecks(queue.now, tuple(checks)))
     assert [one["restarted"] for one in queue.read("a")[0]] == [True, False, True]
 
 
