@@ -15,6 +15,8 @@ validation: {omitted_files: warn, absolute_links: warn, unrecognized_links: warn
 nav:
   - Home: index.md
   - Tutorial: tutorial.md
+  - When machines fail: guarantees.md
+  - Limits: limits.md
   - Running jobs:
       - Jobs: jobs.md
       - Scheduling: placement.md
