@@ -11,6 +11,7 @@ import signal
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from typing import TextIO
 
 LINUX, WINDOWS = sys.platform == "linux", sys.platform == "win32"
 BINARY: int = getattr(os, "O_BINARY", 0)  # without this flag of `os.open`, Windows translates line ends
@@ -27,6 +28,16 @@ def permissions(mode: int) -> int:
     """The permissions that a local file or folder has on a node. Windows has no executable bit, so all of its files are
     executable there, as in a Docker build."""
     return 0o755 if WINDOWS else mode & 0o777
+
+
+def has_input(stream: TextIO) -> bool:
+    """Whether a pipe or file has bytes waiting. Reads none of them. Always false on Windows."""
+    if sys.platform != "win32":
+        import termios
+
+        with suppress(OSError, ValueError):
+            return not stream.isatty() and any(fcntl.ioctl(stream.fileno(), termios.FIONREAD, bytes(4)))
+    return False
 
 
 def is_broken_pipe(error: OSError) -> bool:

@@ -33,6 +33,7 @@ _BACKUP = "p2p.cli.commands.backup"
 _SSH = "p2p.cli.commands.ssh"
 _LOGIN = "p2p.cli.commands.login"
 COMMANDS: dict[str, Place] = {
+    "run": Place(module="p2p.cli.run.command", panel=JOBS, help="Run a command, and bring back its files."),
     "submit": Place(module=_SUBMIT, panel=JOBS, help="Submit a job, a job array or a file of jobs."),
     "jobs": Place(module=_JOBS, panel=JOBS, help="List jobs: running, then queued, then finished."),
     "job": Place(module=_JOBS, panel=JOBS, help="Show the details and history of a job or array."),

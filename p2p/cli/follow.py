@@ -227,10 +227,12 @@ class Output:
         if missing is not None:
             raise missing
 
-    def follow(self, *, strict: bool, until: float | None = None, record: JsonObject | None = None) -> JsonObject:
+    def follow(
+        self, *, strict: bool, until: float | None = None, record: JsonObject | None = None, notice: WaitNotice | None = None
+    ) -> JsonObject:
         """Write output until the job or the selected attempt finishes, or until `until` (monotonic seconds), and return
-        the job's record. Unless `strict`, missing output is only reported. Pass `record` if it was just fetched. Raises
-        Failed, Unreachable or Closed."""
+        the job's record. Unless `strict`, missing output is only reported. Pass `record` if it was just fetched. `notice`
+        reports the job's state. Raises Failed, Unreachable or Closed."""
         self._record = record or job_record(self._client, self._id, self._contact, until)
         if "counts" in self._record:
             raise Failed(f"{self._id} is an array", f"follow a member: p2pctl logs -f {self._id}.INDEX")
@@ -243,7 +245,7 @@ class Output:
         ]
         for thread in threads:
             thread.start()
-        self._watch(threads, strict=strict, until=until)
+        self._watch(threads, notice or WaitNotice(self._say), strict=strict, until=until)
         if _is_past(until) and not outcome.is_over(self._record):
             return self._record
         # A cancelled job keeps running during its grace period, and may print nothing while it saves.
@@ -262,16 +264,17 @@ class Output:
             while thread.is_alive() and (self._writing or time.monotonic() - self._last_output < seconds):
                 thread.join(AGAIN_SECONDS)
 
-    def _watch(self, threads: list[threading.Thread], *, strict: bool, until: float | None) -> None:
+    def _watch(self, threads: list[threading.Thread], notice: WaitNotice, *, strict: bool, until: float | None) -> None:
         """Poll the record until the job finishes, or until `until`."""
-        began, notice, resumed = time.monotonic(), WaitNotice(self._say), ResumeNotice(self._say)
+        began, resumed = time.monotonic(), ResumeNotice(self._say)
         while not outcome.is_over(self._record):
             notice.update(self._record)
             resumed.update(self._record)
             with self._changed:
                 number = self._record["attempt"]
                 all_ended = all(self._ended.get(source, -1) >= number for source in self._sinks)
-                quick = all_ended if number else time.monotonic() - began < SLOW_AFTER_SECONDS
+                is_starting = self._record["state"] != "running" and time.monotonic() - began < SLOW_AFTER_SECONDS
+                quick = is_starting or (all_ended and number)
                 pause = QUICK_LOOK_SECONDS if quick else LOOK_SECONDS
                 self._changed.wait(pause if until is None else min(pause, max(until - time.monotonic(), 0.0)))
             if isinstance(self._error, Closed) or (strict and self._error is not None):

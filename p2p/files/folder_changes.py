@@ -21,7 +21,7 @@ class Changes:
     touched. `replaced` has the status of the fetched files among `write`.
 
     `at` is when the files were made. `is_selected` tells whether a fetched entry that is not in the layout was looked
-    for: only then has the job deleted it. With `overwrite`, the files of the user are replaced too."""
+    for: only then has the job deleted it. `may_overwrite` selects other local files to replace."""
 
     def __init__(
         self,
@@ -31,9 +31,9 @@ class Changes:
         *,
         at: float | None,
         is_selected: Callable[[Entry], bool],
-        overwrite: bool,
+        may_overwrite: Callable[[bytes], bool],
     ) -> None:
-        self._folder, self._log, self._at, self._overwrite = folder, log, at, overwrite
+        self._folder, self._log, self._at, self._may_overwrite = folder, log, at, may_overwrite
         self.write: list[bytes] = []
         self.delete: set[bytes] = set()
         self.differing: list[bytes] = []
@@ -91,7 +91,7 @@ class Changes:
             return
         if is_ours:
             self.replaced[path] = status
-        may_replace = is_ours or (self._overwrite and not stat.S_ISDIR(entry.mode))
+        may_replace = is_ours or (not stat.S_ISDIR(entry.mode) and self._may_overwrite(path))
         (self.write if may_replace else self.differing).append(path)
 
     def _is_same(self, entry: Entry, local: Path, status: os.stat_result) -> bool:

@@ -46,6 +46,7 @@ class Wanted(NamedTuple):
     rank_folders: bool = False
     selection: Selection = Selection()
     overwrite: bool = False
+    may_replace: Callable[[bytes], bool] | None = None  # selects the local files to overwrite, by path
     keeps_modes: bool = False  # a private file stays private; frameworks make theirs private by accident
 
 
@@ -152,7 +153,7 @@ class _Landing:
             self._log,
             at=wanted.made_at,
             is_selected=self._was_looked_for,
-            overwrite=wanted.overwrite,
+            may_overwrite=wanted.may_replace or (lambda path: wanted.overwrite),
         )
 
     def _keep_edits_made_meanwhile(self, changes: Changes) -> None:

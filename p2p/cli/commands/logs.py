@@ -256,7 +256,7 @@ def _interrupted(ids: Sequence[str]) -> Interrupted:
     return Interrupted(f"interrupted; {goes}", f"to cancel: p2pctl cancel {some}; to wait again: p2pctl wait {some}")
 
 
-def _sinks_of(record: JsonObject) -> dict[Source, Sink]:
+def sinks_of(record: JsonObject) -> dict[Source, Sink]:
     """The destinations of a job's output, or of each gang member's, while the command waits."""
     count = 1 if record.get("slurm") else record.get("nodes", 1)  # srun collects all output on the first node
     if count > MOST_MEMBERS:
@@ -270,7 +270,7 @@ def show_to_the_end(client: Client, id: str, within: float | None = None) -> Ans
     until = None if within is None else time.monotonic() + within
     try:
         record = job_record(client, id, Contact(say), until)
-        output = Output(client, id, _sinks_of(record), say, Part())
+        output = Output(client, id, sinks_of(record), say, Part())
         record = output.follow(strict=False, until=until, record=record)
     except KeyboardInterrupt:
         raise _interrupted([id]) from None

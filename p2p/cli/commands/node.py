@@ -1,7 +1,7 @@
 """``node``: starts, inspects and stops the local node.
 
 The commands take the node's own flags, and find the node by the flags or the folder that it was started with.
-`p2p.background` starts the node in a separate process.
+Without either, they find the node that ``p2pctl run`` has started. `p2p.background` starts a node in its own process.
 """
 
 from __future__ import annotations
@@ -55,6 +55,7 @@ def start(call: Call, flags: Flags = None) -> Answer:
 @command(app, "stop", remote=False, context_settings=PASSED_ON)
 def stop(call: Call, flags: Flags = None) -> Answer:
     """Stop the local node gracefully, and wait for it to exit. Its jobs keep running."""
+    flags = _or_local(flags)
     settings = _settings(flags)
     pid = _pid(settings)
     try:
@@ -81,6 +82,7 @@ def stop(call: Call, flags: Flags = None) -> Answer:
 @command(app, "status", remote=False, context_settings=PASSED_ON)
 def status(call: Call, flags: Flags = None) -> Answer:
     """Show the local node's process, URL, data directory and log. Exits with 1 if it is not running or responding."""
+    flags = _or_local(flags)
     settings = _settings(flags)
     pid, health = _pid(settings), _health(settings)
     data = {
@@ -104,6 +106,7 @@ def logs(
     follow: Annotated[bool, typer.Option("--follow", "-f", help="Keep printing new log lines.")] = False,
 ) -> Answer:
     """Print the log of the local node."""
+    flags = _or_local(flags)
     path = log_file(_settings(flags), flags or ()).resolve()
     if not path.exists():
         raise NotHere(
@@ -111,6 +114,15 @@ def logs(
         )
     tail = ["tail", "-n", str(lines), *(["-F"] if follow else []), "--", str(path)]
     return Answer({"log": str(path)}, code=subprocess.run(tail, check=False).returncode)
+
+
+def _or_local(flags: list[str] | None) -> list[str] | None:
+    """The flags of the node that ``p2pctl run`` has started, if that runs and the current folder has no running node."""
+    from p2p.cli.run import local_node
+
+    if flags or not local_node.folder().exists() or is_fleet_node() or _running(_settings(None)):
+        return flags
+    return local_node.flags() if _running(_settings(local_node.flags())) else flags
 
 
 def _settings(flags: Sequence[str] | None) -> Settings:
@@ -121,8 +133,8 @@ def _settings(flags: Sequence[str] | None) -> Settings:
         raise Usage(str(error)) from None
 
 
-def _pid(settings: Settings) -> int:
-    """The process id of the node that uses this data directory. Raises NotHere."""
+def _running(settings: Settings) -> int | None:
+    """The process id of the node that uses this data directory."""
     lock = settings.data_dir / "node.lock"
     try:
         pid = int(lock.read_text(encoding="ascii"))
@@ -131,7 +143,13 @@ def _pid(settings: Settings) -> int:
     except PermissionError:
         return pid
     except (OSError, ValueError):
-        pass
+        return None
+
+
+def _pid(settings: Settings) -> int:
+    """Raises NotHere."""
+    if pid := _running(settings):
+        return pid
     hint = FLEET_HINT if is_fleet_node() else "start one: p2pctl node start"
     if _health(settings) is not None:
         hint = f"a node from another directory responds on port {settings.port}: specify it with --data-dir"

@@ -10,7 +10,7 @@ import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
@@ -24,6 +24,9 @@ from p2p.cli.output import terminal
 from p2p.cli.units import listed
 from p2p.errors import CliError, Failed, Unknown, Usage
 from p2p.files import git_state
+
+if TYPE_CHECKING:
+    from p2p.files.working_dir import WorkingDir
 
 app = typer.Typer()
 NEEDS, LIFE, PLACE = "Resources and placement", "Scheduling and retries", "Environment and files"
@@ -577,9 +580,10 @@ def with_folder(
     no_cwd: bool,
     yes: bool,
     earlier: Mapping[str, Any] | None = None,
+    revise: Callable[[WorkingDir], None] = lambda working: None,
 ) -> dict[str, Any]:
     """Validate the flags, upload the working directory, and return the body of the job. For a rerun, that body changes
-    the `earlier` one."""
+    the `earlier` one. `revise` may change which files are uploaded."""
     from p2p.cli import working_folder
 
     try:
@@ -587,6 +591,7 @@ def with_folder(
         place = working_folder.place_in(folder, flags["cwd"], no_cwd=no_cwd, has_command=bool(command))
         body = job_of({**flags, "cwd": place}, command, uploaded=folder)
         working = working_folder.WorkingFolder(folder)
+        revise(working)
         if place is not None and not working.has(place):
             raise Usage(f"--cwd: nothing in {place} is uploaded", "use --no-cwd to start at the top of the folder")
         if body.get("environment") and not body.get("from"):  # another job's outputs may provide the file

@@ -65,9 +65,9 @@ def test_an_election_is_waited_out() -> None:
 
 
 def test_waiting_for_a_gang_shows_the_output_of_all_members() -> None:
-    sources = orders_output._sinks_of({"id": "x", "nodes": 2})
+    sources = orders_output.sinks_of({"id": "x", "nodes": 2})
     assert {source.rank for source in sources} == {0, 1}
-    assert {source.rank for source in orders_output._sinks_of({"id": "x"})} == {None}
+    assert {source.rank for source in orders_output.sinks_of({"id": "x"})} == {None}
 
 
 class BusyQueueClient(Client):

@@ -1,0 +1,191 @@
+"""The command ``run``: its options, the submission, and attaching to the job."""
+
+from __future__ import annotations
+
+import inspect
+import re
+import sys
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from coordination.http.connection import new_key
+from coordination.jobs import outcome
+from p2p import portable
+from p2p.cli import follow, submission, working_folder
+from p2p.cli.call import Answer, Call, JsonObject, command
+from p2p.cli.client import Client
+from p2p.cli.commands import submit as submitting
+from p2p.cli.commands.logs import Interrupted, say, time_of
+from p2p.cli.complete import a_job
+from p2p.cli.failover import add_other_nodes
+from p2p.cli.ids import full_id
+from p2p.cli.job_numbers import array_number_of
+from p2p.cli.run import defaults, earlier_runs, grid, ledger, local_node, project, single
+from p2p.cli.run.bring_back import Destination
+from p2p.errors import CliError, Usage
+from p2p.files import git_state
+from p2p.files.working_dir import WorkingDir
+
+app = typer.Typer()
+Detach = Annotated[bool, typer.Option("--detach", "-d", help="Print the job's id and return immediately.")]
+Attach = Annotated[
+    str | None,
+    typer.Option(
+        "--attach", metavar="JOB", help="Earlier run to follow, and whose files to bring back.", autocompletion=a_job
+    ),
+]
+Continue = Annotated[
+    bool, typer.Option("--continue", help="Upload the files of this program's earlier runs, so that it can resume.")
+]
+
+
+def run(call: Call, detach: Detach = False, attach: Attach = None, continue_: Continue = False, **options: Any) -> Answer:
+    """Run a command on the cluster as if in your shell, and bring back the files that it writes.
+
+    The project (the git checkout, or else the current folder) is uploaded, and its packages are installed. The job gets
+    a GPU if the cluster has one. If its host is lost, it continues on another with the files that it had written. The
+    exit code is the program's. Ctrl-C leaves the job running. Without a cluster, a node is started on this machine.
+
+    Each decision is printed with the option that changes it. --working-dir, --environment and --output accept `none`.
+    Files that you have changed are never overwritten.
+    """
+    within = time_of("within", options["within"])
+    if attach is not None:
+        if detach or continue_ or any(value for name, value in options.items() if name not in ("within", "wait")):
+            raise Usage("--attach: takes no command, and no option except --within")
+        client = local_node.connect(call)
+        id = full_id(client, attach)
+        return _attach(call, client, id, ledger.started_in(id.partition(".")[0]) or _project(), within)
+    if detach and (options["wait"] or within is not None):
+        raise Usage("--detach: cannot be combined with --wait or --within")
+    client, top, response = _submit(call, options, continues=continue_)
+    if detach:
+        say(_how_to_attach(call, array_number_of(response)))
+        return Answer(response, [response["id"]])
+    return _attach(call, client, response["id"], top, within, number=array_number_of(response))
+
+
+def _project() -> Path:
+    """Raises Usage."""
+    top = project.top_of(project.current_folder())
+    if project.is_too_wide(top):
+        raise Usage(
+            f"{top} is too much to be a project",
+            "change to the project's folder, or name it with --working-dir DIR; --working-dir none uploads nothing",
+        )
+    return top
+
+
+def _submit(call: Call, options: dict[str, Any], *, continues: bool) -> tuple[Client, Path, JsonObject]:
+    """Returns the client, the top of the project, and the response to the submission."""
+    if options["file"] is not None:
+        raise Usage("--file: run takes one command", "put its options into p2p.yaml, or use p2pctl submit --file")
+    flags, words = submitting.flags_of(options), options["command"] or []
+    if not (words[0] if words else options["kind"]):
+        raise Usage("there is no command to run", "p2pctl run -- python train.py")
+    engine = {"cluster": options["cluster"], "torchrun": options["torchrun"], "per_node": options["nproc_per_node"]}
+    started, given = submission.under_engine(words, **engine), flags["working-dir"]
+    uploads = given != defaults.OFF and not options["no_folder"]
+    if not uploads:
+        top = project.current_folder()
+    else:
+        top = _project() if given is None else working_folder.find(given).resolve()
+    client = local_node.connect(call)
+    submitting.resolve(client, flags, options)
+    flags["name"] = top.name if flags["name"] is None else flags["name"] or None
+    decisions = [defaults.resources(flags, client), defaults.retries(flags)]
+    if uploads:
+        body = _upload(client, flags, options, started, top, decisions, continues=continues)
+    else:
+        flags |= {"working-dir": None, "cwd": submission.folder_of(flags["cwd"], no_cwd=options["no_cwd"], has_command=True)}
+        git_state.add_to([body := submitting.job_of(flags, started)])
+        _say_all(decisions)
+    if not options["stdin"] and portable.has_input(sys.stdin):
+        say("the program does not get this command's standard input (--stdin passes it)")
+    _, response = submitting.submit_one(client, body, flags, options["idempotency_key"] or new_key())
+    name = f", named {body['name']}" + " (--name)" * (options["name"] is None) if "name" in body else ""
+    say(f"this is job {array_number_of(response)}{name}")
+    ledger.note_start(response["id"], top)
+    return client, top, response
+
+
+def _upload(
+    client: Client,
+    flags: dict[str, Any],
+    options: dict[str, Any],
+    started: list[str],
+    top: Path,
+    decisions: list[str | None],
+    *,
+    continues: bool,
+) -> JsonObject:
+    """Uploads the project, and returns the body of the job."""
+    place = working_folder.place_in(top, flags["cwd"], no_cwd=options["no_cwd"], has_command=bool(started)) or ""
+    environment = defaults.environment(flags, options["command"] or [], top, top / place)
+    _say_all([environment, defaults.outputs(flags, top, top / place), *decisions])
+    if flags["working-dir"] is None:
+        say(f"uploading the project (--working-dir DIR, or {defaults.OFF}; .p2pignore leaves files out)")
+
+    def revise(working: WorkingDir) -> None:
+        for line in earlier_runs.revise(working.chosen, ledger.Ledger(top), started, place, continues=continues):
+            say(line)
+
+    return submitting.with_folder(
+        client, flags, started, str(top), no_cwd=options["no_cwd"], yes=options["yes"], revise=revise
+    )
+
+
+def _say_all(lines: list[str | None]) -> None:
+    for line in filter(None, lines):
+        say(line)
+
+
+def _attach(call: Call, client: Client, id: str, top: Path, within: float | None, number: int | None = None) -> Answer:
+    until, short = None if within is None else time.monotonic() + within, number or id
+    try:
+        add_other_nodes(client)
+        record = follow.job_record(client, id, follow.Contact(say))
+        short = id if "." in id else array_number_of(record)
+        tell = _with_number(id.partition(".")[0], array_number_of(record))
+        into, is_array = Destination(client, top, record, tell), "counts" in record
+        if is_array:
+            record = grid.follow_grid(client, id, into, tell, until)
+        elif outcome.is_over(record := single.follow_job(client, record, tell, until, quiet=call.as_json)):
+            into.bring(record)
+        shown = grid.table(client, id) if is_array else ()
+    except KeyboardInterrupt:
+        raise Interrupted(f"detached from job {short}", _how_to_attach(call, short)) from None
+    except CliError as error:
+        error.hint = _how_to_attach(call, short)
+        raise
+    if not outcome.is_over(record):
+        say(f"job {short} is still {record['state']}; {_how_to_attach(call, short)}")
+        return Answer({"jobs": [record], "exit_code": outcome.TOO_LATE}, shown, outcome.TOO_LATE)
+    ledger.forget_start(id)
+    return Answer({"jobs": [record], "exit_code": outcome.exit_code(record)}, shown, outcome.exit_code(record))
+
+
+def _how_to_attach(call: Call, job: int | str) -> str:
+    p2pctl = "p2pctl" + (f" --context {call.context}" if call.context else f" --url {call.url}" if call.url else "")
+    return f"to follow it and get its files: {p2pctl} run --attach {job}; to cancel it: {p2pctl} cancel {job}"
+
+
+def _with_number(id: str, number: int) -> Callable[[str], None]:
+    """Prints messages with the job's number in place of its id, except in paths."""
+    as_subject, as_argument = re.compile(rf"^(warning: )?{id}"), re.compile(rf"(?<= ){id}")
+    return lambda text: say(as_argument.sub(str(number), as_subject.sub(rf"\1job {number}", text)))
+
+
+def _register() -> None:
+    """Gives `run` all parameters of ``submit``, after its own."""
+    call, *options = inspect.signature(submitting.submit, eval_str=True).parameters.values()
+    _, *own, _ = inspect.signature(run, eval_str=True).parameters.values()
+    run.__signature__ = inspect.Signature([call, *own, *options])  # type: ignore[attr-defined]
+    command(app, "run", context_settings={"allow_interspersed_args": False})(run)
+
+
+_register()

@@ -1,0 +1,81 @@
+"""Fills in the flags that the user left out, so that a job behaves like a command in a shell.
+
+Each function sets flags, and returns the line that tells the user about it. The value ``none`` switches a default off.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Any
+
+from p2p.cli.client import Client
+from p2p.cli.run import project
+from p2p.errors import Failed
+
+OFF = "none"
+LONGEST = "30d"  # the longest time limit that a job may have
+# The program's own exit codes. 127 is named alone, so that it also matches a program that cannot be started.
+OWN_FAILURES = "1-125,127"
+# When a gang loses a host, its other members exit with 1.
+OWN_FAILURES_OF_GANG = "2,127"
+_MANAGERS = ("uv", "uvx", "pixi", "conda", "mamba", "micromamba")  # they provide the environment themselves
+Flags = dict[str, Any]
+
+
+def environment(flags: Flags, command: Sequence[str], top: Path, start: Path) -> str | None:
+    given = flags["environment"]
+    if given == OFF:
+        flags["environment"] = None
+    if given or flags["image"] or flags["setup"] or not command or command[0] in _MANAGERS:
+        return None
+    flags["environment"] = project.environment_file(top, start)
+    if flags["environment"] is None:
+        return "no environment file found, so the host's packages are used (--environment FILE)"
+    return f"packages from {flags['environment']} (--environment FILE, or {OFF})"
+
+
+def outputs(flags: Flags, top: Path, start: Path) -> str | None:
+    if flags["output"]:
+        flags["output"] = [path for path in flags["output"] if path != OFF]
+        return None
+    flags["output"] = ["."]
+    where = "" if start == top else f" in {start.relative_to(top).as_posix()}/"
+    return f"files that the program writes{where} are kept and brought back (--output PATH, or {OFF})"
+
+
+def resources(flags: Flags, client: Client) -> str | None:
+    """A program that finds no GPU trains on the CPU without an error, so a job gets one if the cluster has any."""
+    if flags["kind"]:
+        return None
+    chosen = []
+    if flags["gpus"] is None and _wants_gpu(flags, client):
+        flags["gpus"] = 1
+        chosen.append("1 GPU (--gpus N, or 0)")
+    if flags["cpus"] is None:
+        chosen.append("1 CPU reserved, and all usable (--cpus N)")
+    if flags["time-limit"] is None and not flags["service"]:
+        flags["time-limit"] = LONGEST
+        chosen.append("up to 30 days (--time-limit)")
+    return "; ".join(chosen)
+
+
+def _wants_gpu(flags: Flags, client: Client) -> bool:
+    if any(flags[name] for name in ("gpu-memory", "gpu-model", "gpu-share", "min-compute-capability")):
+        return True
+    try:
+        gpus = client.get("/gpus")["gpus"]
+    except Failed:
+        return False
+    nodes = {gpu["node"] for gpu in gpus if gpu["state"] != "unhealthy" and flags["node"] in (None, gpu["node"])}
+    return len(nodes.difference(flags["not-node"] or ())) >= (flags["nodes"] or 1)
+
+
+def retries(flags: Flags) -> str | None:
+    if any(flags[name] for name in ("max-attempts", "no-retry-on", "kind", "service", "interactive")):
+        return None
+    if (flags["nodes"] or 1) > 1:
+        flags["no-retry-on"] = [OWN_FAILURES_OF_GANG]
+        return None
+    flags["no-retry-on"] = [OWN_FAILURES]
+    return "retried if its host is lost, but not if the program fails (--max-attempts N retries both)"

@@ -1,0 +1,98 @@
+"""Follows a grid or an array: a live table on a terminal, and a line for each run that starts or finishes in a pipe."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+
+from coordination.jobs import outcome
+from p2p.cli import best_run, follow
+from p2p.cli.call import JsonObject, Shown
+from p2p.cli.client import Client
+from p2p.cli.commands.results import PIPE_COLUMNS, USUAL_COLUMN
+from p2p.cli.output import results, terminal
+from p2p.cli.run.bring_back import Destination, shown
+from p2p.errors import CliError
+from p2p.files.job_changes import JobChanges, record_of
+
+LOOK_SECONDS = 1.0
+IDLE_FACTOR = 5  # the pause is at least this many times as long as the requests took
+SPARE_LINES = 6  # of the terminal, beside the rows of the live table
+
+
+def follow_grid(client: Client, id: str, into: Destination, say: follow.Say, until: float | None) -> JsonObject:
+    """Brings back each run's files when it finishes. Returns the array's record at its end, or at `until`."""
+    contact, waits, resumed = follow.Contact(say), follow.WaitNotice(say), follow.ResumeNotice(say)
+
+    def ask(path: str) -> JsonObject:
+        return follow.get_with_retries(client, path, contact)
+
+    changes, seen = JobChanges(ask, id), dict[str, tuple[str, int]]()
+    is_live = terminal.is_terminal(sys.stderr) and os.environ.get("TERM") != "dumb"
+    say(f"each run's files go to {shown(into.own_folder)}INDEX; to see a run's output: p2pctl logs {id}.INDEX")
+    with _live_table(client, id, enabled=is_live) as redraw:
+        while True:
+            began = time.monotonic()
+            for member in changes.changed():
+                step = member["state"], member["attempt"]
+                if seen.get(member["id"]) != step:
+                    seen[member["id"]] = step
+                    if (line := _line(member)) and (not is_live or step[0] == "failed" or step[1] > 1):
+                        say(line)
+                    if outcome.is_over(member):
+                        into.bring(record_of(ask, member["id"]))
+            record = changes.record
+            if changes.is_over or (until is not None and time.monotonic() >= until):
+                break
+            has_started = any(record["counts"].get(state) for state in ("claimed", "running"))
+            why = {"id": id, "state": "pending", "why_pending": record.get("why_pending")}
+            waits.update(why if why["why_pending"] and not has_started else record)
+            resumed.update(record)
+            redraw(record)
+            time.sleep(min(max(LOOK_SECONDS, IDLE_FACTOR * (time.monotonic() - began)), follow.BRIEF_SECONDS))
+    for line in (outcome.sentence(record), *outcome.warning_lines(record)) if changes.is_over else ():
+        say(line)
+    return record
+
+
+def _line(member: JsonObject) -> str:
+    if outcome.is_over(member):
+        return outcome.sentence(member)
+    again = f" (attempt {member['attempt']})" if member["attempt"] > 1 else ""
+    return f"{member['id']} is running on {member['worker']}{again}" if member["state"] == "running" else ""
+
+
+def table(client: Client, id: str, limit: int | None = None) -> Shown:
+    """The table of ``p2pctl results``. Raises CliError."""
+    room = shutil.get_terminal_size((PIPE_COLUMNS, 0)).columns
+    found = best_run.read(client, [id], sort=None, limit=limit, most=max(room // USUAL_COLUMN - 3, 1))
+    return results.table(found, room, all_metrics=False)
+
+
+@contextmanager
+def _live_table(client: Client, id: str, *, enabled: bool) -> Iterator[Callable[[JsonObject], None]]:
+    if not enabled:
+        yield lambda record: None
+        return
+    from rich.live import Live
+    from rich.text import Text
+
+    def redraw(record: JsonObject) -> None:
+        columns, height = shutil.get_terminal_size()
+        lines = [outcome.counts(record)]
+        with suppress(CliError):  # the next round tries again
+            runs = table(client, id, max(height - SPARE_LINES, 1))[0]
+            assert isinstance(runs, terminal.Table)
+            lines[:0] = terminal.aligned(runs, room=columns, coloured=terminal.colours(sys.stderr))
+        live.update(Text.from_ansi("\n".join(lines)), refresh=True)
+
+    quiet, client.quiet = client.quiet, True  # the progress bars of downloads would draw over the table
+    try:
+        with Live(console=terminal.console(sys.__stderr__ or sys.stderr), transient=True, auto_refresh=False) as live:
+            yield redraw
+    finally:
+        client.quiet = quiet

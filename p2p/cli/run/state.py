@@ -1,0 +1,32 @@
+"""The folder in which ``p2pctl run`` keeps its state, and the lock that concurrent commands take there."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+
+from p2p.portable import lock_folder
+
+AGAIN_SECONDS = 0.1
+
+
+def folder() -> Path:
+    """As the XDG specification requires, a relative XDG_STATE_HOME is ignored."""
+    base = Path(os.environ.get("XDG_STATE_HOME", ""))
+    return (base if base.is_absolute() else Path.home() / ".local/state") / "p2p"
+
+
+@contextmanager
+def exclusive(place: Path) -> Iterator[None]:
+    """Creates the folder, and waits until no other process holds its lock."""
+    place.mkdir(mode=0o700, parents=True, exist_ok=True)
+    with ExitStack() as stack:
+        while True:
+            with suppress(BlockingIOError):
+                stack.enter_context(lock_folder(place))
+                break
+            time.sleep(AGAIN_SECONDS)
+        yield
