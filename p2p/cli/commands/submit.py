@@ -15,7 +15,7 @@ from typing import Annotated, Any
 import typer
 
 from coordination.http.connection import new_key
-from p2p.cli import grid_options, submission, units
+from p2p.cli import grid_options, short_help, submission, units
 from p2p.cli.call import Answer, Call, command
 from p2p.cli.client import Client
 from p2p.cli.complete import a_file, a_group, a_job, a_kind, a_node
@@ -79,7 +79,21 @@ def _switch(names: str, help: str, panel: str) -> Any:
     return typer.Option(names, help=help, rich_help_panel=panel)
 
 
-@command(app, "submit", context_settings={"allow_interspersed_args": False})
+_Command = short_help.of(
+    {
+        "Job": ["--name", "--wait", "--file", "--array", "--grid"],
+        "Resources": ["--gpus", "--gpu-memory", "--cpus", "--memory", "--nodes", "--time-limit"],
+        "Code and files": ["--working-dir", "--environment", "--env", "--input", "--output", "--resume-with"],
+        "Scheduling": ["--priority", "--max-attempts", "--depends-on"],
+    },
+    [
+        "p2pctl submit --gpus 1 --working-dir . --output out --wait -- python train.py",
+        "p2pctl submit --working-dir . --grid lr=1e-3,1e-2 -- python train.py --lr {lr}",
+    ],
+)
+
+
+@command(app, "submit", cls=_Command, context_settings={"allow_interspersed_args": False})
 def submit(
     call: Call,
     command: Annotated[
