@@ -5,10 +5,8 @@ A flag that is not given is left out of the request, so that the job's kind deci
 
 from __future__ import annotations
 
-import operator
 import sys
-import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -19,6 +17,7 @@ from p2p.cli import grid_options, submission, units
 from p2p.cli.call import Answer, Call, command
 from p2p.cli.client import Client
 from p2p.cli.complete import a_file, a_group, a_job, a_kind, a_node
+from p2p.cli.flag_fields import field_of
 from p2p.cli.ids import dependency
 from p2p.cli.output import terminal
 from p2p.cli.units import listed
@@ -30,41 +29,6 @@ NEEDS, LIFE, PLACE = "Resources and placement", "Scheduling and retries", "Envir
 GRID, SERVICE = "Grids", "Services and interactive jobs"
 SIZE = "such as 16G or 500M; MiB without a unit"
 
-# A flag sets the job field of the same name, with these exceptions: flag -> (path of the field, parser of the value).
-FIELDS: dict[str, tuple[str, Callable[[Any], Any] | None]] = {
-    "param": ("params", units.scalars),
-    "grid": ("grid", grid_options.axes),
-    "grid-file": ("grid", grid_options.rows),
-    "cpus": ("requires.cpus", None),
-    "memory": ("requires.memory_mb", units.mib),
-    "disk": ("requires.disk_mb", units.mib),
-    "gpus": ("requires.gpus", None),
-    "gpu-memory": ("requires.gpu_memory_mb", units.mib),
-    "gpu-model": ("requires.gpu_model", None),
-    "gpu-share": ("requires.gpu_share", None),
-    "min-compute-capability": ("requires.min_compute_capability", None),
-    "label": ("requires.labels", units.pairs),
-    "not-label": ("requires.not_labels", units.pairs),
-    "not-node": ("requires.not_nodes", units.listed),
-    "anti-affinity": ("requires.anti_affinity", None),
-    "node": ("requires.node", None),
-    "time-limit": ("timeout_seconds", units.seconds),
-    "grace": ("grace_seconds", units.seconds),
-    "lost-after": ("lost_after_seconds", units.seconds),
-    "retry-backoff": ("retry_backoff_seconds", units.seconds),
-    "idle-timeout": ("idle_seconds", units.seconds),
-    "no-retry-on": ("no_retry_exit_codes", units.listed),
-    "depends-on": ("depends_on", units.listed),
-    "notify": ("notify", units.listed),
-    "not-before": ("not_before", lambda word: units.moment(word, time.time())),
-    "env": ("env", units.environment),
-    "secret": ("secrets", units.secrets),
-    "input": ("inputs", units.inputs),
-    "output": ("outputs", None),
-    "resume-with": ("resume_with", units.arguments),
-    "metric": ("metrics", None),
-    "no-folder": ("folder", operator.not_),
-}
 NOT_FIELDS = {  # the parameters of `submit` that set no field
     "call", "command", "wait", "within", "file", "yes", "no_cwd", "cluster", "torchrun", "nproc_per_node",
     "idempotency_key", "best",
@@ -527,15 +491,11 @@ def time_to_wait(options: Mapping[str, Any]) -> float | None:
     return seconds
 
 
-def _field_of(flag: str) -> tuple[str, Callable[[Any], Any] | None]:
-    return FIELDS.get(flag, (flag.replace("-", "_"), None))
-
-
 def job_of(flags: Mapping[str, Any], command: Sequence[str], *, uploaded: Path | None = None) -> dict[str, Any]:
     """The body of one job. `uploaded` is its working directory, if it has one. Raises Usage naming the flag."""
     body: dict[str, Any] = {}
     for flag, given in flags.items():
-        where, read = _field_of(flag)
+        where, read = field_of(flag)
         if given is None or given == []:
             continue
         try:
@@ -560,7 +520,7 @@ def _in_flags(error: Failed, flags: Mapping[str, Any]) -> Failed:
     """The same error, naming the flag instead of the field."""
     field = error.field
     for flag in sorted(flags, key=lambda flag: flags[flag] in (None, [])):  # two flags may set the same field
-        where, _ = _field_of(flag)
+        where, _ = field_of(flag)
         if field and (field == where or field.startswith((f"{where}.", f"{where}["))):
             more = field[len(where) :].lstrip(".")
             name = f"--{flag} {more}" if more and not more.startswith("[") else f"--{flag}"
