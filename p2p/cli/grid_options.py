@@ -26,8 +26,10 @@ def axes(words: Iterable[str]) -> dict[str, str]:
     return found
 
 
-def rows(path: Path) -> list[dict[str, str]]:
-    """The runs of ``--grid-file``."""
+def rows(path: Path | list[dict[str, str]]) -> list[dict[str, str]]:
+    """The runs of ``--grid-file``. Those of a project file are read already."""
+    if isinstance(path, list):
+        return path
     from config.documents import Unreadable
     from p2p.cli import grid_file
 

@@ -1,9 +1,10 @@
 """``submit --file``: reads a job file, validates all of it before anything is sent, and submits it in batches.
 
 The file is YAML or JSON with one job, a list of jobs or ``{"jobs": […]}``, JSON Lines, or one command per line. Jobs
-have the fields of ``POST /jobs``. Errors name the file and line. Values such as ``2h`` and ``16G`` are sent as numbers,
-which nodes of every release accept. ``"#n"`` in `depends_on` and `from` refers to job n of the file, in any batch.
-Jobs may also refer to each other by name (`steps`).
+have the fields of ``POST /jobs`` or the names of flags (`job_keys`), and the command line overrides them
+(`job_overrides`). Errors name the file and line. Values such as ``2h`` and ``16G`` are sent as numbers, which nodes of
+every release accept. ``"#n"`` in `depends_on` and `from` refers to job n of the file, in any batch. Jobs may also refer
+to each other by name (`steps`).
 
 A job's `working_dir` is a local folder, relative to the file, or the root of a tree that the cluster already has.
 `jobs_folders` uploads the folders after validation.
@@ -13,17 +14,19 @@ from __future__ import annotations
 
 import json
 import re
-import shlex
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property
 from pathlib import Path
 from typing import Any, NamedTuple
 
 from config import documents, json_text
 from config.documents import Document, Unreadable
-from p2p.cli import steps
+from p2p.cli import job_keys, steps
 from p2p.cli.client import Client
+from p2p.cli.command_line import arguments_of
+from p2p.cli.job_keys import FREE, BadKey, Settings
+from p2p.cli.job_overrides import Overrides
 from p2p.cli.submission import folder_of, post_jobs, report_reuse
 from p2p.errors import CliError, Failed, Usage
 from p2p.files.tree import ROOT
@@ -33,39 +36,41 @@ MOST_BYTES = 256 << 20  # of a file: about a million jobs
 BATCH_JOBS = 10_000
 BATCH_BYTES = 8 << 20  # half of a node's request size limit
 OF_COMMANDS = ("", ".txt", ".cmds", ".commands", ".jobs", ".list", ".lst")  # files with one command per line
-FREE = "x-"  # keys with this prefix are ignored; authors use them for anchors and notes
 _STEP = re.compile(r"\[([0-9]+)\]|([^.\[\]]+)")
 _KEY = re.compile(r"""["']?[\w.-]+["']?\s*:(\s|$)|[-?](\s|$)|---|[%&!*<{\[]""")  # the start of a YAML document
 _JOB = re.compile(r"""(?:-\s+)?["']?(?:command|kind|jobs)["']?\s*:""")
 _JSON = re.compile(r'[\[{\s]+"')
-_SHELL = re.compile(r"[|&;<>()$`*?\[~]|^\w+=|(?:^|\s)#")
-_QUOTED = re.compile(r"'[^']*'|\"[^\"]*\"")
-_PROCESSED = re.compile("\u00a0|(?:^|[\\s=])[\u201c\u201d\u201e\u2018\u2019]")  # by a word processor or a web page
-_SINGLE = re.compile(r"'[^']*'")
 
 
 class FileJob(NamedTuple):
     """A job, a function that maps its fields to line numbers, and the `folder` to upload as its `working_dir`.
-    `step` is its position in the file if the jobs refer to each other by name, and may have been reordered."""
+    `step` is its position in the file if the jobs refer to each other by name, and may have been reordered.
+    `spelled` has the key or flag that set a field, where its name differs."""
 
     body: dict[str, Any]
     line_of: Callable[..., int]
     folder: Path | None = None
     step: int | None = None
+    spelled: Mapping[str, str] = {}
 
 
-def read(path: Path) -> list[FileJob]:
+def read(path: Path, overrides: Overrides | None = None) -> list[FileJob]:
     """Every job of the file, checked and in the order of submission. Raises Usage naming file and line."""
     try:
-        found = _jobs(documents.read(path, MOST_BYTES), path.suffix.lower())
+        found = as_written(path)
         if not found:
             raise Unreadable("contains no jobs")
         beside = Path() if path.is_relative_to("/dev") or path.is_relative_to("/proc") else path.parent
-        return _in_order(_checked(found, beside))
+        return _in_order(_checked(_as_fields(found, beside, overrides), beside))
     except Unreadable as error:
         raise Usage(f"--file: {error.at(path)}") from None
     except OSError as error:
         raise Usage(f"--file: {path}: {error.strerror}") from None
+
+
+def as_written(path: Path) -> list[FileJob]:
+    """The jobs with the keys and values that the file has. Raises Unreadable and OSError."""
+    return _jobs(documents.read(path, MOST_BYTES), path.suffix.lower())
 
 
 def submit(
@@ -141,6 +146,7 @@ def problem_of(job: FileJob, number: int, of: int, field: str, sentence: str) ->
     which = f"job #{number}" if of > 1 else ""
     if job.step is not None:
         which = f"step {job.body['name']}" if job.body.get("name") else f"job #{job.step}"
+    field = job_keys.key_of(field, job.spelled)
     return Unreadable(": ".join(filter(None, (which, field, sentence))), job.line_of(*_steps(job.body, field)))
 
 
@@ -250,12 +256,12 @@ def _of_document(text: _Text) -> Iterator[FileJob]:
 def _job(text: _Text, at: tuple[str | int, ...], body: Any) -> FileJob:
     """One job, without the keys that begin with FREE. Raises Unreadable."""
     if not isinstance(body, dict):
-        raise Unreadable("a job is a mapping, such as command: [echo, hello]", text.line_of(*at))
+        raise Unreadable("a job is a mapping, such as command: echo hello", text.line_of(*at))
     body = {name: value for name, value in body.items() if not name.startswith(FREE)}
-    for name in ("cwd", "working_dir", "outputs"):
+    for name in ("cwd", "working_dir", "working-dir", "outputs", "output"):
         if text.is_tilde(*at, name):
             body[name] = "~"  # YAML reads a bare ~ as null; here it means the home directory
-    for name in ("depends_on", "from"):
+    for name in ("depends_on", "depends-on", "from"):
         if name in body and body[name] is None:
             raise Unreadable(f'{name}: is empty; # starts a comment, so put "#0" in quotes', text.line_of(*at, name))
     for name in ("env", "params", "inputs", "outputs"):
@@ -286,13 +292,39 @@ def _command(line: int, row: str) -> FileJob:
     """One job. It starts in the current folder, as with ``submit -- COMMAND``."""
     if row.endswith("\\"):
         raise Unreadable("continues on the next line; each command must be on one line", line)
-    if _PROCESSED.search(_QUOTED.sub("", row)):
-        raise Unreadable("has a no-break space or curly quotes; replace them with plain ones", line)
     try:
-        command = ["sh", "-c", row] if _SHELL.search(_SINGLE.sub("", row)) else shlex.split(row)
+        command = arguments_of(row)
     except ValueError as error:
-        raise Unreadable(f"is not a valid shell command: {str(error).lower()}", line) from None
+        raise Unreadable(str(error), line) from None
     return FileJob({"command": command, "cwd": folder_of(None, no_cwd=False, has_command=True)}, lambda *_: line)
+
+
+def _as_fields(jobs: Sequence[FileJob], beside: Path, overrides: Overrides | None) -> list[FileJob]:
+    """The jobs with the fields of ``POST /jobs``, after the overrides. Raises Unreadable and Usage."""
+    if overrides is not None:
+        overrides.check_shared_by([job.body for job in jobs])
+    settings: list[Settings] = []
+    found: list[FileJob] = []
+    for number, job in enumerate(jobs):
+        settings.append(one := Settings())
+        try:
+            one.read(job.body, beside)
+            if overrides is not None:
+                overrides.apply(one)
+        except BadKey as error:
+            raise problem_of(job._replace(spelled=one.spelled), number, len(jobs), *error.args) from None
+    single = {
+        str(name)
+        for number, one in enumerate(settings)
+        if one.fields.get("array") is None and one.fields.get("grid") is None
+        for name in (f"#{number}", one.fields.get("name"))
+    }
+    for number, (job, one) in enumerate(zip(jobs, settings, strict=True)):
+        try:
+            found.append(job._replace(body=one.body(beside, single), spelled=one.spelled))
+        except BadKey as error:
+            raise problem_of(job._replace(spelled=one.spelled), number, len(jobs), *error.args) from None
+    return found
 
 
 def _in_order(jobs: list[FileJob]) -> list[FileJob]:
@@ -329,10 +361,7 @@ def _checked(jobs: Sequence[FileJob], beside: Path) -> list[FileJob]:
         try:
             spec = JobSpec.model_validate(body, strict=False, context=now)
         except ValidationError as error:
-            field, sentence = first_problem(error, JobSpec)
-            if sentence.startswith("unknown key") and sentence.endswith("`") and "." not in field:
-                sentence += f"; keys for anchors and notes must start with {FREE}"
-            raise problem_of(job, number, len(jobs), field, sentence) from None
+            raise problem_of(job, number, len(jobs), *first_problem(error, JobSpec)) from None
         folder = folders.get(given) if isinstance(given, str) else None
         found.append(job._replace(body=spec.model_dump(exclude_unset=True), folder=folder))
     return found

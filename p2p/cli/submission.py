@@ -117,9 +117,12 @@ def warn_about_open_ports(jobs: Iterable[Mapping[str, Any]]) -> None:
         terminal.err(terminal.plain(f"p2pctl: {warning}"))
 
 
-def standard_input(command: Sequence[str], *, wanted: bool, source: IO[bytes]) -> str | None:
+def standard_input(command: Sequence[str], *, wanted: bool | str, source: IO[bytes]) -> str | None:
     """Read standard input only if `wanted`, because reading it inside a shell's ``while read`` loop would consume the
-    loop's lines. Raises Usage for an interpreter that would wait for its script on standard input."""
+    loop's lines. Raises Usage for an interpreter that would wait for its script on standard input. A project file
+    gives the text itself as `wanted`."""
+    if isinstance(wanted, str):
+        return wanted
     if wanted:
         raw = source.read(MAX_STDIN_BYTES + 1)
         if len(raw) > MAX_STDIN_BYTES:

@@ -1,0 +1,62 @@
+"""Applies the flags of ``submit --file`` to each job of the file, by the rules of ``rerun`` (`spec_changes`)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from coordination.jobs.job import SlurmBatch
+from p2p.cli import spec_changes, submission, working_folder
+from p2p.cli.flag_fields import field_of
+from p2p.cli.job_keys import MODIFIERS, BadKey, Body, Settings, key_of, normalized
+from p2p.errors import Usage
+
+
+class Overrides:
+    def __init__(self, changes: Body, flags: Mapping[str, Any], options: Mapping[str, Any]) -> None:
+        """`changes` are the fields that the `flags` set, and `options` all arguments of ``submit``. Raises Usage."""
+        self._spelled = {field_of(flag)[0]: f"--{flag}" for flag, value in flags.items() if value not in (None, [])}
+        self._modifiers = {key: value for key in MODIFIERS if (value := options[key.replace("-", "_")])}
+        try:
+            self._changes = normalized(changes)
+        except BadKey as error:
+            raise Usage(f"{key_of(error.args[0], self._spelled)}: {error.args[1]}") from None
+        if "from" in changes:
+            self._modifiers.pop("best", None)  # it is part of the sources already
+        if "working_dir" in changes:  # relative to the current directory, not to the file
+            try:
+                self._changes["working_dir"] = str(working_folder.find(changes["working_dir"], Path.cwd()))
+            except Usage as error:
+                raise Usage(f"--working-dir: {error.sentence}", error.hint) from None
+
+    def check_shared_by(self, jobs: Sequence[Body]) -> None:
+        """Raises Usage for a flag that would make several jobs indistinguishable."""
+        for name in ("unique_key", "publish", "name"):
+            if len(jobs) > 1 and name in self._changes and (name != "name" or any("name" in job for job in jobs)):
+                sentence = f"{self._spelled[name]}: cannot apply to all {len(jobs):,} jobs of the file"
+                raise Usage(sentence, "set it for each job in the file")
+
+    def apply(self, job: Settings) -> None:
+        """Raises BadKey and Usage."""
+        if not self._changes and not self._modifiers:
+            return
+        old, changes = normalized(job.fields), dict(self._changes)
+        if "slurm" in old:
+            old["slurm"] = SlurmBatch(**old["slurm"]).model_dump()
+        if "depends_on" in changes:  # the steps of the file keep their order
+            changes["depends_on"] = list(dict.fromkeys([*old.get("depends_on", ()), *changes["depends_on"]]))
+        if "cwd" in changes:
+            job.modifiers.pop("no-cwd", None)
+            if "working_dir" not in old | changes:
+                changes["cwd"] = submission.folder_of(changes["cwd"], no_cwd=False, has_command=True)
+        elif "no-cwd" in self._modifiers:
+            old.pop("cwd", None)
+        elif "working_dir" in changes and not old.get("cwd", "/").startswith(("/", "~")):
+            changes["cwd"] = old["cwd"]
+        if "cluster" in self._modifiers or "torchrun" in self._modifiers:
+            for key in ("cluster",) if "torchrun" in self._modifiers else ("torchrun", "nproc-per-node"):
+                job.modifiers.pop(key, None)
+        job.fields = spec_changes.changed(old, changes)
+        job.modifiers |= self._modifiers
+        job.spelled |= self._spelled

@@ -1,0 +1,159 @@
+"""Reads a project's ``p2p.yaml``, a job file with one job, as if its settings had been given as flags."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any
+
+from config.documents import Unreadable
+from p2p.cli import grid_options, units
+from p2p.cli.flag_fields import FIELDS, REPEATABLE
+from p2p.cli.output import terminal
+from p2p.errors import Usage
+
+NAME = "p2p.yaml"
+_NO_FLAG = ("links", "not_sent", "git", "rerun_of", "slurm", "user")
+_FLAG_OF = {path: flag for flag, (path, _) in FIELDS.items()}
+_ADDED_TO = ("output", "not_node", "depends_on", "from_")
+
+
+def flags_in(folder: Path) -> dict[str, Any]:
+    """The settings in the folder's ``p2p.yaml``, or {} if there is none. Raises Usage naming file and line.
+
+    The keys are the parameters of the function `submit` (``time_limit``, ``from_``, ``command``), and the values are
+    what the command line would give: a list of strings for ``command`` and for a repeatable flag. Keys such as
+    ``requires`` and ``timeout_seconds`` are converted, so the caller never sees them. ``working_dir`` is absolute.
+    Two values have no such form, and ``submit`` accepts them as they are: ``grid_file`` is a list of rows, and
+    ``stdin`` is the text. `with_flags` adds the command line.
+
+    A file with several jobs is a pipeline, whose settings belong to no single command. The result is then {}, and a
+    note says how to submit it.
+    """
+    path = folder / NAME
+    if not path.exists():
+        if path.with_suffix(".yml").exists():
+            _note(f"p2p.yml is not read; rename it to {NAME}")
+        return {}
+    try:
+        return _read(path)
+    except Unreadable as error:
+        raise Usage(error.at(path)) from None
+    except OSError as error:
+        raise Usage(f"{path}: {error.strerror}") from None
+
+
+def with_flags(from_file: Mapping[str, Any], options: Mapping[str, Any]) -> dict[str, Any]:
+    """The `options` of the command line, completed by the result of `flags_in`. As with ``submit --file``, a flag such
+    as ``--env`` or ``--output`` adds to the file's values and replaces those of the same name."""
+    given = {key: value for key, value in options.items() if value or not _is_absent(key, value)}
+    kept = {key: value for key, value in from_file.items() if not given.keys() & _REPLACED_BY.get(key, ())}
+    for key, rival in (("env", "secret"), ("secret", "env"), ("param", "grid"), ("grid", "param")):
+        if key in kept:
+            kept[key] = _without(key, kept[key], _names(rival, given.get(rival, [])))
+    for key in kept.keys() & given.keys():
+        if key in _NAMES:
+            given[key] = [*_without(key, kept[key], _names(key, given[key])), *given[key]]
+        elif key in _ADDED_TO:
+            given[key] = list(dict.fromkeys([*kept[key], *given[key]]))
+    return {**options, **kept, **given}
+
+
+def _is_absent(key: str, value: Any) -> bool:
+    """Only ``--not-preemptible`` gives False. For the other switches it is the default."""
+    return value is None or value in ([], ()) or (value is False and key != "preemptible")
+
+
+_REPLACED_BY = {
+    "cwd": {"no_cwd"},
+    "no_cwd": {"cwd"},
+    "cluster": {"torchrun"},
+    "torchrun": {"cluster"},
+    "nproc_per_node": {"cluster"},
+    "array": {"grid", "grid_file"},
+    "grid": {"array", "grid_file"},
+    "grid_file": {"array", "grid"},
+    "samples": {"array", "grid_file"},
+    "seed": {"array", "grid_file"},
+    "at_once": {"array"},
+}
+_NAMES: dict[str, Callable[[list[str]], Mapping[str, Any]]] = {
+    **dict.fromkeys(("param", "label", "not_label", "metric"), units.pairs),
+    "grid": grid_options.axes,
+    "env": units.environment,
+    "secret": units.secrets,
+    "input": units.inputs,
+}
+
+
+def _names(key: str, words: list[str]) -> set[str]:
+    try:
+        return set(_NAMES[key](words))
+    except units.InvalidValue:  # `submit` reports it
+        return set()
+
+
+def _without(key: str, words: list[str], names: set[str]) -> list[str]:
+    return [word for word in words if not _names(key, [word]) & names]
+
+
+def _note(text: str) -> None:
+    terminal.err(terminal.plain(f"p2pctl: {text}"))
+
+
+def _read(path: Path) -> dict[str, Any]:
+    from p2p.cli import job_keys, jobs_file
+
+    jobs = jobs_file.as_written(path)
+    if len(jobs) > 1:
+        submit = f"p2pctl submit --wait --file {shlex.quote(str(path))}"
+        _note(f"{NAME} is not used, because it has {len(jobs)} jobs; to run them: {submit}")
+    if len(jobs) != 1:
+        return {}
+    settings = job_keys.Settings()
+    try:
+        settings.read(jobs[0].body, path.parent)
+        fields = job_keys.normalized(settings.fields)
+        if name := next((name for name in _NO_FLAG if fields.get(name)), None):
+            raise job_keys.BadKey(name, "works only with `p2pctl submit --file`")
+    except job_keys.BadKey as error:
+        raise jobs_file.problem_of(jobs[0]._replace(spelled=settings.spelled), 0, 1, *error.args) from None
+    if "working_dir" in fields:
+        fields["working_dir"] = str(path.parent.absolute() / Path(fields["working_dir"]).expanduser())
+    metrics = {source.get("best") for source in fields.get("from", {}).values()} - {None}
+    if len(metrics) > 1:
+        raise Unreadable("from: several `best` metrics work only with `p2pctl submit --file`", jobs[0].line_of("from"))
+    flags = _as_flags(fields) | dict.fromkeys(["best"] * len(metrics), *metrics) | settings.modifiers
+    return {"from_" if flag == "from" else flag.replace("-", "_"): value for flag, value in flags.items()}
+
+
+def _as_flags(fields: dict[str, Any]) -> dict[str, Any]:
+    """The flags that set these normalized fields."""
+    paths = {f"requires.{name}": value for name, value in fields.pop("requires", {}).items() if value is not None}
+    flags: dict[str, Any] = {}
+    for path, value in (fields | paths).items():
+        flag = "grid-file" if path == "grid" and isinstance(value, list) else _FLAG_OF.get(path, path)
+        if flag == "no-folder":
+            flags[flag] = not value
+        elif flag == "resume-with":
+            flags[flag] = [shlex.join(value)]
+        elif isinstance(value, dict):
+            flags[flag] = [_word(flag, name, item) for name, item in value.items()]
+        elif flag in REPEATABLE:
+            flags[flag] = list(map(str, value))
+        elif path not in _NO_FLAG:
+            is_parsed = flag in FIELDS and FIELDS[flag][1] is not None and flag != "grid-file"
+            flags[flag] = str(value) if is_parsed else value
+    return {flag: value for flag, value in flags.items() if value != []}
+
+
+def _word(flag: str, name: str, value: Any) -> str:
+    """One entry of a mapping, as the value of a repeatable flag."""
+    if flag == "from":
+        return f"{value['job']}:{name}"
+    if flag == "input" and "://" not in value:
+        return f"{value}:{name}"
+    if isinstance(value, list):
+        value = ",".join('"' + one.replace('"', '""') + '"' for one in value)
+    return f"{name}={str(value).lower() if isinstance(value, bool) else value}"
