@@ -54,7 +54,7 @@ def submit(
     file: Annotated[
         Path | None,
         typer.Option(
-            "--file", metavar="FILE", help="Job file in YAML, JSON or JSON Lines, or with one command per line."
+            "--file", metavar="FILE", help="Job file: YAML, JSON, or one command per line. Other options override it."
         ),
     ] = None,
     array: Annotated[
@@ -433,12 +433,11 @@ def submit(
     """
     options = dict(locals())
     flags, seconds = flags_of(options), time_to_wait(options)
-    started = submission.under_engine(command or [], cluster=cluster, torchrun=torchrun, per_node=nproc_per_node)
     client, has_array, names = call.client(), array is not None, list[str]()
     if file is not None:
-        _refuse_beside_file({**flags, "idempotency-key": idempotency_key, "best": best}, command, no_cwd)
-        ids, response, has_array, names = _submit_file(client, file, yes=yes)
+        ids, response, has_array, names = _submit_file(client, file, flags, options)
     else:
+        started = submission.under_engine(command or [], cluster=cluster, torchrun=torchrun, per_node=nproc_per_node)
         if (not command and kind is None) or (command and not command[0]):
             raise Usage("there is no command to submit", "p2pctl submit -- python train.py")
         resolve(client, flags, options)
@@ -583,11 +582,19 @@ def submit_one(client: Client, body: dict[str, Any], flags: Mapping[str, Any], k
     return [response["id"]], response
 
 
-def _submit_file(client: Client, file: Path, *, yes: bool) -> tuple[list[str], Any, bool, list[str]]:
+def _submit_file(
+    client: Client, file: Path, flags: dict[str, Any], options: Mapping[str, Any]
+) -> tuple[list[str], Any, bool, list[str]]:
     """The ids, the response, whether one of the jobs is an array, and the jobs' names if they are named steps."""
-    from p2p.cli import jobs_file, jobs_folders
+    from p2p.cli import job_overrides, jobs_file, jobs_folders
 
-    jobs = jobs_folders.send_folders(client, jobs_file.read(file), file, yes=yes)
+    if options["idempotency_key"] is not None:
+        raise Usage("--idempotency-key: cannot be combined with --file", "give each job in the file a unique-key")
+    if options["command"]:
+        raise Usage(f"--file: cannot be combined with a command ({options['command'][0]!r})")
+    resolve(client, flags, {**options, "best": options["best"] if options["from_"] else None})
+    overrides = job_overrides.Overrides(job_of(flags, []), flags, options)
+    jobs = jobs_folders.send_folders(client, jobs_file.read(file, overrides), file, yes=options["yes"])
     git_state.add_to([job.body for job in jobs])
     submission.warn_about_earlier_outputs(job.body for job in jobs)
     with terminal.progress("submitting", total=len(jobs)) as bar:
@@ -598,14 +605,6 @@ def _submit_file(client: Client, file: Path, *, yes: bool) -> tuple[list[str], A
     grid_options.print_seeds(client, (job.body for job in jobs), response["ids"])
     names = [job.body.get("name") or "" for job in jobs if job.step is not None]
     return response["ids"], response, any(job.body.get("array") or job.body.get("grid") for job in jobs), names
-
-
-def _refuse_beside_file(flags: dict[str, Any], command: list[str] | None, no_cwd: bool) -> None:
-    given = [name for name, value in flags.items() if value not in (None, [])] + (["no-cwd"] if no_cwd else [])
-    if given:
-        raise Usage(f"--{given[0]}: cannot be combined with --file", "set it for each job in the file")
-    if command:
-        raise Usage(f"--file: cannot be combined with a command ({command[0]!r})")
 
 
 def wait_for(
