@@ -117,7 +117,7 @@ def logs(
 
 
 def _or_local(flags: list[str] | None) -> list[str] | None:
-    """The flags of the node that ``p2pctl run`` has started, if that runs and the current folder has no running node."""
+    """The flags of the node that ``p2pctl run`` has started, if it runs and the current folder's node does not."""
     from p2p.cli.run import local_node
 
     if flags or not local_node.folder().exists() or is_fleet_node() or _running(_settings(None)):

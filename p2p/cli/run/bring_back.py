@@ -109,7 +109,9 @@ class Destination:
         try:
             landed = transfers.fetch(self._client, wanted._replace(owner="", may_replace=may_replace))
         except BaseException:  # an interrupted download may have placed some files
-            mine = (path for path in entries if (_stamp(into / path) or (0, 0))[1] == round((left.at or 0) * 1e3) * 10**6)
+            mine = (
+                path for path in entries if (_stamp(into / path) or (0, 0))[1] == round((left.at or 0) * 1e3) * 10**6
+            )
             self._note([path for path in mine if _stamp(into / path) != before[path]], into, is_apart=is_apart)
             raise
         self._note(entries.keys() - set(landed.differing), into, is_apart=is_apart)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import os
 import re
 import sys
 import time
@@ -15,7 +16,7 @@ import typer
 from coordination.http.connection import new_key
 from coordination.jobs import outcome
 from p2p import portable
-from p2p.cli import follow, submission, working_folder
+from p2p.cli import follow, project_file, short_help, submission, working_folder
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
 from p2p.cli.commands import submit as submitting
@@ -31,6 +32,23 @@ from p2p.files import git_state
 from p2p.files.working_dir import WorkingDir
 
 app = typer.Typer()
+_OWN_FAILURE = re.compile(r" \([^()]* is one of no_retry_exit_codes\)")  # the user has not set that field
+_Command = short_help.of(
+    {
+        "Job": ["--detach", "--attach", "--name", "--grid", "--time-limit", "--max-attempts"],
+        "Resources": ["--gpus", "--gpu-memory", "--cpus", "--memory", "--node"],
+        "Code and files": [
+            "--working-dir",
+            "--environment",
+            "--env",
+            "--input",
+            "--output",
+            "--resume-with",
+            "--continue",
+        ],
+    },
+    ["p2pctl run -- python train.py", "p2pctl run --grid lr=1e-3,1e-2 -- python train.py --lr {lr}"],
+)
 Detach = Annotated[bool, typer.Option("--detach", "-d", help="Print the job's id and return immediately.")]
 Attach = Annotated[
     str | None,
@@ -43,7 +61,9 @@ Continue = Annotated[
 ]
 
 
-def run(call: Call, detach: Detach = False, attach: Attach = None, continue_: Continue = False, **options: Any) -> Answer:
+def run(
+    call: Call, detach: Detach = False, attach: Attach = None, continue_: Continue = False, **options: Any
+) -> Answer:
     """Run a command on the cluster as if in your shell, and bring back the files that it writes.
 
     The project (the git checkout, or else the current folder) is uploaded, and its packages are installed. The job gets
@@ -80,10 +100,29 @@ def _project() -> Path:
     return top
 
 
+def _with_project_file(options: dict[str, Any]) -> dict[str, Any]:
+    """Completes the options from the nearest p2p.yaml."""
+    here = project.current_folder()
+    folders = project.folders_up(project.top_of(here), here)
+    if options["working_dir"] not in (None, defaults.OFF):
+        top = working_folder.find(options["working_dir"]).resolve()
+        folders = project.folders_up(top, here) or [top]
+    folder = next((one for one in folders if (one / project_file.NAME).exists()), folders[0])
+    from_file = project_file.flags_in(folder)
+    if from_file.get("working_dir") == str(folder / defaults.OFF):
+        from_file["working_dir"] = defaults.OFF
+    if from_file.get("command") and not options["command"] and folder != here:
+        from_file.setdefault("cwd", str(folder))  # the paths in its command are relative to it
+    if from_file:
+        say(f"options from {os.path.relpath(folder / project_file.NAME)} (flags override them)")
+    return project_file.with_flags(from_file, options)
+
+
 def _submit(call: Call, options: dict[str, Any], *, continues: bool) -> tuple[Client, Path, JsonObject]:
     """Returns the client, the top of the project, and the response to the submission."""
     if options["file"] is not None:
         raise Usage("--file: run takes one command", "put its options into p2p.yaml, or use p2pctl submit --file")
+    options = _with_project_file(options)
     flags, words = submitting.flags_of(options), options["command"] or []
     if not (words[0] if words else options["kind"]):
         raise Usage("there is no command to run", "p2pctl run -- python train.py")
@@ -101,7 +140,10 @@ def _submit(call: Call, options: dict[str, Any], *, continues: bool) -> tuple[Cl
     if uploads:
         body = _upload(client, flags, options, started, top, decisions, continues=continues)
     else:
-        flags |= {"working-dir": None, "cwd": submission.folder_of(flags["cwd"], no_cwd=options["no_cwd"], has_command=True)}
+        flags |= {
+            "working-dir": None,
+            "cwd": submission.folder_of(flags["cwd"], no_cwd=options["no_cwd"], has_command=True),
+        }
         git_state.add_to([body := submitting.job_of(flags, started)])
         _say_all(decisions)
     if not options["stdin"] and portable.has_input(sys.stdin):
@@ -177,7 +219,11 @@ def _how_to_attach(call: Call, job: int | str) -> str:
 def _with_number(id: str, number: int) -> Callable[[str], None]:
     """Prints messages with the job's number in place of its id, except in paths."""
     as_subject, as_argument = re.compile(rf"^(warning: )?{id}"), re.compile(rf"(?<= ){id}")
-    return lambda text: say(as_argument.sub(str(number), as_subject.sub(rf"\1job {number}", text)))
+
+    def tell(text: str) -> None:
+        say(_OWN_FAILURE.sub("", as_argument.sub(str(number), as_subject.sub(rf"\1job {number}", text))))
+
+    return tell
 
 
 def _register() -> None:
@@ -185,7 +231,7 @@ def _register() -> None:
     call, *options = inspect.signature(submitting.submit, eval_str=True).parameters.values()
     _, *own, _ = inspect.signature(run, eval_str=True).parameters.values()
     run.__signature__ = inspect.Signature([call, *own, *options])  # type: ignore[attr-defined]
-    command(app, "run", context_settings={"allow_interspersed_args": False})(run)
+    command(app, "run", cls=_Command, context_settings={"allow_interspersed_args": False})(run)
 
 
 _register()

@@ -14,7 +14,6 @@ from p2p.cli.run import project
 from p2p.errors import Failed
 
 OFF = "none"
-LONGEST = "30d"  # the longest time limit that a job may have
 # The program's own exit codes. 127 is named alone, so that it also matches a program that cannot be started.
 OWN_FAILURES = "1-125,127"
 # When a gang loses a host, its other members exit with 1.
@@ -37,7 +36,7 @@ def environment(flags: Flags, command: Sequence[str], top: Path, start: Path) ->
 
 def outputs(flags: Flags, top: Path, start: Path) -> str | None:
     if flags["output"]:
-        flags["output"] = [path for path in flags["output"] if path != OFF]
+        flags["output"] = None if OFF in flags["output"] else flags["output"]
         return None
     flags["output"] = ["."]
     where = "" if start == top else f" in {start.relative_to(top).as_posix()}/"
@@ -54,9 +53,6 @@ def resources(flags: Flags, client: Client) -> str | None:
         chosen.append("1 GPU (--gpus N, or 0)")
     if flags["cpus"] is None:
         chosen.append("1 CPU reserved, and all usable (--cpus N)")
-    if flags["time-limit"] is None and not flags["service"]:
-        flags["time-limit"] = LONGEST
-        chosen.append("up to 30 days (--time-limit)")
     return "; ".join(chosen)
 
 

@@ -1,4 +1,4 @@
-"""Remembers which files of a project ``p2pctl run`` has brought back, and where unfinished runs were started. Blocks."""
+"""Remembers which files of a project ``p2pctl run`` has brought back, and where its runs were started. Blocks."""
 
 from __future__ import annotations
 

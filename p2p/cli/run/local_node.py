@@ -46,7 +46,7 @@ def _is_configured(call: Call, client: Client) -> bool:
     chosen = client.connection.target
     if call.url or os.environ.get("P2P_URL") or chosen.context or chosen.token or chosen.ca:
         return True
-    inventories = (Path("config/hosts.yaml"), contexts.folder() / "hosts.yaml")
+    inventories = (Path("config/hosts.yaml"), contexts.folder() / "fleet/hosts.yaml")
     return chosen.urls != (target.LOCAL_URL,) or is_fleet_node() or any(path.exists() for path in inventories)
 
 

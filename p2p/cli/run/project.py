@@ -38,10 +38,14 @@ def is_too_wide(folder: Path) -> bool:
     return folder == folder.parent or Path.home().resolve().is_relative_to(folder)
 
 
+def folders_up(top: Path, start: Path) -> list[Path]:
+    """From `start` to `top`. Empty if `start` is outside `top`."""
+    return [folder for folder in (start, *start.parents) if folder.is_relative_to(top)]
+
+
 def environment_file(top: Path, start: Path) -> str | None:
     """The nearest environment file from `start` up to `top`, relative to `top`."""
-    folders = (folder for folder in (start, *start.parents) if folder.is_relative_to(top))
-    found = (folder / name for folder in folders for name in _candidates(folder))
+    found = (folder / name for folder in folders_up(top, start) for name in _candidates(folder))
     return next((file.relative_to(top).as_posix() for file in found if file.is_file()), None)
 
 
