@@ -5,66 +5,33 @@ A flag that is not given is left out of the request, so that the job's kind deci
 
 from __future__ import annotations
 
-import operator
 import sys
-import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from coordination.http.connection import new_key
-from p2p.cli import grid_options, submission, units
+from p2p.cli import grid_options, short_help, submission, units
 from p2p.cli.call import Answer, Call, command
 from p2p.cli.client import Client
 from p2p.cli.complete import a_file, a_group, a_job, a_kind, a_node
+from p2p.cli.flag_fields import field_of
 from p2p.cli.ids import dependency
 from p2p.cli.output import terminal
 from p2p.cli.units import listed
 from p2p.errors import CliError, Failed, Unknown, Usage
 from p2p.files import git_state
 
+if TYPE_CHECKING:
+    from p2p.files.working_dir import WorkingDir
+
 app = typer.Typer()
 NEEDS, LIFE, PLACE = "Resources and placement", "Scheduling and retries", "Environment and files"
 GRID, SERVICE = "Grids", "Services and interactive jobs"
 SIZE = "such as 16G or 500M; MiB without a unit"
 
-# A flag sets the job field of the same name, with these exceptions: flag -> (path of the field, parser of the value).
-FIELDS: dict[str, tuple[str, Callable[[Any], Any] | None]] = {
-    "param": ("params", units.scalars),
-    "grid": ("grid", grid_options.axes),
-    "grid-file": ("grid", grid_options.rows),
-    "cpus": ("requires.cpus", None),
-    "memory": ("requires.memory_mb", units.mib),
-    "disk": ("requires.disk_mb", units.mib),
-    "gpus": ("requires.gpus", None),
-    "gpu-memory": ("requires.gpu_memory_mb", units.mib),
-    "gpu-model": ("requires.gpu_model", None),
-    "gpu-share": ("requires.gpu_share", None),
-    "min-compute-capability": ("requires.min_compute_capability", None),
-    "label": ("requires.labels", units.pairs),
-    "not-label": ("requires.not_labels", units.pairs),
-    "not-node": ("requires.not_nodes", units.listed),
-    "anti-affinity": ("requires.anti_affinity", None),
-    "node": ("requires.node", None),
-    "time-limit": ("timeout_seconds", units.seconds),
-    "grace": ("grace_seconds", units.seconds),
-    "lost-after": ("lost_after_seconds", units.seconds),
-    "retry-backoff": ("retry_backoff_seconds", units.seconds),
-    "idle-timeout": ("idle_seconds", units.seconds),
-    "no-retry-on": ("no_retry_exit_codes", units.listed),
-    "depends-on": ("depends_on", units.listed),
-    "notify": ("notify", units.listed),
-    "not-before": ("not_before", lambda word: units.moment(word, time.time())),
-    "env": ("env", units.environment),
-    "secret": ("secrets", units.secrets),
-    "input": ("inputs", units.inputs),
-    "output": ("outputs", None),
-    "resume-with": ("resume_with", units.arguments),
-    "metric": ("metrics", None),
-    "no-folder": ("folder", operator.not_),
-}
 NOT_FIELDS = {  # the parameters of `submit` that set no field
     "call", "command", "wait", "within", "file", "yes", "no_cwd", "cluster", "torchrun", "nproc_per_node",
     "idempotency_key", "best",
@@ -79,7 +46,21 @@ def _switch(names: str, help: str, panel: str) -> Any:
     return typer.Option(names, help=help, rich_help_panel=panel)
 
 
-@command(app, "submit", context_settings={"allow_interspersed_args": False})
+_Command = short_help.of(
+    {
+        "Job": ["--name", "--wait", "--file", "--array", "--grid"],
+        "Resources": ["--gpus", "--gpu-memory", "--cpus", "--memory", "--nodes", "--time-limit"],
+        "Code and files": ["--working-dir", "--environment", "--env", "--input", "--output", "--resume-with"],
+        "Scheduling": ["--priority", "--max-attempts", "--depends-on"],
+    },
+    [
+        "p2pctl submit --gpus 1 --working-dir . --output out --wait -- python train.py",
+        "p2pctl submit --working-dir . --grid lr=1e-3,1e-2 -- python train.py --lr {lr}",
+    ],
+)
+
+
+@command(app, "submit", cls=_Command, context_settings={"allow_interspersed_args": False})
 def submit(
     call: Call,
     command: Annotated[
@@ -90,7 +71,7 @@ def submit(
     file: Annotated[
         Path | None,
         typer.Option(
-            "--file", metavar="FILE", help="Job file in YAML, JSON or JSON Lines, or with one command per line."
+            "--file", metavar="FILE", help="Job file: YAML, JSON, or one command per line. Other options override it."
         ),
     ] = None,
     array: Annotated[
@@ -469,12 +450,11 @@ def submit(
     """
     options = dict(locals())
     flags, seconds = flags_of(options), time_to_wait(options)
-    started = submission.under_engine(command or [], cluster=cluster, torchrun=torchrun, per_node=nproc_per_node)
     client, has_array, names = call.client(), array is not None, list[str]()
     if file is not None:
-        _refuse_beside_file({**flags, "idempotency-key": idempotency_key, "best": best}, command, no_cwd)
-        ids, response, has_array, names = _submit_file(client, file, yes=yes)
+        ids, response, has_array, names = _submit_file(client, file, flags, options)
     else:
+        started = submission.under_engine(command or [], cluster=cluster, torchrun=torchrun, per_node=nproc_per_node)
         if (not command and kind is None) or (command and not command[0]):
             raise Usage("there is no command to submit", "p2pctl submit -- python train.py")
         resolve(client, flags, options)
@@ -527,15 +507,11 @@ def time_to_wait(options: Mapping[str, Any]) -> float | None:
     return seconds
 
 
-def _field_of(flag: str) -> tuple[str, Callable[[Any], Any] | None]:
-    return FIELDS.get(flag, (flag.replace("-", "_"), None))
-
-
 def job_of(flags: Mapping[str, Any], command: Sequence[str], *, uploaded: Path | None = None) -> dict[str, Any]:
     """The body of one job. `uploaded` is its working directory, if it has one. Raises Usage naming the flag."""
     body: dict[str, Any] = {}
     for flag, given in flags.items():
-        where, read = _field_of(flag)
+        where, read = field_of(flag)
         if given is None or given == []:
             continue
         try:
@@ -560,7 +536,7 @@ def _in_flags(error: Failed, flags: Mapping[str, Any]) -> Failed:
     """The same error, naming the flag instead of the field."""
     field = error.field
     for flag in sorted(flags, key=lambda flag: flags[flag] in (None, [])):  # two flags may set the same field
-        where, _ = _field_of(flag)
+        where, _ = field_of(flag)
         if field and (field == where or field.startswith((f"{where}.", f"{where}["))):
             more = field[len(where) :].lstrip(".")
             name = f"--{flag} {more}" if more and not more.startswith("[") else f"--{flag}"
@@ -577,9 +553,10 @@ def with_folder(
     no_cwd: bool,
     yes: bool,
     earlier: Mapping[str, Any] | None = None,
+    revise: Callable[[WorkingDir], None] = lambda working: None,
 ) -> dict[str, Any]:
     """Validate the flags, upload the working directory, and return the body of the job. For a rerun, that body changes
-    the `earlier` one."""
+    the `earlier` one. `revise` may change which files are uploaded."""
     from p2p.cli import working_folder
 
     try:
@@ -587,6 +564,7 @@ def with_folder(
         place = working_folder.place_in(folder, flags["cwd"], no_cwd=no_cwd, has_command=bool(command))
         body = job_of({**flags, "cwd": place}, command, uploaded=folder)
         working = working_folder.WorkingFolder(folder)
+        revise(working)
         if place is not None and not working.has(place):
             raise Usage(f"--cwd: nothing in {place} is uploaded", "use --no-cwd to start at the top of the folder")
         if body.get("environment") and not body.get("from"):  # another job's outputs may provide the file
@@ -623,11 +601,19 @@ def submit_one(client: Client, body: dict[str, Any], flags: Mapping[str, Any], k
     return [response["id"]], response
 
 
-def _submit_file(client: Client, file: Path, *, yes: bool) -> tuple[list[str], Any, bool, list[str]]:
+def _submit_file(
+    client: Client, file: Path, flags: dict[str, Any], options: Mapping[str, Any]
+) -> tuple[list[str], Any, bool, list[str]]:
     """The ids, the response, whether one of the jobs is an array, and the jobs' names if they are named steps."""
-    from p2p.cli import jobs_file, jobs_folders
+    from p2p.cli import job_overrides, jobs_file, jobs_folders
 
-    jobs = jobs_folders.send_folders(client, jobs_file.read(file), file, yes=yes)
+    if options["idempotency_key"] is not None:
+        raise Usage("--idempotency-key: cannot be combined with --file", "give each job in the file a unique-key")
+    if options["command"]:
+        raise Usage(f"--file: cannot be combined with a command ({options['command'][0]!r})")
+    resolve(client, flags, {**options, "best": options["best"] if options["from_"] else None})
+    overrides = job_overrides.Overrides(job_of(flags, []), flags, options)
+    jobs = jobs_folders.send_folders(client, jobs_file.read(file, overrides), file, yes=options["yes"])
     git_state.add_to([job.body for job in jobs])
     submission.warn_about_earlier_outputs(job.body for job in jobs)
     with terminal.progress("submitting", total=len(jobs)) as bar:
@@ -638,14 +624,6 @@ def _submit_file(client: Client, file: Path, *, yes: bool) -> tuple[list[str], A
     grid_options.print_seeds(client, (job.body for job in jobs), response["ids"])
     names = [job.body.get("name") or "" for job in jobs if job.step is not None]
     return response["ids"], response, any(job.body.get("array") or job.body.get("grid") for job in jobs), names
-
-
-def _refuse_beside_file(flags: dict[str, Any], command: list[str] | None, no_cwd: bool) -> None:
-    given = [name for name, value in flags.items() if value not in (None, [])] + (["no-cwd"] if no_cwd else [])
-    if given:
-        raise Usage(f"--{given[0]}: cannot be combined with --file", "set it for each job in the file")
-    if command:
-        raise Usage(f"--file: cannot be combined with a command ({command[0]!r})")
 
 
 def wait_for(
