@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from typing import Annotated, Any
+from typing import Annotated, Any, get_args
 from urllib.parse import quote, urlencode
 
 import typer
@@ -13,6 +13,7 @@ from coordination.jobs import outcome
 from p2p.cli import owner_options, pages, processes
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
+from p2p.cli.commands import queue
 from p2p.cli.complete import a_group, a_job, a_kind, a_node, a_state
 from p2p.cli.ids import full_id, full_ids
 from p2p.cli.log_lines import last_lines
@@ -247,13 +248,41 @@ def _node_trouble(client: Client, record: JsonObject) -> str:
     return f"{', '.join(gone)}: unless it returns soon, the job is requeued" if gone else ""
 
 
-Reason = Annotated[str, typer.Option("--reason", metavar="TEXT", help="Reason to record in the job's history.")]
+IdsUnlessBulk = Annotated[list[str] | None, get_args(Ids)[1]]
+Reason = Annotated[
+    str | None,
+    typer.Option("--reason", metavar="TEXT", help="Reason to record in the job's history (default: operator)."),
+]
 
 
 @command(app, "cancel")
-def cancel(call: Call, ids: Ids, reason: Reason = "operator") -> Answer:
-    """Cancel jobs, arrays or array members. Running jobs get SIGTERM, then SIGKILL after the grace period."""
-    return _for_each(call, ids, "cancel", {"reason": reason})
+def cancel(
+    call: Call,
+    ids: IdsUnlessBulk = None,
+    reason: Reason = None,
+    queued: Annotated[
+        bool, typer.Option("--queued", help="Cancel all jobs that have not started, after asking for confirmation.")
+    ] = False,
+    include_running: queue.IncludeRunning = False,
+    user: User = None,
+    mine: Mine = False,
+    yes: queue.Yes = False,
+) -> Answer:
+    """Cancel jobs, arrays or array members. Running jobs get SIGTERM, then SIGKILL after the grace period.
+
+    --queued takes the place of the ids. --include-running, --user, --mine and --yes apply only to it.
+    """
+    options: JsonObject = {"include_running": include_running, "user": user, "mine": mine, "yes": yes}
+    if not queue.is_bulk("--queued", queued, ids, **options):
+        return _for_each(call, ids or [], "cancel", _because(reason))
+    if reason is not None:
+        raise Usage("--reason: cannot be combined with --queued")
+    answer: Answer = queue.clear(call, **options)
+    return answer
+
+
+def _because(reason: str | None) -> JsonObject:
+    return {"reason": "operator" if reason is None else reason}
 
 
 class _Retry(typer.core.TyperCommand):
@@ -270,20 +299,56 @@ class _Retry(typer.core.TyperCommand):
 
 
 @command(app, "retry", cls=_Retry)
-def retry(call: Call, ids: Ids) -> Answer:
+def retry(
+    call: Call,
+    ids: IdsUnlessBulk = None,
+    failed: Annotated[bool, typer.Option("--failed", help="Requeue all failed jobs, and print how many.")] = False,
+    kind: queue.Kind = None,
+    group: queue.Group = None,
+    array: queue.Array = None,
+    user: User = None,
+    mine: Mine = False,
+    max_age: queue.MaxAge = None,
+    limit: queue.Limit = None,
+) -> Answer:
     """Requeue failed or cancelled jobs with a full set of attempts. Also accepts a completed job whose outputs are
     lost.
 
     A job continues from the last saved copy of its checkpoints and declared outputs (--output), if there is one.
     Otherwise it starts from the beginning. To run a job with other options or another command, use `p2pctl rerun`.
+
+    --failed takes the place of the ids. The other options restrict which jobs it requeues.
     """
-    return _for_each(call, ids, "retry", {})
+    options: JsonObject = {"kind": kind, "group": group, "array": array, "user": user, "mine": mine}
+    options |= {"max_age": max_age, "limit": limit}
+    if not queue.is_bulk("--failed", failed, ids, **options):
+        return _for_each(call, ids or [], "retry", {})
+    answer: Answer = queue.retry_failed(call, **options)
+    return answer
 
 
 @command(app, "release")
-def release(call: Call, ids: Ids, reason: Reason = "operator") -> Answer:
+def release(
+    call: Call,
+    ids: IdsUnlessBulk = None,
+    reason: Reason = None,
+    stuck: Annotated[bool, typer.Option("--stuck", help="Requeue all jobs in progress that show no activity.")] = False,
+    threshold: Annotated[
+        float | None,
+        typer.Option(
+            "--threshold",
+            metavar="SECONDS",
+            help="With --stuck, only jobs in progress for at least this many seconds (default: 3600).",
+        ),
+    ] = None,
+) -> Answer:
     """Stop running jobs and requeue them. This does not use up an attempt."""
-    return _for_each(call, ids, "release", {"reason": reason})
+    if not queue.is_bulk("--stuck", stuck, ids, threshold=threshold):
+        return _for_each(call, ids or [], "release", _because(reason))
+    if reason is not None:
+        raise Usage("--reason: cannot be combined with --stuck")
+    answer: Answer = queue.release_stuck(call, queue.HOUR if threshold is None else threshold)
+    return answer
 
 
 def _for_each(call: Call, ids: list[str], verb: str, body: JsonObject) -> Answer:

@@ -1,4 +1,5 @@
-"""Commands for the whole queue, such as ``stats``, ``stuck``, ``failures`` and ``clear``."""
+"""Commands for the whole queue, such as ``stats``, ``stuck`` and ``failures``, and the bulk forms of ``retry``,
+``release`` and ``cancel``."""
 
 from __future__ import annotations
 
@@ -22,6 +23,39 @@ from p2p.errors import Failed, Usage
 
 app = typer.Typer()
 HOUR = 3_600.0
+
+Kind = Annotated[
+    str | None,
+    typer.Option(
+        "--kind",
+        metavar="KIND",
+        help="Only jobs of this kind (a job template in config/jobs.yaml).",
+        autocompletion=a_kind,
+    ),
+]
+Group = Annotated[
+    str | None, typer.Option("--group", metavar="GROUP", help="Only jobs of this group.", autocompletion=a_group)
+]
+Array = Annotated[str | None, typer.Option("--array", metavar="ID", help="Only members of this array.")]
+MaxAge = Annotated[
+    float | None, typer.Option("--max-age", metavar="HOURS", help="Only jobs that failed within this many hours.")
+]
+Limit = Annotated[int | None, typer.Option("--limit", metavar="N", help="Maximum number of jobs, newest first.")]
+IncludeRunning = Annotated[bool, typer.Option("--include-running", help="Also cancel jobs that are in progress.")]
+Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
+
+
+def is_bulk(flag: str, given: bool, ids: list[str] | None, **options: object) -> bool:
+    """Whether a command acts on all jobs that `flag` selects, and not on `ids`. `options` are the values of the
+    options that only the bulk form takes. Raises Usage."""
+    if given and ids:
+        raise Usage(f"{flag}: cannot be combined with ids", "nothing was changed")
+    used = [name for name, value in options.items() if value is not None and value is not False]
+    if used and not given:
+        raise Usage(f"--{used[0].replace('_', '-')}: requires {flag}", "nothing was changed")
+    if not given and not ids:
+        raise Usage("ID… is missing", f"name the jobs, or use {flag}")
+    return given
 
 
 @command(app, "stats")
@@ -79,27 +113,13 @@ def failures(
 @command(app, "retry-failed")
 def retry_failed(
     call: Call,
-    kind: Annotated[
-        str | None,
-        typer.Option(
-            "--kind",
-            metavar="KIND",
-            help="Only jobs of this kind (a job template in config/jobs.yaml).",
-            autocompletion=a_kind,
-        ),
-    ] = None,
-    group: Annotated[
-        str | None, typer.Option("--group", metavar="GROUP", help="Only jobs of this group.", autocompletion=a_group)
-    ] = None,
-    array: Annotated[str | None, typer.Option("--array", metavar="ID", help="Only members of this array.")] = None,
+    kind: Kind = None,
+    group: Group = None,
+    array: Array = None,
     user: User = None,
     mine: Mine = False,
-    max_age: Annotated[
-        float | None, typer.Option("--max-age", metavar="HOURS", help="Only jobs that failed within this many hours.")
-    ] = None,
-    limit: Annotated[
-        int | None, typer.Option("--limit", metavar="N", help="Maximum number of jobs, newest first.")
-    ] = None,
+    max_age: MaxAge = None,
+    limit: Limit = None,
 ) -> Answer:
     """Requeue failed jobs with a full set of attempts, and print how many were requeued."""
     client = call.client()
@@ -153,13 +173,7 @@ def clear_inactive_workers(
 
 @command(app, "clear")
 def clear(
-    call: Call,
-    include_running: Annotated[
-        bool, typer.Option("--include-running", help="Also cancel jobs that are in progress.")
-    ] = False,
-    user: User = None,
-    mine: Mine = False,
-    yes: Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")] = False,
+    call: Call, include_running: IncludeRunning = False, user: User = None, mine: Mine = False, yes: Yes = False
 ) -> Answer:
     """Cancel all jobs that have not started, after asking for confirmation."""
     client, owner = call.client(), owner_options.as_fields(user, mine)
