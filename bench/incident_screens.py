@@ -30,8 +30,8 @@ STATUS, DASHBOARD, ALERT = SCREENS = ("status", "dashboard", "alert")
 PROGRAMS = ("p2pctl", "ssh", "sudo", "kill", "timedatectl", "systemctl", "scripts/start", "cd")
 # Read-only commands. `alerts`, `nodes` and similar groups are read-only unless a subcommand follows.
 ONLY_SHOW = re.compile(
-    r"p2pctl (status|why|doctor|jobs?|logs|failures|stuck|events|top|gpus|stats|workers|leader"
-    r"|(alerts|nodes|voters|daemons|files|schedules)( list)?( -\S+)*$)\b"
+    r"p2pctl ((jobs|nodes|cluster) )?(status|why|doctor|job|jobs(?! [a-z])|logs|failures|stuck|events|top|gpus|stats"
+    r"|workers|leader|(alerts|nodes|voters|daemons|files|schedules)( list)?( -\S+)*$)\b"
 )
 # Up to a semicolon or the end of the sentence (`coordination.wording`).
 _COMMAND = re.compile(rf"(?:^|[:`(] ?)((?:{'|'.join(map(re.escape, PROGRAMS))}) [^`;]+?)(?=[`;]|\)?\.?$|\. [A-Z])")

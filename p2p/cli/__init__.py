@@ -5,5 +5,5 @@ and `call` (shared options). `commands` and `slurm` define the commands, `output
 sends the HTTP requests.
 
 To add a command, decorate a function that takes a `Call` with `@command`, in a module that has an ``app``, and add an
-entry to `app.COMMANDS`.
+entry to the table in `app`, under a noun.
 """

@@ -31,9 +31,9 @@ _LISTINGS = {
     "/jobs": "jobs",
     "/files": "files",
     "/nodes": "nodes",
-    "/schedules": "schedules list",
-    "/daemons": "daemons",
-    "/users": "users",
+    "/schedules": "jobs schedules list",
+    "/daemons": "nodes daemons",
+    "/users": "cluster users",
 }
 _FULL = "wait a moment and try again; p2pctl stats shows how full the queue is"
 _HINTS = {
@@ -235,8 +235,6 @@ def _where_to_look(path: str) -> str:
     """The commands that show whether a write took effect."""
     if path.startswith(("/admin/", "/peer/")):
         return "p2pctl voters list, p2pctl leader"
-    return (
-        f"p2pctl {path.split('/')[1]}"
-        if path.startswith(("/nodes", "/files", "/users"))
-        else "p2pctl jobs, p2pctl stats"
-    )
+    if path.startswith("/users"):
+        return "p2pctl users"
+    return f"p2pctl {path.split('/')[1]}" if path.startswith(("/nodes", "/files")) else "p2pctl jobs, p2pctl stats"

@@ -1,7 +1,7 @@
-"""A typer group that imports a command's module only when the command runs.
+"""Typer groups that import a command's module only when the command runs.
 
 This keeps ``p2pctl status`` from importing YAML, asyncssh or SQLite. ``p2pctl --help`` is built from the table in
-`p2p.cli.app` alone.
+`p2p.cli.app` alone. A command that is listed under a noun (``p2pctl nodes drain``) also runs without the noun.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import difflib
 import importlib
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Literal
 
@@ -18,18 +18,29 @@ import typer.core
 import typer.main
 
 from p2p import portable
+from p2p.cli import short_help
+from p2p.cli.call import SHARED
 from p2p.cli.param_types import make_light
 from p2p.errors import CliError, Usage
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Place:
-    """Where a command is defined: in the ``app`` of `module`, under its own name. With `whole`, that app is a command
-    group (``p2pctl fleet up``). `needs` names the operating systems that the command is limited to."""
+    """Where a command is defined and where it is listed.
 
-    module: str
-    panel: str
-    help: str
+    The command is in the ``app`` of `module`, under its own name. With `whole`, that app is a command group
+    (``p2pctl fleet up``). A noun that only groups other commands has no module. `needs` names the operating systems
+    that the command is limited to.
+
+    The command is listed under the heading `panel`, in the help of the noun `under` or else of ``p2pctl``. A command
+    that became a flag of another one is not listed, and `now` is its listed spelling.
+    """
+
+    module: str = ""
+    help: str = ""
+    panel: str = ""
+    under: str = ""
+    now: str = ""
     whole: bool = False
     needs: Literal["", "Linux", "Linux or macOS"] = ""
 
@@ -37,7 +48,13 @@ class Place:
     def is_available(self) -> bool:
         return portable.LINUX or not self.needs or (self.needs != "Linux" and not portable.WINDOWS)
 
+    def spelling(self, name: str) -> str:
+        """The words after ``p2pctl`` that help, messages and docs use for the command."""
+        return self.now or f"{self.under} {name}".lstrip()
+
     def load(self, name: str) -> Any:
+        if not self.module:
+            return typer.core.TyperGroup(name=name, help=self.help)
         group = built(importlib.import_module(self.module).app)
         if self.whole:
             group.name = name
@@ -47,34 +64,63 @@ class Place:
 
 def built(app: typer.Typer) -> Any:
     """Build the click commands of an app. Help uses rich on a terminal, and plain text, twice as fast, in a pipe."""
-    app.rich_markup_mode = "rich" if sys.stdout.isatty() else None
+    app.rich_markup_mode = _markup_mode()
     return make_light(typer.main.get_group(app))
 
 
-class LazyGroup(typer.core.TyperGroup):
-    """Looks up commands in `places`, which `group_of` sets in a subclass."""
+def _markup_mode() -> Literal["rich"] | None:
+    return "rich" if sys.stdout.isatty() else None
+
+
+def older_spellings(places: Mapping[str, Place]) -> dict[str, str]:
+    """The listed spelling of each command that also runs under an unlisted name."""
+    return {name: place.spelling(name) for name, place in sorted(places.items()) if place.spelling(name) != name}
+
+
+def walk(group: Any, context: Any) -> Iterator[tuple[Any, Any]]:
+    """Load every listed command below `group`, and yield it with its context."""
+    for name in group.list_commands(context):
+        command = group.get_command(context, name)
+        if not command.hidden:
+            inner = command.context_class(command, info_name=name, parent=context)
+            yield command, inner
+            if hasattr(command, "list_commands"):  # the class is unreliable, because some typer versions bundle click
+                yield from walk(command, inner)
+
+
+class _Lazy(typer.core.TyperGroup):
+    """A group with the commands of `places` that are listed under `noun`, beside those that it was given."""
 
     places: Mapping[str, Place] = {}
-
-    def __init__(self, **attributes: Any) -> None:
-        super().__init__(**attributes)
-        self._listing = False
+    noun = ""
+    _listing = False
 
     def list_commands(self, ctx: Any) -> list[str]:
-        return list(self.places)
+        return [*self.commands, *(name for name, one in self.places.items() if one.under == self.noun and not one.now)]
 
     def get_command(self, ctx: Any, cmd_name: str) -> Any:
-        place = self.places.get(cmd_name)
+        place = self._place(cmd_name)
         if place is None:
-            return None
+            return self.commands.get(cmd_name)
         if self._listing or not place.is_available:
             return typer.core.TyperCommand(name=cmd_name, help=place.help, rich_help_panel=place.panel)
-        return place.load(cmd_name)
+        command = place.load(cmd_name)
+        is_noun = any(one.under == cmd_name for one in self.places.values())
+        return make_light(_Noun(command, self.places)) if is_noun else command
+
+    def _place(self, name: str) -> Place | None:
+        place = self.places.get(name)
+        return place if place is not None and self.noun in ("", place.under) else None
 
     def format_commands(self, ctx: Any, formatter: Any) -> None:
-        for panel in dict.fromkeys(place.panel for place in self.places.values()):
+        panels: dict[str, list[tuple[str, str]]] = {}
+        for name in self.list_commands(ctx):
+            place = self._place(name)
+            row = (name, place.help if place else _summary(self.commands[name]))
+            panels.setdefault(place.panel if place else "Commands", []).append(row)
+        for panel, rows in panels.items():
             with formatter.section(panel):
-                formatter.write_dl([(name, place.help) for name, place in self.places.items() if place.panel == panel])
+                formatter.write_dl(rows)
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
         self._listing = True
@@ -91,14 +137,89 @@ class LazyGroup(typer.core.TyperGroup):
             self._listing = False
 
     def resolve_command(self, ctx: Any, args: list[str]) -> Any:
-        if not ctx.resilient_parsing and args and args[0] not in self.places and not args[0].startswith("-"):
-            near = difflib.get_close_matches(args[0], self.places, 1)
-            guess = f"; did you mean {near[0]!r}?" if near else ""
-            raise Usage(f"there is no command {args[0][:40]!r}{guess}", "list the commands with p2pctl --help")
-        if not ctx.resilient_parsing and args and (place := self.places.get(args[0])) and not place.is_available:
-            raise CliError(f"{args[0]} needs {place.needs}; run it on one of the cluster's machines")
+        if not ctx.resilient_parsing and args and not args[0].startswith("-"):
+            name, place = f"{self.noun} {args[0]}".lstrip(), self._place(args[0])
+            if place is None and args[0] not in self.commands:
+                hint = f"list the commands with {ctx.command_path} --help"
+                raise Usage(f"there is no command {name[:40]!r}{self._guess(args[0])}", hint)
+            if place is not None and not place.is_available:
+                raise CliError(f"{name} needs {place.needs}; run it on one of the cluster's machines")
         return super().resolve_command(ctx, args)
 
+    def _guess(self, word: str) -> str:
+        """Suggests the listed spelling of the most similar command, under whichever noun it is."""
+        spellings = {name: place.spelling(name) for name, place in self.places.items() if name != self.noun}
+        spellings |= {name: f"{self.noun} {name}" for name in self.commands}
+        near = difflib.get_close_matches(word, spellings, 1)
+        return f"; did you mean {spellings[near[0]]!r}?" if near else ""
 
-def group_of(places: Mapping[str, Place]) -> type[LazyGroup]:
-    return type("Commands", (LazyGroup,), {"places": places})
+
+class _Noun(_Lazy):
+    """A command or group, such as ``jobs``, extended by the commands that are listed under it."""
+
+    def __init__(self, base: Any, places: Mapping[str, Place]) -> None:
+        has_action = getattr(base, "invoke_without_command", True)
+        super().__init__(
+            name=base.name,
+            help=base.help,
+            params=base.params,
+            callback=base.callback,
+            commands=getattr(base, "commands", {}),
+            invoke_without_command=has_action,
+            subcommand_metavar="[COMMAND …]" if has_action else "COMMAND …",
+            rich_markup_mode=_markup_mode(),
+        )
+        self.noun, self.places = base.name, places
+
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        """Rejects the default action's options before a command, which would ignore them: ``jobs --mine rm``."""
+        found = super().resolve_command(ctx, args)
+        for param in () if ctx.resilient_parsing else self.params:
+            if param.name not in SHARED and ctx.get_parameter_source(param.name).name == "COMMANDLINE":
+                hint = f"give the options of {args[0]} after its name"
+                raise Usage(f"{param.opts[0]}: cannot come before {args[0]}", hint)
+        return found
+
+
+class Root(_Lazy):
+    """``p2pctl`` itself, which runs every command of `places` but lists only a few. `group_of` sets them."""
+
+    def __init__(self, **attributes: Any) -> None:
+        super().__init__(**attributes)
+        self.params.append(short_help.help_all_option("Show all commands, options and exit codes, and exit."))
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        short_help.write_head(self, ctx, formatter)
+        if short_help.wants_all(ctx):
+            self._format_all(ctx, formatter)
+            return
+        self.format_commands(ctx, formatter)
+        formatter.write("\nFor a command's options and subcommands: p2pctl COMMAND --help\n")
+        formatter.write("For all commands, global options and exit codes: p2pctl --help-all\n")
+
+    def _format_all(self, ctx: Any, formatter: Any) -> None:
+        sections = {
+            "Commands": [(inner.command_path.partition(" ")[2], _summary(one)) for one, inner in walk(self, ctx)],
+            "Global options": [param.get_help_record(ctx) for param in self.get_params(ctx)],
+            "Older spellings, which still work": list(older_spellings(self.places).items()),
+        }
+        for heading, rows in sections.items():
+            with formatter.section(heading):
+                formatter.write_dl(rows)
+        self.format_epilog(ctx, formatter)
+
+    def shell_complete(self, ctx: Any, incomplete: str) -> Any:
+        """Offers an unlisted name only if no listed one begins with `incomplete`."""
+        if found := super().shell_complete(ctx, incomplete):
+            return found
+        unlisted = {name: Place(help=place.help) for name, place in self.places.items()}
+        every = type("Unlisted", (_Lazy,), {"places": unlisted})(name=self.name)
+        return every.shell_complete(every.context_class(every), incomplete)
+
+
+def _summary(command: Any) -> str:
+    return short_help.first_sentence(command.help or "")
+
+
+def group_of(places: Mapping[str, Place]) -> type[Root]:
+    return type("Commands", (Root,), {"places": places})

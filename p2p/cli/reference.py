@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import sys
-from collections.abc import Iterator
 from typing import Any
 
 HEAD = """# p2pctl
@@ -14,18 +13,20 @@ HEAD = """# p2pctl
 """
 _TYPE = re.compile(r" <[a-z][^>]*>$")  # click's type of a parameter; redundant beside the metavar
 SHARED = "These options may come before or after the name of the command.\n"
+OLDER = "These spellings from earlier releases keep working, with the same options and output.\n"
 
 
 def page() -> str:
     """The whole page, as Markdown."""
     from typer.main import get_command
 
-    from p2p.cli.app import app
+    from p2p.cli.app import COMMANDS, app
+    from p2p.cli.lazy import older_spellings, walk
 
     top: Any = get_command(app)
     context = top.context_class(top, info_name="p2pctl")
     shared = {option.name for option in top.params}
-    commands = list(_walk(top, context))
+    commands = list(walk(top, context))
     lines = [
         HEAD,
         "| command | description |\n|---|---|",
@@ -39,7 +40,9 @@ def page() -> str:
         if not _is_group(command):
             lines += [f"```text\n{_usage(command, inner)}\n```\n"]
         lines += _options(command, inner, shared)
-    return "\n".join(lines)
+    lines += ["## Older spellings\n", OLDER, "| older spelling | listed spelling |\n|---|---|"]
+    lines += [f"| `p2pctl {old}` | `p2pctl {new}` |" for old, new in older_spellings(COMMANDS).items()]
+    return "\n".join([*lines, ""])
 
 
 def _summary_row(command: Any, context: Any) -> str:
@@ -53,17 +56,6 @@ def _is_group(command: Any) -> bool:
     return hasattr(command, "list_commands")
 
 
-def _walk(group: Any, context: Any) -> Iterator[tuple[Any, Any]]:
-    for name in group.list_commands(context):
-        command = group.get_command(context, name)
-        if command is None or command.hidden:
-            continue
-        inner = command.context_class(command, info_name=name, parent=context)
-        yield command, inner
-        if _is_group(command):
-            yield from _walk(command, inner)
-
-
 def _usage(command: Any, context: Any) -> str:
     return " ".join([context.command_path, *command.collect_usage_pieces(context)])
 
@@ -71,7 +63,7 @@ def _usage(command: Any, context: Any) -> str:
 def _options(command: Any, context: Any, but: set[str]) -> list[str]:
     rows = []
     for option in command.get_params(context):
-        if getattr(option, "hidden", False) or option.name in {"help", *but}:
+        if getattr(option, "hidden", False) or option.name in {"help", "help_all", *but}:
             continue
         record = option.get_help_record(context)
         if record is not None:

@@ -15,7 +15,6 @@ import typer.core
 import typer.main
 
 MAX_OPTIONS = 20
-WIDTH = 120  # click's own limit of 80 columns would wrap most rows in a wide window
 _SENTENCE_END = re.compile(r"(?<=\.) (?=[A-Z])")
 
 
@@ -28,7 +27,6 @@ class ShortHelp(typer.core.TyperCommand):
     def __init__(self, *args: Any, **attributes: Any) -> None:
         super().__init__(*args, **attributes)
         self.params.append(help_all_option("Show all options and exit."))
-        self.context_settings = {"max_content_width": WIDTH, **self.context_settings}
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
         if wants_all(ctx):
@@ -75,6 +73,10 @@ def write_head(command: Any, ctx: Any, formatter: Any) -> None:
         formatter.write_text((command.help or "").partition("\n\n")[0])
 
 
+def first_sentence(text: str) -> str:
+    return _SENTENCE_END.split(" ".join(text.partition("\n\n")[0].split()))[0]
+
+
 def _show_all(ctx: typer.Context, wanted: bool) -> None:
     if wanted and not ctx.resilient_parsing:
         ctx.meta[__name__] = True
@@ -85,4 +87,4 @@ def _show_all(ctx: typer.Context, wanted: bool) -> None:
 def _row(option: Any) -> tuple[str, str]:
     names = ", ".join(sorted([*option.opts, *option.secondary_opts], key=lambda name: name.startswith("--")))
     value = "" if option.is_flag else f" {option.metavar or 'VALUE'}"
-    return names + value, _SENTENCE_END.split(option.help or "")[0]
+    return names + value, first_sentence(option.help or "")

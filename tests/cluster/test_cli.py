@@ -221,9 +221,9 @@ def test_usage_error_is_exit_code_2(words: list[str]) -> None:
 
 
 def test_help_lists_the_exit_codes() -> None:
-    said = p2pctl("--help")
+    said = p2pctl("--help-all")
     assert said.code == DONE
-    assert "exit codes" in said.out
+    assert "Common exit codes" in said.out
 
 
 def test_the_token_comes_from_a_file_or_the_environment(tmp_path: Path) -> None:

@@ -300,7 +300,7 @@ def test_the_token_is_in_no_process_list_and_in_no_message(tmp_path: Path) -> No
     ("words", "says"),
     [
         ([], "missing command"),
-        (["lead"], "there is no command 'lead'; did you mean 'leader'?"),
+        (["lead"], "there is no command 'lead'; did you mean 'cluster leader'?"),
         (["voters", "lst"], "lst"),
         (["job"], "ID is missing"),
         (["jobs", "--limit", "x"], "--limit: must be a whole number, not 'x'"),

@@ -207,7 +207,9 @@ def test_completion_offers_commands_flags_and_values_from_the_node(idle_node: No
         assert said.err == ""
         return said.out.split()
 
-    assert offered("ret") == ["retry", "retry-failed"]
+    assert offered("ret") == ["retry"]
+    assert offered("nodes", "un") == ["undrain", "uncordon"]
+    assert offered("nodes", "drain", "n") == ["n1"]
     assert offered("job", job[:-3]) == [job]
     array = p2pctl("submit", "--array", "1-3", "--", "true", via=idle_node).out.split()[0]
     assert offered("job", array[:-3]) == [array]

@@ -184,7 +184,7 @@ def test_dask_dashboard_is_reachable_through_another_node(node: NodeProcess) -> 
         command=["p2p-engine", "dask", "--", *command], requires={"cpus": 1, "memory_mb": 1000, "node": "n2"}
     )
     with begin("logs", "-f", "--stream", "stderr", job, via=node) as log:
-        order = re.search(rb"p2pctl (port-forward .*)", next(line for line in log.stderr if b"dashboard" in line))
+        order = re.search(rb"p2pctl (.*port-forward .*)", next(line for line in log.stderr if b"dashboard" in line))
         log.terminate()
     with begin(*order[1].decode().split(), via=node) as forward:
         try:

@@ -98,11 +98,10 @@ client.fetch(job, "../out")
 def test_every_command_loads_or_reports_that_it_needs_linux(laptop: Laptop) -> None:
     from p2p.cli.app import COMMANDS
 
-    slurm, fleet = (["slurm"], ["fleet"]) if laptop.platform == "win32" else ([], [])
-    unavailable = [*slurm, "node", *fleet, "recover", "restore"]
+    unavailable = ["node", *(["fleet"] if laptop.platform == "win32" else []), "restore", "recover"]
     done = laptop.p2pctl(*([name, "--help"] for name in COMMANDS), exit_code=1)
     assert [line.split()[1] for line in done.stderr.splitlines()] == unavailable
-    assert done.stderr.splitlines()[len(slurm)].startswith("p2pctl: node needs Linux; ")
+    assert done.stderr.splitlines()[0].startswith("p2pctl: node needs Linux; ")
 
 
 def test_cluster_is_inspected(laptop: Laptop) -> None:

@@ -53,11 +53,11 @@ def test_help_is_printed_to_a_pipe() -> None:
 @pytest.mark.system
 def test_help_is_rendered_on_a_terminal(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
-    for words in ([], *([name] for name in COMMANDS)):
-        code = main([*words, "--help"])
+    for name in COMMANDS:
+        code = main([name, "--help-all" if name in ("run", "submit") else "--help"])
         told = capsys.readouterr()
-        assert (code, told.err) == (0, ""), words
-        assert "╭" in told.out, (words, "rich draws it")
+        assert (code, told.err) == (0, ""), name
+        assert "╭" in told.out, (name, "rich draws it")
 
 
 @pytest.mark.parametrize(

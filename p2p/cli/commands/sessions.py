@@ -142,9 +142,8 @@ def lifetime(record: JsonObject) -> str:
 
 def left_running(record: JsonObject, command: str) -> str:
     id = record["id"]
-    return (
-        f"{id} keeps running and {lifetime(record)}. To return: p2pctl {command} {id}. To stop it: p2pctl cancel {id}"
-    )
+    ways = f"To return: p2pctl jobs {command} {id}. To stop it: p2pctl cancel {id}"
+    return f"{id} keeps running and {lifetime(record)}. {ways}"
 
 
 def attach(client: Client, id: str, *, is_new: bool) -> int:

@@ -134,7 +134,7 @@ def _nobody_asks(c: ClusterFacts) -> bool:
 
 
 def _unmark(m: Member) -> str:
-    return f"p2pctl {'undrain' if m.draining else 'uncordon'} {m.node}, when it is ready for jobs"
+    return f"p2pctl nodes {'undrain' if m.draining else 'uncordon'} {m.node}, when it is ready for jobs"
 
 
 def gpus(c: ClusterFacts) -> list[Finding]:

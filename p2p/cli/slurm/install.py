@@ -11,12 +11,13 @@ from typing import Annotated
 
 import typer
 
+from p2p import portable
 from p2p.cli.call import Answer, Call, command
 from p2p.errors import CliError
 from p2p.slurm.spec import PROGRAMS
 from p2p.startup.import_path import isolated_command
 
-app = typer.Typer(help="Install sbatch and the other Slurm commands as programs.")
+app = typer.Typer(help="Use sbatch and the other Slurm commands, or install them as programs.")
 HEADER = b"#!/bin/sh\n# Written by `p2pctl slurm install`, which may replace this file.\n"
 
 
@@ -30,6 +31,8 @@ def install(
     Each program runs the p2pctl command of the same name with this installation's Python. If the directory has another
     file with one of these names, nothing is written.
     """
+    if portable.WINDOWS:
+        raise CliError("slurm install needs Linux or macOS; run it on one of the cluster's machines")
     try:
         folder = folder.expanduser().resolve()
         if foreign := [name for name in PROGRAMS if _is_foreign(folder / name)]:

@@ -4,40 +4,25 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
 from p2p.cli.app import COMMANDS, app
 from p2p.cli.call import SHARED
-from p2p.cli.lazy import built
+from p2p.cli.lazy import built, walk
 from tests.support.nodes import ROOT
 from tests.support.patience import HUNG
 
 HEAVY = ("pydantic", "aiohttp", "apsw", "yaml", "asyncssh", "asyncio", "rich", "config.settings", "coordination.queue")
 
-
-def commands(group: Any, path: str = "p2pctl") -> Iterator[tuple[str, Any]]:
-    for name in group.list_commands(None):
-        command = group.get_command(None, name)
-        yield f"{path} {name}", command
-        if hasattr(command, "list_commands"):
-            yield from ((where, one) for where, one in _below(command, f"{path} {name}"))
-
-
-def _below(group: Any, path: str) -> Iterator[tuple[str, Any]]:
-    for name, command in group.commands.items():
-        yield f"{path} {name}", command
-
-
-ALL = dict(commands(built(app)))
+TOP: Any = built(app)
+ALL = {context.command_path: one for one, context in walk(TOP, TOP.context_class(TOP, info_name="p2pctl"))}
 
 
 def test_command_table_matches_the_commands() -> None:
-    assert set(COMMANDS) == {path.split()[1] for path in ALL}
-    for name in COMMANDS:
-        assert ALL[f"p2pctl {name}"].name == name
+    for name, place in COMMANDS.items():
+        assert place.now or ALL[f"p2pctl {place.spelling(name)}"].name == name
 
 
 @pytest.mark.parametrize("path", ALL)
@@ -56,8 +41,8 @@ def test_every_help_is_a_full_sentence(path: str) -> None:
 def test_every_command_takes_the_shared_flags(path: str) -> None:
     names = {param.name for param in ALL[path].params}
     assert "as_json" in names or hasattr(ALL[path], "list_commands")
-    local = ("recover", "restore", "completion", "node", "logout", "context", "slurm")
-    if path.split()[1] not in local and not hasattr(ALL[path], "list_commands"):
+    local = {"recover", "restore", "completion", "node", "logout", "context", "install"}
+    if local.isdisjoint(path.split()) and not hasattr(ALL[path], "list_commands"):
         assert set(SHARED) <= names
 
 

@@ -816,7 +816,7 @@ def test_every_command_that_a_fix_names_exists() -> None:
     named: set[str] = set()
     for source in SOURCES:
         code = "".join(re.findall(r'"[^"\n]*"', source.read_text(encoding="utf-8")))
-        named |= set(re.findall(r"p2pctl ([a-z][a-z-]+)", code))
+        named |= set(re.findall(r"p2pctl (?:(?:cluster|jobs|nodes) (?=[a-z]))?([a-z][a-z-]+)", code))
     assert {"voters", "doctor"} <= named
     assert named <= set(COMMANDS), named - set(COMMANDS)
 
