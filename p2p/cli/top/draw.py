@@ -344,7 +344,7 @@ def header(view: View, state: State, width: int, now: float, style: Style, most:
 
 def _title(view: View, state: State, width: int, now: float) -> Text:
     found = state.picture
-    left = " p2pctl top"
+    left = " p2pctl"
     if found is not None:
         leads = f"{found.leader} leads term {found.term}" if found.leader else f"NO LEADER (term {found.term})"
         alive = sum(row.state == "alive" for row in found.nodes)
