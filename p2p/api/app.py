@@ -20,6 +20,7 @@ from p2p.api.routes import (
     costs,
     curves,
     description,
+    directory,
     disk,
     downloads,
     enter,
@@ -172,7 +173,7 @@ async def _compressed(request: web.Request, response: web.StreamResponse) -> web
 def routes() -> list[web.RouteDef]:
     parts = (
         node, history, gpus, gpu_times, costs, events, jobs, curves, reports, logs, processes, ports, stacks, outputs,
-        files, graph, signals, enter, retention, removal, cluster_token, authority, pool_join,
+        directory, files, graph, signals, enter, retention, removal, cluster_token, authority, pool_join,
         worker, queue, alerts, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
         results, job_space, audit, quotas, pools, users, invites, specs, notifications, services, dashboard,
     )  # fmt: skip

@@ -6,8 +6,10 @@ import functools
 import os
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any
+from urllib.parse import quote
 
 from config import secret_names
 from config.documents import Unreadable, decode
@@ -15,7 +17,7 @@ from p2p import portable
 from p2p.cli.client import Client
 from p2p.cli.output import terminal
 from p2p.engines import exposure
-from p2p.errors import Failed, Usage
+from p2p.errors import CliError, Failed, Usage
 
 MAX_STDIN_BYTES = 256 << 10
 MOST_REUSED = 20  # jobs that are reported individually
@@ -110,6 +112,17 @@ def warn_about_earlier_outputs(jobs: Iterable[Mapping[str, Any]]) -> None:
 
         if warning := earlier_outputs.on_host(jobs):
             terminal.err(terminal.plain(f"p2pctl: {warning}"))
+
+
+def warn_about_missing_folder(client: Client, jobs: Iterable[Mapping[str, Any]]) -> None:
+    """Checks the first job that starts in a directory of the host. A job that starts later is skipped, because its
+    directory may exist by then."""
+    folders = (job.get("cwd") for job in jobs if not any(map(job.get, ("depends_on", "from", "not_before", "image"))))
+    if folder := next((one for one in folders if isinstance(one, str) and one[:1] == "/" and "{" not in one), None):
+        with suppress(CliError):  # an older node cannot tell
+            if client.get(f"/directory?path={quote(os.fsencode(folder))}").get("exists") is False:
+                fix = "upload it with --working-dir . or `p2pctl run`, or start elsewhere with --cwd DIR or --no-cwd"
+                terminal.err(terminal.plain(f"p2pctl: warning: the job starts in {folder}, which no node has; {fix}"))
 
 
 def warn_about_open_ports(jobs: Iterable[Mapping[str, Any]]) -> None:

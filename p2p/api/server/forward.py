@@ -72,6 +72,7 @@ _LOCAL_PREFIXES = (
     "/admin/election",
     "/clean",
     "/daemons",
+    "/directory",
     "/enter/",
     "/events",
     "/gpus",

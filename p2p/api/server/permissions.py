@@ -54,6 +54,7 @@ ROLES: dict[str, Permission] = {
     "GET /dashboard": OPEN,
     "GET /dashboard/{asset}": OPEN,
     "POST /delete-job-files": MEMBER,
+    "GET /directory": MEMBER,
     "GET /enter/{node}/{job}/{attempt}/{program}": MEMBER,
     "GET /events": VIEWER,
     "GET /file-usage": VIEWER,

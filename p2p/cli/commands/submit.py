@@ -594,6 +594,7 @@ def submit_one(client: Client, body: dict[str, Any], flags: Mapping[str, Any], k
         raise
     except Failed as error:
         raise _in_flags(error, flags) from None
+    submission.warn_about_missing_folder(client, [body])
     submission.warn_about_open_ports([body])
     submission.hint_at_secrets([body])
     grid_options.print_seeds(client, [body], [response["id"]])
@@ -619,6 +620,7 @@ def _submit_file(
     with terminal.progress("submitting", total=len(jobs)) as bar:
         response = jobs_file.submit(client, jobs, file, bar.done)
     jobs.sort(key=lambda job: job.step or 0)
+    submission.warn_about_missing_folder(client, (job.body for job in jobs))
     submission.warn_about_open_ports(job.body for job in jobs)
     submission.hint_at_secrets((job.body for job in jobs), in_file=True)
     grid_options.print_seeds(client, (job.body for job in jobs), response["ids"])
