@@ -16,6 +16,7 @@ nav:
   - Home: index.md
   - Tutorial: tutorial.md
   - Running jobs:
+      - Run a command: how-to/run.md
       - Jobs: jobs.md
       - Scheduling: placement.md
       - Security: security.md

@@ -18,7 +18,7 @@ from pathlib import Path
 
 from coordination.job_warnings import first_of
 from coordination.wording import files_of, size_of
-from p2p.cli import transfers
+from p2p.cli import job_specs, transfers
 from p2p.cli.call import JsonObject
 from p2p.cli.client import Client
 from p2p.cli.job_numbers import array_number_of
@@ -51,7 +51,7 @@ class Destination:
 
     def __init__(self, client: Client, top: Path, job: JsonObject, say: Callable[[str], None]) -> None:
         self._client, self._job, self._say, self._ledger = client, job, say, Ledger(top)
-        cwd = job.get("cwd") or ""
+        cwd = (job_specs.read(client, job["id"]).body if "counts" in job else job).get("cwd") or ""
         self._place = cwd if job.get("working_dir") and "{" not in cwd else ""
         self._number = str(array_number_of(job))
         self.start = top / self._place
@@ -62,7 +62,7 @@ class Destination:
         left = left_by(record, self.start, Choice())
         if left is None or not self._job.get("output_paths"):
             return
-        changed = self._changed(left)
+        changed = self._changed(left, record.get("cwd") or "")
         with self._ledger.updated():
             if "." in record["id"]:
                 self._land(left, changed, self.own_folder / record["id"].partition(".")[2])
@@ -109,10 +109,8 @@ class Destination:
         try:
             landed = transfers.fetch(self._client, wanted._replace(owner="", may_replace=may_replace))
         except BaseException:  # an interrupted download may have placed some files
-            mine = (
-                path for path in entries if (_stamp(into / path) or (0, 0))[1] == round((left.at or 0) * 1e3) * 10**6
-            )
-            self._note([path for path in mine if _stamp(into / path) != before[path]], into, is_apart=is_apart)
+            new = (path for path in entries if _stamp(into / path) != before[path])
+            self._note([path for path in new if _has_content(into / path, entries[path])], into, is_apart=is_apart)
             raise
         self._note(entries.keys() - set(landed.differing), into, is_apart=is_apart)
         if landed.conflicts:
@@ -140,12 +138,12 @@ class Destination:
             elif stamp is not None and path in files:
                 files[path] = files[path]._replace(size=stamp[0], mtime_ns=stamp[1], job=self._number)
 
-    def _changed(self, left: Left) -> dict[str, Entry]:
-        """The files and links that are not as they were uploaded."""
+    def _changed(self, left: Left, place: str) -> dict[str, Entry]:
+        """The files and links that are not as they were uploaded. `place` is where the job started."""
         found = {}
         for part in left.parts:
             for path, entry in self._entries(part.root).items():
-                old = self._uploaded.get(self._whole(path))
+                old = self._uploaded.get(posixpath.join(place, path))
                 if not stat.S_ISDIR(entry.mode) and (old is None or old.content != entry.content):
                     found[path] = entry
         return found

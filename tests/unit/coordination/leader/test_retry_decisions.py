@@ -188,3 +188,12 @@ async def test_no_retry_exit_codes_match_signals_by_their_shell_codes(
 async def test_no_retry_range_starting_below_the_signal_codes_matches_no_signal(leader: LeaderWithWorkers) -> None:
     leader.submit("a", no_retry="1-255")
     assert (await fail(leader, "a", "n1", exit_code=-11))["state"] == "pending"
+
+
+@pytest.mark.parametrize(("codes", "state"), [("1-125,127", "failed"), ("1-255", "pending")])
+async def test_missing_program_is_final_if_127_is_listed_alone(
+    leader: LeaderWithWorkers, codes: str, state: str
+) -> None:
+    leader.submit("a", no_retry=codes)
+    record = await fail(leader, "a", "n1", error=PROGRAM, exit_code=127, cause="spawn_failed")
+    assert record["state"] == state
