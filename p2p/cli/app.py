@@ -35,6 +35,7 @@ def _slurm(module: str, help: str, **more: Any) -> Place:
 # p2pctl itself lists at most 20. The table is keyed by the bare names, so those must be unique.
 _LISTED: dict[tuple[str, str], dict[str, Place]] = {
     ("", "Run jobs"): {
+        "run": Place(module="p2p.cli.run.command", help="Run a command on the best machine, and bring back its files."),
         "submit": _in("submit", "Submit a job, a job array or a file of jobs."),
         "cancel": _in("jobs", "Cancel jobs, or with --queued all that have not started."),
         "retry": _in("jobs", "Requeue failed or cancelled jobs, or with --failed in bulk."),
