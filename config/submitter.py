@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from urllib.parse import quote, unquote
 
 HEADER = "P2P-User"
+JOB_HEADER = "P2P-From-Job"  # sent by a client that runs inside a job
 VARIABLE = "P2P_USER"
 MAX_CHARS = 100
 
@@ -23,6 +24,11 @@ def header_of(environ: Mapping[str, str]) -> dict[str, str]:
         return {}
     shown = name_in(quote(name, errors="replace"))
     return {HEADER: quote(shown)} if shown else {}
+
+
+def job_header_of(environ: Mapping[str, str]) -> dict[str, str]:
+    """Returns the header that marks the requests of a job. Empty outside a job."""
+    return {JOB_HEADER: "1"} if environ.get("P2P_JOB_ID") else {}
 
 
 def name_in(header: str | None) -> str | None:

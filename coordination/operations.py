@@ -37,6 +37,7 @@ from coordination.reads.ended_jobs import Mark
 from coordination.reads.error_groups import MOST_NAMED, ErrorGroup, error_groups
 from coordination.reads.failed_attempts import FailedAttempt, NodeFailures, by_node
 from coordination.reads.job_list import FIRST, Place
+from coordination.reads.job_names import NameSearch
 from coordination.reads.masking import masked
 from coordination.reads.progress import Report, how_far, seconds_left
 from coordination.reads.reader import MAX_PAGE, NodeMark, QueueReader
@@ -349,6 +350,12 @@ class Operations:
         found = await self._dispatcher.ask(lambda reader: reader.numbered(number, user))
         return {"ids": [one for one in found if one["id"].startswith(prefix)], "more": False}
 
+    async def named(self, search: NameSearch) -> dict[str, Any]:
+        """Runs a search by name to its end."""
+        while await self._dispatcher.ask(lambda reader: reader.search_names(search)):
+            pass
+        return search.result
+
     async def owners(self, ids: Iterable[str]) -> dict[str, str | None]:
         """See `QueueReader.owners`."""
         return await self._dispatcher.ask(lambda reader: reader.owners(ids))
@@ -476,6 +483,7 @@ class Operations:
         batch: bool = False,
         env: Mapping[str, str] | None = None,
         user: str | None = None,
+        indirect: bool = False,
     ) -> dict[str, Any]:
         """Submits one job, or several with `batch`. `user` is the default for jobs that name none. Returns ``{"id",
         "number", "created"}``, or ``{"ids", "created": [bool]}`` for a batch. Arrays add their size as ``"count"``,
@@ -487,7 +495,7 @@ class Operations:
         answer = cast(
             dict[str, Any],
             await self._dispatcher.submit(
-                bodies, batch=batch, key=key, digest=digest, env=env, user=user, check_quota=True
+                bodies, batch=batch, key=key, digest=digest, env=env, user=user, check_quota=True, indirect=indirect
             ),
         )
         if batch:

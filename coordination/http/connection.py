@@ -331,7 +331,9 @@ class Connection:
         headers = bearer(self.token)
         if self.policy.deadline is not None:
             headers["X-P2P-Deadline-Ms"] = str(int(self.policy.deadline * 1000))
-        return headers | submitter.header_of(os.environ) | ({"Content-Type": "application/json"} if write else {})
+        if write:
+            headers |= {"Content-Type": "application/json"} | submitter.job_header_of(os.environ)
+        return headers | submitter.header_of(os.environ)
 
 
 class _Kept:

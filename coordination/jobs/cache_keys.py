@@ -16,7 +16,8 @@ SETTINGS = (
 )  # fmt: skip
 # The keys of a spec that do not affect a job's outputs. Any other key counts, so a new field never gives stale results.
 NOT_IN_KEY = frozenset({
-    "name", "git", "rerun_of", "template", "not_sent", "notify", "publish", "publisher", "awaits", *SETTINGS,
+    "name", "git", "rerun_of", "template", "not_sent", "notify", "publish", "publisher", "awaits", "indirect",
+    *SETTINGS,
 })  # fmt: skip
 PREFIX = "cache:"  # of the unique key of a job with `cache`
 TRACE_VARIABLE = "TRACEPARENT"  # differs in each request

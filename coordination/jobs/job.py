@@ -580,7 +580,7 @@ class JobSpec(StrictModel):
         checked="each is an event or an e-mail address; with an address there is an event; at most 5 are addresses",
     )
     name: Annotated[str, Field(min_length=1, max_length=200), AfterValidator(printable)] | None = job_field(
-        "a name for display; it need not be unique, except that of a `service`",
+        "a name, which `p2pctl` accepts in place of the id; it need not be unique, except that of a `service`",
         route=Route.WORKER_ALWAYS,
         checked="it has printable characters only",
     )

@@ -358,6 +358,7 @@ class Dispatcher:
         env: Mapping[str, str] | None = None,
         user: str | None = None,
         check_quota: bool = False,
+        indirect: bool = False,
     ) -> Any:
         """Validates and queues jobs, all or none: ``{"ids", "created"}``. Raises InvalidInput or Refused. With
         `check_quota`, a job that could never start within its quota is rejected instead of queued."""
@@ -372,6 +373,7 @@ class Dispatcher:
             nodes=self.nodes(),
             user=user,
             lanes_by_user=self.lanes_by_user,
+            indirect=indirect,
         )
         submission.follow(self._precedent)
         n = 0

@@ -98,6 +98,7 @@ class Scheduler:
             nodes=self._dispatcher.nodes(),
             lanes_by_user=self._dispatcher.lanes_by_user,
             user=f"schedule {name}",
+            indirect=True,
             publisher=Publisher(schedule.job.user or "", only_own=schedule.job.user is not None),
         )
         submission.add(schedule.job.model_dump(exclude_unset=True))

@@ -45,7 +45,7 @@ class Precedent(NamedTuple):
     """A job that a later request may copy (see `alike`), and the other inputs from which it was built."""
 
     pattern: Pattern
-    given: tuple[Kinds, Mapping[str, str], str | None, bool]
+    given: tuple[object, ...]
 
 
 class Submission:
@@ -62,11 +62,12 @@ class Submission:
         user: str | None = None,
         lanes_by_user: bool = True,
         publisher: Publisher | None = None,
+        indirect: bool = False,
     ) -> None:
         """`env` and `user` are defaults for jobs that do not set them. `nodes` has the names of the known nodes.
         `lanes_by_user` is whether every voter can read a lane that names a user. `publisher` is by default the
-        caller."""
-        self._user, self._lanes_by_user = user, lanes_by_user
+        caller. `indirect` is whether a job or a schedule submits."""
+        self._user, self._lanes_by_user, self._indirect = user, lanes_by_user, indirect
         self._nodes = nodes
         self._kinds = kinds
         self._env = dict(env or {})
@@ -89,7 +90,7 @@ class Submission:
 
     def follow(self, precedent: Precedent | None) -> None:
         """Lets the first job be copied from the previous request, because a shell loop submits jobs one at a time."""
-        if precedent is not None and precedent.given == (self._kinds, self._env, self._user, self._lanes_by_user):
+        if precedent is not None and precedent.given == self._given:
             self._pattern = precedent.pattern
 
     @property
@@ -97,7 +98,11 @@ class Submission:
         """For `follow`."""
         if self._pattern is None or not self._pattern.lasts:
             return None
-        return Precedent(self._pattern, (self._kinds, self._env, self._user, self._lanes_by_user))
+        return Precedent(self._pattern, self._given)
+
+    @property
+    def _given(self) -> tuple[object, ...]:
+        return self._kinds, self._env, self._user, self._lanes_by_user, self._indirect
 
     def _new_id(self) -> str:
         """Generates ids in growing batches. One system call per id would be a quarter of the leader's time per job."""
@@ -191,6 +196,8 @@ class Submission:
             carried |= grid.stored
         elif template := provenance.template_of(spec, values):
             carried[provenance.TEMPLATE] = template
+        if self._indirect:
+            carried[provenance.INDIRECT] = True
         self.steps.add(spec, carried)
         if carried.pop("inputs", None):  # `finish` adds them, with their versions
             self._inputs[len(self._jobs)] = spec.inputs

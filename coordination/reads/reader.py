@@ -43,6 +43,7 @@ from coordination.reads.failed_attempts import FailedAttempt, failed_attempts
 from coordination.reads.files import FileReads
 from coordination.reads.graph import Graphs
 from coordination.reads.job_list import JobList
+from coordination.reads.job_names import NameSearch
 from coordination.reads.metrics import MetricReads
 from coordination.reads.numbers import JobNumbers
 from coordination.reads.owners import OwnedJobs, condition, owners
@@ -376,6 +377,10 @@ class QueueReader:
         """The `user` of each of these jobs and arrays that exists, or None if it has none. An array member that has not
         been created yet has the owner of its array."""
         return owners(self._execute, ids)
+
+    def search_names(self, search: NameSearch) -> bool:
+        """See `NameSearch.step`."""
+        return search.step(self._execute)
 
     def holders(self, keys: Iterable[str]) -> dict[str, str]:
         """The unfinished jobs and arrays that have these unique keys, by key."""

@@ -117,6 +117,7 @@ def test_jobs_in_every_state(api: Described) -> None:
     assert [one["id"] for one in api.ask("GET", f"/job_ids?prefix={done[:-1]}")["ids"]] == [done]
     assert api.ask("GET", "/job_ids?limit=1&consistency=stale")["more"]
     assert api.ask("GET", f"/job_ids?prefix={done}x")["ids"] == []
+    assert len(api.ask("GET", "/job_names?last=1")["jobs"]) == 1
     assert [one["id"] for one in api.ask("GET", f"/curves?jobs={done},{running}")["jobs"]] == [done, running]
     assert api.ask("GET", f"/results?jobs={done},{running}&sort=duration")["total"] == 2
     assert api.ask("GET", f"/jobs/{done}/reports?after=1")["job"] == done

@@ -460,6 +460,26 @@ class KnownIds(TypedDict):
     as_of: AsOf
 
 
+class NamedJob(TypedDict):
+    """A job or an array that was found by its name."""
+
+    id: str
+    number: int
+    name: str | None
+    user: str | None
+    state: JobState
+    array: Annotated[str | None, says("the indexes of an array; null for a job")]
+    created_at: Annotated[float, says("unix seconds")]
+
+
+class NamedJobs(TypedDict):
+    """The result of a search by name."""
+
+    jobs: Annotated[list[NamedJob], says("newest first; an array is listed without its members")]
+    complete: Annotated[bool, says("false if the search stopped at its limit, so that older jobs may match too")]
+    as_of: AsOf
+
+
 class StuckJob(TypedDict):
     """A job in progress that shows no activity, or has exceeded its lease or time limit."""
 

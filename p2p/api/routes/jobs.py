@@ -20,6 +20,7 @@ from coordination.reads.ended_jobs import MARK, mark_of
 from coordination.reads.ended_jobs import STATES as ENDED_STATES
 from coordination.reads.job_list import CURSOR as CURSOR_PATTERN
 from coordination.reads.job_list import FIRST, place_of
+from coordination.reads.job_names import NameSearch
 from coordination.reads.reader import MAX_PAGE
 from p2p.api.responses.jobs import (
     ArrayRecord,
@@ -28,6 +29,7 @@ from p2p.api.responses.jobs import (
     JobRecord,
     KnownIds,
     MemberToCome,
+    NamedJobs,
     Submitted,
     SubmittedBatch,
 )
@@ -45,7 +47,19 @@ from p2p.api.server.bodies import (
 from p2p.api.server.context import answer, context, idempotency_key
 from p2p.api.server.errors import Problem, problem_of
 from p2p.api.server.held_open import seconds_of, until
-from p2p.api.server.operation import FRESHNESS, KEY, KEY_RETURNED, WAIT, Header, Link, fresh, integer, operation, string
+from p2p.api.server.operation import (
+    FRESHNESS,
+    KEY,
+    KEY_RETURNED,
+    WAIT,
+    Header,
+    Link,
+    flag,
+    fresh,
+    integer,
+    operation,
+    string,
+)
 
 routes = web.RouteTableDef()
 
@@ -58,6 +72,11 @@ USER = Header(
     name=submitter.HEADER,
     about="the submitter, for jobs without a `user`; ignored with a user's token; percent-encoded UTF-8, cut to "
     f"{submitter.MAX_CHARS} characters",
+    schema={"type": "string"},
+)
+FROM_JOB = Header(
+    name=submitter.JOB_HEADER,
+    about="any value marks jobs that another job submits, which `GET /job_names?last=1` skips",
     schema={"type": "string"},
 )
 # Clients add this field automatically, so a submission that is repeated after a commit or an edit is still the same.
@@ -81,6 +100,8 @@ ENDED_AFTER = string(
 JOBS = string("jobs", "with ended_after: comma-separated job ids; an array's id selects its members")
 PREFIX = string("prefix", "id prefix; by default every id matches", more={"maxLength": MAX_TEXT})
 NUMBER = integer("number", "only the job, array or array member with this number", least=0, most=1 << 60)
+NAME = string("name", "only jobs with exactly this name", more={"minLength": 1, "maxLength": MAX_TEXT})
+LAST = flag("last", "only the newest job that neither a job nor a schedule submitted")
 ID_LIMIT = integer("limit", "maximum number of ids", least=1, most=100, default=10)
 CURSOR = integer("cursor", "the `cursor` of the previous page", least=0, most=1 << 60)
 PLACE = string("cursor", "the `cursor` of the previous page", more={"pattern": CURSOR_PATTERN})
@@ -108,7 +129,7 @@ class Batch(StrictModel):
     },
     reads=JobSpec | Batch,
     example={"command": ["python", "train.py"], "requires": {"gpus": 1, "gpu_memory_mb": 16000}, "priority": 60},
-    headers=(KEY, USER),
+    headers=(KEY, USER, FROM_JOB),
     problems=(409, 507),
     links=(
         *(
@@ -136,6 +157,7 @@ async def submit(request: web.Request) -> web.Response:
             batch=batch,
             env=_trace_of(request),
             user=CALLER.get().name,
+            indirect=CALLER.get().via == "job" or FROM_JOB.name in request.headers,
         )
     except Exception as error:
         if isinstance(error, Refused) and batch and error.field.startswith("depends_on"):
@@ -322,6 +344,26 @@ async def ids(request: web.Request) -> web.Response:
     operations, number, user = context(request).operations, NUMBER.of(request), owner_filter.of(request)
     limit = ID_LIMIT.of(request)
     found = await (operations.ids(prefix, limit, user) if number is None else operations.numbered(number, prefix, user))
+    return answer(request, {**found, "as_of": as_of}, as_of=as_of)
+
+
+@routes.get("/job_names")
+@operation(
+    "listJobNames",
+    fresh(NamedJobs),
+    query=(NAME, LAST, *owner_filter.QUERY, *FRESHNESS),
+    beyond={"name": "it has printable characters only, and is not combined with `last`", **owner_filter.CHECKED},
+)
+async def names(request: web.Request) -> web.Response:
+    """Finds jobs and arrays by name among the newest 250,000, not counting array members. With `name`, it lists the six
+    newest, and up to six unfinished ones. Without `name` and `last`, it lists the newest job of each recent name."""
+    as_of = await context(request).read_point(request)
+    name, last = NAME.of(request), LAST.of(request)
+    if name is not None:
+        check_text("name", name, most=MAX_TEXT)
+        if last:
+            raise InvalidInput("name", "cannot be combined with last")
+    found = await context(request).operations.named(NameSearch(owner_filter.of(request), name, last))
     return answer(request, {**found, "as_of": as_of}, as_of=as_of)
 
 

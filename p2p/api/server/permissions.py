@@ -70,6 +70,7 @@ ROLES: dict[str, Permission] = {
     "DELETE /invites/{node}": ADMIN,
     "GET /job_ids": VIEWER,
     "GET /job_list": VIEWER,
+    "GET /job_names": VIEWER,
     "GET /jobs": VIEWER,
     "POST /jobs": MEMBER,
     "GET /jobs/{id}": VIEWER,
