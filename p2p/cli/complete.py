@@ -1,10 +1,13 @@
-"""Shell completion of job ids, node names, kinds and the like. Requests time out after half a second, and any error
+"""Shell completion of jobs, node names, kinds and the like. Requests time out after half a second, and any error
 yields no suggestions, so that the shell never hangs."""
 
 from __future__ import annotations
 
+import io
 import os
+import re
 from collections.abc import Callable, Iterable
+from contextlib import redirect_stderr, suppress
 from dataclasses import replace
 from typing import Any
 from urllib.parse import quote, urlencode
@@ -12,6 +15,7 @@ from urllib.parse import quote, urlencode
 DEADLINE_SECONDS = 0.5
 MAX_OFFERED = 100
 STATES = ("waiting", "pending", "claimed", "running", "completed", "failed", "cancelled")
+_ONE_WORD = re.compile(r"[^\W\d][\w./+-]*")  # the shell inserts an offer without quotes
 
 Offer = list[tuple[str, str]]
 
@@ -46,14 +50,33 @@ def _harmless(text: Any) -> str:
 
 
 def _jobs(client: Any, prefix: str) -> Iterable[tuple[str, str]]:
-    """Ids of jobs and arrays, however old; for ``ARRAY.`` the ids of the array's members."""
-    array, is_member, _ = prefix.partition(".")
+    """The caller's recent names, and ids of any age. For ``ARRAY.``, the array's members."""
+    from p2p.cli import job_names
+
+    with suppress(job_names.Unavailable):
+        named = [job for job in job_names.recent(client.get) if _ONE_WORD.fullmatch(job["name"])]
+        yield job_names.LAST, "your last job"
+        yield from ((job["name"], f"{job['state']} {job['number']}") for job in named)
+    array, is_member, _ = prefix.rpartition(".")
     if is_member:
-        rows = client.get(f"/jobs?{urlencode({'array': array, 'limit': MAX_OFFERED})}")["jobs"]
+        rows = _members(client, array)
     else:
         rows = client.get(f"/job_ids?{urlencode({'prefix': prefix, 'limit': MAX_OFFERED})}")["ids"]
     for row in rows:
-        yield row["id"], _harmless(f"{row['state']} {row.get('name') or row['kind']}")
+        word = f"{array}.{row['id'].partition('.')[2]}" if is_member else row["id"]
+        yield word, _harmless(f"{row['state']} {row.get('name') or row['kind']}")
+
+
+def _members(client: Any, array: str) -> list[dict[str, Any]]:
+    from p2p.cli.ids import full_id
+    from p2p.errors import CliError
+
+    try:
+        with redirect_stderr(io.StringIO()):  # a note on which job was chosen would garble the prompt
+            id = full_id(client, array, suggest=False)
+        return list(client.get(f"/jobs?{urlencode({'array': id, 'limit': MAX_OFFERED})}")["jobs"])
+    except CliError:  # the dot may be part of a name
+        return []
 
 
 def _nodes(client: Any, prefix: str) -> Iterable[tuple[str, str]]:

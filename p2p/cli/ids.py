@@ -1,7 +1,7 @@
-"""Expands a prefix of a job id to the full id.
+"""Converts what a user types for a job to its full id.
 
-An id has 21 characters. As in Nomad and Docker, any unique prefix is accepted and resolved with ``GET /job_ids``. The
-only names that are accepted are those of unfinished services, which cannot look like an id.
+An id has 21 characters. As in Nomad and Docker, any unique prefix is accepted and resolved with ``GET /job_ids``. Text
+that is no id, prefix or number is the name of an unfinished service, or else one of `p2p.cli.job_names`.
 
 In ``ARRAY.INDEX`` only the array may be abbreviated:
 ``3f9a.1`` is member 1, not 12. The job numbers of `p2p.cli.job_numbers` are accepted too. Digits alone are always a
@@ -13,12 +13,15 @@ from __future__ import annotations
 import re
 import urllib.parse
 from collections.abc import Callable, Iterable
-from typing import Any
+from typing import Any, NamedTuple
 
 from coordination.jobs import services
+from coordination.jobs.sources import CONDITIONS
+from p2p.cli import job_names
 from p2p.cli.client import Client
+from p2p.cli.job_names import Ambiguous
 from p2p.cli.job_numbers import id_of, split_number
-from p2p.errors import CliError, Failed, Usage
+from p2p.errors import Failed, Usage
 
 ID_LENGTH = 21
 MOST_NAMED = 5
@@ -32,19 +35,53 @@ JsonObject = dict[str, Any]
 Ask = Callable[[str], JsonObject]
 
 
-class Ambiguous(CliError):
-    """Several ids have this prefix."""
+class _Found(NamedTuple):
+    id: str
+    is_service: bool = False
 
 
-def full_id(client: Client, text: str, *, ask: Ask | None = None) -> str:
-    """The id of the one job, array or member with this number or prefix. `ask` replaces `client.get`. Raises Usage,
-    Ambiguous, Failed (404) or the request's error."""
+def full_id(
+    client: Client,
+    text: str,
+    *,
+    ask: Ask | None = None,
+    changes: bool = False,
+    names: bool = True,
+    suggest: bool = True,
+) -> str:
+    """The id of the one job, array or member that the text stands for. `ask` replaces `client.get`. A command that
+    `changes` the job does not choose between unfinished jobs of one name. Without `names`, the only names are those of
+    services. Without `suggest`, an error has no "did you mean". Raises Usage, Ambiguous, Failed (404) or the request's
+    error."""
+    return _resolve(client, text, ask or client.get, changes=changes, names=names, suggest=suggest).id
+
+
+def _resolve(
+    client: Client, text: str, ask: Ask, *, changes: bool = False, names: bool = True, suggest: bool = True
+) -> _Found:
     try:
-        return _full_id(client, text, ask)
+        return _id_or_service(client, text, ask)
+    except (Failed, Usage, Ambiguous) as error:
+        if not names or (isinstance(error, Failed) and error.status != 404):
+            raise
+        is_number, is_unknown = split_number(text) is not None, isinstance(error, Failed)
+        try:
+            if not is_number and (id := job_names.find(ask, text, changes=changes)):
+                return _Found(id)
+            advice = job_names.suggestion(ask, text, is_number=is_number) if suggest and is_unknown else ""
+        except job_names.Unavailable as reason:
+            advice = str(reason) if is_unknown and not is_number else ""
+        error.hint = f"{advice}{' Or' if advice.endswith('?') else '; or'} {error.hint}" if advice else error.hint
+        raise
+
+
+def _id_or_service(client: Client, text: str, ask: Ask) -> _Found:
+    try:
+        return _Found(_full_id(text, ask))
     except Failed as error:
         if error.status != 404 or (service := find_service(client, text, ask=ask)) is None:
             raise
-        return str(service["id"])
+        return _Found(str(service["id"]), is_service=True)
 
 
 def service_path(text: str) -> str | None:
@@ -71,10 +108,10 @@ def find_service(client: Client, text: str, *, ask: Ask | None = None) -> JsonOb
         return None
 
 
-def _full_id(client: Client, text: str, ask: Ask | None) -> str:
+def _full_id(text: str, ask: Ask) -> str:
     if not is_whole(text) and (numbers := split_number(text)):
         number, index = numbers
-        id = _numbered(ask or client.get, int(number)) if len(number) <= MAX_DIGITS else None
+        id = _numbered(ask, int(number)) if len(number) <= MAX_DIGITS else None
         if id is None or (index and "." in id):
             raise Failed(f"there is no job {text[:80]!r}", LISTING, status=404, field="id")
         return f"{id}.{index}" if index else id
@@ -82,13 +119,13 @@ def _full_id(client: Client, text: str, ask: Ask | None) -> str:
     prefix, dot, index = wanted.partition(".")
     if not prefix.isprintable() or not prefix.strip():
         raise Usage(f"ID: {text!r} is not a job id", LISTING)  # an empty prefix would match every id
-    if len(prefix) >= ID_LENGTH and (is_whole(wanted) or service_path(text) is None):
+    if is_whole(wanted) or (is_whole(prefix) and service_path(text) is None):
         return wanted
-    query = urllib.parse.urlencode({"prefix": prefix, "limit": MOST_NAMED})
-    response = (ask or client.get)(f"/job_ids?{query}")
+    query = urllib.parse.urlencode({"prefix": prefix[: ID_LENGTH + 1], "limit": MOST_NAMED})
+    response = ask(f"/job_ids?{query}")
     found = response["ids"]
     if not found:
-        raise Failed(f"there is no job {text[:80]!r}, and no id has that prefix", LISTING, status=404, field="id")
+        raise Failed(f"there is no job {text[:80]!r}", LISTING, status=404, field="id")
     if len(found) > 1:
         named = ", ".join(_named(one) for one in found)
         raise Ambiguous(
@@ -113,15 +150,18 @@ def is_whole(text: str) -> bool:
     return _WHOLE.fullmatch(text) is not None
 
 
-def full_ids(client: Client, texts: Iterable[str]) -> list[str]:
-    return [full_id(client, text) for text in texts]
+def full_ids(client: Client, texts: Iterable[str], *, changes: bool = False) -> list[str]:
+    return [full_id(client, text, changes=changes) for text in texts]
 
 
 def dependency(client: Client, text: str) -> str:
     """Like `full_id`, but keeps a suffix such as ``:ended`` or ``:failed``."""
     id, colon, end = text.partition(":")
-    whole = full_id(client, id)
-    if not colon and service_path(id) is not None and not whole.startswith(id):
+    if colon and not id[:1].isdigit():  # a name may contain colons
+        id, colon, end = text.rpartition(":")
+        id, colon, end = (id, colon, end) if end in CONDITIONS else (text, "", "")
+    whole, is_service = _resolve(client, id, client.get)
+    if is_service and not colon:
         raise Usage(
             f"the service {id} never completes", f"to wait until it is ready: p2pctl port-forward {id} -- COMMAND"
         )

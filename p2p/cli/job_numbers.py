@@ -11,6 +11,7 @@ index. It converts back to an id prefix without any stored state.
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Mapping
 from typing import Any
 
@@ -27,6 +28,20 @@ def number_of(record: Record) -> str:
     """``123``, or ``123_4`` for a member of an array."""
     index = record["id"].partition(".")[2]
     return f"{array_number_of(record)}{'_' * bool(index)}{index}"
+
+
+def short_id(record: Record) -> str:
+    """``123``, or ``123.4`` for a member of an array. The id, if the record lacks that number."""
+    id = str(record["id"])
+    _, dot, index = id.partition(".")
+    holder = record.get("array") if dot else record
+    number = holder.get("number") if isinstance(holder, Mapping) else None
+    return f"{number}{dot}{index}" if isinstance(number, int) else id
+
+
+def shown_id(record: Record) -> str:
+    """`short_id` on a terminal. Scripts read ids from a pipe."""
+    return short_id(record) if sys.stdout.isatty() else str(record["id"])
 
 
 def own_number_of(record: Record) -> int:

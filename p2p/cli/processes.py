@@ -10,6 +10,7 @@ from urllib.parse import quote, urlencode
 
 from coordination.wording import size_of, span
 from p2p.cli.client import Client
+from p2p.cli.job_numbers import shown_id
 from p2p.cli.output.terminal import Table, plain
 from p2p.cli.parallel import at_once
 from p2p.errors import CliError
@@ -77,7 +78,7 @@ def stack_hint(client: Client, record: JsonObject) -> list[str | Table]:
         return []
     with suppress(CliError):
         attempt = client.get(stack_path(record["id"]))["attempt"]
-        return [f"  for its saved stack trace: p2pctl logs {record['id']} --stack --attempt {attempt}"]
+        return [f"  for its saved stack trace: p2pctl logs {shown_id(record)} --stack --attempt {attempt}"]
     return []
 
 

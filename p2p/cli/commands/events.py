@@ -18,6 +18,7 @@ from coordination.http.events import Event, EventStream
 from p2p.cli.call import Call, command
 from p2p.cli.client import READ_SECONDS, Client, cli_error, cli_errors
 from p2p.cli.commands.logs import say
+from p2p.cli.complete import a_job
 from p2p.cli.follow import Contact
 from p2p.cli.ids import full_id
 from p2p.cli.output import event_lines, terminal
@@ -42,7 +43,9 @@ def events(
         list[str] | None,
         typer.Option("--type", metavar="EVENT", help="Event type to show, such as WORK_FAILED. Repeatable."),
     ] = None,
-    job: Annotated[str | None, typer.Option("--job", metavar="ID", help="Show only events of this job.")] = None,
+    job: Annotated[
+        str | None, typer.Option("--job", metavar="ID", help="Show only events of this job.", autocompletion=a_job)
+    ] = None,
     of: Annotated[
         str | None,
         typer.Option("--of", metavar="SORT", help="Event category: `jobs`, or `nodes` (includes leaders and alerts)."),

@@ -43,4 +43,4 @@ def exec_in_job(
         raise Usage("--json: exec passes the command's output on unchanged")
     client = call.client()
     has_terminal = keyboard.is_terminal() if terminal is None else terminal
-    raise typer.Exit(console.run(client, full_id(client, id), argv, terminal=has_terminal, rank=rank))
+    raise typer.Exit(console.run(client, full_id(client, id, changes=True), argv, terminal=has_terminal, rank=rank))

@@ -130,7 +130,9 @@ def fetch(
     client = call.client()
     contact = Contact(say)
     ask: Ask = (lambda path: get_with_retries(client, path, contact)) if watch else client.read
-    ids, folder = _sorted_out(words, lambda text: full_id(client, text, ask=ask))
+    # After ids and numbers alone, a last word is a folder even if a job has that name.
+    names = len(words) == 1 or not all(word[:1].isdigit() for word in words[:-1])
+    ids, folder = _sorted_out(words, lambda text: full_id(client, text, ask=ask, names=names or text in words[:-1]))
     if code:
         from p2p.cli.commands.fetch_code import fetch_code
 
@@ -171,6 +173,8 @@ def _sorted_out(words: list[str], find: Callable[[str], str]) -> tuple[list[str]
     ids = [find(word) for word in others]
     if others and split_number(last) and not any(map(split_number, others)):
         return ids, Path(last)  # a folder such as 2026, unless the other jobs are given by number too
+    if last in others and not last[:1].isdigit():
+        return ids, Path(last)  # a folder that is named after its job
     try:
         return [*ids, find(last)], None
     except Failed as error:

@@ -15,6 +15,7 @@ from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
 from p2p.cli.complete import a_group, a_job, a_kind, a_node, a_state
 from p2p.cli.ids import full_id, full_ids
+from p2p.cli.job_numbers import shown_id
 from p2p.cli.log_lines import last_lines
 from p2p.cli.output import failures as show_failures
 from p2p.cli.output import jobs as show_jobs
@@ -31,7 +32,7 @@ Id = Annotated[
     str,
     typer.Argument(
         metavar="ID",
-        help="Job or array id, or a unique prefix of one. ARRAY.INDEX selects an array member.",
+        help="Name, number or id of a job or array, or `last`. ARRAY.INDEX selects an array member.",
         autocompletion=a_job,
     ),
 ]
@@ -39,7 +40,7 @@ Ids = Annotated[
     list[str],
     typer.Argument(
         metavar="ID…",
-        help="Job or array ids, or unique prefixes. ARRAY.INDEX selects an array member.",
+        help="Names, numbers or ids of jobs or arrays, or `last`. ARRAY.INDEX selects an array member.",
         autocompletion=a_job,
     ),
 ]
@@ -173,7 +174,7 @@ def _member_errors(client: Client, record: JsonObject) -> str:
     common = sorted(ids.items(), key=lambda item: -len(item[1]))[:3]
     parts = [f"{first}{f' and {len(rest)} more' if rest else ''}: {error}" for error, (first, *rest) in common]
     if sum(len(same) for _, same in common) < record["counts"]["failed"]:
-        parts.append(f"for the others, see p2pctl jobs --array {record['id']} --state failed")
+        parts.append(f"for the others, see p2pctl jobs --array {shown_id(record)} --state failed")
     return "; ".join(parts)
 
 
@@ -291,7 +292,7 @@ def _for_each(call: Call, ids: list[str], verb: str, body: JsonObject) -> Answer
     jobs that were already changed."""
     client = call.client()
     done: list[JsonObject] = []
-    for id in full_ids(client, ids):
+    for id in full_ids(client, ids, changes=True):
         try:
             done.append(client.post_once(f"{_path(id)}/{verb}", body))
         except CliError as error:

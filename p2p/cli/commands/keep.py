@@ -25,7 +25,7 @@ def keep(
     The pin of an array covers all its members. A job can be pinned before it finishes.
     """
     client, done, unknown = call.client(), list[str](), list[str]()
-    for batch in record_batches(full_ids(client, ids)):
+    for batch in record_batches(full_ids(client, ids, changes=undo)):
         response = client.post("/retention/keep", {"ids": batch, "pinned": not undo})
         done += response["ids"]
         unknown += response["unknown"]

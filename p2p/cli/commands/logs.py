@@ -32,6 +32,7 @@ from p2p.cli.follow import (
     wait,
 )
 from p2p.cli.ids import full_id
+from p2p.cli.job_numbers import shown_id
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
 from p2p.cli.sinks import both, documents, matching, of_array_member, of_members
@@ -242,7 +243,7 @@ def until_over(client: Client, ids: Sequence[str], within: float | None = None) 
         lines.append(outcome.sentence(record) if ended else f"{record['id']} is still {record['state']}")
         lines += [f"{record['id']}: {choice}" for choice in outcome.choices(record)]
         lines += outcome.warning_lines(record)
-    failed = [record["id"] for record in records if record.get("counts", {}).get("failed")]
+    failed = [shown_id(record) for record in records if record.get("counts", {}).get("failed")]
     if failed:
         others = f" (also for {len(failed) - 1:,} more)" if failed[1:] else ""
         say(f"to see the errors of the failed members: p2pctl why {failed[0]}{others}")

@@ -54,7 +54,7 @@ def port_forward(
     call: Call,
     id: Annotated[
         str,
-        typer.Argument(metavar="ID|NAME", help="Job, or name of a service (NAME or USER/NAME).", autocompletion=a_job),
+        typer.Argument(metavar="ID|NAME", help="Job, or service (NAME or USER/NAME).", autocompletion=a_job),
     ],
     port: Annotated[
         str | None,
@@ -80,7 +80,7 @@ def port_forward(
     ours, theirs = _ports(port)
     client = call.client()
     with suppress(KeyboardInterrupt):
-        if member is None and (path := service_path(id)) is not None and (record := find_service(client, id)):
+        if member is None and (path := service_path(id)) is not None and (record := _service(client, id)):
             _check_owner(client, record["id"])
             service = ServiceForward(client, path, theirs, terminal.err)
             found, what, forward = service.when_ready(), f"the service {id}, now", service.serve
@@ -116,6 +116,16 @@ def _of_job(client: Client, id: str, member: int | None, port: int | None) -> tu
         return _target(told, found.port if is_same else port)
 
     return found, now
+
+
+def _service(client: Client, name: str) -> JsonObject | None:
+    """The unfinished service with this name. Without one, the name may be that of a job."""
+    try:
+        return find_service(client, name)
+    except Failed as error:
+        if error.status != 404:
+            raise
+        return None
 
 
 def _check_owner(client: Client, id: str) -> None:

@@ -11,7 +11,7 @@ import typer
 
 from p2p.cli import owner_options
 from p2p.cli.call import Answer, Call, JsonObject, command
-from p2p.cli.complete import a_group, a_kind, a_node
+from p2p.cli.complete import a_group, a_job, a_kind, a_node
 from p2p.cli.ids import full_id
 from p2p.cli.output import failures as show_failures
 from p2p.cli.output import queue as show_queue
@@ -91,7 +91,9 @@ def retry_failed(
     group: Annotated[
         str | None, typer.Option("--group", metavar="GROUP", help="Only jobs of this group.", autocompletion=a_group)
     ] = None,
-    array: Annotated[str | None, typer.Option("--array", metavar="ID", help="Only members of this array.")] = None,
+    array: Annotated[
+        str | None, typer.Option("--array", metavar="ID", help="Only members of this array.", autocompletion=a_job)
+    ] = None,
     user: User = None,
     mine: Mine = False,
     max_age: Annotated[
@@ -103,7 +105,7 @@ def retry_failed(
 ) -> Answer:
     """Requeue failed jobs with a full set of attempts, and print how many were requeued."""
     client = call.client()
-    array = full_id(client, array) if array is not None else None
+    array = full_id(client, array, changes=True) if array is not None else None
     wanted = {"kind": kind, "group": group, "array": array, "max_age_hours": max_age, "limit": limit}
     body = {name: value for name, value in wanted.items() if value is not None}
     response = client.post("/work_queue/retry_failed", body | owner_options.as_fields(user, mine))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 import sys
+from functools import cache
 from typing import Annotated
 
 import typer
@@ -13,8 +14,10 @@ from config import json_text
 from coordination.jobs import result_rows
 from p2p.cli.best_run import parse, read
 from p2p.cli.call import Answer, Call, JsonObject, command, warn
+from p2p.cli.client import Client
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_ids
+from p2p.cli.job_numbers import short_id
 from p2p.cli.output import results as output
 from p2p.cli.output import terminal
 from p2p.errors import Usage
@@ -72,13 +75,29 @@ def results(
     for warning in found["warnings"]:
         warn(terminal.plain(warning))
     if not as_csv:
-        return Answer(found, output.table(found, room, all_metrics=bool(metric)))
+        return Answer(found, output.table(_with_short_ids(client, found), room, all_metrics=bool(metric)))
     lines = _csv(found)
     if terminal.is_terminal(sys.stdout):
         terminal.show(lines)
     else:
         terminal.out("\n".join(lines))
     return None
+
+
+def _with_short_ids(client: Client, found: JsonObject) -> JsonObject:
+    """On a terminal, the results with ``12`` and ``12.3`` in place of ids."""
+    if not terminal.is_terminal(sys.stdout):
+        return found
+
+    @cache
+    def array(id: str) -> JsonObject | None:
+        return next(iter(client.read(f"/job_ids?prefix={id}")["ids"]), None)
+
+    def shortened(run: JsonObject) -> JsonObject:
+        id, is_member, _ = run["id"].partition(".")
+        return run | {"id": short_id(run | {"array": array(id) if is_member else None})}
+
+    return found | {"runs": list(map(shortened, found["runs"])), "best": found["best"] and shortened(found["best"])}
 
 
 def _csv(found: JsonObject) -> list[str]:

@@ -16,6 +16,7 @@ from p2p.cli.commands import sessions
 from p2p.cli.commands.logs import say
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_id
+from p2p.cli.job_numbers import shown_id
 from p2p.errors import Failed, Usage
 
 app = typer.Typer()
@@ -99,9 +100,9 @@ def _main(argv: Sequence[str]) -> list[str]:
 
 
 def _find(client: Client, text: str) -> JsonObject:
-    record = client.read(f"/jobs/{full_id(client, text, ask=client.read)}")
+    record = client.read(f"/jobs/{full_id(client, text, ask=client.read, changes=True)}")
     if "counts" in record:
-        raise Failed(f"{record['id']} is an array", f"name a member: p2pctl shell {record['id']}.INDEX")
+        raise Failed(f"{record['id']} is an array", f"name a member: p2pctl shell {shown_id(record)}.INDEX")
     return record
 
 

@@ -40,7 +40,7 @@ def rm(
     is unfinished, or pinned without --force.
     """
     client = call.client()
-    ids = full_ids(client, ids)
+    ids = full_ids(client, ids, changes=True)
     is_repeat = all(_is_deleted(client, id, inputs=inputs) for id in ids)
     try:
         response = client.post("/delete-job-files", {"ids": ids, "force": force, "inputs": inputs})

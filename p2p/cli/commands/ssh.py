@@ -28,7 +28,7 @@ def print_ssh_config(
 ) -> Answer:
     """Print the lines for ~/.ssh/config with which `ssh JOB.p2p` enters a running job.
 
-    scp, sftp, rsync and editors then accept the same host name. JOB is an id, a number or a unique prefix, and
+    scp, sftp, rsync and editors then accept the same host name. JOB is a name, a number or an id, and
     JOB.rank1.p2p is a member of a multi-node job. The lines name this p2pctl and this cluster, and contain no token.
     """
     if not re.fullmatch(r"[a-z][a-z0-9-]*", domain):
@@ -70,4 +70,4 @@ def ssh_proxy(
         raise Usage("ssh-proxy is for ssh to run", f"run `p2pctl ssh-config >> ~/.ssh/config`, and then `ssh {host}`")
     given = {"P2P_TLS_CA": ca_file, "XDG_CONFIG_HOME": config_home}
     client = call.client(call.target({**os.environ, **{name: str(path) for name, path in given.items() if path}}))
-    asyncio.run(relay(client, full_id(client, job), rank))
+    asyncio.run(relay(client, full_id(client, job, changes=True), rank))

@@ -17,6 +17,7 @@ from coordination.jobs.objective import Objective
 from coordination.jobs.sources import is_in_place
 from coordination.reads.progress import PREPARING, WAITS_FOR_UPGRADE
 from coordination.wording import clock, files_of, last_line, size_of, span
+from p2p.cli.job_numbers import shown_id
 from p2p.cli.output.arrays import grid_of, members, name_of, time_left
 from p2p.cli.output.cluster import age
 from p2p.cli.output.notifications import delivery
@@ -34,7 +35,7 @@ def table(jobs: list[JsonObject], now: float, *, users: bool = False) -> Table:
     """A row for each job or array. `users` adds the column USER."""
     rows = [
         [
-            job["id"],
+            shown_id(job),
             job["state"],
             job["kind"],
             job.get("worker") or "-",
@@ -214,6 +215,7 @@ def _unfetched(record: JsonObject) -> str:
 def _facts(record: JsonObject, now: float) -> list[str]:
     key = None if record.get("service") else record.get("unique_key")
     facts: list[tuple[str, Any]] = [
+        ("number", shown_id(record) if shown_id(record) != record["id"] else None),
         ("name", record.get("name")),
         ("service", _service(record)),
         ("ready path", record.get("ready_path")),
@@ -284,14 +286,14 @@ def _snapshot(record: JsonObject, now: float) -> str:
     parts = [age(now - snapshot["at"]), files_of(snapshot["files"]), size_of(snapshot["size"])]
     if snapshot["final"] or snapshot["attempt"] != record["attempt"]:
         parts.append(f"{'at the end of' if snapshot['final'] else 'during'} attempt {snapshot['attempt']}")
-    return f"{', '.join(parts)}: p2pctl fetch {record['id']}"
+    return f"{', '.join(parts)}: p2pctl fetch {shown_id(record)}"
 
 
 def _earlier_snapshots(record: JsonObject) -> Iterator[str]:
     for one in record.get("earlier_snapshots", ()):
         if one["files"]:
             size, attempt = f"{files_of(one['files'])}, {size_of(one['size'])}", one["attempt"]
-            yield f"{size}, last snapshot of attempt {attempt}: p2pctl fetch --attempt {attempt} {record['id']}"
+            yield f"{size}, last snapshot of attempt {attempt}: p2pctl fetch --attempt {attempt} {shown_id(record)}"
     for reason, dropped in groupby(record.get("dropped_snapshots", ()), itemgetter("reason")):
         attempts = shortened_list([str(one["attempt"]) for one in dropped])
         yield f"the last snapshot of attempt {attempts} was dropped, because {reason}"
@@ -309,7 +311,7 @@ def files_left(record: JsonObject) -> Iterator[str]:
     if record.get("left", {}).get("files"):
         left = record["left"]
         jobs = f"by {left['jobs']:,} of {record['count']:,}"
-        yield f"{files_of(left['files'])}, {size_of(left['size'])}, {jobs}: p2pctl fetch {record['id']}"
+        yield f"{files_of(left['files'])}, {size_of(left['size'])}, {jobs}: p2pctl fetch {shown_id(record)}"
     result = record.get("outputs", []) if record.get("interactive") else result_of(record)  # it has one attempt
     others = [one for one in record.get("outputs") or () if one not in result]
     for rows, flag in ((result, ""), (others, f" --attempt {others[0]['attempt']}" if others else "")):
@@ -317,7 +319,7 @@ def files_left(record: JsonObject) -> Iterator[str]:
             count, size = (sum(one[name] for one in rows) for name in ("files", "size"))
             tries = sorted({one["attempt"] for one in rows})
             by = f", by attempt {', '.join(map(str, tries))}, not the result" if flag else ""
-            yield f"{files_of(count)}, {size_of(size)}{by}: p2pctl fetch{flag} {record['id']}"
+            yield f"{files_of(count)}, {size_of(size)}{by}: p2pctl fetch{flag} {shown_id(record)}"
 
 
 def _inputs(inputs: JsonObject) -> str:
@@ -351,7 +353,7 @@ def stderr_hint(record: JsonObject) -> str:
     """The command that shows the rest of a failed job's error, if `why` shows only its last line."""
     shortened = record["state"] == "failed" and outcome.is_shortened(record)
     stream = "" if record.get("slurm") else " --stream stderr"  # a batch script's stderr usually goes to its stdout
-    return f"p2pctl logs {record['id']}{stream}" if shortened else ""
+    return f"p2pctl logs {shown_id(record)}{stream}" if shortened else ""
 
 
 def _why(record: JsonObject, now: float) -> str:

@@ -50,4 +50,4 @@ def enter(client: Client, line: Given, command: Sequence[str]) -> int:
         raise line.wrong(name, "cannot be combined with --jobid", "to choose a node: p2pctl shell JOB --rank N")
     for note in line.notes:
         say(note)
-    return console.run(client, full_id(client, line.values["jobid"]), command, terminal=True)
+    return console.run(client, full_id(client, line.values["jobid"], changes=True), command, terminal=True)

@@ -147,7 +147,7 @@ class _Run:
         found = {}
         for text in texts:
             try:
-                found[full_id(self.client, text)] = text
+                found[full_id(self.client, text, changes=True, suggest=False)] = text
             except Failed as error:
                 if error.status != NOT_FOUND:
                     raise

@@ -94,7 +94,7 @@ def _requeue(call: Call, names: list[str]) -> Answer:
     if not names:
         raise Usage("there is no job to requeue", "p2pctl scontrol requeue 12")
     client = call.client()
-    found = selection.named(client, names)
+    found = selection.named(client, names, changes=True)
     found.require_all()
     jobs = [job for job in found.rows(merged=False) if job["id"] in found.jobs and job["state"] not in states.QUEUED]
     if not jobs:

@@ -59,14 +59,14 @@ class Found:
         return sorted(rows, key=own_number_of)
 
 
-def named(client: Client, texts: Collection[str]) -> Found:
-    """The jobs, arrays and members with these numbers or ids, in any state. Raises CliError."""
+def named(client: Client, texts: Collection[str], *, changes: bool = False) -> Found:
+    """The jobs, arrays and members with these numbers, ids or names, in any state. Raises CliError."""
     found = Found()
     found.add(_numbered(client, {int(text) for text in texts if _NUMBER.fullmatch(text)}))
     known = {str(job["number"]) for job in found.jobs.values()}
     for place in filter(None, (job.get("array") for job in found.jobs.values())):
         found.only.setdefault(place["id"], set()).add(place["index"])
-    resolve = functools.cache(functools.partial(full_id, client))
+    resolve = functools.cache(functools.partial(full_id, client, changes=changes, suggest=False))
     for text in (text for text in texts if text not in known):
         name, some = _split(text)
         try:
@@ -111,7 +111,7 @@ def _members(client: Client, array: JsonObject, chosen: set[int]) -> Iterator[Js
 def _split(text: str) -> tuple[str, set[int] | None]:
     """``12_[1-3]`` -> ``("12", {1, 2, 3})``. The indexes are None if the text has none."""
     name, _, index = text.rpartition("_")
-    if name and index.isascii() and index.isdigit():
+    if name[:1].isdigit() and index.isascii() and index.isdigit():
         return name, {int(index[:20])}
     if (match := _MEMBERS.fullmatch(text)) is None:
         return text, None

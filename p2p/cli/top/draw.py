@@ -6,6 +6,7 @@ terminal, the columns with the highest rank are dropped first.
 
 from __future__ import annotations
 
+import sys
 import time
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
@@ -15,6 +16,7 @@ from rich.text import Text
 
 from p2p.cli.output.arrays import CELLS, MARKS, Members
 from p2p.cli.output.cluster import span
+from p2p.cli.output.terminal import is_terminal
 from p2p.cli.output.widths import told_apart
 from p2p.cli.owner_options import names_others
 from p2p.cli.top.fetch import WHICH, State
@@ -157,8 +159,11 @@ def node_columns(style: Style, *, gpus: bool = True) -> list[Column]:
 def job_columns(style: Style, jobs: Sequence[JobRow] = ()) -> list[Column]:
     """The column USER appears if some of `jobs` belong to other users."""
     user = Column("USER", 8, 6, lambda r, w: Text(r.user or "-"), flex=16, names=True)
+    job = Column("JOB", 21, 6, lambda r, w: Text(r.id, QUIET), flex=26, names=True)
+    if jobs and all(row.short_id for row in jobs) and is_terminal(sys.stdout):
+        job = Column("JOB", max(3, *(len(row.short_id) for row in jobs)), 2, lambda r, w: Text(r.short_id, QUIET))
     return [
-        Column("JOB", 21, 6, lambda r, w: Text(r.id, QUIET), flex=26, names=True),
+        job,
         Column("NAME", 22, 1, lambda r, w: Text(r.name), flex=48, names=True),
         *([user] if names_others(row.user for row in jobs) else []),
         Column("KIND", 10, 8, lambda r, w: Text(r.kind, QUIET)),

@@ -9,6 +9,7 @@ from collections.abc import Sequence, Set
 from dataclasses import dataclass, field
 from typing import Any
 
+from p2p.cli.job_numbers import short_id
 from p2p.cli.output import shapes
 from p2p.cli.output.arrays import Members, members, name_of, time_left
 from p2p.cli.output.jobs import short_why
@@ -95,6 +96,7 @@ class JobRow:
     why: str = ""
     members: Members | None = None  # set for an array
     user: str = ""
+    short_id: str = ""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -255,6 +257,7 @@ def _job(row: JsonObject, now: float, gone: Set[str]) -> JobRow:
     shown = shlex.join(str(word) for word in command[:30]) if isinstance(command, list) else ""
     return JobRow(
         id=plain(row.get("id"), 64),
+        short_id=plain(short_id({"id": "", **row}), 64),
         name=plain(name_of(row) or shown or row.get("kind"), 200),
         kind=plain(row.get("kind"), 40),
         state=state,

@@ -23,6 +23,8 @@ def resolve(text: str, *, older: bool = False) -> str:
         where, _, query = path.partition("?")
         given = dict(urllib.parse.parse_qsl(query))
         rows = [{"id": id, "number": number, "state": "running"} for number, id in IDS.items()]
+        if where == "/job_names":
+            return {"jobs": [], "complete": True}
         if where == "/jobs":
             return {"jobs": [row for row in rows if row["number"] < int(given["cursor"]) and row["id"] != ARRAY][-1:]}
         if "number" not in given:

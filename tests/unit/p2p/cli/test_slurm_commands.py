@@ -48,6 +48,8 @@ class Queue:
         if where == "/job_ids":
             found = [id for id in NUMBERS if "prefix" in asked and id.startswith(asked["prefix"])]
             return {"ids": [{"id": id, "state": "running"} for id in found], "more": False}
+        if where == "/job_names":
+            return {"jobs": [], "complete": True}
         if where == "/nodes":
             alive = {"state": "alive", "running_jobs": 0}
             return {"nodes": {"a": alive, "b": alive, "c": {**alive, "running_jobs": 2}, "d": {"state": "dead"}}}
