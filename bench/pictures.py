@@ -1,8 +1,8 @@
 """Generates the documentation's screenshots from a real cluster: ``python -m bench.pictures [top] [dashboard]``.
 
 For docs/images/top.svg, five nodes with simulated GPUs (``--resources``) run jobs that report progress, and the drawing
-code of `p2pctl top` renders their responses. Only the GPUs are simulated. The nodes share this machine, so they all
-show the same CPU and memory use.
+code of `p2pctl cluster top` renders their responses. Only the GPUs are simulated. The nodes share this machine, so they
+all show the same CPU and memory use.
 """
 
 from __future__ import annotations
@@ -111,7 +111,7 @@ def work(node: NodeProcess, folder: Path) -> None:
 
 
 def top(out: Path) -> list[Path]:
-    """Renders one frame of `p2pctl top`."""
+    """Renders one frame of `p2pctl cluster top`."""
     with tempfile.TemporaryDirectory() as name, cluster(Path(name)) as made:
         folder, node = Path(name), made["gpu-01"]
         work(node, folder)
@@ -130,7 +130,7 @@ def top(out: Path) -> list[Path]:
         )
         shot.print(Group(*draw.frame(view, state, WIDTH, HEIGHT, now=time.monotonic())), end="")
         out.mkdir(parents=True, exist_ok=True)
-        svg = shot.export_svg(title="p2pctl top", theme=THEME, unique_id="top")
+        svg = shot.export_svg(title="p2pctl cluster top", theme=THEME, unique_id="top")
         svg = re.sub(r"@font-face \{.*?\}", "", svg, flags=re.DOTALL)
         svg = svg.replace("Fira Code, monospace", FONTS)  # an embedded SVG cannot load fonts
         (out / "top.svg").write_text("\n".join(line.rstrip() for line in svg.splitlines()) + "\n", encoding="utf-8")

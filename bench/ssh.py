@@ -58,7 +58,7 @@ def measure(lab: Lab, way: Way, size_mb: int, rounds: int) -> dict[str, dict[str
     hosts = {"sshd": way.host.name, "job": f"{way.job}.p2p"}
     found: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
     terminals = {name: f"ssh -tt {host} {ECHO}" for name, host in hosts.items()}
-    found["echo ms"] = echo_ms(lab.laptop, terminals | {"exec": f"p2pctl exec -t {way.job} -- sh -c {ECHO}"})
+    found["echo ms"] = echo_ms(lab.laptop, terminals | {"exec": f"p2pctl jobs exec -t {way.job} -- sh -c {ECHO}"})
     for _ in range(rounds):
         for name, host in hosts.items():
             found["connect s"][name].append(seconds_of(lab.laptop, COPIES["rsync up"].format(file=EMPTY, host=host)))
@@ -121,7 +121,7 @@ def prepare(lab: Lab) -> dict[str, Way]:
     lab.add_host(Spec(name="hidden", number=21), advertise="none")
     lab.install()
     lab.up()
-    lab.laptop.run("p2pctl ssh-config >> .ssh/config")
+    lab.laptop.run("p2pctl jobs ssh-config >> .ssh/config")
     hosts = {host for _, host in WAYS.values()}
     lab.laptop.write({"work/note": ""})
     submit = "cd work; p2pctl submit --working-dir . --node {} -- sleep 100000"

@@ -68,7 +68,7 @@ def load(name: str, env: Mapping[str, str] = os.environ) -> Context:
                 token, ca = stored.get("token"), stored.get("ca")
                 if isinstance(token, str | None) and isinstance(ca, str | None):
                     return Context(name, tuple(urls), token, ca)
-    raise SettingsError(f"the context file {path} is corrupt; log in again, or run: p2pctl logout {name}")
+    raise SettingsError(f"the context file {path} is corrupt; log in again, or run: p2pctl cluster logout {name}")
 
 
 def names(env: Mapping[str, str] = os.environ) -> list[str]:

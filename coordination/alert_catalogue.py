@@ -50,7 +50,7 @@ DIVERGED = AlertType("diverged", "cluster", 2, CRITICAL, None,
 CLONED_DISK = AlertType("cloned_disk", "cluster", 2, CRITICAL, None,
     "Two running nodes have the same disk id.", "Stop the clone and start it with `--adopt`.")
 DISK_LOW = AlertType("disk_low", "disk", 3, CRITICAL, None,
-    "Free disk space is below `queue.min_free_disk_mb`.", "Free space with `p2pctl rm` or `p2pctl clean`.")
+    "Free disk space is below `queue.min_free_disk_mb`.", "Free space with `p2pctl jobs rm` or `p2pctl nodes clean`.")
 NODE_REFUSED = AlertType("node_refused:NODE", "members", 4, WARNING, None,
     "A node cannot join because it was removed, or because its token, clock or protocol differs.",
     "Stop a removed node, or run `p2pctl nodes readmit`. Correct any other cause on that node.")
@@ -61,13 +61,13 @@ NODE_DEAD = AlertType("node_dead:NODE", "node", 5, CRITICAL, None,
     "first 20 share `node_dead:*`. A spot node counts only while it is a voter.", "Restart or remove the node.")
 NODE_CORDONED = AlertType("node_cordoned:NODE", "cordon", 6, CRITICAL, None,
     "A node was cordoned temporarily, because several jobs in a row failed there and succeeded elsewhere.",
-    "Repair the node, then run `p2pctl uncordon`.")
+    "Repair the node, then run `p2pctl nodes uncordon`.")
 OTHER_CODE = AlertType("other_code", "other_code", 7, INFO, 600,
     "Nodes with the same version run different code.", "Install the same code, or run `p2pctl fleet upgrade`.")
 NODE_LACKS = AlertType("node_lacks:NODE", "work", 8, INFO, 600,
     "Jobs run elsewhere because a node lacks a program or module.", "Install it, or cordon the node.")
 DAEMON_FAILED = AlertType("daemon_failed:DAEMON", "daemon", 9, CRITICAL, None,
-    "A background loop crashed five times in a row.", "Fix the cause, then run `p2pctl daemons start`.")
+    "A background loop crashed five times in a row.", "Fix the cause, then run `p2pctl nodes daemons start`.")
 GPU_ERROR = AlertType("gpu_error", "gpu", 10, WARNING, None,
     "The node cannot read its GPUs and offers none.", "See the [GPU runbook](../runbooks/CLUSTER_GPU_STUCK.md).")
 POOL_UNRELEASED = AlertType("pool_unreleased:POOL", "pools", 10, WARNING, 3600,
@@ -75,9 +75,10 @@ POOL_UNRELEASED = AlertType("pool_unreleased:POOL", "pools", 10, WARNING, 3600,
     "it, or its node cannot hand over its files.", "Correct the cause in the message, or delete the machine yourself.")
 POOL_FAILING = AlertType("pool_failing:POOL", "pools", 10, WARNING, None,
     "A machine of a [pool](../how-to/pools.md#failures) did not start or join, or the provider has not listed its "
-    "machines for a minute. The message has the provider's error.", "Fix the cause, then run `p2pctl pools resume`.")
+    "machines for a minute. The message has the provider's error.", "Fix the cause, then run "
+    "`p2pctl nodes pools resume`.")
 POOL_BUDGET = AlertType("pool_budget:POOL", "pools", 10, WARNING, None,
-    "A pool has spent 80% of its budget. At 100% it requests no more nodes.", "Raise it with `p2pctl pools set`.")
+    "A pool has spent 80% of its budget. At 100% it requests no more nodes.", "Raise it with `p2pctl nodes pools set`.")
 FITS_NOWHERE = AlertType("fits_nowhere", "work", 11, INFO, 600,
     "Jobs fit on no known node. Jobs that wait for a [temporarily absent node](../placement.md#why-a-job-waits) do not "
     "count.", "Add a suitable node, or resubmit with lower requirements.")
@@ -87,11 +88,12 @@ SLOW_PLACEMENT = AlertType("slow_placement", "work", 12, WARNING, None,
 SILENT_JOBS = AlertType("silent_jobs", "work", 13, INFO, 600,
     "A job has been inactive for an hour, or for 10 minutes if it holds GPUs.", "Inspect it with `p2pctl why`.")
 STUCK_JOBS = AlertType("stuck_jobs", "queue", 13, WARNING, None,
-    "More than 10 running jobs are inactive.", "List them with `p2pctl stuck`.")
+    "More than 10 running jobs are inactive.", "List them with `p2pctl jobs stuck`.")
 FAILURE_RATE = AlertType("failure_rate", "queue", 14, WARNING, None,
-    "At least 10 jobs finished in the last hour, and more than half failed.", "List the errors with `p2pctl failures`.")
+    "At least 10 jobs finished in the last hour, and more than half failed.", "List the errors with "
+    "`p2pctl jobs failures`.")
 TIME_SINCE_COMPLETION = AlertType("time_since_completion", "queue", 15, WARNING, None,
-    "Jobs are pending and none has completed for 30 minutes.", "Find the cause with `p2pctl doctor`.")
+    "Jobs are pending and none has completed for 30 minutes.", "Find the cause with `p2pctl cluster doctor`.")
 QUEUE_DEPTH = AlertType("queue_depth", "queue", 15, WARNING, None,
     "More than 1,000 jobs have been pending for over an hour.", "Add nodes.")
 NO_WORKER = AlertType("no_worker", "work", UNRANKED, INFO, 600,
@@ -104,14 +106,14 @@ FILES_FEW_COPIES = AlertType("files_few_copies", "files", UNRANKED, WARNING, Non
     "Add nodes or free disk space.")
 FILES_OVER_SHARE = AlertType("files_over_share", "file_store", UNRANKED, WARNING, None,
     "Files that are still needed have exceeded `files.disk_share` of the disk for five minutes.",
-    "Free space with `p2pctl rm` or `p2pctl files drop`.")
+    "Free space with `p2pctl jobs rm` or `p2pctl files drop`.")
 SNAPSHOTS_FAILING = AlertType("snapshots_failing", "snapshots", UNRANKED, WARNING, 3600,
     "For 30 s, the snapshots of a running job could not be stored or got no second copy, usually because a node is "
     "[full](../how-to/files.md#when-disks-are-full). An interruption would lose the job's recent work.",
-    "Free space with `p2pctl rm` or `p2pctl files drop`, raise `files.disk_share`, or add a node.")
+    "Free space with `p2pctl jobs rm` or `p2pctl files drop`, raise `files.disk_share`, or add a node.")
 OUTPUTS_EXPIRING = AlertType("outputs_expiring", "retention", UNRANKED, WARNING, None,
     "Results that were never fetched [will be deleted](../how-to/files.md#retention) after a day, or "
-    "are close to `queue.keep_finished`.", "Run `p2pctl fetch` or `p2pctl keep`.")
+    "are close to `queue.keep_finished`.", "Run `p2pctl fetch` or `p2pctl jobs keep`.")
 OUTPUTS_DELETED = AlertType("outputs_deleted", "pruning", UNRANKED, WARNING, None,
     "Results that were never fetched have been deleted. The alert clears a day after the last deletion.",
     "Fetch results sooner, or raise `queue.keep_finished`.")

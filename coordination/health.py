@@ -120,7 +120,7 @@ def judge(figures: QueueFigures, limits: HealthSettings, standing: Set[str] = fr
         )
     if figures.stuck > limits.stuck_jobs:
         breaches[alerts.STUCK_JOBS.name] = (
-            f"{figures.stuck} jobs are inactive, more than {limits.stuck_jobs}: p2pctl stuck"
+            f"{figures.stuck} jobs are inactive, more than {limits.stuck_jobs}: p2pctl jobs stuck"
         )
     elif alerts.STUCK_JOBS.name in standing and not _can_judge_stuck_jobs(figures, limits):
         breaches[alerts.STUCK_JOBS.name] = f"more than {limits.stuck_jobs} jobs were inactive under the previous leader"

@@ -167,7 +167,7 @@ class Operations:
         verdict = judge(figures, self._limits, self._alerts.names(FAILURE_RATE.source))
         if FAILURE_RATE.name in verdict.breaches:
             verdict.breaches[FAILURE_RATE.name] += await self._commonest_error(hour_ago * 60_000)
-            verdict.breaches[FAILURE_RATE.name] += "; list them with: p2pctl failures"
+            verdict.breaches[FAILURE_RATE.name] += "; list them with: p2pctl jobs failures"
         health = verdict.as_json(figures)
         return {
             "pending": by_state["pending"],

@@ -10,7 +10,7 @@ from typing import Any
 
 from coordination import alert_catalogue as alerts
 
-_CHECKS = {  # the checks of `p2pctl doctor` rank with the corresponding alerts
+_CHECKS = {  # the checks of `p2pctl cluster doctor` rank with the corresponding alerts
     "quorum": alerts.VOTES_LOST, "leader": alerts.NO_LEADER, "ready": alerts.NO_LEADER, "voters": alerts.DIVERGED,
     "disk": alerts.DISK_LOW, "clock": alerts.CLOCK_OFF, "token": alerts.NODE_REFUSED, "cluster": alerts.NODE_REFUSED,
     "alive": alerts.NODE_DEAD, "workers": alerts.NODE_CORDONED, "version": alerts.OTHER_CODE, "gpus": alerts.GPU_ERROR,

@@ -137,7 +137,7 @@ def _print_state(settings: Settings, host: str, log: Path, pid: int) -> None:
     print(f"  {settings.scheme}://{host}:{settings.port}/  log {log}  process {pid}; to stop it: kill {pid}")  # noqa: T201
     with suppress(SettingsError):
         if context := contexts.current_name():
-            print(f"  p2pctl uses the context {context!r}; for this node, run: p2pctl context use --none")  # noqa: T201
+            print(f"  p2pctl uses the context {context!r}; for this node, run: p2pctl cluster context use --none")  # noqa: T201
     if ready and str(ready[1].get("reason")).startswith("waiting"):
         print("  the cluster cannot survive a failure until three nodes vote: see p2pctl status")  # noqa: T201
     elif ready and ready[0] == 200 and (warning := _wait_for_voters(settings)):

@@ -53,7 +53,7 @@ ADVICE = (
     ". Start a node with: nohup python scripts/p2p_orchestrator.py > logs/p2p.log 2>&1 &   or set P2P_URL to the URL "
     "of a running one"
 )
-CONTEXT_ADVICE = ". To use a node on this machine instead, pass its URL, or run: p2pctl context use --none"
+CONTEXT_ADVICE = ". To use a node on this machine instead, pass its URL, or run: p2pctl cluster context use --none"
 
 T = TypeVar("T")
 

@@ -213,7 +213,7 @@ def _current(env: Mapping[str, str]) -> Context | None:
     try:
         return contexts.load(name, env) if name else None
     except SettingsError as error:
-        raise SettingsError(f"{error} (to work without a context, run: p2pctl context use --none)") from None
+        raise SettingsError(f"{error} (to work without a context, run: p2pctl cluster context use --none)") from None
 
 
 def _covers(context: Context, urls: Sequence[str]) -> bool:

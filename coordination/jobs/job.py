@@ -201,7 +201,7 @@ _Published = Annotated[str, Field(json_schema_extra={"pattern": f"^{FILE_NAME.pa
 
 
 class SlurmBatch(StrictModel):
-    """A Slurm batch script and its options, for the program `p2p-batch`. `p2pctl sbatch` sets it."""
+    """A Slurm batch script and its options, for the program `p2p-batch`. `p2pctl slurm sbatch` sets it."""
 
     script: Annotated[Text, Field(min_length=1, max_length=MAX_STDIN_CHARS)] = Field(description="the script's text")
     path: _FileName = Field("", description="the file from which the script was read")
@@ -341,7 +341,8 @@ class JobSpec(StrictModel):
         checked="it has no variable that the node sets itself",
     )
     secrets: Annotated[dict[str, SecretName], BeforeValidator(secrets_by_variable)] = job_field(
-        "names of secrets (`p2pctl secrets`), by the environment variable that gets the value; a list has `NAME` or "
+        "names of secrets (`p2pctl jobs secrets`), by the environment variable that gets the value; "
+        "a list has `NAME` or "
         "`VARIABLE=NAME`",
         dict,
         max_length=secret_names.MAX_PER_JOB,
@@ -510,7 +511,7 @@ class JobSpec(StrictModel):
         feature=Feature("stdin", "standard input", level=6),
     )
     slurm: SlurmBatch | None = job_field(
-        "a Slurm batch script, which the command `p2p-batch` runs; `p2pctl sbatch` sets it",
+        "a Slurm batch script, which the command `p2p-batch` runs; `p2pctl slurm sbatch` sets it",
         feature=Feature("slurm", "Slurm batch scripts", level=11),
         checked="its environment has no variable that the node sets itself",
     )

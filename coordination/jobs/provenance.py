@@ -1,4 +1,4 @@
-"""What a job records about its origin, for `p2pctl rerun` and `p2pctl diff`. Pure."""
+"""What a job records about its origin, for `p2pctl rerun` and `p2pctl jobs diff`. Pure."""
 
 from __future__ import annotations
 

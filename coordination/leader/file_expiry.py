@@ -21,7 +21,7 @@ from coordination.reads.reader import QueueReader
 
 REPORT_SECONDS = 660.0  # every node has measured its space twice within this time
 SHOWN = 20
-ADVICE = "p2pctl job JOB shows when; p2pctl fetch JOB downloads them, and p2pctl keep JOB prevents the deletion"
+ADVICE = "p2pctl job JOB shows when; p2pctl fetch JOB downloads them, and p2pctl jobs keep JOB prevents the deletion"
 NEAR_LIMIT = 0.8  # the alert names a job once this share of queue.keep_finished has finished after it
 
 
@@ -145,5 +145,5 @@ def _deleted(count: int, last: list[str]) -> str:
     which = ", most recently" if count > len(last) else ""
     return (
         f"queue.keep_finished has deleted {count:,} job{'s' * (count != 1)} whose results were never fetched{which}: "
-        f"{', '.join(last)}. To keep results, raise or remove that setting, or pin jobs with p2pctl keep JOB"
+        f"{', '.join(last)}. To keep results, raise or remove that setting, or pin jobs with p2pctl jobs keep JOB"
     )

@@ -34,7 +34,9 @@ def check_jobs(quotas: Quotas, jobs: Sequence[NewJob], *, batch: bool) -> None:
             if never := quotas.never_allows(lane_key(job.requires).user, need_of(job.requires)):
                 resource, message = never
                 field = ("user",) if resource == "jobs" else ("requires", resource)
-                raise InvalidInput(join(*(("jobs", n) if batch else ()), *field), f"{message}; see p2pctl quota list")
+                raise InvalidInput(
+                    join(*(("jobs", n) if batch else ()), *field), f"{message}; see p2pctl cluster quota list"
+                )
 
 
 def report(planner: Planner) -> dict[str, Any]:

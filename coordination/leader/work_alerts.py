@@ -58,7 +58,7 @@ def work_alerts(
         )
     if stalled:
         lease, reason = stalled[0].lease, stalled[0].reason
-        more = f", and {len(stalled) - 1} more (p2pctl stuck)" if len(stalled) > 1 else ""
+        more = f", and {len(stalled) - 1} more (p2pctl jobs stuck)" if len(stalled) > 1 else ""
         named = f"job {lease.job}{f' ({name[:MOST_NAME]})' if name else ''} on {lease.worker}"
         could_start = [row for row in pending if NEVER_FITS not in row["why"] and not row["why"].startswith(OVER_QUOTA)]
         wait = sum(row["jobs"] for row in could_start if "GPU" in row["why"])
@@ -70,7 +70,7 @@ def work_alerts(
     for node, what in lacking.items():
         found[NODE_LACKS.about(node)] = (
             f"jobs fail on {node} and run elsewhere: {what}. Install it there, or give that node no more work: "
-            f"p2pctl cordon {node}"
+            f"p2pctl nodes cordon {node}"
         )
     return found
 

@@ -1,4 +1,4 @@
-"""The description of a pool's machines, in a request or in the file of ``p2pctl pools add --resources``."""
+"""The description of a pool's machines, in a request or in the file of ``p2pctl nodes pools add --resources``."""
 
 from __future__ import annotations
 

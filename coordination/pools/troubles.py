@@ -32,7 +32,7 @@ class Troubles:
         for name, pool in facts.pools.items():
             machines = [machine for machine in facts.machines.values() if machine.pool == name]
             if pool.error:
-                found[POOL_FAILING.about(name)] = f"pool {name}: {pool.error}. See p2pctl pools"
+                found[POOL_FAILING.about(name)] = f"pool {name}: {pool.error}. See p2pctl nodes pools"
             if name in list_errors and lasts(f"list {name}"):
                 found[POOL_FAILING.about(name)] = (
                     f"pool {name} cannot list its machines, so it requests none: {list_errors[name]}"
@@ -57,5 +57,5 @@ def _budget(pool: Pool, machines: list[Machine], now_ms: int) -> str:
     effect = ", and requests no more nodes" if spent >= pool.budget else ""
     return (
         f"pool {pool.name} has spent {spent:,.2f} of its budget of {pool.budget:,.2f}{effect}. "
-        f"To raise it: p2pctl pools set {pool.name} --budget AMOUNT"
+        f"To raise it: p2pctl nodes pools set {pool.name} --budget AMOUNT"
     )

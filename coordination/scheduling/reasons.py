@@ -17,7 +17,7 @@ from coordination.wording import size, span
 UPGRADE = "waits for an upgrade of"  # marks the reason of a job that needs a feature which some nodes lack
 _OLD_RUNNER = (
     "waits for the old runner on {} to be replaced: an upgraded node does that as soon as it runs no job "
-    "(p2pctl cordon keeps new jobs off a busy node)"
+    "(p2pctl nodes cordon keeps new jobs off a busy node)"
 )
 
 

@@ -16,7 +16,7 @@ from p2p.ids import NodeId, node_of
 
 log = logging.getLogger(__name__)
 
-STILL_ADMIN = "a host that kept the cluster token is still an admin; to end that: p2pctl token rotate"
+STILL_ADMIN = "a host that kept the cluster token is still an admin; to end that: p2pctl cluster token rotate"
 
 
 class Removals:

@@ -94,7 +94,7 @@ class Secrets:
         if keys and not self._checked:
             self._checked = True
             if lost := sum(not one["readable"] for one in await self.describe()):
-                log.warning("%d of the secrets cannot be decrypted; `p2pctl secrets list` shows which", lost)
+                log.warning("%d of the secrets cannot be decrypted; `p2pctl jobs secrets list` shows which", lost)
 
     async def check(self, wanted: Wanted) -> None:
         """Raises InvalidInput unless each of these secrets exists and is readable."""
@@ -118,7 +118,7 @@ class Secrets:
             for path, record in (await self._access.stored(KIND, _path(owner, name))).items():
                 value = await self._decrypt(path, record, await self._access.stored(secret_keys.KIND, record["key"]))
                 if value is None:
-                    command = f"p2pctl secrets set {'' if owner else '--shared '}{name}"
+                    command = f"p2pctl jobs secrets set {'' if owner else '--shared '}{name}"
                     raise Refused(404, f"the secret {name} {UNREADABLE}; set it again with `{command}`")
                 return value, record["value"]
         raise Refused(404, _missing(user, name, variable or name))
@@ -135,9 +135,9 @@ def _missing(user: str | None, name: str, variable: str) -> str:
     is_hidden = name != variable and secret_names.may_be_value(variable, name)
     secret = "secret of that name" if is_hidden else f"secret {name}"
     if user is None:
-        problem, command = f"the job has no user, and there is no shared {secret}", "p2pctl secrets set --shared"
+        problem, command = f"the job has no user, and there is no shared {secret}", "p2pctl jobs secrets set --shared"
     else:
-        problem, command = f"{user} has no {secret}, and none is shared", "p2pctl secrets set"
+        problem, command = f"{user} has no {secret}, and none is shared", "p2pctl jobs secrets set"
     if name == variable:
         return f"{problem}; set it with `{command} {name}`"
     return (

@@ -81,7 +81,7 @@ class Users:
             users = await self._access.stored(USER)
             if same := name if name in users else next((one for one in users if one.lower() == name.lower()), None):
                 case = "" if same == name else ", and names must differ in more than case"
-                advice = f"to issue another token, run `p2pctl users token {same}`"
+                advice = f"to issue another token, run `p2pctl cluster users token {same}`"
                 raise Refused(409, f"user {same} exists already{case}; {advice}", field="name")
             await self._access.change(Change(USER, name, user, expected=None), token, Change(REMOVED, name, None))
         return issued

@@ -170,7 +170,7 @@ def command(app: typer.Typer, name: str, *, remote: bool = True, **options: Any)
 
 
 def listing(app: typer.Typer) -> Callable[[Callable[..., Any]], Any]:
-    """Register a function as the default action of a command group, as in ``p2pctl daemons``."""
+    """Register a function as the default action of a command group, as in ``p2pctl nodes daemons``."""
 
     def add(function: Callable[..., Answer | None]) -> Callable[..., Answer | None]:
         app.callback(invoke_without_command=True)(_with_shared_flags(function, tuple(SHARED)))

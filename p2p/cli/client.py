@@ -35,7 +35,7 @@ _LISTINGS = {
     "/daemons": "nodes daemons",
     "/users": "cluster users",
 }
-_FULL = "wait a moment and try again; p2pctl stats shows how full the queue is"
+_FULL = "wait a moment and try again; p2pctl jobs stats shows how full the queue is"
 _HINTS = {
     401: "run the `p2pctl login` line from your admin, or name a token's file with --token-file or "
     "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE; if the cluster has no token, run this as the node's own user",
@@ -45,10 +45,11 @@ _HINTS = {
 }
 _FORBIDDEN = {  # by the field that a 403 names
     "Host": "use the node's address, or a name it knows, in --url",
-    "Authorization": "p2pctl whoami shows your role; an admin can change it with p2pctl users set",
+    "Authorization": "p2pctl cluster whoami shows your role; an admin can change it with p2pctl cluster users set",
 }
 OTHER_CONTEXT = (
-    "for a node on this machine, run `p2pctl context use --none`; for another cluster, see `p2pctl context list`"
+    "for a node on this machine, run `p2pctl cluster context use --none`; for another cluster, "
+    "see `p2pctl cluster context list`"
 )
 _OTHER_CA = "if the cluster's CA was replaced, run `p2pctl login` with the new --ca-fingerprint and --keep-token"
 _NO_NODE = (
@@ -234,7 +235,7 @@ def cli_error(error: CoordinationError, path: str = "") -> CliError:
 def _where_to_look(path: str) -> str:
     """The commands that show whether a write took effect."""
     if path.startswith(("/admin/", "/peer/")):
-        return "p2pctl voters list, p2pctl leader"
+        return "p2pctl cluster voters list, p2pctl cluster leader"
     if path.startswith("/users"):
-        return "p2pctl users"
-    return f"p2pctl {path.split('/')[1]}" if path.startswith(("/nodes", "/files")) else "p2pctl jobs, p2pctl stats"
+        return "p2pctl cluster users"
+    return f"p2pctl {path.split('/')[1]}" if path.startswith(("/nodes", "/files")) else "p2pctl jobs, p2pctl jobs stats"

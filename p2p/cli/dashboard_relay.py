@@ -66,7 +66,9 @@ class _Connection(BaseHTTPRequestHandler):
         given, length = self.headers.get("Authorization", ""), self.headers.get("Content-Length", "0")
         has_key = secrets.compare_digest(given.encode(), f"Bearer {self.server.key}".encode())
         if not has_key and given.startswith(f"Bearer {KEY_PREFIX}"):
-            self._reject(401, "the link is from an earlier run of p2pctl dashboard; open the one that it printed last")
+            self._reject(
+                401, "the link is from an earlier run of p2pctl cluster dashboard; open the one that it printed last"
+            )
         elif "Transfer-Encoding" in self.headers or not _LENGTH.fullmatch(length):
             self._reject(400, "a body needs a Content-Length, and must be smaller than 1 MB")
         else:

@@ -1,4 +1,4 @@
-"""Runs the command of ``p2pctl port-forward … -- COMMAND``, which gets the forwarded address."""
+"""Runs the command of ``p2pctl jobs port-forward … -- COMMAND``, which gets the forwarded address."""
 
 from __future__ import annotations
 

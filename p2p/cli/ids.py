@@ -163,7 +163,7 @@ def dependency(client: Client, text: str) -> str:
     whole, is_service = _resolve(client, id, client.get)
     if is_service and not colon:
         raise Usage(
-            f"the service {id} never completes", f"to wait until it is ready: p2pctl port-forward {id} -- COMMAND"
+            f"the service {id} never completes", f"to wait until it is ready: p2pctl jobs port-forward {id} -- COMMAND"
         )
     return f"{whole}{colon}{end}"
 

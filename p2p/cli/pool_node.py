@@ -1,4 +1,4 @@
-"""Turns ``--node-option`` and ``--inventory`` of ``p2pctl pools`` into the field `node` of a pool."""
+"""Turns ``--node-option`` and ``--inventory`` of ``p2pctl nodes pools`` into the field `node` of a pool."""
 
 from __future__ import annotations
 

@@ -61,7 +61,7 @@ def show(job: str, answers: list[JsonObject]) -> list[str | Table]:
             more = len(one["processes"]) - len(rows) + one["left_out"]
             shown += [f"and {more} more"] if more else []
             if any(process["command"].startswith("python") for process in one["processes"]):
-                shown.append(f"for its Python stack trace: p2pctl stack {job}")
+                shown.append(f"for its Python stack trace: p2pctl jobs stack {job}")
             shown.append("")
     return shown
 

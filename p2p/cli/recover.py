@@ -1,4 +1,4 @@
-"""``p2pctl recover``: creates a new cluster from one surviving voter after permanent loss of quorum.
+"""``p2pctl cluster recover``: creates a new cluster from one surviving voter after permanent loss of quorum.
 
 Raft cannot know that a majority will never return, so an operator decides. Acknowledged entries that had not reached
 this disk are lost. The cluster and the disk get new ids, so that members of the old and new clusters reject each other.

@@ -87,7 +87,9 @@ def _change_batch(body: Body, changes: Body) -> None:
     variables = batch["variables"]
     for name in ("nodes", "cpus", "gpus"):
         if name in changes or name in requires:
-            raise Usage(f"--{name}: cannot change the layout of a Slurm script's tasks", "submit it with p2pctl sbatch")
+            raise Usage(
+                f"--{name}: cannot change the layout of a Slurm script's tasks", "submit it with p2pctl slurm sbatch"
+            )
     if "command" in changes:
         changes["command"] = [*body["command"][:2], *changes["command"]]
     if "timeout_seconds" in changes:

@@ -86,7 +86,7 @@ def hint_at_secrets(jobs: Iterable[Mapping[str, Any]], *, in_file: bool = False)
     variables = (item for job in jobs for item in (job.get("env") or {}).items())
     if name := next((name for name, value in variables if secret_names.is_credential(str(name), str(value))), None):
         use = f"`secrets: [{name}]`" if in_file else f"--secret {name}"
-        hint = f"{name} looks like a credential and is stored in clear; use `p2pctl secrets set {name}` and {use}"
+        hint = f"{name} looks like a credential and is stored in clear; use `p2pctl jobs secrets set {name}` and {use}"
         terminal.err(terminal.plain(f"p2pctl: {hint}"))
 
 

@@ -263,7 +263,7 @@ class VoterAdmin:
             return VoteNeeded(f"{holds} and has not announced that it is leaving")
         known = {member.voter: member for member in self._members()}
         if announced_number(self._gossip.member(leader), "entries") < KEEPING:
-            advice = f"run p2pctl voters remove {node_of(self._me)}"
+            advice = f"run p2pctl cluster voters remove {node_of(self._me)}"
             return VoteNeeded(f"{holds}, and the leader runs an older release: {advice}", blocked=True)
         staying = [v for v in view.config.everyone if v in known and known[v].alive_for > 0 and not known[v].leaving]
         if not staying and not autopilot.eligible(view.config, known):

@@ -50,7 +50,7 @@ def votes_lost(voters: Sequence[VoterId], disks: Mapping[NodeId, DiskId]) -> str
         return ""
     return (
         f"no leader can be elected: {', '.join(lost)} of {len(voters)} voters came back on other disks (adopted "
-        "copies or blank ones), which have no vote. Stop all nodes, run p2pctl recover on the one with the "
+        "copies or blank ones), which have no vote. Stop all nodes, run p2pctl cluster recover on the one with the "
         "newest entries, and let the others join it with empty data directories"
     )
 

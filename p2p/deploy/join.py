@@ -28,7 +28,7 @@ from p2p.deploy.onhost.protocol import JsonObject, OrderError, report_progress
 HOME = "/@home@"  # stands for the home directory in an invite
 READY_SECONDS = 120.0
 RECORD = "fleet/joined.json"  # what `leave` needs to know
-ROTATE = "if this machine keeps the cluster token, an admin must change it: p2pctl token rotate"
+ROTATE = "if this machine keeps the cluster token, an admin must change it: p2pctl cluster token rotate"
 _PLAIN = re.compile(r"[A-Za-z0-9_./+@-]+")  # needs no quoting in YAML, a shell script or a systemd unit
 
 

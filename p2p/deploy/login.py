@@ -98,7 +98,7 @@ async def _create_user(via: Host, user: str, nodes: JsonObject) -> tuple[str | N
         return None, {"reason": f"your login has no usable name; set {submitter.VARIABLE}"}
     try:
         if any(row["name"] == user for row in (await via.ask("GET", "/users"))["users"]):
-            yours = f"if that is you, run `p2pctl users token {user}` and the line that it prints"
+            yours = f"if that is you, run `p2pctl cluster users token {user}` and the line that it prints"
             return None, {"reason": f"the user {user} exists already; {yours}"}
         issued = await via.ask("POST", "/users", {"name": user, "role": "admin"})
     except Failed as error:

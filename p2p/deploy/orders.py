@@ -267,7 +267,7 @@ async def _wait_for_voters(fleet: Fleet, pool: HostPool) -> None:
             raise Failed(
                 f"all nodes are ready, but after {VOTERS_SECONDS:g} s {alive} of {wanted} voters are alive"
                 + (f"; {warning}" if warning else ""),
-                "see p2pctl fleet status, and p2pctl voters list on one of them",
+                "see p2pctl fleet status, and p2pctl cluster voters list on one of them",
             )
         await asyncio.sleep(POLL_SECONDS)
 
@@ -430,7 +430,7 @@ def _check_same_cluster(fleet: Fleet, pool: HostPool, looks: dict[str, JsonObjec
     if other:
         raise Failed(
             f"{', '.join(other)}: its token differs from {fleet.inventory.token_file}; nothing was changed there",
-            "delete that file to get the hosts' token; to change the token: p2pctl token rotate, or p2pctl "
+            "delete that file to get the hosts' token; to change the token: p2pctl cluster token rotate, or p2pctl "
             "fleet down, then up",
         )
     other = sorted(name for name, look in looks.items() if look["node_pid"] and look["other_ca"])

@@ -221,7 +221,9 @@ class Roll:
         try:
             await host.ask("POST", "/admin/leadership/transfer", {}, seconds=HAND_OVER_SECONDS)
         except CliError as error:
-            raise Failed(f"{host.name} cannot transfer its leadership: {error}", "see p2pctl voters list") from None
+            raise Failed(
+                f"{host.name} cannot transfer its leadership: {error}", "see p2pctl cluster voters list"
+            ) from None
 
     async def _restart(self, host: Host, rest: list[str]) -> None:
         try:

@@ -1,4 +1,5 @@
-"""Keeps the inventory's token file consistent with the cluster, whose token ``p2pctl token rotate`` may have replaced.
+"""Keeps the inventory's token file consistent with the cluster, whose token ``p2pctl cluster token rotate`` may have
+replaced.
 
 A rotation changes no file on the hosts, and not necessarily the one on this machine. The nodes' record of digests says
 which token is current, so a replaced token is never written to a host.
@@ -43,7 +44,7 @@ def choose(inventory: Inventory, reports: dict[str, JsonObject]) -> Choice:
         return Choice(token=own, other=other)
     token, host = _current(path, {one: name for one, name in holders.items() if digest(one) not in former}, record)
     if own is not None and digest(own) in pending:
-        note = f"the rotation to the token in {path} is not finished; repeat it: p2pctl token rotate"
+        note = f"the rotation to the token in {path} is not finished; repeat it: p2pctl cluster token rotate"
     else:
         _write(path, token)
         note = f"copied {path} from {host}" + (", because the token was rotated" if own else "")

@@ -118,7 +118,7 @@ class Tunnel:
             lines += await copy_missing(route.host, inventory)
         if route.scheme == "https":
             variables["P2P_TLS_CA"] = ca = "YOUR_CA.pem" if inventory.tls is False else inventory.tls_dir / "ca.pem"
-            lines.append(f"for the dashboard, run `p2pctl dashboard`, or import {ca} into your browser as a CA")
+            lines.append(f"for the dashboard, run `p2pctl cluster dashboard`, or import {ca} into your browser as a CA")
         if not await asyncio.to_thread(is_in_current_context, url):
             words = (f"{name}={shlex.quote(str(value))}" for name, value in variables.items())
             lines.append(f"for p2pctl: export {' '.join(words)}")

@@ -74,7 +74,7 @@ class DaskCluster:
 
     def described(self, welcome: dict[str, Any]) -> str:
         port = welcome["dashboard"]
-        seen = f"; dashboard: p2pctl port-forward {self._member.job} {port}" if port else ""
+        seen = f"; dashboard: p2pctl jobs port-forward {self._member.job} {port}" if port else ""
         return f"Dask's scheduler is {welcome['address']} on {self._member.node}{seen}"
 
     def clean_up(self) -> None:

@@ -77,7 +77,7 @@ class RayCluster:
         if not port:
             return said
         wants = "" if self._known_token else f", which asks for a token: submit the job with --env {TOKEN}=…"
-        return f"{said}; dashboard: p2pctl port-forward {self._member.job} {port}{wants}"
+        return f"{said}; dashboard: p2pctl jobs port-forward {self._member.job} {port}{wants}"
 
     def clean_up(self) -> None:
         """Also removes the dangling links of members that were killed."""

@@ -112,7 +112,7 @@ class WorkingDir:
         ):
             lines.append(
                 f"sent, and readable by every member of the cluster: {_named(dotenv)} "
-                "(for keys, use --secret; `p2pctl rm --inputs JOB` deletes the upload)"
+                "(for keys, use --secret; `p2pctl jobs rm --inputs JOB` deletes the upload)"
             )
         if self.links:
             named = first_of([f"{path} -> {target}" for path, target in self.links.items()])

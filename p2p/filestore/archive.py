@@ -105,7 +105,7 @@ class Archive:
         if owner is not None and not take_over:
             raise NotOwner(
                 f"{self.name} belongs to cluster {owner}, and this is cluster {cluster}. Use another location or, "
-                f"if this cluster replaces that one: p2pctl backup {self.name} --take-over"
+                f"if this cluster replaces that one: p2pctl cluster backup {self.name} --take-over"
             )
         self.bucket.put(OWNER, json.dumps({"format": FORMAT, "cluster": cluster}).encode())
 

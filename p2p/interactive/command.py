@@ -1,4 +1,4 @@
-"""Serves one connection of ``p2pctl exec`` or ``p2pctl shell`` inside a job. See `protocol`."""
+"""Serves one connection of ``p2pctl jobs exec`` or ``p2pctl jobs shell`` inside a job. See `protocol`."""
 
 from __future__ import annotations
 

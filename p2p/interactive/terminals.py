@@ -14,7 +14,7 @@ POLL_SECONDS = 0.5
 
 
 def of_job() -> set[Path]:
-    """Includes those of ``p2pctl exec``, ssh, tmux and JupyterLab. Blocks."""
+    """Includes those of ``p2pctl jobs exec``, ssh, tmux and JupyterLab. Blocks."""
     found, folder = set(), processes.host_folder(os.environ)
     for process in processes.scan():
         with suppress(OSError):

@@ -41,14 +41,14 @@ UNPROTECTED_SECONDS = 30.0  # a worker has retried a failed snapshot a few times
 GATHER_SECONDS = 30.0  # all nodes report their trees to a new leader within this time
 PAGE = 1_000
 SHOWN = 5
-FREE_SPACE = "p2pctl files usage shows what uses the space; p2pctl rm JOB and p2pctl files drop NAME free it"
+FREE_SPACE = "p2pctl files usage shows what uses the space; p2pctl jobs rm JOB and p2pctl files drop NAME free it"
 REMEDIES = {  # by kind of owner, the most important first
     NAME: "p2pctl files drop NAME@VERSION deletes a version",
     OUTPUTS: "p2pctl retry JOB runs a job again",
     SNAPSHOT: "p2pctl retry JOB runs a job again",
     INPUTS: "a job without its inputs must be cancelled and submitted again",
     SCHEDULE: "a schedule must be added again",
-    LOGS: "p2pctl rm JOB deletes a job's files and logs",
+    LOGS: "p2pctl jobs rm JOB deletes a job's files and logs",
 }
 
 

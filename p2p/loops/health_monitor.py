@@ -74,7 +74,8 @@ class HealthMonitorLoop(Loop):
         low = (
             f"the disk of {self._node} is nearly full: {free_mb} MB are free under {self._data_dir}, and below "
             f"{self._min_free_disk_mb} MB jobs are rejected. p2pctl files usage shows the outputs that use the space, "
-            f"and p2pctl rm JOB deletes them. p2pctl clean {self._node} deletes the folders of finished jobs, and "
+            "and p2pctl jobs rm JOB deletes them. "
+            f"p2pctl nodes clean {self._node} deletes the folders of finished jobs, and "
             f"du -shD {self._data_dir}/* shows the rest"
         )
         self._alerts.reconcile(DISK_LOW.source, {DISK_LOW.name: low} if self._dispatcher.disk_low else {}, now_ms)

@@ -85,7 +85,9 @@ def build(node: NodeParts) -> None:
 def start(node: NodeParts) -> None:
     def on_failed(daemon: Daemon, failed: bool) -> None:
         why = f"daemon {daemon.type} died {daemon.quick_deaths} times in a row and will not be restarted"
-        message = f"{why}: {daemon.last_error}; fix that, then run on this node: p2pctl daemons start {daemon.type}"
+        message = (
+            f"{why}: {daemon.last_error}; fix that, then run on this node: p2pctl nodes daemons start {daemon.type}"
+        )
         node.alerts.update(DAEMON_FAILED.about(daemon.type), message if failed else "", node.clock.now_ms())
 
     node.supervisor.on_failed = on_failed

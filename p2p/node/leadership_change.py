@@ -82,7 +82,7 @@ class LeadershipChange:
 
     def on_cordoned(self, node: str, why: str) -> None:
         """Raises the alert about a node; clears it if `why` is empty."""
-        message = f"node {node} was cordoned: {why}; once that is fixed: p2pctl uncordon {node}" if why else ""
+        message = f"node {node} was cordoned: {why}; once that is fixed: p2pctl nodes uncordon {node}" if why else ""
         self._alerts.update(NODE_CORDONED.about(node), message, self._now_ms())
 
     def _clear_old_cordon_alerts(self) -> None:

@@ -34,7 +34,7 @@ Names = Annotated[
 
 
 class NodeOptions(StrictModel):
-    """The values of ``p2pctl pools add --node-option``."""
+    """The values of ``p2pctl nodes pools add --node-option``."""
 
     python: Line = Field("python3", max_length=200, description="the machine's Python, 3.11 or newer")
     folder: Line | None = Field(None, description="directory in which each node creates its own")

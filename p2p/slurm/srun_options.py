@@ -31,7 +31,7 @@ _HARMLESS = table_of("""
 # These are ignored with a warning, which includes the explanation.
 _IGNORED_REASONS = {
     "mpi=": NO_PMI,
-    "pty": "a step has no terminal; for a shell, use p2pctl shell JOB --rank N",
+    "pty": "a step has no terminal; for a shell, use p2pctl jobs shell JOB --rank N",
     "bcast?": "the program is not copied, so it must exist on every node; sbatch --working-dir uploads it",
     "immediate/I?": "the step waits until it fits",
     "dependency/d=": "steps do not wait for jobs or for each other; use the shell's wait",

@@ -1,4 +1,4 @@
-"""``p2pctl backup`` and ``restore`` with a folder, on real nodes. tests/lab/test_s3.py uses an S3 server."""
+"""``p2pctl cluster backup`` and ``restore`` with a folder, on real nodes. tests/lab/test_s3.py uses an S3 server."""
 
 from __future__ import annotations
 

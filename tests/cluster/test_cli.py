@@ -270,7 +270,7 @@ def test_three_voters_restored_from_copies_log_how_to_recover(tmp_path: Path) ->
             node.start(wait=False)
             assert node.process is not None
             assert node.process.wait(HUNG) == 1
-            assert f"p2pctl recover --data-dir {node.data}" in node.log_text
+            assert f"p2pctl cluster recover --data-dir {node.data}" in node.log_text
         for node in cluster.all:
             node.flags.append("--adopt")
             node.start(wait=False)

@@ -101,7 +101,7 @@ def test_nodes_are_drained_and_cordoned(start_node: Callable[..., NodeProcess]) 
     assert p2pctl("cancel", job, via=node).code == DONE
     out, err = draining.communicate(timeout=HUNG)
     assert (draining.returncode, err) == (0, b"")
-    assert out == b"n1 is drained: it may be restarted. Before removing it: p2pctl drain n1 --remove\n"
+    assert out == b"n1 is drained: it may be restarted. Before removing it: p2pctl nodes drain n1 --remove\n"
     assert p2pctl("nodes", "--json", via=node).json["nodes"]["n1"]["drained"] is True
     assert p2pctl("undrain", "n1", via=node).out == "n1 takes work\n"
     p2pctl("drain", "nobody", via=node).refused(REFUSED, "there is no node 'nobody'", "p2pctl nodes")
@@ -146,7 +146,7 @@ def test_recurring_jobs_are_put_listed_and_dropped(idle_node: NodeProcess, tmp_p
     p2pctl("schedules", "put", "x", "--cron", "99 * * * *", "--", "true", via=idle_node).refused(REFUSED, "cron: ")
     for name in rows:
         assert p2pctl("schedules", "drop", name, via=idle_node).out == f"{name} is dropped\n"
-    p2pctl("schedules", "drop", "nightly", via=idle_node).refused(REFUSED, "nightly", "p2pctl schedules list")
+    p2pctl("schedules", "drop", "nightly", via=idle_node).refused(REFUSED, "nightly", "p2pctl jobs schedules list")
 
 
 def test_events_are_replayed_filtered_and_followed(start_node: Callable[..., NodeProcess]) -> None:
@@ -227,7 +227,7 @@ def test_tab_completion_in_a_real_shell(idle_node: NodeProcess, tmp_path: Path, 
     needs(shell.split()[0])
     env = environment(idle_node, PATH=forked_shell.search_path(), HOME=str(tmp_path), PS1="> ")
     with OnTerminal(shell.split(), cwd=tmp_path, env=env) as seen:
-        seen.press(f'eval "$(p2pctl completion {shell.split()[0]})"; echo "lo""aded"\r')
+        seen.press(f'eval "$(p2pctl cluster completion {shell.split()[0]})"; echo "lo""aded"\r')
         wait_until(lambda: "loaded" in seen.raw)
         seen.press("p2pctl uncor\t")
         wait_until(lambda: "don" in seen.raw.rpartition("uncor")[2])

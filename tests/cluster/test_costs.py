@@ -26,7 +26,7 @@ def node(tmp_path: Path) -> Iterator[NodeProcess]:
 
 def test_costs_of_jobs_and_idle_time_add_up_to_what_the_pool_has_spent(node: NodeProcess, tmp_path: Path) -> None:
     shell = {"P2P_URL": node.url, "PATH": forked_shell.search_path()}
-    assert "no pool had a machine" in run("p2pctl gpus --usage pool", tmp_path, **shell)
+    assert "no pool had a machine" in run("p2pctl nodes gpus --usage pool", tmp_path, **shell)
     add_pool(node, "rented", tmp_path / "machines", budget=10_000)
     job, machine = run_on_pool(node, user="ann", name="train", max_attempts=1)
     told = wait_until(lambda: of(found := samples(node), "p2p_pool_machines", state="ready") and found)

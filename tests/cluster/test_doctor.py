@@ -1,4 +1,5 @@
-"""``p2pctl doctor`` against real nodes with real faults: each is reported with a fix and the right exit code."""
+"""``p2pctl cluster doctor`` against real nodes with real faults: each is reported with a fix and the right exit
+code."""
 
 from __future__ import annotations
 
@@ -29,7 +30,7 @@ TOKEN = "correct-horse-battery-staple"  # for tests only
 
 
 class Diagnosis:
-    """The parsed output of `p2pctl doctor`."""
+    """The parsed output of `p2pctl cluster doctor`."""
 
     def __init__(self, said: Said) -> None:
         self.code, self.out, self.err = said.code, said.out, said.err

@@ -164,7 +164,7 @@ def test_ray_dashboard_works_without_outside_connections(tmp_path: Path, node: N
     )
     record = node.wait_for(job, "completed", "failed", seconds=SECONDS)
     assert record["state"] == "completed", record["error"]
-    assert f"p2pctl port-forward {job} " in str(node.request("GET", f"/jobs/{job}/logs?stream=stderr")[1])
+    assert f"p2pctl jobs port-forward {job} " in str(node.request("GET", f"/jobs/{job}/logs?stream=stderr")[1])
 
 
 @pytest.mark.campaign("libraries")

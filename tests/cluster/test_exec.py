@@ -1,4 +1,4 @@
-"""``p2pctl exec`` on a real node. `tests/lab/test_shells.py` reaches jobs through other nodes and tunnels."""
+"""``p2pctl jobs exec`` on a real node. `tests/lab/test_shells.py` reaches jobs through other nodes and tunnels."""
 
 from __future__ import annotations
 

@@ -96,7 +96,7 @@ def test_the_runbooks_work_on_a_fleet_host(fleet: FleetOfHosts) -> None:
     url = f"https://127.0.0.1:{fleet.ports['h1']}"
     restart = pages.Page(ROOT / "docs/runbooks/WORK_QUEUE_STALLS.md").sections["Restart a node"][0]
     (models,) = pages.Page(ROOT / "docs/runbooks/MODEL_DISTRIBUTION_TROUBLESHOOTING.md").sections["List the models"]
-    checks = "command -v p2pctl; node_log; p2pctl purge-failed\n"  # the last one needs the token
+    checks = "command -v p2pctl; node_log; p2pctl jobs purge-failed\n"  # the last one needs the token
     output = run(pages.PREAMBLE + checks + models.text + restart.text, folder, P2P_URL=url)
     assert output.startswith(f"{folder}/") and "leads term" in output
     wait_until(lambda: fleet.pids()["h1"] not in (0, before["h1"]))
@@ -104,7 +104,7 @@ def test_the_runbooks_work_on_a_fleet_host(fleet: FleetOfHosts) -> None:
 
 
 def test_p2pctl_on_a_host_finds_its_node_without_variables(fleet: FleetOfHosts, tmp_path: Path) -> None:
-    script = "current/bin/p2pctl --token-file config/token whoami"
+    script = "current/bin/p2pctl --token-file config/token cluster whoami"
     assert "the cluster token" in run(script, fleet.servers["h1"].folder, XDG_CONFIG_HOME=str(tmp_path))
 
 

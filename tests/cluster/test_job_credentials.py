@@ -32,7 +32,7 @@ def role(node: NodeProcess, headers: dict[str, str]) -> str | int:
 
 def test_sdk_and_sbatch_submit_as_the_owner_and_each_child_has_its_own_credential(node: NodeProcess) -> None:
     sdk = "import os; from p2p import Client; print(Client().connection.get('/whoami')['via'], os.environ['P2P_TOKEN'])"
-    script = f"{sys.executable} -c \"$0\" && p2pctl sbatch --job-name child --wrap 'echo $P2P_TOKEN'"
+    script = f"{sys.executable} -c \"$0\" && p2pctl slurm sbatch --job-name child --wrap 'echo $P2P_TOKEN'"
     parent = node.submit(command=["sh", "-c", script, sdk], user="zoe", max_attempts=1)
     assert node.wait_for(parent, "completed", "failed")["state"] == "completed", log_of(node, parent, "stderr")
     via, credential, *_ = log_of(node, parent).split()
@@ -74,7 +74,7 @@ def test_no_folder_or_variable_of_a_job_leads_to_credentials(node: NodeProcess) 
 
 def test_job_requeues_itself_by_number_without_using_attempts(node: NodeProcess) -> None:
     """The job exits right after the request, as submitit and Lightning do, first with a failure and then with 0."""
-    requeue = "p2pctl release ${P2P_ARRAY_NUMBER}_$P2P_ARRAY_INDEX"
+    requeue = "p2pctl jobs release ${P2P_ARRAY_NUMBER}_$P2P_ARRAY_INDEX"
     command = ["sh", "-c", f'trap "" TERM; [ $P2P_ATTEMPT -gt 2 ] || {requeue}; exit $((P2P_ATTEMPT == 1))']
     member = node.submit(command=command, array="4", user="zoe", max_attempts=1) + ".4"
     job = node.wait_for(member, "completed", "failed")

@@ -83,7 +83,7 @@ def upload(node: NodeProcess, folder: Path, *words: str) -> dict[str, Any]:
 @needs_root
 def test_job_runs_as_the_user_with_a_home_logs_a_result_and_the_commands(node: NodeProcess) -> None:
     script = """id -u; id -G; echo $USER; cat; touch ~/file "$UV_CACHE_DIR/file"; echo error > /dev/stderr
-        echo 7 > result.json; p2pctl whoami > /dev/null; python -c pass"""
+        echo 7 > result.json; p2pctl cluster whoami > /dev/null; python -c pass"""
     job, entry = run(node, script, stdin="input\n", requires={"memory_mb": 300}), pwd.getpwnam(USER)
     assert (job["state"], job["result"]) == ("completed", 7), job["error"]
     groups = " ".join(map(str, os.getgrouplist(USER, entry.pw_gid)))

@@ -1,4 +1,4 @@
-"""``p2pctl keep``, ``files drop`` and the record of a fetch, against a real node."""
+"""``p2pctl jobs keep``, ``files drop`` and the record of a fetch, against a real node."""
 
 from __future__ import annotations
 

@@ -71,7 +71,11 @@ def test_a_drain_for_removal_reports_what_remains_and_survives_a_restart(
         return all(part in shown for part in ("n1 is not safe to stop: ", "MB) to copy", "no other node is alive"))
 
     timed_out = p2pctl("drain", "n1", "--remove", "--within", "0.1s", via=node)
-    assert timed_out.code == 124 and "n1 is not safe to stop" in timed_out.out and "p2pctl undrain n1" in timed_out.out
+    assert (
+        timed_out.code == 124
+        and "n1 is not safe to stop" in timed_out.out
+        and "p2pctl nodes undrain n1" in timed_out.out
+    )
     wait_until(lambda: is_reported("status"), every=0.3)
     assert node.kill(signal.SIGTERM) == 0
     node.start(wait=False)

@@ -85,7 +85,7 @@ def wait_rejected(node: NodeProcess, words: str) -> None:
 def test_running_leader_is_locked_out_by_id_and_certificate_until_it_is_readmitted(team: Team) -> None:
     assert team.admin("transfer", "--to", "n3").code == DONE
     removed = team.admin("nodes", "remove", "n3", "--now")
-    assert removed.code == DONE and "p2pctl token rotate" in removed.out and "only by its id" not in removed.out
+    assert removed.code == DONE and "p2pctl cluster token rotate" in removed.out and "only by its id" not in removed.out
     assert "n3" not in team["n1"].voters()
     for name in ("n1", "n2", "n4"):
         wait_until(lambda: team.as_node("n3", name).request("GET", "/peer/hello")[0] == 403)  # noqa: B023

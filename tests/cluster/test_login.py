@@ -92,7 +92,7 @@ def test_printed_line_is_all_that_every_client_needs(team, run, tmp_path):
     assert "pending" in get_work_queue().get_stats()
     completing = {"_P2PCTL_COMPLETE": "complete_bash", "COMP_CWORD": "4"}
     run("context", "use", "--none")
-    assert p2pctl(COMP_WORDS="p2pctl --context lab drain ", **completing).out.split() == ["n1"]
+    assert p2pctl(COMP_WORDS="p2pctl --context lab nodes drain ", **completing).out.split() == ["n1"]
     assert Client(context="lab").connection.get("/whoami")["user"] == "ann"
     assert "JOBID" in run("squeue", "--context", "lab")
 

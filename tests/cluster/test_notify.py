@@ -29,7 +29,7 @@ def test_guide_works_and_a_restart_during_an_outage_loses_nothing(tmp_path: Path
         with NodeProcess(tmp_path, ["--no-populate"], settings) as node:
             shell = {"P2P_URL": node.url, "PATH": f"{tmp_path}/bin:{activated()['PATH']}"}
             said = p2pctl("sbatch", "--mail-type=FAIL", "--wrap=true", via=node, cwd=tmp_path)
-            assert said.code == 0 and "no e-mail is sent" in said.err and "p2pctl notify --email" in said.err
+            assert said.code == 0 and "no e-mail is sent" in said.err and "p2pctl jobs notify --email" in said.err
             id = run(submit, tmp_path, **shell).split()[-1]
             wait_until(lambda: "421 busy" in str(node.job(id).get("notifications")))
             assert "not delivered yet (e-mail to ann@example.org)" in p2pctl("job", id, via=node).out

@@ -228,7 +228,7 @@ def test_node_is_cordoned_when_its_failed_jobs_succeed_elsewhere(
     for job in jobs:
         wait_until(lambda job=job: running_node.job(job)["failed_attempts"])
     alert = wait_until(found_out)
-    assert alert["severity"] == "critical" and "once that is fixed: p2pctl uncordon n1" in alert["message"]
+    assert alert["severity"] == "critical" and "once that is fixed: p2pctl nodes uncordon n1" in alert["message"]
     shown = running_node.request("GET", "/nodes")[1]["nodes"]["n1"]
     assert shown["cordoned"] and "several jobs in a row failed on it and succeed on other nodes" in shown["mark_reason"]
     waits = running_node.submit(**sh("true", requires=here))

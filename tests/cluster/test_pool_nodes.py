@@ -129,7 +129,7 @@ def test_join_token_works_once_for_one_machine_and_the_certificate_is_stored_enc
 def test_machines_share_a_certificate_and_stop_when_the_cluster_is_lost(secured, tmp_path):
     leader, pool = secured
     assert pool.add(f"on_lost=echo $P2P_MACHINE > {tmp_path}/lost", "settings.work.notice_seconds=1").code == 0
-    job = pool.submit("p2pctl whoami")
+    job = pool.submit("p2pctl cluster whoami")
     first, command = pool.next_request()
     with socket.socket() as closed:  # bound without listening, so that it rejects connections
         closed.bind(("127.0.0.1", 0))

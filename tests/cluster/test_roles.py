@@ -127,7 +127,9 @@ def test_worker_behind_nat_follows_changes_of_tokens(team: Team) -> None:
 
 def test_commands_of_the_guide(team: Team) -> None:
     with Page("docs/how-to/team.md") as page:
-        blocks = [block for block in page.take("bash") if block.startswith(("p2pctl users ", "p2pctl audit "))]
+        blocks = [
+            block for block in page.take("bash") if block.startswith(("p2pctl cluster users ", "p2pctl cluster audit "))
+        ]
     add, *changes = [shlex.split(line, comments=True)[1:] for block in blocks for line in block.splitlines()]
     added = team.p2pctl(*add)
     token = added.out.removesuffix("\n")

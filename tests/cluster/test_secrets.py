@@ -125,7 +125,7 @@ def test_missing_secret_is_rejected_at_submission_and_fails_a_queued_job(pair: P
     assert pair.leader.request("POST", "/nodes/n2/uncordon")[0] == 200
     record = pair.leader.wait_for(job, "failed")
     assert (record["reason"], record["failed_attempts"]) == ("secret_missing", 1)
-    assert "p2pctl secrets set SOON" in record["error"]
+    assert "p2pctl jobs secrets set SOON" in record["error"]
 
 
 def test_sbatch_masks_its_log_file_and_never_sends_the_value(pair: Pair, tmp_path: Path) -> None:

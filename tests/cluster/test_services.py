@@ -50,7 +50,7 @@ def test_guide_runs_as_written(node: NodeProcess, tmp_path: Path) -> None:
     (tmp_path / "served-file").touch()
     with Page("docs/how-to/services.md") as page:
         start, connect, stop, replace = (run(block, tmp_path, P2P_URL=node.url) for block in page.take("bash"))
-    assert "p2pctl port-forward web" in start and connect.count('href="served-file"') == 2 and "cancelled" in stop
+    assert "p2pctl jobs port-forward web" in start and connect.count('href="served-file"') == 2 and "cancelled" in stop
     assert replace.count("started at") == 3
     inside("port-forward", "web", via=node).refused(REFUSED, "no unfinished service 'web'")
 

@@ -1,4 +1,4 @@
-"""``p2pctl shell``, ``srun --pty`` and the idle timeout, on a real node and in real terminals."""
+"""``p2pctl jobs shell``, ``srun --pty`` and the idle timeout, on a real node and in real terminals."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def test_shell_is_reattached_and_its_changed_files_are_fetched_after_an_error_ex
         shown(first, "size-30 100")
         first.press("\r~.")
         assert first.end() == DONE
-        assert f"To return: p2pctl shell {id}" in first.raw
+        assert f"To return: p2pctl jobs shell {id}" in first.raw
     with terminal(node, project, "shell", id) as second:
         shown(second, "size-30 100")  # from the scrollback
         second.press("mkdir sub; echo $kept > sub/gpu; echo out > $P2P_OUTPUT_DIR/out; exit 3\r")

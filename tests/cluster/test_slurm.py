@@ -110,8 +110,8 @@ def test_srun_forwards_piped_input_and_spreads_tasks_that_need_two_nodes(node: N
 
 
 def test_job_has_the_submitters_environment_again_when_it_is_retried(node: NodeProcess, tmp_path: Path) -> None:
-    """The job avoids the excluded node, and starts a step with ``p2pctl srun``."""
-    script = "p2pctl srun -l printenv RUN SLURMD_NODENAME A_TOKEN"
+    """The job avoids the excluded node, and starts a step with ``p2pctl slurm srun``."""
+    script = "p2pctl slurm srun -l printenv RUN SLURMD_NODENAME A_TOKEN"
     words = ("sbatch", "--wait", "--parsable", "-x", "n1", "-o", "log", "--open-mode=append", "--wrap", script)
     job = p2pctl(*words, via=node, cwd=tmp_path, RUN="private", A_TOKEN="t").out.split()[0]
     assert p2pctl("retry", job, via=node).code == DONE

@@ -1,4 +1,5 @@
-"""OpenSSH's client, scp, sftp and rsync enter a job on a real node with TLS, configured by ``p2pctl ssh-config``."""
+"""OpenSSH's client, scp, sftp and rsync enter a job on a real node with TLS, configured by
+``p2pctl jobs ssh-config``."""
 
 from __future__ import annotations
 

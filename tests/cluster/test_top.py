@@ -1,4 +1,4 @@
-"""``p2pctl top`` on a real terminal, against real nodes: its display, its keys and how it exits."""
+"""``p2pctl cluster top`` on a real terminal, against real nodes: its display, its keys and how it exits."""
 
 from __future__ import annotations
 

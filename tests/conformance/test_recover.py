@@ -50,7 +50,7 @@ def reopened(bench: Bench, store: LogStore, **how: bool) -> LogStore:
 
 
 def recovered(bench: Bench, store: LogStore) -> VoterId:
-    """Recover as `p2pctl recover` does: take a new disk id, then a new cluster id."""
+    """Recover as `p2pctl cluster recover` does: take a new disk id, then a new cluster id."""
     store = reopened(bench, store, adopt=True)
     me = load(store).identity.voter
     store.recover(NEW, voters(me))

@@ -95,7 +95,7 @@ def test_notebook_on_a_gpu_is_reattached_runs_a_cell_and_its_files_are_fetched(p
     job = started["job"]
     project.run(f"kill -{signal.SIGINT} $(cat pid)")
     assert first.wait(HUNG) == 130
-    assert f"To return: p2pctl notebook {job}" in project.path("err").read_text()
+    assert f"To return: p2pctl jobs notebook {job}" in project.path("err").read_text()
 
     second, again = start(project, job)
     address = urlsplit(again["url"])

@@ -196,7 +196,7 @@ def from_the_shell(d: Deployment) -> Steps:
     done = yield RELEASED
     lines = [" ".join(line.split()) for line in done.output.splitlines()]
     assert {"pending 3", "in_progress 12", "active_workers 1", "stalled 11"} <= set(lines), done.output
-    assert "alert stuck_jobs 11 jobs are inactive, more than 10: p2pctl stuck" in lines, done.output
+    assert "alert stuck_jobs 11 jobs are inactive, more than 10: p2pctl jobs stuck" in lines, done.output
     done = yield RELEASED
     assert f"{NODE_ID} leader leader: {NODE_ID} alive: 1" in done.output
     assert set(loops(d)) <= set(done.output.split())

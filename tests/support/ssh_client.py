@@ -1,4 +1,5 @@
-"""OpenSSH's programs with the output of ``p2pctl ssh-config``, started as an editor does: without any variables."""
+"""OpenSSH's programs with the output of ``p2pctl jobs ssh-config``, started as an editor does: without any
+variables."""
 
 from __future__ import annotations
 

@@ -202,7 +202,7 @@ class DeadNodes:
             line = self._repair.wake(node) if how is Gone.FROZEN else self._repair.start(node)
         return (
             f"node {node} {says} since {since}.{losses} {fix}{f': {line}' if line else ''}; "
-            f"if it is no longer needed: p2pctl alerts clear {NODE_DEAD.about(node)}"
+            f"if it is no longer needed: p2pctl cluster alerts clear {NODE_DEAD.about(node)}"
         )
 
 

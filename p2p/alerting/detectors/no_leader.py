@@ -11,7 +11,7 @@ from p2p.ids import NodeId
 
 SHOWN = 5
 MEANS = "Nothing can be submitted; running jobs continue."
-LOOK = f"{MEANS} Run p2pctl doctor"
+LOOK = f"{MEANS} Run p2pctl cluster doctor"
 
 
 class Voters(Protocol):

@@ -18,7 +18,7 @@ from p2p.alerting.delivery.notifier import command_sinks, webhook_sinks
 
 KIND = "email"  # the access records with the users' addresses
 EMAIL, WEBHOOKS, COMMAND = "email", "webhooks", "command"
-SET_ADDRESS = "set one with p2pctl notify --email ADDRESS"
+SET_ADDRESS = "set one with p2pctl jobs notify --email ADDRESS"
 
 Wanted = tuple[str | None, tuple[str, ...]]  # a job's user and its `notify`
 

@@ -59,7 +59,7 @@ async function signOut() {
   location.reload(); // removes everything that was read with the token
 }
 
-/** Takes the key from a link that `p2pctl dashboard` printed. Real tokens are not accepted here, because a browser keeps URLs in its history. */
+/** Takes the key from a link that `p2pctl cluster dashboard` printed. Real tokens are not accepted here, because a browser keeps URLs in its history. */
 function useLink() {
   const key = /^#(relay_\w+)$/.exec(location.hash)?.[1];
   if (!key) return false;

@@ -141,7 +141,7 @@ function schedulesPart(signal) {
     show(wanted.slice(0, MOST_ROWS));
     const paused = known.filter((one) => one.schedule.enabled === false).length;
     const parts = [count(known.length), paused ? `${count(paused)} paused` : null, wanted.length < known.length ? `${count(wanted.length)} match` : null, wanted.length > MOST_ROWS ? `the first ${MOST_ROWS} are shown; use the filter to find the others` : null];
-    say(told, known.length ? parts.filter(Boolean).join(" · ") : "None. Create one with p2pctl schedules put, POST /schedules, or schedules: in config/jobs.yaml.");
+    say(told, known.length ? parts.filter(Boolean).join(" · ") : "None. Create one with p2pctl jobs schedules put, POST /schedules, or schedules: in config/jobs.yaml.");
     rows.node.hidden = filter.hidden = !known.length;
   }
 

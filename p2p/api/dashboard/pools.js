@@ -40,7 +40,7 @@ export function mount(root) {
 
   function drawPools(body) {
     const machines = body.pools.flatMap((pool) => pool.machines);
-    say(totals, body.pools.length ? `${plural(body.pools.length, "pool")}, ${plural(machines.length, "machine")}` : "There is no pool. An admin can add one with p2pctl pools add.");
+    say(totals, body.pools.length ? `${plural(body.pools.length, "pool")}, ${plural(machines.length, "machine")}` : "There is no pool. An admin can add one with p2pctl nodes pools add.");
     showPools(body.pools);
   }
 
@@ -85,7 +85,7 @@ function poolCard({ name }) {
       note(error, pool.error && !isLimitTheError ? `Last error: ${pool.error}` : "");
       machines.node.hidden = !pool.machines.length;
       show(pool.machines.toSorted((a, b) => (a.state === "ready") - (b.state === "ready")).slice(0, MOST_MACHINES));
-      note(cut, pool.machines.length > MOST_MACHINES ? `Showing ${MOST_MACHINES} machines. p2pctl pools list shows all of them.` : "");
+      note(cut, pool.machines.length > MOST_MACHINES ? `Showing ${MOST_MACHINES} machines. p2pctl nodes pools list shows all of them.` : "");
     },
   };
 }

@@ -1,4 +1,4 @@
-"""``/admin/backup``, the copy of the queue that ``p2pctl backup`` downloads, and ``/admin/archive``."""
+"""``/admin/backup``, the copy of the queue that ``p2pctl cluster backup`` downloads, and ``/admin/archive``."""
 
 from __future__ import annotations
 

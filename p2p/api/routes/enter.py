@@ -1,4 +1,5 @@
-"""Connections to the inside of a running job, through any node, for ``p2pctl exec``, ``p2pctl shell`` and ssh.
+"""Connections to the inside of a running job, through any node, for ``p2pctl jobs exec``, ``p2pctl jobs shell`` and
+ssh.
 
 ``/jobs/{id}/entrance`` says where the job runs. ``/enter/NODE/JOB/ATTEMPT/PROGRAM`` is a WebSocket whose binary
 messages form a byte stream to a new process in the job (`p2p.interactive`). The stream from the job starts with a line
@@ -44,14 +45,14 @@ _ACCEPTED = b"{}\n"
 @routes.get("/jobs/{id}/entrance")
 @operation("getEntrance", Entrance, query=(RANK,), path=JOB, problems=(404, 409, 503))
 async def entrance(request: web.Request) -> web.Response:
-    """Checks that the caller may enter a running job, and says where it runs. `p2pctl exec` and `p2pctl shell` use it.
-    Only the job's owner and admins may enter."""
+    """Checks that the caller may enter a running job, and says where it runs. `p2pctl jobs exec` and
+    `p2pctl jobs shell` use it. Only the job's owner and admins may enter."""
     rank = RANK.of(request)
     job = await find_one(context(request), id_in_path(request), "shell")
     ownership.check_owner(f"job {job['id']}", job.get("user"), field="id")
     if job["state"] != "running":
         advice = "opens a copy of it" if job["finished_at"] else "waits until it runs"
-        raise Refused(409, f"job {job['id']} is {job['state']}; `p2pctl shell {job['id']}` {advice}", field="id")
+        raise Refused(409, f"job {job['id']} is {job['state']}; `p2pctl jobs shell {job['id']}` {advice}", field="id")
     node = attempt_worker(job, job["attempt"], rank)
     return answer(request, {"job": job["id"], "attempt": job["attempt"], "node": node})
 
@@ -65,7 +66,7 @@ async def enter(request: web.Request) -> web.StreamResponse:
     _parse(path)
     response = web.WebSocketResponse(compress=False)
     if not response.can_prepare(request):
-        raise Refused(400, "this needs a WebSocket; use p2pctl exec", field="Upgrade")
+        raise Refused(400, "this needs a WebSocket; use p2pctl jobs exec", field="Upgrade")
     is_here, is_relayed = node == node_context.settings.node_id, audit.is_from_node(node_context, request)
     # An anchor without a tunnel rejects the handshake, so that the first node tries the next one.
     onward = await _through_tunnel(node_context, node, path) if is_relayed and not is_here else None

@@ -116,7 +116,7 @@ async def _presented(request: web.Request, name: str, used: str | None = None) -
     raise await reject_token(
         request,
         f"the join token is not valid for {name[:80]!r}: it was already used, the machine was released, or the command "
-        "is incomplete; a join command works once, and `p2pctl pools list` shows the machines",
+        "is incomplete; a join command works once, and `p2pctl nodes pools list` shows the machines",
     )
 
 

@@ -66,7 +66,9 @@ async def add(request: web.Request, body: NewPool) -> web.Response:
 
     async def write(stored: Stored) -> None:
         if pool.name in stored.pools:
-            remedy = "it is being removed" if stored.pools[pool.name].removing else "`p2pctl pools set` changes it"
+            remedy = (
+                "it is being removed" if stored.pools[pool.name].removing else "`p2pctl nodes pools set` changes it"
+            )
             raise Refused(409, f"there is already a pool {pool.name}; {remedy}", field="name")
         if len(stored.pools) >= MOST_POOLS:
             raise Refused(409, f"there are already {MOST_POOLS} pools; remove one first", field="name")

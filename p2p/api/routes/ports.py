@@ -44,7 +44,7 @@ _NAME = re.compile("[0-9a-zA-Z]{16,64}")  # of a connection; knowing it grants w
 @routes.get("/jobs/{id}/ports")
 @operation("getPorts", JobPorts, query=(RANK, NODE), path=JOB, problems=(404, 409, 503), beyond=ONE_OF_THEM)
 async def ports(request: web.Request) -> web.Response:
-    """Lists the TCP ports on which a running job listens. `p2pctl port-forward` forwards them to your machine."""
+    """Lists the TCP ports on which a running job listens. `p2pctl jobs port-forward` forwards them to your machine."""
     node_context, running = context(request), await running_attempt(request, "ports")
     if running.node is None:
         raise Refused(409, f"job {running.job} does not run now", field="id")

@@ -79,7 +79,9 @@ async def results(request: web.Request) -> web.Response:
         missing = await missing_of_job(node_context.dispatcher, best["id"])
         body["warnings"] += [f"{best['id']}: {one.warning()}" for one in missing if one.owner.kind == OUTPUTS][:1]
     if deleted:
-        body["warnings"].append(f"the results omit {count(deleted, 'deleted run')}; to retain runs: p2pctl keep ID")
+        body["warnings"].append(
+            f"the results omit {count(deleted, 'deleted run')}; to retain runs: p2pctl jobs keep ID"
+        )
     if cut_short:
         body["warnings"].append(
             f"the duration and GPU hours of {count(cut_short, 'run')} are too low, because the history of a job "

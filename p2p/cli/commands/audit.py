@@ -34,7 +34,7 @@ def audit(
 ) -> Answer:
     """List the latest writes with their user, address and target. Needs the role admin.
 
-    Example: p2pctl audit cancel --since 2h
+    Example: p2pctl cluster audit cancel --since 2h
     """
     if limit < 1:
         raise Usage("--limit: must be at least 1")

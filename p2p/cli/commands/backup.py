@@ -189,7 +189,9 @@ def restore(
     except (OSError, StorageError) as error:
         raise Failed(f"cannot write to {data_dir}: {error}", again) from None
     if take_over:
-        with _errors(f"{data_dir} is restored; start the node, and run p2pctl backup {archive.name} --take-over"):
+        with _errors(
+            f"{data_dir} is restored; start the node, and run p2pctl cluster backup {archive.name} --take-over"
+        ):
             archive.claim(done.cluster, take_over=True)
     taken_at, trees = done.manifest.taken_at, done.trees
     files = f"{len(trees) - len(done.failed)} of {len(trees)} file sets{' (left in the backup)' if queue_only else ''}"
@@ -204,7 +206,7 @@ def restore(
     if done.secrets:
         lines.append(
             "the backup has secrets: start the node with the cluster token of that time (or, without a token, the same "
-            "key file), or set them again; `p2pctl secrets list` shows whether they are readable"
+            "key file), or set them again; `p2pctl jobs secrets list` shows whether they are readable"
         )
     data = {
         "node": node,

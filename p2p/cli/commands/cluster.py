@@ -53,7 +53,7 @@ def transfer(
         typer.Option(
             "--to",
             metavar="NODE",
-            help="Node to make leader, one of `p2pctl voters` (default: the leader's preferred successor).",
+            help="Node to make leader, one of `p2pctl cluster voters` (default: the leader's preferred successor).",
         ),
     ] = None,
 ) -> Answer:

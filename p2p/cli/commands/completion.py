@@ -26,8 +26,8 @@ def completion(
 ) -> Answer:
     """Print a shell completion script. No file is changed.
 
-    For bash, run eval "$(p2pctl completion bash)" or add it to ~/.bashrc. For zsh, use zsh and ~/.zshrc. Job ids, node
-    names and kinds are requested from the node, with a timeout of half a second.
+    For bash, run eval "$(p2pctl cluster completion bash)" or add it to ~/.bashrc. For zsh, use zsh and ~/.zshrc. Job
+    ids, node names and kinds are requested from the node, with a timeout of half a second.
     """
     if shell not in SHELLS:
         raise Usage(f"SHELL: must be one of {', '.join(SHELLS)}, not {terminal.plain(shell)[:20]!r}")

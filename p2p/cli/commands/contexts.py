@@ -51,7 +51,7 @@ def use(
 ) -> Answer:
     """Make a context the current one, for p2pctl and for the Python client."""
     if (name is not None) == none:
-        raise Usage("give either the name of a context or --none", "list the contexts with p2pctl context list")
+        raise Usage("give either the name of a context or --none", "list the contexts with p2pctl cluster context list")
     with usage_errors():
         contexts.use(name)
     warn_of_variables(name)

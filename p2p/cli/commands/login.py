@@ -70,8 +70,8 @@ def login(
     """Log in to a cluster, and make it the current context.
 
     Fetches the cluster's CA and compares it with the fingerprint before the token is sent. The URLs, the token and the
-    CA are stored in ~/.config/p2p, where p2pctl and the Python client find them. `p2pctl users add` prints a complete
-    login command. On a machine with other users, omit --token and paste the token at the prompt.
+    CA are stored in ~/.config/p2p, where p2pctl and the Python client find them. `p2pctl cluster users add` prints a
+    complete login command. On a machine with other users, omit --token and paste the token at the prompt.
     """
     token_file, name = call.token_file, pasted.bare(name or call.context or "")
     if (token is not None) + (token_file is not None) + keep_token > 1:
@@ -113,7 +113,7 @@ def logout(
     with usage_errors():
         name = name or call.context or os.environ.get(contexts.VARIABLE) or contexts.current_name()
         if not name:
-            raise Usage("there is no current context", "name one of those that `p2pctl context list` shows")
+            raise Usage("there is no current context", "name one of those that `p2pctl cluster context list` shows")
         contexts.remove(name)
     return Answer({"context": name}, [f"deleted the context {name!r} and its token from this machine"])
 
@@ -126,7 +126,7 @@ def _parts(values: Sequence[str]) -> list[str]:
 def _urls(addresses: Sequence[str], *, tls: bool) -> list[str]:
     """Complete URLs without duplicates. An invalid word is not quoted, because it may be a part of the token."""
     if not addresses:
-        raise Usage("URL is missing", "paste the whole line that `p2pctl users add` printed")
+        raise Usage("URL is missing", "paste the whole line that `p2pctl cluster users add` printed")
     urls = []
     for number, word in enumerate(_parts(addresses), 1):
         text = word.partition("|")[0]  # Slack writes a link as <URL|label>

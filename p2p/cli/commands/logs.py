@@ -92,7 +92,7 @@ def logs(
         ),
     ] = None,
     stack: Annotated[
-        bool, typer.Option("--stack", help="Print the saved Python stack trace instead; see `p2pctl stack`.")
+        bool, typer.Option("--stack", help="Print the saved Python stack trace instead; see `p2pctl jobs stack`.")
     ] = False,
     raw: Annotated[
         bool, typer.Option("--raw", help="Pass control characters through to the terminal unfiltered.")

@@ -37,10 +37,10 @@ def remove(
 ) -> Answer:
     """Remove a node from the cluster and lock it out.
 
-    A running node first hands over its vote, jobs and files, as with `p2pctl drain --remove`. For a node that is down,
-    the output names the files that were lost with it.
+    A running node first hands over its vote, jobs and files, as with `p2pctl nodes drain --remove`. For a node that is
+    down, the output names the files that were lost with it.
 
-    A host that kept the cluster token is still an admin until you run `p2pctl token rotate`.
+    A host that kept the cluster token is still an admin until you run `p2pctl cluster token rotate`.
     """
     client = call.client()
     row = client.get("/nodes")["nodes"].get(node)

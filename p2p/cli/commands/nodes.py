@@ -65,7 +65,7 @@ def drain(
 
     For a machine that is already gone, use --remove --gone. It exits with 1 unless it is certain that no file was lost.
 
-    A drain lasts until `p2pctl undrain`, even across restarts or if you interrupt this command.
+    A drain lasts until `p2pctl nodes undrain`, even across restarts or if you interrupt this command.
     """
     if gone and not remove:
         raise Usage("--gone needs --remove")
@@ -135,9 +135,9 @@ def _until_safe(client: Client, node: str, response: JsonObject, until: float | 
             if departure["safe_to_stop"]:
                 return Answer(response, [shown])
             if departure["blocked"] or (until is not None and time.monotonic() > until):
-                hint = plain(f"it remains drained for removal; to cancel that: p2pctl undrain {node}")
+                hint = plain(f"it remains drained for removal; to cancel that: p2pctl nodes undrain {node}")
                 if removal.is_down(response):
-                    hint += plain(f"; if it will not return: p2pctl drain {node} --remove --gone")
+                    hint += plain(f"; if it will not return: p2pctl nodes drain {node} --remove --gone")
                 return Answer(response, [shown, hint], BLOCKED if departure["blocked"] else TOO_LATE)
             bar.say(plain("; ".join(departure["remaining"])))
             if time.monotonic() - reported_at >= REPORT_SECONDS:
@@ -213,7 +213,7 @@ def cordon(call: Call, node: Node, reason: Reason = "operator") -> Answer:
 
 @command(app, "uncordon")
 def uncordon(call: Call, node: Node, reason: Reason = "operator") -> Answer:
-    """Let a node accept jobs again after `p2pctl cordon`."""
+    """Let a node accept jobs again after `p2pctl nodes cordon`."""
     return _mark(call, node, "uncordon", reason)
 
 

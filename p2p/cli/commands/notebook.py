@@ -105,9 +105,9 @@ def _existing(client: Client, text: str, options: Mapping[str, Any]) -> str:
     record = sessions.record_of(client, full_id(client, text))
     id: str = record["id"]
     if sessions.mode_of(record) != "notebook":
-        raise Failed(f"{id} is not a notebook", f"to reach its ports: p2pctl port-forward {id}")
+        raise Failed(f"{id} is not a notebook", f"to reach its ports: p2pctl jobs port-forward {id}")
     if outcome.is_over(record):
-        raise Failed(outcome.sentence(record), f"to continue with its files: p2pctl notebook --from {id}:.")
+        raise Failed(outcome.sentence(record), f"to continue with its files: p2pctl jobs notebook --from {id}:.")
     sessions.reject_options(options, id)
     return id
 

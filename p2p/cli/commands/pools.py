@@ -75,15 +75,15 @@ def add(
 ) -> Answer:
     """Add a pool. The leader requests its machines when pending jobs need them.
 
-    Example: p2pctl pools add campus --provider slurm --resources a100.yaml --max 8 --wall-time 4h. The scripts of the
-    command provider are stored in the cluster, and run on the leader.
+    Example: p2pctl nodes pools add campus --provider slurm --resources a100.yaml --max 8 --wall-time 4h. The scripts of
+    the command provider are stored in the cluster, and run on the leader.
     """
     required = {"--provider": provider, "--resources": resources, "--max": max_nodes}
     scripts = {"up": up, "down": down, "list": list_script}
     if provider == "command":
         required |= {f"--{which}": path for which, path in scripts.items()}
     if missing := [flag for flag, value in required.items() if value is None]:
-        raise Usage(f"missing {', '.join(missing)}", "see p2pctl pools add --help")
+        raise Usage(f"missing {', '.join(missing)}", "see p2pctl nodes pools add --help")
     pool_options.check_name(name)
     given = Given(
         resources, max_nodes, idle, join, wall, price, budget, secret, option, node_option, inventory, scripts
@@ -119,7 +119,7 @@ def set_it(
         resources, max_nodes, idle, join, wall, price, budget, secret, option, node_option, inventory, scripts
     )
     if not (body := pool_options.body(call, name, given, is_new=False)):
-        raise Usage("there is no setting to change", "see p2pctl pools set --help")
+        raise Usage("there is no setting to change", "see p2pctl nodes pools set --help")
     call.client().post(_path(name), body)
     return _once_listed(call, name)
 
@@ -149,7 +149,9 @@ def remove(
     if abandoned := response.get("abandoned"):
         return Answer(response, [f"removed {name}; delete these machines yourself: {' '.join(abandoned)}"])
     if left := next((pool["machines"] for pool in response["pools"] if pool["name"] == name), None):
-        return Answer(response, [f"{name} is removed when its machines are released ({len(left)} left): p2pctl pools"])
+        return Answer(
+            response, [f"{name} is removed when its machines are released ({len(left)} left): p2pctl nodes pools"]
+        )
     return Answer(response, [f"removed {name}"])
 
 

@@ -75,7 +75,7 @@ def port_forward(
 
     With a COMMAND, the port is forwarded until that command exits, and its exit code is returned. The local address
     replaces {url} in its arguments, and is in the variable P2P_FORWARD_URL. Inside a job, this reaches a service:
-    `p2pctl submit -- p2pctl port-forward llm -- curl {url}/v1/models`.
+    `p2pctl submit -- p2pctl jobs port-forward llm -- curl {url}/v1/models`.
     """
     ours, theirs = _ports(port)
     client = call.client()
@@ -173,7 +173,7 @@ def _target(told: JsonObject, port: int | None) -> Target:
     known = ", ".join(f"{number} ({command})" for number, command in ports.items())
     if port is None and len(ports) > 1:
         sentence = f"job {told['job']} listens on several ports: {known}"
-        raise Usage(sentence, f"name one: p2pctl port-forward {told['job']} {min(ports)}")
+        raise Usage(sentence, f"name one: p2pctl jobs port-forward {told['job']} {min(ports)}")
     wanted: int | None = port or next(iter(ports), None)
     if wanted is None or wanted not in ports:
         what = f"port {port}{f', but on {known}' if ports else ''}" if port else "any port"

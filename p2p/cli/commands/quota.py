@@ -48,7 +48,7 @@ def set_limits(
 ) -> Answer:
     """Set limits for a user, or with --default for everyone. Other limits stay as they are.
 
-    Example: p2pctl quota set ann --gpus 4. A job that would exceed a limit waits. Running jobs continue.
+    Example: p2pctl cluster quota set ann --gpus 4. A job that would exceed a limit waits. Running jobs continue.
     """
     given = zip(RESOURCES, (gpus, cpus, jobs), strict=True)
     body = {"user": _name(user, default), **{name: _amount(name, text) for name, text in given if text is not None}}
@@ -99,7 +99,7 @@ def _shown(response: JsonObject) -> Answer:
     if default:
         lines.append(f"default for each user: {' '.join(default)}")
     elif not any(row["own"] for row in response["users"]):
-        lines.append("there are no quotas; to set one: p2pctl quota set USER --gpus N")
+        lines.append("there are no quotas; to set one: p2pctl cluster quota set USER --gpus N")
     return Answer(response, lines)
 
 

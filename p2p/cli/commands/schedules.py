@@ -74,8 +74,8 @@ def put(
 ) -> Answer:
     """Create or replace a schedule.
 
-    Example: p2pctl schedules put nightly --cron '30 3 * * *' -- python report.py. Each job starts in its own folder
-    unless the job file sets cwd.
+    Example: p2pctl jobs schedules put nightly --cron '30 3 * * *' -- python report.py. Each job starts in its own
+    folder unless the job file sets cwd.
     """
     if cron is None:
         raise Usage("--cron is missing", "for example, --cron '30 3 * * *' runs every night at 03:30")

@@ -41,7 +41,7 @@ def _list(call: Call) -> Answer:
     response = call.client().get("/secrets")
     found = response["secrets"]
     if not found:
-        return Answer(response, ["there are no secrets; add one with: p2pctl secrets set NAME"])
+        return Answer(response, ["there are no secrets; add one with: p2pctl jobs secrets set NAME"])
     rows = [
         (one["name"], one["user"] or "(shared)", clock(one["updated_at"]), "ok" if one["readable"] else "unreadable")
         for one in found
@@ -72,7 +72,7 @@ def set_it(call: Call, name: Name, shared: Shared = False, user: User = None) ->
     try:
         secret_names.check_value(value)
     except ValueError as error:
-        raise Usage(f"the value {error}", f"for example: p2pctl secrets set {name} < FILE") from None
+        raise Usage(f"the value {error}", f"for example: p2pctl jobs secrets set {name} < FILE") from None
     response = client.post(path, {"value": value})
     if len(value.encode()) < secret_names.SHORTEST_MASKED:
         terminal.err(f"p2pctl: a value of fewer than {secret_names.SHORTEST_MASKED} characters is not masked in logs")
@@ -116,7 +116,9 @@ def _prompt(name: str) -> str:
     except EOFError:
         return ""
     if value.startswith("-----BEGIN") or value.rstrip() == "{":
-        raise Usage("the prompt reads only one line", f"for a value of several lines: p2pctl secrets set {name} < FILE")
+        raise Usage(
+            "the prompt reads only one line", f"for a value of several lines: p2pctl jobs secrets set {name} < FILE"
+        )
     return value
 
 

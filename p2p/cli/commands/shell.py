@@ -102,7 +102,7 @@ def _main(argv: Sequence[str]) -> list[str]:
 def _find(client: Client, text: str) -> JsonObject:
     record = client.read(f"/jobs/{full_id(client, text, ask=client.read, changes=True)}")
     if "counts" in record:
-        raise Failed(f"{record['id']} is an array", f"name a member: p2pctl shell {shown_id(record)}.INDEX")
+        raise Failed(f"{record['id']} is an array", f"name a member: p2pctl jobs shell {shown_id(record)}.INDEX")
     return record
 
 

@@ -120,9 +120,9 @@ def _usage_tables(usage: JsonObject) -> Iterator[str | Table]:
     )
     yield ""
     if any(one.get("cache_bytes") for one in nodes):
-        yield "Caches hold environments, URL inputs and packages. To empty them: p2pctl clean --caches NODE"
+        yield "Caches hold environments, URL inputs and packages. To empty them: p2pctl nodes clean --caches NODE"
     if not usage["size"]:
         yield "No job or name has files."
         return
     yield f"{size_of(usage['size'])} in total for one copy. Shared content is counted for each owner."
-    yield "To free space: p2pctl rm JOB (add --inputs for INPUTS), or p2pctl files drop NAME"
+    yield "To free space: p2pctl jobs rm JOB (add --inputs for INPUTS), or p2pctl files drop NAME"

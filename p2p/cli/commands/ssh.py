@@ -61,13 +61,15 @@ def ssh_proxy(
 ) -> None:
     """Connect standard input and output to an ssh server inside a running job.
 
-    This is the ProxyCommand in the output of `p2pctl ssh-config`. Only ssh needs to run it.
+    This is the ProxyCommand in the output of `p2pctl jobs ssh-config`. Only ssh needs to run it.
     """
     from p2p.cli.enter.ssh_proxy import relay  # imports aiohttp
 
     job, rank = ssh_config.parse_host(host)
     if call.as_json or os.isatty(0):
-        raise Usage("ssh-proxy is for ssh to run", f"run `p2pctl ssh-config >> ~/.ssh/config`, and then `ssh {host}`")
+        raise Usage(
+            "ssh-proxy is for ssh to run", f"run `p2pctl jobs ssh-config >> ~/.ssh/config`, and then `ssh {host}`"
+        )
     given = {"P2P_TLS_CA": ca_file, "XDG_CONFIG_HOME": config_home}
     client = call.client(call.target({**os.environ, **{name: str(path) for name, path in given.items() if path}}))
     asyncio.run(relay(client, full_id(client, job, changes=True), rank))

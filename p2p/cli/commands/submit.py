@@ -228,7 +228,7 @@ def submit(
             "notify",
             "EVENTS",
             "Events that send a notification: begin, end (any result) or fail, such as end,fail. An e-mail address in "
-            "the list replaces your own (see `p2pctl notify`).",
+            "the list replaces your own (see `p2pctl jobs notify`).",
             LIFE,
         ),
     ] = None,
@@ -273,7 +273,7 @@ def submit(
         _flag(
             "secret",
             "[VARIABLE=]NAME",
-            "Secret (see `p2pctl secrets`) to pass in the environment and mask in the logs. Repeatable.",
+            "Secret (see `p2pctl jobs secrets`) to pass in the environment and mask in the logs. Repeatable.",
             PLACE,
         ),
     ] = None,
@@ -440,7 +440,7 @@ def submit(
     Python environment.
 
     --service restarts the job indefinitely, with a backoff and without a default time limit, until it is cancelled.
-    `p2pctl port-forward NAME` reaches it, also from inside another job. Other commands accept its name as an id.
+    `p2pctl jobs port-forward NAME` reaches it, also from inside another job. Other commands accept its name as an id.
 
     --wait streams the job's stdout and stderr, across retries and node restarts, and returns the job's exit code (see
     `p2pctl wait --help`). Ctrl-C leaves the job running. With several jobs, --wait prints no job output.

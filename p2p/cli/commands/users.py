@@ -45,7 +45,7 @@ def list_them(call: Call) -> Answer:
 def _list(call: Call) -> Answer:
     response = call.client().get("/users")
     if not response["users"]:
-        return Answer(response, ["there are no users; add one with: p2pctl users add NAME"])
+        return Answer(response, ["there are no users; add one with: p2pctl cluster users add NAME"])
     rows = []
     for user in response["users"]:
         tokens = [(one["id"], clock(one["created_at"]), expiry(one["expires_at"])) for one in user["tokens"]]
@@ -87,8 +87,8 @@ def remove(call: Call, name: Name) -> Answer:
     response = client.delete(path)
     lines = [f"{name} is removed, with {count(len(response['revoked']), 'token')}"]
     if has_jobs:
-        lines.append(f"unfinished jobs continue; to cancel them: p2pctl scancel --user {name}")
-    lines += [f"a schedule still runs; to delete it: p2pctl schedules drop {one}" for one in response["schedules"]]
+        lines.append(f"unfinished jobs continue; to cancel them: p2pctl slurm scancel --user {name}")
+    lines += [f"a schedule still runs; to delete it: p2pctl jobs schedules drop {one}" for one in response["schedules"]]
     return Answer(response, lines)
 
 

@@ -1,4 +1,5 @@
-"""``p2pctl doctor``: diagnoses problems and suggests fixes. It checks the cluster if a node responds, and this machine.
+"""``p2pctl cluster doctor``: diagnoses problems and suggests fixes. It checks the cluster if a node responds, and this
+machine.
 
 `asking` and `machine` collect `facts` over the network and locally, and `reading` parses the responses. The pure
 `judge_*` modules turn facts into `findings`, which `show` prints. Nothing is changed, and a run takes about five
@@ -57,12 +58,14 @@ def examine(
     findings = judged(machine, cluster)
     after_problems = sum(finding.level is Level.PROBLEM for finding in findings)
     findings[after_problems:after_problems] = [
-        warning("url", f"no node responds at {one.url}", f"Examine it with: p2pctl doctor --url {one.url}")
+        warning("url", f"no node responds at {one.url}", f"Examine it with: p2pctl cluster doctor --url {one.url}")
         for one in skipped
     ]
     if target.context is not None and isinstance(cluster, Visit):
         says = f"{node.url} is from the context {target.context!r}"
-        findings.insert(after_problems, warning("context", says, "for a local node, run: p2pctl context use --none"))
+        findings.insert(
+            after_problems, warning("context", says, "for a local node, run: p2pctl cluster context use --none")
+        )
     return {
         "asked": address,
         "well": not any(finding.level is Level.PROBLEM for finding in findings),

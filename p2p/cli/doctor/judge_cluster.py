@@ -60,7 +60,8 @@ def _waiting(why: str, node: str) -> Finding:
 
 def _back_to_work() -> str:
     return (
-        "p2pctl undrain NODE or p2pctl uncordon NODE lets it accept jobs again: docs/placement.md, 'Taking nodes out'"
+        "p2pctl nodes undrain NODE or p2pctl nodes uncordon NODE lets it accept jobs again: docs/placement.md, "
+        "'Taking nodes out'"
     )
 
 
@@ -101,7 +102,7 @@ def address(c: ClusterFacts) -> list[Finding]:
     others = [m for m in visited if m.node != c.asked.node]
     if not c.on_member and others and all(m in unreachable for m in others) and len(others) > 1:
         says = f"none of the {len(others)} other members is reachable from this machine"
-        fix = f"this is harmless if this machine need not reach them; run p2pctl doctor on a member: {_ports()}"
+        fix = f"this is harmless if this machine need not reach them; run p2pctl cluster doctor on a member: {_ports()}"
         return [warning("address", says, fix)]
     finding = problem if c.on_member else warning
     found = [finding("address", _why_unreachable(m), _address_fix(m), m.node) for m in unreachable]
@@ -111,7 +112,7 @@ def address(c: ClusterFacts) -> list[Finding]:
             found.append(problem("address", says, f"give each node its own `advertise`: {_hidden()}", m.node))
     if c.not_visited:
         says = f"{c.not_visited} members were not checked, because the cluster is too large for one run"
-        found.append(warning("address", says, "run it again through another node: p2pctl doctor --url"))
+        found.append(warning("address", says, "run it again through another node: p2pctl cluster doctor --url"))
     return found
 
 
@@ -265,11 +266,11 @@ def quorum(c: ClusterFacts) -> list[Finding] | None:
         )
     if len(voters) % 2 == 0:
         says = f"{len(voters)} voters survive no more failures than {len(voters) - 1}"
-        found.append(warning("quorum", says, "p2pctl voters add one more, or p2pctl voters remove one"))
+        found.append(warning("quorum", says, "p2pctl cluster voters add one more, or p2pctl cluster voters remove one"))
     candidates = [m for m in c.members if m.state == "alive" and m.address]
     if len(voters) == 1 and len(candidates) >= 3 and c.asked.uptime > YOUNG_SECONDS:
         says = f"only {voters[0]} votes, of {len(candidates)} members: its loss stops the queue"
-        found.append(warning("quorum", says, f"p2pctl voters add NODE; {see(OPERATIONS, 'Two-node clusters')}"))
+        found.append(warning("quorum", says, f"p2pctl cluster voters add NODE; {see(OPERATIONS, 'Two-node clusters')}"))
     return found + _two_nodes(c, voters)
 
 

@@ -127,7 +127,7 @@ def process(m: MachineFacts, visit: Visit | None) -> list[Finding]:
         warning(
             "process",
             f"cannot check whether {data.path} is in use: it belongs to another user",
-            "run p2pctl doctor as the user that runs the node",
+            "run p2pctl cluster doctor as the user that runs the node",
             data.node,
         )
         for data in unseen

@@ -57,7 +57,8 @@ def daemons(c: ClusterFacts) -> list[Finding]:
                 )
             elif daemon.state == "stopped":
                 fix = (
-                    f"p2pctl daemons start {name}, with --url set to that node; {see(DAEMONS, 'A daemon was stopped')}"
+                    f"p2pctl nodes daemons start {name}, with --url set to that node; "
+                    f"{see(DAEMONS, 'A daemon was stopped')}"
                 )
                 found.append(problem("daemons", f"its daemon {name} was stopped", fix, report.node))
         settled = has_leader(c) and (c.voters is None or (c.voters.leader_for or 0.0) > SETTLED_SECONDS)
@@ -68,7 +69,7 @@ def daemons(c: ClusterFacts) -> list[Finding]:
 
 
 def _in_words(loop: str) -> str:
-    """``JobReaperLoop`` -> ``job_reaper``, the daemon name that ``p2pctl daemons`` accepts."""
+    """``JobReaperLoop`` -> ``job_reaper``, the daemon name that ``p2pctl nodes daemons`` accepts."""
     return re.sub(r"(?<=[a-z])(?=[A-Z])", "_", loop.removesuffix("Loop")).lower()
 
 
@@ -183,7 +184,7 @@ def queue(c: ClusterFacts) -> list[Finding]:
         found.append(problem("queue", f"the queue is unhealthy: {c.queue.message}", see(STALLS, "Health check")))
     if c.queue.stalled:
         jobs = f"{c.queue.stalled} jobs show" if c.queue.stalled > 1 else "one job shows"
-        fix = f"p2pctl stuck, then p2pctl release-stuck: {see(STALLS, 'Pattern 2: jobs stuck in progress')}"
+        fix = f"p2pctl jobs stuck, then p2pctl jobs release --stuck: {see(STALLS, 'Pattern 2: jobs stuck in progress')}"
         found.append(warning("queue", f"{jobs} no activity", fix))
     if old:
         says = f"the available copy of the queue is {ago(c.queue.age or 0.0)} old"
@@ -202,7 +203,7 @@ def alerts(c: ClusterFacts) -> list[Finding] | None:
             continue
         since = f", for {ago(alert.age)}" if alert.age is not None else ""
         says = f"alert {alert.name} is active{since}: {alert.message}"
-        fix = f"fix the cause, or clear a manual alert: p2pctl alerts clear NAME; {see(STALLS, 'Monitoring')}"
+        fix = f"fix the cause, or clear a manual alert: p2pctl cluster alerts clear NAME; {see(STALLS, 'Monitoring')}"
         finding = problem if alert.severity == "critical" else warning
         found.append(finding("alerts", says, fix, alert.node))
     return found
@@ -214,7 +215,9 @@ def archive(c: ClusterFacts) -> list[Finding]:
         return []
     if c.archive.behind_seconds is not None and c.archive.behind_seconds < ARCHIVE_BEHIND_SECONDS:
         return [Finding("archive", Level.OK, c.archive.description)]
-    return [warning("archive", c.archive.description, "p2pctl alerts; without an alert, an upload is in progress")]
+    return [
+        warning("archive", c.archive.description, "p2pctl cluster alerts; without an alert, an upload is in progress")
+    ]
 
 
 def unanswered(c: ClusterFacts) -> list[Finding]:

@@ -113,7 +113,11 @@ def _troubles(alerts: Sequence[JsonObject]) -> list[str]:
     standing = lasting(alerts)
     lines = [plain(f"{alert['severity']}: {alert['message']}") for alert in standing[:MOST_TROUBLES]]
     more = len(standing) - len(lines)
-    return [*lines, *([f"and {count(more, 'more alert')}: p2pctl alerts"] if more else []), *([""] if lines else [])]
+    return [
+        *lines,
+        *([f"and {count(more, 'more alert')}: p2pctl cluster alerts"] if more else []),
+        *([""] if lines else []),
+    ]
 
 
 def _queue(queue: JsonObject) -> list[str]:

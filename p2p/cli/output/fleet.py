@@ -57,7 +57,7 @@ def removal(result: JsonObject) -> list[str]:
     for name, reason in sorted(kept.items()):
         lines.append(f"warning: {name} still has the cluster token, its key and any copy of the queue: {reason}")
     if kept:
-        lines.append("  anyone who reads that disk is an admin until you change the token: p2pctl token rotate")
+        lines.append("  anyone who reads that disk is an admin until you change the token: p2pctl cluster token rotate")
     return lines
 
 
@@ -95,7 +95,7 @@ def next_steps(inventory: Inventory, result: JsonObject) -> list[str]:
     tunnel = f"  p2pctl fleet tunnel{_inventory_option(inventory)} --port {port}"
     if scheme == "http" or not result["login"]["context"]:  # a browser does not know the CA
         tunnel += f"      # then {tunnel_url}/dashboard"
-    commands = ["  p2pctl status", "  p2pctl dashboard"] if result["login"]["context"] else []
+    commands = ["  p2pctl status", "  p2pctl cluster dashboard"] if result["login"]["context"] else []
     if ca is not None or scheme == "http":  # otherwise only the user knows where the CA is on this machine
         commands.append(f"  curl{f' --cacert {_quoted(ca)}' if ca else ''} {url}/health")
     lines = [f"the cluster token is in {inventory.token_file}"]

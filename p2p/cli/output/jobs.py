@@ -113,7 +113,7 @@ def _service(record: JsonObject) -> str:
         return ""
     if outcome.is_over(record):
         return "stopped"
-    return f"{_ready(record) or 'not ready'}; p2pctl port-forward {record['name']}"
+    return f"{_ready(record) or 'not ready'}; p2pctl jobs port-forward {record['name']}"
 
 
 def _interactive(record: JsonObject) -> str:
@@ -173,13 +173,13 @@ def job(record: JsonObject, now: float, node_trouble: str = "") -> list[str | Ta
     lines += [_fact("warning", warning) for warning in outcome.warnings(record)]
     lines += [_fact("notified", f"{one['event']}: {delivery(one)}") for one in record.get("notifications", ())[::-1]]
     if record.get("pinned"):
-        lines.append(_fact("pinned", "never deleted automatically (p2pctl keep --undo removes the pin)"))
+        lines.append(_fact("pinned", "never deleted automatically (p2pctl jobs keep --undo removes the pin)"))
     elif (expires := record.get("files_expire_at")) and "files_deleted" not in record:
         when = time.strftime("%Y-%m-%d %H:%M", time.localtime(expires))
-        lines.append(_fact("warning", f"{_unfetched(record)} and may be deleted from {when}; see p2pctl keep"))
+        lines.append(_fact("warning", f"{_unfetched(record)} and may be deleted from {when}; see p2pctl jobs keep"))
     if (limit := record.get("files_expire_after_jobs")) is not None:
         when = f"once {limit:,} newer jobs have finished (queue.keep_finished)"
-        lines.append(_fact("warning", f"{_unfetched(record)} and will be deleted {when}; see p2pctl keep"))
+        lines.append(_fact("warning", f"{_unfetched(record)} and will be deleted {when}; see p2pctl jobs keep"))
     if node_trouble:
         lines.append(_fact("but", node_trouble))
     for name in ("progress", "checkpoint", "result"):

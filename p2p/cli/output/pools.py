@@ -1,4 +1,4 @@
-"""The output of ``p2pctl pools``."""
+"""The output of ``p2pctl nodes pools``."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ MOST_CHARS = 2_000
 
 def lines(pools: Sequence[Row]) -> list[str | Table]:
     if not pools:
-        return ["there are no pools; to add one: p2pctl pools add --help"]
+        return ["there are no pools; to add one: p2pctl nodes pools add --help"]
     header = ("POOL", "PROVIDER", "STATUS", "NODES", "EACH", "IDLE", "PRICE/H", "SPENT")
     shown: list[str | Table] = [Table(header, list(map(_pool, pools)))]
     if machines := [_machine(machine) for pool in pools for machine in pool["machines"]]:

@@ -225,7 +225,7 @@ def marked(data: JsonObject) -> str:
     if data.get("draining"):
         left = data.get("jobs_left")
         return plain(
-            f"{name} is drained: it may be restarted. Before removing it: p2pctl drain {name} --remove"
+            f"{name} is drained: it may be restarted. Before removing it: p2pctl nodes drain {name} --remove"
             if data.get("drained")
             else f"{name} is draining: {count(left or 0, 'job')} left"
         )

@@ -36,7 +36,8 @@ def sacctmgr(
     verb, entity, *rest = [*(word.lower() for word in arguments or ()), "", ""]
     if verb not in ("list", "show") or entity.removesuffix("s") not in ENTITIES:
         raise Usage(
-            "sacctmgr can only list accounts, associations and users", "see p2pctl users and p2pctl quota instead"
+            "sacctmgr can only list accounts, associations and users",
+            "see p2pctl cluster users and p2pctl cluster quota instead",
         )
     formats = [word.removeprefix("format=") for word in rest if word.startswith("format=")]
     return _empty(",".join(formats), headed=not noheader, parsable=parsable2)

@@ -28,7 +28,7 @@ def notify_of(job: Options, notes: list[str]) -> list[str]:
     addresses = [user for user in users if is_address(user)][: notify.MAX_ADDRESSES]
     if unused := [user for user in users if user not in addresses]:
         why = f"only {notify.MAX_ADDRESSES} addresses are used" if is_address(unused[0]) else "it is not an address"
-        instead = "" if addresses else "; your own address is used (p2pctl notify)"
+        instead = "" if addresses else "; your own address is used (p2pctl jobs notify)"
         notes.append(f"--mail-user: {unused[0][:80]!r} is ignored, because {why}{instead}")
     return events + addresses
 

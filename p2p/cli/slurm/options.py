@@ -60,7 +60,7 @@ _REASONS = {
     "test-only": "start times cannot be predicted; after submitting, p2pctl why JOB shows what the job waits for",
 }
 _SRUN_REASONS = {
-    "immediate/I?": "a job waits until it can start; cancel it with p2pctl scancel",
+    "immediate/I?": "a job waits until it can start; cancel it with p2pctl slurm scancel",
 }
 REJECTED = {name: why for names, why in (_REASONS | _SRUN_REASONS).items() for name in table_of(names)}
 _ALREADY_SO = {("mpi", "none"), ("no-kill", "off"), ("propagate", "none"), ("kill-on-invalid-dep", "yes")}
@@ -147,7 +147,7 @@ def parse(words: Sequence[str], where: str = "", table: Mapping[str, Option] = S
     try:
         found, rest = getopt.split(words, table, given.warn)
     except getopt.InvalidOption as error:
-        hint = "for the supported options, see p2pctl sbatch --help"
+        hint = "for the supported options, see p2pctl slurm sbatch --help"
         raise Usage(f"{where}: {error}" if where else str(error), hint) from None
     for name, value in found:
         given.add((_SAME | _SHORTENED).get(name, name), value or "")

@@ -47,7 +47,7 @@ def enter(client: Client, line: Given, command: Sequence[str]) -> int:
     from p2p.cli.enter import console
 
     for name in line.values.keys() - {"jobid", *_ALREADY_SO, *GLOBAL}:
-        raise line.wrong(name, "cannot be combined with --jobid", "to choose a node: p2pctl shell JOB --rank N")
+        raise line.wrong(name, "cannot be combined with --jobid", "to choose a node: p2pctl jobs shell JOB --rank N")
     for note in line.notes:
         say(note)
     return console.run(client, full_id(client, line.values["jobid"], changes=True), command, terminal=True)

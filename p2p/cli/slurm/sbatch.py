@@ -84,13 +84,13 @@ def srun(
 ) -> Answer:
     """Run a command as a job, stream its output and return its exit code, like srun outside an allocation.
 
-    Accepts the options of `p2pctl sbatch`, and those of a step, such as --label and --kill-on-bad-exit. Up to 256 KiB
-    of piped text is passed to the command. Ctrl-C leaves the job running and prints how to cancel it.
+    Accepts the options of `p2pctl slurm sbatch`, and those of a step, such as --label and --kill-on-bad-exit. Up to 256
+    KiB of piped text is passed to the command. Ctrl-C leaves the job running and prints how to cancel it.
 
-    With --pty, the command runs once in a terminal, like `p2pctl shell`, and --idle-timeout TIME sets its idle time.
-    With --pty and --jobid, it runs inside that job.
+    With --pty, the command runs once in a terminal, like `p2pctl jobs shell`, and --idle-timeout TIME sets its idle
+    time. With --pty and --jobid, it runs inside that job.
 
-    Inside a job submitted with `p2pctl sbatch`, it starts tasks on that job's nodes instead.
+    Inside a job submitted with `p2pctl slurm sbatch`, it starts tasks on that job's nodes instead.
     """
     if os.environ.get("P2P_STEP_SOCKET"):
         from p2p.slurm.srun import main as start_step
@@ -102,13 +102,13 @@ def srun(
     line, command = options.parse(words or [], table=options.SRUN)
     _share(call, line)
     if not command:
-        raise Usage("there is no command to run", "p2pctl srun --gpus=1 python train.py")
+        raise Usage("there is no command to run", "p2pctl slurm srun --gpus=1 python train.py")
     if "wrap" in line.values:
         Options([line]).ignore("wrap", "srun runs the command that follows its options")
     if "pty" in line.values:
         return Answer({}, (), _in_terminal(call.client(), line, command))
     for name in line.values.keys() & {"jobid", "idle-timeout"}:
-        raise line.wrong(name, "requires --pty", "to run a command in a running job: p2pctl exec JOB -- COMMAND")
+        raise line.wrong(name, "requires --pty", "to run a command in a running job: p2pctl jobs exec JOB -- COMMAND")
     step = take_step_options(line)
     line.values["output"] = NOWHERE
     stdin = None if "input" in step else piped_input()
@@ -199,7 +199,7 @@ def _source(line: Given, rest: Sequence[str]) -> Source:
             raise line.wrong("wrap", f"cannot be combined with a script ({rest[0]!r})")
         return Source(script.read(f"#!/bin/sh\n{wrapped}\n"), "wrap", "--wrap")
     if not rest and terminal.is_terminal(sys.stdin):
-        raise Usage("there is no script to submit", "p2pctl sbatch train.sh")
+        raise Usage("there is no script to submit", "p2pctl slurm sbatch train.sh")
     shown = rest[0] if rest else "stdin"
     try:
         if not rest:

@@ -92,7 +92,7 @@ def scontrol(
 
 def _requeue(call: Call, names: list[str]) -> Answer:
     if not names:
-        raise Usage("there is no job to requeue", "p2pctl scontrol requeue 12")
+        raise Usage("there is no job to requeue", "p2pctl slurm scontrol requeue 12")
     client = call.client()
     found = selection.named(client, names, changes=True)
     found.require_all()
@@ -149,7 +149,7 @@ def _nodes(call: Call, names: list[str]) -> Iterable[Record]:
     known = {node.address: node for node in reversed(nodes)} | {node.name: node for node in nodes}
     wanted = hosts(names, "host list")
     if missing := [name for name in wanted if name not in known]:
-        raise CliError(f"Node {missing[0][:80]} not found", "list the nodes with p2pctl sinfo -N")
+        raise CliError(f"Node {missing[0][:80]} not found", "list the nodes with p2pctl slurm sinfo -N")
     return map(_node, [known[name] for name in wanted] or nodes)
 
 

@@ -1,4 +1,4 @@
-"""``p2pctl top``: shows nodes, GPUs and jobs live, like htop.
+"""``p2pctl cluster top``: shows nodes, GPUs and jobs live, like htop.
 
 `picture` turns responses into a snapshot, `view` tracks the user's selection, and `draw` renders both. These three are
 pure. `fetch` sends requests on background threads, and `screen` handles the terminal and keys.

@@ -129,7 +129,7 @@ class DiskLog:
                 f"{self._state['disk']} votes with: two of them must not vote. Nothing was changed. While "
                 "most voters of its cluster run on their old disks, start with --adopt to give this one an identity of "
                 "its own, or move it aside to start an empty node. If most were restored like this, adopt none: run "
-                f"p2pctl recover --data-dir {self._path.parent} on the one with the newest entries",
+                f"p2pctl cluster recover --data-dir {self._path.parent} on the one with the newest entries",
                 alone=self._alone(),
             )
 

@@ -13,11 +13,11 @@ DEAD = ("n2", "dead")
 @pytest.mark.parametrize(
     ("line", "command"),
     [
-        ("n3 is cordoned. Give it work again: p2pctl uncordon n3", "p2pctl uncordon n3"),
+        ("n3 is cordoned. Give it work again: p2pctl nodes uncordon n3", "p2pctl nodes uncordon n3"),
         ("Start it again: ssh n2 'cd p2p && scripts/start'", "ssh n2 'cd p2p && scripts/start'"),
-        ("Clear it (p2pctl alerts clear backup)", "p2pctl alerts clear backup"),
+        ("Clear it (p2pctl cluster alerts clear backup)", "p2pctl cluster alerts clear backup"),
         ("Look at it: p2pctl why 17", ""),
-        ("and 2 more alerts: p2pctl alerts", ""),
+        ("and 2 more alerts: p2pctl cluster alerts", ""),
         ("the node runs p2pctl somewhere", ""),
         ("see the runbook P2P_LEADER_FAILOVER.md", ""),
     ],

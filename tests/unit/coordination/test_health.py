@@ -73,7 +73,7 @@ def test_verdict_as_json() -> None:
     figures = QueueFigures(**{**CALM, "completed_hour": 1, "failed_hour": 2, "stuck": 11, "pending": 3})
     body = judge(figures, HealthSettings()).as_json(figures)
     assert body["is_healthy"] is False
-    assert body["message"] == "11 jobs are inactive, more than 10: p2pctl stuck"
+    assert body["message"] == "11 jobs are inactive, more than 10: p2pctl jobs stuck"
     details = body["details"]
     assert (details["queue_depth"], details["stuck_jobs"], details["failure_rate"]) == (3, 11, 0.6667)
 

@@ -227,5 +227,5 @@ def test_submission_warns_if_delivery_is_impossible(server: SmtpServer) -> None:
     assert "no e-mail is sent: the cluster has no mail server" in warnings(
         destinations(alerts=command), "bob", "a@b.org"
     )
-    assert "bob has no e-mail address; set one with p2pctl notify" in warnings(destinations(server), "bob")
+    assert "bob has no e-mail address; set one with p2pctl jobs notify" in warnings(destinations(server), "bob")
     assert not warnings(destinations(server), "ann") and not warnings(destinations(alerts=command), "bob")

@@ -173,4 +173,4 @@ async def test_value_in_place_of_a_name_is_not_repeated(led, variable):
     job = {"command": ["true"], "secrets": [f"{variable}={VALUE}"]}
     answer = await led.a.ask("POST", "/jobs", job, headers=await member(led, "ann"))
     assert answer.status == 422 and VALUE not in repr(answer)
-    assert "not its value" in answer.body["detail"] and f"`p2pctl secrets set {variable}`" in answer.body["detail"]
+    assert "not its value" in answer.body["detail"] and f"`p2pctl jobs secrets set {variable}`" in answer.body["detail"]

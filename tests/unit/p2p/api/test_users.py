@@ -165,4 +165,4 @@ def test_delay_grows_per_address_and_is_forgotten() -> None:
 @pytest.mark.parametrize("name", ["ann", "Ann"])
 async def test_existing_name_is_rejected_in_any_case(team: Team, name: str) -> None:
     refused = await team.ask("ada", "POST", "/users", {"name": name})
-    assert (refused.status, "`p2pctl users token ann`" in refused.detail) == (409, True)
+    assert (refused.status, "`p2pctl cluster users token ann`" in refused.detail) == (409, True)

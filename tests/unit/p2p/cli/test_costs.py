@@ -1,4 +1,4 @@
-"""``p2pctl gpus --usage`` with the cost of pools."""
+"""``p2pctl nodes gpus --usage`` with the cost of pools."""
 
 from __future__ import annotations
 

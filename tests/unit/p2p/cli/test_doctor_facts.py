@@ -1,4 +1,5 @@
-"""How `p2pctl doctor` collects facts from malformed responses, hung requests, local files and the GPU driver."""
+"""How `p2pctl cluster doctor` collects facts from malformed responses, hung requests, local files and the GPU
+driver."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The findings of `p2pctl doctor` for one fault at a time in an otherwise healthy cluster."""
+"""The findings of `p2pctl cluster doctor` for one fault at a time in an otherwise healthy cluster."""
 
 from __future__ import annotations
 

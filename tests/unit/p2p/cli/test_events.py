@@ -1,4 +1,4 @@
-"""``p2pctl events`` detects and reports a stalled stream, and resumes after the last event."""
+"""``p2pctl cluster events`` detects and reports a stalled stream, and resumes after the last event."""
 
 from __future__ import annotations
 

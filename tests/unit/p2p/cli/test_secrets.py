@@ -1,4 +1,4 @@
-"""How `p2pctl secrets set` reads a value, and which variables are passed as secrets or get the hint to use one."""
+"""How `p2pctl jobs secrets set` reads a value, and which variables are passed as secrets or get the hint to use one."""
 
 import pytest
 

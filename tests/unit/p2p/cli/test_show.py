@@ -39,7 +39,7 @@ def test_status_starts_with_the_most_severe_alerts() -> None:
         "critical: critical 5",
         "critical: critical 2",
         "warning: warning 7",
-        "and 2 more alerts: p2pctl alerts",
+        "and 2 more alerts: p2pctl cluster alerts",
         "",
     ]
     assert lines[:5] == told

@@ -1,4 +1,4 @@
-"""The output of `p2pctl gpus`."""
+"""The output of `p2pctl nodes gpus`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How `p2pctl voters list` formats the leader's response."""
+"""How `p2pctl cluster voters list` formats the leader's response."""
 
 from __future__ import annotations
 

@@ -638,7 +638,7 @@ async def test_losing_a_majority_of_voter_disks_raises_an_alert_with_a_remedy() 
     ((name, told),) = local.alerts
     assert name == "votes_lost"
     assert "b, c of 3 voters" in told
-    assert "p2pctl recover" in told
+    assert "p2pctl cluster recover" in told
     local.leadership.learn(Leader(Term(3), NodeId("b"), "b:1"))
     await local._turn()
     assert local.alerts[1:] == [("votes_lost", "")]

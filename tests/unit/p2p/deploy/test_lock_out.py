@@ -59,7 +59,7 @@ def test_unreachable_host_is_reported_and_can_be_erased_when_it_returns(fleet: F
     fleet.stop(host)
     host.off = True
     output = fleet("remove", "h3")
-    assert "warning: h3 still has the cluster token" in output and "p2pctl token rotate" in output
+    assert "warning: h3 still has the cluster token" in output and "p2pctl cluster token rotate" in output
     host.off, host.obstacle = False, "it is locked out"
     fleet.start(host)
     assert "h3: deleted the token" in fleet("remove", "h3") and not (host.folder / "config/token").exists()

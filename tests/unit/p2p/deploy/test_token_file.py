@@ -1,4 +1,4 @@
-"""After `p2pctl token rotate`, fleet commands neither bring the old token back nor lose the new one."""
+"""After `p2pctl cluster token rotate`, fleet commands neither bring the old token back nor lose the new one."""
 
 from __future__ import annotations
 

@@ -27,7 +27,10 @@ def test_up_makes_a_cluster_of_three_from_nothing(bare: FakeFleet) -> None:
 
 def test_up_prints_the_next_steps(bare: FakeFleet) -> None:
     output = bare("up")
-    assert f"p2pctl fleet tunnel --inventory '{bare.file}' --port 20001" in output and "  p2pctl dashboard" in output
+    assert (
+        f"p2pctl fleet tunnel --inventory '{bare.file}' --port 20001" in output
+        and "  p2pctl cluster dashboard" in output
+    )
 
 
 def test_token_is_stored_in_exactly_one_file_per_host(bare: FakeFleet) -> None:
