@@ -117,6 +117,7 @@ def test_jobs_in_every_state(api: Described) -> None:
     assert [one["id"] for one in api.ask("GET", f"/job_ids?prefix={done[:-1]}")["ids"]] == [done]
     assert api.ask("GET", "/job_ids?limit=1&consistency=stale")["more"]
     assert api.ask("GET", f"/job_ids?prefix={done}x")["ids"] == []
+    assert len(api.ask("GET", "/job_names?last=1")["jobs"]) == 1
     assert [one["id"] for one in api.ask("GET", f"/curves?jobs={done},{running}")["jobs"]] == [done, running]
     assert api.ask("GET", f"/results?jobs={done},{running}&sort=duration")["total"] == 2
     assert api.ask("GET", f"/jobs/{done}/reports?after=1")["job"] == done
@@ -317,6 +318,7 @@ def test_node_status_cordon_and_drain(api: Described) -> None:
     wait_until(lambda: api.node.request("GET", "/nodes/n1/history")[1]["at"])
     api.ask("GET", "/nodes/n1/history")
     assert [gpu["index"] for gpu in wait_until(lambda: api.ask("GET", "/gpus/timeline?hours=1")["gpus"])] == [0, 1]
+    assert api.ask("GET", "/directory?path=/no/such/folder") == {"exists": False}
     assert api.ask("GET", "/gpus/hours?by=user&days=1")["present_hours"] > 0
     assert api.ask("GET", "/costs?by=job&days=1&limit=5")["rows"] == []
     api.ask("GET", "/nodes/n1/files")

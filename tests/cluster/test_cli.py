@@ -221,9 +221,9 @@ def test_usage_error_is_exit_code_2(words: list[str]) -> None:
 
 
 def test_help_lists_the_exit_codes() -> None:
-    said = p2pctl("--help")
+    said = p2pctl("--help-all")
     assert said.code == DONE
-    assert "exit codes" in said.out
+    assert "Common exit codes" in said.out
 
 
 def test_the_token_comes_from_a_file_or_the_environment(tmp_path: Path) -> None:
@@ -270,7 +270,7 @@ def test_three_voters_restored_from_copies_log_how_to_recover(tmp_path: Path) ->
             node.start(wait=False)
             assert node.process is not None
             assert node.process.wait(HUNG) == 1
-            assert f"p2pctl recover --data-dir {node.data}" in node.log_text
+            assert f"p2pctl cluster recover --data-dir {node.data}" in node.log_text
         for node in cluster.all:
             node.flags.append("--adopt")
             node.start(wait=False)

@@ -228,7 +228,7 @@ def submit(
             "notify",
             "EVENTS",
             "Events that send a notification: begin, end (any result) or fail, such as end,fail. An e-mail address in "
-            "the list replaces your own (see `p2pctl notify`).",
+            "the list replaces your own (see `p2pctl jobs notify`).",
             LIFE,
         ),
     ] = None,
@@ -273,7 +273,7 @@ def submit(
         _flag(
             "secret",
             "[VARIABLE=]NAME",
-            "Secret (see `p2pctl secrets`) to pass in the environment and mask in the logs. Repeatable.",
+            "Secret (see `p2pctl jobs secrets`) to pass in the environment and mask in the logs. Repeatable.",
             PLACE,
         ),
     ] = None,
@@ -440,7 +440,7 @@ def submit(
     Python environment.
 
     --service restarts the job indefinitely, with a backoff and without a default time limit, until it is cancelled.
-    `p2pctl port-forward NAME` reaches it, also from inside another job. Other commands accept its name as an id.
+    `p2pctl jobs port-forward NAME` reaches it, also from inside another job. Other commands accept its name as an id.
 
     --wait streams the job's stdout and stderr, across retries and node restarts, and returns the job's exit code (see
     `p2pctl wait --help`). Ctrl-C leaves the job running. With several jobs, --wait prints no job output.
@@ -594,6 +594,7 @@ def submit_one(client: Client, body: dict[str, Any], flags: Mapping[str, Any], k
         raise
     except Failed as error:
         raise _in_flags(error, flags) from None
+    submission.warn_about_missing_folder(client, [body])
     submission.warn_about_open_ports([body])
     submission.hint_at_secrets([body])
     grid_options.print_seeds(client, [body], [response["id"]])
@@ -619,6 +620,7 @@ def _submit_file(
     with terminal.progress("submitting", total=len(jobs)) as bar:
         response = jobs_file.submit(client, jobs, file, bar.done)
     jobs.sort(key=lambda job: job.step or 0)
+    submission.warn_about_missing_folder(client, (job.body for job in jobs))
     submission.warn_about_open_ports(job.body for job in jobs)
     submission.hint_at_secrets((job.body for job in jobs), in_file=True)
     grid_options.print_seeds(client, (job.body for job in jobs), response["ids"])
