@@ -1,55 +1,97 @@
-"""Runs every block of README.md and docs/tutorial.md as written, in order, in one shell and a separate checkout."""
+"""Runs the blocks of README.md and docs/tutorial.md in a separate checkout, and compares the output that they show."""
 
 from __future__ import annotations
 
-import socket
+import json
+import re
+import shlex
+import sys
+from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 
+import numpy as np
+
 from tests.support.checkout import checkout, on_free_ports
-from tests.support.documents import Page, run
+from tests.support.documents import SECONDS, Page, run
+from tests.support.nodes import QUICK, wait_until
+from tests.support.ports import free_port
 
-# The deterministic parts of the blocks' output, in order.
-README = ("42\n", "three nodes run", " passed", "alive")
-TUTORIAL = (
-    "42\n",
-    "alive",
-    "trained with lr 0.01 and width 64",
-    "params.width: 64 -> 128",
-    "is reused",
-    "no such data set",
-    "it ended with 3",
-    "fits on no node",
-    "3 voters",
-    "still here",
-)
+# The first attempt is as slow as in the tutorial. The second one has no reason to wait.
+SLOW = "-- python train.py --pause 3"
+SLOW_ONCE = "--retry-backoff 0 -- sh -c 'exec python train.py --pause $((P2P_ATTEMPT == 1 ? 3 : 0))'"
+SETTINGS = {**QUICK, "queue": {"lease_seconds": 6, "heartbeat_seconds": 0.5}}
+NUMBER = re.compile(r"\d+(?:\.\d+)?(?: (?:ms|s|min)\b)*")
 
 
-def says(words: tuple[str, ...], output: str) -> None:
-    at = 0
-    for word in words:
-        found = output.find(word, at)
-        assert found >= 0, f"{word!r} is missing after {output[:at][-300:]!r}:\n{output}"
-        at = found
+def assert_shows(shown: str, output: str) -> None:
+    """The output has the shown lines in their order, with any numbers."""
+    lines = (NUMBER.sub("N", line) for line in output.splitlines())
+    for line in shown.splitlines():
+        assert line == "..." or NUMBER.sub("N", line) in lines, f"{line!r} is missing or misplaced:\n{output}"
+
+
+def move_default_port(here: Path) -> None:
+    """`run` starts a node only at the default address, which may be taken on this machine."""
+    code = f"import coordination.http.target as t; t.LOCAL_URL = 'http://127.0.0.1:{free_port()}'; "
+    python = here / ".venv/bin/python"
+    first, rest = python.read_text().split("\n", 1)
+    moved = (
+        f'case "$3" in *p2p.p2pctl*) code={shlex.quote(code)}$3; shift 3; exec "{sys.executable}" -I -c "$code" "$@"'
+    )
+    python.write_text(f"{first}\n{moved} ;; esac\n{rest}")
 
 
 def test_readme_commands_work(tmp_path: Path) -> None:
-    """The demo stops as soon as its nodes run (test_demo covers the rest). The tests are limited to one small file,
-    because the whole suite would include this test."""
+    """The tests are limited to one small file, because the whole suite would include this test."""
     with Page("README.md") as page, checkout(tmp_path) as here:
-        first, more, three, fleet = page.take("bash")
-        *starts, status = three.splitlines()
-        assert "\n".join(starts) in Page("docs/tutorial.md").text, "the tutorial's test runs these lines"
-        assert "p2pctl fleet up" in fleet  # test_fleet runs it on ssh hosts
-        sweep = Page("docs/how-to/sweep.md").text  # tests/lab runs that
-        assert all(line.partition("  ")[0].replace("scripts/", "") in sweep for line in fleet.splitlines()[-2:])
-        script, url = on_free_ports(first + more + status.replace("9101", "8770"))
-        script = script.replace("scripts/test ", "scripts/test -n 0 tests/unit/p2p/raft/test_quorum.py ")
-        says(README, run(script, here, P2P_URL=url, P2P_DEMO_MINUTES="0.001"))
-    assert (here / "logs/p2p.log").exists(), "where the runbooks look for it"
+        first, fleet = page.take("bash")
+        assert "p2pctl fleet up" in fleet  # tests/lab/test_fleet_page.py runs it
+        move_default_port(here)
+        script = first.replace("scripts/test ", "scripts/test -n 0 tests/unit/p2p/raft/test_quorum.py ")
+        output = run(f"{script}scripts/p2pctl node stop; scripts/demo --help", here, XDG_STATE_HOME=f"{here}/state")
+    assert float(re.findall(r"accuracy ([\d.]+)", output)[-1]) > 0.95
+    assert " passed" in output and "has stopped" in output
+    assert (here / "examples/spirals/out/model.npz").exists()
 
 
 def test_tutorial_commands_work(tmp_path: Path) -> None:
-    with Page("docs/tutorial.md") as page, checkout(tmp_path) as here:
-        script, url = on_free_ports("\n".join(page.take("bash")))
-        says(TUTORIAL, run(script.replace("pipeline.yaml --wait", "pipeline.yaml --wait 2>&1"), here, P2P_URL=url))
-        assert (here / "data" / socket.gethostname() / "node.lock").exists()
+    with Page("docs/tutorial.md") as page, ThreadPoolExecutor(1) as terminal, checkout(tmp_path) as here:
+        (here / "settings.yaml").write_text(json.dumps(SETTINGS))
+        text = on_free_ports("\0".join(page.take("bash")).replace("--peers", "--config settings.yaml --peers"))
+        start, train, slowly, power_cut, look, grid, fetch, stop = text.split("\0")
+        assert SLOW in slowly
+        first = run(f"{start}{train}pwd", here, TMPDIR=str(here))
+        project = Path(first.splitlines()[-1])
+        undisturbed = layers(project / "out/model.npz")
+        export = start.splitlines()[0]
+        shell = f"{export}\n. .venv/bin/activate; pushd {project}; exec 2>&1\n"
+
+        running = terminal.submit(run, shell + slowly.replace(SLOW, SLOW_ONCE), here)
+        run(power_cut.replace("box-1", node_after_a_checkpoint(export, here, running)), here)
+        output = running.result(SECONDS)
+        for name in ("README.md", "docs/tutorial.md"):
+            (shown,) = Page(name).take("text")
+            assert_shows(shown, output)
+        assert layers(project / "out/model.npz") == undisturbed
+
+        assert "dead" in run(shell + look + grid + fetch + stop, here)
+        runs = list(project.glob("p2p-runs/*/*/out"))
+        best = min(runs, key=lambda out: np.loadtxt(out / "metrics.csv", delimiter=",", skiprows=1)[:, 1].min())
+        assert len(runs) == 4 and layers(project.parent / "best/out/model.npz") == layers(best / "model.npz")
+
+
+def node_after_a_checkpoint(export: str, here: Path, running: Future[str]) -> str:
+    """Waits until the second job's snapshot has a checkpoint, and returns the job's node."""
+
+    def node() -> str | None:
+        job = json.loads(run(f"{export}; .venv/bin/p2pctl job last --json", here))
+        assert not running.done(), running.result()
+        files = (job["snapshot"] or {}).get("files", 0)
+        return job["worker"] if job["number"] == 2 and files >= 4 else None  # with the two uploaded files
+
+    return wait_until(node, every=1)
+
+
+def layers(model: Path) -> list[list[list[float]]]:
+    with np.load(model) as saved:
+        return [layer.tolist() for layer in saved.values()]

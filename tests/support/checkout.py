@@ -2,7 +2,7 @@
 that they start are killed at teardown.
 
 It differs from a reader's checkout in three ways. It uses the test run's environment, so `scripts/setup` does nothing.
-Its Python is already started (`tests.runbook.interpreter`). It uses free ports, because 8770 may be taken.
+Its Python is already started (`tests.runbook.interpreter`). It uses free ports, because those of the page may be taken.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from tests.runbook import interpreter
 from tests.support.nodes import ROOT, wait_until
 from tests.support.ports import free_port
 
-PORTS = ("8770", "9101", "9102", "9103")
+PORTS = ("9101", "9102", "9103")
 TREE = ("p2p", "coordination", "config", "tests", "app.py", "pyproject.toml")
 
 
@@ -28,7 +28,8 @@ def checkout(folder: Path) -> Iterator[Path]:
     """Create a checkout from symlinks, with its own data and logs."""
     for name in TREE:
         (folder / name).symlink_to(ROOT / name)
-    shutil.copytree(ROOT / "examples", folder / "examples")  # the demo stores its data beside its source
+    # The demo stores its data beside its source, and the README's first command leaves its results there.
+    shutil.copytree(ROOT / "examples", folder / "examples", ignore=shutil.ignore_patterns("out"))
     (folder / "scripts").mkdir()
     for script in (ROOT / "scripts").iterdir():
         if script.name != "setup":
@@ -60,11 +61,8 @@ def end(home: Path) -> list[int]:
     return found
 
 
-def on_free_ports(script: str) -> tuple[str, str]:
-    """Return the script with free ports substituted, and the URL of the node that would be at 8770."""
-    free = {port: str(free_port()) for port in PORTS}
-    for port, other in free.items():
-        script = re.sub(rf"\b{port}\b", other, script)
-    main = free["8770"]
-    script = re.sub(r"(scripts/start --no-populate)(?= *(?:#|$))", rf"\1 --port {main}", script, flags=re.MULTILINE)
-    return script, f"http://127.0.0.1:{main}"
+def on_free_ports(script: str) -> str:
+    """Return the script with free ports substituted."""
+    for port in PORTS:
+        script = re.sub(rf"\b{port}\b", str(free_port()), script)
+    return script

@@ -161,3 +161,7 @@ def _fits(parts: list[str], known: list[str]) -> bool:
     return len(parts) == len(known) and all(
         their.startswith("{") or our == their for our, their in zip(parts, known, strict=True)
     )
+
+
+def test_readme_has_at_most_700_words() -> None:
+    assert len(Page("README.md").text.split()) <= 700
