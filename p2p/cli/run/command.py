@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import inspect
 import os
 import re
@@ -9,7 +10,7 @@ import sys
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, get_args
 
 import typer
 
@@ -49,6 +50,17 @@ _Command = short_help.of(
     },
     ["p2pctl run -- python train.py", "p2pctl run --grid lr=1e-3,1e-2 -- python train.py --lr {lr}"],
 )
+_OTHER_HELP = {  # for the options whose defaults differ from those of submit
+    "name": "Name of the job (default: the project folder's).",
+    "gpus": "Number of GPUs per node (default: 1 if the cluster has any).",
+    "max_attempts": "Maximum number of attempts, also after the program's own failure.",
+    "working_dir": "Directory to upload, or none (default: the project).",
+    "environment": "File that defines the packages, or none (default: the nearest requirements.txt or similar).",
+    "output": "File or directory to keep and bring back, or none (default: all that the program writes). Repeatable.",
+    "wait": "Wait for the job, which is the default.",
+    "within": "Maximum time to wait (5m, 1h30m) before exiting with 124.",
+    "file": "Not supported. Use p2p.yaml, or `p2pctl submit --file`.",
+}
 Detach = Annotated[bool, typer.Option("--detach", "-d", help="Print the job's id and return immediately.")]
 Attach = Annotated[
     str | None,
@@ -229,6 +241,12 @@ def _with_number(id: str, number: int) -> Callable[[str], None]:
 def _register() -> None:
     """Gives `run` all parameters of ``submit``, after its own."""
     call, *options = inspect.signature(submitting.submit, eval_str=True).parameters.values()
+    for at, option in enumerate(options):
+        if option.name in _OTHER_HELP:
+            kind, declared = get_args(option.annotation)
+            changed = copy.copy(declared)
+            changed.help = _OTHER_HELP[option.name]
+            options[at] = option.replace(annotation=Annotated[kind, changed])
     _, *own, _ = inspect.signature(run, eval_str=True).parameters.values()
     run.__signature__ = inspect.Signature([call, *own, *options])  # type: ignore[attr-defined]
     command(app, "run", cls=_Command, context_settings={"allow_interspersed_args": False})(run)

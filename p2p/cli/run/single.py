@@ -12,6 +12,7 @@ from p2p.cli.client import Client
 from p2p.cli.commands.logs import sinks_of
 from p2p.cli.output import jobs as show_jobs
 
+PREPARING_SECONDS = 1.5  # most jobs start sooner
 _NUMBER = re.compile(r"[0-9][0-9.,]*")
 
 
@@ -21,13 +22,17 @@ class Steps(follow.WaitNotice):
     def __init__(self, say: follow.Say) -> None:
         super().__init__(say)
         self._seen: set[tuple[int, str]] = set()
-        self._worker = ""
+        self._worker, self._queued_at = "", time.monotonic()
 
     def update(self, record: JsonObject) -> None:
         super().update(record)
         attempt, worker = record["attempt"], record.get("worker") or ""
         if record["state"] == "claimed" and record.get("progress"):
             self._once(attempt, show_jobs.why(record, time.time()).partition("; before: ")[0])
+        elif record["state"] == "claimed" and time.monotonic() - self._queued_at > PREPARING_SECONDS:
+            self._once(attempt, f"{worker} is preparing the job's files and packages")
+        elif record["state"] in ("waiting", "pending"):
+            self._queued_at = time.monotonic()
         elif record["state"] == "running" and (attempt, "") not in self._seen:
             self._seen.add((attempt, ""))
             has_moved = self._worker not in ("", worker)
