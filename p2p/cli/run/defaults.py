@@ -39,7 +39,7 @@ def outputs(flags: Flags, top: Path, start: Path) -> str | None:
         flags["output"] = None if OFF in flags["output"] else flags["output"]
         return None
     flags["output"] = ["."]
-    where = "" if start == top else f" in {start.relative_to(top).as_posix()}/"
+    where = "" if start == top else f" in {start.relative_to(top).as_posix()}/, but not above it,"
     return f"files that the program writes{where} are kept and brought back (--output PATH, or {OFF})"
 
 
