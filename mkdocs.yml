@@ -20,6 +20,7 @@ nav:
       - Scheduling: placement.md
       - Security: security.md
       - A sweep from your laptop: how-to/sweep.md
+      - Job files: how-to/job-files.md
       - Grids and random search: how-to/grids.md
       - Metrics: how-to/metrics.md
       - Results and the best run: how-to/results.md

@@ -5,5 +5,6 @@ settings.md   from the models of cluster.yaml and jobs.yaml, and the flags
 events.md     from `coordination.events`
 alerts.md     from `coordination.alert_catalogue`
 
-It also writes the type stub for the keywords of the Python client (`keywords`).
+It also writes the type stub for the keywords of the Python client (`keywords`), and the JSON Schema of job files
+(`job_file`).
 """

@@ -308,7 +308,7 @@ def test_the_token_is_in_no_process_list_and_in_no_message(tmp_path: Path) -> No
         (["submit", "--", ""], "there is no command to submit"),
         (["jobs", "--limit", "-1"], "--limit: must be 0 or more"),
         (["submit", "--file", "/nowhere.yaml"], "--file: /nowhere.yaml: No such file"),
-        (["submit", "--file", "x", "--gpus", "1"], "--gpus: cannot be combined with --file"),
+        (["submit", "--file", "x", "--", "true"], "--file: cannot be combined with a command"),
         (["clear"], "--yes: required when there is no terminal"),
         (["completion", "tcsh"], "SHELL: must be one of bash"),
         (["drain", "n1", "--deadline", "x"], "--deadline: must be a time"),

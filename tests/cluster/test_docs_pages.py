@@ -27,7 +27,6 @@ from tests.support.programs import needs, needs_packages
 
 SAID = {
     "docs/jobs.md": (
-        "--zip01234--countryNO",
         "3squaredis9",
         '"count":20',
         "code64isnotretried",
@@ -47,6 +46,7 @@ SAID = {
         "network.npz",
         "newest_against_first",
     ),
+    "docs/how-to/job-files.md": ("loss0.2inmodeexact", "--ZIP01234--COUNTRYNO"),
     "docs/how-to/grids.md": ("lr=1e-2bs=64", "train--lr1e-3--bs64", "largeat0.001", "[1,4,9]"),
     "docs/how-to/results.md": ("lowestvalof3completedruns:0.2in", "highestacc", "trainedat0.01", "thebestrateis0.02"),
     "docs/how-to/metrics.md": ("completed", "valoverepoch"),

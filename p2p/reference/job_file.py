@@ -1,0 +1,82 @@
+"""Generates the JSON Schema of job files, for editors, from `JobSpec` and the options of ``p2pctl submit``."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any, get_args, get_origin, get_type_hints
+
+from coordination.jobs.job import JobSpec
+from p2p.api.server.openapi import normalized
+from p2p.cli.commands.submit import submit
+from p2p.cli.flag_fields import field_of
+from p2p.cli.job_keys import FREE, MODIFIERS, NEGATED, OF_COMMAND
+
+Schema = dict[str, Any]
+FILE = Path(__file__).parents[2] / "docs" / "reference" / "job.schema.json"
+_WORD: Schema = {"type": ["string", "number", "boolean"]}
+_TYPES: dict[type, Schema] = {
+    bool: {"enum": [True, False, "yes", "no", "on", "off"]},
+    int: {"type": "integer"},
+    float: {"type": "number"},
+}
+# Where a file accepts something else than the flag or the request does.
+_IN_FILE: dict[str, Schema] = {
+    "command": {
+        "description": "The program and its arguments, as a list or one string. A string with shell syntax runs in sh.",
+        "anyOf": [_WORD, {"type": ["array", "null"], "items": _WORD, "minItems": 1}],
+    },
+    "working_dir": {"description": "Directory to upload, relative to this file.", "type": ["string", "number", "null"]},
+}
+_FIELD_ONLY = ("stdin", "array")  # the flag's help does not describe these keys
+
+
+def text() -> str:
+    return json.dumps(schema(), indent=2, ensure_ascii=False) + "\n"
+
+
+def schema() -> Schema:
+    spec = normalized(JobSpec.model_json_schema())
+    keys: Schema = spec["properties"] | _IN_FILE
+    fields = keys | {f"requires.{name}": one for name, one in spec["$defs"]["Requires"]["properties"].items()}
+    for flag, (kind, help) in flags().items():
+        if flag in MODIFIERS or flag in NEGATED or flag == "grid-file":
+            keys[flag] = {"description": help, **_of_type(kind)}
+        elif flag not in _FIELD_ONLY:
+            field = {name: one for name, one in fields[field_of(flag)[0]].items() if name != "description"}
+            has_choices = "enum" in field or kind in (int, float)
+            keys[flag] = {"description": help, **(field if has_choices else {"anyOf": [field, _of_type(kind)]})}
+    for name in ("params", "inputs", "outputs"):  # all its lines may be commented out
+        keys[name] = {"description": keys[name]["description"], "anyOf": [keys[name], {"type": "null"}]}
+    job = {"$ref": "#/$defs/Job"}
+    closed = {"patternProperties": {f"^{FREE}": {}, "^<<$": {}}, "additionalProperties": False}
+    return {
+        "$schema": "http://json-schema.org/draft-07/schema#",
+        "title": "Job file of p2pctl",
+        "description": "One job, a list of jobs, or a list under `jobs`.",
+        "if": {"type": "array"},
+        "then": {"items": job},
+        "else": {
+            "if": {"required": ["jobs"]},
+            "then": {"type": "object", "properties": {"jobs": {"type": "array", "items": job}}, **closed},
+            "else": job,
+        },
+        "$defs": {**spec["$defs"], "Job": {"type": "object", "properties": dict(sorted(keys.items())), **closed}},
+    }
+
+
+def flags() -> dict[str, tuple[Any, str]]:
+    """The type and help of each flag of ``submit`` that describes a job, by its name without dashes."""
+    found = {}
+    for hint in get_type_hints(submit, include_extras=True).values():
+        for option in getattr(hint, "__metadata__", ()):
+            kind = next((one for one in get_args(hint.__origin__) if one is not type(None)), hint.__origin__)
+            if isinstance(option.default, str):  # in an annotation, typer keeps the option's name there
+                found |= {name.removeprefix("--"): (kind, option.help) for name in option.default.split("/")}
+    return {flag: about for flag, about in found.items() if flag not in OF_COMMAND}
+
+
+def _of_type(kind: Any) -> Schema:
+    if get_origin(kind) is list:
+        return {"anyOf": [_WORD, {"type": ["array", "null"], "items": _WORD}]}
+    return _TYPES.get(kind, {"type": ["string", "number"]})
