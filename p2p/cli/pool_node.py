@@ -75,7 +75,7 @@ def _issue(pool_name: str, file: Path | None, trusted: list[str]) -> str:
     from p2p.deploy.certificates import authority_of
     from p2p.tls import POOL_SUBJECT
 
-    path = file or inventories.DEFAULT_FILE
+    path = inventories.find(file)
     needs = "the cluster uses TLS, so the pool's nodes need a certificate"
     if not path.exists():
         raise Usage(f"{needs}, and there is no inventory {path}", f"pass the fleet's --inventory, {_OWN_CERTIFICATE}")

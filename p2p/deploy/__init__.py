@@ -1,6 +1,7 @@
 """Installs, starts, upgrades and stops nodes over SSH, for ``p2pctl fleet``. Start with `orders`.
 
-    orders.py ── inventory.py     the hosts in config/hosts.yaml
+    new_hosts.py ── destinations.py, advertising.py, inventory_text.py     adds the hosts of ``up HOST…``
+    orders.py ── inventory.py     the hosts in hosts.yaml
        │    ├─── package.py       this project as a wheel
        │    ├─── credentials.py   chooses the CA and whether to use TLS ── token_file.py (chooses the token)
        │    └─── certificates.py  the cluster's CA and certificate renewal
@@ -8,13 +9,14 @@
        ├── hand_over.py           saves the data of a host that leaves ── lock_out.py (keeps that host out)
        ├── rolling.py             which node restarts next; a pure function
        ├── tunnel.py              a local port that leads to a live node
-       ├── host_pool.py           runs an action on all hosts, with limited concurrency
+       ├── host_pool.py           runs an action on all hosts, with limited concurrency ── uv_python.py
     host.py ── remote.py ══ SSH ══> onhost/ ── respawn.py (restarts the node without systemd)
        └── layout.py              the files that a host should have
     invite.py ══ the cluster's API ══> join.py ── onhost/     a machine that joins without SSH
     pool_machine/ ── onhost/                                  a machine of a pool, which runs its join command
 
-- A host needs only sshd and Python 3.11. `onhost` is sent with each command and exchanges JSON on stdin and stdout.
+- A host needs only sshd and Python 3.11, which `up` can install. `onhost` is sent with each command and exchanges JSON
+  on stdin and stdout.
 - Secrets are sent only on stdin and stdout, into private files. They never appear in arguments, variables or logs.
 - The connection may break at any time. A sequence that stops a node is therefore one request, which the host completes
   on its own. The lock against concurrent commands is released with the connection.

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import ssl
 
 from p2p.deploy.inventory import HostPlan, Inventory, bracketed
+from p2p.deploy.openssh import SshTarget
 
 MOST_URLS = 5
 MOST_HOSTS = 32  # the number of hosts that are tried
@@ -20,7 +22,7 @@ async def urls_of(inventory: Inventory, ca: str | None) -> list[str]:
     """
     scheme = "http" if ca is None else "https"
     hosts = sorted((host for host in inventory.hosts if host.dialable), key=lambda host: bool(host.spot))[:MOST_HOSTS]
-    found = await asyncio.gather(*(_address_of(host, ca) for host in hosts))
+    found = await asyncio.gather(*(_address_of(host, inventory, ca) for host in hosts))
     direct = [f"{scheme}://{address}" for address in found if address][:MOST_URLS]
     if direct and all(host.address in LOOPBACK for host in hosts):
         return direct
@@ -32,11 +34,19 @@ def tunnel_port(inventory: Inventory) -> int:
     return inventory.hosts[0].p2p_port
 
 
-async def _address_of(host: HostPlan, ca: str | None) -> str | None:
+async def host_name(host: HostPlan, inventory: Inventory) -> str:
+    """The name or address that ssh connects to. The host's `address` may be an alias that only ssh knows."""
+    with contextlib.suppress(OSError, ValueError):
+        target = await asyncio.to_thread(SshTarget, host.address, inventory.ssh_config, port=host.port, user=host.user)
+        return target.host_name
+    return host.address
+
+
+async def _address_of(host: HostPlan, inventory: Inventory, ca: str | None) -> str | None:
     """An advertised address may be private, and belong to another machine here. Only TLS can tell."""
-    candidates = [host.advertise]
-    if host.advertise.rpartition(":")[0] != bracketed(host.address):
-        candidates = [f"{bracketed(host.address)}:{host.p2p_port}", host.advertise] if ca is not None else []
+    candidates, name = [host.advertise], bracketed(await host_name(host, inventory))
+    if host.advertise.rpartition(":")[0] not in (name, bracketed(host.address)):
+        candidates = [f"{name}:{host.p2p_port}", host.advertise] if ca is not None else []
     accepted = await asyncio.gather(*(accepts(address, ca) for address in candidates))
     return next((address for address, ok in zip(candidates, accepted, strict=True) if ok), None)
 

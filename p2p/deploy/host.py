@@ -28,6 +28,7 @@ SLACK_SECONDS = 20.0
 _PROGRAM = onhost_archive.pack()
 # A rolling restart polls these read-only operations, so one long-lived process per host serves them all.
 READ_ONLY = frozenset({"credentials", "look", "pulse", "wait_ready", "log"})
+SHARING_A_PROCESS = READ_ONLY | {"network", "listen", "dial", "stop_listening"}  # `listen` lasts as long as its process
 
 Say = Callable[[str, str], None]  # (host, progress message)
 
@@ -95,7 +96,7 @@ class Host(Layout):
         command = (
             f"{shlex.quote(self.machine.python)} -I -S -c {shlex.quote(onhost_archive.start_command(len(_PROGRAM)))}"
         )
-        if op in READ_ONLY or (op == "ask" and arguments["method"] == "GET"):
+        if op in SHARING_A_PROCESS or (op == "ask" and arguments["method"] == "GET"):
             done = await self._converse(command, line.encode(), on_line, seconds)
         else:
             done = await self.remote.run(

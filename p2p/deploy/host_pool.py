@@ -8,11 +8,14 @@ import secrets
 import socket
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AsyncExitStack
+from functools import partial
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
+from p2p.deploy import uv_python
 from p2p.deploy.host import Host, Say
 from p2p.deploy.inventory import HostPlan, Inventory
+from p2p.deploy.probe import NoPython, may_get_python
 from p2p.deploy.remote import Remote
 from p2p.errors import CliError, Failed
 
@@ -36,6 +39,7 @@ class HostPool:
         self._stack = AsyncExitStack()
         self.hosts: dict[str, Host] = {}
         self.absent: dict[str, CliError] = {}
+        self._remotes: dict[str, Remote] = {}
         self._first_hold: asyncio.Task[Any] | None = None
 
     async def __aenter__(self) -> Self:
@@ -48,9 +52,33 @@ class HostPool:
 
     async def _connect(self, plan: HostPlan) -> Host:
         remote = await self._stack.enter_async_context(Remote(plan, self.inventory, accept_new=self._accept_new))
+        self._remotes[plan.name] = remote
         host = await Host.met(plan, self.inventory, remote, self.say)
         host.say("")  # connected and idle
         return host
+
+    async def provide_python(self, notes: list[str]) -> None:
+        """Installs a Python on the hosts that need one, and notes that. Raises Failed if an installation fails.
+
+        Nothing is installed if a host is absent for another reason. Only such hosts then remain in `absent`.
+        """
+        lacks = {name: error for name, error in self.absent.items() if isinstance(error, NoPython)}
+        self.absent = {name: error for name, error in self.absent.items() if name not in lacks}
+        if self.absent:
+            return
+        for name, host in self.hosts.items():
+            if host.machine.lacks_venv and may_get_python(host.plan):
+                lacks[name] = NoPython(name, "its Python cannot create virtual environments", host.machine.lacks_venv)
+
+        async def provide(plan: HostPlan) -> Host:
+            remote = self._remotes[plan.name]
+            notes.append(await uv_python.install(plan, remote, lacks[plan.name], partial(self.say, plan.name)))
+            return await Host.met(plan, self.inventory, remote, self.say)
+
+        plans = {plan.name: plan for plan in self._plans if plan.name in lacks}
+        hosts, errors = await spread(plans, provide, self._parallel)
+        raise_all(errors, "no node was installed")
+        self.hosts = {plan.name: hosts.get(plan.name) or self.hosts[plan.name] for plan in self._plans}
 
     def all_present(self, what: str) -> None:
         """Raises Failed with all connection errors, if there are any."""

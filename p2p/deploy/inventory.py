@@ -1,4 +1,4 @@
-"""The inventory, ``config/hosts.yaml``: the hosts of a fleet and their settings.
+"""The inventory, ``hosts.yaml``: the hosts of a fleet and their settings.
 
 A mistake would affect every host, so the whole file, including node settings, is validated before connecting. Errors
 give the file, line and field, and suggest the closest valid word.
@@ -17,7 +17,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, field_validator
 
-from config import typed
+from config import contexts, documents, typed
 from config.access import DEFAULT_PORT, SettingsError, read_token, with_home
 from config.documents import Document, Unreadable
 from config.settings import MAX_PEERS, NODE_ID, Settings, build, is_address, plain
@@ -229,6 +229,25 @@ class Inventory(BaseModel):
         return {"host": anywhere} | values | files | {"data_dir": "data", "auth_token": PLACEHOLDER}
 
 
+def find(given: Path | None) -> Path:
+    """The inventory's path: `given`, or else DEFAULT_FILE if it exists, or else the one in the user's config folder."""
+    if given is not None or os.path.lexists(DEFAULT_FILE):
+        return given or DEFAULT_FILE
+    try:
+        return contexts.folder() / "fleet" / DEFAULT_FILE.name
+    except SettingsError:
+        return DEFAULT_FILE
+
+
+def parse(path: Path, text: str) -> Inventory:
+    """Validates the YAML `text` as if it were in the file `path`. Raises Usage with the line number."""
+    document = documents.parse(text)
+    try:
+        return _inventory(path, typed.fit(_File, document.value), document)
+    except InvalidField as error:
+        raise Usage(f"{path}:{document.line_of(*error.where)}: {error}") from None
+
+
 def load(path: Path) -> Inventory:
     """Reads and validates an inventory. Raises Usage with the line number."""
     return _checked(path, *_read(path))
@@ -242,7 +261,7 @@ def load_with(path: Path, name: str, keys: dict[str, Any]) -> tuple[Inventory, H
     if name in file.hosts:
         own = file.hosts[name].model_dump(exclude_unset=True)
     else:
-        own = {"address": name if NODE_ID.fullmatch(name) and _is_host(name) else "localhost", "advertise": "none"}
+        own = {"address": name if NODE_ID.fullmatch(name) and is_host(name) else "localhost", "advertise": "none"}
     try:
         hosts = {**file.hosts, name: typed.fit(_Fields, _merged(own, keys))}
         inventory = _inventory(path, file.model_copy(update={"hosts": hosts}), document)
@@ -255,8 +274,9 @@ def _read(path: Path) -> tuple[_File, Document]:
     try:
         return typed.read(path, _File)
     except FileNotFoundError:
-        hint = "run this where the fleet was installed from, or pass --inventory; for a new fleet, copy"
-        raise Usage(f"there is no inventory {path}", f"{hint} config/hosts.example.yaml") from None
+        places = f"{DEFAULT_FILE} or {path}" if path != DEFAULT_FILE and path == find(None) else path
+        hint = "run this where the fleet was installed from, or pass --inventory; for a new fleet: p2pctl fleet up HOST"
+        raise Usage(f"there is no inventory {places}", hint) from None
     except OSError as error:
         raise Usage(f"{path}: {error.strerror}") from None
     except Unreadable as error:
@@ -321,14 +341,14 @@ def _host(name: str, own: _Fields, defaults: _Fields) -> HostPlan:
     for key in own.model_fields_set:
         value = getattr(own, key)
         fields[key] = _merged(fields.get(key) or {}, value) if isinstance(value, dict) else value
-    fields["address"], port = _split_port(fields.get("address") or name)
+    fields["address"], port = split_port(fields.get("address") or name)
     if port is not None and own.port not in (None, port):
         raise InvalidField(("hosts", name, "port"), f"is {own.port}, but the address has port {port}")
     fields["port"] = fields.get("port") if port is None else port
     fields["node_id"] = fields.get("node_id") or name
     if not NODE_ID.fullmatch(fields["node_id"]):
         raise InvalidField(("hosts", name), "is not a valid node id; set node_id")
-    if not _is_host(fields["address"]):
+    if not is_host(fields["address"]):
         hint = "; set the user with `user`" if "@" in fields["address"] else ""
         raise InvalidField(("hosts", name, "address"), f"{fields['address']!r} is not a host name or address{hint}")
     fields["advertise"] = (
@@ -340,7 +360,7 @@ def _host(name: str, own: _Fields, defaults: _Fields) -> HostPlan:
         raise error.inside(("hosts", name)) from None
 
 
-def _split_port(address: str) -> tuple[str, int | None]:
+def split_port(address: str) -> tuple[str, int | None]:
     """Splits ``203.0.113.11:40022`` into host and SSH port. An IPv6 address needs brackets to have a port."""
     match = _SSH.fullmatch(address)
     if match is None:
@@ -348,7 +368,7 @@ def _split_port(address: str) -> tuple[str, int | None]:
     return match[1].strip("[]"), int(match[2]) if match[2] else None
 
 
-def _is_host(address: str) -> bool:
+def is_host(address: str) -> bool:
     if ":" not in address:
         return is_address(f"{address}:1")
     with contextlib.suppress(ValueError):

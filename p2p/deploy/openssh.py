@@ -37,9 +37,17 @@ class SshTarget:
         self.address, self.port, self.user = address, port, user
         self.config = [str(config)] if config is not None else None
         options = asyncssh.SSHClientConnectionOptions(
-            host=address, config=self.config, port=() if port is None else port, client_keys=None, known_hosts=None
+            host=address,
+            config=self.config,
+            port=() if port is None else port,
+            username=() if user is None else user,
+            client_keys=None,
+            known_hosts=None,
         )
         self._settings = options.config
+        self.host_name, self.login = str(options.host), str(options.username)
+        route = self._settings.get("ProxyJump") or self._settings.get("ProxyCommand")
+        self.server = (self.host_name, int(options.port or 22), str(route))  # equal for two names of one server
         self.known_as = (str(options.host_key_alias or options.host), int(options.port or 22))  # in known_hosts
 
     @property

@@ -57,7 +57,7 @@ class Fleet:
         async with hosts as pool:
             if changing is not None:
                 pool.all_present(changing)
-                await pool.hold(changing, rolls=changing != "up")
+                await pool.hold(changing, rolls=True)
             yield pool
 
 
@@ -66,9 +66,14 @@ class Fleet:
 
 async def up(fleet: Fleet, package: Package, wheelhouse: Path | None, readmit: Set[str] = frozenset()) -> JsonObject:
     """``{"hosts": {name: [what was changed]}, "changed", "notes", "login"}`` and the keys of `status`."""
-    async with fleet.pool(changing="up") as pool:
+    async with fleet.pool() as pool:
+        notes: list[str] = []
+        await pool.provide_python(notes)
+        pool.all_present("up")
+        await pool.hold("up", rolls=False)
         survey = await survey_of(pool)
-        secrets, notes = await secrets_of(fleet.inventory, survey)
+        secrets, copied = await secrets_of(fleet.inventory, survey)
+        notes += copied
         looks = await pool.all(lambda host: host.look(secrets, was_removed=host.plan.node_id in survey.removed))
         returning = lock_out.returning(pool, survey, looks, readmit)
         shut_out = {*returning, *(name for name, look in looks.items() if _missed_a_rotation(look))}

@@ -1,7 +1,7 @@
 """A read-only shell script that identifies a host's system and Python.
 
-Ubuntu 22.04 has Python 3.10, and Debian and Ubuntu package venv separately. The errors for these common problems
-include the `fleet run` command that fixes them.
+Ubuntu 22.04 has Python 3.10, and Debian and Ubuntu package venv separately. `up` then installs a Python
+(`p2p.deploy.uv_python`), unless the inventory asks for the host's own.
 """
 
 from __future__ import annotations
@@ -38,9 +38,27 @@ for name in apt-get dnf; do if command -v $name >/dev/null 2>&1; then echo "pack
 Report = dict[str, str]  # the script's name=value lines
 
 
+class NoPython(Failed):
+    """The host has no suitable Python, and `up` may install one. `remedy` says how to do that by hand."""
+
+    def __init__(self, name: str, reason: str, remedy: str) -> None:
+        super().__init__(f"{name}: Python 3.11 or newer is needed, and {reason}", "p2pctl fleet up installs one")
+        self.reason, self.remedy = reason, remedy
+
+
+def python_folder(plan: HostPlan) -> str:
+    """The folder for a Python that `up` installs, as a word for the host's shell."""
+    folder = f"{plan.dir}/python".removeprefix("~/")
+    return shlex.quote(folder) if folder.startswith("/") else f'"$HOME"/{shlex.quote(folder)}'
+
+
+def may_get_python(plan: HostPlan) -> bool:
+    return not plan.python and not plan.reuse_packages
+
+
 async def machine_of(plan: HostPlan, remote: Remote) -> Machine:
-    names = [plan.python] if plan.python else list(PYTHONS)
-    script = _SCRIPT.replace("@", " ".join(map(shlex.quote, names)))
+    names = [shlex.quote(plan.python)] if plan.python else [*PYTHONS, f"{python_folder(plan)}/cpython-*/bin/python3"]
+    script = _SCRIPT.replace("@", " ".join(names))
     try:
         done = await remote.run("sh -s", stdin=script.encode(), seconds=PROBE_SECONDS)
     except Unreachable as error:
@@ -69,6 +87,9 @@ def _python_error(plan: HostPlan, report: Report) -> CliError:
     wanted = f"{plan.python} is missing or too old" if plan.python else "there is none on PATH"
     # Ubuntu 22.04 has 3.10 and packages 3.11. Older systems have no suitable package.
     package = "python3-venv" if "seen" not in report else "python3.11-venv" if report["seen"].endswith(" 3.10") else ""
+    if may_get_python(plan):
+        reason = f"its Python is {report['seen'].split()[-1]}" if "seen" in report else "it has no Python"
+        return NoPython(plan.name, reason, _install_hint(plan, report, package))
     return Failed(
         f"{plan.name}: Python 3.11 or newer is needed, and {wanted}{seen}",
         f"{_install_hint(plan, report, package)}; or set `python` to an installed interpreter",
@@ -82,5 +103,7 @@ def _install_hint(plan: HostPlan, report: Report, package: str) -> str:
     elif report.get("packages") == "dnf":
         command = f"{sudo}dnf install -y python3.11"
     else:
-        return "install one there, such as uv's or conda's"
+        return "install Python 3.11 or newer there, such as uv's or conda's"
+    if may_get_python(plan):  # the host may not be in the inventory yet
+        return f"run there: {command}"
     return f"p2pctl fleet run --limit {plan.name} -- '{command}'"

@@ -28,9 +28,9 @@ from p2p.cli.output import cluster as show
 from p2p.cli.output import fleet as access
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
-from p2p.deploy import orders, package
+from p2p.deploy import new_hosts, orders, package
 from p2p.deploy.host_pool import DEFAULT_PARALLEL
-from p2p.deploy.inventory import DEFAULT_FILE, Inventory, load
+from p2p.deploy.inventory import Inventory, find, load
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.orders import Fleet
 from p2p.deploy.tunnel import Tunnel
@@ -70,7 +70,14 @@ class Hosts:
     """The hosts that a command acts on. Each field after `call` is an option that `fleet_command` adds."""
 
     call: Call
-    file: Annotated[Path, typer.Option("--inventory", metavar="FILE", help="File that lists the hosts.")] = DEFAULT_FILE
+    file: Annotated[
+        Path | None,
+        typer.Option(
+            "--inventory",
+            metavar="FILE",
+            help="File that lists the hosts (default: config/hosts.yaml, or else ~/.config/p2p/fleet/hosts.yaml).",
+        ),
+    ] = None
     limit: Annotated[str | None, typer.Option("--limit", metavar="HOST,HOST", help="Act only on these hosts.")] = None
     skip: Annotated[str | None, typer.Option("--skip", metavar="HOST,HOST", help="Leave out these hosts.")] = None
     parallel: Annotated[
@@ -82,7 +89,17 @@ class Hosts:
 
     @cached_property
     def inventory(self) -> Inventory:
-        return load(self.file)
+        return load(find(self.file))
+
+    def add(self, destinations: list[str]) -> list[str]:
+        """Adds the hosts that the inventory lacks, and returns their names."""
+        addition = new_hosts.plan(find(self.file), destinations)
+        if addition.entries:
+            self.inventory = addition.draft
+            for note in self.run(lambda fleet: new_hosts.add(fleet, addition.entries)):
+                terminal.err(terminal.plain(note))  # now, because the file stays changed if `up` fails
+            del self.inventory
+        return list(addition.entries)
 
     def run(
         self, work: Callable[[Fleet], Coroutine[Any, Any, Any]], *, wait: float = WAIT_SECONDS, quiet: bool = False
@@ -122,14 +139,20 @@ def fleet_command(*, without: tuple[str, ...] = (), **options: Any) -> Callable[
 def fleet() -> None:
     """Install, start, upgrade and stop nodes on many hosts over SSH.
 
-    The hosts are listed in config/hosts.yaml, and config/hosts.example.yaml explains every key. docs/how-to/fleet.md
-    shows how to set up a cluster. Nothing is changed unless all chosen hosts are reachable.
+    Start with `p2pctl fleet up HOST…`, which writes the inventory that the other commands read. See
+    docs/how-to/fleet.md. Nothing is changed unless all chosen hosts are reachable.
     """
 
 
 @fleet_command()
 def up(
     hosts: Hosts,
+    destinations: Annotated[
+        list[str] | None,
+        typer.Argument(
+            metavar="[HOST]…", help="Hosts to add to the inventory: a name from ~/.ssh/config, or [USER@]HOST[:PORT]."
+        ),
+    ] = None,
     package_: PackageName = None,
     wheelhouse: Wheelhouse = None,
     wait: Wait = WAIT_SECONDS,
@@ -139,13 +162,18 @@ def up(
 ) -> Answer:
     """Create a cluster: install the package, write the settings, start the nodes and log in. Safe to repeat.
 
-    A new cluster uses TLS. Running nodes are not restarted. Changes that need a restart are reported.
+    For example: p2pctl fleet up box-1 box-2 ann@203.0.113.13:2222
+
+    A new cluster uses TLS. A host without Python 3.11 or newer gets one from uv, without root. Running nodes are not
+    restarted. Changes that need a restart are reported.
     """
-    inventory, what = hosts.inventory, package.find(package_)
+    what = package.find(package_)
+    added = hosts.add(destinations) if destinations else []
+    inventory = hosts.inventory
     wanted = inventory.named("--readmit", readmit) if readmit is not None else set()
     if left_out := wanted - {host.name for host in inventory.chosen(hosts.limit, hosts.skip)}:
         raise Usage(f"--readmit: {', '.join(sorted(left_out))} is left out by --limit or --skip")
-    result = hosts.run(lambda fleet: orders.up(fleet, what, wheelhouse, wanted), wait=wait)
+    result = hosts.run(lambda fleet: orders.up(fleet, what, wheelhouse, wanted), wait=wait) | {"added": added}
     lines = [f"{name}: {', '.join(did)}" for name, did in sorted(result["hosts"].items()) if did]
     if not result["changed"] and not result["notes"]:
         lines.append("nothing to do: every host is up to date")

@@ -45,8 +45,8 @@ def invite(
         typer.Option("--package", metavar="WHAT", help="Wheel or checkout to install (default: the running p2pctl)."),
     ] = None,
     file: Annotated[
-        Path, typer.Option("--inventory", metavar="FILE", help="File with the hosts' defaults and settings.")
-    ] = inventories.DEFAULT_FILE,
+        Path | None, typer.Option("--inventory", metavar="FILE", help="File with the hosts' defaults and settings.")
+    ] = None,
 ) -> Answer:
     """Print a command that makes a machine a node, without SSH. The command works once, and must be kept secret.
 
@@ -56,7 +56,7 @@ def invite(
     seconds, what = _lifetime(expires), package.find(package_)
     if what.requirement is not None:
         raise Usage("--package: an invite needs a wheel or a checkout")
-    inventory, plan = inventories.load_with(file, name, _host_keys(keys or []))
+    inventory, plan = inventories.load_with(inventories.find(file), name, _host_keys(keys or []))
     client = call.client()
     ca = invitation.issuer(inventory, _invites(call)["ca_fingerprints"])
     nodes = client.get("/nodes")["nodes"]

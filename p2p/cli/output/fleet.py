@@ -7,7 +7,7 @@ import shlex
 from pathlib import Path
 
 from p2p.deploy.addresses import tunnel_port
-from p2p.deploy.inventory import DEFAULT_FILE, Inventory
+from p2p.deploy.inventory import Inventory, find
 from p2p.deploy.onhost.protocol import JsonObject
 
 OVERRIDES = ("P2P_URL", "P2P_CONTEXT", "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE", "RINGRIFT_CLUSTER_AUTH_TOKEN", "P2P_TOKEN")
@@ -113,7 +113,7 @@ def next_steps(inventory: Inventory, result: JsonObject) -> list[str]:
 
 
 def _inventory_option(inventory: Inventory) -> str:
-    return "" if inventory.path == DEFAULT_FILE else f" --inventory {_quoted(inventory.path)}"
+    return "" if inventory.path == find(None) else f" --inventory {_quoted(inventory.path)}"
 
 
 def _quoted(path: Path) -> str:

@@ -10,11 +10,13 @@ requests as JSON lines, ``{"op": …, "host": {…}, …}``. For each it prints 
               ├──> installation.py   a virtual environment per release
               ├──> lifecycle.py      starts, stops and restarts the node ──> service_managers.py
               ├──> node_client.py    HTTP requests to the host's node
+              ├──> reachability.py   tests addresses between hosts
               └──> order_lock.py     excludes concurrent commands
 
 Apart from the systemd unit, all files are in the folder DIR:
 
     releases/NAME/     a virtual environment; `.complete` is written last
+    python/            a Python that uv installed, if the host had no suitable one
     current            a symlink to a release, replaced atomically
     config/            cluster.yaml, token, env, resources.yaml, and with TLS ca.pem and node.pem; all 0600
     fleet/             keeper.py, and `run`, which execs the node

@@ -80,9 +80,9 @@ def open_to_job_user(host: LocalHost) -> None:
     """Lets other users run the current release, as jobs do for ``p2pctl``. The rest of the folder stays private."""
     host.logs.mkdir(exist_ok=True)
     for path in host.dir.iterdir():
-        if path != host.releases and not path.is_symlink():
+        if path not in (host.releases, host.dir / "python") and not path.is_symlink():
             path.chmod(path.stat().st_mode & 0o700)
-    _run(["chmod", "-R", "a+rX", f"{host.current}/"])
+    _run(["chmod", "-R", "a+rX", f"{host.current}/", *map(str, host.dir.glob("python"))])
     for folder in (host.releases, host.dir):
         folder.chmod(folder.stat().st_mode | 0o011)
 

@@ -8,7 +8,16 @@ import signal
 import sys
 from collections.abc import Callable
 
-from p2p.deploy.onhost import credentials, erasure, inspection, installation, lifecycle, node_client, order_lock
+from p2p.deploy.onhost import (
+    credentials,
+    erasure,
+    inspection,
+    installation,
+    lifecycle,
+    node_client,
+    order_lock,
+    reachability,
+)
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.protocol import SILENCE_SECONDS, JsonObject, OrderError, send
 
@@ -32,6 +41,10 @@ ORDERS: dict[str, Callable[..., JsonObject]] = {
         lifecycle.log,
         node_client.ask,
         order_lock.hold,
+        reachability.network,
+        reachability.listen,
+        reachability.dial,
+        reachability.stop_listening,
     )
 }
 

@@ -1,0 +1,128 @@
+"""Chooses the address at which the other nodes reach a new host.
+
+The name that the user typed may be known only on this machine, a public address may be closed by a firewall, and a
+private one may belong to another machine elsewhere. So the new host listens on the node's port, and the other hosts try
+its addresses (`p2p.deploy.onhost.reachability`).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import socket
+from dataclasses import dataclass
+from itertools import zip_longest
+from typing import Any
+
+from config.settings import is_loopback
+from p2p.deploy.addresses import host_name
+from p2p.deploy.host import Host
+from p2p.deploy.host_pool import HostPool
+from p2p.deploy.inventory import bracketed
+from p2p.deploy.onhost.protocol import JsonObject
+from p2p.errors import Failed
+
+ANY_IPV4, ANY_IPV6 = "0.0.0.0", "::"  # noqa: S104 - where a node listens
+MOST_ADDRESSES = 6  # that are tried for a host
+MOST_WITNESSES = 8  # hosts that try them
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Choice:
+    """The `keys` for the host's entry in the inventory, and a `note` that explains them."""
+
+    keys: dict[str, Any]
+    note: str
+
+
+async def choose(pool: HostPool, names: list[str]) -> dict[str, Choice]:
+    """A choice for each of these hosts. Raises Failed if no host of the fleet could be reached by the others."""
+    networks = await pool.all(lambda host: host.order("network"))
+    _check_distinct(pool, networks, names)
+    hosts = [pool.hosts[name] for name in names]
+    free = [host.name for host in hosts if host.settings.host in (ANY_IPV4, ANY_IPV6)]
+    candidates = await pool.all(lambda host: _candidates(pool, host, networks), free)
+    found = await _first_reached(pool, candidates)
+    chosen = {}
+    for host in hosts:
+        if host.name not in free:
+            chosen[host.name] = _at(host, str(host.settings.host), "the `host` in its settings")
+        elif host.name in found:
+            address, is_ipv6 = found[host.name]
+            chosen[host.name] = _at(host, address, candidates[host.name][address], is_ipv6=is_ipv6)
+        elif len(pool.inventory.hosts) == 1:
+            chosen[host.name] = _at(host, "127.0.0.1", "because it has no other address")
+        else:
+            chosen[host.name] = _outbound_only(host, candidates[host.name])
+    listed = [plan for plan in pool.inventory.hosts if plan.name not in names]
+    if not any(plan.dialable for plan in listed) and all(one.keys["advertise"] == "none" for one in chosen.values()):
+        tried = "; ".join(f"{name} at {', '.join(addresses)}" for name, addresses in candidates.items())
+        raise Failed(
+            f"no host was added: none accepts connections from all others on port {hosts[0].plan.p2p_port} ({tried})",
+            "open that port between the hosts; for mapped ports, write an inventory with `advertise` "
+            "(docs/how-to/fleet.md)",
+        )
+    return {name: chosen[name] for name in names}
+
+
+def _at(host: Host, address: str, why: str, *, is_ipv6: bool = False) -> Choice:
+    advertise = f"{bracketed(address)}:{host.plan.p2p_port}"
+    listens = {"settings": {"host": ANY_IPV6}} if is_ipv6 else {}
+    return Choice(keys={"advertise": advertise, **listens}, note=f"other nodes reach it at {advertise} ({why})")
+
+
+def _outbound_only(host: Host, tried: dict[str, str]) -> Choice:
+    return Choice(
+        keys={"advertise": "none"},
+        note=f"not every host reaches its port {host.plan.p2p_port} (tried: {', '.join(tried) or 'no address'}), so it "
+        "only connects to the others and keeps no copy of the queue; to change that, open the port and set `advertise`",
+    )
+
+
+def _check_distinct(pool: HostPool, networks: dict[str, JsonObject], new: list[str]) -> None:
+    seen: dict[tuple[str, int], str] = {}
+    for name, host in pool.hosts.items():
+        other = seen.setdefault((networks[name]["machine"], host.plan.p2p_port), name)
+        if other != name and name in new:
+            raise Failed(f"no host was added: {name} is the same machine as {other}", "name each machine once")
+
+
+async def _candidates(pool: HostPool, host: Host, networks: dict[str, JsonObject]) -> dict[str, str]:
+    """The host's possible addresses, best first, each with its origin."""
+    name, own = await host_name(host.plan, pool.inventory), networks[host.name]
+    origins = [(name, "its ssh address")]
+    with contextlib.suppress(OSError):  # behind a jump host, the name may be unknown here
+        resolved = await asyncio.get_running_loop().getaddrinfo(name, None, type=socket.SOCK_STREAM)
+        origins.append((str(resolved[0][4][0]), f"the address of {name} on this machine"))
+    origins += [(address, f"its address on {interface}") for address, interface in own["addresses"]]
+    others = [one for one in networks.values() if one["machine"] != own["machine"]]
+    ambiguous = {address for one in others for address, _ in one["addresses"]}
+    found: dict[str, str] = {}
+    for address, origin in origins:
+        if address not in ambiguous and not is_loopback(address):
+            found.setdefault(address, origin)
+    return dict(list(found.items())[:MOST_ADDRESSES])
+
+
+async def _first_reached(pool: HostPool, candidates: dict[str, dict[str, str]]) -> dict[str, tuple[str, bool]]:
+    """Each host's first address that all witnesses reach, and whether they need IPv6. A single host tries its own."""
+    listening = await pool.all(lambda host: host.order("listen"), candidates)
+    witnesses, found = list(pool.hosts)[:MOST_WITNESSES], dict[str, tuple[str, bool]]()
+    for addresses in zip_longest(*candidates.values()):
+        targets = {
+            name: {"address": address, "port": pool.hosts[name].plan.p2p_port, **listening[name]}
+            for name, address in zip(candidates, addresses, strict=True)
+            if address is not None and name not in found
+        }
+
+        async def dial(host: Host, targets: JsonObject = targets) -> JsonObject:
+            theirs = {name: one for name, one in targets.items() if name != host.name or len(witnesses) == 1}
+            return await host.order("dial", targets=theirs)
+
+        results = await pool.all(dial, witnesses) if targets else {}
+        for name, target in targets.items():
+            versions = {result[name] for result in results.values() if name in result}
+            if versions in ({4}, {6}):
+                found[name] = (target["address"], versions == {6})
+    await pool.all(lambda host: host.order("stop_listening"), candidates)
+    return found

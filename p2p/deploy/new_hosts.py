@@ -1,0 +1,96 @@
+"""Adds the hosts of ``p2pctl fleet up HOST…`` to the inventory.
+
+The file is written only after every host has accepted the login and has an address for the other nodes, so a mistyped
+or unreachable host never gets into it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable
+from dataclasses import dataclass
+from pathlib import Path
+
+from p2p.deploy import advertising, destinations, inventory_text
+from p2p.deploy import inventory as inventories
+from p2p.deploy.destinations import Destination
+from p2p.deploy.host_pool import raise_all
+from p2p.deploy.inventory import HostPlan, Inventory
+from p2p.deploy.inventory_text import Entries
+from p2p.deploy.openssh import SshTarget, asyncssh
+from p2p.deploy.orders import Fleet
+from p2p.errors import Unreachable, Usage
+
+UNDECIDED = ".invalid:1"  # ends the `advertise` of a new host in the draft
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Addition:
+    """The `entries` that the file lacks, and a `draft` of the inventory that has them."""
+
+    entries: Entries
+    draft: Inventory
+
+
+def plan(path: Path, words: Iterable[str]) -> Addition:
+    """Finds out which destinations are new, without connecting. Blocks. Raises Usage."""
+    wanted, text = [destinations.parse(word) for word in words], inventory_text.read(path)
+    draft = inventories.parse(path, text) if inventory_text.has_hosts(text) else None
+    entries: Entries = {}
+    for one in wanted:
+        if draft is not None and _is_listed(one, draft):
+            continue
+        keys = {"address": one.address, "user": one.user, "port": one.port}
+        entries[one.name] = {key: value for key, value in keys.items() if value is not None}
+        undecided = {name: {**own, "advertise": f"{name}{UNDECIDED}"} for name, own in entries.items()}
+        draft = inventories.parse(path, inventory_text.with_hosts(path, text, undecided))
+    assert draft is not None, "there is at least one destination"
+    return Addition(entries=entries, draft=draft)
+
+
+def _is_listed(one: Destination, inventory: Inventory) -> bool:
+    """Whether a host has this name, or is the same ssh server. Raises Usage if its login differs."""
+    target = _target(one, inventory)
+    for host in inventory.hosts:
+        listed = _target(host, inventory)
+        if host.name != one.name and listed.server != target.server:
+            continue
+        if one.user not in (None, listed.login) or one.port not in (None, listed.server[1]):
+            raise Usage(
+                f"{host.name} is already listed, with the user {listed.login} and the port {listed.server[1]}",
+                f"to change that, edit {inventory.path}",
+            )
+        return True
+    return False
+
+
+def _target(host: Destination | HostPlan, inventory: Inventory) -> SshTarget:
+    try:
+        return SshTarget(host.address, inventory.ssh_config, port=host.port, user=host.user)
+    except (OSError, ValueError, asyncssh.Error) as error:
+        raise Usage(f"{host.name}: {inventory.ssh_config}: {error}") from None
+
+
+async def add(fleet: Fleet, entries: Entries) -> list[str]:
+    """Checks the new hosts of the draft in `fleet`, writes them to the file, and returns notes. Raises CliError."""
+    if left_out := entries.keys() - {host.name for host in fleet.chosen}:
+        raise Usage(f"{', '.join(sorted(left_out))} is left out by --limit or --skip")
+    async with fleet.pool() as pool:
+        notes: list[str] = []
+        await pool.provide_python(notes)
+        failed = {name: error for name, error in pool.absent.items() if name in entries}
+        for error in failed.values():
+            if isinstance(error, Unreachable):
+                error.hint = "check the spelling, and that `ssh` can log in there"
+        raise_all(failed, "no host was added")
+        pool.all_present("up")
+        chosen = await advertising.choose(pool, list(entries))
+    await asyncio.to_thread(_save, fleet.inventory.path, {name: entries[name] | chosen[name].keys for name in entries})
+    notes.append(f"added {', '.join(entries)} to {fleet.inventory.path}")
+    return [*notes, *(f"  {name}: {choice.note}" for name, choice in chosen.items())]
+
+
+def _save(path: Path, entries: Entries) -> None:
+    text = inventory_text.with_hosts(path, inventory_text.read(path), entries)  # it may have been edited meanwhile
+    inventories.parse(path, text)
+    inventory_text.write(path, text)
