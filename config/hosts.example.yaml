@@ -24,7 +24,7 @@ defaults:
   p2p_port: 8770                  # the node's port, and the only one that hosts must reach on each other
   dir: p2p-fleet                  # installation directory, relative to the home directory
   # data_dir: /mnt/big/p2p        # queue, journal, job folders; default: DIR/data/NODE_ID
-  # python: python3.12            # default: the first Python 3.11 or newer on PATH
+  # python: python3.12            # default: the first Python 3.11 or newer on PATH, or else one that uv installs
   reuse_packages: false           # true: `python` already has the dependencies; install only this project, offline
   extras: []                      # [examples] for the games of config/jobs.yaml
   service: auto                   # systemd or nohup (with a restart script); auto prefers systemd

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+from collections.abc import Collection
 from dataclasses import dataclass
 from itertools import zip_longest
 from typing import Any
@@ -17,8 +18,8 @@ from typing import Any
 from config.settings import is_loopback
 from p2p.deploy.addresses import host_name
 from p2p.deploy.host import Host
-from p2p.deploy.host_pool import HostPool
-from p2p.deploy.inventory import bracketed
+from p2p.deploy.host_pool import HostPool, raise_all
+from p2p.deploy.inventory import bracketed, split_port
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.errors import Failed
 
@@ -105,24 +106,56 @@ async def _candidates(pool: HostPool, host: Host, networks: dict[str, JsonObject
 
 
 async def _first_reached(pool: HostPool, candidates: dict[str, dict[str, str]]) -> dict[str, tuple[str, bool]]:
-    """Each host's first address that all witnesses reach, and whether they need IPv6. A single host tries its own."""
-    listening = await pool.all(lambda host: host.order("listen"), candidates)
-    witnesses, found = list(pool.hosts)[:MOST_WITNESSES], dict[str, tuple[str, bool]]()
+    """Each host's first address that all witnesses reach, and whether they need IPv6."""
+    found: dict[str, tuple[str, bool]] = {}
     for addresses in zip_longest(*candidates.values()):
         targets = {
-            name: {"address": address, "port": pool.hosts[name].plan.p2p_port, **listening[name]}
+            name: (address, pool.hosts[name].plan.p2p_port)
             for name, address in zip(candidates, addresses, strict=True)
             if address is not None and name not in found
         }
-
-        async def dial(host: Host, targets: JsonObject = targets) -> JsonObject:
-            theirs = {name: one for name, one in targets.items() if name != host.name or len(witnesses) == 1}
-            return await host.order("dial", targets=theirs)
-
-        results = await pool.all(dial, witnesses) if targets else {}
-        for name, target in targets.items():
-            versions = {result[name] for result in results.values() if name in result}
+        for name, versions in (await _dial(pool, targets)).items():
             if versions in ({4}, {6}):
-                found[name] = (target["address"], versions == {6})
-    await pool.all(lambda host: host.order("stop_listening"), candidates)
+                found[name] = (targets[name][0], versions == {6})
     return found
+
+
+async def check_listed(pool: HostPool, new: Collection[str]) -> None:
+    """Raises Failed if no other host reaches the `advertise` of a listed host, as when its alias has a new machine."""
+    targets = {}
+    for name, host in pool.hosts.items():
+        address, port = split_port(host.plan.advertise)
+        if name not in new and port is not None and not is_loopback(address) and len(pool.hosts) > 1:
+            targets[name] = (address, port)
+    errors = {
+        name: Failed(
+            f"{name}: no other host reaches it at {pool.hosts[name].plan.advertise}",
+            f"open that port; if the address has changed, delete the host's line in {pool.inventory.path} and repeat",
+        )
+        for name, versions in (await _dial(pool, targets)).items()
+        if versions == {None}
+    }
+    raise_all(errors, "no node was changed")
+
+
+async def _dial(pool: HostPool, targets: dict[str, tuple[str, int]]) -> dict[str, set[int | None]]:
+    """For each host, the IP versions over which the witnesses reach its address and port, with None for a failure.
+
+    A single host is its own witness.
+    """
+    if not targets:
+        return {}
+    listening = await pool.all(lambda host: host.order("listen"), targets)
+    witnesses = list(pool.hosts)[:MOST_WITNESSES]
+
+    async def dial(host: Host) -> JsonObject:
+        theirs = {
+            name: {"address": address, "port": port, **listening[name]}
+            for name, (address, port) in targets.items()
+            if name != host.name or len(witnesses) == 1
+        }
+        return await host.order("dial", targets=theirs)
+
+    results = await pool.all(dial, witnesses)
+    await pool.all(lambda host: host.order("stop_listening"), targets)
+    return {name: {result[name] for result in results.values() if name in result} for name in targets}

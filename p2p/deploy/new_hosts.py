@@ -72,7 +72,7 @@ def _target(host: Destination | HostPlan, inventory: Inventory) -> SshTarget:
 
 
 async def add(fleet: Fleet, entries: Entries) -> list[str]:
-    """Checks the new hosts of the draft in `fleet`, writes them to the file, and returns notes. Raises CliError."""
+    """Checks the hosts of the draft in `fleet`, writes the new ones to the file, and returns notes. Raises CliError."""
     if left_out := entries.keys() - {host.name for host in fleet.chosen}:
         raise Usage(f"{', '.join(sorted(left_out))} is left out by --limit or --skip")
     async with fleet.pool() as pool:
@@ -84,6 +84,9 @@ async def add(fleet: Fleet, entries: Entries) -> list[str]:
                 error.hint = "check the spelling, and that `ssh` can log in there"
         raise_all(failed, "no host was added")
         pool.all_present("up")
+        await advertising.check_listed(pool, entries)
+        if not entries:
+            return notes
         chosen = await advertising.choose(pool, list(entries))
     await asyncio.to_thread(_save, fleet.inventory.path, {name: entries[name] | chosen[name].keys for name in entries})
     notes.append(f"added {', '.join(entries)} to {fleet.inventory.path}")

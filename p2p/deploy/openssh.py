@@ -60,13 +60,16 @@ class SshTarget:
             options["username"] = self.user
         return options
 
-    def jump_hosts(self, config: Path | None) -> Iterator[SshTarget]:
-        """The ProxyJump hosts, nearest first."""
+    def jump_hosts(self, config: Path | None, seen: tuple[str, ...] = ()) -> Iterator[SshTarget]:
+        """The ProxyJump hosts, nearest first. As in ssh, only the first of a list may have jump hosts of its own."""
         jumps = str(self._settings.get("ProxyJump") or "none")
-        for jump in jumps.split(",") if jumps.lower() != "none" else ():
+        for place, jump in enumerate(jumps.split(",") if jumps.lower() != "none" and jumps not in seen else ()):
             user, _, address = jump.strip().removeprefix("ssh://").rpartition("@")
             host, _, port = address.rpartition(":") if address.rpartition(":")[2].isdecimal() else (address, "", "")
-            yield SshTarget(host.strip("[]"), config, port=int(port) if port else None, user=user or None)
+            target = SshTarget(host.strip("[]"), config, port=int(port) if port else None, user=user or None)
+            if place == 0:
+                yield from target.jump_hosts(config, (*seen, jumps))
+            yield target
 
     def known_hosts_files(self) -> list[Path]:
         users = self._files("UserKnownHostsFile", USERS_KNOWN)

@@ -7,7 +7,6 @@ hosts have no systemd, so they use nohup and the keeper.
 from __future__ import annotations
 
 import contextlib
-import os
 import re
 import signal
 import subprocess
@@ -55,7 +54,7 @@ def test_examples_in_the_fleet_guide_work(fleet: FleetOfHosts, said: str, tmp_pa
     reader = fleet.folder.parent
     with Page(PAGE) as page:
         hosts, packages = page.take("yaml")
-        login, up, tunnel, use, wheels = page.take("bash")
+        first, up, tunnel, use, wheels = page.take("bash")
     (tmp_path / "hosts.yaml").write_text(hosts)
     assert [host.name for host in inventory.load(tmp_path / "hosts.yaml").hosts] == [
         *("box-1", "box-2", "box-3", "gpu-1", "gpu-2"),
@@ -63,10 +62,13 @@ def test_examples_in_the_fleet_guide_work(fleet: FleetOfHosts, said: str, tmp_pa
     (tmp_path / "hosts.yaml").write_text(f"{packages}hosts: {{box-1: 203.0.113.11}}\n")
     assert inventory.load(tmp_path / "hosts.yaml").hosts[0].reuse_packages
 
-    ssh = f"ssh -F {os.devnull} -o UserKnownHostsFile={fleet.known_hosts} -i {fleet.user_key}"
-    ssh += f" -p {fleet.servers['h1'].port}"
-    run(re.sub("for box in .*; do ssh ssh://ubuntu@.box", f"for box in 127.0.0.1; do {ssh} $box", login), reader)
-    assert up.strip() == "p2pctl fleet up" and re.search(r"^h1 +ok +nohup +h1 +alive +leader +yes ", said, re.MULTILINE)
+    listed = fleet.file.read_text()
+    same_host = f"h1 ssh://127.0.0.1:{fleet.servers['h1'].port}"
+    assert "nothing to do" in run(first.replace("box-1 box-2 box-3", same_host), reader)
+    assert fleet.file.read_text() == listed
+    assert up.startswith("p2pctl fleet up ") and re.search(
+        r"^h1 +ok +nohup +h1 +alive +leader +yes ", said, re.MULTILINE
+    )
     port = free_port()
     order = f"exec {tunnel.partition('#')[0]} --port {port}"
     with subprocess.Popen(

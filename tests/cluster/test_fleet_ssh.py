@@ -186,6 +186,13 @@ async def test_jump_host_errors_name_the_jump_host(
         assert fleet.known_hosts.read_text().strip() == known.strip()
 
 
+async def test_jump_host_may_have_a_jump_host(fleet: FleetOfHosts, configured: Callable[..., None]) -> None:
+    hops = ("Host 127.0.0.1", "ProxyJump inner", "Host inner", "ProxyJump outer", "Host inner outer")
+    configured(f"IdentityFile {fleet.user_key}", *hops, "HostName 127.0.0.1", f"Port {fleet.servers['h1'].port}")
+    async with remote(fleet) as there:
+        assert (await there.run("exit 7")).code == 7
+
+
 @pytest.fixture
 def agent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, configured: object) -> Iterator[Callable[[Path], None]]:
     """An ssh agent with seven unauthorized keys, one more than sshd lets a client try. Yields a function that adds

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import subprocess
+import time
 from collections.abc import Iterator
 
 import pytest
@@ -22,21 +23,21 @@ RENTED = (
     Spec(name="gpu-1", number=14, gpus=(H100,)),
     Spec(name="gpu-2", number=15, ssh_port=40022, mapped_ports={40770: 8770}),
 )
+INVENTORY = ".config/p2p/fleet/hosts.yaml"
 SHELL = "cd checkout; . .venv/bin/activate"
 
 
-def check_out(lab: Lab, extras: str = "") -> None:
-    """Give the laptop the guides' prerequisite: a checkout in which ``scripts/setup`` has run."""
+def clone(lab: Lab) -> None:
     listed = subprocess.check_output([*GIT, "ls-files", "-z", "--cached", "--others", "--exclude-standard"])
     names = [name for name in listed.decode().split("\0") if (ROOT / name).is_file()]
     lab.laptop.write({f"checkout/{name}": (ROOT / name).read_bytes() for name in names})
-    lab.laptop.run(f"checkout/scripts/setup {extras}")
 
 
 @pytest.mark.campaign("workloads")
 def test_training_page():
     with Lab(RENTED[:2]) as lab:
-        check_out(lab, "examples")
+        clone(lab)
+        lab.laptop.run("checkout/scripts/setup examples")
         lab.inventory["defaults"] = {"extras": ["examples"]}
         lab.write_inventory()
         blocks = "\n".join(Page("docs/how-to/training.md").take("bash"))
@@ -46,22 +47,50 @@ def test_training_page():
 
 @pytest.fixture(scope="module")
 def rented() -> Iterator[Lab]:
+    """Empty hosts, and a laptop with uv and a fresh clone."""
     with Lab(RENTED) as lab:
-        check_out(lab)
+        clone(lab)
+        lab.laptop.write({".profile": "PATH=~/.local/bin:$PATH\n"})  # as uv's installer does
         yield lab
 
 
-def test_fleet_page(rented):
-    def run(script):
-        return rented.laptop.run(f"{SHELL}\n{script}")
+@pytest.fixture(scope="module")
+def three_commands(rented) -> tuple[str, float]:
+    """The output and the duration of the README's block for real machines."""
+    (block,) = [block for block in Page("README.md").take("bash") if "fleet up" in block]
+    assert len(block.splitlines()) == 3
+    began = time.monotonic()
+    return rented.laptop.run(f"cd checkout; exec 2>&1\n{block}"), time.monotonic() - began
 
+
+def test_readme_brings_a_model_home_with_three_commands(rented, three_commands, capsys):
+    output, seconds = three_commands
+    with capsys.disabled():
+        print(f"\nthe README's three commands took {seconds:.0f} s")
+    assert "box-2: other nodes reach it at 203.0.113.12:8770 (its ssh address)" in output
+    assert rented.laptop.path("checkout/examples/spirals/out/model.npz").stat().st_size
+    assert len(rented.json("jobs")["jobs"]) == 1, "there are no example jobs"
+    assert [row["ready"] for row in rented.json("fleet status")["nodes"]] == [True] * 3  # from another folder
+
+
+@pytest.mark.usefixtures("three_commands")
+def test_fleet_page(rented):
+    run, inventory = rented.laptop.run, rented.laptop.path(INVENTORY)
     with Page("docs/how-to/fleet.md") as page:
         hosts, _ = page.take("yaml")  # tests/cluster/test_fleet.py runs the blocks about hosts without internet
-        login, up, tunnel, use, _ = page.take("bash")
-    rented.laptop.write({"checkout/config/hosts.yaml": hosts})
-    run(login)
-    assert len(re.findall(r"^(box|gpu)-\d +ok +nohup .* yes ", run(up), re.MULTILINE)) == 5
-    assert "nothing to do" in run(f"{up.strip()} 2>&1")
+        first, up, tunnel, use, _ = page.take("bash")
+    listed = inventory.read_text()
+    assert "nothing to do" in run(first)
+    assert "no host was added" in run("p2pctl fleet up gpu-1 bxo-4 2>&1", code=3)
+    assert inventory.read_text() == listed
+
+    # The other hosts know neither the alias nor its HostName, which only the jump host resolves.
+    rented["box-1"].path("/etc/hosts").write_text("127.0.0.1 localhost\n203.0.113.14 inner\n")
+    run("sed -i 's/HostName 203.0.113.14/HostName inner\\n HostKeyAlias 203.0.113.14\\n ProxyJump box-1/' .ssh/config")
+    assert "gpu-1: other nodes reach it at 203.0.113.14:8770 (its address on eth0)" in run("p2pctl fleet up gpu-1 2>&1")
+
+    inventory.write_text(hosts)
+    assert len(re.findall(r"^(box|gpu)-\d +ok +nohup .* yes\b", run(up), re.MULTILINE)) == 5
 
     pid = run(f"{tunnel.partition('#')[0]} > ~/tunnel.log 2>&1 & echo $!").strip()
     eventually(lambda: "/dashboard" in rented.laptop.path("tunnel.log").read_text())
@@ -70,11 +99,12 @@ def test_fleet_page(rented):
     run(f"kill {pid}")
 
 
+@pytest.mark.usefixtures("three_commands")
 def test_machine_joins_with_one_pasted_line(rented):
-    """docs/how-to/join.md, on the cluster of the previous test."""
+    """docs/how-to/join.md."""
     guest = rented.add_host(Spec(name="gpu-7", number=17, user="ann"))
-    line = rented.laptop.run(f"{SHELL}\np2pctl fleet invite gpu-7")
+    line = rented.laptop.run("p2pctl fleet invite gpu-7")
     assert "gpu-7 is ready" in guest.run(line)
-    assert rented.laptop.run(f"{SHELL}\np2pctl submit --wait --no-cwd --node gpu-7 -- whoami") == "ann\n"
-    (invite,) = json.loads(rented.laptop.run(f"{SHELL}\np2pctl fleet invites --json"))["invites"]
+    assert rented.laptop.run("p2pctl submit --wait --no-cwd --node gpu-7 -- whoami") == "ann\n"
+    (invite,) = json.loads(rented.laptop.run("p2pctl fleet invites --json"))["invites"]
     assert (invite["state"], invite["by"], invite["used_from"]) == ("used", "dev", "203.0.113.17")

@@ -94,11 +94,10 @@ class Hosts:
     def add(self, destinations: list[str]) -> list[str]:
         """Adds the hosts that the inventory lacks, and returns their names."""
         addition = new_hosts.plan(find(self.file), destinations)
-        if addition.entries:
-            self.inventory = addition.draft
-            for note in self.run(lambda fleet: new_hosts.add(fleet, addition.entries)):
-                terminal.err(terminal.plain(note))  # now, because the file stays changed if `up` fails
-            del self.inventory
+        self.inventory = addition.draft
+        for note in self.run(lambda fleet: new_hosts.add(fleet, addition.entries)):
+            terminal.err(terminal.plain(note))  # now, because the file stays changed if `up` fails
+        del self.inventory
         return list(addition.entries)
 
     def run(

@@ -187,10 +187,10 @@ def test_error_names_the_line_and_field(tmp_path: Path, text: str, sentence: str
     assert caught.value.code == 2
 
 
-def test_missing_inventory_error_points_to_the_example(tmp_path: Path) -> None:
+def test_missing_inventory_error_says_how_to_create_one(tmp_path: Path) -> None:
     with pytest.raises(Usage) as caught:
         inventory.load(tmp_path / "nowhere.yaml")
-    assert "hosts.example.yaml" in caught.value.hint
+    assert "p2pctl fleet up HOST" in caught.value.hint
 
 
 def test_names_and_labels_are_kept_verbatim(tmp_path: Path) -> None:

@@ -103,7 +103,7 @@ def test_unreachable_host_prevents_changes_to_the_others(fleet: FakeFleet) -> No
 def test_each_failed_host_gets_a_line_and_each_hint_is_printed_once(bare: FakeFleet) -> None:
     for name in ("h1", "h3"):
         bare.machines[name].lacks_venv = True
-    bare.body["defaults"]["reuse_packages"] = False
+    bare.body["defaults"] |= {"reuse_packages": False, "python": "python3"}
     lines = bare("up", code=1).splitlines()
     at = lines.index("p2pctl: nothing was installed: 2 hosts failed:")
     assert [line[:5] for line in lines[at + 1 : at + 3]] == ["  h1:", "  h3:"] and len(lines) == at + 4
