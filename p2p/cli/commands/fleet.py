@@ -149,7 +149,7 @@ def up(
     destinations: Annotated[
         list[str] | None,
         typer.Argument(
-            metavar="[HOST]…", help="Hosts to add to the inventory: a name from ~/.ssh/config, or [USER@]HOST[:PORT]."
+            metavar="[HOST]…", help="Hosts to add to the inventory, as HOST, USER@HOST:PORT or an ssh alias."
         ),
     ] = None,
     package_: PackageName = None,
