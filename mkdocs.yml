@@ -18,6 +18,7 @@ nav:
   - When machines fail: guarantees.md
   - Limits: limits.md
   - Running jobs:
+      - Run a command: how-to/run.md
       - Jobs: jobs.md
       - Scheduling: placement.md
       - Security: security.md

@@ -6,8 +6,10 @@ import functools
 import os
 import re
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any
+from urllib.parse import quote
 
 from config import secret_names
 from config.documents import Unreadable, decode
@@ -15,7 +17,7 @@ from p2p import portable
 from p2p.cli.client import Client
 from p2p.cli.output import terminal
 from p2p.engines import exposure
-from p2p.errors import Failed, Usage
+from p2p.errors import CliError, Failed, Usage
 
 MAX_STDIN_BYTES = 256 << 10
 MOST_REUSED = 20  # jobs that are reported individually
@@ -112,14 +114,28 @@ def warn_about_earlier_outputs(jobs: Iterable[Mapping[str, Any]]) -> None:
             terminal.err(terminal.plain(f"p2pctl: {warning}"))
 
 
+def warn_about_missing_folder(client: Client, jobs: Iterable[Mapping[str, Any]]) -> None:
+    """Checks the first job that starts in a directory of the host. A job that starts later is skipped, because its
+    directory may exist by then."""
+    folders = (job.get("cwd") for job in jobs if not any(map(job.get, ("depends_on", "from", "not_before", "image"))))
+    if folder := next((one for one in folders if isinstance(one, str) and one[:1] == "/" and "{" not in one), None):
+        with suppress(CliError):  # an older node cannot tell
+            if client.get(f"/directory?path={quote(os.fsencode(folder))}").get("exists") is False:
+                fix = "upload it with --working-dir . or `p2pctl run`, or start elsewhere with --cwd DIR or --no-cwd"
+                terminal.err(terminal.plain(f"p2pctl: warning: the job starts in {folder}, which no node has; {fix}"))
+
+
 def warn_about_open_ports(jobs: Iterable[Mapping[str, Any]]) -> None:
     if warning := exposure.warning(jobs):
         terminal.err(terminal.plain(f"p2pctl: {warning}"))
 
 
-def standard_input(command: Sequence[str], *, wanted: bool, source: IO[bytes]) -> str | None:
+def standard_input(command: Sequence[str], *, wanted: bool | str, source: IO[bytes]) -> str | None:
     """Read standard input only if `wanted`, because reading it inside a shell's ``while read`` loop would consume the
-    loop's lines. Raises Usage for an interpreter that would wait for its script on standard input."""
+    loop's lines. Raises Usage for an interpreter that would wait for its script on standard input. A project file
+    gives the text itself as `wanted`."""
+    if isinstance(wanted, str):
+        return wanted
     if wanted:
         raw = source.read(MAX_STDIN_BYTES + 1)
         if len(raw) > MAX_STDIN_BYTES:
