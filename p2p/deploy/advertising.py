@@ -57,7 +57,7 @@ async def choose(pool: HostPool, names: list[str]) -> dict[str, Choice]:
             chosen[host.name] = _outbound_only(host, candidates[host.name])
     listed = [plan for plan in pool.inventory.hosts if plan.name not in names]
     if not any(plan.dialable for plan in listed) and all(one.keys["advertise"] == "none" for one in chosen.values()):
-        tried = "; ".join(f"{name} at {', '.join(addresses)}" for name, addresses in candidates.items())
+        tried = "; ".join(f"{name} at {', '.join(addresses)}" for name, addresses in sorted(candidates.items()))
         raise Failed(
             f"no host was added: none accepts connections from all others on port {hosts[0].plan.p2p_port} ({tried})",
             "open that port between the hosts; for mapped ports, write an inventory with `advertise` "
