@@ -120,6 +120,8 @@ def sources(root: Path) -> Iterator[str]:
             inside = path.relative_to(root / folder)
             if not path.is_file() or "__pycache__" in inside.parts or path.suffix == ".pyc":
                 continue
+            if path.is_relative_to(root / "examples/spirals"):
+                continue  # the README's results land there, and must not make a new release
             if folder != "config" or SHIPPED_CONFIG.fullmatch(inside.as_posix()):
                 yield path.relative_to(root).as_posix()
 
