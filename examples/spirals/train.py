@@ -82,7 +82,7 @@ def descend(layers: list[Array], points: Array, labels: Labels, lr: float) -> No
     for layer, values in zip(reversed(layers), reversed(inputs), strict=True):
         gradient = np.vstack([values.T @ error, error.sum(axis=0)])
         error = (error @ layer[:-1].T) * (1 - values**2)
-        layer -= lr * gradient
+        layer[:] -= lr * gradient
 
 
 def evaluate(layers: list[Array], points: Array, labels: Labels) -> tuple[float, float]:
