@@ -182,7 +182,7 @@ def test_a_folder_of_many_jobs_is_sent_once(file: Path, monkeypatch: pytest.Monk
         (file.parent / folder / "x").touch()
     went = []
 
-    def send(working: WorkingFolder, client: object, *, yes: bool) -> dict[str, str]:
+    def send(working: WorkingFolder, client: object, jobs: object, *, yes: bool) -> dict[str, str]:
         went.append(working.top.resolve())
         return {"working_dir": f"{len(went)}" * 64}
 
