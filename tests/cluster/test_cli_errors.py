@@ -162,7 +162,7 @@ def test_submit_with_a_lost_response_is_resent_with_the_same_key(idle_node: Node
         thread = threading.Thread(target=serve)
         thread.start()
         url = f"http://127.0.0.1:{server.getsockname()[1]}"
-        said = p2pctl("submit", "--name", "only one", "--", "true", P2P_URL=url)
+        said = p2pctl("submit", "--name", "only one", "--no-cwd", "--", "true", P2P_URL=url)
         thread.join(20)
     assert len(keys) == 2
     assert keys[0] == keys[1]

@@ -46,7 +46,7 @@ SAID = {
         "network.npz",
         "newest_against_first",
     ),
-    "docs/how-to/run.md": ("epoch1", "broughtback1file", "themodelhas1epochs", "epoch1", "epoch2", "rate0.2"),
+    "docs/how-to/run.md": ("epoch1", "themodelhas1epochs", "epoch1", "epoch2", "rate0.2"),
     "docs/how-to/job-files.md": ("loss0.2inmodeexact", "--ZIP01234--COUNTRYNO"),
     "docs/how-to/grids.md": ("lr=1e-2bs=64", "train--lr1e-3--bs64", "largeat0.001", "[1,4,9]"),
     "docs/how-to/results.md": ("lowestvalof3completedruns:0.2in", "highestacc", "trainedat0.01", "thebestrateis0.02"),

@@ -17,6 +17,7 @@ import typer
 from config.access import SettingsError
 from config.settings import Settings, load, log_file, parser
 from coordination.http.endpoint import Endpoint
+from p2p.cli import local_node
 from p2p.cli.call import Answer, Call, command
 from p2p.errors import CliError, Usage
 from p2p.startup.import_path import isolated_command
@@ -118,8 +119,6 @@ def logs(
 
 def _or_local(flags: list[str] | None) -> list[str] | None:
     """The flags of the node that ``p2pctl run`` has started, if it runs and the current folder's node does not."""
-    from p2p.cli.run import local_node
-
     if flags or not local_node.folder().exists() or is_fleet_node() or _running(_settings(None)):
         return flags
     return local_node.flags() if _running(_settings(local_node.flags())) else flags

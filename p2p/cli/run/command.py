@@ -17,7 +17,7 @@ import typer
 from coordination.http.connection import new_key
 from coordination.jobs import outcome
 from p2p import portable
-from p2p.cli import follow, project_file, short_help, submission, working_folder
+from p2p.cli import follow, local_node, project_file, short_help, submission, working_folder
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
 from p2p.cli.commands import submit as submitting
@@ -26,7 +26,7 @@ from p2p.cli.complete import a_job
 from p2p.cli.failover import add_other_nodes
 from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import array_number_of
-from p2p.cli.run import defaults, earlier_runs, grid, ledger, local_node, project, single
+from p2p.cli.run import defaults, earlier_runs, grid, ledger, project, single
 from p2p.cli.run.bring_back import Destination
 from p2p.errors import CliError, Usage
 from p2p.files import git_state

@@ -10,7 +10,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.cli.run import state
+from p2p.cli import state_folder
 
 
 class Brought(NamedTuple):
@@ -29,7 +29,9 @@ class Ledger:
 
     def __init__(self, top: Path) -> None:
         self.top = top
-        self._file = state.folder() / "projects" / hashlib.sha256(os.fsencode(top)).hexdigest()[:32] / "brought.json"
+        self._file = (
+            state_folder.path() / "projects" / hashlib.sha256(os.fsencode(top)).hexdigest()[:32] / "brought.json"
+        )
         self.files = self._read()
 
     def _read(self) -> dict[str, Brought]:
@@ -47,7 +49,7 @@ class Ledger:
     @contextmanager
     def updated(self) -> Iterator[None]:
         """Keeps other commands out, and saves the changes to `files`. Deleted files are forgotten."""
-        with state.exclusive(self._file.parent):
+        with state_folder.exclusive(self._file.parent):
             self.files = {path: one for path, one in self._read().items() if os.path.lexists(self.top / path)}
             try:
                 yield
@@ -75,4 +77,4 @@ def forget_start(job: str) -> None:
 
 
 def _start_file(job: str) -> Path:
-    return state.folder() / "started" / job
+    return state_folder.path() / "started" / job

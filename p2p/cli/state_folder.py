@@ -13,7 +13,7 @@ from p2p.portable import lock_folder
 AGAIN_SECONDS = 0.1
 
 
-def folder() -> Path:
+def path() -> Path:
     """As the XDG specification requires, a relative XDG_STATE_HOME is ignored."""
     base = Path(os.environ.get("XDG_STATE_HOME", ""))
     return (base if base.is_absolute() else Path.home() / ".local/state") / "p2p"

@@ -9,18 +9,17 @@ from pathlib import Path
 from config import contexts
 from coordination.http import target
 from p2p import portable
+from p2p.cli import state_folder
 from p2p.cli.call import Call
 from p2p.cli.client import Client
-from p2p.cli.commands.logs import say
 from p2p.cli.output import terminal
-from p2p.cli.run import state
 from p2p.errors import CliError, Unreachable
 from p2p.startup.import_path import isolated_command
 from p2p.startup.start_line import is_fleet_node
 
 
 def folder() -> Path:
-    return state.folder() / "node"
+    return state_folder.path() / "node"
 
 
 def flags() -> list[str]:
@@ -34,7 +33,7 @@ def connect(call: Call) -> Client:
     """The client of this command. Starts the local node if no cluster is configured and no node is running."""
     client = call.client()
     if portable.LINUX and not _is_configured(call, client) and (folder().exists() or not _listens(client)):
-        with state.exclusive(folder()):  # also waits for a node that another command is starting
+        with state_folder.exclusive(folder()):  # also waits for a node that another command is starting
             if not _listens(client):
                 _start()
     client.check_listens()
@@ -65,4 +64,5 @@ def _start() -> None:
     if done.returncode:
         reason = (done.stderr or done.stdout).strip().removeprefix("scripts/start: ").replace("\n", " ")
         raise CliError(f"no cluster is configured, and a local node did not start: {reason}")
-    say(f"no cluster is configured, so a local node was started in {folder()} (to stop it: p2pctl node stop)")
+    started = f"no cluster is configured, so a local node was started in {folder()}"
+    terminal.err(terminal.plain(f"p2pctl: {started} (to stop it: p2pctl node stop)"))
