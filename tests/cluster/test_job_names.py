@@ -66,7 +66,7 @@ def lines_with_a_job(command: Any, path: tuple[str, ...] = ()) -> Iterator[str]:
             word = parameter.opts[0]
             is_option = word.startswith("-")
             if word not in NOT_JOBS and path[0] != "users" and not (is_option and path == ("ssh-proxy",)):
-                after = " -- true" * (is_option and path[0] in ("submit", "run"))
+                after = " -- true" * (path[0] in ("submit", "run") and word != "--attach")
                 usual = " ".join([*path, *[word] * is_option, "JOB"]) + after
                 yield LINES.get(" ".join([*path, word]), usual.replace("rerun -", "rerun {id} -"))
     for name in command.list_commands(None) if hasattr(command, "list_commands") else ():

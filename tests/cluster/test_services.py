@@ -52,7 +52,7 @@ def test_guide_runs_as_written(node: NodeProcess, tmp_path: Path) -> None:
         start, connect, stop, replace = (run(block, tmp_path, P2P_URL=node.url) for block in page.take("bash"))
     assert "p2pctl port-forward web" in start and connect.count('href="served-file"') == 2 and "cancelled" in stop
     assert replace.count("started at") == 3
-    inside("port-forward", "web", via=node).refused(REFUSED, "no unfinished service 'web'")
+    inside("port-forward", "web", via=node).refused(REFUSED, "does not run")
 
 
 def test_connection_waits_until_the_restarted_service_is_ready(node: NodeProcess, tmp_path: Path) -> None:
