@@ -41,6 +41,7 @@ nav:
       - Services: how-to/services.md
       - Inputs: how-to/inputs.md
       - Outputs and checkpoints: how-to/outputs.md
+      - Common trainers: how-to/trainers.md
       - Fetching results: how-to/fetch.md
       - Secrets: how-to/secrets.md
   - Clients:

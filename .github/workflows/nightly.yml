@@ -26,6 +26,7 @@ jobs:
           - kubernetes
           - churn
           - power-cuts
+          - trainers
           - workloads
     runs-on: ubuntu-24.04
     timeout-minutes: 60

@@ -26,20 +26,36 @@ WHEELS, ENVIRONMENTS = CACHE / "wheels", CACHE / "environments"
 SYSTEM_PYTHON = "/usr/bin/python3"
 CONDA_PREFIX, APPTAINER_PREFIX, ENVIRONMENTS_PREFIX = "/opt/conda", "/opt/apptainer", "/opt/environments"
 PYTORCH = ("torch==2.13.0", "numpy")
-FRAMEWORKS = (*PYTORCH, "lightning==2.6.6", "transformers==5.27.1", "accelerate==1.16.0")
+HUGGING_FACE = ("transformers==5.27.1", "accelerate==1.16.0")
+FRAMEWORKS = (*PYTORCH, *HUGGING_FACE, "lightning==2.6.6", "jsonargparse[signatures]<5")
 _FRAMEWORK_IMPORTS = """
-import torch._dynamo, torch.distributed.checkpoint, torch.distributed.fsdp, torch.distributed.run, lightning
+import torch._dynamo, torch.distributed.checkpoint, torch.distributed.fsdp, torch.distributed.run, lightning.pytorch.cli
 from transformers import GPT2LMHeadModel, Trainer
+"""
+TRAINERS = (
+    *("torch==2.14.1", "torchvision==0.29.1"),  # PyPI's torchvision does not work with a CPU build of PyTorch
+    *(*HUGGING_FACE, "trl==1.20.0", "rl_zoo3==2.9.2", "ultralytics==8.4.190", "optuna==5.1.0"),
+    *("jax==0.10.2", "keras==3.16.0", "orbax-checkpoint==0.12.13"),
+)
+_TRAINER_IMPORTS = """
+import os, tempfile
+with tempfile.TemporaryDirectory() as folder:
+    os.environ.update(HOME=folder, YOLO_CONFIG_DIR=folder, YOLO_OFFLINE="true", KERAS_BACKEND="jax")
+    import keras, optuna.storages._rdb.storage, orbax.checkpoint, polars, rl_zoo3.train, torchvision, trl.cli
+    from transformers import GPT2LMHeadModel
+    from trl import SFTTrainer
+    from ultralytics import YOLO
 """
 
 
-def download(*requirements: str) -> None:
+def download(*requirements: str, wheels: Path = WHEELS) -> None:
     """Make these packages and their dependencies installable on every machine, including running ones.
 
-    A wheel appears only when it is complete, because another lab may be installing from the same folder.
+    A wheel appears only when it is complete, because another lab may be installing from the same folder. The
+    machines see only the default folder of `wheels`.
     """
     key = _key(*requirements)
-    done = WHEELS / f".downloaded-{key}"
+    done = wheels / f".downloaded-{key}"
     with _locked(key), tempfile.TemporaryDirectory(dir=CACHE) as folder:
         if not done.exists():
             for wheel in WHEELS.glob("*.whl"):  # so that pip does not download them again
@@ -48,7 +64,7 @@ def download(*requirements: str) -> None:
             _run(*pip, "wheel", "--wheel-dir", folder, *requirements)
             for wheel in Path(folder).glob("*.whl"):
                 with contextlib.suppress(FileExistsError):
-                    (WHEELS / wheel.name).hardlink_to(wheel)
+                    (wheels / wheel.name).hardlink_to(wheel)
             done.touch()
 
 
@@ -60,7 +76,7 @@ def download_dependencies() -> None:
     download("pip", "setuptools", "wheel", "editables", *build, *project["dependencies"], *examples)
 
 
-def environment(*requirements: str, imports: str = "") -> str:
+def environment(*requirements: str, imports: str = "", wheels: Path = WHEELS) -> str:
     """Return the path, on every machine, of a read-only virtual environment with these packages.
 
     Its bytecode is compiled in advance. For large packages, the program `imports` limits that to the modules in use.
@@ -68,11 +84,11 @@ def environment(*requirements: str, imports: str = "") -> str:
     folder = ENVIRONMENTS / _key(imports, *requirements)
     with _locked(f"environment-{folder.name}"):
         if not (folder / ".complete").exists():
-            download(*requirements)
+            download(*requirements, wheels=wheels)
             shutil.rmtree(folder, ignore_errors=True)
             tool, python = (uv.find_uv_bin(), "--no-config", "--no-cache"), str(folder / "bin/python")
             _run(*tool, "venv", "--relocatable", "--python", SYSTEM_PYTHON, str(folder))
-            install = ("pip", "install", "--python", python, "--no-index", "--find-links", str(WHEELS))
+            install = ("pip", "install", "--python", python, "--no-index", "--find-links", str(wheels))
             _run(*tool, *install, *(() if imports else ("--compile-bytecode",)), *requirements)
             (site_packages(str(folder)) / garbage.PTH_NAME).write_text(garbage.PTH_LINE)
             _run(python, "-I", "-c", imports)
@@ -89,6 +105,16 @@ def site_packages(environment: str) -> Path:
 def frameworks() -> str:
     """Return an `environment` with PyTorch, Lightning and Hugging Face Transformers."""
     return environment(*FRAMEWORKS, imports=_FRAMEWORK_IMPORTS)
+
+
+def trainers() -> str:
+    """Return an `environment` with the trainers of docs/how-to/trainers.md that `frameworks` lacks.
+
+    Its wheels are not kept, so that a test which installs any version of PyTorch does not get this large one.
+    """
+    CACHE.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=CACHE) as wheels:
+        return environment(*TRAINERS, imports=_TRAINER_IMPORTS, wheels=Path(wheels))
 
 
 def node_dependencies() -> str:

@@ -9,6 +9,7 @@ import pytest
 from tests.lab import images, packages, test_experiments, test_power_cuts, test_torchrun
 from tests.lab.lab import eventually
 from tests.lab.machine import Folder
+from tests.lab.programs import LIGHTNING
 
 pytestmark = pytest.mark.campaign("workloads")
 HOME_LINK = "/var/tmp/home"  # on every machine; the trainers look for ~/hurry
@@ -45,13 +46,12 @@ def test_two_nodes_train_one_model_in_an_image(project):
     test_torchrun.train_one_model(project, "python")
 
 
-def test_frameworks_in_an_image_resume_after_a_power_cut(lab, image, torch_python):
+def test_frameworks_in_an_image_resume_after_a_power_cut(lab, image):
     """A link in the working directory gives each job the home of its host."""
     for machine in (lab.laptop, *lab.hosts.values()):
         machine.run(f'ln -sfn "$HOME" {HOME_LINK}')
-    options = {"options": f"--image {image} --env HOME=home", "laptop_python": torch_python}
-    options |= {"programs": ["with_lightning.py"], "prepare": f"ln -s {HOME_LINK} home"}
-    test_power_cuts.train_through_power_cuts(lab, "in-image", "python", cuts=1, **options)
+    options = {"image": image, "options": "--env HOME=home", "prepare": f"ln -s {HOME_LINK} home"}
+    test_power_cuts.train_through_power_cuts(lab, "in-image", [LIGHTNING], cuts=1, **options)
 
 
 def test_best_of_a_grid_in_an_image_is_fetched(lab, project):

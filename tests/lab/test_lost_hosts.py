@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import time
 from contextlib import ExitStack, closing
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -12,12 +13,14 @@ import pytest
 from tests.lab.clients import Executor, Service
 from tests.lab.lab import eventually
 from tests.lab.machine import Folder
+from tests.lab.programs import LIGHTNING, TORCH, TRANSFORMERS
 from tests.lab.test_shells import ask, on_terminal, wait_for_prompt
 from tests.lab.training import Training
 from tests.support.patience import patient
 
 KEEP = "p2pctl submit --node box-1 --no-cwd -- sh -c 'echo logged; echo kept > $P2P_OUTPUT_DIR/file'"
 BUILD = "p2pctl submit --wait --node box-1 --working-dir . --setup 'echo built > library' -- cat library"
+PROGRAMS = (LIGHTNING, replace(TRANSFORMERS, weights=""), TORCH)  # the campaigns also compare those weights
 
 
 def node_behind_tunnel(lab):
@@ -48,8 +51,7 @@ class TestLeader:
             stack.callback(laptop.run, "p2pctl uncordon box-2")
             stack.enter_context(outbound_only.in_use())
             laptop.run("p2pctl cordon box-2")
-            programs, options = ("with_lightning.py", "with_torch.py"), "--not-node box-3 --not-node hidden"
-            cut.training = Training(lab, "training", torch_python, cuts=1, programs=programs, options=options)
+            cut.training = Training(lab, "training", PROGRAMS, cuts=1, options="--not-node box-3 --not-node hidden")
             stack.callback(cut.training.close)
             cut.service = stack.enter_context(closing(Service(lab, doomed)))
             cut.finished = laptop.run(KEEP).strip()
@@ -95,7 +97,7 @@ class TestLeader:
 
     def test_trainers_resume_and_reach_the_weights_of_an_undisturbed_run(self, cut):
         cut.training.assert_resumed(cut.lab["box-2"])
-        cut.training.assert_same_weights()
+        cut.training.assert_outcomes()
 
     def test_host_rejoins_and_the_result_of_its_setup_is_intact(self, cut):
         cut.lab.revive()

@@ -17,6 +17,7 @@ import pytest
 
 from tests.lab import training
 from tests.lab.lab import eventually
+from tests.lab.programs import LIGHTNING, SOURCES, TORCH, TRANSFORMERS
 from tests.lab.trainers.pace import STEPS_PER_SAVE
 
 pytestmark = pytest.mark.campaign("power-cuts")
@@ -43,13 +44,13 @@ def place_on(lab, target):
         lab.laptop.run(f"p2pctl cordon {name}")
 
 
-def train_through_power_cuts(lab, name, python, *, cuts, **options):
-    """Run all programs on one host, and cut its power `cuts` times. After every other cut, beginning with the first,
+def train_through_power_cuts(lab, name, programs, *, cuts, **options):
+    """Run the programs on one host, and cut its power `cuts` times. After every other cut, beginning with the first,
     the jobs move to another host. After the others, the same host boots again and gets them back."""
     rng, host = random.Random(SEED), lab["box-2"]
     place_on(lab, host)
     try:
-        with closing(training.Training(lab, name, python, cuts=cuts, **options)) as jobs:
+        with closing(training.Training(lab, name, programs, cuts=cuts, **options)) as jobs:
             jobs.wait_for_saves(host)
             for cut in range(cuts):
                 other = rng.choice([other for other in lab.hosts.values() if other is not host])
@@ -64,25 +65,27 @@ def train_through_power_cuts(lab, name, python, *, cuts, **options):
                 jobs.assert_resumed(target)
                 lab.revive()
                 host = target
-            jobs.assert_same_weights()
-            for program, lost in jobs.lost.items():
-                print(f"{program}: {cuts} cuts, by number of saves lost: {dict(sorted(lost.items()))}")
+            jobs.assert_outcomes()
+            for program, run in jobs.runs.items():
+                print(f"{program}: {cuts} cuts, by number of saves lost: {dict(sorted(run.lost.items()))}")
     finally:
         lab.laptop.run(f"for node in {' '.join(lab.hosts)}; do p2pctl uncordon $node; done")
 
 
 def test_campaign_of_power_cuts(lab, torch_python):
     faulthandler.cancel_dump_traceback_later()  # many cuts take longer than the limit for one test
-    train_through_power_cuts(lab, "campaign", torch_python, cuts=CUTS)
+    train_through_power_cuts(lab, "campaign", (LIGHTNING, TRANSFORMERS, TORCH), cuts=CUTS)
 
 
 def test_a_gang_with_sharded_checkpoints_loses_a_host_and_resumes_from_one_save(lab, torch_python):
-    saves, project = training.SAVES_AT_FIRST, training.new_project(lab, "gang")
-    run = training.Run(lab, project, f"--nodes 2 --torchrun -- {torch_python} with_fsdp.py {saves}")
-    first, second = (lab[member["worker"]] for member in lab.wait_for(run.job, "running")["members"])
+    saves, files = training.SAVES_AT_FIRST, {"train.py": SOURCES["with_fsdp.py"]}
+    training.slow_down(lab)
+    submit = f"p2pctl submit --working-dir . --output out --nodes 2 --torchrun -- {torch_python} train.py {saves}"
+    run = training.Job(lab, training.new_project(lab, "gang", files), submit)
+    first, second = (lab[member["worker"]] for member in lab.wait_for(run.id, "running")["members"])
     (spare,) = (host for host in lab.hosts.values() if host not in (first, second))
     torchrun = f"{torch_python} -m torch.distributed.run --nproc-per-node 2 --master-addr 127.0.0.1"
-    training.undisturbed(lab, "gang", f"{torchrun} with_fsdp.py {saves}")
+    training.undisturbed(lab, "gang", files, f"{torchrun} train.py {saves}")
     eventually(lambda: (run.record()["snapshot"] or {}).get("files", 0) >= 3)  # two shards and their metadata
 
     lab.use(spare)
@@ -90,8 +93,6 @@ def test_a_gang_with_sharded_checkpoints_loses_a_host_and_resumes_from_one_save(
     run.expect_retry()
     assert run.wait_for_step(second) == run.wait_for_step(spare) > 0
 
-    training.finish(lab, project, {"gang": run})
-    last = f"out/{saves * STEPS_PER_SAVE}"
-    fetched = {file.name for file in project.path(f"fetched/gang/{last}").iterdir()}
-    assert fetched == {".metadata", "__0_0.distcp", "__1_0.distcp"}
-    project.run(f"{torch_python} -c {shlex.quote(COMPARE)} fetched/gang/{last} ~/undisturbed-gang/{last}")
+    fetched, last = run.finish(), f"out/{saves * STEPS_PER_SAVE}"
+    assert {file.name for file in fetched.path(last).iterdir()} == {".metadata", "__0_0.distcp", "__1_0.distcp"}
+    fetched.run(f"{torch_python} -c {shlex.quote(COMPARE)} {last} ~/undisturbed-gang/{last}")

@@ -1,36 +1,30 @@
-"""The programs of ``trainers/`` as jobs. They know nothing about the cluster, and keep their work with ``--output``."""
+"""The programs of `tests.lab.programs` as jobs. They know nothing about the cluster."""
 
 from __future__ import annotations
 
 import re
 from collections import Counter
-from pathlib import Path
 
 import pytest
 
 from tests.lab.lab import eventually
 from tests.lab.machine import Folder
+from tests.lab.programs import SOURCES
 from tests.lab.trainers.pace import STEPS_PER_SAVE
 
-TRAINERS = {file.name: file.read_text() for file in Path(__file__).with_name("trainers").glob("*.py")}
-# Each program, and the file with its final weights.
-WEIGHTS = {
-    "with_lightning.py": "out/final.pt",
-    "with_transformers.py": "out/model.safetensors",
-    "with_torch.py": "out/final.pt",
-}
 MAX_SAVES_LOST = 2
 # Far more than the programs reach before the first cut and between two cuts, so none finishes early.
 SAVES_AT_FIRST, SAVES_PER_CUT = 50, 8
+VARIABLES = ("OMP_NUM_THREADS=1", "HF_HUB_OFFLINE=1", "YOLO_OFFLINE=true")
 
 
-class Run:
-    """A job whose program prints its progress through ``trainers/pace.py``."""
+class Job:
+    """A job whose program prints its progress through ``trainers/pace.py``. `options` are added to `submit`."""
 
-    def __init__(self, lab, project, arguments):
-        retries = "--max-attempts 100 --retry-backoff 0"
-        self.job = project.run(f"p2pctl submit --working-dir . --output out {retries} {arguments}").strip()
-        self.lab, self.attempt, self.cuts = lab, 1, 0
+    def __init__(self, lab, project, submit, options=""):
+        retried = f"p2pctl submit --max-attempts 100 --retry-backoff 0 {options}"
+        self.id = project.run(submit.replace("p2pctl submit", retried)).strip()
+        self.lab, self.project, self.attempt, self.cuts = lab, project, 1, 0
 
     def expect_retry(self):
         """Note that the current attempt has lost its host."""
@@ -38,14 +32,14 @@ class Run:
 
     def steps(self, host):
         """The step counts that the current attempt has printed on `host`. The first is the one it resumed from."""
-        output = host.attempt(f"cat p2p-fleet/data/*/jobs/{self.job}.{self.attempt}/stdout").stdout
+        output = host.attempt(f"cat p2p-fleet/data/*/jobs/{self.id}.{self.attempt}/stdout").stdout
         return [int(count) for count in re.findall(r"steps done: (\d+)\n", output)]
 
     def record(self):
         """The job's record. Fails if an attempt has failed without a power cut, as after a corrupt checkpoint."""
-        record = self.lab.job(self.job)
+        record = self.lab.job(self.id)
         if record["failed_attempts"] > self.cuts or record["state"] == "failed":
-            log = self.lab.laptop.attempt(f"p2pctl logs --attempt {self.attempt} {self.job} 2>&1").stdout
+            log = self.lab.laptop.attempt(f"p2pctl logs --attempt {self.attempt} {self.id} 2>&1").stdout
             pytest.fail(f"attempt {self.attempt} failed without a power cut: {record['history']}\n{log[-3_000:]}")
         self.attempt = max(self.attempt, record["attempt"])  # a claim that reaches no worker uses up a number
         return record
@@ -60,78 +54,117 @@ class Run:
 
         return eventually(reached)[0]
 
+    def finish(self, options=""):
+        """Let all programs run at full speed, and return a new folder into which the completed job was fetched."""
+        for host in self.lab.hosts.values():
+            if host.is_on:
+                host.write({"hurry": ""})
+        eventually(lambda: self.record()["state"] == "completed")
+        fetched = Folder(self.lab.laptop, f"fetched-{self.id}")
+        fetched.run(f"p2pctl fetch {options} {self.id} .")
+        return fetched
 
-class Training:
-    """One job for each of `programs`, long enough for `cuts` power cuts.
 
-    The script `prepare` runs in their folder, and `options` are those of ``p2pctl submit``. The undisturbed runs use
-    `python` too, unless `laptop_python` is given.
-    """
+class Run(Job):
+    """The job of a `Program`. The script `prepare` runs in its folder. In an `image`, it uses the Python there."""
 
-    def __init__(self, lab, name, python, *, cuts, programs=tuple(WEIGHTS), options="", prepare="", laptop_python=""):
-        self.lab, self.project = lab, new_project(lab, name)
-        self.project.run(prepare)
-        saves = SAVES_AT_FIRST + SAVES_PER_CUT * cuts
-        self.runs = {
-            file: Run(lab, self.project, f"--cpus 0.5 {options} -- {python} {file} {saves}") for file in programs
-        }
-        self.lost = {file: Counter() for file in programs}
-        self._saved = {}
-        self._expected = {
-            file: undisturbed(lab, f"{name}-{file}", f"{laptop_python or python} {file} {saves}").path(WEIGHTS[file])
-            for file in programs
-        }
+    def __init__(self, lab, name, program, saves, *, options="", prepare="", image=""):
+        self.program, self.name, self.saves = program, f"{name}-{program.name}", saves
+        self.lost, self.step_at_cut, self.best_before_cut = Counter(), 0, None
+        self._variables, self._bin = [f"SAVES={saves}", *VARIABLES], f"{program.environment()}/bin/"
+        if "sitecustomize.py" in program.files:
+            self._variables.append("PYTHONPATH=.")
+        project = new_project(lab, self.name, program.files)
+        project.run(prepare)
+        if program.prepare:
+            project.run(f"SAVES={saves} {self._bin}python {program.prepare}")
+        options += "".join(f" --env {variable}" for variable in self._variables)
+        place = f" --image {image} -- " if image else f" -- {self._bin}"
+        super().__init__(lab, project, program.submit.replace(" -- ", place), f"--cpus 0.4 {options}")
+
+    def run_undisturbed(self):
+        """Run the same command on the laptop, for `assert_outcome` to compare the weights."""
+        command = f"{' '.join(self._variables)} {self._bin}{self.program.submit.partition(' -- ')[2]}"
+        self._undisturbed = undisturbed(self.lab, self.name, self.program.files, command)
+
+    def best_value(self):
+        """The best value so far according to ``p2pctl results``, or None."""
+        name, _, direction = self.program.metric.partition(":")
+        (row,) = self.lab.get(f"/results?jobs={self.id}")["runs"]
+        return row["metrics"].get(name, {}).get(direction)
 
     def wait_for_saves(self, host):
         """After this, starting again from step 0 would lose more than `MAX_SAVES_LOST` saves."""
+        self.wait_for_step(host, (MAX_SAVES_LOST + 1) * STEPS_PER_SAVE)
+        if self.program.metric:
+            self.best_before_cut = eventually(self.best_value)
+
+    def assert_resumed(self, host):
+        resumed = self.wait_for_step(host)
+        lost = (self.step_at_cut - resumed) // STEPS_PER_SAVE
+        assert resumed and 0 <= lost <= MAX_SAVES_LOST, f"{self.name} resumed from {resumed} of {self.step_at_cut}"
+        self.lost[lost] += 1
+
+    def assert_outcome(self):
+        """The job completes without a warning, and has the result of an undisturbed run."""
+        program = self.program
+        fetched = self.finish(f"--best {program.metric}" if program.metric else "")
+        assert self.record()["warnings"] == [], self.name
+        if program.metric:
+            assert self.best_value() == self.best_before_cut, self.name
+            assert program.best_model(fetched) == pytest.approx(self.best_before_cut, abs=1e-6), self.name
+        if file := program.weights.format(steps=self.saves * STEPS_PER_SAVE):
+            assert fetched.path(file).read_bytes() == self._undisturbed.path(file).read_bytes(), self.name
+
+
+class Training:
+    """One `Run` with these `options` for each of `programs`, long enough for `cuts` power cuts."""
+
+    def __init__(self, lab, name, programs, *, cuts, **options):
+        self.lab, saves = lab, SAVES_AT_FIRST + SAVES_PER_CUT * cuts
+        slow_down(lab)
+        self.runs = {program.name: Run(lab, name, program, saves, **options) for program in programs}
         for run in self.runs.values():
-            run.wait_for_step(host, (MAX_SAVES_LOST + 1) * STEPS_PER_SAVE)
+            if run.program.weights:
+                run.run_undisturbed()
+
+    def wait_for_saves(self, host):
+        for run in self.runs.values():
+            run.wait_for_saves(host)
 
     def cut_power(self, host):
-        self._saved = {file: run.steps(host)[-1] // STEPS_PER_SAVE for file, run in self.runs.items()}
+        for run in self.runs.values():
+            run.step_at_cut = run.steps(host)[-1]
         host.cut_power()
         for run in self.runs.values():
             run.expect_retry()
 
     def assert_resumed(self, host):
-        for file, run in self.runs.items():
-            resumed, rest = divmod(run.wait_for_step(host), STEPS_PER_SAVE)
-            lost = self._saved[file] - resumed
-            assert rest == 0 and 0 <= lost <= MAX_SAVES_LOST, f"{file} resumed from {resumed} of {self._saved[file]}"
-            self.lost[file][lost] += 1
+        for run in self.runs.values():
+            run.assert_resumed(host)
 
-    def assert_same_weights(self):
-        finish(self.lab, self.project, self.runs)
-        for file in self.runs:
-            fetched = self.project.path(f"fetched/{file}/{WEIGHTS[file]}")
-            assert fetched.read_bytes() == self._expected[file].read_bytes(), f"{file}: the weights differ"
+    def assert_outcomes(self):
+        for run in self.runs.values():
+            run.assert_outcome()
 
     def close(self):
-        self.project.attempt(f"p2pctl cancel {' '.join(run.job for run in self.runs.values())}")
+        self.lab.laptop.attempt(f"p2pctl cancel {' '.join(run.id for run in self.runs.values())}")
 
 
-def new_project(lab, name):
-    """Return a folder on the laptop with the programs, which run slowly on the hosts until `finish`."""
+def slow_down(lab):
+    """Make the programs run slowly on the hosts until `Job.finish`."""
     for host in lab.hosts.values():
         host.run("rm -f hurry; sync -f .")
+
+
+def new_project(lab, name, files):
     project = Folder(lab.laptop, name)
-    project.write(TRAINERS)
+    project.write({"pace.py": SOURCES["pace.py"], **files})
     return project
 
 
-def undisturbed(lab, name, command):
+def undisturbed(lab, name, files, command):
     """Run a command at full speed on the laptop, without the cluster, and return its folder."""
-    folder = Folder(lab.laptop, f"undisturbed-{name}")
-    folder.write({**TRAINERS, "hurry": ""})
+    folder = new_project(lab, f"undisturbed-{name}", {**files, "hurry": ""})
     folder.run(f"HOME=$PWD {command}")
     return folder
-
-
-def finish(lab, project, runs):
-    """Let the programs run at full speed, and fetch each job into a folder of its name."""
-    for host in lab.hosts.values():
-        if host.is_on:
-            host.run("touch hurry")
-    for name, run in runs.items():
-        eventually(lambda run=run: run.record()["state"] == "completed")
-        project.run(f"p2pctl fetch {run.job} fetched/{name}")

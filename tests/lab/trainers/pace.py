@@ -1,9 +1,11 @@
 """Makes a tiny model train as slowly as a real one, without using the CPU."""
 
+import os
 import time
 from pathlib import Path
 
 STEPS_PER_SAVE = 10
+SAVES = int(os.environ.get("SAVES", "1"))
 HURRY = Path.home() / "hurry"
 
 

@@ -1,6 +1,5 @@
-"""A plain PyTorch loop that overwrites ``model.pt`` and ``optimizer.pt`` in place. Usage: with_torch.py SAVES"""
+"""A plain PyTorch loop that overwrites ``model.pt`` and ``optimizer.pt`` in place."""
 
-import sys
 import time
 from pathlib import Path
 
@@ -24,7 +23,7 @@ if (out / "model.pt").exists():
     assert all(state["step"] == start for state in optimizer.state.values()), "the files are from different saves"
 
 with (out / "loss.csv").open("a", buffering=1) as log:
-    for step in range(start, int(sys.argv[1]) * pace.STEPS_PER_SAVE):
+    for step in range(start, pace.SAVES * pace.STEPS_PER_SAVE):
         pace.before_step(step, seconds=0.95)
         points = torch.randn(32, 16, generator=torch.Generator().manual_seed(step))
         loss = nn.functional.mse_loss(model(points), points.sum(1, keepdim=True).sin())

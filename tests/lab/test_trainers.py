@@ -1,0 +1,73 @@
+"""Eight unchanged public trainers share one power cut, and continue on another host. test_lost_hosts.py runs two."""
+
+from __future__ import annotations
+
+import re
+from contextlib import closing
+from dataclasses import replace
+
+import pytest
+
+from tests.lab import programs
+from tests.lab.lab import eventually
+from tests.lab.trainers.pace import STEPS_PER_SAVE
+from tests.lab.training import MAX_SAVES_LOST, Training
+from tests.support.documents import Page
+
+pytestmark = pytest.mark.campaign("trainers")
+each_trainer = pytest.mark.parametrize("name", [program.name for program in programs.PUBLIC])
+CONTROL = replace(programs.TRL, name="control", submit=re.sub("--resume-with '.*?'", "", programs.TRL.submit))
+
+
+@pytest.fixture(scope="module")
+def runs(shared_lab):
+    """The jobs move from ``box-1`` to ``box-2``, where they have another user and another home directory."""
+    lab, doomed, everything = shared_lab, shared_lab["box-1"], (*programs.PUBLIC, CONTROL)
+    for program in everything:
+        program.environment()  # before the first job starts, because an installation takes minutes
+    lab.use(lab["box-3"])
+    lab.laptop.run("p2pctl cordon box-2")
+    try:
+        with closing(Training(lab, "trainers", everything, cuts=1, options="--not-node box-3")) as training:
+            training.wait_for_saves(doomed)
+            lab.laptop.run("p2pctl uncordon box-2")
+            training.cut_power(doomed)
+            yield training.runs
+    finally:
+        lab.laptop.run("p2pctl uncordon box-2")
+        lab.revive()
+
+
+def test_every_block_of_the_page_belongs_to_a_tested_trainer():
+    with Page("docs/how-to/trainers.md") as page:
+        assert [block.strip() for block in page.take("bash")] == [program.submit for program in programs.PUBLIC]
+        files = [text for program in programs.PUBLIC for text in program.files.values()]
+        assert all(any(block in text for text in files) for block in page.take("yaml") + page.take("python"))
+
+
+@each_trainer
+def test_trainer_continues_from_its_checkpoint_and_keeps_its_best_value(shared_lab, runs, name):
+    run, host = runs[name], shared_lab["box-2"]
+    run.assert_resumed(host)
+    run.wait_for_step(host, run.steps(host)[0] + 2 * STEPS_PER_SAVE)  # it has saved and reported a worse value
+    assert run.best_value() == run.best_before_cut
+    assert run.record()["warnings"] == []
+
+
+def test_trl_without_the_option_gets_a_warning_and_its_earlier_files_can_be_fetched(shared_lab, runs):
+    run = runs["control"]
+    assert run.wait_for_step(shared_lab["box-2"]) == 0
+    eventually(lambda: run.record()["warnings"])
+    shown = " ".join(run.project.run(f"p2pctl job {run.id}").split())
+    assert f"attempt {run.attempt} did not resume" in shown and "--resume-with" in shown
+
+    run.finish()
+    run.project.run(f"p2pctl fetch --attempt 1 {run.id} earlier")
+    saved = [int(folder.name.partition("-")[2]) for folder in run.project.path("earlier").glob("attempt-1/out/*-*")]
+    assert 0 <= (run.step_at_cut - max(saved)) // STEPS_PER_SAVE <= MAX_SAVES_LOST
+    assert run.project.path(f"earlier/attempt-1/out/checkpoint-{max(saved)}/model.safetensors").stat().st_size
+
+
+@each_trainer
+def test_trainer_completes_without_a_warning_and_its_best_model_is_fetched(runs, name):
+    runs[name].assert_outcome()
