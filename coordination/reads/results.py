@@ -21,7 +21,7 @@ from coordination.reads.runs import Run
 MOST_SUMMARIES = 1_000_000  # runs times metrics, which bounds the memory of one request
 MOST_NAMED = 30
 FIELDS = {"duration": "duration_seconds", "gpu_hours": "gpu_hours", "state": "state", "name": "name"}
-_HELD_OUT = re.compile(r"(?<![a-z])(val|valid|validation|eval|test|dev)(?![a-z])")
+HELD_OUT = re.compile(r"(?<![a-z])(val|valid|validation|eval|test|dev)(?![a-z])")
 _BOOKKEEPING = re.compile(r"runtime|per_second|flos|hp_metric")
 
 
@@ -75,7 +75,7 @@ class Table:
         lower = name.lower()
         if name in STEPS or name in TOTALS or _BOOKKEEPING.search(lower):
             return 3
-        return 0 if _HELD_OUT.search(lower) else 1 if by_name(name) else 2
+        return 0 if HELD_OUT.search(lower) else 1 if by_name(name) else 2
 
     def _metrics(self) -> list[str]:
         return [name for *_, name in sorted(self._ranks.values())]

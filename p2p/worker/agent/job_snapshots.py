@@ -133,7 +133,7 @@ class JobSnapshots:
             contents = await snapshot_restore.restore(self._files, job, others)
             if initial is not None:
                 await self._files.run(resuming.set_arguments, job, contents, initial)
-            await self._files.run(metric_files.record_start, job, contents.history)
+            await self._files.run(metric_files.record_start, job, contents)
             await self._keep_path(job, contents)
             await self._files.run(self.resume_checks.start, job, contents, self._files.store)
             await self._files.run((await self._attempt(job)).watcher.start_from, contents)

@@ -18,14 +18,15 @@ from p2p.files.content import read_fully
 from p2p.job_user import acting
 from p2p.worker.agent.changes import changes, has_work_folder
 from p2p.worker.allocations import LocalJob
-from p2p.worker.job_metrics import file_sources, history
+from p2p.worker.job_metrics import best_files, file_sources, history
 from p2p.worker.job_metrics.collector import MOST_FILES
 from p2p.worker.job_metrics.file_sources import is_metric_file
 from p2p.worker.report_file import opened
 from p2p.worker.snapshots.places import DECLARED, Place, Places, list_place
+from p2p.worker.snapshots.restore import Contents
 
 MANIFEST = "metrics.manifest"  # in the attempt's folder: the files that were in its places before it started
-INHERITED = "metrics.inherited"  # likewise: the history of its snapshot, and the checksums of the restored samples
+INHERITED = "metrics.inherited"  # likewise: the history of its snapshot, and checksums of what was restored
 MOST_BYTES = 64 << 20  # of each
 # Where Lightning and PyTorch write their logs by default, and what shows that a folder has some.
 DEFAULT_FOLDERS = {"lightning_logs": "version_*", "runs": "*/*tfevents*"}
@@ -33,23 +34,26 @@ DEFAULT_FOLDERS = {"lightning_logs": "version_*", "runs": "*/*tfevents*"}
 Version = tuple[int, int]  # a file's modification time and size
 
 
-def record_start(job: LocalJob, packed_history: bytes = b"") -> None:
+def record_start(job: LocalJob, contents: Contents | None = None) -> None:
     """Call when the job's places are restored, before its process starts. Raises OSError."""
     with acting(job.user):
         if found := _versions(_in_places(Places(job).all)):
             (job.folder / MANIFEST).write_bytes(msgpack.packb(found))
-        if packed_history:
+        if contents is not None and contents.history:
             checksums = file_sources.checksums(_oldest_first(found), MOST_FILES)
             by_path = {os.fsencode(path): sums for path, sums in checksums.items()}
-            (job.folder / INHERITED).write_bytes(msgpack.packb([packed_history, by_path]))
+            (job.folder / INHERITED).write_bytes(
+                msgpack.packb([contents.history, by_path, best_files.restored(contents)])
+            )
 
 
-def inherited(job: LocalJob) -> tuple[history.History | None, dict[str, bytes]]:
+def inherited(job: LocalJob) -> tuple[history.History | None, dict[str, bytes], best_files.Versions]:
     """What `record_start` has noted for the attempt's `Collector`. The history is None if there is none."""
     with acting(job.user), suppress(OSError, ValueError, TypeError, AttributeError):
-        packed, checksums = _read(job.folder / INHERITED)
-        return history.unpacked(packed), {os.fsdecode(path): bytes(sums) for path, sums in checksums.items()}
-    return None, {}
+        packed, checksums, best = _read(job.folder / INHERITED)
+        versions = {bytes(path): (int(at), int(size), bytes(content)) for path, (at, size, content) in best.items()}
+        return history.unpacked(packed), {os.fsdecode(path): bytes(sums) for path, sums in checksums.items()}, versions
+    return None, {}, {}
 
 
 def find(job: LocalJob) -> list[str]:

@@ -205,6 +205,7 @@ class MetricWatch:
                 self._read(job, attempt, time.monotonic() + SNAPSHOT_SECONDS)
             elif attempt.collected is None:
                 self._read_rest(job, attempt, time.monotonic() + FINAL_SECONDS)
+            attempt.collector.look_at_best()
             saved, counts = attempt.collector.history(saved_at), attempt.collector.counts()
             summary = metric_summary.packed(attempt.collector.extents(final=True))
             attempt.listed = listed
@@ -238,6 +239,7 @@ class MetricWatch:
         with attempt.lock:
             if attempt.collected is None and self._read_rest(job, attempt, until):
                 collector = attempt.collector
+                collector.look_at_best()
                 warnings = collector.warnings(complete=completed)
                 warnings += not_compared.at_end(job, collector) if completed else []
                 attempt.collected = Collected(collector.extents(final=True), warnings)

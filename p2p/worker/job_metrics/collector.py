@@ -18,7 +18,7 @@ from coordination.jobs.metric_summary import MOST_METRICS, Extent
 from coordination.reads.curves import GREATEST, LONGEST_NAME, Sample, step_name
 from p2p.job_user import acting, as_node
 from p2p.worker.allocations import LocalJob
-from p2p.worker.job_metrics import file_sources
+from p2p.worker.job_metrics import best_files, file_sources
 from p2p.worker.job_metrics.curve_file import CurveFile, Drawn
 from p2p.worker.job_metrics.file_sources import Restored
 from p2p.worker.job_metrics.history import History, Saved, plain
@@ -27,6 +27,7 @@ from p2p.worker.job_metrics.own_reports import OwnReports
 from p2p.worker.job_metrics.patterns import Matcher, Patterns
 from p2p.worker.job_metrics.series import Point, Series
 from p2p.worker.job_metrics.source import Source, Unreadable
+from p2p.worker.snapshots.places import Places
 
 log = logging.getLogger(__name__)
 
@@ -37,7 +38,8 @@ UNREAD = "the last values were not read"
 
 
 class Collector:
-    """`history` is that of the restored snapshot, and `restored` has the checksums of its files. Not thread-safe."""
+    """`history` is that of the restored snapshot, and `restored` has the checksums of its files. `best` are its best
+    models. Not thread-safe."""
 
     def __init__(
         self,
@@ -45,20 +47,22 @@ class Collector:
         matcher: Matcher,
         history: History | None = None,
         restored: Mapping[str, bytes] | None = None,
+        best: best_files.Versions | None = None,
     ) -> None:
         self._job, self.has_history = job, history is not None
+        self._best, self._replaced_best = best or {}, ""
         self._restored = {path: Restored(sums) for path, sums in (restored or {}).items()}
         patterns = job.description.get("metrics") or {}
         self._patterns = _patterns_of(job, matcher) if patterns else None
         self._pattern_step = step_name(patterns)
         # By path. A source that has failed stays as None, so that it is not added again.
         self._sources: dict[str, Source | None] = {OUTPUT: self._patterns, REPORTS: OwnReports(job.directory)}
-        self._metrics = {job.mask.text(name): Metric(Patterns.kind) for name in patterns}
+        self._metrics = {name: Metric(name, Patterns.kind) for name in map(job.mask.text, patterns)}
         if text := job.description.get("stop_early"):  # it always has a place, and every report up to the last rung
-            objective = self._metrics.setdefault(halving.parse(text).objective.metric, Metric())
-            objective.own = Series(head=halving.MOST_REPORTS)
+            name = halving.parse(text).objective.metric
+            self._metrics.setdefault(name, Metric(name)).own = Series(head=halving.MOST_REPORTS)
         for name, saved in (history or {}).items():
-            metric = self._metrics.setdefault(name, Metric())
+            metric = self._metrics.setdefault(name, Metric(name))
             metric.saved, metric.is_drawn = saved, saved.is_drawn
         self._masked: dict[str, str] = {}
         self._left_out: dict[str, None] = {}  # a few names beyond the limit
@@ -136,7 +140,7 @@ class Collector:
                 if len(self._left_out) < job_warnings.MOST_NAMED:
                     self._left_out[name[:LONGEST_NAME]] = None
                 return None
-            self._metrics[name] = Metric(kind)
+            self._metrics[name] = Metric(name, kind)
         metric = self._metrics[name]
         metric.kind = metric.kind or kind
         return metric if metric.kind == kind else None
@@ -148,7 +152,21 @@ class Collector:
         repeats_files = any(one.skipped for one in self._restored.values())  # then their values are only in the history
         replaced = job.replaced_unread and not repeats_files
         has_read = job.description.get("checkpoint") is not None or job.has_read_restored
-        return Start(job.attempt > 1, self.has_history, has_checkpoint, has_read, replaced, job.read_checkpoint_at)
+        return Start(
+            job.attempt > 1,
+            self.has_history,
+            has_checkpoint,
+            has_read,
+            replaced,
+            job.read_checkpoint_at,
+            bool(self._replaced_best),
+        )
+
+    def look_at_best(self) -> None:
+        """Call between saves."""
+        if self._best and not self._replaced_best:
+            with acting(self._job.user):
+                self._replaced_best = best_files.replaced(Places(self._job), self._best)
 
     def draw(self) -> None:
         """Updates the curves, and `LocalJob.steps_restarted`. The attempt's own reports are drawn from their files."""
@@ -209,6 +227,12 @@ class Collector:
             metric.saved is not None for metric in self._metrics.values()
         )  # then little may be left to print
         found = self._patterns.warnings(complete=complete and not inherits) if self._patterns is not None else []
+        judges = [metric for metric in self._metrics.values() if metric.judges_models and metric.own.count]
+        if self._replaced_best and judges and all(one.values(self._start).doubts.overwritten for one in judges):
+            found.append(
+                f"{self._replaced_best} was replaced after an interruption, although {judges[0].name!r} did not "
+                f"improve; to get the earlier file: p2pctl fetch --attempt {self._job.attempt - 1} {self._job.id}"
+            )
         if self._left_out:
             limit = f"a job has at most {MOST_METRICS} metrics, with names of up to {LONGEST_NAME} characters"
             found.append(f"{limit}, so some were left out, such as {', '.join(map(repr, self._left_out))}")

@@ -26,17 +26,22 @@ _POINT = struct.Struct("<5d")
 
 class Doubts(NamedTuple):
     """`incomplete` is that of a `MetricSummary`. The values matter only while they are the lowest or the highest: those
-    that were `kept` may be from lost work, and those that were `replaced` may still have their files."""
+    that were `kept` may be from lost work, and those that were `replaced` may still have their files, and those
+    that were `overwritten` have lost theirs."""
 
     incomplete: str = ""
     kept: tuple[float, ...] = ()
     replaced: tuple[float, ...] = ()
+    overwritten: tuple[float, ...] = ()
 
     def in_words(self, points: Sequence[Point]) -> str:
         """Why the summary of these points may not describe the job's files, or ""."""
-        if self.incomplete or not (self.kept or self.replaced):
+        if self.incomplete or not (self.kept or self.replaced or self.overwritten):
             return self.incomplete
         values = [point.value for point in points if not math.isnan(point.value)] or [math.nan]
+        for value in self.overwritten:
+            if value in (min(values), max(values)):
+                return f"the best model with the value {value:g} was overwritten after an interruption"
         for value in self.kept:
             if value in (min(values), max(values)) and values.count(value) == 1:
                 return f"the value {value:g} came after a checkpoint, and may be from work that was lost"
@@ -83,7 +88,9 @@ class Continued(NamedTuple):
 
     def doubting(self, incomplete: str = "", kept: Sequence[Point] = (), replaced: Sequence[Point] = ()) -> Continued:
         known = self.doubts
-        doubts = Doubts(known.incomplete or incomplete, _ends(known.kept, kept), _ends(known.replaced, replaced))
+        doubts = Doubts(
+            known.incomplete or incomplete, _ends(known.kept, kept), _ends(known.replaced, replaced), known.overwritten
+        )
         return self._replace(doubts=doubts)
 
 
@@ -114,7 +121,7 @@ def unpacked(raw: bytes) -> dict[str, Saved]:
 
 def _saved(data: bytes, axis: Any, saved_at: Any, doubts: Any, is_drawn: Any) -> Saved:
     points = [Point(plain(step), value, int(n), *times) for step, value, n, *times in _POINT.iter_unpack(data)]
-    known = Doubts(str(doubts[0]), tuple(map(float, doubts[1])), tuple(map(float, doubts[2])))
+    known = Doubts(str(doubts[0]), *(tuple(map(float, values)) for values in doubts[1:4]))
     return Saved(points, None if axis is None else str(axis), float(saved_at), known, bool(is_drawn))
 
 

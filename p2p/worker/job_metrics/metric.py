@@ -6,9 +6,12 @@ import math
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
+from coordination.jobs import direction
 from coordination.jobs.metric_summary import Extent
+from coordination.reads.results import HELD_OUT
 from p2p.worker.job_metrics import history
 from p2p.worker.job_metrics.history import Continued, Saved
+from p2p.worker.job_metrics.patterns import Patterns
 from p2p.worker.job_metrics.series import Series, extent_of, thinned
 
 STARTS_LATE = "the values of an earlier attempt are missing"
@@ -23,12 +26,14 @@ class Start(NamedTuple):
     has_read: bool | None = None
     replaced_unread: bool = False
     read_at: float = 0.0
+    replaced_best: bool = False
 
 
 @dataclass(slots=True)
 class Metric:
     """`kind` is that of its source, or empty until the attempt has reported it."""
 
+    name: str
     kind: str = ""
     own: Series = field(default_factory=Series)
     saved: Saved | None = None
@@ -56,7 +61,26 @@ class Metric:
         """Without steps, only the files show whether the program has resumed."""
         if self.saved is None or (start.replaced_unread and self.saved.axis is None):
             return Continued(list(self.own.points))
-        return history.continued(self.saved, self.own, has_read=start.has_read, read_at=start.read_at)
+        values = history.continued(self.saved, self.own, has_read=start.has_read, read_at=start.read_at)
+        if start.replaced_best and self.judges_models and (best := self._unbeaten(values)) is not None:
+            return values._replace(doubts=values.doubts._replace(overwritten=(best,)))
+        return values
+
+    @property
+    def judges_models(self) -> bool:
+        return self.kind == Patterns.kind or HELD_OUT.search(self.name.lower()) is not None
+
+    def _unbeaten(self, values: Continued) -> float | None:
+        """The best value, if this attempt has reported only worse ones."""
+        numbers = [point.value for point in values.points]
+        earlier, own = (
+            [*filter(math.isfinite, part)] for part in (numbers[: values.inherited], numbers[values.inherited :])
+        )
+        if not earlier or not own:
+            return None
+        if (direction.by_name(self.name) or ("max" if direction.trend(earlier) > 0 else "min")) == "max":
+            return max(earlier) if max(earlier) > max(own) else None
+        return min(earlier) if min(earlier) < min(own) else None
 
     def _extent(self, values: Continued, start: Start) -> Extent:
         extent = replace(extent_of(values.points), incomplete=values.doubts.in_words(values.points))

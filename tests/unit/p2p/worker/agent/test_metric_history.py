@@ -9,6 +9,8 @@ import pytest
 
 from coordination.jobs import metric_summary
 from coordination.reads.curves import of_job
+from p2p.files.content import digest_of
+from p2p.files.tree import Entry
 from p2p.worker import progress_log
 from p2p.worker.agent import metric_files, metric_watch
 from p2p.worker.job_metrics import history, series
@@ -16,6 +18,7 @@ from p2p.worker.job_metrics.history import Saved
 from p2p.worker.job_metrics.metric import STARTS_LATE, Metric, Start
 from p2p.worker.job_metrics.series import Point, Series
 from p2p.worker.snapshots.places import Places
+from p2p.worker.snapshots.restore import Contents
 from tests.support.resuming_trainer import SOURCES, Trainer, patterns
 from tests.unit.p2p.worker.agent.test_metric_watch import matcher, node  # noqa: F401 - fixtures
 
@@ -32,7 +35,7 @@ def test_values_after_random_interruptions_are_those_of_an_undisturbed_run(node,
         earlier, job = job, node.start(attempt=attempt, metrics=patterns(source))
         if earlier is not None:
             shutil.copytree(earlier.outputs_folder, job.outputs_folder, dirs_exist_ok=True)
-        metric_files.record_start(job, stored)
+        metric_files.record_start(job, Contents(history=stored))
         job.has_read_restored = attempt > 1
         trainer = Trainer(source, values, *style, out=job.outputs_folder, job_dir=job.folder)
         trainer.print = lambda line: node.print(f"{line}\n")
@@ -66,7 +69,7 @@ def metric(earlier, values, steps=None):
     own = Series(axis=steps and "epoch")
     for at, value in enumerate(values):
         own.add(steps and steps[at], value, 0, 0)
-    return Metric("patterns", own, earlier)
+    return Metric("val", "patterns", own, earlier)
 
 
 RESUMED = Start(is_retry=True, has_history=True, has_checkpoint=True, has_read=True)
@@ -122,6 +125,26 @@ def test_attempt_that_resumes_without_a_snapshot_is_complete_only_with_the_earli
     assert metric_summary.of_job([second], {})["val"]["incomplete"] == STARTS_LATE
     joined = metric_summary.of_job([first, second], {})["val"]
     assert (joined["min"], "incomplete" in joined) == (1, False)
+
+
+@pytest.mark.parametrize(
+    ("value", "model", "is_lost"), [(3, "worse", True), (0.5, "better", False), (3, "first", False)]
+)
+def test_best_model_that_is_replaced_without_an_improvement_is_reported(node, value, model, is_lost):  # noqa: F811
+    job, contents = (
+        node.start(attempt=2, metrics={"val": r"val (\S+)"}),
+        Contents(history=history.packed({"val": saved([5, 1])})),
+    )
+    contents.add(Entry(b"outputs/best.keras", 0o100644, 5, digest_of(b"first")), 1)
+    metric_files.record_start(job, contents)
+    job.has_read_restored = True
+    node.print(f"val {value}\n")
+    node.write("outputs/best.keras", model)
+    summary, warnings = node.end()
+    assert ("was overwritten" in summary["val"].get("incomplete", ""), "best.keras' was replaced" in warnings) == (
+        is_lost,
+        is_lost,
+    )
 
 
 def test_long_series_keeps_its_extremes_in_bounded_space(monkeypatch):
