@@ -162,7 +162,7 @@ def test_submit_with_a_lost_response_is_resent_with_the_same_key(idle_node: Node
         thread = threading.Thread(target=serve)
         thread.start()
         url = f"http://127.0.0.1:{server.getsockname()[1]}"
-        said = p2pctl("submit", "--name", "only one", "--", "true", P2P_URL=url)
+        said = p2pctl("submit", "--name", "only one", "--no-cwd", "--", "true", P2P_URL=url)
         thread.join(20)
     assert len(keys) == 2
     assert keys[0] == keys[1]
@@ -300,7 +300,7 @@ def test_the_token_is_in_no_process_list_and_in_no_message(tmp_path: Path) -> No
     ("words", "says"),
     [
         ([], "missing command"),
-        (["lead"], "there is no command 'lead'; did you mean 'leader'?"),
+        (["lead"], "there is no command 'lead'; did you mean 'cluster leader'?"),
         (["voters", "lst"], "lst"),
         (["job"], "ID is missing"),
         (["jobs", "--limit", "x"], "--limit: must be a whole number, not 'x'"),

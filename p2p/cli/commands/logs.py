@@ -92,7 +92,7 @@ def logs(
         ),
     ] = None,
     stack: Annotated[
-        bool, typer.Option("--stack", help="Print the saved Python stack trace instead; see `p2pctl stack`.")
+        bool, typer.Option("--stack", help="Print the saved Python stack trace instead; see `p2pctl jobs stack`.")
     ] = False,
     raw: Annotated[
         bool, typer.Option("--raw", help="Pass control characters through to the terminal unfiltered.")
@@ -257,7 +257,7 @@ def _interrupted(ids: Sequence[str]) -> Interrupted:
     return Interrupted(f"interrupted; {goes}", f"to cancel: p2pctl cancel {some}; to wait again: p2pctl wait {some}")
 
 
-def _sinks_of(record: JsonObject) -> dict[Source, Sink]:
+def sinks_of(record: JsonObject) -> dict[Source, Sink]:
     """The destinations of a job's output, or of each gang member's, while the command waits."""
     count = 1 if record.get("slurm") else record.get("nodes", 1)  # srun collects all output on the first node
     if count > MOST_MEMBERS:
@@ -271,7 +271,7 @@ def show_to_the_end(client: Client, id: str, within: float | None = None) -> Ans
     until = None if within is None else time.monotonic() + within
     try:
         record = job_record(client, id, Contact(say), until)
-        output = Output(client, id, _sinks_of(record), say, Part())
+        output = Output(client, id, sinks_of(record), say, Part())
         record = output.follow(strict=False, until=until, record=record)
     except KeyboardInterrupt:
         raise _interrupted([id]) from None

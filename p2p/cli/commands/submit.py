@@ -6,14 +6,14 @@ A flag that is not given is left out of the request, so that the job's kind deci
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from coordination.http.connection import new_key
-from p2p.cli import grid_options, submission, units
+from p2p.cli import grid_options, short_help, submission, units
 from p2p.cli.call import Answer, Call, command
 from p2p.cli.client import Client
 from p2p.cli.complete import a_file, a_group, a_job, a_kind, a_node
@@ -23,6 +23,9 @@ from p2p.cli.output import terminal
 from p2p.cli.units import listed
 from p2p.errors import CliError, Failed, Unknown, Usage
 from p2p.files import git_state
+
+if TYPE_CHECKING:
+    from p2p.files.working_dir import WorkingDir
 
 app = typer.Typer()
 NEEDS, LIFE, PLACE = "Resources and placement", "Scheduling and retries", "Environment and files"
@@ -43,7 +46,21 @@ def _switch(names: str, help: str, panel: str) -> Any:
     return typer.Option(names, help=help, rich_help_panel=panel)
 
 
-@command(app, "submit", context_settings={"allow_interspersed_args": False})
+_Command = short_help.of(
+    {
+        "Job": ["--name", "--wait", "--file", "--array", "--grid"],
+        "Resources": ["--gpus", "--gpu-memory", "--cpus", "--memory", "--nodes", "--time-limit"],
+        "Code and files": ["--working-dir", "--environment", "--env", "--input", "--output", "--resume-with"],
+        "Scheduling": ["--priority", "--max-attempts", "--depends-on"],
+    },
+    [
+        "p2pctl submit --gpus 1 --working-dir . --output out --wait -- python train.py",
+        "p2pctl submit --working-dir . --grid lr=1e-3,1e-2 -- python train.py --lr {lr}",
+    ],
+)
+
+
+@command(app, "submit", cls=_Command, context_settings={"allow_interspersed_args": False})
 def submit(
     call: Call,
     command: Annotated[
@@ -211,7 +228,7 @@ def submit(
             "notify",
             "EVENTS",
             "Events that send a notification: begin, end (any result) or fail, such as end,fail. An e-mail address in "
-            "the list replaces your own (see `p2pctl notify`).",
+            "the list replaces your own (see `p2pctl jobs notify`).",
             LIFE,
         ),
     ] = None,
@@ -256,7 +273,7 @@ def submit(
         _flag(
             "secret",
             "[VARIABLE=]NAME",
-            "Secret (see `p2pctl secrets`) to pass in the environment and mask in the logs. Repeatable.",
+            "Secret (see `p2pctl jobs secrets`) to pass in the environment and mask in the logs. Repeatable.",
             PLACE,
         ),
     ] = None,
@@ -423,7 +440,7 @@ def submit(
     Python environment.
 
     --service restarts the job indefinitely, with a backoff and without a default time limit, until it is cancelled.
-    `p2pctl port-forward NAME` reaches it, also from inside another job. Other commands accept its name as an id.
+    `p2pctl jobs port-forward NAME` reaches it, also from inside another job. Other commands accept its name as an id.
 
     --wait streams the job's stdout and stderr, across retries and node restarts, and returns the job's exit code (see
     `p2pctl wait --help`). Ctrl-C leaves the job running. With several jobs, --wait prints no job output.
@@ -536,9 +553,10 @@ def with_folder(
     no_cwd: bool,
     yes: bool,
     earlier: Mapping[str, Any] | None = None,
+    revise: Callable[[WorkingDir], None] = lambda working: None,
 ) -> dict[str, Any]:
     """Validate the flags, upload the working directory, and return the body of the job. For a rerun, that body changes
-    the `earlier` one."""
+    the `earlier` one. `revise` may change which files are uploaded."""
     from p2p.cli import working_folder
 
     try:
@@ -546,6 +564,7 @@ def with_folder(
         place = working_folder.place_in(folder, flags["cwd"], no_cwd=no_cwd, has_command=bool(command))
         body = job_of({**flags, "cwd": place}, command, uploaded=folder)
         working = working_folder.WorkingFolder(folder)
+        revise(working)
         if place is not None and not working.has(place):
             raise Usage(f"--cwd: nothing in {place} is uploaded", "use --no-cwd to start at the top of the folder")
         if body.get("environment") and not body.get("from"):  # another job's outputs may provide the file
@@ -575,6 +594,7 @@ def submit_one(client: Client, body: dict[str, Any], flags: Mapping[str, Any], k
         raise
     except Failed as error:
         raise _in_flags(error, flags) from None
+    submission.warn_about_missing_folder(client, [body])
     submission.warn_about_open_ports([body])
     submission.hint_at_secrets([body])
     grid_options.print_seeds(client, [body], [response["id"]])
@@ -600,6 +620,7 @@ def _submit_file(
     with terminal.progress("submitting", total=len(jobs)) as bar:
         response = jobs_file.submit(client, jobs, file, bar.done)
     jobs.sort(key=lambda job: job.step or 0)
+    submission.warn_about_missing_folder(client, (job.body for job in jobs))
     submission.warn_about_open_ports(job.body for job in jobs)
     submission.hint_at_secrets((job.body for job in jobs), in_file=True)
     grid_options.print_seeds(client, (job.body for job in jobs), response["ids"])
