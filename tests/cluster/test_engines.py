@@ -164,7 +164,7 @@ def test_ray_dashboard_works_without_outside_connections(tmp_path: Path, node: N
     )
     record = node.wait_for(job, "completed", "failed", seconds=SECONDS)
     assert record["state"] == "completed", record["error"]
-    assert f"p2pctl port-forward {job} " in str(node.request("GET", f"/jobs/{job}/logs?stream=stderr")[1])
+    assert f"p2pctl jobs port-forward {job} " in str(node.request("GET", f"/jobs/{job}/logs?stream=stderr")[1])
 
 
 @pytest.mark.campaign("libraries")
@@ -184,7 +184,7 @@ def test_dask_dashboard_is_reachable_through_another_node(node: NodeProcess) -> 
         command=["p2p-engine", "dask", "--", *command], requires={"cpus": 1, "memory_mb": 1000, "node": "n2"}
     )
     with begin("logs", "-f", "--stream", "stderr", job, via=node) as log:
-        order = re.search(rb"p2pctl (port-forward .*)", next(line for line in log.stderr if b"dashboard" in line))
+        order = re.search(rb"p2pctl (.*port-forward .*)", next(line for line in log.stderr if b"dashboard" in line))
         log.terminate()
     with begin(*order[1].decode().split(), via=node) as forward:
         try:
