@@ -16,9 +16,11 @@ from tests.support.documents import SECONDS, Page, run
 from tests.support.nodes import QUICK, wait_until
 from tests.support.ports import free_port
 
-# The first attempt is as slow as in the tutorial. The second one has no reason to wait.
 SLOW = "-- python train.py --pause 3"
-SLOW_ONCE = "--retry-backoff 0 -- sh -c 'exec python train.py --pause $((P2P_ATTEMPT == 1 ? 3 : 0))'"
+# The first attempt cannot finish before it is killed. The second one waits only until `run` has reported it.
+SLOW_ONCE = """--retry-backoff 0 --env LOG=$PWD/../run.log -- sh -c '
+    [ "$P2P_ATTEMPT" = 1 ] && python train.py --pause 3 --epochs 4 && exec sleep infinity
+    until grep -q "^p2pctl: moved" "$LOG"; do sleep 0.1; done; exec python train.py' 2>&1 | tee ../run.log"""
 SETTINGS = {**QUICK, "queue": {"lease_seconds": 6, "heartbeat_seconds": 0.5}}
 NUMBER = re.compile(r"\d+(?:\.\d+)?(?: (?:ms|s|min)\b)*")
 
