@@ -44,11 +44,14 @@ BOXES: dict[str, tuple[str, int, int, str]] = {
 }
 TRAIN = """\
 #!{python}
-import json, os, pathlib, sys, time
+import json, os, pathlib, random, sys, time
 here, steps, pause = pathlib.Path(os.environ["P2P_JOB_DIR"]), int(sys.argv[1]), float(sys.argv[2])
+power = 0.31 + 30 * float(sys.argv[3]) if sys.argv[3:] else 0.31
 for step in range(1, steps + 1):
-    loss = round(2.9 * step ** -0.31, 4)
+    loss = round(2.9 * step ** -power * random.lognormvariate(0, 0.1), 4)
     (here / "progress.json").write_text(json.dumps(dict(step=step, of=steps, loss=loss)))
+    with (here / "reports.jsonl").open("a") as reports:
+        print(json.dumps(dict(step=step, loss=loss, accuracy=1 / (1 + loss), at=time.time())), file=reports)
     print("step %5d/%d  loss %.4f" % (step, steps, loss), flush=True)
     time.sleep(pause)
 (here / "result.json").write_text(json.dumps(dict(loss=loss, steps=steps)))
@@ -163,6 +166,8 @@ class Work:
         shown = self._train("llama ablation 3", 4000, 0.25, requires=gpu, group="language", kind="training")
         self._train("resnet-50 baseline", 3000, 0.5, requires=gpu, group="vision", kind="training")
         self._train("rl hex7 v12", 3000, 0.5, requires=gpu, group="games", kind="training")
+        grid = {"lr": ["0.001", "0.003", "0.01"]}
+        self._node.submit(name="vit", command=["train", "3000", "0.5", "{lr}"], grid=grid, group="vision")
         for n in range(3):
             large = {"gpus": 16}
             self._train(f"70B finetune {n + 1}", 500, 1.0, requires=large, group="language", kind="training")
@@ -206,12 +211,24 @@ def shoot(page: Page, out: Path, name: str, *, full: bool = False) -> Path:
 def open_page(browser: Browser, node: NodeProcess, where: str, **context: Any) -> Page:
     page = browser.new_context(**{"viewport": WIDE, **context}).new_page()
     page.goto(f"{node.url}/dashboard{where}")
-    expect(page.locator("#facts")).to_contain_text("events live", timeout=60_000)
+    expect(page.locator("#status")).to_have_text("live", timeout=60_000)
     expect(page.locator("#banners > *")).to_have_count(0, timeout=60_000)  # a busy machine's leader may be late
     if where in ("#/", "#/queue"):
         expect(page.locator(".reasons li").first).to_be_visible(timeout=60_000)
     page.wait_for_timeout(2_500)  # some pages make further requests
     return page
+
+
+def compared(page: Page, out: Path) -> list[Path]:
+    """Captures the job list with its jobs selected, and then their comparison."""
+    page.get_by_label("Select all listed jobs").check()
+    page.set_viewport_size({"width": WIDE["width"], "height": 480})
+    listed = shoot(page, out, "jobs", full=True)
+    page.get_by_role("link", name="Compare").click()
+    page.get_by_label("Log scale").check()
+    page.get_by_label("Smoothing").fill("0.9")
+    expect(page.locator(".line.raw").first).to_be_attached()
+    return [listed, shoot(page, out, "compare", full=True)]
 
 
 def dashboard(out: Path) -> list[Path]:
@@ -240,7 +257,7 @@ def dashboard(out: Path) -> list[Path]:
                 made.append(
                     shoot(open_page(browser, here, f"#/jobs/{shown}", color_scheme="dark"), out, "job", full=True)
                 )
-                made.append(shoot(open_page(browser, here, "#/jobs"), out, "jobs"))
+                made += compared(open_page(browser, here, "#/jobs?group=vision"), out)
                 made.append(shoot(open_page(browser, here, "#/nodes/gpu-01", color_scheme="dark"), out, "node"))
                 made.append(shoot(open_page(browser, here, "#/automation"), out, "automation"))
                 page = open_page(browser, here, "#/")

@@ -56,7 +56,7 @@ def pages(node: NodeProcess) -> Iterator[dict[str, str]]:
 
 def settled(page: Page) -> None:
     """Waits until the page has loaded its data."""
-    expect(page.locator("#facts")).to_contain_text("events live")
+    expect(page.locator("#status")).to_have_text("live")
     expect(page.locator("h1")).to_have_count(1)
     expect(page.locator("main")).not_to_contain_text("Loading")
 

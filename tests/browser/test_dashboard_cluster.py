@@ -38,7 +38,7 @@ def banner(page: Page, name: str) -> Locator:
 def settled(page: Page, here: NodeProcess, three: ClusterProcesses) -> tuple[NodeProcess, NodeProcess]:
     """Waits until the page shows its node as a follower, and returns the leader and the other follower. On a busy
     machine, the leader may have changed while the page loaded."""
-    expect(page.locator("#facts")).to_contain_text("events live")
+    expect(page.locator("#status")).to_have_text("live")
     expect(page.locator("a.tile")).to_have_count(3)
     others = [node for node in three.all if node is not here]
 
@@ -84,7 +84,7 @@ def test_page_shows_daemons_and_logs_of_other_nodes(watch: Watch, three: Cluster
     job = here.submit(command=["sh", "-c", script], nodes=2, max_attempts=1, grace_seconds=0, requires={"cpus": 0.1})
     members = {one["rank"]: one["worker"] for one in here.wait_for(job, "failed")["members"]}
     watched.go(f"#/jobs/{job}")
-    log, gang = page.locator(".log"), page.get_by_role("region", name="Gang", exact=True)
+    log, gang = page.get_by_label("stdout", exact=True), page.get_by_role("region", name="Gang", exact=True)
     expect(log).to_have_text(f"I am 0 of 2 on {members[0]}\n")
     page.get_by_label("Member", exact=True).select_option("1")
     expect(log).to_have_text(f"I am 1 of 2 on {members[1]}\n")

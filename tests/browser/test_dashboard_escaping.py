@@ -26,7 +26,7 @@ SHOWN = {
 def jobs(node: NodeProcess) -> Iterator[dict[str, str]]:
     """Jobs with markup in every free-text field, log, error, result and progress. Also an alert, a mark and a
     schedule."""
-    says = json.dumps({MARKUP: [MARKUP], f"{MARKUP}s": [1, 2]}).replace("'", "'\\''")
+    says = json.dumps({MARKUP: [MARKUP], f"{SCRIPT}loss": 1, f"{MARKUP}s": [1, 2]}).replace("'", "'\\''")
     body = {"name": MARKUP, "env": {"SHOWN": MARKUP}, "params": {"p": MARKUP}}
     commands = {
         "completed": ["sh", "-c", f"echo '{SCRIPT}{IMAGE}'; echo '{says}' > $P2P_JOB_DIR/result.json", "0"],
@@ -68,6 +68,8 @@ def test_markup_in_names_stays_text_on_every_page(tab: Watched, jobs: dict[str, 
         page = tab.go(where)
         expect(page.locator(place).filter(has_text=SCRIPT).filter(has_text=IMAGE).first).to_be_visible()
         only_ours(page)
+    expect(tab.go("#/jobs").locator("td.metric").filter(has_text="<script>").first).to_be_visible()
+    only_ours(page)
 
 
 def test_markup_in_a_job_stays_text_in_every_state(tab: Watched, jobs: dict[str, str]) -> None:
@@ -79,12 +81,12 @@ def test_markup_in_a_job_stays_text_in_every_state(tab: Watched, jobs: dict[str,
         expect(page.locator(".facts-list")).to_contain_text(f"SHOWN={MARKUP}")
 
     look("completed")
-    expect(page.locator(".log")).to_contain_text(f"{SCRIPT}{IMAGE}")
+    expect(page.get_by_label("stdout", exact=True)).to_contain_text(f"{SCRIPT}{IMAGE}")
     expect(page.get_by_role("region", name="Result", exact=True)).to_contain_text(SCRIPT)
     only_ours(page)
     look("failed")
     expect(page.get_by_role("region", name="Error")).to_contain_text(SCRIPT)
-    expect(page.locator(".log")).to_contain_text(IMAGE)
+    expect(page.get_by_label("stderr", exact=True)).to_contain_text(IMAGE)
     only_ours(page)
     look("running")
     expect(page.get_by_role("region", name="Progress", exact=True)).to_contain_text(IMAGE)

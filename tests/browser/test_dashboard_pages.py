@@ -42,7 +42,7 @@ def test_the_first_page_shows_the_queue_the_nodes_and_the_events(
     page = tab.go("#/")
     expect(page).to_have_title("Cluster · P2P orchestrator")
     expect(page.locator("#facts")).to_contain_text("through n1 (leader) · leader n1 · term ")
-    expect(page.locator("#facts")).to_contain_text("linearizable, now · events live")
+    expect(page.locator("#facts")).to_contain_text("linearizable, now")
     tile = page.locator("a.tile")
     expect(tile).to_have_count(1)
     expect(tile).to_contain_text("n1")
@@ -75,17 +75,18 @@ def test_queue_page_counts_by_kind_and_group_and_links_to_the_jobs(tab: Watched,
 def test_jobs_are_paged_by_the_server_and_the_back_button_goes_back(tab: Watched, ids: dict[str, str]) -> None:
     page = tab.go(f"#/jobs?array={ids['array']}")
     rows = page.locator("tbody tr")
+    first = rows.first.locator("th a")
     expect(rows).to_have_count(50)
-    expect(rows.first).to_contain_text(f"{ids['array']}.119")
+    expect(first).to_have_attribute("href", f"#/jobs/{ids['array']}.119")
     page.get_by_role("link", name="Older jobs").click()
-    expect(rows.first).to_contain_text(f"{ids['array']}.69")
+    expect(first).to_have_attribute("href", f"#/jobs/{ids['array']}.69")
     page.get_by_role("link", name="Older jobs").click()
     expect(rows).to_have_count(20)
     expect(page.get_by_role("link", name="Older jobs")).to_be_hidden()
     page.go_back()
-    expect(rows.first).to_contain_text(f"{ids['array']}.69")
+    expect(first).to_have_attribute("href", f"#/jobs/{ids['array']}.69")
     page.go_back()
-    expect(rows.first).to_contain_text(f"{ids['array']}.119")
+    expect(first).to_have_attribute("href", f"#/jobs/{ids['array']}.119")
 
 
 def test_filters_and_the_search_are_in_the_url(tab: Watched, ids: dict[str, str]) -> None:
@@ -93,7 +94,7 @@ def test_filters_and_the_search_are_in_the_url(tab: Watched, ids: dict[str, str]
     page.get_by_label("Search the jobs").fill("REASON-of-failure")
     page.get_by_label("Search the jobs").press("Enter")
     expect(page.locator("tbody tr")).to_have_count(1)
-    expect(page.locator("tbody tr")).to_contain_text(ids["failed"])
+    expect(page.locator("tbody th")).to_contain_text("sh -c 'echo reason-of-failure")  # it has no name
     assert page.url.endswith("#/jobs?q=REASON-of-failure")
     page.get_by_label("State").select_option("completed")
     expect(page.locator("tbody tr")).to_have_count(0)
@@ -102,7 +103,7 @@ def test_filters_and_the_search_are_in_the_url(tab: Watched, ids: dict[str, str]
     array = page.get_by_role("row", name=re.compile(f"array of {MEMBERS}"))
     expect(array).to_have_count(1)
     expect(array).to_contain_text(f"0 of {MEMBERS} done; fits on no node")
-    expect(page.locator("tbody tr", has_text=f"{ids['array']}.")).to_have_count(0)
+    expect(page.locator(f"a[href*='{ids['array']}.']")).to_have_count(0)
     tab.go("#/nothing")
     tab.go("#/jobs?q=REASON-of-failure&state=completed")  # as when opening a shared URL
     expect(page.get_by_label("Search the jobs")).to_have_value("REASON-of-failure")
@@ -115,10 +116,9 @@ def test_job_page_shows_history_result_and_log(tab: Watched, ids: dict[str, str]
     for state in ("pending", "claimed", "running", "completed"):
         expect(page.locator(".story")).to_contain_text(state)
     expect(page.locator(".json")).to_contain_text('"score": 0.75')
-    expect(page.locator(".log")).to_have_text("out\n")
+    expect(page.get_by_label("stdout", exact=True)).to_have_text("out\n")
     expect(page.locator(".logs")).to_contain_text("4 bytes, complete")
-    page.get_by_role("button", name="stderr").click()
-    expect(page.locator(".log")).to_have_text("err\n")
+    expect(page.get_by_label("stderr", exact=True)).to_have_text("err\n")
 
 
 def test_curves_of_one_job_and_of_several_overlaid(tab: Watched, node: NodeProcess) -> None:
@@ -143,6 +143,45 @@ def test_curves_of_one_job_and_of_several_overlaid(tab: Watched, node: NodeProce
     expect(plot.locator(".reading")).to_have_text(re.compile("^run [01]: 3 at 0$"))
     page.get_by_role("button", name="Remove run 1").click()
     expect(rows).to_have_count(1)
+
+
+def test_list_shows_metrics_and_compares_the_selected_runs(tab: Watched, node: NodeProcess) -> None:
+    line = """printf '{"step": %s, "val_loss": %s}\\n' 1 8 2 0 3 4 4 $0 > reports.jsonl"""
+    jobs = [node.submit(command=["sh", "-c", line, end], name=f"run {end}", group="picked") for end in "123"]
+    numbers = [str(node.wait_for(job, "completed")["number"]) for job in jobs]
+    asked: list[str] = []
+    tab.page.on("request", lambda request: asked.append(request.url))
+    page = tab.go("#/jobs?group=picked&state=completed")
+    expect(page.locator("tbody tr")).to_have_count(3)
+    for end, number in zip("123", numbers, strict=True):
+        row = page.get_by_role("row", name=f"run {end}")
+        expect(row.locator(".pick")).to_have_text(number)
+        expect(row.locator(".metric")).to_have_text(f"val_loss {end}")
+    headings = ["No.", "Job", "State", "Latest metric", "Run time", "When", "Details"]
+    expect(page.locator("thead th:visible")).to_have_text(headings)
+    expect(page.locator(".same")).to_contain_text("group picked")
+    expect(page.locator("body")).not_to_contain_text("linearizable")
+    with page.expect_response("**/job_list?*"):
+        tab.ask_again()
+    page.get_by_label("Select all listed jobs").check()
+    page.get_by_role("checkbox", name="run 2").press("Space")
+    assert len([url for url in asked if "/results" in url]) == 1, "one request for all rows, and none when finished"
+
+    page.get_by_role("link", name="Compare 2 selected").click()
+    chart = page.locator("figure", has_text="val_loss")
+    expect(chart.locator("text.x")).to_have_text(["1", "2", "3", "4"])
+    page.get_by_label("Log scale").check()
+    page.get_by_label("Smoothing").fill("0.9")
+    page.get_by_label("Metric to sort by").select_option("by val_loss")
+    shared = page.url.partition("#")[2]
+    tab.go("#/jobs").get_by_role("button", name="Clear selection").click()
+    tab.go(f"#{shared}")
+    expect(chart).to_contain_text("2 of 8 points left out: not positive")
+    expect(chart.locator("path.line.raw")).to_have_count(2)
+    expect(chart.locator("tbody td:nth-child(4)")).to_have_text(["0", "0"])  # the raw minimum
+    expect(page.get_by_text("The lowest val_loss of 2 completed runs is 0,")).to_be_visible()
+    page.get_by_label("X axis").select_option("time")
+    expect(chart).to_contain_text("8 of 8 points left out: reported without a time")
 
 
 def test_results_of_a_grid_are_sorted_by_any_column_and_label_the_curves(tab: Watched, node: NodeProcess) -> None:
@@ -270,12 +309,12 @@ def test_dropped_results_are_shown_as_warnings(tab: Watched, node: NodeProcess) 
 def test_failed_and_pending_jobs_show_their_reasons(tab: Watched, ids: dict[str, str]) -> None:
     page = tab.go(f"#/jobs/{ids['failed']}")
     expect(page.get_by_role("region", name="Error")).to_contain_text("exit code 3")
-    expect(page.locator(".log")).to_have_text("reason-of-failure\n")
+    expect(page.locator(".log:visible")).to_have_text("reason-of-failure\n")
     tab.go(f"#/jobs/{ids['pending']}")
     expect(page.locator(".note").first).to_contain_text("needs 8 GPUs; the most on one node is 0")
     tab.go(f"#/jobs/{ids['array']}")
     expect(page.get_by_role("region", name="Array")).to_contain_text(f"Array of {MEMBERS} jobs")
-    expect(page.locator("tbody tr").first).to_contain_text(f"{ids['array']}.{MEMBERS - 1}")
+    expect(page.locator("tbody th a").first).to_have_attribute("href", f"#/jobs/{ids['array']}.{MEMBERS - 1}")
 
 
 def test_gang_members_have_own_logs_and_none_runs_after_a_failure(
@@ -296,12 +335,12 @@ def test_gang_members_have_own_logs_and_none_runs_after_a_failure(
     page.route("**/jobs/gang/graph", lambda route: route.fulfill(json={"edges": []}))
     page.route("**/curves?jobs=gang*", lambda route: route.fulfill(json={"charts": [], "jobs": []}))
     tab.go("#/jobs/gang")
-    expect(page.locator(".log")).to_have_text("I am 0 on n1\n")
+    expect(page.get_by_label("stdout", exact=True)).to_have_text("I am 0 on n1\n")
     page.get_by_label("Member", exact=True).select_option("1")
-    expect(page.locator(".log")).to_have_text("I am 1 on n2\n")
+    expect(page.get_by_label("stdout", exact=True)).to_have_text("I am 1 on n2\n")
     page.get_by_role("button", name="Show the log of rank 0").click()
     expect(page.get_by_label("Member", exact=True)).to_have_value("0")
-    expect(page.locator(".log")).to_have_text("I am 0 on n1\n")
+    expect(page.get_by_label("stdout", exact=True)).to_have_text("I am 0 on n1\n")
     table = page.get_by_role("region", name="Gang", exact=True)
     expect(table).to_contain_text("failed, or was stopped with the others")
     expect(table).not_to_contain_text("running")
@@ -328,12 +367,14 @@ def test_log_is_live_pauses_on_scroll_and_keeps_only_the_newest_part(tab: Watche
     """
     job = node.submit(command=["sh", "-c", script], requires={"cpus": 1})
     page = tab.go(f"#/jobs/{job}")
-    log, follow = page.locator(".log"), page.get_by_role("button", name="Follow")
+    log, follow = page.get_by_label("stdout", exact=True), page.get_by_role("button", name="Follow stdout")
     expect(log).to_contain_text("line 200\n20 %")  # the incomplete last line
     expect(log).not_to_contain_text("10 %")
     log.evaluate("log => log.scrollTop = 0")
     expect(follow).to_have_attribute("aria-pressed", "false")
+    quiet(tab)  # a hidden tab holds no connection, and resumes at its offset
     let_go_on(node, job, "first")
+    hide(page, False)
     expect(log).to_contain_text("line 200\n20 % the end")
     assert log.evaluate("log => log.scrollTop") == 0
     follow.click()
@@ -348,7 +389,7 @@ def test_log_is_live_pauses_on_scroll_and_keeps_only_the_newest_part(tab: Watche
 
 def test_events_come_live_and_are_filtered_by_type(tab: Watched, node: NodeProcess) -> None:
     page = tab.go("#/events?type=work")
-    expect(page.locator("#facts")).to_contain_text("events live")
+    expect(page.locator("#status")).to_have_text("live")
     job = node.submit(command=["true"], requires={"cpus": 1})
     rows = page.locator(".event-list li")
     expect(rows.filter(has_text=job).filter(has_text="WORK_COMPLETED")).to_have_count(1)
@@ -363,7 +404,7 @@ def test_hidden_page_sends_no_requests_and_misses_no_event(
     tab: Watched, node: NodeProcess, ids: dict[str, str]
 ) -> None:
     page = tab.go("#/")  # it also polls the reasons, because jobs are pending
-    expect(page.locator("#facts")).to_contain_text("events live")
+    expect(page.locator("#status")).to_have_text("live")
     quiet(tab)
     asked: list[str] = []
     page.on("request", lambda request: asked.append(request.url))
@@ -375,7 +416,7 @@ def test_hidden_page_sends_no_requests_and_misses_no_event(
     node.wait_for(missed, "failed")
     with page.expect_request("**/work_queue/reasons"):  # polled less often than the rest
         hide(page, False)
-    expect(page.locator("#facts")).to_contain_text("now · events live")
+    expect(page.locator("#status")).to_have_text("live")
     assert any(url.endswith("/events") for url in asked)
     tab.go("#/events?type=WORK_FAILED")
     expect(page.locator(".event-list li").filter(has_text=missed)).to_have_count(1)
@@ -387,7 +428,7 @@ def test_node_page_shows_resources_jobs_and_history(tab: Watched, node: NodeProc
     node.wait_for(job, "running")
     page = tab.go("#/nodes/n1")
     expect(page.locator(".facts-list")).to_contain_text("16")
-    expect(page.get_by_role("link", name=job)).to_be_visible()
+    expect(page.locator(f"th a[href$='{job}']")).to_be_visible()
     expect(page.locator("figure", has_text="CPU").locator(".reading")).to_have_text(re.compile(r"^\d+ %$"))
     page.locator("figure", has_text="Running jobs").get_by_text("As a table").click()
     expect(page.get_by_role("columnheader", name="jobs", exact=True)).to_be_visible()

@@ -96,7 +96,7 @@ def test_remote_page_loads_but_its_data_needs_the_token(watch: Watch, guarded: N
     away.port = guarded.port
     assert away.request("GET", "/nodes")[0] == 401
     page = watch(away, "#/nodes/n1", allowed=REFUSED).page
-    dialog, facts, banner = page.get_by_role("dialog"), page.locator("#facts"), page.locator("[data-banner=token]")
+    dialog, status, banner = page.get_by_role("dialog"), page.locator("#status"), page.locator("[data-banner=token]")
     expect(dialog).to_contain_text(f"not encrypted. Anyone on the network path to {away.address} can read")
 
     # Switching tabs during the prompt must not open a second event stream.
@@ -105,7 +105,7 @@ def test_remote_page_loads_but_its_data_needs_the_token(watch: Watch, guarded: N
     hide(page, True)
     hide(page, False)
     answer(page, "Sign in", Token=TOKEN)
-    expect(facts).to_contain_text("events live")
+    expect(status).to_have_text("live")
     with page.expect_response("**/status?brief=1"):
         pass
     assert len([asked for asked in listening if "authorization" in asked.headers]) == 1
@@ -147,12 +147,12 @@ def test_member_starts_at_their_jobs_and_can_change_only_those(watch: Watch, gua
     answer(page, "Sign in", Token=token)
     expect(page.locator("#token")).to_have_text("ann · member")
     expect(page.locator("h1")).to_have_text("My jobs")
-    expect(page.get_by_role("row").filter(has_text=own).locator(".what")).to_contain_text("waits for quota")
+    expect(page.get_by_role("row").filter(has_text="held").locator(".what")).to_contain_text("waits for quota")
     expect(main).not_to_contain_text("not-hers")
 
     watched.go("#/jobs").get_by_role("link", name=MARKUP).click()
     expect(page.get_by_label("User")).to_have_value(MARKUP)
-    expect(main).not_to_contain_text(own)
+    expect(main).not_to_contain_text("held")
     watched.go(f"#/jobs/{other}")
     expect(cancel).to_be_disabled()
     cancel.press("Enter")
@@ -184,7 +184,7 @@ def test_link_from_p2pctl_signs_in_without_giving_the_browser_the_token(watch: W
             watched.load(relay.stdout.readline().decode().strip())
             page = watched.page
             expect(page.locator("#token")).to_have_text("bob · admin")
-            expect(page.locator("#facts")).to_contain_text("events live")
+            expect(page.locator("#status")).to_have_text("live")
             expect(page.locator("h1")).to_have_text("Cluster")
             assert page.url.endswith("/dashboard")
             page.goto(f"{page.url}#/jobs/{job}")
@@ -198,7 +198,7 @@ def test_link_from_p2pctl_signs_in_without_giving_the_browser_the_token(watch: W
 
 def test_cluster_without_a_token_shows_no_users(tab: Watched) -> None:
     page = tab.go("#/jobs")
-    expect(page.locator("#facts")).to_contain_text("through n1")
+    expect(page.locator("#status")).to_have_text("live")
     expect(page.locator("#token")).to_have_text("Token")
     expect(page.get_by_role("columnheader", name="State")).to_be_visible()
     expect(page.locator(".user:visible")).to_have_count(0)

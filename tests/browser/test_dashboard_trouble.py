@@ -103,8 +103,9 @@ def test_copy_of_unknown_age_is_marked_stale(tab: Watched) -> None:
     tab.ask_again()
     tab.go("#/jobs")
     expect(page.locator("[data-banner=leaderless]")).to_contain_text("The data's age is unknown.")
-    expect(page.locator("#facts")).to_contain_text("stale, of unknown age")
+    expect(page.locator("#status")).to_contain_text("no leader · stale")
     expect(page.locator("main")).to_contain_text("so this is a copy of unknown age")
+    expect(tab.go("#/").locator("#facts")).to_contain_text("stale, of unknown age")
 
 
 def test_polling_is_throttled_in_an_event_storm_and_survives_a_bad_response(
@@ -137,11 +138,11 @@ def test_polling_is_throttled_in_an_event_storm_and_survives_a_bad_response(
 def test_page_whose_scripts_did_not_arrive_asks_for_a_reload(watch: Callable[..., Watched], node: NodeProcess) -> None:
     watched = watch(node, None)
     watched.page.route("**/dashboard/app.js", lambda route: route.abort())
-    facts = watched.go("#/").locator("#facts")
-    expect(facts).to_contain_text("reload the page")
+    status = watched.go("#/").locator("#status")
+    expect(status).to_contain_text("reload the page")
     watched.page.unroute_all()
     watched.load()
-    expect(facts).to_contain_text("events live")
+    expect(status).to_have_text("live")
 
 
 def test_failures_are_grouped_by_reason_and_can_be_retried(tab: Watched, node: NodeProcess, hopeless: str) -> None:
@@ -181,14 +182,14 @@ def test_manual_alert_can_be_cleared(tab: Watched, node: NodeProcess) -> None:
 def test_page_reconnects_and_misses_no_event(watch: Callable[..., Watched], node: NodeProcess) -> None:
     with Wire(node) as wire:
         page = watch(wire.end, "#/events?type=WORK_QUEUED").page
-        expect(page.locator("#facts")).to_contain_text("events live")
+        expect(page.locator("#status")).to_have_text("live")
         first = node.submit(command=["true"])
         rows, lost = page.locator(".event-list li"), page.locator("[data-banner=lost]")
         expect(rows.filter(has_text=first)).to_have_count(1)
         wire.cut()
         missed = node.submit(command=["true"])
         expect(lost).to_be_visible()
-        expect(page.locator("#facts")).to_contain_text("events not connected")
+        expect(page.locator("#status")).to_contain_text("events not connected")
         wire.restore()
         expect(rows.filter(has_text=missed)).to_have_count(1)
         expect(lost).to_have_count(0)

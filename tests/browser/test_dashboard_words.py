@@ -61,10 +61,52 @@ def test_progress_of_jobs_and_arrays(says: Says) -> None:
         "40%": {"how_far": {"share": 0.4, "says": "40%", "seconds_left": None}},
         "312 of 900 done, 4 failed, 30 running, 2 h left": {"counts": counts, "count": 900, "seconds_left": 7200},
     }
-    told = says("jobs.js", "farOf", *words.values())
+    told = says("progress.js", "farOf", *words.values())
     assert [one["words"] for one in told] == [*words]
     assert [kind for kind, _ in told[-1]["parts"]] == ["completed", "running", "failed"]
-    assert says("jobs.js", "farOf", {"progress": {"loss": 1}}) == [None]
+    assert says("progress.js", "farOf", {"progress": {"loss": 1}}) == [None]
+
+
+def test_claimed_job_shows_the_step_of_its_preparation(says: Says) -> None:
+    steps = {
+        "building its environment uv.lock": "installing packages",
+        "waiting for another job on this node to prepare it (setup)": "running setup",
+        "pulling its image environment:1": "pulling image",
+        "downloading s3://data/environment.tar": "downloading inputs",
+        None: "starting",
+    }
+    jobs = [{"state": "claimed", "progress": {"preparing": words}} for words in steps]
+    assert says("progress.js", "activityOf", *jobs, {**jobs[0], "state": "running"}) == [*steps.values(), "running"]
+
+
+def test_latest_metric_is_not_a_counter_and_shows_divergence(says: Says) -> None:
+    metrics = [{"name": name} for name in ("constructor", "step", "loss")]
+    runs = [{"metrics": {"step": {"last": 9}, "loss": {"last": last}}} for last in (0.5, 0.25, None)]
+    told = says("latest.js", "latestOf", (runs[:1], metrics), (runs, metrics), (runs, metrics[:2]))
+    assert told == [{"name": "loss", "text": "0.5"}, {"name": "loss", "text": "0.25 to 0.5, NaN"}, None]
+
+
+def test_axis_ticks_are_round_and_distinct(tab: Watched) -> None:
+    script = """async (given) => {
+      const { axis, tickText } = await import("/dashboard/axis.js");
+      return given.map(([values, kind]) => axis(values, kind, 5).ticks.map(tickText).join(" "));
+    }"""
+    ticks = {
+        "0 10k 20k 30k": ([0, 30_000], "linear"),
+        "1 2 3": ([1, 3], "linear"),
+        "-0.2 0 0.2 0.4": ([-0.3, 0.5], "linear"),
+        "0.99991 0.99992 0.99993 0.99994": ([0.99991, 0.99994], "linear"),
+        "1e-5 1e-4 0.001 0.01": ([3e-6, 0.02], "log"),
+        "0.1 0.2 0.5 1 2": ([0.1, 3], "log"),
+        "0 1800 3600 5400": ([0, 6_000], "time"),
+        "": ([], "log"),
+    }
+    assert tab.page.evaluate(script, [list(one) for one in ticks.values()]) == [*ticks]
+
+
+def test_smoothing_keeps_a_constant_and_has_no_bias_at_the_start(says: Says) -> None:
+    constant, falling = says("axis.js", "smoothed", ([1e-4] * 50, 0.99), ([4, 1], 0.5))
+    assert (constant, falling) == ([1e-4] * 50, [4, 2])
 
 
 def test_command_is_shell_quoted(says: Says) -> None:

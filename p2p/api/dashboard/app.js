@@ -8,7 +8,7 @@ import * as compare from "./compare.js";
 import { showKeys } from "./dialog.js";
 import { attr, h, place, say } from "./dom.js";
 import * as events from "./events.js";
-import { facts, keepBanners } from "./freshness.js";
+import { keepBanners, status } from "./freshness.js";
 import * as files from "./files.js";
 import * as gpus from "./gpus.js";
 import * as job from "./job.js";
@@ -68,11 +68,11 @@ function lost() {
 }
 
 function keepHeader() {
-  const line = document.getElementById("facts");
+  const line = document.getElementById("status");
   const banners = keepBanners(document.getElementById("banners"));
   const account = keepAccount(document.getElementById("token"));
   return () => {
-    facts(line);
+    say(line, status()).classList.toggle("live", line.textContent === "live");
     banners();
     account();
     main.hidden = state.problems.peer?.status === 401; // a user who is signed out does not see old data
@@ -105,7 +105,7 @@ function keepKeys() {
   document.getElementById("keys").addEventListener("click", showKeys);
   document.getElementById("skip").addEventListener("click", (event) => (event.preventDefault(), main.focus()));
   document.addEventListener("keydown", (event) => {
-    const writing = event.target.closest?.("input, select, textarea, dialog");
+    const writing = event.target.closest?.("input:not([type=checkbox], [type=range]), select, textarea, dialog");
     if (event.key === "Escape" && writing && !event.target.closest("dialog")) event.target.blur();
     if (writing || event.ctrlKey || event.metaKey || event.altKey) return;
     const after = before;

@@ -4,6 +4,7 @@ import { meter } from "./charts.js";
 import { attr, changed, h, list, place, say } from "./dom.js";
 import { eventLists } from "./events.js";
 import { count, megabytes, percent, plural } from "./format.js";
+import { journalFacts } from "./freshness.js";
 import { summary } from "./glance.js";
 import { icon, pill } from "./icons.js";
 import { state } from "./store.js";
@@ -107,6 +108,7 @@ export function mount(root) {
   const filter = h("input", { type: "search", placeholder: "name, state, GPU, label…", "aria-label": "Filter the nodes", "data-search": true, autocomplete: "off", oninput: draw });
   const how = h("select", { "aria-label": "Group the nodes by", onchange: () => ((chosen = how.value), draw()) });
   const totals = h("p", { class: "dim totals", "aria-live": "off" });
+  const journal = h("p", { class: "facts", id: "facts" });
   const groups = h("div", { class: "groups" });
   const cut = h("p", { class: "note", hidden: true });
   const recent = eventLists(NEWEST_EVENTS, true);
@@ -118,7 +120,7 @@ export function mount(root) {
   place(root, [
     h("h1", { class: "unseen", tabindex: "-1" }, "Cluster"),
     glance.node,
-    h("section", { "aria-labelledby": "nodes-title", class: "card" }, h("div", { class: "row" }, h("h2", { id: "nodes-title" }, "Nodes"), totals, h("span", { class: "push" }), h("label", { class: "inline" }, "by ", how), filter), cut, groups),
+    h("section", { "aria-labelledby": "nodes-title", class: "card" }, h("div", { class: "row" }, h("h2", { id: "nodes-title" }, "Nodes"), totals, h("span", { class: "push" }), h("label", { class: "inline" }, "by ", how), filter), journal, cut, groups),
     recent.node,
   ]);
 
@@ -197,6 +199,7 @@ export function mount(root) {
 
   function update() {
     glance.update();
+    say(journal, journalFacts());
     if (!state.nodes || state.nodes !== drawn) draw(); // most updates are not about nodes, and redrawing a thousand is slow
     drawn = state.nodes;
     recent.update(state.events.filter((event) => !ROUTINE.has(event.type)));

@@ -1,6 +1,6 @@
 // The Compare page: a sortable table of runs, and one chart per metric for the listed runs. The URL holds all state, so it can be shared.
 
-import { curvePaths, plots, telling } from "./curves.js";
+import { curvePaths, hashQuery, plots, telling } from "./curves.js";
 import { changed, h, place, say } from "./dom.js";
 import { count } from "./format.js";
 import { KINDS } from "./plot.js";
@@ -14,7 +14,7 @@ const MOST_METRICS = 8;
 
 export function mount(root, { query }) {
   const ending = new AbortController();
-  const more = h("input", { name: "jobs", placeholder: "ids of jobs or arrays", "aria-label": "Jobs to add", autocomplete: "off", spellcheck: "false", "data-search": true });
+  const more = h("input", { name: "jobs", placeholder: "numbers or ids of jobs or arrays", "aria-label": "Jobs to add", autocomplete: "off", spellcheck: "false", "data-search": true });
   const order = h("select", { name: "sort", "aria-label": "Metric to sort by", onchange: () => go({ sort: order.value, desc: "", offset: "" }) });
   const over = h("select", { name: "over", "aria-label": "X axis", onchange: () => go({ over: over.value }) });
   const form = h("form", { class: "filters", onsubmit: (event) => (event.preventDefault(), add()) }, more, h("button", { type: "submit" }, "Add"), order, over);
@@ -44,12 +44,13 @@ export function mount(root, { query }) {
   function adopt(given) {
     const same = given.get("jobs") === ids.join();
     query = given;
+    drawn.adopt();
     ids = (query.get("jobs") ?? "").split(",").filter(Boolean);
     started = [];
     restUntil = 0;
     if (!same) {
       for (const part of [warnings, about, card, pager, missing, curves, order, over]) part.hidden = true;
-      say(told, ids.length ? "" : "Enter the ids of some jobs, or of an array.");
+      say(told, ids.length ? "" : "Select jobs in the job list, or enter their numbers.");
     }
     if (ids.length) results.reset();
   }
@@ -61,7 +62,7 @@ export function mount(root, { query }) {
   }
 
   function go(changes) {
-    location.hash = `#/compare?${new URLSearchParams(Object.entries({ ...Object.fromEntries(query), ...changes }).filter(([, value]) => value))}`;
+    location.hash = `#/compare?${new URLSearchParams(Object.entries({ ...Object.fromEntries(hashQuery()), ...changes }).filter(([, value]) => value))}`;
   }
 
   function add() {
@@ -70,9 +71,10 @@ export function mount(root, { query }) {
     if (given.length) go({ jobs: [...new Set([...ids, ...given])].join() });
   }
 
-  function removeButton({ id }) {
-    const rest = { jobs: ids.filter((one) => one !== id).join(), sort: "", desc: "", offset: "" };
-    return ids.includes(id) && h("button", { type: "button", "aria-label": `Remove ${names.get(id)}`, onclick: () => go(rest) }, "Remove");
+  function removeButton({ id, number }) {
+    const others = ids.filter((one) => one !== id && one !== String(number));
+    const rest = { jobs: others.join(), sort: "", desc: "", offset: "" };
+    return others.length < ids.length && h("button", { type: "button", "aria-label": `Remove ${names.get(id)}`, onclick: () => go(rest) }, "Remove");
   }
 
   function drawRuns({ as_of, ...answer }) {

@@ -1,6 +1,6 @@
 // Charts of jobs' metrics, for the job page and the Compare page.
 
-import { changed, h, list, say } from "./dom.js";
+import { changed, h, list, oncePerFrame, say } from "./dom.js";
 import { plot } from "./plot.js";
 import { answered } from "./source.js";
 
@@ -18,24 +18,59 @@ export function telling(charts) {
   return charts.filter((chart) => !below.has(chart.name) && chart.lines.some(({ points }) => new Set(points.map(([, y]) => y)).size > 1));
 }
 
-/** A set of charts. For `update(charts, label, number)`, see `plot`. */
+/** The query of the page's URL. */
+export function hashQuery() {
+  return new URLSearchParams(location.hash.split("?")[1]);
+}
+
+/** A set of charts, with controls for the log scale and smoothing that are kept in the URL. For `update(charts, label, number)`, see `plot`. */
 export function plots() {
-  const node = h("div", { class: "charts small" });
-  let label = null;
-  let number = null;
+  const all = h("div", { class: "charts small" });
+  const log = h("input", { type: "checkbox", onchange: () => (draw(), remember()) });
+  const smooth = h("input", { type: "range", min: 0, max: 0.99, step: 0.01, "aria-label": "Smoothing", oninput: oncePerFrame(draw), onchange: remember });
+  const weight = h("span");
+  const node = h("div", { class: "stack plots" }, h("div", { class: "row view" }, h("label", {}, log, "Log scale"), h("label", {}, "Smoothing", smooth), weight), all);
+  let [charts, label, number] = [[], null, null];
   const made = new WeakMap(); // each chart by its element
-  const show = list(node, (chart) => `${chart.name} ${chart.over}`, () => {
+  const show = list(all, (chart) => `${chart.name} ${chart.over}`, () => {
     const one = plot();
     made.set(one.node, one);
-    return { node: one.node, update: (chart) => changed(one.node, chart, chart.lines.map(({ jobs }) => [label(jobs[0]), number(jobs[0])])) && one.update(chart, (job) => label(job), (job) => number(job)) };
+    const update = (chart) => {
+      const view = { log: log.checked, weight: Number(smooth.value) };
+      if (changed(one.node, chart, view, chart.lines.map(({ jobs }) => [label(jobs[0]), number(jobs[0])]))) one.update(chart, (job) => label(job), (job) => number(job), view);
+    };
+    return { node: one.node, update };
   });
+
+  function draw() {
+    say(weight, Number(smooth.value) ? `${smooth.value}; the faint lines and the tables have the raw values` : "off");
+    show(charts);
+  }
+
+  function remember() {
+    const query = hashQuery();
+    for (const [name, value] of [["log", Number(log.checked)], ["smooth", Number(smooth.value)]]) {
+      if (value) query.set(name, value);
+      else query.delete(name);
+    }
+    history.replaceState(null, "", `${location.hash.split("?")[0]}${query.size ? `?${query}` : ""}`);
+  }
+
+  /** Sets the controls from the URL. */
+  function adopt() {
+    log.checked = hashQuery().get("log") === "1";
+    smooth.value = Number(hashQuery().get("smooth")) || 0;
+    draw();
+  }
+
+  adopt();
   return {
     node,
-    point: (job) => [...node.children].forEach((child) => made.get(child).point(job)),
-    update(charts, named, numbered) {
-      label = named;
-      number = numbered;
-      show(charts);
+    adopt,
+    point: (job) => [...all.children].forEach((child) => made.get(child).point(job)),
+    update(...given) {
+      [charts, label, number] = given;
+      draw();
     },
   };
 }

@@ -1,4 +1,5 @@
-// The status line under the header, and the banners that warn about stale data, a missing leader or an unreachable node.
+// The status in the header, the Cluster page's line about the journal, and the banners
+// that warn about stale data, a missing leader or an unreachable node.
 
 import { h, list, say } from "./dom.js";
 import { clock, count, duration, plural } from "./format.js";
@@ -7,25 +8,30 @@ import { age, now, state } from "./store.js";
 const OLD_SECONDS = 15;
 const CHANGE_MS = 20_000; // how long a leader change is announced
 
-export function facts(node) {
+/** The header's status: "live", or else what is wrong with the data. */
+export function status() {
   const { peer, queue, lost } = state;
   if (!peer) {
     const refused = state.problems.peer?.status === 401;
-    return say(node, lost ? "This node is not responding." : refused ? "You are not signed in." : "Loading…");
+    return lost ? "This node is not responding." : refused ? "You are not signed in." : "Loading…";
   }
+  const isStale = lost || (queue?.as_of ?? peer.as_of)?.consistency === "stale" || Math.max(age("peer"), queue ? age("queue") : 0) > OLD_SECONDS;
+  return [!peer.leader_id && "no leader", isStale && "stale", state.stream !== "live" && "events not connected"].filter(Boolean).join(" · ") || "live";
+}
+
+/** Which node serves the page, and how current its view of the journal is. */
+export function journalFacts() {
+  const { peer, queue } = state;
+  if (!peer) return "";
   const asOf = queue?.as_of ?? peer.as_of;
   const old = Math.max(age("peer"), age(queue ? "queue" : "peer"));
-  return say(
-    node,
-    [
-      `through ${peer.node_id} (${peer.role})`,
-      peer.leader_id ? `leader ${peer.leader_id}` : "no leader",
-      `term ${count(peer.term)}`,
-      `entry ${count(asOf?.index)}`,
-      `${asOf?.consistency ?? ""}, ${old < 3 ? "now" : old === Infinity ? "of unknown age" : `${duration(Math.floor(old))} old`}`,
-      state.stream === "live" ? "events live" : "events not connected",
-    ].join(" · "),
-  );
+  return [
+    `through ${peer.node_id} (${peer.role})`,
+    peer.leader_id ? `leader ${peer.leader_id}` : "no leader",
+    `term ${count(peer.term)}`,
+    `entry ${count(asOf?.index)}`,
+    `${asOf?.consistency ?? ""}, ${old < 3 ? "now" : old === Infinity ? "of unknown age" : `${duration(Math.floor(old))} old`}`,
+  ].join(" · ");
 }
 
 /** The current banners as [{id, kind, text, age, way, links}]. `text` is constant while its condition lasts. */

@@ -9,10 +9,11 @@ import { doing } from "./doing.js";
 import { changed, h, list, place, say, table } from "./dom.js";
 import { NONE, ago, bytes, clock, copyOf, duration, ending, exact, inWords, megabytes, plural, ranFor, shell } from "./format.js";
 import { icon, pill } from "./icons.js";
-import { attemptOf, farBar, farOf, jobsPart, nameOf, readiness } from "./jobs.js";
+import { jobsPart } from "./jobs.js";
 import { logView } from "./logs.js";
 import { outputs } from "./outputs.js";
 import { pipelineOf } from "./pipeline.js";
+import { activityOf, attemptOf, farBar, farOf, nameOf, readiness, waitsFor } from "./progress.js";
 import { choiceOf } from "./results.js";
 import { answered } from "./source.js";
 import { now, refresh, state } from "./store.js";
@@ -44,7 +45,7 @@ export function mount(root, { id }) {
   const outcome = h("section", { class: "card", "aria-label": "Progress and result", hidden: true });
   const array = h("section", { class: "card", "aria-label": "Array", hidden: true });
   let which = "";
-  const some = jobsPart("Members", () => `/jobs?${new URLSearchParams({ array: id, state: which, limit: 50 })}`, going.signal);
+  const some = jobsPart("Members", () => `/jobs?${new URLSearchParams({ array: id, state: which, limit: 50 })}`, going.signal, { runs: true });
   const logs = logView(id);
   const attempts = h("select", { "aria-label": "Attempt", onchange: chooseAttempt });
   const showAttempts = list(attempts, ([value]) => value, ([value, text]) => ({ node: h("option", { value }, text) }));
@@ -62,10 +63,11 @@ export function mount(root, { id }) {
   const pipeline = pipelineOf(id, going.signal);
   const doings = doing(id, going.signal);
   const connecting = connect(id, going.signal);
-  const head = [h("p", { class: "crumbs" }, h("a", { href: "#/jobs" }, "Jobs"), " / ", id), h("div", { class: "row" }, title, badge, h("span", { class: "push" }), actions), why, error, warnings, pipeline.node, array, connecting.node, doings.node];
+  const head = [h("p", { class: "crumbs" }, h("a", { href: "#/jobs" }, "Jobs"), " / ", id), h("div", { class: "row" }, title, badge, h("span", { class: "push" }), actions), why, error, warnings, pipeline.node, array];
   const both = h("div", { class: "two" }, facing, h("div", { class: "stack" }, telling, outcome));
+  const body = [curves.node, connecting.node, doings.node, both, gang, left.node];
   /** Arranges the cards. For a failed job the log comes first. */
-  const arrange = (failed) => place(root, failed ? [...head, logCard, both, curves.node, gang, left.node] : [...head, both, curves.node, gang, left.node, logCard]);
+  const arrange = (failed) => place(root, failed ? [...head, logCard, ...body] : [...head, ...body, logCard]);
   arrange(false);
   say(title, id);
   say(why, "Loading the job…");
@@ -109,10 +111,10 @@ export function mount(root, { id }) {
     known = job;
     say(title, nameOf(job) || job.id);
     document.title = `${nameOf(job) || job.id} · P2P orchestrator`;
-    if (changed(badge, job.state)) place(badge, [pill(job.state)]);
+    if (changed(badge, activityOf(job))) place(badge, [pill(job.state, activityOf(job))]);
     buttons(job);
     const stale = job.as_of?.consistency === "stale" ? `This is ${copyOf(job.as_of)}. ` : "";
-    const words = job.why_pending ? `Why it has not started: ${job.why_pending}` : OVER.has(job.state) && job.reason && (!job.error || job.stopped_early) ? `Reason: ${job.reason}` : "";
+    const words = job.why_pending ? `Why it has not started: ${job.why_pending}` : OVER.has(job.state) && job.reason && (!job.error || job.stopped_early) ? `Reason: ${job.reason}` : waitsFor(job) && `Now: ${waitsFor(job)}`;
     say(why, stale + words);
     why.hidden = !(stale + words);
     drawError(job);
@@ -200,7 +202,7 @@ export function mount(root, { id }) {
   }
 
   function drawOutcome(job) {
-    const parts = [["Progress", job.progress], ["Result", job.result], ["Checkpoint", job.checkpoint]].filter(([, value]) => value !== null && value !== undefined);
+    const parts = [["Progress", waitsFor(job) ? null : job.progress], ["Result", job.result], ["Checkpoint", job.checkpoint]].filter(([, value]) => value !== null && value !== undefined);
     outcome.hidden = !parts.length;
     const far = farOf(job);
     if (!changed(outcome, parts, far)) return;
@@ -242,10 +244,8 @@ export function mount(root, { id }) {
     showAttempts([["", "newest attempt"], ...Array.from({ length: Math.min(n, 50) }, (_, i) => [String(n - i), `attempt ${n - i}`])]);
     attempts.hidden = n < 2;
     if (!following || following < n) {
-      const first = !following;
       following = n;
-      if (first && job.state === "failed") logs.show("stderr", "stdout"); // stderr usually has the cause
-      else if (!attempts.value) logs.start(); // a new attempt has started, so show its log from the start
+      if (!attempts.value) logs.start(); // a new attempt has started, so show its log from the start
     }
   }
 
@@ -260,7 +260,7 @@ export function mount(root, { id }) {
     place(array, [
       h("h2", {}, `Array of ${plural(job.count ?? 0, "job")}`),
       howFar(farOf(job)),
-      h("p", { class: "badges" }, Object.entries(job.counts).filter(([, n]) => n).map(([name, n]) => h("a", { href: `#/jobs?${new URLSearchParams({ array: id, state: name })}` }, pill(name, `${n} ${name}`)))),
+      h("p", { class: "badges" }, Object.entries(job.counts).filter(([, n]) => n).map(([name, n]) => h("a", { href: `#/jobs?${new URLSearchParams({ array: id, state: name })}` }, pill(name, `${n} ${activityOf({ state: name })}`)))),
       h("p", {}, h("a", { href: `#/jobs?${new URLSearchParams({ array: id })}` }, "All members"), job.to_come ? ` (${plural(job.to_come, "member")} not created yet)` : "", " · ", h("a", { href: `#/compare?jobs=${encodeURIComponent(id)}` }, "Compare results and curves")),
       some.node,
     ]);
@@ -295,6 +295,7 @@ function factsOf(job) {
   const gpus = (job.gpus ?? []).map((gpu) => (typeof gpu === "string" ? gpu : `${gpu.uuid ?? ""}${gpu.memory_mb ? ` (${megabytes(gpu.memory_mb)})` : ""}`));
   const rows = [
     ["Command", h("code", { class: "command", tabindex: "0", role: "region", "aria-label": "Command" }, shell(job.command))],
+    ["Number", String(job.number ?? "")],
     ["Kind, group", `${job.kind}, ${job.group}`],
     ["Priority", String(job.priority ?? NONE)],
     ...(job.counts

@@ -1,11 +1,12 @@
 // The job list: running, waiting and finished jobs, with each array as one row. Filtering by node, array or text lists individual members instead.
 // The filters are in the URL, and paging uses the server's cursor. My jobs is the same list, limited to the signed-in user.
 
-import { changed, h, list, place, say, svg, table } from "./dom.js";
-import { NONE, ago, copyOf, count, duration, exact, inBrief, middle, plural, ranFor, shell } from "./format.js";
-import { pill } from "./icons.js";
+import { changed, h, place, say } from "./dom.js";
+import { copyOf, count } from "./format.js";
+import { jobTable } from "./jobtable.js";
+import { activityOf } from "./progress.js";
 import { answered, source } from "./source.js";
-import { isDue, now, state } from "./store.js";
+import { isDue, state } from "./store.js";
 
 const PAGE = 50;
 const EVERY_MS = 3_000;
@@ -16,117 +17,12 @@ const SINGLE = ["q", "worker", "array"]; // filters that list individual jobs
 const ORDER = ["running", "claimed", "pending", "waiting", "failed", "cancelled", "completed"];
 const PARTS = { running: "In progress", claimed: "In progress", pending: "Waiting", waiting: "Waiting" };
 
-export const JOB_COLUMNS = [
-  ["Job", null],
-  ["State", null],
-  ["User", "extra user"],
-  ["Kind", "extra less"],
-  ["Group", "extra less"],
-  ["Worker", "extra"],
-  ["Attempt", "n extra less"],
-  ["Run time", "n extra"],
-  ["When", "n"],
-  ["Details", "what"],
-];
-
-/** The progress of a job or array as {parts: [[kind, share]], words}, or null if unknown. */
-export function farOf(job) {
-  const left = (far) => (far.seconds_left ? `${duration(far.seconds_left < 60 ? far.seconds_left : 60 * Math.round(far.seconds_left / 60))} left` : null);
-  if (!job.counts) return job.how_far ? { parts: [["running", job.how_far.share]], words: [job.how_far.says, left(job.how_far)].filter(Boolean).join(", ") } : null;
-  const { completed, failed, running, claimed, cancelled } = job.counts;
-  const all = Object.entries({ completed, running: running + claimed, cancelled, failed }).filter(([, n]) => n);
-  const words = all.filter(([name]) => name !== "completed").map(([name, n]) => `${count(n)} ${name}`);
-  const early = job.stopped_early_count ? ` (${count(job.stopped_early_count)} stopped early)` : "";
-  return { parts: all.map(([name, n]) => [name, n / job.count]), words: [`${count(completed)} of ${count(job.count)} done${early}`, ...words.reverse(), left(job)].filter(Boolean).join(", ") };
-}
-
-/** A progress bar. Its parts also differ in height, and the text beside it has the numbers. */
-export function farBar() {
-  const node = svg("svg", { class: "far", viewBox: "0 0 100 10", preserveAspectRatio: "none", "aria-hidden": "true" });
-  const tops = { completed: 0, running: 4, cancelled: 7, failed: 0 };
-  return {
-    node,
-    update(parts) {
-      if (!changed(node, parts)) return;
-      let x = 0;
-      place(node, parts.map(([kind, part]) => {
-        const width = Math.max(part * 100, 2); // keep a tiny share visible
-        x = Math.min(x + width, 100);
-        return svg("rect", { class: kind, x: x - width, y: tops[kind], width, height: 10 - tops[kind] });
-      }));
-    },
-  };
-}
-
-/** A job's display name. An array's name shows its index range, and members with equal names get their index appended. */
-export function nameOf({ name, counts, array }) {
-  if (counts) return name?.replaceAll("{array_index}", array);
-  return name && array && !name.includes(array.index) ? `${name} · ${array.index}` : name;
-}
-
-/** The row of a job or array, for `list`. */
-export function jobRow({ part }) {
-  if (part) return { node: h("tr", { class: "part" }, h("th", { colspan: JOB_COLUMNS.length, scope: "rowgroup" }, part)) };
-  const link = h("a");
-  const name = h("span", { class: "dim id" });
-  const at = h("td");
-  const user = h("a");
-  const kind = h("td", { class: "extra less" });
-  const group = h("td", { class: "extra less" });
-  const worker = h("a");
-  const attempt = h("td", { class: "n extra less" });
-  const took = h("td", { class: "n extra" });
-  const when = h("td", { class: "n" });
-  const bar = farBar();
-  const text = h("span");
-  const what = h("td", { class: "what" }, bar.node, text);
-  const node = h("tr", {}, h("th", { scope: "row" }, link, name), at, h("td", { class: "extra user" }, user), kind, group, h("td", { class: "extra" }, worker), attempt, took, when, what);
-  return {
-    node,
-    update(job) {
-      link.setAttribute("href", job.others ? `#/jobs?${new URLSearchParams({ array: job.id, worker: job.worker, state: job.state })}` : `#/jobs/${encodeURIComponent(job.id)}`);
-      const called = job.others ? `${job.name || job.array.index} and ${plural(job.others, "other")}` : nameOf(job);
-      say(link, called ? middle(called, 160) : job.id);
-      link.title = called?.length > 40 ? called : "";
-      say(name, called ? job.id : "");
-      if (changed(at, job.state)) place(at, [pill(job.state)]);
-      say(user, job.user).setAttribute("href", `#/jobs?${new URLSearchParams({ user: job.user })}`);
-      user.hidden = !job.user;
-      say(kind, job.kind);
-      say(group, job.group);
-      if (job.worker) worker.setAttribute("href", `#/nodes/${encodeURIComponent(job.worker)}`);
-      else worker.removeAttribute("href");
-      say(worker, job.worker ?? NONE);
-      say(attempt, job.counts || job.others ? `array of ${count(job.count ?? job.array.size)}` : attemptOf(job));
-      say(took, duration(ranFor(job, now())));
-      const since = job.finished_at ?? job.started_at ?? job.created_at;
-      say(when, ago(since, now()));
-      when.title = exact(since);
-      const far = farOf(job);
-      bar.node.classList.toggle("gone", !far);
-      if (far) bar.update(far.parts);
-      const error = job.error && job.state !== "completed" ? inBrief(job.error) : "";
-      const words = [job.state === "running" && readiness(job), far?.words, job.why_pending, job.why_pending && error ? `before: ${error}` : error].filter(Boolean).join("; ") || ((job.state === "cancelled" || job.stopped_early) && job.reason) || shell(job.command);
-      say(text, words.length > 160 ? `${words.slice(0, 160)}…` : words);
-    },
-  };
-}
-
-export function attemptOf(job) {
-  return job.service ? String(job.attempt) : `${job.attempt ?? 0} of ${job.max_attempts ?? NONE}`;
-}
-
-/** Empty unless the job is a service and the record came from the leader. */
-export function readiness({ ready, ready_port: port, why_not_ready: why }) {
-  return ready === undefined ? "" : ready ? `ready on port ${port}` : `not ready: ${why}`;
-}
-
 export function mount(root, { page: path, query }) {
   const isMine = path === "mine";
   const here = `#/${path}`;
   const ending = new AbortController();
   const search = h("input", { type: "search", name: "q", placeholder: "Search id, name, command, error…", "aria-label": "Search the jobs", "data-search": true, autocomplete: "off", spellcheck: "false" });
-  const at = h("select", { name: "state", "aria-label": "State" }, [["", "any state"], ...STATES.map((one) => [one, one])].map(([value, text]) => h("option", { value }, text)));
+  const at = h("select", { name: "state", "aria-label": "State" }, [["", "any state"], ...STATES.map((one) => [one, activityOf({ state: one })])].map(([value, text]) => h("option", { value }, text)));
   const kinds = h("datalist", { id: "kinds" });
   const groups = h("datalist", { id: "groups" });
   const workers = h("datalist", { id: "workers" });
@@ -142,8 +38,7 @@ export function mount(root, { page: path, query }) {
   const told = h("p", { class: "dim", "aria-live": "polite" });
   const sums = h("p", { class: "ways" });
   const trouble = h("p", { class: "banner warn", hidden: true });
-  const rows = table("Jobs, newest first", JOB_COLUMNS, { wide: true });
-  const show = list(rows.body, (job) => job.id, jobRow);
+  const { node: rows, show } = jobTable("Jobs, newest first", { runs: true, signal: ending.signal });
   const first = h("a", {}, "Newest");
   const older = h("a", { class: "push" }, "Older jobs");
   const form = h(
@@ -164,7 +59,7 @@ export function mount(root, { page: path, query }) {
   );
   at.addEventListener("change", go);
   const pages = h("nav", { class: "row", "aria-label": "Pages of jobs" }, first, older);
-  place(root, [h("div", { class: "row" }, h("h1", { tabindex: "-1" }, isMine ? "My jobs" : "Jobs"), isMine ? null : sums, told), form, trouble, h("section", { class: "card flush", "aria-label": "Jobs" }, rows.node), pages]);
+  place(root, [h("div", { class: "row" }, h("h1", { tabindex: "-1" }, isMine ? "My jobs" : "Jobs"), isMine ? null : sums, told), form, trouble, h("section", { class: "card flush", "aria-label": "Jobs" }, rows), pages]);
 
   let wanted = query;
   let due = 0;
@@ -246,7 +141,7 @@ export function mount(root, { page: path, query }) {
     show(["state", ...SINGLE].some((name) => wanted.get(name)) ? page.jobs : inParts(page.jobs));
     const queue = state.queue;
     const by = ORDER.map((name) => [name, queue?.by_state?.[name]]).filter(([, n]) => n);
-    if (changed(sums, by)) place(sums, by.map(([name, n]) => h("a", { href: `#/jobs?state=${name}` }, `${count(n)} ${name}`)));
+    if (changed(sums, by)) place(sums, by.map(([name, n]) => h("a", { href: `#/jobs?state=${name}` }, `${count(n)} ${activityOf({ state: name })}`)));
     say(told, page.jobs.length ? "" : page.cursor ? "no matches on this page; older jobs may match" : "No jobs found.");
     const plain = new URLSearchParams([...wanted].filter(([name]) => name !== "cursor"));
     first.hidden = !wanted.get("cursor");
@@ -278,12 +173,11 @@ export function folded(jobs) {
   return [...by].map(([id, [first, ...others]]) => (others.length ? { ...first, id, others: others.length } : first));
 }
 
-/** A job list embedded in another page. `path()` returns its API path, and an empty path hides it. */
-export function jobsPart(title, path, signal, chosen = (jobs) => jobs) {
-  const rows = table(title, JOB_COLUMNS, { wide: true });
-  const show = list(rows.body, (job) => job.id, jobRow);
+/** A job list embedded in another page. `path()` returns its API path, and an empty path hides it. For `runs`, see `jobTable`. */
+export function jobsPart(title, path, signal, { chosen = (jobs) => jobs, runs = false }) {
+  const { node: rows, show } = jobTable(title, { runs, signal });
   const trouble = h("p", { class: "banner warn", role: "status", hidden: true });
-  const node = h("div", { hidden: true }, trouble, rows.node);
+  const node = h("div", { hidden: true }, trouble, rows);
   const draw = ({ jobs }) => {
     const some = chosen(jobs);
     show(some);

@@ -1,4 +1,4 @@
-// A live view of the newest 256 kB of a job's log. It resumes by byte offset after a disconnect.
+// A live view of the newest 256 kB of a job's stdout and stderr. It resumes by byte offset after a disconnect.
 
 import { open } from "./api.js";
 import { h, say } from "./dom.js";
@@ -13,19 +13,47 @@ export function plain(text) {
   return bare.includes("\r") ? bare.split("\n").map((line) => line.slice(line.lastIndexOf("\r", line.length - 2) + 1)).join("\n") : bare;
 }
 
+/** Both streams, one above the other. They are stored separately, so the order of their lines is unknown. */
 export function logView(job) {
-  const box = h("pre", { class: "log", tabindex: "0", "aria-label": "Log", role: "region" });
-  const unended = document.createTextNode(""); // the last line, which may still be overwritten
-  const told = h("span", { class: "dim" });
-  const streams = ["stdout", "stderr"].map((name) => h("button", { type: "button", "aria-pressed": String(name === "stdout"), onclick: () => ((preferred = null), choose(name)) }, name));
-  const follow = h("button", { type: "button", "aria-pressed": "true", onclick: () => stick(!sticking) }, "Follow");
-  const node = h("div", { class: "logs" }, h("div", { class: "row" }, h("span", { class: "group-of", role: "group", "aria-label": "Stream" }, streams), follow, told), box);
-  let stream = "stdout";
   let attempt = null; // null: the newest
   let rank = 0; // of the selected gang member
+  const panes = ["stdout", "stderr"].map((stream) => pane(stream, (more) => path({ stream, ...more })));
+  const start = () => panes.forEach((one) => one.start());
+
+  function path(query) {
+    const asked = new URLSearchParams(query);
+    if (attempt !== null) asked.set("attempt", attempt);
+    if (rank > 0) asked.set("rank", rank);
+    return `/jobs/${encodeURIComponent(job)}/logs?${asked}`;
+  }
+
+  function ofAttempt(n, member = 0) {
+    if (attempt === n && rank === member) return;
+    [attempt, rank] = [n, member];
+    start();
+  }
+
+  return { node: h("div", { class: "logs" }, panes.map((one) => one.node)), start, stop: () => panes.forEach((one) => one.stop()), ofAttempt, ofMember: (n) => ofAttempt(attempt, n) };
+}
+
+/** Waits until the tab is visible, and returns a signal that is aborted when it is hidden again. A browser allows six connections per host, so the
+ * logs of a few hidden tabs would block the dashboard. */
+async function whileVisible(signal) {
+  const onChange = (act) => document.addEventListener("visibilitychange", act, { once: true, signal });
+  while (document.hidden) await new Promise(onChange);
+  const hiding = new AbortController();
+  onChange(() => hiding.abort());
+  return AbortSignal.any([signal, hiding.signal]);
+}
+
+/** One stream. While it is empty, only its heading is shown. */
+function pane(stream, path) {
+  const box = h("pre", { class: "log", tabindex: "0", "aria-label": stream, role: "region", hidden: true });
+  const unended = document.createTextNode(""); // the last line, which may still be overwritten
+  const told = h("span", { class: "dim" });
+  const follow = h("button", { type: "button", class: "push", "aria-pressed": "true", "aria-label": `Follow ${stream}`, hidden: true, onclick: () => stick(!sticking) }, "Follow");
+  const node = h("div", { class: "stream" }, h("div", { class: "row" }, h("h3", {}, stream), told, follow), box);
   let ending = null;
-  let preferred = null; // [stream, fallback if it is empty], until the user chooses
-  let instead = null;
   let sticking = true;
   let kept = 0;
   let dropped = false;
@@ -39,16 +67,6 @@ export function logView(job) {
     sticking = on;
     follow.setAttribute("aria-pressed", String(on));
     if (on && move) box.scrollTop = box.scrollHeight;
-  }
-
-  function choose(name) {
-    mark(name);
-    begin();
-  }
-
-  function mark(name) {
-    stream = name;
-    streams.forEach((button) => button.setAttribute("aria-pressed", String(button.textContent === name)));
   }
 
   function add(text) {
@@ -68,27 +86,15 @@ export function logView(job) {
   }
 
   function start() {
-    if (preferred) mark(preferred[0]);
-    instead = preferred?.[1] ?? null;
-    begin();
-  }
-
-  function begin() {
     ending?.abort();
     ending = new AbortController();
     unended.data = "";
     box.replaceChildren(unended);
+    box.hidden = follow.hidden = true;
     kept = 0;
     dropped = false;
     stick(true);
     run(ending.signal);
-  }
-
-  function path(more) {
-    const asked = new URLSearchParams({ stream, ...more });
-    if (attempt !== null) asked.set("attempt", attempt);
-    if (rank > 0) asked.set("rank", rank);
-    return `/jobs/${encodeURIComponent(job)}/logs?${asked}`;
   }
 
   async function run(signal) {
@@ -98,23 +104,21 @@ export function logView(job) {
     let midway = false; // the first line is incomplete
     let decoder = new TextDecoder();
     while (!signal.aborted) {
+      const visible = await whileVisible(signal);
       try {
         if (at === null) {
           const { headers } = await open(path({ limit: 0 }), { signal });
           const [size, start] = ["Size", "Start"].map((name) => Number(headers.get(`X-P2P-Log-${name}`) ?? 0));
-          const next = size === 0 ? instead : null;
-          instead = null;
-          if (next) return choose(next);
           at = Math.max(start, size - MOST_CHARS);
           dropped = midway = at > 0;
         }
-        const response = await open(path({ offset: at, follow: 1 }), { signal });
+        const response = await open(path({ offset: at, follow: 1 }), { signal: visible });
         const begin = Number(response.headers.get("X-P2P-Log-Offset") ?? at);
         if (begin > at) take(`\n[${count(begin - at)} bytes are not kept any more]\n`);
         at = begin;
         const copiedAt = response.headers.get("X-P2P-Log-Copied-At");
         const copy = copiedAt && `a copy from ${new Date(copiedAt * 1000).toLocaleString()}; later output is missing`;
-        say(told, copy ?? "live");
+        say(told, copy ?? (at ? "live" : "nothing yet"));
         const reader = response.body.getReader();
         for (;;) {
           const { value, done } = await reader.read();
@@ -127,10 +131,10 @@ export function logView(job) {
         take(decoder.decode());
         unended.data = "";
         add(plain(rest));
-        say(told, at ? `${count(at)} bytes, ${copy ?? "complete"}${dropped ? `; the newest are shown` : ""}` : (copy ?? "the log is empty"));
+        say(told, at ? `${count(at)} bytes, ${copy ?? "complete"}${dropped ? `; the newest are shown` : ""}` : (copy ?? "empty"));
         return undefined;
       } catch (problem) {
-        if (signal.aborted) return undefined;
+        if (visible.aborted) continue;
         if (problem.status === 416) {
           at = null; // the job has truncated the file
           decoder = new TextDecoder();
@@ -146,6 +150,7 @@ export function logView(job) {
 
     /** Appends complete lines, and shows the incomplete last line provisionally. */
     function take(text) {
+      if (text) box.hidden = follow.hidden = false;
       rest += text;
       if (midway && rest.includes("\n")) {
         rest = rest.slice(rest.indexOf("\n") + 1);
@@ -163,25 +168,5 @@ export function logView(job) {
     }
   }
 
-  return {
-    node,
-    start,
-    stop: () => ending?.abort(),
-    /** Shows this stream unless one is already shown, or `otherwise` if it is empty. */
-    show(name, otherwise = null) {
-      if (ending !== null) return;
-      preferred = [name, otherwise];
-      start();
-    },
-    ofAttempt(n, member = 0) {
-      if (attempt === n && rank === member) return;
-      [attempt, rank] = [n, member];
-      start();
-    },
-    ofMember(n) {
-      if (rank === n) return;
-      rank = n;
-      start();
-    },
-  };
+  return { node, start, stop: () => ending?.abort() };
 }

@@ -5,11 +5,12 @@ import { get, post } from "./api.js";
 import { chart, lately, meter } from "./charts.js";
 import { gpuWords, healthOf } from "./cluster.js";
 import { ask, attempt } from "./dialog.js";
-import { changed, h, list, place, say, table } from "./dom.js";
+import { changed, h, list, place, say } from "./dom.js";
 import { NONE, bytes, clock, count, duration, megabytes, percent, plural } from "./format.js";
 import { alertRow } from "./alerts.js";
 import { icon, pill } from "./icons.js";
-import { JOB_COLUMNS, folded, jobRow } from "./jobs.js";
+import { folded } from "./jobs.js";
+import { jobTable } from "./jobtable.js";
 import { refresh, state } from "./store.js";
 
 const HISTORY_MS = 10_000;
@@ -44,8 +45,7 @@ export function mount(root, { id }) {
   const showCards = list(cards, (gpu) => gpu.uuid, gpuCard);
   const span = h("h2", { id: "past-title" }, "The last hour");
   const silent = h("p", { class: "dim" });
-  const jobs = table(`Jobs on ${id}`, JOB_COLUMNS, { wide: true });
-  const showJobs = list(jobs.body, (job) => job.id, jobRow);
+  const jobs = jobTable(`Jobs on ${id}`);
   const none = h("p", { class: "dim" });
   let past = null;
   let kept = null;
@@ -180,7 +180,7 @@ export function mount(root, { id }) {
       if (!ending.signal.aborted) say(none, `The jobs are not available now: ${problem.message}`);
       return;
     }
-    showJobs(folded(found));
+    jobs.show(folded(found));
     say(none, found.length ? "" : "No jobs are running here.");
     jobs.node.hidden = !found.length;
     none.hidden = found.length > 0;

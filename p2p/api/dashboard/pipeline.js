@@ -4,7 +4,7 @@
 import { attr, changed, h, list, place, say, svg } from "./dom.js";
 import { plural } from "./format.js";
 import { pill } from "./icons.js";
-import { farOf, nameOf } from "./jobs.js";
+import { farOf, nameOf } from "./progress.js";
 import { layOut } from "./layers.js";
 import { source } from "./source.js";
 

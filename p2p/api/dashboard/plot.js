@@ -1,10 +1,13 @@
 // A chart of one metric of one or more jobs, over steps or time. Lines differ by colour and dash, and hovering identifies them.
 
+import { axis, smoothed, tickText } from "./axis.js";
 import { attr, h, place, say, svg } from "./dom.js";
-import { NONE, duration } from "./format.js";
+import { NONE, count, duration } from "./format.js";
 
 const W = 600;
 const H = 150;
+const UNTIMED = -1e9; // a report without a time is dated 1970, and times are relative to the job's start
+const MARGIN = 0.03; // above and below the lines, as a fraction of the plot
 export const KINDS = 8; // number of line styles in app.css; further lines are grey
 const NEAR = 0.15; // maximum distance from the pointer to a line, as a fraction of the plot
 const WORDS = { time: "time", index: "the list index", job: "the jobs in order" };
@@ -20,15 +23,13 @@ export function lineKind(n) {
   return n < KINDS ? `line l${n}` : "line rest";
 }
 
-/** Creates a chart. In `update({name, over, lines}, label, number)`, the data comes from /curves, `label(job)` names a job, and `number(job)` selects
- * its line style. */
+/** Creates a chart. In `update({name, over, lines}, label, number, {log, weight})`, the data comes from /curves, `label(job)` names a job,
+ * `number(job)` selects its line style, and `weight` is that of `smoothed`. */
 export function plot() {
   const title = h("span", { class: "title" });
   const over = h("span", { class: "dim" });
-  const top = h("span", { class: "tick" });
-  const bottom = h("span", { class: "tick low" });
-  const left = h("span", { class: "tick" });
-  const right = h("span", { class: "tick" });
+  const scales = svg("svg", { class: "scales", "aria-hidden": "true", focusable: "false" });
+  const omitted = h("p", { class: "omitted" });
   const reading = h("span", { class: "reading" });
   const marks = svg("g");
   const at = svg("path", { class: "spot", "vector-effect": "non-scaling-stroke" });
@@ -36,7 +37,8 @@ export function plot() {
   const body = h("tbody");
   const table = h("table", {}, h("thead", {}, h("tr", {}, ["job", "first", "last", "min", "max"].map((text, i) => h("th", { scope: "col", class: i ? "n" : null }, text)))), body);
   const details = h("details", { class: "as-table" }, h("summary", {}, "As a table"), h("div", { class: "scroll short", tabindex: "0", role: "region" }, table));
-  const node = h("figure", { class: "chart curve" }, h("figcaption", {}, title, over), h("div", { class: "frame" }, top, area, bottom), h("div", { class: "axis" }, left, reading, right), details);
+  const frame = h("div", { class: "frame" }, scales, area);
+  const node = h("figure", { class: "chart curve" }, h("figcaption", {}, title, over), frame, omitted, h("div", { class: "axis" }, reading), details);
   let drawn = [];
   let label = (job) => job;
   let across = figure;
@@ -52,19 +54,20 @@ export function plot() {
     let near = null;
     let least = NEAR;
     for (const line of drawn) {
-      for (const point of line.points) {
+      for (const point of line.spots) {
         const far = Math.hypot(point.across - x, (point.down - y) / 2);
         if (far < least) [near, least] = [{ ...point, line }, far];
       }
     }
     attr(at, "d", near ? `M${near.across * W} ${near.down * H}h0` : null);
     stress(near?.line);
-    if (near) say(reading, `${label(near.job)}: ${figure(near.y)} at ${across(near.x)}`);
-    else say(reading, drawn.length === 1 ? figure(drawn[0].points.at(-1).y) : "");
+    if (near) say(reading, `${label(near.job) ? `${label(near.job)}: ` : ""}${figure(near.y)} at ${across(near.x)}${near.mean === undefined ? "" : ` (smoothed ${figure(near.mean)})`}`);
+    else say(reading, drawn.length === 1 ? `last ${figure(drawn[0].line.points.at(-1)[1])}` : "");
   }
 
   function stress(chosen) {
     for (const one of drawn) {
+      one.raw?.classList.toggle("faint", Boolean(chosen) && one !== chosen);
       one.mark.classList.toggle("faint", Boolean(chosen) && one !== chosen);
       one.mark.classList.toggle("chosen", one === chosen && drawn.length > 1);
     }
@@ -74,25 +77,37 @@ export function plot() {
     node,
     /** Highlights the line of a job, or none. */
     point: (job) => stress(drawn.find(({ line }) => line.jobs.includes(job))),
-    update(chart, named, number) {
+    update(chart, named, number, { log, weight }) {
       label = named;
       across = chart.over === "time" ? duration : figure;
-      const [low, high] = range(chart.lines, 1);
-      const [from, to] = range(chart.lines, 0);
-      const spot = (x, y) => ({ across: (x - from) / (to - from), down: 0.03 + 0.94 * ((high - y) / (high - low)) });
+      const isTimed = (x) => chart.over !== "time" || x > UNTIMED;
+      const all = chart.lines.flatMap((line) => line.points);
+      const timed = all.filter(([x]) => isTimed(x));
+      const fits = (y) => !log || y > 0;
+      const values = timed.map(([, y]) => y).filter(fits);
+      const xs = axis(timed.map(([x]) => x), ...(chart.over === "time" ? ["time", 4] : ["linear", 6]));
+      const ys = axis(values, log ? "log" : "linear", 7);
+      const down = (y) => 1 - MARGIN - (1 - 2 * MARGIN) * ys.at(y);
       drawn = chart.lines.map((line) => {
-        const points = line.points.map(([x, y], i) => ({ x, y, job: line.jobs[i] ?? line.jobs[0], ...spot(x, y) }));
-        const path = points.map((one, i) => `${i ? "L" : "M"}${Math.round(one.across * W * 10) / 10} ${Math.round(one.down * H * 10) / 10}`).join("");
-        const kind = line.jobs.length > 1 ? lineKind(0) : lineKind(number(line.jobs[0]));
-        return { line, points, mark: svg("path", { class: kind, d: points.length > 1 ? path : `${path}h0`, "vector-effect": "non-scaling-stroke" }) };
+        const isRun = line.jobs.length === 1; // the other lines join several runs, whose average would mean nothing
+        const means = weight && isRun ? smoothed(line.points.map(([, y]) => y), weight) : null;
+        const spotsAt = (height) => line.points.map(([x, y], i) => (isTimed(x) && fits(y) && fits(height(y, i)) ? { x, y, mean: means?.[i], job: line.jobs[i] ?? line.jobs[0], across: xs.at(x), down: down(height(y, i)) } : null));
+        const [raw, even] = [spotsAt((y) => y), means && spotsAt((_, i) => means[i])];
+        const mark = (spots, more = "") => svg("path", { class: `${lineKind(isRun ? number(line.jobs[0]) : 0)}${more}`, d: pathOf(spots), "vector-effect": "non-scaling-stroke" });
+        return { line, spots: [...raw, ...(even ?? [])].filter(Boolean), mark: mark(even ?? raw), raw: even && mark(raw, " raw") };
       });
-      place(marks, drawn.map(({ mark }) => mark).reverse()); // the first line is on top
+      place(marks, [...drawn.map(({ mark }) => mark), ...drawn.map(({ raw }) => raw)].reverse()); // the first line is on top
+      const share = (part) => `${(100 * part).toFixed(2)}%`;
+      const xText = (x) => (chart.over === "time" && x >= 1 ? duration(x) : tickText(x));
+      place(scales, [
+        ...ys.ticks.map((y) => [share(down(y)), tickText(y)]).flatMap(([y, text]) => [svg("line", { class: "grid", x2: "100%", y1: y, y2: y }), svg("text", { class: "y", x: -6, y }, text)]),
+        ...xs.ticks.map((x) => [share(xs.at(x)), xText(x)]).flatMap(([x, text]) => [svg("line", { class: "grid", y2: "100%", x1: x, x2: x }), svg("text", { class: "x", x, y: "100%", dy: 15 }, text)]),
+      ]);
+      frame.style.setProperty("--digits", Math.max(4, ...ys.ticks.map((y) => tickText(y).length)));
       say(title, chart.name);
-      say(over, `over ${WORDS[chart.over] ?? chart.over}`);
-      say(top, figure(high));
-      say(bottom, figure(low));
-      say(left, across(from));
-      say(right, across(to));
+      say(over, `${log ? "on a log scale, " : ""}over ${WORDS[chart.over] ?? chart.over}`);
+      const reasons = [timed.length < all.length && "reported without a time", values.length < timed.length && "not positive"].filter(Boolean);
+      say(omitted, reasons.length ? `${count(all.length - values.length)} of ${count(all.length)} points left out: ${reasons.join(", or ")}` : "");
       attr(details.lastChild, "aria-label", `${chart.name}, as a table`);
       place(body, rows(chart.lines).map(([job, ...values]) => h("tr", {}, h("th", { scope: "row" }, label(job)), values.map((value) => h("td", { class: "n" }, figure(value))))));
       read();
@@ -109,17 +124,8 @@ function rows(lines) {
   });
 }
 
-/** The range of x or y, widened if it is empty. */
-function range(lines, axis) {
-  let low = Infinity;
-  let high = -Infinity;
-  for (const { points } of lines) {
-    for (const point of points) {
-      low = Math.min(low, point[axis]);
-      high = Math.max(high, point[axis]);
-    }
-  }
-  if (high - low > Math.abs(high) * 1e-12) return [low, high];
-  const room = Math.abs(low) * 0.1 || 1;
-  return [low - room, high + room];
+/** The path through these points, with a gap for each null. A path of one point ends in "h0", which app.css draws as a large dot. */
+function pathOf(spots) {
+  const path = spots.map((one, i) => (!one ? "" : `${spots[i - 1] ? "L" : "M"}${Math.round(one.across * W * 10) / 10} ${Math.round(one.down * H * 10) / 10}${spots[i - 1] || spots[i + 1] ? "" : "h.1"}`)).join("");
+  return spots.filter(Boolean).length === 1 ? `${path}h0` : path;
 }

@@ -154,7 +154,7 @@ export function mount(root) {
   const options = list(chosen, ([value]) => value, ([value, text]) => ({ node: h("option", { value }, text) }));
 
   const stalled = stalledPart(signal);
-  const now = jobsPart("Running and waiting jobs", () => "/job_list?limit=12", signal, (jobs) => jobs.filter((job) => !job.finished_at));
+  const now = jobsPart("Running and waiting jobs", () => "/job_list?limit=12", signal, { chosen: (jobs) => jobs.filter((job) => !job.finished_at) });
 
   place(root, [
     h("div", { class: "row" }, h("h1", { tabindex: "-1" }, "Queue"), facts, h("span", { class: "push" }), actions),

@@ -4,6 +4,7 @@ import { h, svg } from "./dom.js";
 import { NONE, count, duration, middle, plural } from "./format.js";
 import { pill } from "./icons.js";
 import { figure, lineKind } from "./plot.js";
+import { activityOf } from "./progress.js";
 
 const WORDS = { min: "lowest", max: "highest", last: "last" };
 const WIDEST = 40;
@@ -11,7 +12,7 @@ const WIDEST = 40;
 /** The label of each run by its id: the parameters in which the runs differ, or else its name. */
 export function labels({ runs, common_params }) {
   const named = runs.map(({ params, name }) => assignments(params, common_params) || name);
-  return new Map(runs.map(({ id }, i) => [id, !named[i] ? id : named.indexOf(named[i]) === named.lastIndexOf(named[i]) ? named[i] : `${named[i]} · ${id.split(".")[1] ?? id.slice(-6)}`]));
+  return new Map(runs.map(({ id, number }, i) => [id, !named[i] ? `job ${number}` : named.indexOf(named[i]) === named.lastIndexOf(named[i]) ? named[i] : `${named[i]} · ${id.split(".")[1] ?? number}`]));
 }
 
 function assignments(params, except = {}) {
@@ -32,7 +33,7 @@ export function summary({ best, best_note, passed_over, sort, counts, common_par
   const common = assignments(common_params);
   const goal = sort?.value === "last" ? `${sort.descending ? "highest" : "lowest"} last` : WORDS[sort?.value];
   return [
-    best && h("p", {}, `The ${goal} ${sort.name} of ${plural(counts.completed, "completed run")}${passed_over ? ` (${count(passed_over)} passed over)` : ""} is `, h("strong", {}, figure(best.metrics[sort.name][sort.value])), ", in ", runLink(best.id, assignments(best.params, common_params) || best.name || best.id), "."),
+    best && h("p", {}, `The ${goal} ${sort.name} of ${plural(counts.completed, "completed run")}${passed_over ? ` (${count(passed_over)} passed over)` : ""} is `, h("strong", {}, figure(best.metrics[sort.name][sort.value])), ", in ", runLink(best.id, assignments(best.params, common_params) || best.name || `job ${best.number}`), "."),
     best_note && h("p", { class: "dim" }, `${best_note}.`),
     common && h("p", { class: "dim" }, `All runs have ${common}.`),
     hidden && h("p", { class: "dim" }, `${plural(hidden, "more metric has", "more metrics have")} no column. Sort by a metric to show it.`),
@@ -60,7 +61,7 @@ function columnsOf({ params, common_params, metrics, gpu_hours }, seen) {
   const own = (from, name) => (Object.hasOwn(from, name) ? from[name] : undefined);
   const number = (summary, part) => (!summary ? NONE : `${summary[part] === null ? "NaN" : figure(summary[part])}${summary.incomplete ? " (incomplete)" : ""}`);
   return [
-    { head: "State", key: "run.state", cell: (run) => (run.stopped_early ? pill("stopped", "stopped early") : pill(run.state)) },
+    { head: "State", key: "run.state", cell: (run) => (run.stopped_early ? pill("stopped", "stopped early") : pill(run.state, activityOf(run))) },
     ...params.filter((name) => !Object.hasOwn(common_params, name)).map((name) => ({ head: name, key: `params.${name}`, cell: (run) => String(own(run.params, name) ?? NONE) })),
     ...[...seen].flatMap((name) => included.get(name) ?? []).flatMap(({ name, best, changes }) => (changes ? [best, "last"] : [best]).map((part) => ({ head: changes ? `${WORDS[part]} ${name}` : name, key: `${name}:${part}`, kind: "n", cell: (run) => number(own(run.metrics, name), part) }))),
     { head: "Duration", key: "run.duration", kind: "n", cell: (run) => duration(run.duration_seconds) },
@@ -86,8 +87,8 @@ export function resultsTable(results, { sortBy, action, point, seen }) {
     return h("th", { scope: "col", class: kind, "aria-sort": sorted && (sort.descending ? "descending" : "ascending") }, button);
   };
   const row = (run, i) => {
-    const id = isArray ? `#${run.id.split(".")[1]}` : run.id;
-    const name = run.name && !Object.keys(run.params).some((one) => run.name.includes(`${one}=`)) ? run.name : id;
+    const id = isArray ? `#${run.id.split(".")[1]}` : `job ${run.number}`;
+    const name = run.name && !(isArray && Object.keys(run.params).some((one) => run.name.includes(`${one}=`))) ? run.name : id;
     const first = h("th", { scope: "row" }, swatch(i), " ", runLink(run.id, middle(name, WIDEST)), name !== id && h("span", { class: "dim id" }, id));
     const cells = columns.map(({ cell, kind }) => [cell(run), kind]).map(([value, kind]) => h("td", { class: kind, title: value.length > WIDEST && value }, value.length > WIDEST ? middle(value, WIDEST) : value));
     return h("tr", { onpointerenter: () => point(run.id), onpointerleave: () => point(null) }, first, cells, action && h("td", { class: "acts" }, action(run)));

@@ -1,0 +1,67 @@
+// How a job is described in lists and on its page: its name, what it is doing, and how far it is.
+
+import { changed, place, svg } from "./dom.js";
+import { NONE, count, duration } from "./format.js";
+
+// The steps of a job's preparation, by the words that its worker reports.
+const STEPS = [
+  [/^pulling /, "pulling image"],
+  [/^downloading /, "downloading inputs"],
+  [/its setup$|\(setup\)$/, "running setup"],
+  [/environment/, "installing packages"],
+];
+
+/** A job's state, or for a claimed job the step of its preparation. */
+export function activityOf(job) {
+  return job.state === "claimed" ? (STEPS.find(([words]) => words.test(waitsFor(job)))?.[1] ?? "starting") : job.state;
+}
+
+/** What a worker reports in place of a job's progress, such as "building its environment uv.lock". Empty if there is nothing. */
+export function waitsFor({ state, progress }) {
+  const words = (state === "claimed" && progress?.preparing) || progress?.waits_for_upgrade;
+  return typeof words === "string" ? words : "";
+}
+
+/** The progress of a job or array as {parts: [[kind, share]], words}, or null if unknown. */
+export function farOf(job) {
+  const left = (far) => (far.seconds_left ? `${duration(far.seconds_left < 60 ? far.seconds_left : 60 * Math.round(far.seconds_left / 60))} left` : null);
+  if (!job.counts) return job.how_far ? { parts: [["running", job.how_far.share]], words: [job.how_far.says, left(job.how_far)].filter(Boolean).join(", ") } : null;
+  const { completed, failed, running, claimed, cancelled } = job.counts;
+  const all = Object.entries({ completed, running: running + claimed, cancelled, failed }).filter(([, n]) => n);
+  const words = all.filter(([name]) => name !== "completed").map(([name, n]) => `${count(n)} ${name}`);
+  const early = job.stopped_early_count ? ` (${count(job.stopped_early_count)} stopped early)` : "";
+  return { parts: all.map(([name, n]) => [name, n / job.count]), words: [`${count(completed)} of ${count(job.count)} done${early}`, ...words.reverse(), left(job)].filter(Boolean).join(", ") };
+}
+
+/** A progress bar. Its parts also differ in height, and the text beside it has the numbers. */
+export function farBar() {
+  const node = svg("svg", { class: "far", viewBox: "0 0 100 10", preserveAspectRatio: "none", "aria-hidden": "true" });
+  const tops = { completed: 0, running: 4, cancelled: 7, failed: 0 };
+  return {
+    node,
+    update(parts) {
+      if (!changed(node, parts)) return;
+      let x = 0;
+      place(node, parts.map(([kind, part]) => {
+        const width = Math.max(part * 100, 2); // keep a tiny share visible
+        x = Math.min(x + width, 100);
+        return svg("rect", { class: kind, x: x - width, y: tops[kind], width, height: 10 - tops[kind] });
+      }));
+    },
+  };
+}
+
+/** A job's display name. An array's name shows its index range, and a member's has its index or its parameters. */
+export function nameOf({ name, counts, array }) {
+  if (counts) return name?.replaceAll("{array_index}", array);
+  return name && array && !name.includes(array.index) && !name.includes("=") ? `${name} · ${array.index}` : name;
+}
+
+export function attemptOf(job) {
+  return job.service ? String(job.attempt) : `${job.attempt ?? 0} of ${job.max_attempts ?? NONE}`;
+}
+
+/** Empty unless the job is a service and the record came from the leader. */
+export function readiness({ ready, ready_port: port, why_not_ready: why }) {
+  return ready === undefined ? "" : ready ? `ready on port ${port}` : `not ready: ${why}`;
+}
