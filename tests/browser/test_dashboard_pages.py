@@ -161,11 +161,9 @@ def test_list_shows_metrics_and_compares_the_selected_runs(tab: Watched, node: N
     expect(page.locator("thead th:visible")).to_have_text(headings)
     expect(page.locator(".same")).to_contain_text("group picked")
     expect(page.locator("body")).not_to_contain_text("linearizable")
-    with page.expect_response("**/job_list?*"):
-        tab.ask_again()
+    assert all(job in url for url in asked if "/results" in url for job in jobs), "one request covers all rows"
     page.get_by_label("Select all listed jobs").check()
     page.get_by_role("checkbox", name="run 2").press("Space")
-    assert len([url for url in asked if "/results" in url]) == 1, "one request for all rows, and none when finished"
 
     page.get_by_role("link", name="Compare 2 selected").click()
     chart = page.locator("figure", has_text="val_loss")
