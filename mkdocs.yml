@@ -16,10 +16,12 @@ nav:
   - Home: index.md
   - Tutorial: tutorial.md
   - Running jobs:
+      - Run a command: how-to/run.md
       - Jobs: jobs.md
       - Scheduling: placement.md
       - Security: security.md
       - A sweep from your laptop: how-to/sweep.md
+      - Job files: how-to/job-files.md
       - Grids and random search: how-to/grids.md
       - Metrics: how-to/metrics.md
       - Results and the best run: how-to/results.md
@@ -41,6 +43,7 @@ nav:
       - Services: how-to/services.md
       - Inputs: how-to/inputs.md
       - Outputs and checkpoints: how-to/outputs.md
+      - Common trainers: how-to/trainers.md
       - Fetching results: how-to/fetch.md
       - Secrets: how-to/secrets.md
   - Clients:

@@ -54,7 +54,7 @@ def port_forward(
     call: Call,
     id: Annotated[
         str,
-        typer.Argument(metavar="ID|NAME", help="Job, or name of a service (NAME or USER/NAME).", autocompletion=a_job),
+        typer.Argument(metavar="ID|NAME", help="Job, or service (NAME or USER/NAME).", autocompletion=a_job),
     ],
     port: Annotated[
         str | None,
@@ -75,12 +75,12 @@ def port_forward(
 
     With a COMMAND, the port is forwarded until that command exits, and its exit code is returned. The local address
     replaces {url} in its arguments, and is in the variable P2P_FORWARD_URL. Inside a job, this reaches a service:
-    `p2pctl submit -- p2pctl port-forward llm -- curl {url}/v1/models`.
+    `p2pctl submit -- p2pctl jobs port-forward llm -- curl {url}/v1/models`.
     """
     ours, theirs = _ports(port)
     client = call.client()
     with suppress(KeyboardInterrupt):
-        if member is None and (path := service_path(id)) is not None and (record := find_service(client, id)):
+        if member is None and (path := service_path(id)) is not None and (record := _service(client, id)):
             _check_owner(client, record["id"])
             service = ServiceForward(client, path, theirs, terminal.err)
             found, what, forward = service.when_ready(), f"the service {id}, now", service.serve
@@ -116,6 +116,16 @@ def _of_job(client: Client, id: str, member: int | None, port: int | None) -> tu
         return _target(told, found.port if is_same else port)
 
     return found, now
+
+
+def _service(client: Client, name: str) -> JsonObject | None:
+    """The unfinished service with this name. Without one, the name may be that of a job."""
+    try:
+        return find_service(client, name)
+    except Failed as error:
+        if error.status != 404:
+            raise
+        return None
 
 
 def _check_owner(client: Client, id: str) -> None:
@@ -163,7 +173,7 @@ def _target(told: JsonObject, port: int | None) -> Target:
     known = ", ".join(f"{number} ({command})" for number, command in ports.items())
     if port is None and len(ports) > 1:
         sentence = f"job {told['job']} listens on several ports: {known}"
-        raise Usage(sentence, f"name one: p2pctl port-forward {told['job']} {min(ports)}")
+        raise Usage(sentence, f"name one: p2pctl jobs port-forward {told['job']} {min(ports)}")
     wanted: int | None = port or next(iter(ports), None)
     if wanted is None or wanted not in ports:
         what = f"port {port}{f', but on {known}' if ports else ''}" if port else "any port"

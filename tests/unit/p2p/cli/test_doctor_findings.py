@@ -1,4 +1,4 @@
-"""The findings of `p2pctl doctor` for one fault at a time in an otherwise healthy cluster."""
+"""The findings of `p2pctl cluster doctor` for one fault at a time in an otherwise healthy cluster."""
 
 from __future__ import annotations
 
@@ -816,7 +816,7 @@ def test_every_command_that_a_fix_names_exists() -> None:
     named: set[str] = set()
     for source in SOURCES:
         code = "".join(re.findall(r'"[^"\n]*"', source.read_text(encoding="utf-8")))
-        named |= set(re.findall(r"p2pctl ([a-z][a-z-]+)", code))
+        named |= set(re.findall(r"p2pctl (?:(?:cluster|jobs|nodes) (?=[a-z]))?([a-z][a-z-]+)", code))
     assert {"voters", "doctor"} <= named
     assert named <= set(COMMANDS), named - set(COMMANDS)
 
