@@ -56,8 +56,9 @@ export function jobTable(caption, { runs = false, signal } = {}) {
     const values = COLUMNS.map(([, , value]) => value && [...new Set(jobs.map(value))].filter((one) => one !== undefined));
     const hidden = COLUMNS.map(([, kind], i) => (kind === "metric" ? !jobs.some((job) => latest?.of(job)) : values[i]?.length < 2));
     for (const cells of [headings, ...[...rows.body.querySelectorAll("tr:not(.part)")].map((row) => row.children)]) hidden.forEach((is, i) => attr(cells[i], "hidden", is));
-    const common = COLUMNS.flatMap(([name], i) => (values[i]?.length === 1 ? [h("span", { class: name === "User" ? "user" : null }, `${name.toLowerCase()} `, h("strong", {}, String(values[i][0])))] : []));
-    if (changed(same, values)) place(same, common.length ? [h("span", {}, "In common:"), ...common] : []);
+    const arrays = jobs.filter((job) => job.counts); // their rows say nothing about their members' workers and attempts
+    const common = COLUMNS.flatMap(([name, , value], i) => (values[i]?.length === 1 ? [h("span", { class: name === "User" ? "user" : null }, `${name.toLowerCase()} `, h("strong", {}, String(values[i][0])), arrays.some((job) => value(job) === undefined) && " (arrays aside)")] : []));
+    if (changed(same, values, arrays.length)) place(same, common.length ? [h("span", {}, "In common:"), ...common] : []);
     const n = jobs.filter(({ id }) => selected.has(id)).length;
     all.checked = n > 0 && n === jobs.length;
     all.indeterminate = n > 0 && n < jobs.length;
