@@ -15,6 +15,8 @@ validation: {omitted_files: warn, absolute_links: warn, unrecognized_links: warn
 nav:
   - Home: index.md
   - Tutorial: tutorial.md
+  - When machines fail: guarantees.md
+  - Limits: limits.md
   - Running jobs:
       - Run a command: how-to/run.md
       - Jobs: jobs.md

@@ -37,9 +37,17 @@ class SshTarget:
         self.address, self.port, self.user = address, port, user
         self.config = [str(config)] if config is not None else None
         options = asyncssh.SSHClientConnectionOptions(
-            host=address, config=self.config, port=() if port is None else port, client_keys=None, known_hosts=None
+            host=address,
+            config=self.config,
+            port=() if port is None else port,
+            username=() if user is None else user,
+            client_keys=None,
+            known_hosts=None,
         )
         self._settings = options.config
+        self.host_name, self.login = str(options.host), str(options.username)
+        route = self._settings.get("ProxyJump") or self._settings.get("ProxyCommand")
+        self.server = (self.host_name, int(options.port or 22), str(route))  # equal for two names of one server
         self.known_as = (str(options.host_key_alias or options.host), int(options.port or 22))  # in known_hosts
 
     @property
@@ -52,13 +60,16 @@ class SshTarget:
             options["username"] = self.user
         return options
 
-    def jump_hosts(self, config: Path | None) -> Iterator[SshTarget]:
-        """The ProxyJump hosts, nearest first."""
+    def jump_hosts(self, config: Path | None, seen: tuple[str, ...] = ()) -> Iterator[SshTarget]:
+        """The ProxyJump hosts, nearest first. As in ssh, only the first of a list may have jump hosts of its own."""
         jumps = str(self._settings.get("ProxyJump") or "none")
-        for jump in jumps.split(",") if jumps.lower() != "none" else ():
+        for place, jump in enumerate(jumps.split(",") if jumps.lower() != "none" and jumps not in seen else ()):
             user, _, address = jump.strip().removeprefix("ssh://").rpartition("@")
             host, _, port = address.rpartition(":") if address.rpartition(":")[2].isdecimal() else (address, "", "")
-            yield SshTarget(host.strip("[]"), config, port=int(port) if port else None, user=user or None)
+            target = SshTarget(host.strip("[]"), config, port=int(port) if port else None, user=user or None)
+            if place == 0:
+                yield from target.jump_hosts(config, (*seen, jumps))
+            yield target
 
     def known_hosts_files(self) -> list[Path]:
         users = self._files("UserKnownHostsFile", USERS_KNOWN)
