@@ -67,7 +67,7 @@ def schema() -> Schema:
 
 def flags() -> dict[str, tuple[Any, str]]:
     """The type and help of each flag of ``submit`` that describes a job, by its name without dashes."""
-    found = {}
+    found: dict[str, tuple[Any, str]] = {}
     for hint in get_type_hints(submit, include_extras=True).values():
         for option in getattr(hint, "__metadata__", ()):
             kind = next((one for one in get_args(hint.__origin__) if one is not type(None)), hint.__origin__)
