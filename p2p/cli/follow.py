@@ -18,6 +18,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
+from coordination.causes import RETRY, in_words
 from coordination.errors import CoordinationError, NodeUnreachable, Refused
 from coordination.http.connection import TRANSIENT, concerns_another_node
 from coordination.http.logs import LogStream
@@ -372,4 +373,5 @@ class Output:
 def _reason(record: JsonObject, attempt: int) -> str:
     """Why this attempt was followed by another."""
     rows = [row for row in record.get("history", ()) if row["attempt"] == attempt and row["reason"]]
-    return str(rows[-1]["reason"]) if rows else str(record.get("error") or "no reason is known")
+    reason = rows[-1]["reason"] if rows else record.get("error") or "no reason is known"
+    return in_words(str(reason).removeprefix(RETRY))
