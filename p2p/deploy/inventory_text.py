@@ -62,7 +62,8 @@ def with_hosts(path: Path, text: str, entries: Entries) -> str:
 
 def _end_of_hosts(text: str, lines: list[str]) -> tuple[int, int]:
     """The index of the line after the last host, and the hosts' indentation."""
-    sections = yaml.compose(text, yaml.BaseLoader).value
+    root = yaml.compose(text, yaml.BaseLoader)
+    sections = root.value if root is not None else []
     key, hosts = next(section for section in sections if section[0].value == "hosts")
     starts = [other.start_mark.line for other, _ in sections]
     end = min((line for line in starts if line > key.start_mark.line), default=len(lines))

@@ -24,9 +24,10 @@ def network(host: LocalHost) -> JsonObject:
     """``machine`` identifies the network stack. ``addresses`` has (address, interface), first the one that ssh used."""
     boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     used = os.environ.get("SSH_CONNECTION", "").split()[2:3]
+    own: list[tuple[ipaddress.IPv4Address | ipaddress.IPv6Address, str]] = [*_ipv4_addresses(), *_ipv6_addresses()]
     found = [
         (str(address), interface)
-        for address, interface in (*_ipv4_addresses(), *_ipv6_addresses())
+        for address, interface in own
         if not (address.is_loopback or address.is_link_local or interface.startswith(LOCAL_INTERFACES))
     ]
     return {
