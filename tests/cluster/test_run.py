@@ -55,6 +55,11 @@ def test_failed_program_is_not_retried_and_its_files_come_back(node: NodeProcess
     assert (project / "out/last/model").read_text() == "a\n"
 
 
+def test_detached_run_says_that_it_fits_nowhere_and_how_its_time_limit_works(node: NodeProcess, project: Path) -> None:
+    said = run(node, project, "-d", "--gpus", 2, "--time-limit", "8h", "true")
+    assert "warning: the job fits on no node" in said.err and "per attempt" in said.err, said.err
+
+
 def test_only_other_programs_get_the_files_of_an_earlier_run(node: NodeProcess, project: Path) -> None:
     assert run(node, project, "sh", "train.sh", "a").out == "a\n"
     again = run(node, project, "sh", "train.sh", "b")
@@ -126,6 +131,7 @@ def test_concurrent_first_runs_start_one_node(project: Path, tmp_path: Path, loc
     assert "".join(errs).count("p2pctl node stop") == 1
     assert len(p2pctl("jobs", "--json").json["jobs"]) == 2
     assert "node local has stopped" in p2pctl("node", "stop", cwd=tmp_path).out
+    assert str(tmp_path / "state") in p2pctl("node", "status", cwd=tmp_path).err
 
 
 @pytest.mark.parametrize("configured_by", ["url", "variable", "inventory"])

@@ -53,7 +53,8 @@ async def directory(request: web.Request) -> web.Response:
 async def _look_here(node_context: Context, path: str) -> bool | None:
     public_only = node_context.settings.work.job_user is not None
     try:
-        return await asyncio.wait_for(asyncio.to_thread(_exists, Path(path), public_only=public_only), ASK_SECONDS / 2)
+        async with asyncio.timeout(ASK_SECONDS / 2):
+            return await asyncio.to_thread(_exists, Path(path), public_only=public_only)
     except TimeoutError:
         return None
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 import time
 from collections.abc import Sequence
 from typing import Annotated
@@ -146,6 +147,8 @@ def logs(
             output.copy()
             if record.get("attempt") == 0:
                 say(f"{id} has no output because it has not started: {show_jobs.why(record, time.time())}")
+            elif attempt is None and record.get("attempt", 1) > 1 and terminal.is_terminal(sys.stderr):
+                say(f"this was attempt {record['attempt']}; for an earlier one, add --attempt N")
     except Closed:
         pass  # `p2pctl logs ID | head`
     return None

@@ -118,10 +118,11 @@ def logs(
 
 
 def _or_local(flags: list[str] | None) -> list[str] | None:
-    """The flags of the node that ``p2pctl run`` has started, if it runs and the current folder's node does not."""
+    """The flags of the node that ``p2pctl run`` has started, if it runs or the current folder has had no node."""
     if flags or not local_node.folder().exists() or is_fleet_node() or _running(_settings(None)):
         return flags
-    return local_node.flags() if _running(_settings(local_node.flags())) else flags
+    is_meant = _running(_settings(local_node.flags())) or not _settings(None).data_dir.exists()
+    return local_node.flags() if is_meant else flags
 
 
 def _settings(flags: Sequence[str] | None) -> Settings:

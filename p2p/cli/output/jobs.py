@@ -140,6 +140,10 @@ def far(record: JsonObject) -> str:
     return f"{told['says']}, {time_left(told['seconds_left'])}" if told.get("seconds_left") else str(told["says"])
 
 
+def fits_nowhere(record: JsonObject) -> bool:
+    return bool(_NOWHERE.match(record.get("why_pending") or ""))
+
+
 def short_why(record: JsonObject) -> str:
     """A short reason why a job is queued or has failed, for lists. For a job awaiting a retry, the previous error."""
     state = record.get("state")

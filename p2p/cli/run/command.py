@@ -9,6 +9,7 @@ import re
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any, get_args
 
@@ -26,6 +27,7 @@ from p2p.cli.complete import a_job
 from p2p.cli.failover import add_other_nodes
 from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import array_number_of
+from p2p.cli.output import jobs as show_jobs
 from p2p.cli.run import defaults, earlier_runs, grid, ledger, project, single
 from p2p.cli.run.bring_back import Destination
 from p2p.errors import CliError, Usage
@@ -96,9 +98,16 @@ def run(
         raise Usage("--detach: cannot be combined with --wait or --within")
     client, top, response = _submit(call, options, continues=continue_)
     if detach:
+        _warn_if_it_fits_nowhere(client, response["id"])
         say(_how_to_attach(call, array_number_of(response)))
         return Answer(response, [response["id"]])
     return _attach(call, client, response["id"], top, within, number=array_number_of(response))
+
+
+def _warn_if_it_fits_nowhere(client: Client, id: str) -> None:
+    with suppress(CliError):
+        if show_jobs.fits_nowhere(record := client.get(f"/jobs/{id}")):
+            say(f"warning: the job {record['why_pending']}")
 
 
 def _project() -> Path:
@@ -148,7 +157,7 @@ def _submit(call: Call, options: dict[str, Any], *, continues: bool) -> tuple[Cl
     client = local_node.connect(call)
     submitting.resolve(client, flags, options)
     flags["name"] = top.name if flags["name"] is None else flags["name"] or None
-    decisions = [defaults.resources(flags, client), defaults.retries(flags)]
+    decisions = [defaults.resources(flags, client), defaults.time_limit(flags), defaults.retries(flags)]
     if uploads:
         body = _upload(client, flags, options, started, top, decisions, continues=continues)
     else:

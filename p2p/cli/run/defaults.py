@@ -67,6 +67,15 @@ def _wants_gpu(flags: Flags, client: Client) -> bool:
     return len(nodes.difference(flags["not-node"] or ())) >= (flags["nodes"] or 1)
 
 
+def time_limit(flags: Flags) -> str | None:
+    """Call it before `retries`. The code of a time limit is that of SIGTERM, which a host's shutdown sends too."""
+    if not flags["time-limit"] or any(
+        flags[name] for name in ("max-attempts", "no-retry-on", "service", "interactive")
+    ):
+        return None
+    return "the time limit is per attempt, and a job that reaches it is retried (--no-retry-on 1-127,143 ends it there)"
+
+
 def retries(flags: Flags) -> str | None:
     if any(flags[name] for name in ("max-attempts", "no-retry-on", "kind", "service", "interactive")):
         return None
