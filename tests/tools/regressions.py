@@ -911,6 +911,42 @@ FAULTS: dict[str, Fault] = {
         "        if False:\n",
         "tests/cluster/test_released_programs.py::test_stored_id_of_a_worker_gives_a_small_result_and_explains_a_large_one",
     ),
+    # Resuming, and p2pctl run
+    "a job that started over has no warning": Fault(
+        "133e7852",
+        "coordination/reads/resume_warnings.py",
+        "return [text(checks)] if checks else []",
+        "return []",
+        "tests/unit/p2p/worker/agent/test_resume_reports.py::test_warning_outlasts_later_attempts_and_notifies_once",
+    ),
+    "a full store evicts the earlier snapshots of a pinned job": Fault(
+        "785310b7",
+        "coordination/reads/spare_snapshots.py",
+        "WHERE NOT {IS_PINNED} AND",
+        "WHERE",
+        "tests/unit/coordination/queue/test_attempt_snapshots.py::test_nothing_is_spare_that_the_next_attempt_or_a_pin_needs",
+    ),
+    "a second run resumes the first by accident": Fault(
+        "662eb64f",
+        "p2p/cli/run/earlier_runs.py",
+        "if is_same and not continues else",
+        "if False else",
+        "tests/cluster/test_run.py::test_only_other_programs_get_the_files_of_an_earlier_run",
+    ),
+    "run overwrites a result that the user has edited": Fault(
+        "662eb64f",
+        "p2p/cli/run/bring_back.py",
+        "return self._ledger.is_unchanged(path)",
+        "return True",
+        "tests/cluster/test_run.py::test_edited_result_of_an_earlier_run_is_not_overwritten",
+    ),
+    "run starts a local node when the cluster is unreachable": Fault(
+        "2fe6a3dc",
+        "p2p/cli/local_node.py",
+        "and not _is_configured(call, client) ",
+        "",
+        "tests/cluster/test_run.py::test_unreachable_cluster_starts_no_node",
+    ),
 }
 
 
