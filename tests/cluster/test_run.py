@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -55,9 +56,16 @@ def test_failed_program_is_not_retried_and_its_files_come_back(node: NodeProcess
     assert (project / "out/last/model").read_text() == "a\n"
 
 
-def test_detached_run_says_that_it_fits_nowhere_and_how_its_time_limit_works(node: NodeProcess, project: Path) -> None:
-    said = run(node, project, "-d", "--gpus", 2, "--time-limit", "8h", "true")
-    assert "warning: the job fits on no node" in said.err and "per attempt" in said.err, said.err
+def test_detached_run_says_that_it_fits_nowhere(node: NodeProcess, project: Path) -> None:
+    said = run(node, project, "-d", "--gpus", 2, "true")
+    assert "warning: the job fits on no node" in said.err, said.err
+
+
+def test_time_limit_ends_a_run_and_rerun_says_how_to_get_its_files(node: NodeProcess, project: Path) -> None:
+    said = run(node, project, "--json", "--time-limit", 1, "sleep", 600)
+    (job,) = json.loads(said.out)["jobs"]
+    assert (said.code, job["attempt"]) == (143, 1), said.err
+    assert "p2pctl run --attach " in p2pctl("rerun", job["id"], via=node).err
 
 
 def test_only_other_programs_get_the_files_of_an_earlier_run(node: NodeProcess, project: Path) -> None:

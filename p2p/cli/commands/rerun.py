@@ -18,6 +18,7 @@ from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
 from p2p.cli.commands import submit as submitting
 from p2p.cli.complete import a_job
+from p2p.cli.job_numbers import array_number_of
 from p2p.cli.job_specs import Spec
 from p2p.cli.output import terminal
 from p2p.errors import CliError, Failed, Usage
@@ -80,6 +81,8 @@ def rerun(call: Call, id: str, **options: Any) -> Answer:
         raise Failed(message, "wait for that job, or give another --unique-key")
     for warning in _differences(earlier, body, changes):
         _say(warning)
+    if "working_dir" in body and body.get("outputs") == ["."]:  # as from `p2pctl run`
+        _say(f"to follow it and get its files: p2pctl run --attach {array_number_of(response)}")
     if "." in earlier.id and response.get("count") == 1 and "array" not in changes:
         ids = [f"{ids[0]}.{body.get('array', 1)}"]
         response = {"id": ids[0], "created": response["created"]}

@@ -157,7 +157,7 @@ def _submit(call: Call, options: dict[str, Any], *, continues: bool) -> tuple[Cl
     client = local_node.connect(call)
     submitting.resolve(client, flags, options)
     flags["name"] = top.name if flags["name"] is None else flags["name"] or None
-    decisions = [defaults.resources(flags, client), defaults.time_limit(flags), defaults.retries(flags)]
+    decisions = [defaults.resources(flags, client), defaults.retries(flags)]
     if uploads:
         body = _upload(client, flags, options, started, top, decisions, continues=continues)
     else:

@@ -18,6 +18,7 @@ OFF = "none"
 OWN_FAILURES = "1-125,127"
 # When a gang loses a host, its other members exit with 1.
 OWN_FAILURES_OF_GANG = "2,127"
+TIME_LIMIT = "143"  # also SIGTERM, except that of a host's shutdown, which counts as a drain
 _MANAGERS = ("uv", "uvx", "pixi", "conda", "mamba", "micromamba")  # they provide the environment themselves
 Flags = dict[str, Any]
 
@@ -67,20 +68,13 @@ def _wants_gpu(flags: Flags, client: Client) -> bool:
     return len(nodes.difference(flags["not-node"] or ())) >= (flags["nodes"] or 1)
 
 
-def time_limit(flags: Flags) -> str | None:
-    """Call it before `retries`. The code of a time limit is that of SIGTERM, which a host's shutdown sends too."""
-    if not flags["time-limit"] or any(
-        flags[name] for name in ("max-attempts", "no-retry-on", "service", "interactive")
-    ):
-        return None
-    return "the time limit is per attempt, and a job that reaches it is retried (--no-retry-on 1-127,143 ends it there)"
-
-
 def retries(flags: Flags) -> str | None:
     if any(flags[name] for name in ("max-attempts", "no-retry-on", "kind", "service", "interactive")):
         return None
+    at_limit = [TIME_LIMIT] if flags["time-limit"] else []
     if (flags["nodes"] or 1) > 1:
-        flags["no-retry-on"] = [OWN_FAILURES_OF_GANG]
+        flags["no-retry-on"] = [OWN_FAILURES_OF_GANG, *at_limit]
         return None
-    flags["no-retry-on"] = [OWN_FAILURES]
-    return "retried if its host is lost, but not if the program fails (--max-attempts N retries both)"
+    flags["no-retry-on"] = [OWN_FAILURES, *at_limit]
+    ends = "fails or reaches its time limit" if at_limit else "fails"
+    return f"retried if its host is lost, but not if the program {ends} (--max-attempts N retries any failure)"
