@@ -25,7 +25,7 @@ _SHIPPED = {
     "coordination": r".*",
     "config": r"[^/]*\.py|jobs\.yaml|[^/]*\.example\.yaml|systemd/.*|monitoring/.*",
     "scripts": r"[^/]*\.py",
-    "examples": r".*",
+    "examples": r"(?!spirals/).*",
 }
 _WHEEL = "Wheel-Version: 1.0\nGenerator: p2p-orchestrator\nRoot-Is-Purelib: true\nTag: py3-none-any\n"
 

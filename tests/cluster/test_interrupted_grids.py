@@ -128,4 +128,4 @@ def test_interrupted_grids_give_the_answer_of_undisturbed_ones(cluster, tmp_path
     (warning,) = (warning for warning in record["warnings"] if "did not resume" in warning)
     attempt = re.search(r"--resume-with .* p2pctl fetch --attempt (\d+)", warning)[1]
     assert p2pctl("fetch", "--attempt", attempt, restarted, tmp_path, via=up(cluster)).code == DONE
-    assert 0 < len(json.loads((tmp_path / f"attempt-{attempt}/out/last.ckpt").read_text())) < EPOCHS
+    assert 0 < len(json.loads((tmp_path / f"1/attempt-{attempt}/out/last.ckpt").read_text())) < EPOCHS

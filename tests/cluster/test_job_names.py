@@ -28,6 +28,7 @@ LINES = {
     "diff new": "diff {id} JOB",
     "diff old": "diff JOB {id}",
     "exec id": "exec JOB -- true",
+    "retry --array": "retry --failed --array JOB",
     "ssh-proxy host": "ssh-proxy JOB.p2p",
     "submit --depends-on": "submit --depends-on JOB -- true",
     "submit --from": "submit --from JOB -- true",
@@ -62,13 +63,14 @@ def resolved(node: NodeProcess, text: str) -> str:
 
 def lines_with_a_job(command: Any, path: tuple[str, ...] = ()) -> Iterator[str]:
     for parameter in command.params:
-        if re.search(r"\b(ID|JOBS?|OLD|NEW|ARRAY)\b", parameter.metavar or "") or path == ("ssh-proxy",):
+        if re.search(r"\b(ID|JOBS?|OLD|NEW|ARRAY)\b", parameter.metavar or "") or path[-1:] == ("ssh-proxy",):
             word = parameter.opts[0]
             is_option = word.startswith("-")
-            if word not in NOT_JOBS and path[0] != "users" and not (is_option and path == ("ssh-proxy",)):
+            if word not in NOT_JOBS and "users" not in path and not (is_option and path[-1:] == ("ssh-proxy",)):
                 after = " -- true" * (path[0] in ("submit", "run") and word != "--attach")
                 usual = " ".join([*path, *[word] * is_option, "JOB"]) + after
-                yield LINES.get(" ".join([*path, word]), usual.replace("rerun -", "rerun {id} -"))
+                special = LINES.get(f"{path[-1]} {word}")
+                yield " ".join([*path[:-1], special]) if special else usual.replace("rerun -", "rerun {id} -")
     for name in command.list_commands(None) if hasattr(command, "list_commands") else ():
         yield from lines_with_a_job(command.get_command(None, name), (*path, name))
 
@@ -86,8 +88,8 @@ def test_every_parameter_that_takes_a_job_looks_up_names(
     errors = {line: p2pctl(*line.format(id=id).replace("JOB", "train").split(), via=idle_node).err for line in lines}
     assert len(lines) > 30
     assert {line: error for line, error in errors.items() if "looked up train" not in error} == {}
-    guarded = {line.split()[0] for line, error in errors.items() if "to change it" in error}
-    assert guarded >= {"cancel", "release", "retry", "retry-failed", "rm", "scancel", "exec", "shell", "ssh-proxy"}
+    guarded = {word for line, error in errors.items() if "to change it" in error for word in line.split()}
+    assert guarded >= {"cancel", "release", "retry", "--failed", "rm", "scancel", "exec", "shell", "ssh-proxy"}
 
 
 def test_names_and_last_select_your_newest_job(

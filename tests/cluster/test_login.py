@@ -90,7 +90,7 @@ def test_printed_line_is_all_that_every_client_needs(team, run, tmp_path):
     assert "ann" in run("jobs") and "n1" in run("top", "--once")
     assert "connections are encrypted" in run("doctor")
     assert "pending" in get_work_queue().get_stats()
-    completing = {"_P2PCTL_COMPLETE": "complete_bash", "COMP_CWORD": "4"}
+    completing = {"_P2PCTL_COMPLETE": "complete_bash", "COMP_CWORD": "5"}
     run("context", "use", "--none")
     assert p2pctl(COMP_WORDS="p2pctl --context lab nodes drain ", **completing).out.split() == ["n1"]
     assert Client(context="lab").connection.get("/whoami")["user"] == "ann"
