@@ -10,7 +10,6 @@
 
 The job's `no_retry_exit_codes` take precedence. The queue checks ordinary exit codes, and this module checks signals:
 signal N counts as 128 + N, as in a shell. Only ranges that start above 128 match signals, so ``1-255`` does not.
-Likewise, only 127 by itself matches a program that was not found.
 """
 
 from __future__ import annotations
@@ -101,8 +100,6 @@ def decide(done: c.AttemptDone, job: TriedJob, fitting: FittingNodes, *, ran_ms:
     """Returns the attempt's result, with the decision whether to retry the job."""
     code = signal_code(done)
     features = need_of(job.requires).features
-    if done.cause == "spawn_failed" and done.exit_code == NOT_FOUND and str(NOT_FOUND) in job.no_retry.split(","):
-        return _final(done, f"{NOT_FOUND} is one of no_retry_exit_codes")
     if is_exit_code_of(_of_signals(job.no_retry), code):
         if "services" in features:  # the queue ignores `retryable` for a service
             done = done._replace(cause=f"{done.cause}: code {code} {NOT_RETRIED}")

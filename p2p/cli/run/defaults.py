@@ -14,7 +14,7 @@ from p2p.cli.run import project
 from p2p.errors import Failed
 
 OFF = "none"
-# The program's own exit codes. 127 is named alone, so that it also matches a program that cannot be started.
+# The program's own exit codes. A program that is missing on a host has none, and is tried once on each host.
 OWN_FAILURES = "1-125,127"
 # When a gang loses a host, its other members exit with 1.
 OWN_FAILURES_OF_GANG = "2,127"

@@ -190,10 +190,8 @@ async def test_no_retry_range_starting_below_the_signal_codes_matches_no_signal(
     assert (await fail(leader, "a", "n1", exit_code=-11))["state"] == "pending"
 
 
-@pytest.mark.parametrize(("codes", "state"), [("1-125,127", "failed"), ("1-255", "pending")])
-async def test_missing_program_is_final_if_127_is_listed_alone(
-    leader: LeaderWithWorkers, codes: str, state: str
-) -> None:
+@pytest.mark.parametrize("codes", ["1-125,127", "1-255"])
+async def test_missing_program_is_tried_elsewhere_although_127_is_listed(leader: LeaderWithWorkers, codes: str) -> None:
     leader.submit("a", no_retry=codes)
     record = await fail(leader, "a", "n1", error=PROGRAM, exit_code=127, cause="spawn_failed")
-    assert record["state"] == state
+    assert record["state"] == "pending"
