@@ -14,7 +14,7 @@ from p2p.cli import owner_options, pages, processes
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
 from p2p.cli.commands import queue
-from p2p.cli.complete import a_group, a_job, a_kind, a_node, a_state
+from p2p.cli.complete import a_group, a_job, a_node, a_state
 from p2p.cli.ids import full_id, full_ids
 from p2p.cli.job_numbers import shown_id
 from p2p.cli.log_lines import last_lines
@@ -59,15 +59,7 @@ def jobs(
             autocompletion=a_state,
         ),
     ] = None,
-    kind: Annotated[
-        str | None,
-        typer.Option(
-            "--kind",
-            metavar="KIND",
-            help="Only jobs of this kind (a job template in config/jobs.yaml).",
-            autocompletion=a_kind,
-        ),
-    ] = None,
+    kind: queue.Kind = None,
     group: Annotated[
         str | None, typer.Option("--group", metavar="GROUP", help="Only jobs of this group.", autocompletion=a_group)
     ] = None,
