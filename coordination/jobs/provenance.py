@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from coordination.jobs.job import JobSpec
 
 LEVEL = 12  # the first `commands.LEVEL` whose leader accepts the fields `git` and `rerun_of`
-INDIRECT = "indirect"  # in a job's spec: another job or a schedule submitted it, so it is nobody's `last`
+INDIRECT = "indirect"  # in a job's spec: another job or a schedule submitted it, so `last` skips it
 TEMPLATE = "template"  # in a job's spec: the fields that `params` have changed, as they were submitted
 
 

@@ -95,7 +95,7 @@ def checksum(data):
 
 
 class Gates:
-    """The program pauses at the position of each gate that is still closed. An order to crash opens a gate too."""
+    """The program pauses at the position of each gate that is still closed. A command to crash opens a gate too."""
 
     def __init__(self, folder, job):
         self.folder, self.job = Path(folder), job
