@@ -25,7 +25,7 @@ from coordination.http.target import resolve
 from coordination.pools.names import label_of, machine_name
 from coordination.pools.records import Machine, State
 from coordination.queue import commands as c
-from p2p.pools.store import PAST_MACHINE
+from p2p.features.pools.store import PAST_MACHINE
 from tests.unit.coordination.drive import Queue, new_job
 
 LIMIT_SECONDS = 10.0  # the dashboard waits for twelve

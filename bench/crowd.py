@@ -31,7 +31,7 @@ from p2p.cluster.membership.hint import NO_LEADER
 from p2p.cluster.membership.member import Member, first_record
 from p2p.cluster.membership.message import Message, News, decode, encode
 from p2p.cluster.transport.gossip import Gossip
-from p2p.ids import ClusterId, DiskId, NodeId
+from p2p.system.ids import ClusterId, DiskId, NodeId
 
 ANNOUNCE_SECONDS = 30.0  # between a member's GPU announcements (`node_info.GPU_META_SECONDS`)
 MODELS = (("NVIDIA H100 80GB HBM3", 81_559, "9.0"), ("NVIDIA A100-SXM4-40GB", 40_960, "8.0"))

@@ -31,8 +31,8 @@ from aiohttp import web
 from bench.harness import ROOT, report
 from bench.voters import voters
 from coordination.http.link import Link, address
-from p2p.files.scan import scan
-from p2p.files.upload import upload
+from p2p.transfer.sending.scan import scan
+from p2p.transfer.sending.upload import upload
 from tests.support.nodes import ClusterProcesses, NodeProcess
 from tests.support.ports import free_port
 

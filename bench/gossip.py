@@ -26,8 +26,8 @@ from p2p.cluster.membership.events import Answered, Changed, Effect, JoinThrough
 from p2p.cluster.membership.hint import NO_LEADER
 from p2p.cluster.membership.member import Member, Meta, State, first_record
 from p2p.cluster.membership.message import FullState, Message, Ping, Welcome
-from p2p.ids import ClusterId, DiskId, NodeId
-from tests.support.simulated_gossip import Network, Watch
+from p2p.system.ids import ClusterId, DiskId, NodeId
+from tests.support.in_memory.simulated_gossip import Network, Watch
 
 SLOW_SHARE = 0.05
 SETTLE_SECONDS = 40.0

@@ -31,7 +31,7 @@ import psutil
 from bench.harness import ROOT, BenchNode, node, team_node
 from bench.latency import submit_to_start
 from bench.throughput import noop, real
-from tests.support.builds import THIRD_RELEASE, unpacked
+from tests.support.platforms.builds import THIRD_RELEASE, unpacked
 
 NOISE_MARGIN = 0.9
 ROUNDS, TRIES = 3, 5

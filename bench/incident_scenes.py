@@ -17,8 +17,8 @@ from typing import Any, NamedTuple
 
 import yaml
 
-from tests.support.mounts import mounted
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
+from tests.support.platforms.mounts import mounted
 from tests.support.repository import ROOT
 
 MODULE = "tokenizer_of_ours"
@@ -202,7 +202,7 @@ def other_code(stage: Stage) -> Iterator[NodeProcess]:
     copy = stage.folder / "checkout"
     for part in ("p2p", "coordination", "config", "scripts"):
         shutil.copytree(ROOT / part, copy / part, ignore=shutil.ignore_patterns("__pycache__"))
-    changed = copy / "p2p/ids.py"
+    changed = copy / "p2p/system/ids.py"
     before = changed.read_text()
     changed.write_text(f"{before}\n# tried something\n")
     cluster["n3"].program = copy / "scripts/p2p_orchestrator.py"

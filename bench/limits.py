@@ -23,7 +23,7 @@ from pathlib import Path
 
 from bench.harness import quantile, report
 from p2p.runner.client import AttemptReport, RunnerClient, StartSpec
-from p2p.runner.processes import read_stat
+from p2p.runner.linux.processes import read_stat
 
 CAP_MB, LIMIT_MB, QUIET_JOBS = 16, 1_000, 20
 GROW = f"x = [bytearray(b'x' * (1 << 20)) for _ in range({6 * LIMIT_MB})]; import time; time.sleep(60)"

@@ -27,7 +27,7 @@ from playwright.sync_api import Browser, Page, expect, sync_playwright
 
 from config.settings import ROOT
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
-from tests.support.programs import needs
+from tests.support.platforms.programs import needs
 
 SETTLE_SECONDS = 360.0  # the period that the charts show
 STEP_SECONDS = 5.0

@@ -10,9 +10,9 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from p2p.engines.driver import Driver
-from p2p.engines.job import Member
-from p2p.engines.ray_cluster import RayCluster
+from p2p.features.engines.driver import Driver
+from p2p.features.engines.job import Member
+from p2p.features.engines.ray_cluster import RayCluster
 
 
 @contextmanager

@@ -17,8 +17,8 @@ from pathlib import Path
 from bench.harness import new_folder, report
 from bench.outputs import cpu_seconds
 from coordination.http.link import Link, address
-from p2p.files.scan import scan
-from p2p.files.upload import upload
+from p2p.transfer.sending.scan import scan
+from p2p.transfer.sending.upload import upload
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 
 PATIENCE_SECONDS = 300.0

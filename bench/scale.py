@@ -26,8 +26,8 @@ import psutil
 
 from bench.harness import node, quantile, report
 from coordination.jobs.kinds import Kinds
-from coordination.leader.batches import MOST_ENDS, MOST_ITEMS, laid_out
-from coordination.leader.submission import Submission
+from coordination.leader.submitting.batches import MOST_ENDS, MOST_ITEMS, laid_out
+from coordination.leader.submitting.submission import Submission
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader

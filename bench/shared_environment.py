@@ -23,7 +23,7 @@ import uv
 from bench.harness import new_folder, report
 from tests.support.inside import p2pctl
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
-from tests.support.package_index import Index
+from tests.support.servers.package_index import Index
 
 JOBS = 30
 PROGRAM = "import time\nstarted = time.time()\nimport torch\nprint(started, time.time())\n"

@@ -23,7 +23,7 @@ from aiohttp import web
 from bench.harness import node, report
 from p2p.cluster.membership.member import first_record
 from p2p.cluster.transport.gossip import Gossip
-from p2p.ids import ClusterId, DiskId, NodeId
+from p2p.system.ids import ClusterId, DiskId, NodeId
 
 GPU = {"model": "H100", "memory_mb": 81_559, "compute_capability": "9.0"}
 CAPABILITIES = {

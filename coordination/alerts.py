@@ -1,7 +1,7 @@
 """Alerts. An alert is active from when it is raised until it is cleared, and both changes publish an event.
 
 `emit_alert` and `clear_alert` are for operators' scripts. `AlertBook` tracks the active alerts and decides which
-changes are published. `p2p.alerting` delivers the notifications and retries them.
+changes are published. `p2p.monitoring.alerting` delivers the notifications and retries them.
 
 To damp flapping, an alert is cleared only after its condition has been absent for a quiet period, which doubles each
 time the alert is raised within an hour. For the same reason, the severity of an active alert never decreases. An

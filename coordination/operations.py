@@ -25,7 +25,7 @@ from coordination.jobs.field_types import WORD
 from coordination.jobs.job import JobState
 from coordination.leader import snapshot_warnings
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.file_reports import missing_of_job, single_log_copies
+from coordination.leader.files.reports import missing_of_job, single_log_copies
 from coordination.leader.leader_events import LeaderEvents
 from coordination.leader.leases import Lease, Verdict
 from coordination.leader.queue_stats import MINUTES, QueueStats, history

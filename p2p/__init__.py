@@ -9,6 +9,8 @@ The runner imports this package and must stay small, so the SDK's names below ar
 
 from typing import TYPE_CHECKING, Any
 
+from p2p.startup import moved_programs
+
 if TYPE_CHECKING:
     from p2p.client.aio import AsyncClient
     from p2p.client.client import Client
@@ -16,6 +18,7 @@ if TYPE_CHECKING:
 
 __all__ = ["AsyncClient", "Client", "report"]
 _PLACES = {"AsyncClient": "p2p.client.aio", "Client": "p2p.client.client", "report": "p2p.client.in_job"}
+moved_programs.install()
 
 
 def __getattr__(name: str) -> Any:

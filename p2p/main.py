@@ -17,12 +17,12 @@ from config.access import SettingsError
 from config.settings import Settings, load
 from coordination.errors import CoordinationError
 from p2p.node import ClusterLost, Node, StartError, version
-from p2p.patient_loop import PatientLoop
 from p2p.raft.storage import StorageError
 from p2p.raft.storage.room import is_full
 from p2p.startup import allocator
 from p2p.startup.other_data import new_cluster_warning
 from p2p.startup.unencrypted import unencrypted_warning
+from p2p.system.patient_loop import PatientLoop
 from p2p.worker.resources import ResourcesError
 
 log = logging.getLogger("p2p")

@@ -35,7 +35,7 @@ from p2p.startup.import_path import put_project_first  # noqa: E402 - another Py
 
 put_project_first()
 
-from p2p.cli.sync_models import main  # noqa: E402 - now it gets the right modules
+from p2p.cli.sync_models.command import main  # noqa: E402 - now it gets the right modules
 
 if __name__ == "__main__":
     sys.exit(main())

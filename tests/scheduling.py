@@ -17,7 +17,7 @@ from tests.support.repository import ROOT
 GROUPS = (
     # These share a browser. Chromium drops its requests when the machine gains or loses an address, so the tests
     # that add one must never run beside them.
-    ("tests/browser/", "tests/cluster/test_cluster_partition.py", "tests/kubernetes/"),
+    ("tests/browser/", "tests/cluster/nodes/test_partition.py", "tests/kubernetes/"),
     # Two halves of the lab's tests, with one lab each at a time. All tests of the shared lab are in the second.
     tuple(f"tests/lab/test_{name}.py" for name in ("churn", "fleet_page", "s3", "slurm_clients", "team")),
     ("tests/lab/",),

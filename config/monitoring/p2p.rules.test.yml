@@ -1,6 +1,6 @@
 # Tests for `promtool test rules`. Each alert must fire for a bad cluster, and stay silent just inside its threshold and
 # before its `for` time. Each test checks all firing alerts, so `cluster="good"` must never fire.
-# tests/unit/p2p/metrics/test_monitoring_files.py checks that every alert has a test.
+# tests/unit/p2p/monitoring/prometheus/test_monitoring_files.py checks that every alert has a test.
 rule_files:
   - p2p.rules.yml
 

@@ -9,6 +9,6 @@ which nodes support it. `fields` derives the lists that the rest of the code nee
 - `lane` encodes what placement needs to know about a job. Pending jobs with the same encoding form a *lane*.
 - `validation` turns a pydantic error into one message for the user, and `outcome` describes how a job finished.
 
-Read next: `coordination.leader.submission` turns a request into jobs for the queue. docs/internals/queue.md lists the
-steps for adding a field.
+Read next: `coordination.leader.submitting.submission` turns a request into jobs for the queue. docs/internals/queue.md
+lists the steps for adding a field.
 """

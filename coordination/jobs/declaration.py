@@ -44,7 +44,7 @@ class Declaration:
     kind_default: Any = None  # if set, kinds have the field too, with this default, and a job's None takes the kind's
     stored_as: str | None = None  # its name in the spec, if that differs
     checked: str = ""  # for the API description: the checks that the JSON schema cannot express
-    per_request: bool = False  # the meaning depends on the time or the batch, so `alike` must not reuse it later
+    per_request: bool = False  # the meaning depends on the time or the batch, so `similar_jobs` must not reuse it later
 
 
 def job_field(description: str, default: Any = None, **keywords: Any) -> Any:

@@ -18,9 +18,10 @@ from pydantic import (
 from config import secret_names
 from config.units import LATEST, listed, mib, moment, seconds
 from config.urls import check_http_url
-from coordination.jobs import grid_syntax, halving, output_paths
-from coordination.jobs.file_names import split_version
-from coordination.jobs.indexes import parse
+from coordination.jobs.experiments import halving
+from coordination.jobs.values import grid_syntax, output_paths
+from coordination.jobs.values.file_names import split_version
+from coordination.jobs.values.indexes import parse
 
 MAX_ARGUMENT_BYTES = 131_071  # Linux MAX_ARG_STRLEN without its NUL; execve rejects longer arguments
 _SURROGATE = re.compile("[\ud800-\udfff]")

@@ -16,8 +16,8 @@ from hashlib import sha256
 from typing import Any
 
 from config.urls import without_passwords
-from coordination.jobs.grid_syntax import Axes, Range, Rows, parse_range
-from coordination.jobs.indexes import MAX_MEMBERS, PLACEHOLDER
+from coordination.jobs.values.grid_syntax import Axes, Range, Rows, parse_range
+from coordination.jobs.values.indexes import MAX_MEMBERS, PLACEHOLDER
 
 KEYS = ("grid", "samples", "seed")  # in the spec of an array, but not in those of its members
 MAX_NAME_CHARS = 200

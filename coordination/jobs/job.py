@@ -25,8 +25,9 @@ from typing_extensions import TypedDict
 from config import secret_names
 from config.submitter import MAX_CHARS as MAX_USER_CHARS
 from config.units import LATEST, listed
-from coordination.jobs import environment_files, images, metric_patterns, output_paths, resume_arguments, services
 from coordination.jobs.declaration import Feature, Route, job_field
+from coordination.jobs.experiments import metric_patterns
+from coordination.jobs.experiments.objective import check_direction
 from coordination.jobs.field_types import (
     AS_WRITTEN,
     TIME_SCHEMA,
@@ -65,13 +66,13 @@ from coordination.jobs.field_types import (
     short_path_lists,
     unix_seconds,
 )
-from coordination.jobs.file_names import NAME as FILE_NAME
-from coordination.jobs.file_names import check_name
 from coordination.jobs.grids import Grid
-from coordination.jobs.indexes import MAX_MEMBERS
-from coordination.jobs.notify import normalize as normalize_notify
-from coordination.jobs.objective import check_direction
-from coordination.jobs.sources import MAX_SOURCES, by_path, is_in_place
+from coordination.jobs.values import environment_files, images, output_paths, resume_arguments, services
+from coordination.jobs.values.file_names import NAME as FILE_NAME
+from coordination.jobs.values.file_names import check_name
+from coordination.jobs.values.indexes import MAX_MEMBERS
+from coordination.jobs.values.notify import normalize as normalize_notify
+from coordination.jobs.values.sources import MAX_SOURCES, by_path, is_in_place
 
 MAX_JOB_BYTES = 1 << 20
 MAX_STDIN_CHARS = 256 << 10

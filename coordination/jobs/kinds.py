@@ -20,10 +20,10 @@ from coordination.errors import InvalidInput
 from coordination.jobs import fields
 from coordination.jobs.field_types import Argument, Number, Scalar, ShortWord, StrictModel, Whole
 from coordination.jobs.grids import param_text
-from coordination.jobs.indexes import PLACEHOLDER
 from coordination.jobs.job import MAX_SCHEDULES, JobSpec
 from coordination.jobs.schedules import Schedule
 from coordination.jobs.training_loops import LoopName, TrainingLoop
+from coordination.jobs.values.indexes import PLACEHOLDER
 
 MAX_TIMEOUT_SECONDS = 3650 * 86_400  # ten years: effectively unlimited, yet fits a database in ms
 _PLACEHOLDER = re.compile(r"\{([A-Za-z_][A-Za-z0-9_]*)\}")

@@ -6,7 +6,7 @@ import re
 from typing import Any
 
 from coordination import job_warnings
-from coordination.jobs.objective import Objective
+from coordination.jobs.experiments.objective import Objective
 from coordination.wording import last_line, plain, span
 
 NO_CODE, CANCELLED, TOO_LATE = 120, 121, 124

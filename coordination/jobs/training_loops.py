@@ -9,9 +9,9 @@ from typing import Annotated
 
 from pydantic import Field, model_validator
 
-from coordination.jobs import output_paths
 from coordination.jobs.field_types import Number, StrictModel
 from coordination.jobs.job import JobSpec
+from coordination.jobs.values import output_paths
 
 MAX_JOBS = 1_000
 STATE = "state"  # the path of the state in each job's folder

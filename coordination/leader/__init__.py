@@ -5,7 +5,7 @@ Start with `dispatcher`, and follow a job through it:
 1. `submission` validates the request and applies the defaults of the job's kind. `batches` splits large requests.
 2. `proposals` sends the command to the journal and waits for the result.
 3. Workers' claims wait in `rounds`, which runs the planner and sends each worker its jobs.
-4. `leases` tracks heartbeats and finds lost attempts. `another_try` decides whether a failed job is retried.
+4. `leases` tracks heartbeats and finds lost attempts. `retry_decision` decides whether a failed job is retried.
 
 The other modules handle operators' commands (`operator_orders`, `node_maintenance`), jobs that the cluster submits
 itself (`recurring`, `loop_keeper`, `population`), stored files (`file_holders`, `snapshot_keeper`) and `retention`.

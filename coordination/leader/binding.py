@@ -13,16 +13,17 @@ from functools import partial
 from typing import Any, Protocol
 
 from coordination import job_warnings
-from coordination.jobs.indexes import MAX_ARRAY_BYTES
+from coordination.jobs.experiments.objective import Notation, Objective
 from coordination.jobs.job import FINISHED, MAX_JOB_BYTES
-from coordination.jobs.objective import Notation, Objective
+from coordination.jobs.values.indexes import MAX_ARRAY_BYTES
 from coordination.leader import ended_services
-from coordination.leader.batches import entry_slices
 from coordination.leader.ended_services import Exits
 from coordination.leader.operator_orders import OrderedQueue
+from coordination.leader.submitting.batches import entry_slices
 from coordination.queue import commands as c
-from coordination.queue import deleted_files, specs
-from coordination.reads import choice
+from coordination.queue import specs
+from coordination.queue.tables import deleted_files
+from coordination.reads.experiments import choice
 from coordination.reads.reader import QueueReader
 from coordination.reads.sources import Unbound
 
@@ -201,7 +202,8 @@ class _Sources:
 
 
 def _placed(records: Mapping[str, JsonObject]) -> JsonObject:
-    """The trees of completed jobs, by folder and rank. `rank_folders` is as in `p2p.files.results.left_by`."""
+    """The trees of completed jobs, by folder and rank. `rank_folders` is as in
+    `p2p.transfer.fetching.results.left_by`."""
     some = next(iter(records.values()))
     trees = {"trees": {folder: _trees(record) for folder, record in records.items()}}
     return trees | ({"rank_folders": True} if some["nodes"] > 1 and not some["output_paths"] else {})

@@ -25,32 +25,33 @@ from coordination.errors import InvalidInput, OutcomeUnknown, Refused
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
 from coordination.jobs.fields import DEFAULTS, SENT
-from coordination.jobs.file_names import split_version
-from coordination.jobs.indexes import parse
 from coordination.jobs.kinds import Kinds
-from coordination.leader import binding, ended_services, job_secrets, older_voters, quota_rules, refreshes
-from coordination.leader.another_try import decide_retries
-from coordination.leader.batches import MOST_ENDS, MOST_ITEMS, entry_slices, laid_out, parts_of
-from coordination.leader.cache import Reuse
-from coordination.leader.cached_trees import CacheReport
+from coordination.jobs.values.file_names import split_version
+from coordination.jobs.values.indexes import parse
+from coordination.leader import binding, ended_services, job_secrets, older_voters, quota_rules
 from coordination.leader.endings import Ending
-from coordination.leader.file_holders import FileHolders, FilesReport
+from coordination.leader.files.cached_trees import CacheReport
+from coordination.leader.files.holders import FileHolders, FilesReport
 from coordination.leader.leases import ActivityReport, AttemptId, Lease, LeaseTable, Notice, Verdict
 from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.operator_orders import OperatorOrders
 from coordination.leader.proposals import Journal, Proposals, after_events
 from coordination.leader.retention import Retention
+from coordination.leader.retry_decision import decide_retries
 from coordination.leader.rounds import HUNG_UP, PlacementRounds, WorkerCapacity
 from coordination.leader.snapshot_keeper import SnapshotKeeper
-from coordination.leader.submission import Precedent, Submission
+from coordination.leader.submitting import refreshes
+from coordination.leader.submitting.batches import MOST_ENDS, MOST_ITEMS, entry_slices, laid_out, parts_of
+from coordination.leader.submitting.cache import Reuse
+from coordination.leader.submitting.submission import Precedent, Submission
 from coordination.pools import waiting
 from coordination.queue import commands as c
 from coordination.queue.commands import Command
-from coordination.queue.file_table import Outputs, Saved
 from coordination.queue.parts import is_blind
 from coordination.queue.restarts import NOT_RETRIED
 from coordination.queue.state_machine import ChangedLanes, GivenUp, QueueState
-from coordination.reads.files import Version
+from coordination.queue.tables.files import Outputs, Saved
+from coordination.reads.files.names import Version
 from coordination.reads.masking import masked_text
 from coordination.reads.reader import HeldRow, QueueReader
 from coordination.scheduling.absent_nodes import AbsentNode

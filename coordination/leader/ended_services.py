@@ -7,8 +7,8 @@ from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple, Protocol
 
 from coordination.job_warnings import first_of
-from coordination.jobs import services
-from coordination.jobs.output_paths import is_on_host
+from coordination.jobs.values import services
+from coordination.jobs.values.output_paths import is_on_host
 from coordination.leader.rounds import PlacementRounds
 from coordination.queue.commands import NewJob
 from coordination.reads.reader import QueueReader

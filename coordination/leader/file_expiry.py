@@ -16,7 +16,7 @@ from coordination.alerts import AlertBook
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.retention import HOUR_MS, PAGE
 from coordination.queue import commands as c
-from coordination.queue.kept_jobs import UNWARN, WARN, WARNING_MS, FinishedJob
+from coordination.queue.tables.kept_jobs import UNWARN, WARN, WARNING_MS, FinishedJob
 from coordination.reads.reader import QueueReader
 
 REPORT_SECONDS = 660.0  # every node has measured its space twice within this time

@@ -22,7 +22,7 @@ from enum import Enum
 from typing import Any, NamedTuple, Self
 
 from coordination.jobs.training_loops import ITERATION, STATE, TrainingLoop
-from coordination.reads.files import Version
+from coordination.reads.files.names import Version
 
 LAST = "last"
 DONE = "done"

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from coordination.jobs.services import UNKNOWN, Probe, Readiness
+from coordination.jobs.values.services import UNKNOWN, Probe, Readiness
 from coordination.wording import span
 
 

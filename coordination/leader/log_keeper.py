@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from coordination.errors import Refused
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
-from coordination.queue.log_table import EMPTY
+from coordination.queue.tables.logs import EMPTY
 
 _ROOT = re.compile(r"[0-9a-f]{64}")
 

@@ -18,7 +18,7 @@ from typing import Any, Protocol, TypeVar
 from coordination.clock import Clock
 from coordination.errors import Refused
 from coordination.jobs.kinds import Kinds
-from coordination.leader.departures import FOR_REMOVAL, DepartureReports
+from coordination.leader.files.departures import FOR_REMOVAL, DepartureReports
 from coordination.leader.rounds import PlacementRounds, WorkerCapacity
 from coordination.queue import commands as c
 from coordination.reads.error_groups import FailedJob, error_groups

@@ -14,12 +14,12 @@ from typing import Any, Protocol, TypeVar
 from coordination.access.callers import CALLER
 from coordination.errors import Refused
 from coordination.jobs.job import IN_PROGRESS, NOT_STARTED
-from coordination.leader.batches import entry_slices
-from coordination.leader.file_holders import FileHolders
-from coordination.leader.file_reports import lost_for_retry
+from coordination.leader.files.holders import FileHolders
+from coordination.leader.files.reports import lost_for_retry
 from coordination.leader.leases import LeaseTable
 from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.leader.rounds import PlacementRounds
+from coordination.leader.submitting.batches import entry_slices
 from coordination.queue import commands as c
 from coordination.queue.keys import AGE_MS
 from coordination.queue.state_machine import QueueState

@@ -19,8 +19,8 @@ from coordination.jobs.schedules import Schedule
 from coordination.jobs.validation import first_problem, join
 from coordination.leader import older_voters
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.steps import Publisher
-from coordination.leader.submission import Submission
+from coordination.leader.submitting.steps import Publisher
+from coordination.leader.submitting.submission import Submission
 from coordination.queue import commands as c
 from coordination.reads.reader import QueueReader
 from coordination.wording import span

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Sequence
 from coordination.errors import Refused
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
-from coordination.queue.resume_check_table import merged
+from coordination.queue.tables.resume_checks import merged
 from coordination.reads.reader import QueueReader
 from coordination.reads.resume_warnings import MOST_CHARS
 

@@ -17,8 +17,8 @@ from config.settings import QueueSettings
 from coordination.errors import Refused
 from coordination.leader.operator_orders import OrderedQueue
 from coordination.queue import commands as c
-from coordination.queue.kept_jobs import FETCHED, FinishedJob
 from coordination.queue.keys import AGE_MS
+from coordination.queue.tables.kept_jobs import FETCHED, FinishedJob
 from coordination.reads.reader import QueueReader
 
 log = logging.getLogger(__name__)

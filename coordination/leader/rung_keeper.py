@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 
 from coordination.errors import Refused
-from coordination.jobs import halving
+from coordination.jobs.experiments import halving
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
 

@@ -9,13 +9,13 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from coordination.errors import Refused
-from coordination.leader.file_holders import FileHolders
-from coordination.leader.file_reports import all_missing
+from coordination.leader.files.holders import FileHolders
+from coordination.leader.files.reports import all_missing
 from coordination.leader.snapshot_offers import SnapshotOffer, SnapshotOffers
 from coordination.queue import commands as c
-from coordination.queue.snapshot_table import Snapshot
+from coordination.queue.tables.snapshots import Snapshot
+from coordination.reads.files.spare_snapshots import Spare
 from coordination.reads.reader import QueueReader
-from coordination.reads.spare_snapshots import Spare
 
 T = TypeVar("T")
 MAX_SUPERSEDED = 50_000  # trees that the leader remembers; a node deletes any others once they are an hour old

@@ -18,7 +18,7 @@ from typing import Any, cast
 import msgpack
 
 from coordination.jobs.grids import Template
-from coordination.jobs.indexes import PLACEHOLDER, Indexes, parse
+from coordination.jobs.values.indexes import PLACEHOLDER, Indexes, parse
 from coordination.queue.commands import NewJob
 
 MOST_AHEAD = 1_000  # members that have been created but have not started

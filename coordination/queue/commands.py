@@ -229,8 +229,8 @@ class Submit:
 
 @dataclass(frozen=True, slots=True)
 class Lay:
-    """Adds a large batch that the leader has validated and split (`coordination.leader.batches`). Each part is an
-    encoded Submit, and each following entry applies one. `answer` is the JSON result for a repetition of `key`.
+    """Adds a large batch that the leader has validated and split (`coordination.leader.submitting.batches`). Each part
+    is an encoded Submit, and each following entry applies one. `answer` is the JSON result for a repetition of `key`.
 
     `keys` maps the batch's unique keys to the unfinished jobs that hold them, or "". `broken` are the dependencies that
     cancel some of its jobs immediately. If either has changed, the entry does nothing and returns False. `refused`

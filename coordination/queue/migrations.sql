@@ -127,7 +127,7 @@ CREATE INDEX IF NOT EXISTS kept_jobs_warned ON kept_jobs (seq) WHERE warned_ms I
 CREATE TABLE IF NOT EXISTS deleted_files (
     seq INTEGER PRIMARY KEY, at_ms INTEGER NOT NULL, reason TEXT NOT NULL, logs INTEGER NOT NULL, inputs INTEGER NOT NULL
 );
--- Whether attempts resumed from their restored files (coordination/queue/resume_check_table).
+-- Whether attempts resumed from their restored files (coordination/queue/tables/resume_checks).
 CREATE TABLE IF NOT EXISTS resume_checks (
     seq INTEGER NOT NULL, attempt INTEGER NOT NULL, has_read INTEGER NOT NULL, saved TEXT NOT NULL, steps TEXT NOT NULL,
     restored_from INTEGER NOT NULL, checkpoint TEXT NOT NULL, got_arguments INTEGER,
@@ -143,7 +143,7 @@ CREATE TABLE IF NOT EXISTS audit (
     action TEXT NOT NULL, target TEXT NOT NULL, status INTEGER NOT NULL
 );
 CREATE INDEX IF NOT EXISTS audit_by_age ON audit (is_submit, n);
--- Jobs and arrays that have `notify`, and their notifications (coordination/queue/notification_table).
+-- Jobs and arrays that have `notify`, and their notifications (coordination/queue/tables/notifications).
 CREATE TABLE IF NOT EXISTS watched (
     seq INTEGER PRIMARY KEY, id TEXT NOT NULL UNIQUE, began INTEGER NOT NULL DEFAULT 0, facts TEXT NOT NULL
 );

@@ -16,7 +16,7 @@ from dataclasses import replace
 from itertools import groupby
 from typing import Any, NamedTuple
 
-from coordination.jobs.indexes import parse
+from coordination.jobs.values.indexes import parse
 from coordination.queue import commands as c
 from coordination.queue.dependencies import renamed, stands_for
 

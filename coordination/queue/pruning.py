@@ -15,8 +15,8 @@ from coordination.queue import commands as c
 from coordination.queue import keys
 from coordination.queue.arrays import ArrayTable
 from coordination.queue.dependencies import Dependencies
-from coordination.queue.kept_jobs import IS_PINNED
 from coordination.queue.pending_lanes import PendingLanes
+from coordination.queue.tables.kept_jobs import IS_PINNED
 
 MAX_KEYS = 500_000
 KEY_AGE_MS = 86_400_000

@@ -13,7 +13,7 @@ from coordination import job_warnings
 from coordination.errors import Refused
 from coordination.queue import commands as c
 from coordination.queue import specs
-from coordination.queue.file_table import FileTable, Outputs
+from coordination.queue.tables.files import FileTable, Outputs
 
 # The job's feature, as it appears in the text of its lane. Checking for it saves a query for every other job.
 IN_LANE = '"publish_outputs"'

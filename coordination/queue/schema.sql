@@ -111,7 +111,7 @@ CREATE TABLE lists (list INTEGER PRIMARY KEY, digest TEXT NOT NULL UNIQUE, ids T
 -- The uncreated parts of large batches (coordination/queue/parts), as encoded Submit commands.
 CREATE TABLE parts (n INTEGER PRIMARY KEY, body BLOB NOT NULL);
 
--- Names for trees of files, each with versions (coordination/queue/file_table). The bytes are on the nodes' disks.
+-- Names for trees of files, each with versions (coordination/queue/tables/files). The bytes are on the nodes' disks.
 CREATE TABLE files (
     name TEXT NOT NULL, version INTEGER NOT NULL, root TEXT NOT NULL, size INTEGER NOT NULL, files INTEGER NOT NULL,
     kind TEXT NOT NULL, tags TEXT NOT NULL, copies INTEGER NOT NULL, at_ms INTEGER NOT NULL,
@@ -149,7 +149,7 @@ CREATE TABLE snapshot_trees (
 ) WITHOUT ROWID;
 CREATE INDEX snapshot_trees_by_root ON snapshot_trees (root);
 
--- The last snapshot of some attempts of each job (coordination/queue/attempt_snapshots). `body` is JSON, or NULL if the
+-- The last snapshot of some attempts of each job (coordination/queue/tables/attempt_snapshots). `body` is JSON, or NULL if the
 -- snapshot was `dropped` for that reason.
 CREATE TABLE attempt_snapshots (
     seq INTEGER NOT NULL, attempt INTEGER NOT NULL, started_ms INTEGER NOT NULL, at_ms INTEGER NOT NULL, body TEXT,
@@ -162,7 +162,7 @@ CREATE TABLE attempt_trees (
 ) WITHOUT ROWID;
 CREATE INDEX attempt_trees_by_root ON attempt_trees (root);
 
--- The logs and curves of attempts (coordination/queue/log_table). Many share a tree; `size` is the attempt's own part.
+-- The logs and curves of attempts (coordination/queue/tables/logs). Many share a tree; `size` is the attempt's own part.
 CREATE TABLE stored_logs (
     seq INTEGER NOT NULL, attempt INTEGER NOT NULL, worker TEXT NOT NULL, rank INTEGER NOT NULL, root TEXT NOT NULL,
     size INTEGER NOT NULL, at_ms INTEGER NOT NULL, final INTEGER NOT NULL,
@@ -170,14 +170,14 @@ CREATE TABLE stored_logs (
 ) WITHOUT ROWID;
 CREATE INDEX stored_logs_by_root ON stored_logs (root);
 
--- The values of array members for early stopping (coordination/queue/rung_table). A row with a `reason` stops its job.
+-- The values of array members for early stopping (coordination/queue/tables/rungs). A row with a `reason` stops its job.
 CREATE TABLE rungs (
     seq INTEGER NOT NULL, reports INTEGER NOT NULL, value REAL, reason TEXT,
     PRIMARY KEY (seq, reports)
 ) WITHOUT ROWID;
 CREATE INDEX rungs_by_reports ON rungs (reports, seq, value);
 
--- The summary of the metrics of each attempt that reported any (coordination/queue/metric_table). `body` is JSON.
+-- The summary of the metrics of each attempt that reported any (coordination/queue/tables/metrics). `body` is JSON.
 CREATE TABLE metrics (seq INTEGER NOT NULL, attempt INTEGER NOT NULL, body BLOB NOT NULL, PRIMARY KEY (seq, attempt));
 
 -- Jobs and arrays that are pinned, and when their outputs were fetched. An array's pin covers its members.
@@ -187,7 +187,7 @@ CREATE TABLE kept_jobs (
 );
 CREATE INDEX kept_jobs_warned ON kept_jobs (seq) WHERE warned_ms IS NOT NULL;
 
--- Jobs and arrays whose files were deleted (coordination/queue/deleted_files). `logs`, `inputs`: those were deleted too.
+-- Jobs and arrays whose files were deleted (coordination/queue/tables/deleted_files). `logs`, `inputs`: those were deleted too.
 CREATE TABLE deleted_files (
     seq INTEGER PRIMARY KEY, at_ms INTEGER NOT NULL, reason TEXT NOT NULL, logs INTEGER NOT NULL, inputs INTEGER NOT NULL
 );

@@ -6,7 +6,7 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from coordination.jobs.indexes import PLACEHOLDER
+from coordination.jobs.values.indexes import PLACEHOLDER
 
 AWAITS = "awaits"
 _AWAITS = b'"awaits":['  # searching for it saves parsing the specs of other jobs

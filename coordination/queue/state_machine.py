@@ -26,24 +26,11 @@ from coordination.causes import RETRY, SERVICE_EXITED, STOPPED_EARLY
 from coordination.errors import Refused
 from coordination.events import Event
 from coordination.events import EventType as E
-from coordination.jobs import services
 from coordination.jobs.field_types import is_exit_code_of
 from coordination.jobs.job import FINISHED, IN_PROGRESS, NOT_STARTED, JobState
 from coordination.jobs.lane import Head
-from coordination.queue import (
-    access_table,
-    array_retries,
-    audit_table,
-    deleted_files,
-    kept_jobs,
-    log_table,
-    metric_table,
-    publishing,
-    restarts,
-    resume_check_table,
-    resume_notes,
-    rung_table,
-)
+from coordination.jobs.values import services
+from coordination.queue import array_retries, publishing, restarts
 from coordination.queue import commands as c
 from coordination.queue.arrays import MOST_AT_ONCE, UNFINISHED, Array, ArrayTable
 from coordination.queue.bulk import Bulk, are_alike
@@ -61,10 +48,8 @@ from coordination.queue.dependencies import (
     stands_for,
 )
 from coordination.queue.entry_events import EntryEvents
-from coordination.queue.file_table import FileTable, Saved
 from coordination.queue.gates import NO_FILES, Gates
 from coordination.queue.keys import REFUSED
-from coordination.queue.notification_table import NotificationTable
 from coordination.queue.parts import Made, Parts, cut, is_blind, made_of, not_made, share_keys, without
 from coordination.queue.pending_lanes import ChangedLanes as ChangedLanes
 from coordination.queue.pending_lanes import GivenUp as GivenUp
@@ -73,9 +58,18 @@ from coordination.queue.pending_lanes import ReadyLane as ReadyLane
 from coordination.queue.pruning import Pruning
 from coordination.queue.retry import MAX_BACKOFF_MS, backoff_ms
 from coordination.queue.rows import rows_as
-from coordination.queue.schedule_table import ScheduleTable
-from coordination.queue.snapshot_table import Recorded, SnapshotTable
 from coordination.queue.sql import additions, migrations, schema, statements
+from coordination.queue.tables import access as access_table
+from coordination.queue.tables import audit as audit_table
+from coordination.queue.tables import deleted_files, kept_jobs, resume_notes
+from coordination.queue.tables import logs as log_table
+from coordination.queue.tables import metrics as metric_table
+from coordination.queue.tables import resume_checks as resume_check_table
+from coordination.queue.tables import rungs as rung_table
+from coordination.queue.tables.files import FileTable, Saved
+from coordination.queue.tables.notifications import NotificationTable
+from coordination.queue.tables.schedules import ScheduleTable
+from coordination.queue.tables.snapshots import Recorded, SnapshotTable
 
 S = JobState
 SCHEMA_VERSION = 2

@@ -1,4 +1,4 @@
-"""Finds the earlier job or array that a step with `cache` may reuse (see `coordination.leader.cache`)."""
+"""Finds the earlier job or array that a step with `cache` may reuse (see `coordination.leader.submitting.cache`)."""
 
 from __future__ import annotations
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from coordination.jobs import notify, outcome
+from coordination.jobs import outcome
+from coordination.jobs.values import notify
 from coordination.queue.commands import ResumeCheck
-from coordination.queue.notification_table import Notification
+from coordination.queue.tables.notifications import Notification
 from coordination.reads import resume_warnings
 from coordination.reads.masking import masked_text
 from coordination.wording import plain, span

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from coordination.jobs.indexes import parse
+from coordination.jobs.values.indexes import parse
 
 _NUMBER = "SELECT seq FROM jobs WHERE id = ?1 UNION ALL SELECT seq FROM arrays WHERE id = ?1"
 _LAST_ARRAY = "SELECT seq, id, size, indexes FROM arrays WHERE seq <= ? ORDER BY seq DESC LIMIT 1"

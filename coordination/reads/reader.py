@@ -24,30 +24,33 @@ from coordination import job_warnings
 from coordination.causes import STOPPED_EARLY_REASON
 from coordination.jobs import grids
 from coordination.jobs.fields import with_defaults
-from coordination.jobs.indexes import parse
 from coordination.jobs.lane import shown_hints, shown_requires
-from coordination.queue import audit_table, resume_check_table, resume_notes, rung_table
-from coordination.queue.access_table import AccessReads
+from coordination.jobs.values.indexes import parse
 from coordination.queue.arrays import STATES, standing
 from coordination.queue.commands import NewJob
 from coordination.queue.dependencies import LIST
-from coordination.queue.kept_jobs import RetentionReads
-from coordination.queue.notification_table import NotificationReads
 from coordination.queue.sql import statements
+from coordination.queue.tables import audit as audit_table
+from coordination.queue.tables import resume_checks as resume_check_table
+from coordination.queue.tables import resume_notes
+from coordination.queue.tables import rungs as rung_table
+from coordination.queue.tables.access import AccessReads
+from coordination.queue.tables.kept_jobs import RetentionReads
+from coordination.queue.tables.notifications import NotificationReads
 from coordination.reads import resume_warnings, services
 from coordination.reads.allocations import AllocationReads
 from coordination.reads.cached import CachedReads
 from coordination.reads.ended_jobs import EndedJobs, Mark
 from coordination.reads.error_groups import FailedJob, error_key
+from coordination.reads.experiments.metrics import MetricReads
+from coordination.reads.experiments.runs import RunReads
 from coordination.reads.failed_attempts import FailedAttempt, failed_attempts
-from coordination.reads.files import FileReads
+from coordination.reads.files.names import FileReads
 from coordination.reads.graph import Graphs
 from coordination.reads.job_list import JobList
 from coordination.reads.job_names import NameSearch
-from coordination.reads.metrics import MetricReads
 from coordination.reads.numbers import JobNumbers
 from coordination.reads.owners import OwnedJobs, condition, owners
-from coordination.reads.runs import RunReads
 from coordination.reads.sources import SourceReads, shown_pipeline
 from coordination.reads.specs import StoredJobs
 from coordination.reads.tries import CompletedJob, HistoryStep, TriedJob

@@ -1,4 +1,4 @@
-"""The warning about attempts that did not resume (`coordination.queue.resume_check_table`)."""
+"""The warning about attempts that did not resume (`coordination.queue.tables.resume_checks`)."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import shlex
 from collections.abc import Sequence
 
 from coordination.job_warnings import MOST_NAMED, first_of
-from coordination.queue import resume_check_table
 from coordination.queue.commands import ResumeCheck
-from coordination.queue.resume_check_table import Run
+from coordination.queue.tables import resume_checks as resume_check_table
+from coordination.queue.tables.resume_checks import Run
 
 MOST_CHARS = 300  # of each text in a `ResumeCheck`
 

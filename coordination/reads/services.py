@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from coordination.jobs import services
+from coordination.jobs.values import services
 
 MOST_ENDED = 10  # the newest services of one name
 # The range of keys repeats the condition of the partial index, so that SQLite uses it.

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from coordination.jobs import services
+from coordination.jobs.values import services
 from coordination.queue import gates, publishing
 from coordination.queue.commands import NewJob
 from coordination.queue.specs import AWAITS

@@ -1,4 +1,5 @@
-"""Turns a stored job back into the body of ``POST /jobs``. This is the inverse of `coordination.leader.submission`.
+"""Turns a stored job back into the body of ``POST /jobs``. This is the inverse of
+`coordination.leader.submitting.submission`.
 
 A field that is stored as it was submitted needs no code here. `tests/unit/coordination/test_specs.py` fails for a field
 that does not survive the round trip.
@@ -15,16 +16,17 @@ from typing import Any, NamedTuple
 import msgpack
 
 from coordination.errors import InvalidInput
-from coordination.jobs import cache_keys, fields, grids, sources
-from coordination.jobs.indexes import PLACEHOLDER, parse
+from coordination.jobs import cache_keys, fields, grids
 from coordination.jobs.job import IDLE_SECONDS, JobSpec
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.lane import ONE_CPU, shown_requires
 from coordination.jobs.provenance import TEMPLATE
-from coordination.queue import deleted_files
+from coordination.jobs.values import sources
+from coordination.jobs.values.indexes import PLACEHOLDER, parse
 from coordination.queue.commands import NewJob
+from coordination.queue.tables import deleted_files
 from coordination.reads import trace
-from coordination.reads.files import FileReads
+from coordination.reads.files.names import FileReads
 
 _JOB = (
     "SELECT seq, id, kind, grp, priority, coalesce(asked, (SELECT requires FROM shapes s WHERE s.shape = j.shape)), "

@@ -1,4 +1,4 @@
-"""Derives the trace spans of a job from its record. Pure. `p2p.tracing` exports them.
+"""Derives the trace spans of a job from its record. Pure. `p2p.monitoring.tracing` exports them.
 
 Span ids are hashes of the job's id, so no state has to be stored. Every node derives the same spans, and a job's
 process knows its span before the trace is exported.

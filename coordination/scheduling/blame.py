@@ -71,7 +71,7 @@ def _piece(job: TriedJob, elsewhere: Elsewhere, *, well: bool, lacks: bool) -> t
 
 
 def _not_found(node: str, job: TriedJob) -> list[str]:
-    """The programs and modules that the job did not find on the node (see `another_try`). Their absence may be
+    """The programs and modules that the job did not find on the node (see `retry_decision`). Their absence may be
     intended, so such jobs do not count individually."""
     causes = (_cause(step) for step in job.steps if step.worker == node and _is_fault(step))
     return [cause.partition(": ")[2] for cause in causes if ": " in cause]

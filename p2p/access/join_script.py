@@ -3,7 +3,7 @@
 It verifies a node by the CA's fingerprint before it sends the join token. It then downloads the invite's release, whose
 `p2p.deploy.join` does the rest. It uses only the standard library, and syntax that an old Python can parse.
 
-A pool's machine runs it too (`p2p.pools.joining`), and continues in `p2p.deploy.pool_machine`.
+A pool's machine runs it too (`p2p.features.pools.joining`), and continues in `p2p.features.pools.machine`.
 """
 
 import hashlib
@@ -154,7 +154,7 @@ def join_pool(addresses: str, fingerprints: str, token: str, name: str, *options
     with tempfile.TemporaryDirectory(prefix="p2p-join-") as folder:
         zipfile.ZipFile(io.BytesIO(wheel)).extractall(folder)
         sys.path.insert(0, folder + "/p2porchestrator")
-        installer = importlib.import_module("p2p.deploy.pool_machine.install")
+        installer = importlib.import_module("p2p.deploy.pool_machine.install")  # a name that every release knows
     return installer.join(
         name, options, wheel, lambda body: json.loads(cluster.request("POST", "/join/pool", json.dumps(body).encode()))
     )

@@ -1,4 +1,4 @@
-"""A node's copy of the access records (`coordination.queue.access_table`).
+"""A node's copy of the access records (`coordination.queue.tables.access`).
 
 Every node authenticates its own clients, including nodes without a copy of the queue and nodes that have lost the
 leader. Each therefore keeps the records in memory and in ``access.json``, and long-polls the leader for changes
@@ -23,7 +23,7 @@ from coordination.reads.reader import QueueReader
 from p2p.access.private_file import write_private
 from p2p.cluster.leader_tracker import Deposed, LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
-from p2p.tasks import wait_for_event
+from p2p.system.tasks import wait_for_event
 
 log = logging.getLogger(__name__)
 

@@ -12,7 +12,7 @@ from coordination.removal import DONE
 from p2p.access.records import REQUEST_SECONDS, AccessRecords, Change, Copy, Record
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.lock_out import KIND
-from p2p.ids import NodeId, node_of
+from p2p.system.ids import NodeId, node_of
 
 log = logging.getLogger(__name__)
 

@@ -18,8 +18,8 @@ from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import Member
 from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
 from p2p.cluster.transport.streams import TunnelError
-from p2p.ids import NodeId
-from p2p.tls import POOL_SUBJECT, certificate_id
+from p2p.system.ids import NodeId
+from p2p.system.tls import POOL_SUBJECT, certificate_id
 
 SEND_PATH, FETCH_PATH = "/peer/token", "/peer/token/fetch"
 REQUEST_SECONDS = 5.0

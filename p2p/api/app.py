@@ -10,54 +10,12 @@ from aiohttp import web
 
 from coordination.access.callers import CALLER, Caller
 from p2p.api import dashboard
-from p2p.api.routes import (
-    admin,
-    alerts,
-    audit,
-    authority,
-    backup,
-    cluster_token,
-    costs,
-    curves,
-    description,
-    directory,
-    disk,
-    downloads,
-    enter,
-    events,
-    files,
-    gpu_times,
-    gpus,
-    graph,
-    history,
-    invites,
-    job_space,
-    jobs,
-    logs,
-    node,
-    notifications,
-    outputs,
-    peer,
-    pool_join,
-    pools,
-    ports,
-    processes,
-    queue,
-    quotas,
-    removal,
-    reports,
-    results,
-    retention,
-    schedules,
-    secrets,
-    services,
-    signals,
-    specs,
-    stacks,
-    trees,
-    users,
-    worker,
-)
+from p2p.api.routes import admin, alerts, backup, description, events, gpu_times, gpus, history, node, peer
+from p2p.api.routes.access import audit, authority, cluster_token, invites, quotas, removal, secrets, users
+from p2p.api.routes.files import directory, disk, downloads, job_space, outputs, trees
+from p2p.api.routes.files import names as files
+from p2p.api.routes.jobs import graph, logs, ports, processes, queue, retention, schedules, specs, stacks, worker
+from p2p.api.routes.jobs import records as jobs
 from p2p.api.server import held_open
 from p2p.api.server.audit import record_write
 from p2p.api.server.bodies import JSON_TYPE, MAX_REQUEST_BYTES, check_content_type
@@ -70,6 +28,14 @@ from p2p.api.server.removed_nodes import check_not_removed
 from p2p.api.server.security import PEER_PATHS, SAFE_METHODS, Gate, host_names
 from p2p.api.server.traffic import counting
 from p2p.cluster.refused_nodes import ASKER, NEEDS_NEW, ROTATED, STRANGER
+from p2p.features.experiments.routes import curves, reports, results
+from p2p.features.interactive import routes as enter
+from p2p.features.notifications import routes as notifications
+from p2p.features.pools import cost_routes as costs
+from p2p.features.pools import join_routes as pool_join
+from p2p.features.pools import routes as pools
+from p2p.features.services import routes as services
+from p2p.features.slurm import routes as signals
 
 COMPRESS_BYTES = 32 << 10
 SKIPPED_BYTES = 64 << 10

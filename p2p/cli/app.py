@@ -23,46 +23,46 @@ context that `p2pctl login` stored, in this order."""
 
 
 def _in(module: str, help: str, **more: Any) -> Place:
-    """A command in a module of `p2p.cli.commands`."""
-    return Place(module=f"p2p.cli.commands.{module}", help=help, **more)
+    """A command in a module of `p2p.cli`."""
+    return Place(module=f"p2p.cli.{module}", help=help, **more)
 
 
-def _slurm(module: str, help: str, **more: Any) -> Place:
-    return Place(module=f"p2p.cli.slurm.{module}", help=help, **more)
+def _feature(module: str, help: str, **more: Any) -> Place:
+    return Place(module=f"p2p.features.{module}", help=help, **more)
 
 
 # The noun under which commands are listed ("" for p2pctl itself), the heading in that noun's help, and the commands.
 # p2pctl itself lists at most 20. The table is keyed by the bare names, so those must be unique.
 _LISTED: dict[tuple[str, str], dict[str, Place]] = {
     ("", "Run jobs"): {
-        "run": Place(module="p2p.cli.run.command", help="Run a command on the best machine, and bring back its files."),
-        "submit": _in("submit", "Submit a job, a job array or a file of jobs."),
-        "cancel": _in("jobs", "Cancel jobs, or with --queued all that have not started."),
-        "retry": _in("jobs", "Requeue failed or cancelled jobs, or with --failed in bulk."),
-        "rerun": _in("rerun", "Submit a job again, with changes."),
+        "run": _in("run.command", "Run a command on the best machine, and bring back its files."),
+        "submit": _in("submit.command", "Submit a job, a job array or a file of jobs."),
+        "cancel": _in("jobs.command", "Cancel jobs, or with --queued all that have not started."),
+        "retry": _in("jobs.command", "Requeue failed or cancelled jobs, or with --failed in bulk."),
+        "rerun": _in("submit.rerun", "Submit a job again, with changes."),
     },
     ("", "Follow jobs"): {
         "jobs": _in(
-            "jobs",
+            "jobs.command",
             "List jobs. Subcommands: shell, notebook, plot, diff, secrets, schedules, rm and more.",
         ),
-        "job": _in("jobs", "Show the details and history of a job or array."),
-        "logs": _in("logs", "Print or follow a job's stdout and stderr."),
-        "why": _in("jobs", "Explain why a job is queued, or how it finished."),
-        "wait": _in("logs", "Wait for jobs to finish, and return their exit code."),
+        "job": _in("jobs.command", "Show the details and history of a job or array."),
+        "logs": _in("jobs.logs", "Print or follow a job's stdout and stderr."),
+        "why": _in("jobs.command", "Explain why a job is queued, or how it finished."),
+        "wait": _in("jobs.logs", "Wait for jobs to finish, and return their exit code."),
     },
     ("", "Results and data"): {
-        "results": _in("results", "Compare runs by their parameters and metrics."),
-        "fetch": _in("fetch", "Download the output files of jobs."),
-        "files": _in("files", "Upload and manage datasets and other inputs of jobs.", whole=True),
+        "results": _feature("experiments.commands.results", "Compare runs by their parameters and metrics."),
+        "fetch": _in("fetch.command", "Download the output files of jobs."),
+        "files": _in("commands.files", "Upload and manage datasets and other inputs of jobs.", whole=True),
     },
     ("", "Machines"): {
-        "login": _in("login", "Log in to a cluster, and make it the current context."),
-        "status": _in("cluster", "Show each node's role, state and replication lag."),
-        "nodes": _in("members", "List nodes. Subcommands: gpus, drain, remove, pools and more.", whole=True),
-        "node": _in("node", "Start, inspect and stop the node on this machine.", whole=True, needs="Linux"),
+        "login": _in("access.login", "Log in to a cluster, and make it the current context."),
+        "status": _in("commands.cluster", "Show each node's role, state and replication lag."),
+        "nodes": _in("commands.members", "List nodes. Subcommands: gpus, drain, remove, pools and more.", whole=True),
+        "node": _in("commands.node", "Start, inspect and stop the node on this machine.", whole=True, needs="Linux"),
         "fleet": _in(
-            "fleet",
+            "fleet.commands",
             "Install, start, upgrade and stop nodes on many hosts over SSH.",
             whole=True,
             needs="Linux or macOS",
@@ -70,88 +70,90 @@ _LISTED: dict[tuple[str, str], dict[str, Place]] = {
         "cluster": Place(
             help="Monitor and administer the cluster: dashboard, top, doctor, users, quota, backup and more."
         ),
-        "slurm": _slurm("install", "Use sbatch, squeue and the other Slurm commands.", whole=True),
+        "slurm": _feature("slurm.commands.install", "Use sbatch, squeue and the other Slurm commands.", whole=True),
     },
     ("jobs", "Inspect jobs"): {
-        "plot": _in("plot", "Plot the metrics that jobs report, such as loss."),
-        "diff": _in("diff", "Show how two jobs differ, including their code."),
-        "stack": _in("jobs", "Show the Python stack trace of a job."),
-        "stats": _in("queue", "Show job counts and the health of the queue."),
-        "failures": _in("queue", "List recent failures and the nodes where they occurred."),
-        "stuck": _in("queue", "List running jobs that show no activity."),
+        "plot": _feature("experiments.commands.plot", "Plot the metrics that jobs report, such as loss."),
+        "diff": _feature("experiments.commands.diff", "Show how two jobs differ, including their code."),
+        "stack": _in("jobs.command", "Show the Python stack trace of a job."),
+        "stats": _in("jobs.queue", "Show job counts and the health of the queue."),
+        "failures": _in("jobs.queue", "List recent failures and the nodes where they occurred."),
+        "stuck": _in("jobs.queue", "List running jobs that show no activity."),
     },
     ("jobs", "Work inside a job"): {
-        "shell": _in("shell", "Open a shell in a new job or in an existing one."),
-        "exec": _in("exec", "Run a command inside a running job."),
-        "notebook": _in("notebook", "Run JupyterLab in a job, and forward it."),
-        "port-forward": _in("ports", "Forward a local port to a port of a running job."),
-        "ssh-config": _in("ssh", "Print the configuration for ssh, scp and rsync into jobs."),
-        "ssh-proxy": _in("ssh", "Connect ssh to a job, as its ProxyCommand."),
+        "shell": _feature("interactive.commands.shell", "Open a shell in a new job or in an existing one."),
+        "exec": _feature("interactive.commands.exec", "Run a command inside a running job."),
+        "notebook": _feature("interactive.commands.notebook", "Run JupyterLab in a job, and forward it."),
+        "port-forward": _feature("services.commands", "Forward a local port to a port of a running job."),
+        "ssh-config": _feature("interactive.commands.ssh", "Print the configuration for ssh, scp and rsync into jobs."),
+        "ssh-proxy": _feature("interactive.commands.ssh", "Connect ssh to a job, as its ProxyCommand."),
     },
     ("jobs", "Manage jobs"): {
-        "release": _in("jobs", "Stop and requeue running jobs, or with --stuck inactive ones."),
-        "keep": _in("keep", "Pin jobs against automatic deletion."),
-        "rm": _in("space", "Delete the files and logs of finished jobs."),
-        "purge-failed": _in("queue", "Delete the records of old failed jobs."),
-        "secrets": _in("secrets", "Manage the secrets that jobs get with --secret.", whole=True),
-        "schedules": _in("schedules", "Manage recurring jobs.", whole=True),
-        "notify": _in("notify", "Show or set where your notifications go."),
-        "populate": _in("queue", "Submit the jobs that config/jobs.yaml keeps in the queue."),
-        "populator": _in("queue", "Show the status of the automatic queue filler."),
+        "release": _in("jobs.command", "Stop and requeue running jobs, or with --stuck inactive ones."),
+        "keep": _in("jobs.keep", "Pin jobs against automatic deletion."),
+        "rm": _in("commands.space", "Delete the files and logs of finished jobs."),
+        "purge-failed": _in("jobs.queue", "Delete the records of old failed jobs."),
+        "secrets": _in("access.secrets", "Manage the secrets that jobs get with --secret.", whole=True),
+        "schedules": _in("commands.schedules", "Manage recurring jobs.", whole=True),
+        "notify": _feature("notifications.commands", "Show or set where your notifications go."),
+        "populate": _in("jobs.queue", "Submit the jobs that config/jobs.yaml keeps in the queue."),
+        "populator": _in("jobs.queue", "Show the status of the automatic queue filler."),
     },
     ("nodes", "Capacity"): {
-        "gpus": _in("gpus", "Show GPU allocations and usage."),
-        "workers": _in("queue", "List worker nodes with their job counts."),
-        "pools": _in("pools", "Rent nodes while jobs wait.", whole=True),
+        "gpus": _in("commands.gpus", "Show GPU allocations and usage."),
+        "workers": _in("jobs.queue", "List worker nodes with their job counts."),
+        "pools": _feature("pools.commands", "Rent nodes while jobs wait.", whole=True),
     },
     ("nodes", "Maintenance"): {
-        "drain": _in("nodes", "Prepare a node for a restart, or for its removal."),
-        "undrain": _in("nodes", "Let a drained node accept jobs again."),
-        "cordon": _in("nodes", "Stop scheduling new jobs on a node."),
-        "uncordon": _in("nodes", "Let a cordoned node accept jobs again."),
-        "clean": _in("nodes", "Delete finished jobs' directories to free disk space."),
-        "daemons": _in("daemons", "List and control a node's background loops.", whole=True),
-        "clear-inactive-workers": _in("queue", "Remove inactive workers and requeue their jobs."),
+        "drain": _in("commands.nodes", "Prepare a node for a restart, or for its removal."),
+        "undrain": _in("commands.nodes", "Let a drained node accept jobs again."),
+        "cordon": _in("commands.nodes", "Stop scheduling new jobs on a node."),
+        "uncordon": _in("commands.nodes", "Let a cordoned node accept jobs again."),
+        "clean": _in("commands.nodes", "Delete finished jobs' directories to free disk space."),
+        "daemons": _in("commands.daemons", "List and control a node's background loops.", whole=True),
+        "clear-inactive-workers": _in("jobs.queue", "Remove inactive workers and requeue their jobs."),
     },
     ("cluster", "This machine"): {
-        "logout": _in("login", "Delete a context and its token from this machine."),
-        "context": _in("contexts", "List and select the clusters that you have logged in to.", whole=True),
-        "whoami": _in("whoami", "Show your user name and role."),
-        "completion": _in("completion", "Print a shell completion script."),
+        "logout": _in("access.login", "Delete a context and its token from this machine."),
+        "context": _in("access.contexts", "List and select the clusters that you have logged in to.", whole=True),
+        "whoami": _in("access.whoami", "Show your user name and role."),
+        "completion": _in("commands.completion", "Print a shell completion script."),
     },
     ("cluster", "Monitor"): {
-        "dashboard": _in("dashboard", "Open the web dashboard as yourself."),
-        "top": _in("live", "Monitor nodes, GPUs and jobs live, like htop."),
-        "doctor": _in("live", "Diagnose problems and suggest fixes."),
-        "events": _in("events", "Print or follow cluster events."),
-        "alerts": _in("alerts", "List, raise and clear alerts.", whole=True),
+        "dashboard": _in("access.dashboard", "Open the web dashboard as yourself."),
+        "top": _in("commands.live", "Monitor nodes, GPUs and jobs live, like htop."),
+        "doctor": _in("commands.live", "Diagnose problems and suggest fixes."),
+        "events": _in("commands.events", "Print or follow cluster events."),
+        "alerts": _in("commands.alerts", "List, raise and clear alerts.", whole=True),
     },
     ("cluster", "Access"): {
-        "users": _in("users", "Manage users, their roles and their tokens.", whole=True),
-        "quota": _in("quota", "Limit what each user may run.", whole=True),
-        "token": _in("token", "Rotate the cluster token.", whole=True),
-        "audit": _in("audit", "List who changed what."),
+        "users": _in("access.users", "Manage users, their roles and their tokens.", whole=True),
+        "quota": _in("access.quota", "Limit what each user may run.", whole=True),
+        "token": _in("access.token", "Rotate the cluster token.", whole=True),
+        "audit": _in("access.audit", "List who changed what."),
     },
     ("cluster", "Replication and recovery"): {
-        "leader": _in("cluster", "Show the current leader and its term."),
-        "transfer": _in("cluster", "Make another node the leader."),
-        "voters": _in("voters", "List, add and remove the nodes that replicate the queue.", whole=True),
-        "backup": _in("backup", "Back up the running cluster to a folder or an object store."),
-        "restore": _in("backup", "Create the data directory of a new cluster from a backup.", needs="Linux"),
+        "leader": _in("commands.cluster", "Show the current leader and its term."),
+        "transfer": _in("commands.cluster", "Make another node the leader."),
+        "voters": _in("commands.voters", "List, add and remove the nodes that replicate the queue.", whole=True),
+        "backup": _in("commands.backup", "Back up the running cluster to a folder or an object store."),
+        "restore": _in("commands.backup", "Create the data directory of a new cluster from a backup.", needs="Linux"),
         "recover": _in(
-            "cluster", "Create a new cluster from one queue replica after permanent loss of quorum.", needs="Linux"
+            "commands.cluster",
+            "Create a new cluster from one queue replica after permanent loss of quorum.",
+            needs="Linux",
         ),
     },
     ("slurm", "Slurm commands"): {
-        "sbatch": _slurm("sbatch", "Submit a Slurm batch script and print its job number."),
-        "srun": _slurm("sbatch", "Run a command as a job and return its output and exit code."),
-        "squeue": _slurm("squeue", "List unfinished jobs in Slurm's format."),
-        "scancel": _slurm("scancel", "Cancel jobs by number, user, name or state."),
-        "sinfo": _slurm("sinfo", "List nodes by state in Slurm's format."),
-        "sacct": _slurm("sacct", "List jobs and their results in Slurm's format."),
-        "scontrol": _slurm("scontrol", "Show jobs and nodes, or requeue jobs."),
-        "sacctmgr": _slurm("accounts", "Print an empty list of accounts, for Snakemake."),
-        "sshare": _slurm("accounts", "Print an empty list of shares, for Snakemake."),
+        "sbatch": _feature("slurm.commands.sbatch", "Submit a Slurm batch script and print its job number."),
+        "srun": _feature("slurm.commands.sbatch", "Run a command as a job and return its output and exit code."),
+        "squeue": _feature("slurm.queries.squeue", "List unfinished jobs in Slurm's format."),
+        "scancel": _feature("slurm.queries.scancel", "Cancel jobs by number, user, name or state."),
+        "sinfo": _feature("slurm.queries.sinfo", "List nodes by state in Slurm's format."),
+        "sacct": _feature("slurm.queries.sacct", "List jobs and their results in Slurm's format."),
+        "scontrol": _feature("slurm.queries.scontrol", "Show jobs and nodes, or requeue jobs."),
+        "sacctmgr": _feature("slurm.queries.accounts", "Print an empty list of accounts, for Snakemake."),
+        "sshare": _feature("slurm.queries.accounts", "Print an empty list of shares, for Snakemake."),
     },
 }
 _NOW_FLAGS = {"retry-failed": "retry --failed", "release-stuck": "jobs release --stuck", "clear": "cancel --queued"}
@@ -159,7 +161,7 @@ COMMANDS: dict[str, Place] = {
     name: replace(place, under=noun, panel=panel)
     for (noun, panel), places in _LISTED.items()
     for name, place in places.items()
-} | {name: _in("queue", f"The same as {now}.", now=now) for name, now in _NOW_FLAGS.items()}
+} | {name: _in("jobs.queue", f"The same as {now}.", now=now) for name, now in _NOW_FLAGS.items()}
 
 app = typer.Typer(
     name="p2pctl",

@@ -2,8 +2,8 @@
 
 A command is a function that takes a `Call` and its own options and returns an `Answer`. The `command` decorator adds
 the shared options, which may come before or after the command's name, and prints the result. A command that streams its
-output (``logs``, ``events -f``, ``top``) returns None. Commands raise `p2p.errors.CliError`, which `p2p.cli.main`
-prints.
+output (``logs``, ``events -f``, ``top``) returns None. Commands raise `p2p.system.errors.CliError`, which
+`p2p.cli.main` prints.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from coordination.http.target import Target, resolve
 from p2p.cli.client import Client
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
-from p2p.errors import Usage
+from p2p.system.errors import Usage
 
 JsonObject = dict[str, Any]
 Shown = Sequence[str | Table]

@@ -17,8 +17,8 @@ from coordination.http.endpoint import UNTRUSTED
 from coordination.http.link import Address
 from coordination.http.target import ContextUnreachable, Target
 from coordination.wording import plain
-from p2p.errors import CliError, Failed, Unknown, Unreachable, Usage
 from p2p.startup.start_line import FLEET_HINT, is_fleet_node
+from p2p.system.errors import CliError, Failed, Unknown, Unreachable, Usage
 
 CONNECT_SECONDS = 5.0
 READ_SECONDS, WRITE_SECONDS = 10.0, 90.0  # the slowest write is adding a voter, which waits until it has caught up

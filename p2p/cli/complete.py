@@ -69,7 +69,7 @@ def _jobs(client: Any, prefix: str) -> Iterable[tuple[str, str]]:
 
 def _members(client: Any, array: str) -> list[dict[str, Any]]:
     from p2p.cli.ids import full_id
-    from p2p.errors import CliError
+    from p2p.system.errors import CliError
 
     try:
         with redirect_stderr(io.StringIO()):  # a note on which job was chosen would garble the prompt

@@ -9,7 +9,7 @@ from dataclasses import replace
 from config.access import JOB_TOKEN_PREFIX
 from coordination.errors import InvalidInput
 from p2p.cli.client import Client
-from p2p.errors import CliError
+from p2p.system.errors import CliError
 
 
 def add_other_nodes(client: Client) -> None:

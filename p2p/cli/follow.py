@@ -25,7 +25,7 @@ from coordination.http.logs import LogStream
 from coordination.jobs import outcome
 from p2p.cli.client import Client, cli_error
 from p2p.cli.output import jobs as show_jobs
-from p2p.errors import CliError, Failed
+from p2p.system.errors import CliError, Failed
 
 BRIEF_SECONDS = 10.0  # how long `Output.copy` retries: enough for an election or a restart
 PATIENCE_SECONDS = 120.0

@@ -15,13 +15,13 @@ import urllib.parse
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
-from coordination.jobs import services
-from coordination.jobs.sources import CONDITIONS
+from coordination.jobs.values import services
+from coordination.jobs.values.sources import CONDITIONS
 from p2p.cli import job_names
 from p2p.cli.client import Client
 from p2p.cli.job_names import Ambiguous
 from p2p.cli.job_numbers import id_of, split_number
-from p2p.errors import Failed, Usage
+from p2p.system.errors import Failed, Usage
 
 ID_LENGTH = 21
 MOST_NAMED = 5

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from p2p.portable import interrupt_after
+from p2p.system.portable import interrupt_after
 
 AGAIN_SECONDS = 0.01
 # The longest wait for another thread. A signal does not end the wait if it arrives just before, or on another thread.

@@ -15,7 +15,7 @@ from coordination.jobs import outcome
 from coordination.wording import plain, span
 from p2p.cli.output import terminal
 from p2p.cli.owner_options import login_name
-from p2p.errors import CliError, Failed
+from p2p.system.errors import CliError, Failed
 
 LAST = "last"
 MOST_NAMED = 5

@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 from p2p.cli.client import Client
 from p2p.cli.ids import full_id
-from p2p.errors import Failed
+from p2p.system.errors import Failed
 
 _PLAIN = re.compile(r"[A-Za-z_/][A-Za-z0-9_./@=-]*")
 _NOT_TEXT = ("true", "false", "null", "yes", "no", "on", "off", "inf", "nan")

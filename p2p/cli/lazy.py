@@ -17,11 +17,11 @@ import typer
 import typer.core
 import typer.main
 
-from p2p import portable
 from p2p.cli import short_help
 from p2p.cli.call import SHARED
 from p2p.cli.param_types import make_light
-from p2p.errors import CliError, Usage
+from p2p.system import portable
+from p2p.system.errors import CliError, Usage
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

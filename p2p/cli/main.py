@@ -15,7 +15,7 @@ import typer
 from p2p.cli import interrupts
 from p2p.cli.call import Call
 from p2p.cli.output import terminal
-from p2p.errors import CliError, Failed
+from p2p.system.errors import CliError, Failed
 
 INTERRUPTED = 130
 UNPROCESSABLE = 422

@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import typer
 
 from config import submitter
-from p2p.errors import Usage
+from p2p.system.errors import Usage
 
 User = Annotated[str | None, typer.Option("--user", "-u", metavar="NAME", help="Only jobs of this user.")]
 Mine = Annotated[bool, typer.Option("--mine", help="Only your own jobs.")]

@@ -1,4 +1,4 @@
-"""Forwards local connections to a port of a job. See `p2p.api.routes.ports`."""
+"""Forwards local connections to a port of a job. See `p2p.api.routes.jobs.ports`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from urllib.parse import quote
 from coordination.http.endpoint import NETWORK_ERRORS, abort
 from coordination.http.link import NOT_NOW, Link, LinkBroken, LinkRefused
 from p2p.cli.client import Client
-from p2p.errors import CliError, Usage
+from p2p.system.errors import CliError, Usage
 
 HERE = "127.0.0.1"
 CHUNK_BYTES = 64 << 10

@@ -17,7 +17,7 @@ from typing import TextIO
 
 from p2p.cli.follow import Closed, Sink, Source
 from p2p.cli.output import terminal
-from p2p.portable import is_broken_pipe
+from p2p.system.portable import is_broken_pipe
 
 # Colours are kept. All other escape sequences are removed (ECMA-48 §5.4, §5.6: CSI, and strings such as OSC).
 _COLOUR = r"\x1b\[[0-9;:]*m"

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from p2p.portable import lock_folder
+from p2p.system.portable import lock_folder
 
 AGAIN_SECONDS = 0.1
 

@@ -1,6 +1,6 @@
 """File transfers on the command line: progress bars, concurrent downloads, Ctrl-C and error messages.
 
-`p2p.files.sender` does the work of an upload, and `p2p.files.landing` that of a download.
+`p2p.transfer.sending.sender` does the work of an upload, and `p2p.transfer.fetching.landing` that of a download.
 """
 
 from __future__ import annotations
@@ -17,17 +17,17 @@ from functools import partial
 from weakref import WeakSet
 
 from coordination.http.link import Address, LinkBroken, LinkRefused
-from coordination.leader.lost_files import reports_loss
+from coordination.leader.files.lost import reports_loss
 from p2p.cli.client import Client
 from p2p.cli.follow import BRIEF_SECONDS, Contact
 from p2p.cli.interrupts import WAKE_SECONDS
 from p2p.cli.output import terminal
 from p2p.cli.output.byte_bar import Bytes, counting
-from p2p.errors import CliError, Failed, Unreachable, Usage
-from p2p.files.download import Denied, Unavailable
-from p2p.files.landing import Landed, Wanted, land
-from p2p.files.sender import Sender
-from p2p.files.tree import BadTree
+from p2p.system.errors import CliError, Failed, Unreachable, Usage
+from p2p.transfer.download import Denied, Unavailable
+from p2p.transfer.fetching.landing import Landed, Wanted, land
+from p2p.transfer.sending.sender import Sender
+from p2p.transfer.tree import BadTree
 
 AT_ONCE = 6  # concurrent downloads; most results are many small files, whose download waits for the disks
 FINISH_SECONDS = 2.0  # after Ctrl-C, for the files that are being moved into place

@@ -23,7 +23,7 @@ from typing import Any, NamedTuple, TypeVar
 import cloudpickle
 
 from p2p.client.run_calls import FORMAT
-from p2p.files.content import digest_of
+from p2p.transfer.content import digest_of
 
 T = TypeVar("T")
 LARGE_BYTES = 64 << 10  # an argument of this size gets its own file

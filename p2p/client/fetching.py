@@ -8,11 +8,11 @@ from pathlib import Path
 
 from coordination.http.connection import Connection
 from coordination.jobs import outcome
-from p2p.files.download import Unavailable
-from p2p.files.fetch_record import FinalResult, final_result, request_bodies
-from p2p.files.job_changes import JobChanges, JsonObject, record_of
-from p2p.files.landing import land
-from p2p.files.results import (
+from p2p.transfer.download import Unavailable
+from p2p.transfer.fetching.fetch_record import FinalResult, final_result, request_bodies
+from p2p.transfer.fetching.job_changes import JobChanges, JsonObject, record_of
+from p2p.transfer.fetching.landing import land
+from p2p.transfer.fetching.results import (
     TRIES,
     Choice,
     Nothing,
@@ -22,7 +22,7 @@ from p2p.files.results import (
     left_by,
     why_nothing,
 )
-from p2p.files.selection import Selection
+from p2p.transfer.fetching.selection import Selection
 
 log = logging.getLogger(__name__)
 

@@ -1,5 +1,5 @@
-"""Sends a program's working directory and its pickled calls. `p2p.files.sender` does the work; this module logs its
-messages and translates its errors."""
+"""Sends a program's working directory and its pickled calls. `p2p.transfer.sending.sender` does the work; this module
+logs its messages and translates its errors."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from coordination.errors import InvalidInput, NodeUnreachable, Refused
 from coordination.http.connection import Connection
 from coordination.http.link import LinkBroken, LinkRefused
 from coordination.wording import size_of
-from p2p.files.scan import Scanned
-from p2p.files.sender import Sender
-from p2p.files.tree import BadTree, Tree
-from p2p.files.upload import Changed
-from p2p.files.working_dir import WorkingDir
+from p2p.transfer.sending.scan import Scanned
+from p2p.transfer.sending.sender import Sender
+from p2p.transfer.sending.upload import Changed
+from p2p.transfer.sending.working_dir import WorkingDir
+from p2p.transfer.tree import BadTree, Tree
 
 log = logging.getLogger("p2p.client")
 

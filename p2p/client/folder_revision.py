@@ -14,9 +14,9 @@ from pathlib import Path
 
 from p2p.client.folder_watch import changed_at
 from p2p.client.own_writes import Writes
-from p2p.files.choose import folders_above
-from p2p.files.scan import Scanned
-from p2p.files.tree import Entry, tree_of
+from p2p.transfer.sending.choose import folders_above
+from p2p.transfer.sending.scan import Scanned
+from p2p.transfer.tree import Entry, tree_of
 
 CODE = (
     ".py", ".pyi", ".pyx", ".pxd", ".ipynb", ".sh", ".bash", ".sbatch", ".slurm", ".r", ".jl", ".m", ".lua", ".pl",

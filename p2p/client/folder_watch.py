@@ -17,8 +17,8 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from p2p.files.choose import MADE_ANEW, folders_above
-from p2p.files.remembered import TICK_NS
+from p2p.transfer.sending.choose import MADE_ANEW, folders_above
+from p2p.transfer.sending.remembered import TICK_NS
 
 FEW_PATHS = 200  # comparing this many costs less than a submission, and a user has few inotify instances
 SWEEP_SECONDS = 1.0  # inotify misses writes from other machines, through hard links and to mapped memory

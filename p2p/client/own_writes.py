@@ -19,8 +19,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from p2p.files.choose import folders_above
-from p2p.portable import with_slashes
+from p2p.system.portable import with_slashes
+from p2p.transfer.sending.choose import folders_above
 
 MOST_PATHS = 100_000  # between two submissions; further changes count as those of an unknown writer
 _WRITES = os.O_WRONLY | os.O_RDWR | os.O_CREAT

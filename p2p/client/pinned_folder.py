@@ -19,8 +19,8 @@ from p2p.client.folder import send_folder
 from p2p.client.folder_revision import Entries, Revision
 from p2p.client.folder_watch import FINE_TICK_NS, FolderWatch
 from p2p.client.own_writes import Recorder, Writes, unrecorded
-from p2p.files import earlier_outputs
-from p2p.files.choose import MADE_ANEW, Chosen
+from p2p.transfer.sending import earlier_outputs
+from p2p.transfer.sending.choose import MADE_ANEW, Chosen
 
 log = logging.getLogger("p2p.client")
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from config.settings import Settings, is_address, is_loopback
-from p2p.ids import NodeId
+from p2p.system.ids import NodeId
 
 
 class AddressBook:

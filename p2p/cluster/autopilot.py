@@ -23,9 +23,9 @@ from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
 from p2p.cluster.autopilot_facts import Follower, Member, Policy
-from p2p.ids import VoterId, node_of
 from p2p.raft.effects import Config
 from p2p.raft.quorum import majority
+from p2p.system.ids import VoterId, node_of
 
 LEARNER_GAP = 64
 EXTRA_LEARNERS = 2  # learners beyond the wanted number, added because others do not respond

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from p2p.ids import VoterId
 from p2p.raft.election.rank import Timers
+from p2p.system.ids import VoterId
 
 MOST_DOUBLINGS = 5
 

@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, fields
 from typing import Any, NamedTuple
 
-from p2p.ids import ClusterId, DiskId, NodeId, voter_id
 from p2p.raft.election.rank import order
+from p2p.system.ids import ClusterId, DiskId, NodeId, voter_id
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

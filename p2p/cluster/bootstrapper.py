@@ -12,10 +12,10 @@ from p2p.cluster.bootstrap import Hello
 from p2p.cluster.lock_out import REMOVED
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.cluster.refused_nodes import CLOCK, ROTATED, SPEAKS
-from p2p.ids import ClusterId, DiskId, NodeId, voter_id
 from p2p.raft.driver import Driver
 from p2p.raft.effects import Config
 from p2p.raft.storage.identity import new_cluster_id
+from p2p.system.ids import ClusterId, DiskId, NodeId, voter_id
 
 log = logging.getLogger(__name__)
 

@@ -47,12 +47,12 @@ from p2p.cluster.transport.tunnel import Tunnel
 from p2p.cluster.voter_admin import TRANSFER_SECONDS, VoteNeeded, VoterAdmin
 from p2p.cluster.voter_alerts import VoterAlerts
 from p2p.cluster.voter_levels import VoterLevels
-from p2p.ids import ClusterId, NodeId, Term, VoterId, disk_of, node_of, voter_id
 from p2p.raft.driver import Driver, View
 from p2p.raft.effects import RoleChanged, SnapshotMeta
 from p2p.raft.messages import Append, BadMessage, Message, decode, encode
 from p2p.raft.storage import Identity
-from p2p.tasks import cancel_all
+from p2p.system.ids import ClusterId, NodeId, Term, VoterId, disk_of, node_of, voter_id
+from p2p.system.tasks import cancel_all
 
 log = logging.getLogger(__name__)
 

@@ -11,7 +11,7 @@ import time
 from collections.abc import Iterable
 
 from p2p.cluster.membership.member import Member
-from p2p.ids import NodeId
+from p2p.system.ids import NodeId
 
 FORMING_SECONDS = 60.0  # a cluster counts as established this long after it was founded
 

@@ -7,8 +7,8 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple, TypeVar
 
-from p2p.ids import NodeId, Term
-from p2p.tasks import wait_for_event
+from p2p.system.ids import NodeId, Term
+from p2p.system.tasks import wait_for_event
 
 T = TypeVar("T")
 LISTEN_SECONDS = 0.5  # how often `unless_deposed` checks whether the client is still there

@@ -6,7 +6,7 @@ They are access records of the kind `KIND`, by node id, which the leader writes 
     removed_at     unix seconds
     by             who removed it, if that is known
     address        where it listened
-    certificates   the ids (`p2p.tls.certificate_id`) of its certificates that are locked out
+    certificates   the ids (`p2p.system.tls.certificate_id`) of its certificates that are locked out
     shared         those that are not, because other nodes use them too
     certificate    the outcome for its last certificate: "locked", "shared", "unknown", or null without TLS
 

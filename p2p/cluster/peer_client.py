@@ -15,7 +15,7 @@ import msgpack
 from coordination.http.endpoint import bearer
 from p2p.cluster.lock_out import LockOut
 from p2p.cluster.refused_nodes import ASKER, CLOCK, ROTATED
-from p2p.tls import describe_error
+from p2p.system.tls import describe_error
 
 PACKED = "application/msgpack"
 CONNECT_SECONDS = 1.0

@@ -1,7 +1,7 @@
 """Nodes whose attempts to join are being rejected, and the reasons.
 
 A rejected node only logs the reason on its own machine. The rejecting node therefore reports it to the leader, which
-raises an alert (`p2p.alerting.detectors.odd_nodes`).
+raises an alert (`p2p.monitoring.alerting.detectors.odd_nodes`).
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Mapping
 
 from config.settings import NODE_ID
-from p2p.ids import NodeId
+from p2p.system.ids import NodeId
 
 ASKER, CLOCK, SPEAKS = "X-P2P-Node", "X-P2P-Time-Ms", "X-P2P-Protocol"  # headers of peer requests
 MOST = 10

@@ -5,7 +5,7 @@ from __future__ import annotations
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import Member
 from p2p.cluster.voter_admin import announced_number
-from p2p.ids import NodeId, node_of
+from p2p.system.ids import NodeId, node_of
 
 
 def level_of(member: Member) -> int:

@@ -10,9 +10,9 @@ from pathlib import Path
 
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.cluster.transport.tunnel import Tunnel
-from p2p.ids import NodeId
 from p2p.raft.effects import SnapshotMeta
 from p2p.raft.journal import snapshot
+from p2p.system.ids import NodeId
 
 log = logging.getLogger(__name__)
 

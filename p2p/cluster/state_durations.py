@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 
 from p2p.cluster import autopilot_facts
 from p2p.cluster.membership.member import Member, State
-from p2p.ids import VoterId, voter_id
+from p2p.system.ids import VoterId, voter_id
 
 OUTAGE_MEMORY_SECONDS = 3600.0
 

@@ -22,11 +22,11 @@ from p2p.cluster.membership.member import Member, State
 from p2p.cluster.state_durations import StateDurations, is_leaving
 from p2p.cluster.transport.gossip import Gossip
 from p2p.cluster.voter_levels import VoterLevels
-from p2p.ids import NodeId, VoterId, disk_of, node_of, voter_id
 from p2p.raft.driver import Driver, Unknown, View
 from p2p.raft.effects import Config
 from p2p.raft.election.rank import WAN, Timers
 from p2p.raft.replica import ConfigRefused, NotLeader
+from p2p.system.ids import NodeId, VoterId, disk_of, node_of, voter_id
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")

@@ -7,9 +7,9 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from coordination.alert_catalogue import DIVERGED, VOTES_LOST, AlertName
 from p2p.cluster.membership.member import Member
-from p2p.ids import DiskId, NodeId, VoterId, disk_of, node_of
 from p2p.raft.driver import View
 from p2p.raft.quorum import majority
+from p2p.system.ids import DiskId, NodeId, VoterId, disk_of, node_of
 
 log = logging.getLogger(__name__)
 

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from p2p.ids import NodeId
+from p2p.system.ids import NodeId
 
 
 class VoterLevels:

@@ -7,7 +7,7 @@ import contextlib
 import ssl
 
 from p2p.deploy.inventory import HostPlan, Inventory, bracketed
-from p2p.deploy.openssh import SshTarget
+from p2p.deploy.ssh.openssh import SshTarget
 
 MOST_URLS = 5
 MOST_HOSTS = 32  # the number of hosts that are tried

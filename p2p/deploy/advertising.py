@@ -21,7 +21,7 @@ from p2p.deploy.host import Host
 from p2p.deploy.host_pool import HostPool, raise_all
 from p2p.deploy.inventory import bracketed, split_port
 from p2p.deploy.onhost.protocol import JsonObject
-from p2p.errors import Failed
+from p2p.system.errors import Failed
 
 ANY_IPV4, ANY_IPV6 = "0.0.0.0", "::"  # noqa: S104 - where a node listens
 MOST_ADDRESSES = 6  # that are tried for a host

@@ -24,7 +24,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from p2p.deploy.inventory import HostPlan, Inventory, make_once
-from p2p.errors import Usage
+from p2p.system.errors import Usage
 
 DAY = datetime.timedelta(days=1)
 CA_VALID = 3650 * DAY

@@ -18,7 +18,7 @@ from p2p.deploy.inventory import Inventory, make_once
 from p2p.deploy.layout import Secrets
 from p2p.deploy.onhost.node_client import ALL_AT_ONCE
 from p2p.deploy.onhost.protocol import JsonObject
-from p2p.errors import Failed, Usage
+from p2p.system.errors import Failed, Usage
 
 Reports = dict[str, JsonObject]  # the results of `p2p.deploy.onhost.credentials.credentials`, by host
 

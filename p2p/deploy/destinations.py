@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from urllib.parse import unquote
 
 from p2p.deploy.inventory import is_host, split_port
-from p2p.errors import Usage
+from p2p.system.errors import Usage
 
 NAME_CHARS = 56  # leaves room for a port in a node id
 

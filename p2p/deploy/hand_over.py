@@ -10,7 +10,7 @@ from coordination import removal
 from p2p.deploy.host import Host, Say
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.rolling import POLL_SECONDS
-from p2p.errors import Failed
+from p2p.system.errors import Failed
 
 REASON = "fleet remove"  # `up` cancels drains with this reason
 LONGEST_POLL_SECONDS = 10.0

@@ -17,10 +17,10 @@ from p2p.deploy.inventory import HostPlan, Inventory
 from p2p.deploy.layout import Layout, Secrets
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.onhost.token import digest
-from p2p.deploy.probe import machine_of
-from p2p.deploy.remote import Conversation, Done, Remote
 from p2p.deploy.service import Machine
-from p2p.errors import Failed
+from p2p.deploy.ssh.probe import machine_of
+from p2p.deploy.ssh.remote import Conversation, Done, Remote
+from p2p.system.errors import Failed
 
 ORDER_SECONDS = 60.0
 SLACK_SECONDS = 20.0

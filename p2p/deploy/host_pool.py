@@ -15,9 +15,9 @@ from typing import Any, Self, TypeVar
 from p2p.deploy import uv_python
 from p2p.deploy.host import Host, Say
 from p2p.deploy.inventory import HostPlan, Inventory
-from p2p.deploy.probe import NoPython, may_get_python
-from p2p.deploy.remote import Remote
-from p2p.errors import CliError, Failed
+from p2p.deploy.ssh.probe import NoPython, may_get_python
+from p2p.deploy.ssh.remote import Remote
+from p2p.system.errors import CliError, Failed
 
 S = TypeVar("S")
 T = TypeVar("T")

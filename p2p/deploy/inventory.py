@@ -22,7 +22,7 @@ from config.access import DEFAULT_PORT, SettingsError, read_token, with_home
 from config.documents import Document, Unreadable
 from config.settings import MAX_PEERS, NODE_ID, Settings, build, is_address, plain
 from config.typed import InvalidField, Place, nearest
-from p2p.errors import Usage
+from p2p.system.errors import Usage
 from p2p.worker.resources import ResourcesFile
 
 DEFAULT_FILE = Path("config/hosts.yaml")

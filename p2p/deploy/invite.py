@@ -14,7 +14,7 @@ from p2p.deploy.join import HOME
 from p2p.deploy.layout import Layout, Secrets
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.service import Machine
-from p2p.errors import Failed, Usage
+from p2p.system.errors import Failed, Usage
 
 _RUN_VERIFIED = (
     "import hashlib,sys; s=sys.stdin.buffer.read(); "

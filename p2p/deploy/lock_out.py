@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable
 from p2p.deploy.credentials import Survey
 from p2p.deploy.host_pool import HostPool
 from p2p.deploy.onhost.protocol import JsonObject
-from p2p.errors import Failed
+from p2p.system.errors import Failed
 
 ERASE_SECONDS = 3_600.0
 

@@ -19,7 +19,7 @@ from p2p.deploy import addresses
 from p2p.deploy.host import Host
 from p2p.deploy.inventory import Inventory
 from p2p.deploy.onhost.protocol import JsonObject
-from p2p.errors import CliError, Failed
+from p2p.system.errors import CliError, Failed
 
 NOT_UPGRADED = "not all nodes support users; after `p2pctl fleet upgrade`, run `p2pctl fleet up` again"
 

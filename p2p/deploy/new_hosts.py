@@ -17,9 +17,9 @@ from p2p.deploy.destinations import Destination
 from p2p.deploy.host_pool import raise_all
 from p2p.deploy.inventory import HostPlan, Inventory
 from p2p.deploy.inventory_text import Entries
-from p2p.deploy.openssh import SshTarget, asyncssh
 from p2p.deploy.orders import Fleet
-from p2p.errors import Unreachable, Usage
+from p2p.deploy.ssh.openssh import SshTarget, asyncssh
+from p2p.system.errors import Unreachable, Usage
 
 UNDECIDED = ".invalid:1"  # ends the `advertise` of a new host in the draft
 

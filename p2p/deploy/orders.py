@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from coordination import removal
-from coordination.leader.departures import FOR_REMOVAL
+from coordination.leader.files.departures import FOR_REMOVAL
 from p2p.deploy import hand_over, lock_out, login
 from p2p.deploy import package as packages
 from p2p.deploy.credentials import secrets_of, survey_of
@@ -27,10 +27,10 @@ from p2p.deploy.onhost.installation import KEPT_RELEASES, disk_full_error
 from p2p.deploy.onhost.node_client import ALL_AT_ONCE
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.package import Package
-from p2p.deploy.remote import Remote
 from p2p.deploy.rolling import POLL_SECONDS, Facts, Roll, settled_facts
-from p2p.errors import CliError, Failed
+from p2p.deploy.ssh.remote import Remote
 from p2p.raft.quorum import majority
+from p2p.system.errors import CliError, Failed
 
 INSTALL_SECONDS = 1_800.0
 VOTERS_SECONDS = 60.0

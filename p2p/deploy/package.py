@@ -23,7 +23,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from p2p.deploy.repack import repack
-from p2p.errors import Failed, Usage
+from p2p.system.errors import Failed, Usage
 
 ROOT = Path(__file__).resolve().parents[2]
 NAME = "p2p-orchestrator"

@@ -25,8 +25,8 @@ from typing import Any
 from p2p.deploy.host import Host
 from p2p.deploy.host_pool import HostPool
 from p2p.deploy.onhost.protocol import JsonObject
-from p2p.errors import CliError, Failed, Unreachable
 from p2p.raft.quorum import majority
+from p2p.system.errors import CliError, Failed, Unreachable
 
 MAX_LAG = 256  # entries; while there are writes, a voter is always a few behind
 MAX_SILENCE_SECONDS = 5.0

@@ -14,7 +14,7 @@ from p2p.access.private_file import write_private
 from p2p.deploy.inventory import Inventory, token_of
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.onhost.token import digest
-from p2p.errors import Failed, Usage
+from p2p.system.errors import Failed, Usage
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -21,11 +21,11 @@ from p2p.deploy.inventory import HostPlan
 from p2p.deploy.layout import LOOPBACK
 from p2p.deploy.login import is_in_current_context
 from p2p.deploy.onhost.node_client import NO_RESPONSE
-from p2p.deploy.openssh import asyncssh
 from p2p.deploy.orders import Fleet
-from p2p.deploy.remote import CHUNK, Remote
-from p2p.errors import CliError, Failed, Unreachable
-from p2p.tasks import spawn
+from p2p.deploy.ssh.openssh import asyncssh
+from p2p.deploy.ssh.remote import CHUNK, Remote
+from p2p.system.errors import CliError, Failed, Unreachable
+from p2p.system.tasks import spawn
 
 POLL_SECONDS = 2.0  # between two checks of the node, and between two rounds of connection attempts
 SILENT_SECONDS = 10.0  # the tunnel moves when the node has not responded for this long

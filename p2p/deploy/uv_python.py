@@ -1,5 +1,5 @@
 """Installs a Python with uv on a host that has no suitable one. It goes into ``DIR/python``, so it needs no root and
-changes nothing for the host's other programs. `p2p.deploy.probe` finds it there.
+changes nothing for the host's other programs. `p2p.deploy.ssh.probe` finds it there.
 
 uv is the host's own, or else a copy of this machine's if that runs there, or else downloaded by its installer.
 """
@@ -14,9 +14,9 @@ from importlib import metadata
 from pathlib import Path
 
 from p2p.deploy.inventory import HostPlan
-from p2p.deploy.probe import NoPython, python_folder
-from p2p.deploy.remote import Remote
-from p2p.errors import Failed
+from p2p.deploy.ssh.probe import NoPython, python_folder
+from p2p.deploy.ssh.remote import Remote
+from p2p.system.errors import Failed
 
 VERSION = f"{sys.version_info[0]}.{sys.version_info[1]}"  # as here, so that this machine's pickles and wheels fit
 INSTALL_SECONDS = 600.0

@@ -1,4 +1,4 @@
-"""The node's half of the file plane: it stores trees and replicates them. `p2p.files` defines the format.
+"""The node's half of the file plane: it stores trees and replicates them. `p2p.transfer` defines the format.
 
 - `store` keeps this node's trees on disk. `keeper` decides which may be deleted, and verifies the others.
 - `unpack` writes a tree to a job's directory, and `shared_folder` to one that jobs read through overlays.
@@ -7,6 +7,6 @@
 - `tree_cache` keeps environments and URL inputs, and shares them between nodes. `cache_limits` bounds the caches.
 - `archive` and `bucket` are the layout and the storage of backups. `remote_fetch` downloads inputs that are URLs.
 
-The leader knows which node has which tree (`coordination.leader.file_holders`). Named versions and job results are
-small entries in the queue's state (`coordination.queue.file_table`); file content never goes through the journal.
+The leader knows which node has which tree (`coordination.leader.files.holders`). Named versions and job results are
+small entries in the queue's state (`coordination.queue.tables.files`); file content never goes through the journal.
 """

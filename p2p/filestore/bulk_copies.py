@@ -12,7 +12,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence, Set
 
 from p2p.filestore.bundles import MOST_TREES
-from p2p.tasks import cancel_all
+from p2p.system.tasks import cancel_all
 
 log = logging.getLogger(__name__)
 

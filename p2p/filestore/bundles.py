@@ -13,10 +13,10 @@ from contextlib import suppress
 import msgpack
 
 from coordination.http.link import Link, LinkBroken
-from p2p.files.incoming import BadPart, Incoming, Missing, finish_together
-from p2p.files.parts import Parts
-from p2p.files.tree import BadTree, decode
 from p2p.filestore.store import Store
+from p2p.transfer.incoming import BadPart, Incoming, Missing, finish_together
+from p2p.transfer.parts import Parts
+from p2p.transfer.tree import BadTree, decode
 
 MOST_TREES = 100  # their roots must fit in a request line of 8,000 characters
 SMALL_BYTES, SMALL_FILES = 256 << 10, 32

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 import msgpack
 
-from p2p.files.content import digest_of
+from p2p.transfer.content import digest_of
 
 MOST_TAGS = 16  # per entry; the newest are kept
 

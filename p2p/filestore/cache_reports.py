@@ -6,7 +6,7 @@ import asyncio
 from typing import Protocol
 
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.leader.cached_trees import CacheReport, Listing
+from coordination.leader.files.cached_trees import CacheReport, Listing
 from p2p.filestore.store import Store
 
 MOST_AT_ONCE = 100  # entries per report; at most 3 MB

@@ -13,11 +13,11 @@ from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from coordination.leader.file_holders import ARCHIVE
+from coordination.leader.files.holders import ARCHIVE
 from p2p.filestore.bulk_copies import BulkCopies
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Held
-from p2p.tasks import cancel_all
+from p2p.system.tasks import cancel_all
 
 PAGE = 1_000
 MOST_AT_ONCE = 6  # leaves threads and bandwidth for the last snapshots of jobs

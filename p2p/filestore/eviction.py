@@ -6,11 +6,11 @@ import logging
 import time
 from collections.abc import Callable, Collection, Iterator
 
-from p2p.files.content import digest_of, read_fully
-from p2p.files.parts import Part, Parts
-from p2p.filestore.archive import Archive, BadObject, chunk_key, in_parallel, tree_key
-from p2p.filestore.bucket import BucketError
+from p2p.filestore.backup.archive import Archive, BadObject, chunk_key, in_parallel, tree_key
+from p2p.filestore.backup.bucket import BucketError
 from p2p.filestore.store import Held, Missing, Store
+from p2p.transfer.content import digest_of, read_fully
+from p2p.transfer.parts import Part, Parts
 
 log = logging.getLogger(__name__)
 

@@ -12,9 +12,9 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 
 from coordination.http.link import Address, Links
-from p2p.files.download import Download, Pace, Unavailable, fetch_tree
 from p2p.filestore.store import Missing, Store
-from p2p.tasks import cancel_all
+from p2p.system.tasks import cancel_all
+from p2p.transfer.download import Download, Pace, Unavailable, fetch_tree
 
 log = logging.getLogger(__name__)
 

@@ -6,7 +6,7 @@ import os
 from collections.abc import Collection
 from pathlib import Path
 
-from p2p import syscalls
+from p2p.system import syscalls
 
 FEW = 16  # up to this many files are flushed one by one; for more, flushing their whole file system is faster
 

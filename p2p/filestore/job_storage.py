@@ -26,8 +26,8 @@ from contextlib import suppress
 from pathlib import Path
 
 from config.settings import ROOT
-from p2p.files.durable import delete
-from p2p.job_user import JobUser
+from p2p.system.job_user import JobUser
+from p2p.transfer.durable import delete
 
 log = logging.getLogger(__name__)
 

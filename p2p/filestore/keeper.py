@@ -29,10 +29,10 @@ from itertools import chain
 
 from config.settings import FileSettings
 from coordination.errors import OutcomeUnknown, Refused
-from p2p.files.download import Pace
 from p2p.filestore.sizes import size_text
 from p2p.filestore.snapshot_space import SnapshotSpace
 from p2p.filestore.store import Held, Store
+from p2p.transfer.download import Pace
 
 YOUNG_SECONDS = 3600.0
 SETTLED_SECONDS = 60.0  # a leader has received all pending results after this long

@@ -21,28 +21,28 @@ from urllib.parse import quote
 from config.settings import FileSettings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.http.link import Address, LinkBroken, LinkRefused, Links
-from coordination.leader.cached_trees import CacheReport, Request, Turn
-from coordination.leader.file_holders import ARCHIVE, FilesReport
-from coordination.leader.lost_files import Absence
+from coordination.leader.files.cached_trees import CacheReport, Request, Turn
+from coordination.leader.files.holders import ARCHIVE, FilesReport
+from coordination.leader.files.lost import Absence
 from coordination.leader.snapshot_keeper import OldSnapshots, SnapshotReceipt
 from coordination.leader.snapshot_offers import SnapshotOffer
 from coordination.queue.commands import Began, SpareSnapshot
 from coordination.scheduling.space import shortage
 from p2p.cluster.cluster import Cluster
-from p2p.files.download import Pace, Unavailable, fetch_tree
-from p2p.files.parts import Parts
-from p2p.files.tree import Tree
 from p2p.filestore import bundles
-from p2p.filestore.archive import Archive
+from p2p.filestore.backup.archive import Archive
 from p2p.filestore.bulk_copies import BundleFetches
 from p2p.filestore.cache_limits import CacheLimits
 from p2p.filestore.cache_reports import CacheReports
+from p2p.filestore.copy_targets import Taker, preference
 from p2p.filestore.fetches import Fetch, Fetches
 from p2p.filestore.old_trees import OldTrees
+from p2p.filestore.peer_addresses import Ways
 from p2p.filestore.store import Missing, Store
-from p2p.filestore.takers import Taker, preference
-from p2p.filestore.ways import Ways
-from p2p.tasks import cancel_all, spawn
+from p2p.system.tasks import cancel_all, spawn
+from p2p.transfer.download import Pace, Unavailable, fetch_tree
+from p2p.transfer.parts import Parts
+from p2p.transfer.tree import Tree
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -73,7 +73,7 @@ class LeaderFiles(Protocol):
 
 
 class Errands(Protocol):
-    """Downloads URLs for other nodes (`p2p.worker.agent.url_helpers`)."""
+    """Downloads URLs for other nodes (`p2p.worker.agent.inputs.url_helpers`)."""
 
     async def poll(self, node: str, key: str, url: str) -> dict[str, str]: ...
     async def stop(self) -> None: ...

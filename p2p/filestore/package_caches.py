@@ -1,7 +1,7 @@
 """Measures and deletes the folders in which uv, conda and pixi keep packages. Blocks.
 
 Jobs share one uv cache, which also holds an environment for every script with inline dependencies. Builds of
-environments have caches of their own (`p2p.worker.environments.installers`).
+environments have caches of their own (`p2p.features.environments.installers`).
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.files.durable import delete
+from p2p.transfer.durable import delete
 
 UV_LOCK, SCRIPT_ENVIRONMENTS = ".lock", "environments-v*/*"  # in a uv cache
 _MARKERS = ("CACHEDIR.TAG", ".gitignore")  # an emptied uv cache keeps these

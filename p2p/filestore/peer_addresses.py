@@ -15,8 +15,8 @@ from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import State
 from p2p.cluster.refused_nodes import ASKER
 from p2p.cluster.releases import level_of, voters_below
-from p2p.filestore.takers import is_leaving, risk_of
-from p2p.ids import NodeId
+from p2p.filestore.copy_targets import is_leaving, risk_of
+from p2p.system.ids import NodeId
 
 
 class Ways:

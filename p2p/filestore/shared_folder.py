@@ -22,9 +22,9 @@ from typing import NamedTuple, Protocol
 
 import msgpack
 
-from p2p.files.durable import delete, open_up
-from p2p.files.incoming import Missing
-from p2p.files.tree import Entry, Tree
+from p2p.transfer.durable import delete, open_up
+from p2p.transfer.incoming import Missing
+from p2p.transfer.tree import Entry, Tree
 
 SINGLE = b"file"  # the name in here of a tree that is a single file
 FILES_PER_USE = 3_000  # about 10 ms

@@ -12,7 +12,7 @@ from contextlib import suppress
 
 from coordination.leader.snapshot_keeper import OldSnapshots
 from coordination.queue.commands import SpareSnapshot
-from coordination.reads.spare_snapshots import Spare
+from coordination.reads.files.spare_snapshots import Spare
 from p2p.filestore.store import Missing, Store
 
 

@@ -30,14 +30,14 @@ from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.files.content import CHUNK_BYTES, chunk_length, digest_of, digests_of, object_id, read_chunks, read_fully
-from p2p.files.durable import delete, write_behind
-from p2p.files.incoming import BadPart, Incoming, Missing
-from p2p.files.tree import ROOT, BadTree, Entry, Tree, decode
 from p2p.filestore.cache_entries import CacheEntries
 from p2p.filestore.flush import sync_files, sync_names
 from p2p.filestore.shared_folder import SharedFolders
-from p2p.job_user import as_node
+from p2p.system.job_user import as_node
+from p2p.transfer.content import CHUNK_BYTES, chunk_length, digest_of, digests_of, object_id, read_chunks, read_fully
+from p2p.transfer.durable import delete, write_behind
+from p2p.transfer.incoming import BadPart, Incoming, Missing
+from p2p.transfer.tree import ROOT, BadTree, Entry, Tree, decode
 
 __all__ = ["BadPart", "Held", "Incoming", "Missing", "Store"]
 

@@ -1,7 +1,7 @@
 """Trees that are slow to make, such as environments and downloads, by a key that says what they were made from.
 
 `cache_entries` records the entries, and the store keeps their trees until `cache_limits` evicts them. For a shared key
-the leader lets one node make the entry (`coordination.leader.cached_trees`), and the others copy its tree.
+the leader lets one node make the entry (`coordination.leader.files.cached_trees`), and the others copy its tree.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from typing import NamedTuple
 from weakref import WeakValueDictionary
 
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.leader.cached_trees import DONE, FAILED, MAKES, WANTS, CacheOffer, Request, Turn
-from p2p.files.download import Unavailable
+from coordination.leader.files.cached_trees import DONE, FAILED, MAKES, WANTS, CacheOffer, Request, Turn
 from p2p.filestore.cache_entries import CacheEntry
 from p2p.filestore.node_files import NodeFiles
-from p2p.tasks import cancel_all
+from p2p.system.tasks import cancel_all
+from p2p.transfer.download import Unavailable
 
 log = logging.getLogger(__name__)
 

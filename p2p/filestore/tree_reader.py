@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from contextlib import closing, suppress
 
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused
-from p2p.files.content import digest_of, read_fully
-from p2p.files.download import Unavailable, fetch_tree
-from p2p.files.parts import Parts
-from p2p.files.tree import Entry, Tree
 from p2p.filestore.store import Missing, Store
+from p2p.transfer.content import digest_of, read_fully
+from p2p.transfer.download import Unavailable, fetch_tree
+from p2p.transfer.parts import Parts
+from p2p.transfer.tree import Entry, Tree
 
 
 class TreeReader:

@@ -1,6 +1,6 @@
 """Writes a tree to a new folder. Blocks.
 
-Decoding has checked that no path escapes the folder or passes through a link (`p2p.files.tree`).
+Decoding has checked that no path escapes the folder or passes through a link (`p2p.transfer.tree`).
 """
 
 from __future__ import annotations
@@ -9,8 +9,8 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 
-from p2p.files.durable import delete
-from p2p.files.tree import Entry, Tree
+from p2p.transfer.durable import delete
+from p2p.transfer.tree import Entry, Tree
 
 Write = Callable[[Entry, Path], None]
 

@@ -22,10 +22,10 @@ from coordination.alert_catalogue import NO_LEADER, STOOD_STILL
 from coordination.alerts import AlertBook
 from coordination.events import Event, EventBus
 from coordination.leader.leader_events import HeardUpTo, LeaderEvents
-from p2p.alerting.detectors.no_leader import LOOK
 from p2p.cluster.leader_tracker import Deposed, Leader, LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.loops.base import Loop
+from p2p.monitoring.alerting.detectors.no_leader import LOOK
 
 log = logging.getLogger(__name__)
 

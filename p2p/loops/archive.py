@@ -18,18 +18,18 @@ from coordination.alert_catalogue import ARCHIVE_FAILING, ARCHIVE_INCOMPLETE, AR
 from coordination.alerts import AlertBook
 from coordination.http.link import Links
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.file_holders import FileHolders
-from p2p.alerting.detectors.archive_leader import LeaderCheck
-from p2p.backup.prune import HOUR, expired, prune
-from p2p.backup.queue_copy import QueueCopy, copy_queue
-from p2p.backup.save import FolderSource, NodeSource, Saver, named_trees
-from p2p.files.download import Stopped, Unavailable
-from p2p.files.durable import delete
-from p2p.filestore.archive import Archive, BadObject, Manifest, NotOwner
-from p2p.filestore.bucket import BucketError
+from coordination.leader.files.holders import FileHolders
+from p2p.filestore.backup.archive import Archive, BadObject, Manifest, NotOwner
+from p2p.filestore.backup.bucket import BucketError
+from p2p.filestore.backup.prune import HOUR, expired, prune
+from p2p.filestore.backup.queue_copy import QueueCopy, copy_queue
+from p2p.filestore.backup.save import FolderSource, NodeSource, Saver, named_trees
 from p2p.filestore.node_files import NodeFiles
 from p2p.loops.base import Loop
-from p2p.tasks import in_thread
+from p2p.monitoring.alerting.detectors.archive_leader import LeaderCheck
+from p2p.system.tasks import in_thread
+from p2p.transfer.download import Stopped, Unavailable
+from p2p.transfer.durable import delete
 
 LOOK_SECONDS = 1.0
 IDLE_ROUNDS = 20  # while the queue is unchanged, the archive is checked once in this many intervals

@@ -17,7 +17,7 @@ from coordination import live
 from coordination.answers import Answer
 from coordination.errors import in_words
 from p2p.cluster.transient import TRANSIENT_ERRORS
-from p2p.tasks import wait_for_event
+from p2p.system.tasks import wait_for_event
 
 log = logging.getLogger(__name__)
 LOG_AGAIN_SECONDS = 30.0  # a repeated failure is logged once per this interval

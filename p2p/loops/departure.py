@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Protocol
 
 from coordination.errors import Refused, in_words
-from coordination.leader.departures import DepartureOrder, Remaining
+from coordination.leader.files.departures import DepartureOrder, Remaining
 from p2p.cluster.membership.member import Member
 from p2p.cluster.transient import TRANSIENT_ERRORS
 from p2p.cluster.voter_admin import VoteNeeded

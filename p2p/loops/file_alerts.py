@@ -25,11 +25,11 @@ from coordination.alert_catalogue import (
 from coordination.alerts import AlertBook
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.file_expiry import FileExpiry
-from coordination.leader.file_reports import MissingFiles, all_missing
-from coordination.leader.lost_files import LOST, Absence
+from coordination.leader.files.lost import LOST, Absence
+from coordination.leader.files.reports import MissingFiles, all_missing
 from coordination.leader.snapshot_warnings import unprotected
-from coordination.reads.file_owners import INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT, Owner
-from coordination.reads.files import Version
+from coordination.reads.files.names import Version
+from coordination.reads.files.owners import INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT, Owner
 from coordination.scheduling.space import shortage
 from p2p.filestore.node_files import NodeFiles
 from p2p.loops.base import Loop

@@ -2,8 +2,8 @@
 
 Only the leader does this, based on the nodes' reports. A *survey* compares every needed tree with its holders. It
 builds a backlog of trees to copy, fewest copies first, and records missing and surplus trees in `FileHolders`. The
-leader only chooses the destination (`p2p.filestore.takers`), which then fetches the tree from its holders. The small
-trees of a long backlog are copied in bundles (`p2p.filestore.bulk_copies`).
+leader only chooses the destination (`p2p.filestore.copy_targets`), which then fetches the tree from its holders. The
+small trees of a long backlog are copied in bundles (`p2p.filestore.bulk_copies`).
 """
 
 from __future__ import annotations
@@ -17,17 +17,17 @@ from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.file_holders import FileHolders
-from coordination.leader.lost_files import AWAY, LOST, UNKNOWN, Absence
+from coordination.leader.files.holders import FileHolders
+from coordination.leader.files.lost import AWAY, LOST, UNKNOWN, Absence
 from coordination.scheduling.space import shortage
 from p2p.cluster.membership.member import Member, State
-from p2p.files.download import Unavailable
 from p2p.filestore.bulk_copies import BulkCopies
+from p2p.filestore.copy_targets import SPOT, Taker, is_leaving, preference, risk_of, transience
 from p2p.filestore.node_files import NodeFiles
-from p2p.filestore.takers import SPOT, Taker, is_leaving, preference, risk_of, transience
-from p2p.ids import NodeId
 from p2p.loops.base import Loop
-from p2p.tasks import cancel_all
+from p2p.system.ids import NodeId
+from p2p.system.tasks import cancel_all
+from p2p.transfer.download import Unavailable
 
 log = logging.getLogger(__name__)
 

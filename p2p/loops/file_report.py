@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import secrets
 
-from coordination.leader.file_holders import FilesReport
+from coordination.leader.files.holders import FilesReport
 from coordination.scheduling.space import shortage
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.filestore.node_files import NodeFiles

@@ -16,7 +16,7 @@ from coordination.alert_catalogue import GPU_ERROR, GPU_EXCESS, GPU_LEFTOVERS, G
 from coordination.alerts import AlertBook
 from p2p.loops.base import Loop
 from p2p.loops.worker_pull import WorkerPullLoop
-from p2p.runner import processes
+from p2p.runner.linux import processes
 from p2p.worker.gpu.accounting import Excess, Leftover, excesses, leftovers
 from p2p.worker.gpu.devices import Reading
 

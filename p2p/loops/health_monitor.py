@@ -15,10 +15,10 @@ from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.leases import Verdict
 from coordination.leader.work_alerts import work_alerts
 from coordination.operations import Operations
-from p2p.alerting.detectors.dead_nodes import DeadNodes
-from p2p.alerting.detectors.last_signs import LastSigns
-from p2p.alerting.detectors.odd_nodes import OddNodes
 from p2p.loops.base import Loop
+from p2p.monitoring.alerting.detectors.dead_nodes import DeadNodes
+from p2p.monitoring.alerting.detectors.last_signs import LastSigns
+from p2p.monitoring.alerting.detectors.odd_nodes import OddNodes
 
 GATHER_SECONDS = 1.0  # batches membership changes, such as a thousand nodes returning
 _OF_NODES = frozenset({E.NODE_JOINED, E.NODE_DEAD})

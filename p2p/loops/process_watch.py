@@ -15,14 +15,14 @@ from typing import NamedTuple, TypeVar
 from coordination.errors import Refused
 from p2p.loops.base import Loop
 from p2p.loops.worker_pull import WorkerPullLoop
-from p2p.runner import processes
-from p2p.runner.processes import Stat
-from p2p.tasks import start_thread
-from p2p.worker.agent.last_looks import LastLooks
+from p2p.runner.linux import processes
+from p2p.runner.linux.processes import Stat
+from p2p.system.tasks import start_thread
 from p2p.worker.allocations import Key
 from p2p.worker.gpu.accounting import ownership, utilization
 from p2p.worker.gpu.devices import Reading
 from p2p.worker.inspection import processes as job_processes
+from p2p.worker.inspection.final_stacks import FinalStacks
 from p2p.worker.inspection.processes import LEAST_CPU_SHARE, Idle, Process, Sample
 
 T = TypeVar("T")
@@ -66,7 +66,7 @@ class ProcessWatchLoop(Loop):
         self._worker, self._gpus, self._least_seconds = worker, gpus, interval_seconds
         self._clock = clock
         self._remembered: dict[int, Remembered] = {}
-        self.last_looks = LastLooks(worker.allocations, self.pids)
+        self.final_stacks = FinalStacks(worker.allocations, self.pids)
         self._free = asyncio.Event()  # set while no read is in progress
         self._free.set()
 
@@ -74,13 +74,13 @@ class ProcessWatchLoop(Loop):
         try:
             await super().run()
         finally:
-            self.last_looks.stop()
+            self.final_stacks.stop()
 
     async def turn(self) -> None:
         try:
             await self._scan()
         finally:
-            self.last_looks.plan(self.interval_seconds)
+            self.final_stacks.plan(self.interval_seconds)
 
     async def _scan(self) -> None:
         roots = self._roots()

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from coordination.alert_catalogue import TLS_EXPIRES, TLS_FILES
 from coordination.alerts import AlertBook
 from p2p.loops.base import Loop
-from p2p.tls import Tls, TlsError
+from p2p.system.tls import Tls, TlsError
 
 log = logging.getLogger(__name__)
 

@@ -21,25 +21,26 @@ from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponen
 from config.settings import WorkerSettings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.leases import Notice
+from p2p.features.experiments.early_stops import EarlyStops
+from p2p.features.experiments.metric_watch import MetricWatch
+from p2p.features.interactive.idle import IdleWatch
 from p2p.loops.base import Loop
 from p2p.raft.driver import Overloaded
 from p2p.runner.client import ActivitySample, AttemptReport, RunnerBusy, RunnerClient, RunnerUnavailable
 from p2p.runner.protocol import RunnerError
 from p2p.worker import gang_interface
-from p2p.worker.agent import resuming, unprotected_files
+from p2p.worker.agent import resuming
 from p2p.worker.agent.attempt_results import ResultOutbox
 from p2p.worker.agent.capacity import CapacityReporter, Site
 from p2p.worker.agent.checkpoints import Checkpoints
 from p2p.worker.agent.dispatcher_client import LeaderDispatcher
-from p2p.worker.agent.early_stops import EarlyStops
 from p2p.worker.agent.gang_ports import GangPorts
 from p2p.worker.agent.heartbeats import Heartbeats
-from p2p.worker.agent.idle import IdleWatch
 from p2p.worker.agent.job_files import JobFiles, has_files
-from p2p.worker.agent.job_logs import JobLogs
 from p2p.worker.agent.job_secrets import JobSecrets
 from p2p.worker.agent.job_snapshots import TURN_SECONDS
-from p2p.worker.agent.metric_watch import MetricWatch
+from p2p.worker.agent.logs.job_logs import JobLogs
+from p2p.worker.agent.outputs import unprotected_files
 from p2p.worker.agent.resume_reports import ResumeReports
 from p2p.worker.allocations import Allocations, Key, LocalJob, write_input_files
 from p2p.worker.resume_check.checks import ResumeChecks

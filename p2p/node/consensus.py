@@ -24,7 +24,6 @@ from p2p.access.secrets import Secrets
 from p2p.cluster.cluster import Cluster, ClusterCallbacks
 from p2p.cluster.peer_client import PeerClient
 from p2p.cluster.releases import voters_below
-from p2p.ids import Index, NodeId
 from p2p.node.leadership_change import LeadershipChange
 from p2p.node.parts import NodeParts, StartError, log, version
 from p2p.raft.driver import Driver, NotLeader, Stopped, Unknown, boot_seconds, die
@@ -32,7 +31,8 @@ from p2p.raft.election.rank import WAN, Timers
 from p2p.raft.recovery import mark_suspect, open_stores, state_path
 from p2p.raft.replica import Replica
 from p2p.raft.storage import Loaded
-from p2p.tls import Tls, TlsError
+from p2p.system.ids import Index, NodeId
+from p2p.system.tls import Tls, TlsError
 
 HIDDEN_PRIORITY = -10_000  # a voter that accepts no connections leads only until another voter can
 

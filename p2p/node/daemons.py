@@ -13,14 +13,14 @@ from coordination.operations import Operations
 from coordination.unified_queue_populator import Populator
 from p2p.access.removal import Removals
 from p2p.access.rotation import Rotation
-from p2p.alerting.detectors.archive_leader import LeaderCheck
-from p2p.alerting.detectors.dead_nodes import DeadNodes
-from p2p.alerting.detectors.last_signs import LastSigns
-from p2p.alerting.detectors.no_leader import no_leader_text
-from p2p.alerting.detectors.odd_nodes import OddNodes
-from p2p.alerting.detectors.repair_lines import RepairLines
-from p2p.alerting.jobs import destinations
-from p2p.filestore.archive import Archive
+from p2p.features.notifications import destinations
+from p2p.features.notifications.loop import JobNotificationsLoop
+from p2p.features.pools import joining
+from p2p.features.pools.calls import ProviderCalls
+from p2p.features.pools.loop import PoolsLoop
+from p2p.features.pools.store import PoolStore
+from p2p.features.services.loop import ServiceProbesLoop
+from p2p.filestore.backup.archive import Archive
 from p2p.loops.access_sync import AccessSyncLoop
 from p2p.loops.alert_watch import AlertWatchLoop
 from p2p.loops.archive import ArchiveLoop
@@ -31,22 +31,22 @@ from p2p.loops.file_copies import FileCopiesLoop
 from p2p.loops.file_keeper import FileKeeperLoop
 from p2p.loops.file_report import FileReportLoop
 from p2p.loops.health_monitor import HealthMonitorLoop
-from p2p.loops.job_notifications import JobNotificationsLoop
 from p2p.loops.job_reaper import JobReaperConfig, JobReaperLoop
 from p2p.loops.lock_out import LockOutLoop
 from p2p.loops.node_history import NodeHistoryLoop
-from p2p.loops.pools import PoolsLoop
 from p2p.loops.queue_maintenance import QueueMaintenanceLoop
 from p2p.loops.queue_populator import QueuePopulatorLoop
 from p2p.loops.scheduler import SchedulerLoop
-from p2p.loops.service_probes import ServiceProbesLoop
 from p2p.loops.spot_notices import SpotNoticeLoop
 from p2p.loops.tls_watch import TlsWatchLoop
 from p2p.loops.token_watch import TokenWatchLoop
+from p2p.monitoring.alerting.detectors.archive_leader import LeaderCheck
+from p2p.monitoring.alerting.detectors.dead_nodes import DeadNodes
+from p2p.monitoring.alerting.detectors.last_signs import LastSigns
+from p2p.monitoring.alerting.detectors.no_leader import no_leader_text
+from p2p.monitoring.alerting.detectors.odd_nodes import OddNodes
+from p2p.monitoring.alerting.detectors.repair_lines import RepairLines
 from p2p.node.parts import NodeParts, log
-from p2p.pools import joining
-from p2p.pools.calls import ProviderCalls
-from p2p.pools.store import PoolStore
 from p2p.raft.recovery import state_path
 from p2p.worker import job_environment
 

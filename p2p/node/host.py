@@ -9,15 +9,15 @@ import time
 from collections.abc import Callable
 from typing import TypeVar
 
-from p2p.filestore.archive import Archive
-from p2p.filestore.bucket import open_bucket
+from p2p.filestore.backup.archive import Archive
+from p2p.filestore.backup.bucket import open_bucket
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Store
-from p2p.job_user import Unusable
 from p2p.node.parts import NodeParts, StartError, log
 from p2p.node.shutdown import ShutdownRequested
 from p2p.raft.storage import lock
 from p2p.raft.storage.room import is_full
+from p2p.system.job_user import Unusable
 from p2p.worker import job_site
 
 RETRY_SECONDS, LOG_EVERY_SECONDS = 0.2, 5.0

@@ -14,8 +14,8 @@ from collections.abc import Callable
 from coordination.alert_catalogue import NODE_CORDONED
 from coordination.alerts import AlertBook
 from coordination.leader.dispatcher import Dispatcher
-from p2p.alerting.delivery.notifier import AlertNotifier
 from p2p.cluster.leader_tracker import LeaderTracker
+from p2p.monitoring.alerting.delivery.notifier import AlertNotifier
 from p2p.node.shutdown import Shutdown, ShutdownRequested
 from p2p.raft.driver import Driver, NotLeader, Stopped
 

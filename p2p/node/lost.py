@@ -18,7 +18,7 @@ from p2p.cluster.transient import TRANSIENT_ERRORS
 from p2p.node.parts import NodeParts, log
 from p2p.runner.client import RunnerBusy, RunnerClient, RunnerUnavailable
 from p2p.runner.protocol import RunnerError
-from p2p.tasks import cancel_all
+from p2p.system.tasks import cancel_all
 
 LEADERLESS_FACTOR = 4  # how many times longer a node waits for a reachable cluster to get a leader
 CHECKS, LONGEST_PAUSE_SECONDS = 10, 10.0  # checks in `lost_seconds`, and the longest time between two

@@ -8,11 +8,11 @@ from collections.abc import Sequence
 from typing import Any
 
 from coordination.event_log import EventLog
-from p2p.alerting.delivery.notifier import AlertNotifier
 from p2p.loops import alert_watch
-from p2p.metrics import Parts
+from p2p.monitoring.alerting.delivery.notifier import AlertNotifier
+from p2p.monitoring.prometheus import Parts
+from p2p.monitoring.status.node_status import NodeStatus
 from p2p.node.parts import NodeParts, StartError, log, version
-from p2p.status.node_status import NodeStatus
 
 
 async def start_events_and_alerts(node: NodeParts) -> None:
@@ -66,7 +66,7 @@ def start_tracing(node: NodeParts) -> None:
     if tracing.otlp_endpoint is None:
         return
     try:
-        from p2p.tracing import Tracer
+        from p2p.monitoring.tracing import Tracer
     except ImportError:
         install = "pip install opentelemetry-sdk opentelemetry-exporter-otlp-proto-http"
         if tracing.otlp_endpoint == os.environ.get("OTEL_EXPORTER_OTLP_ENDPOINT"):

@@ -12,18 +12,20 @@ from typing import Any
 from coordination import live
 from coordination.errors import Refused
 from p2p.api import app as api
-from p2p.api.routes import enter, services, stacks
+from p2p.api.routes.jobs import stacks
 from p2p.api.server.context import Context
 from p2p.api.server.listener import listen
+from p2p.features.interactive import entrance
+from p2p.features.interactive import routes as enter
+from p2p.features.services import routes as services
+from p2p.features.services.loop import ServiceProbesLoop
 from p2p.loops.archive import ArchiveLoop
 from p2p.loops.job_reaper import JobReaperLoop
 from p2p.loops.process_watch import JobView, ProcessWatchLoop
-from p2p.loops.service_probes import ServiceProbesLoop
-from p2p.metrics import Exposition
+from p2p.monitoring.prometheus import Exposition
 from p2p.node import worker
 from p2p.node.parts import NodeParts
 from p2p.raft.driver import NotLeader
-from p2p.worker import entrance
 from p2p.worker.allocations import attempt_folder
 
 
@@ -39,7 +41,7 @@ async def serve_http(node: NodeParts, listener: socket.socket) -> None:
         return await loop.pids((job, attempt)) if (loop := watch()) else []
 
     async def take_stack(job: str, attempt: int, why: str) -> str | None:
-        return await loop.last_looks.take((job, attempt), why) if (loop := watch()) else None
+        return await loop.final_stacks.take((job, attempt), why) if (loop := watch()) else None
 
     async def enter_attempt(job: str, attempt: int, module: str) -> socket.socket:
         loop = node.info.worker()

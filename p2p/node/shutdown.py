@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Protocol
 
 from config.settings import WorkerSettings
-from coordination.leader.departures import Remaining
+from coordination.leader.files.departures import Remaining
 
 log = logging.getLogger("p2p.node")  # operators search the log for this name
 

@@ -13,6 +13,7 @@ from coordination.pools.records import LABEL
 from coordination.queue.commands import KEEPING, METRICS
 from p2p.access.job_credentials import JobCredentials, load_key
 from p2p.cluster.releases import voters_below
+from p2p.features.environments import installers
 from p2p.filestore import job_storage
 from p2p.filestore.package_caches import PackageCaches
 from p2p.filestore.tree_cache import TreeCache
@@ -24,14 +25,13 @@ from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.node.parts import NodeParts, log
 from p2p.worker import gang_interface, job_site, user_processes
 from p2p.worker.agent.capacity import Site
+from p2p.worker.agent.inputs.remote import RemoteInputs
+from p2p.worker.agent.inputs.work_folder import WorkFolders
 from p2p.worker.agent.job_files import JobFiles
-from p2p.worker.agent.job_logs import JobLogs
 from p2p.worker.agent.job_snapshots import JobSnapshots
-from p2p.worker.agent.remote_inputs import RemoteInputs
-from p2p.worker.agent.undeclared import UndeclaredFiles
-from p2p.worker.agent.work_folder import WorkFolders
+from p2p.worker.agent.logs.job_logs import JobLogs
+from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.allocations import Allocations
-from p2p.worker.environments import installers
 from p2p.worker.gpu.accounting import identify
 from p2p.worker.gpu.sampler import GpuSampler
 from p2p.worker.resources import detect

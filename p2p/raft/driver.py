@@ -31,8 +31,6 @@ from concurrent.futures import CancelledError, Future, wait
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
-from p2p.histograms import HistogramSnapshot
-from p2p.ids import ClusterId, Index, Term, VoterId
 from p2p.raft.effects import (
     Apply,
     Config,
@@ -80,6 +78,8 @@ from p2p.raft.replica import (
 from p2p.raft.state_applier import Batch, SnapshotPolicy, StateApplier, StateMachine, Stopped, Unknown, Waiter
 from p2p.raft.storage import LogStore
 from p2p.raft.storage.room import FULL, is_full
+from p2p.system.histograms import HistogramSnapshot
+from p2p.system.ids import ClusterId, Index, Term, VoterId
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")

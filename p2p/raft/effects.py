@@ -8,8 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from p2p.ids import Index, Term, VoterId
 from p2p.raft.messages import Message
+from p2p.system.ids import Index, Term, VoterId
 
 COMMAND = 0  # the body is the state machine's; empty is a leader's no-op
 CONFIG = 1  # the body is a Config

@@ -10,10 +10,10 @@ import threading
 from collections import deque
 from collections.abc import Callable
 
-from p2p.ids import Index
 from p2p.raft.effects import Entry, HardState, Persist
 from p2p.raft.storage import DiskFull, LogStore
 from p2p.raft.storage.room import FullDiskRetry, StoppedWhileFull
+from p2p.system.ids import Index
 
 log = logging.getLogger(__name__)
 

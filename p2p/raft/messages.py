@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from p2p.ids import Index, Term, VoterId
+from p2p.system.ids import Index, Term, VoterId
 
 WIRE_VERSION = 1
 

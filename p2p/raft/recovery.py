@@ -11,11 +11,11 @@ from pathlib import Path
 import apsw
 
 from coordination.queue.state_machine import QueueState
-from p2p.ids import Index, NodeId
 from p2p.raft.journal import snapshot
 from p2p.raft.storage import CopiedStore, Loaded, StorageError
 from p2p.raft.storage.disk import DiskLog
 from p2p.raft.storage.room import take_room
+from p2p.system.ids import Index, NodeId
 
 log = logging.getLogger(__name__)
 

@@ -12,7 +12,6 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from p2p.ids import Index, Term, VoterId
 from p2p.raft.effects import (
     COMMAND,
     CONFIG,
@@ -50,6 +49,7 @@ from p2p.raft.messages import (
     VoteReply,
 )
 from p2p.raft.quorum import majority
+from p2p.system.ids import Index, Term, VoterId
 
 FOLLOWER, CANDIDATE, LEADER = "follower", "candidate", "leader"
 MAX_READS = 10_000

@@ -11,11 +11,11 @@ from concurrent.futures import Future
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol, TypeVar
 
-from p2p.histograms import WRITE_BOUNDS, Histogram
 from p2p.raft.effects import COMMAND, Config, Entry, SnapshotMeta
 from p2p.raft.journal import snapshot
 from p2p.raft.journal.checkpoints import WalCheckpointer
 from p2p.raft.storage.room import FullDiskRetry, StoppedWhileFull, is_full
+from p2p.system.histograms import WRITE_BOUNDS, Histogram
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")

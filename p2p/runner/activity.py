@@ -6,8 +6,8 @@ import os
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
-from p2p.runner import process_tree
 from p2p.runner.attempts import Attempt
+from p2p.runner.linux import process_tree
 from p2p.runner.protocol import ActivitySample, Key
 
 

@@ -10,7 +10,7 @@ from operator import attrgetter
 from typing import Any
 
 from p2p.runner.containers.record import Record
-from p2p.runner.groups import Group
+from p2p.runner.linux.groups import Group
 from p2p.runner.logs import LogPair
 from p2p.runner.masker import Masker
 from p2p.runner.masking import Mask

@@ -12,12 +12,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from p2p.runner import signals
 from p2p.runner.address import LOG_NAME, SocketAddress
 from p2p.runner.attempts import EXITED, Attempt
 from p2p.runner.background_tasks import BackgroundTasks
-from p2p.runner.groups import Groups, Unusable
-from p2p.runner.kernel_log import KernelLog
+from p2p.runner.linux import signals
+from p2p.runner.linux.groups import Groups, Unusable
+from p2p.runner.linux.kernel_log import KernelLog
 from p2p.runner.logs import StreamCap
 from p2p.runner.orphans import Orphans
 from p2p.runner.protocol import MAX_KNOWN_ATTEMPTS, AttemptReport, Key, StartSpec

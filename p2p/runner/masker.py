@@ -18,7 +18,7 @@ from concurrent.futures import Future
 from contextlib import ExitStack, suppress
 
 from p2p.runner import masking
-from p2p.runner.posix_spawn import LOG_FLAGS
+from p2p.runner.linux.posix_spawn import LOG_FLAGS
 
 
 class Masker:

@@ -15,10 +15,10 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from p2p.runner import process_tree
 from p2p.runner.adaptive_interval import AdaptiveInterval
 from p2p.runner.attempts import Attempt
-from p2p.runner.processes import Stat
+from p2p.runner.linux import process_tree
+from p2p.runner.linux.processes import Stat
 from p2p.runner.protocol import Key
 
 LEAST_SECONDS, MOST_SECONDS = 0.05, 0.5  # between two measurements

@@ -12,9 +12,9 @@ import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from p2p.runner import processes
 from p2p.runner.attempts import MAIN_SHARE, RUNNING, Attempt
-from p2p.runner.processes import JobMark, Stat
+from p2p.runner.linux import processes
+from p2p.runner.linux.processes import JobMark, Stat
 
 PROCESS_NAME = "p2p-runner"  # the runner's name in ps
 QUIET_LOOKS = 2  # a scan can miss a process that is forked meanwhile; two in a row cannot

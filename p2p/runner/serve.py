@@ -10,9 +10,9 @@ import signal
 from collections.abc import Callable
 from pathlib import Path
 
-from p2p.runner import processes, signals
 from p2p.runner.address import LOCK_NAME
 from p2p.runner.daemon import Daemon, write_log
+from p2p.runner.linux import processes, signals
 from p2p.runner.orphans import PROCESS_NAME
 from p2p.runner.store import Store
 

@@ -15,8 +15,8 @@ from itertools import takewhile
 from pathlib import Path
 
 from p2p.runner import scripts
+from p2p.runner.linux.posix_spawn import LOG_FLAGS, Process, inside
 from p2p.runner.masker import Masker
-from p2p.runner.posix_spawn import LOG_FLAGS, Process, inside
 from p2p.runner.protocol import StartSpec
 
 NOT_FOUND = 127  # as in shells

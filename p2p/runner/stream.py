@@ -19,7 +19,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.portable import READ_NO_FOLLOW
+from p2p.system.portable import READ_NO_FOLLOW
 
 CHUNK = 64 << 10
 MAX_FILE_BYTES = 1 << 40  # of a sparse file; ext4's limit is 16 TiB, where the job's writes would fail

@@ -26,17 +26,17 @@ import time
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from p2p.runner import process_tree, processes
 from p2p.runner.attempts import EXITED, MAIN_SHARE, RUNNING, STARTING, Attempt, failure_sentence, memory_sentence
 from p2p.runner.containers import record as records
 from p2p.runner.containers.owner import Containers
-from p2p.runner.groups import Group, Groups
-from p2p.runner.kernel_log import WRITE_SECONDS, KernelLog
+from p2p.runner.linux import process_tree, processes
+from p2p.runner.linux.groups import Group, Groups
+from p2p.runner.linux.kernel_log import WRITE_SECONDS, KernelLog
+from p2p.runner.linux.posix_spawn import Process
+from p2p.runner.linux.processes import JobMark
 from p2p.runner.logs import LogPair, cap_once, tail
 from p2p.runner.masker import Masker
 from p2p.runner.masking import Mask
-from p2p.runner.posix_spawn import Process
-from p2p.runner.processes import JobMark
 from p2p.runner.protocol import Key, StartSpec
 from p2p.runner.starts import THREADS, Starts
 

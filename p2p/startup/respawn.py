@@ -3,7 +3,7 @@
 A node that stops cleanly removes its pid from ``node.lock`` and exits with 0. One that cannot start exits with 1 or 2,
 and one that has lost its cluster with 3. Any other exit is a crash: the OOM killer, ``kill -9`` or a failed disk.
 
-This process lives as long as the node, so it imports only the standard library and `p2p.syscalls`.
+This process lives as long as the node, so it imports only the standard library and `p2p.system.syscalls`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from p2p.syscalls import ProcessHandle
+from p2p.system.syscalls import ProcessHandle
 
 FATAL = 70  # the exit code of a node whose disk or state has failed
 STEADY_SECONDS = 60.0

@@ -1,7 +1,7 @@
 """Cheap measurements: a histogram, the maximum of the last minute, and HTTP API counters.
 
 They need no lock. Each has one writer thread, and readers copy a list of ints in one interpreter step, so a snapshot is
-always consistent. `p2p.metrics.catalogue` has the names under which they are exported.
+always consistent. `p2p.monitoring.prometheus.catalogue` has the names under which they are exported.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from blake3 import blake3
 
-from p2p.portable import pread
+from p2p.system.portable import pread
 
 CHUNK_BYTES = 4 << 20
 DIGEST_BYTES = 32

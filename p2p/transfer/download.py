@@ -14,10 +14,10 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused, Links, read_into
-from p2p.files.content import CHUNK_BYTES, digest_of
-from p2p.files.incoming import BadPart, Incoming
-from p2p.files.parts import batches, ranges
-from p2p.files.tree import MAX_BYTES, BadTree, Tree, decode
+from p2p.transfer.content import CHUNK_BYTES, digest_of
+from p2p.transfer.incoming import BadPart, Incoming
+from p2p.transfer.parts import batches, ranges
+from p2p.transfer.tree import MAX_BYTES, BadTree, Tree, decode
 
 FIRST_BATCH_BYTES, MOST_BATCH_BYTES = 8 << 20, 32 << 20
 BATCH_SPANS = 300  # ranges in one request: its first line may have 8,000 characters

@@ -12,7 +12,7 @@ from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
-from p2p import portable
+from p2p.system import portable
 
 WINDOW_BYTES = 8 << 20  # dirty bytes allowed per file
 LEAST_BYTES = 1 << 20  # smaller writes are left to the kernel

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from config import documents
-from p2p.files.tree import BadTree, shown
+from p2p.transfer.tree import BadTree, shown
 
 _NAMED = re.compile(r"\(\?P<\w+>")
 _COMMENT = re.compile(r"(?<!\\)(?:\s\s+#|\t#|\s#(?=\s|$)).*")

@@ -14,11 +14,11 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Protocol
 
-from p2p.files.content import CHUNK_BYTES, digest_of, hash_file, object_id, read_fully
-from p2p.files.durable import write_behind
-from p2p.files.parts import Parts
-from p2p.files.tree import Tree
-from p2p.portable import BINARY, pread, pwrite
+from p2p.system.portable import BINARY, pread, pwrite
+from p2p.transfer.content import CHUNK_BYTES, digest_of, hash_file, object_id, read_fully
+from p2p.transfer.durable import write_behind
+from p2p.transfer.parts import Parts
+from p2p.transfer.tree import Tree
 
 
 class BadPart(ValueError):

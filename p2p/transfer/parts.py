@@ -11,8 +11,8 @@ from collections.abc import Iterable, Iterator
 from functools import cached_property
 from typing import NamedTuple
 
-from p2p.files.content import CHUNK_BYTES, DIGEST_BYTES, chunk_length, count_chunks
-from p2p.files.tree import Entry, Tree
+from p2p.transfer.content import CHUNK_BYTES, DIGEST_BYTES, chunk_length, count_chunks
+from p2p.transfer.tree import Entry, Tree
 
 _RANGES = re.compile(r"[0-9]{1,9}(-[0-9]{1,9})?(,[0-9]{1,9}(-[0-9]{1,9})?)*")
 

@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import msgpack
 
-from p2p.files.content import DIGEST_BYTES, count_chunks, digest_of, object_id
+from p2p.transfer.content import DIGEST_BYTES, count_chunks, digest_of, object_id
 
 VERSION = 1
 MAX_ENTRIES = 1_000_000

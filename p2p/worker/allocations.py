@@ -17,29 +17,23 @@ from typing import Any
 
 from config import secret_names, submitter
 from config.settings import WorkerSettings
-from coordination.jobs import provenance, resume_arguments
+from coordination.jobs import provenance
 from coordination.jobs.validation import MAX_DEPTH, nested_deeper
+from coordination.jobs.values import resume_arguments
 from coordination.leader.job_secrets import SecretValues
 from coordination.reads import trace
 from coordination.scheduling.fit import Offer, Shape, take, with_defaults
-from p2p.job_user import JobUser, acting
-from p2p.portable import READ_NO_FOLLOW
+from p2p.features.containers import launch
+from p2p.features.containers.images import Images
+from p2p.features.experiments import trackers as experiment_trackers
+from p2p.features.slurm.in_job import spec as slurm_spec
 from p2p.raft.storage.room import is_full, take_room
 from p2p.runner.client import StartSpec
 from p2p.runner.environment import Environment
 from p2p.runner.masking import Mask
-from p2p.slurm import spec as slurm_spec
-from p2p.worker import (
-    experiment_trackers,
-    folder_paths,
-    job_environment,
-    overlays,
-    sources,
-    thread_limits,
-    user_processes,
-)
-from p2p.worker.containers import launch
-from p2p.worker.containers.images import Images
+from p2p.system.job_user import JobUser, acting
+from p2p.system.portable import READ_NO_FOLLOW
+from p2p.worker import folder_paths, job_environment, overlays, sources, thread_limits, user_processes
 from p2p.worker.gpu.accounting import CpuWork, GpuGrant, ownership
 from p2p.worker.gpu.devices import Gpu, Reading, free_mb, unattributed_mb
 from p2p.worker.job_folders import JobFolders
@@ -516,7 +510,7 @@ def _gang_environment(gang: Mapping[str, Any] | None) -> dict[str, str]:
         "WORLD_SIZE": str(len(gang["members"])),
         "P2P_GANG_NODES": ",".join(gang["members"]),
         **({"P2P_GANG_ADDRESSES": ",".join(map(str, gang["addresses"]))} if "addresses" in gang else {}),
-        "P2P_GANG_KEY": gang.get("key", ""),  # for `p2p.engines.credentials`
+        "P2P_GANG_KEY": gang.get("key", ""),  # for `p2p.features.engines.credentials`
     }
 
 

@@ -13,8 +13,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.portable import READ_NO_FOLLOW
-from p2p.runner.processes import HOST_FOLDER
+from p2p.runner.linux.processes import HOST_FOLDER
+from p2p.system.portable import READ_NO_FOLLOW
 
 FILE = "folder-paths"
 MOST_PATHS, MOST_PATH_BYTES = 8, 1_024

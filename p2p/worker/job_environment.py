@@ -20,7 +20,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from coordination.jobs.features import programs
-from p2p.slurm.spec import PROGRAM as BATCH
+from p2p.features.slurm.in_job.spec import PROGRAM as BATCH
 from p2p.startup import import_path
 from p2p.worker import uv_guard
 
@@ -36,9 +36,9 @@ _HIDDEN = re.compile(
 _ENVIRONMENT_VARIABLES = ("VIRTUAL_ENV", "VIRTUAL_ENV_PROMPT")
 OWN_PYTHON = "p2p-python"
 CALLS = "p2p-call"  # runs function calls in the Python that follows it (`p2p.client`)
-ENGINE = "p2p-engine"  # starts Dask, Ray or torchrun for the command that follows it (`p2p.engines`)
+ENGINE = "p2p-engine"  # starts Dask, Ray or torchrun for the command that follows it (`p2p.features.engines`)
 MASK = "p2p-mask"  # copies stdin to stdout with the job's secrets masked (`p2p.runner.masking`)
-INTERACTIVE = "p2p-interactive"  # the main process of a shell or a notebook (`p2p.interactive.main`)
+INTERACTIVE = "p2p-interactive"  # the main process of a shell or a notebook (`p2p.features.interactive.in_job.main`)
 COMMANDS = ("p2pctl", OWN_PYTHON, CALLS, ENGINE, INTERACTIVE, BATCH, MASK, "python", "uv", "uvx")
 UV_CACHE = "uv-cache"  # in the node's data folder
 UV_LOCK_SECONDS = "3600"  # while one job downloads PyTorch the others wait; by default uv gives up after 300
@@ -128,13 +128,14 @@ def make_commands(folder: Path, node: Mapping[str, str], data_dir: Path | None =
     system_python = shutil.which("python3", path=path) or str(getattr(sys, "_base_executable", sys.executable))
     own, root = shlex.quote(sys.executable), shlex.quote(str(ROOT))
     run_calls = shlex.quote(str(ROOT / "p2p/client/run_calls.py"))
+    batch = import_path.isolated_command("p2p.features.slurm.in_job.batch")
     scripts = {
         "p2pctl": f'exec {shlex.join(import_path.isolated_command("p2p.p2pctl"))} "$@"',
         OWN_PYTHON: f'PYTHONPATH={root}${{PYTHONPATH:+:$PYTHONPATH}} exec {own} "$@"',
         CALLS: f'{_FIND_CALLERS_PYTHON}P2P_CLOUDPICKLE={_cloudpickle()} exec "$@" {run_calls}',
-        ENGINE: f'exec {shlex.join(import_path.isolated_command("p2p.engines.main"))} "$@"',
-        INTERACTIVE: f'exec {shlex.join(import_path.isolated_command("p2p.interactive.main"))} "$@"',
-        BATCH: f'exec {shlex.join([*import_path.isolated_command("p2p.slurm.batch"), *protected])} -- "$@"',
+        ENGINE: f'exec {shlex.join(import_path.isolated_command("p2p.features.engines.main"))} "$@"',
+        INTERACTIVE: f'exec {shlex.join(import_path.isolated_command("p2p.features.interactive.in_job.main"))} "$@"',
+        BATCH: f'exec {shlex.join([*batch, *protected])} -- "$@"',
         MASK: f"exec {own} -I -S {shlex.quote(str(ROOT / 'p2p/runner/masking.py'))}",
         "python": f'exec {shlex.quote(system_python)} "$@"',  # for machines that have python3 alone
         **_uv_scripts(),
@@ -209,8 +210,8 @@ def given_variables(given: Mapping[str, str], home: str | None = None) -> dict[s
 
 def venv_variables(setup: str, work: Path, env: Mapping[str, str]) -> dict[str, str]:
     """The variables that activate `VENV` in `work`, if the `setup` line needs that environment: it starts with ``uv pip
-    install``, and neither the line nor the job's `env` says where to install. `p2p.worker.agent.job_setup` creates
-    it."""
+    install``, and neither the line nor the job's `env` says where to install. `p2p.features.environments.worker`
+    creates it."""
     conda = env.get("CONDA_DEFAULT_ENV", "base") != "base" and _real(env.get("CONDA_PREFIX", "/")) != _real(sys.prefix)
     chosen = conda or any(env.get(name) for name in ("VIRTUAL_ENV", "UV_SYSTEM_PYTHON"))
     if chosen or not _UV_INSTALL.match(setup) or _UV_DESTINATION.search(setup):

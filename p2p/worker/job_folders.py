@@ -15,9 +15,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.files.durable import open_up
+from p2p.transfer.durable import open_up
 
-INPUT_COPIES = ".input-copies"  # not an attempt: see `p2p.worker.agent.input_copies`
+INPUT_COPIES = ".input-copies"  # not an attempt: see `p2p.worker.agent.inputs.copies`
 YOUNGEST_SECONDS = 60.0  # the job of a younger folder may be about to start
 PROTECTED_FAILURES = 20  # newest failed attempts, whose folders are deleted last when the disk is short
 SHORT_DISK_SHARE = 0.25  # while more of the disk is free, folders with results are exempt from the disk share

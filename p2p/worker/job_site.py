@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from config.settings import Settings
 from p2p.filestore import job_storage
-from p2p.job_user import JobUser, Unusable
+from p2p.system.job_user import JobUser, Unusable
 from p2p.worker import job_environment, user_processes
 
 COMMANDS, CA_FILE = "bin", "ca.pem"

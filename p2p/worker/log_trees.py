@@ -23,12 +23,12 @@ from typing import IO, NamedTuple
 
 import msgpack
 
-from p2p.files.content import CHUNK_BYTES, digest_of, read_fully
-from p2p.files.tree import BadTree, Entry, Tree, tree_of
+from p2p.features.experiments import progress_log, report_file
 from p2p.filestore.store import Missing, Store
 from p2p.runner.masking import Mask
 from p2p.runner.stream import KeptRange, Stream
-from p2p.worker import progress_log, report_file
+from p2p.transfer.content import CHUNK_BYTES, digest_of, read_fully
+from p2p.transfer.tree import BadTree, Entry, Tree, tree_of
 from p2p.worker.allocations import MAX_PROGRESS_BYTES
 from p2p.worker.inspection import python_stack
 

@@ -15,7 +15,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from p2p.job_user import JobUser
+from p2p.system.job_user import JobUser
 from p2p.worker.folder_paths import View
 
 LAUNCHER = Path(__file__).with_name("overlay_launcher.py")

@@ -15,10 +15,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
-from p2p.runner import memory, process_tree, processes
+from p2p.runner import memory
+from p2p.runner.linux import process_tree, processes
 from p2p.runner.masker import Masker
 from p2p.startup import import_path
-from p2p.syscalls import ProcessHandle, first_ready
+from p2p.system.syscalls import ProcessHandle, first_ready
 
 NOT_FOUND, NOT_RUNNABLE = 127, 126  # as in shells
 MEMORY_POLL_SECONDS = 0.1

@@ -7,7 +7,7 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from coordination.jobs.sources import is_in_place
+from coordination.jobs.values.sources import is_in_place
 
 _DESCRIBED = ("job", "best", "member", "params", "score")
 

@@ -1,4 +1,5 @@
-"""Prepares a node, and the commands and environments of its jobs, for running jobs as another user (`p2p.job_user`)."""
+"""Prepares a node, and the commands and environments of its jobs, for running jobs as another user
+(`p2p.system.job_user`)."""
 
 from __future__ import annotations
 
@@ -12,7 +13,7 @@ from pathlib import Path
 
 import pydantic
 
-from p2p.job_user import JobUser, Unusable, acting
+from p2p.system.job_user import JobUser, Unusable, acting
 from p2p.worker import user_launcher
 from p2p.worker.job_environment import GUARDS, ROOT, UV_CACHE
 

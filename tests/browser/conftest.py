@@ -14,7 +14,7 @@ from playwright.sync_api import Browser, Page, Request, ViewportSize, expect, sy
 
 from tests.support.nodes import NodeProcess, node_offering, wait_until
 from tests.support.patience import HUNG
-from tests.support.programs import needs
+from tests.support.platforms.programs import needs
 
 SCRIPT = "<script>ran.push(1)</script>"
 IMAGE = "<img src=x onerror=ran.push(2)>"

@@ -10,7 +10,7 @@ from playwright.sync_api import expect
 
 from tests.browser.conftest import MARKUP, Watched, serious
 from tests.support.nodes import node_offering
-from tests.support.scripted_pool import add_pool, run_on_pool
+from tests.support.pools.scripted_pool import add_pool, run_on_pool
 
 
 def test_page_shows_machines_limits_errors_and_costs(watch: Callable[..., Watched], tmp_path: Path) -> None:

@@ -6,10 +6,10 @@ import subprocess
 
 from prometheus_client.parser import text_string_to_metric_families as parse
 
-from p2p.metrics.catalogue import FAMILIES
+from p2p.monitoring.prometheus.catalogue import FAMILIES
 from tests.support.nodes import NodeProcess
 from tests.support.patience import HUNG
-from tests.support.programs import needs
+from tests.support.platforms.programs import needs
 
 Samples = dict[tuple[str, tuple[tuple[str, str], ...]], float]
 

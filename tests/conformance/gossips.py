@@ -16,10 +16,10 @@ from aiohttp import web
 from p2p.cluster.membership.config import MembershipConfig
 from p2p.cluster.membership.member import MalformedMessage, State
 from p2p.cluster.transport.gossip import Gossip, GossipBusy, GossipStopped
-from p2p.ids import ClusterId, DiskId, NodeId
+from p2p.system.ids import ClusterId, DiskId, NodeId
 from tests.support.patience import HUNG
 from tests.support.ports import free_port
-from tests.support.serving import Served
+from tests.support.servers.serving import Served
 
 # The default timings, five times as fast. A dead node is detected in about a second.
 FAST = MembershipConfig(

@@ -9,11 +9,11 @@ from typing import Protocol
 
 import apsw
 
-from p2p.ids import Index, NodeId, Term, VoterId
 from p2p.raft.effects import CONFIG, Config, Entry, HardState
 from p2p.raft.storage import Loaded, LogStore
 from p2p.raft.storage.disk import DiskLog
-from tests.support.memory_log import MemoryLog
+from p2p.system.ids import Index, NodeId, Term, VoterId
+from tests.support.in_memory.memory_log import MemoryLog
 
 NODE = NodeId("n1")
 VOTER = VoterId("n2@d2")  # a candidate to vote for

@@ -17,12 +17,12 @@ import apsw
 import pytest
 
 from coordination.queue.database import found_no_room
-from p2p.ids import Index, NodeId, Term
 from p2p.raft.effects import Entry, HardState
 from p2p.raft.storage import CorruptLog, DiskFull, StorageError, wal
 from p2p.raft.storage.disk import CHECKPOINT_PAGES, KEPT_LOG_BYTES, DiskLog
+from p2p.system.ids import Index, NodeId, Term
 from tests.conformance.stores import NODE, VOTER, append, entries, entry, load, voters
-from tests.support.mounts import mounted
+from tests.support.platforms.mounts import mounted
 
 pytestmark = pytest.mark.system
 

@@ -12,11 +12,11 @@ from zlib import crc32
 import apsw
 import pytest
 
-from p2p.ids import ClusterId, Index, NodeId, Term
 from p2p.raft.effects import Config, HardState
 from p2p.raft.storage import CopiedStore, CorruptLog, StorageError, WrongStore, identity, meta
 from p2p.raft.storage.disk import DiskLog
 from p2p.raft.storage.identity import FileLocation, place_of
+from p2p.system.ids import ClusterId, Index, NodeId, Term
 from tests.conformance.stores import NODE, VOTER, append, config_entry, entries, entry, load, voters
 
 SELF = f"n1@{'d' * 32}"

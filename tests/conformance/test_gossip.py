@@ -15,7 +15,7 @@ from p2p.cluster.membership.member import InvalidMeta, MalformedMessage, Members
 from p2p.cluster.membership.message import Refuse, decode
 from p2p.cluster.transport.gossip import Gossip, GossipStopped, JoinRefused, NotJoined
 from p2p.cluster.transport.gossip_http import ExchangeFailed
-from p2p.ids import ClusterId, DiskId, NodeId
+from p2p.system.ids import ClusterId, DiskId, NodeId
 from tests.conformance.gossips import FAST, Cluster, Peer
 from tests.support.patience import HUNG
 from tests.support.ports import free_port

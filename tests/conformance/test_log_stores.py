@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from p2p.ids import ClusterId, Index, Term
 from p2p.raft.effects import CONFIG, Config, Entry, HardState
 from p2p.raft.storage import (
     COMPACT_SLICE,
@@ -23,6 +22,7 @@ from p2p.raft.storage import (
     WrongStore,
     sums,
 )
+from p2p.system.ids import ClusterId, Index, Term
 from tests.conformance.stores import (
     BENCHES,
     NODE,

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from p2p.ids import DiskId, Index, Term
 from p2p.raft.effects import HardState
 from p2p.raft.storage import CorruptLog, DiskFull
+from p2p.system.ids import DiskId, Index, Term
 from tests.conformance.stores import NODE, VOTER, append, config_entry, entries, entry, load, voters
-from tests.support.memory_log import MemoryLog, PowerCut
+from tests.support.in_memory.memory_log import MemoryLog, PowerCut
 
 
 def staged() -> MemoryLog:

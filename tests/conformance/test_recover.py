@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from p2p.ids import ClusterId, Index, Term, VoterId
 from p2p.raft.effects import HardState
 from p2p.raft.storage import CorruptLog, DiskFull, LogStore, WrongStore
 from p2p.raft.storage.inspect_store import inspect_store
+from p2p.system.ids import ClusterId, Index, Term, VoterId
 from tests.conformance.stores import (
     BENCHES,
     VOTER,

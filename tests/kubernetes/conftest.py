@@ -11,7 +11,7 @@ from tests.kubernetes.control_plane import ControlPlane, control_plane
 from tests.kubernetes.kubelet import Kubelet, running_kubelet
 from tests.lab import packages
 from tests.support.nodes import ROOT, wait_until
-from tests.support.programs import lack
+from tests.support.platforms.programs import lack
 
 
 @pytest.fixture(scope="module")

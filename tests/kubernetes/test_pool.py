@@ -9,8 +9,8 @@ import sys
 import pytest
 
 from tests.support.cli import p2pctl
-from tests.support.documents import Page, run
 from tests.support.nodes import QUICK, ROOT, NodeProcess, wait_until
+from tests.support.sources.documents import Page, run
 
 pytestmark = pytest.mark.campaign("kubernetes")
 

@@ -11,9 +11,9 @@ import sys
 import pytest
 
 from coordination.pools.records import Listed, Pool, Presence, Resources
-from p2p.pools.providers import kubernetes_pod
-from p2p.pools.providers.base import ProviderError
-from p2p.pools.providers.kubernetes import KubernetesProvider
+from p2p.features.pools.providers import kubernetes_pod
+from p2p.features.pools.providers.base import ProviderError
+from p2p.features.pools.providers.kubernetes import KubernetesProvider
 from tests.kubernetes.kubelet import MISSING_IMAGE
 from tests.support.nodes import wait_until
 

@@ -7,8 +7,8 @@ import shutil
 
 import pytest
 
-from tests.support.documents import Page, run
 from tests.support.nodes import ROOT, wait_until
+from tests.support.sources.documents import Page, run
 
 pytestmark = pytest.mark.campaign("kubernetes")
 

@@ -13,7 +13,7 @@ from tests.lab import packages
 from tests.lab.lab import Lab, why_not
 from tests.lab.machine import Folder, Machine
 from tests.lab.outbound_only import OutboundOnlyHost
-from tests.support.programs import lack
+from tests.support.platforms.programs import lack
 
 # Fixture: the download that it waits for.
 DOWNLOADS = {

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from tests.lab.packages import APPTAINER_PREFIX, CONDA_PREFIX
 from tests.lab.spec import REGISTRY, Spec
-from tests.support.sshd import keygen
+from tests.support.servers.sshd import keygen
 
 WHEELS = "/srv/wheels"
 SYSTEM_PATH = "/usr/local/bin:/usr/bin:/bin"

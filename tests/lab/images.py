@@ -10,7 +10,7 @@ from pathlib import Path
 from tests.lab import packages
 from tests.lab.lab import Lab, eventually
 from tests.lab.spec import REGISTRY
-from tests.support import registry
+from tests.support.servers import registry
 
 STORAGE = "registry"  # in the laptop's home
 _SYSTEM_LIBRARY = re.compile(r"(ld-linux.*|lib(c|m|dl|rt|util|pthread|resolv|gcc_s|stdc\+\+|z))\.so\.")

@@ -25,7 +25,7 @@ from tests.lab.network import Switch
 from tests.lab.spec import HOSTS, LAPTOP, Spec
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
-from tests.support.sshd import keygen
+from tests.support.servers.sshd import keygen
 
 # Program: the Debian package that has it. micromamba is not in Debian.
 PROGRAMS = {

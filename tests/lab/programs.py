@@ -15,7 +15,7 @@ from pathlib import Path
 
 from tests.lab import packages
 from tests.lab.machine import Folder
-from tests.support.documents import FENCE, Page
+from tests.support.sources.documents import FENCE, Page
 
 PAGE = "docs/how-to/trainers.md"
 SOURCES = {file.name: file.read_text() for file in Path(__file__).with_name("trainers").glob("*.py")}

@@ -18,7 +18,7 @@ import pytest
 from tests.lab.lab import PORT, Lab, eventually
 from tests.lab.machine import Folder
 from tests.lab.spec import Spec
-from tests.support.documents import Page
+from tests.support.sources.documents import Page
 
 NOTICE_SECONDS = 20
 SPOT = {"work": {"drain_on_sigterm": True, "notice_seconds": NOTICE_SECONDS}}

@@ -12,9 +12,9 @@ import pytest
 
 from tests.lab.lab import Lab, eventually
 from tests.lab.spec import H100, Spec
-from tests.support.documents import Page
 from tests.support.nodes import ROOT
 from tests.support.repository import GIT
+from tests.support.sources.documents import Page
 
 RENTED = (
     Spec(name="box-1", number=11),
@@ -77,7 +77,7 @@ def test_readme_brings_a_model_home_with_three_commands(rented, three_commands, 
 def test_fleet_page(rented):
     run, inventory = rented.laptop.run, rented.laptop.path(INVENTORY)
     with Page("docs/how-to/fleet.md") as page:
-        hosts, _ = page.take("yaml")  # tests/cluster/test_fleet.py runs the blocks about hosts without internet
+        hosts, _ = page.take("yaml")  # tests/cluster/deploy/test_fleet.py runs the blocks about hosts without internet
         first, up, tunnel, use, _ = page.take("bash")
     listed = inventory.read_text()
     assert "nothing to do" in run(first)

@@ -18,7 +18,7 @@ from playwright.sync_api import expect, sync_playwright
 from tests.browser.conftest import ARGUMENTS
 from tests.lab.lab import eventually
 from tests.support.patience import HUNG
-from tests.support.programs import needs
+from tests.support.platforms.programs import needs
 
 # JupyterLab depends on a newer idna, which must not replace the project's in a kernel.
 PROJECT = '[project]\nname = "study"\nversion = "1"\ndependencies = ["idna==2.10"]\n'

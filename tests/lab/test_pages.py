@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from tests.cluster.test_python_page import LIBRARIES, SAID
+from tests.cluster.client.test_python_page import LIBRARIES, SAID
 from tests.lab import packages
-from tests.support.documents import Page
+from tests.support.sources.documents import Page
 
 PICK = """
 import os, pathlib, socket, sys

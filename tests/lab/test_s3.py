@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from p2p.files.content import digest_of
-from p2p.filestore.archive import chunk_key
+from p2p.filestore.backup.archive import chunk_key
+from p2p.transfer.content import digest_of
 from tests.lab.seaweedfs import BUCKET, SeaweedFS
 from tests.support.cli import DONE, REFUSED, SECONDS, Said, command, environment, p2pctl
 from tests.support.nodes import QUICK, ROOT, ClusterProcesses, NodeProcess, wait_until

@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 
 from tests.lab.lab import Lab, eventually
-from tests.support.programs import needs
+from tests.support.platforms.programs import needs
 from tests.support.terminals import OnTerminal
 
 

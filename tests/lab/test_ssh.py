@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.lab.lab import eventually
-from tests.support.programs import needs
+from tests.support.platforms.programs import needs
 
 NOT_ACTIVATED = "PATH=/usr/bin:/bin"  # as in an editor that starts ssh
 

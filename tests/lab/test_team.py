@@ -13,7 +13,7 @@ from contextlib import closing
 import pytest
 
 from p2p.api.server.permissions import ADMIN, MEMBER, NODE, OPEN, ROLES, VIEWER
-from tests.cluster.test_roles import try_route
+from tests.cluster.access.test_roles import try_route
 from tests.lab.capture import Capture
 from tests.lab.lab import PORT, FromLaptop, Lab, eventually
 from tests.lab.machine import Folder

@@ -12,7 +12,7 @@ from tests.lab import programs
 from tests.lab.lab import eventually
 from tests.lab.trainers.pace import STEPS_PER_SAVE
 from tests.lab.training import MAX_SAVES_LOST, Training
-from tests.support.documents import Page
+from tests.support.sources.documents import Page
 
 pytestmark = pytest.mark.campaign("trainers")
 each_trainer = pytest.mark.parametrize("name", [program.name for program in programs.PUBLIC])

@@ -9,8 +9,8 @@ import pytest
 from tests.lab import packages
 from tests.lab.lab import Lab
 from tests.lab.machine import Folder
-from tests.support.builds import FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, unpack
-from tests.support.documents import Page
+from tests.support.platforms.builds import FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, unpack
+from tests.support.sources.documents import Page
 
 SWITCH = "p2pctl fleet down --keep-jobs && p2pctl fleet up"
 PROGRAM = """

@@ -27,7 +27,7 @@ import time
 from pathlib import Path
 from typing import Any, NoReturn
 
-from p2p.syscalls import ProcessHandle, first_ready
+from p2p.system.syscalls import ProcessHandle, first_ready
 from tests.support import forked
 from tests.support.patience import HUNG
 

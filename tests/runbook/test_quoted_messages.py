@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.support.nodes import ROOT
 
 QUOTED = {
-    "p2p/alerting": ("cannot yet report", "gave up reporting"),
+    "p2p/monitoring/alerting": ("cannot yet report", "gave up reporting"),
     "p2p/cluster": ("no leader in term", "leads term", "belongs to cluster", "voters are"),
     "p2p/filestore": ("damaged on this disk",),
     "p2p/loops": ("which has ended: sending it",),

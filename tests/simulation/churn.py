@@ -17,17 +17,17 @@ from p2p.cluster.membership.events import Changed, Effect, JoinThrough, Leave, S
 from p2p.cluster.membership.member import State, first_record
 from p2p.cluster.state_durations import StateDurations, is_leaving
 from p2p.cluster.voter_admin import CHANGES_A_TURN, policy_of
-from p2p.ids import ClusterId, DiskId, NodeId, node_of, voter_id
 from p2p.raft.effects import Config
 from p2p.raft.election.rank import WAN, Timers
 from p2p.raft.replica import NotifyRemoved, Reconfigure, SetFitness, Transfer
+from p2p.system.ids import ClusterId, DiskId, NodeId, node_of, voter_id
 from tests.simulation.disk import Disk
 from tests.simulation.model import Model
 from tests.simulation.node import Node
 from tests.simulation.profile import Profile
 from tests.simulation.requests import Request
 from tests.simulation.schedule import Schedule
-from tests.support.simulated_gossip import Network
+from tests.support.in_memory.simulated_gossip import Network
 
 STEP = 0.1
 STEPS_A_TURN = 10

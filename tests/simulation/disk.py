@@ -10,9 +10,9 @@ import random
 from collections import deque
 from typing import NamedTuple
 
-from p2p.ids import DiskId, Index, Term, VoterId
 from p2p.raft.effects import CONFIG, Config, Entry, HardState, Persist, SnapshotMeta
 from p2p.raft.journal.log import LogStart
+from p2p.system.ids import DiskId, Index, Term, VoterId
 
 
 class Reset(NamedTuple):

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from p2p.ids import VoterId, node_of
 from p2p.raft.effects import Config, Entry
 from p2p.raft.replica import CLOSE_ENTRIES, NotifyRemoved, Reconfigure
+from p2p.system.ids import VoterId, node_of
 from tests.simulation import model
 from tests.simulation.requests import Order, Request
 

@@ -9,8 +9,8 @@ import random
 from itertools import combinations
 from typing import TYPE_CHECKING
 
-from p2p.ids import NodeId
 from p2p.raft.replica import Transfer
+from p2p.system.ids import NodeId
 from tests.simulation import checkers as c
 from tests.simulation.node import Node
 from tests.simulation.requests import Request

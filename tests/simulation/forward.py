@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from p2p.ids import node_of
+from p2p.system.ids import node_of
 from tests.simulation.requests import Request
 
 if TYPE_CHECKING:
-    from p2p.ids import VoterId
+    from p2p.system.ids import VoterId
     from tests.simulation.node import Node
 
 MAX_HOPS = 2

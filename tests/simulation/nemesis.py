@@ -13,9 +13,9 @@ import random
 from collections.abc import Callable
 from itertools import combinations
 
-from p2p.ids import DiskId, NodeId, VoterId
 from p2p.raft.effects import Config
 from p2p.raft.replica import Reconfigure, SetFitness, Transfer
+from p2p.system.ids import DiskId, NodeId, VoterId
 from tests.simulation.disk import Disk
 from tests.simulation.dispatcher import without
 from tests.simulation.node import Node

@@ -10,7 +10,6 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from p2p.ids import Index, NodeId, Term, VoterId, voter_id
 from p2p.raft.effects import (
     COMMAND,
     Apply,
@@ -45,6 +44,7 @@ from p2p.raft.replica import (
     Tick,
     can_wait,
 )
+from p2p.system.ids import Index, NodeId, Term, VoterId, voter_id
 from tests.simulation.disk import Disk, Reset
 from tests.simulation.dispatcher import Dispatcher
 from tests.simulation.forward import Forward

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from p2p.ids import NodeId
+from p2p.system.ids import NodeId
 from tests.simulation import model
 
 if TYPE_CHECKING:

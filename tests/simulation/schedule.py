@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from typing import Any, NamedTuple
 from unittest.mock import patch
 
-from p2p.ids import DiskId, NodeId, voter_id
 from p2p.raft.effects import Config
+from p2p.system.ids import DiskId, NodeId, voter_id
 from tests.simulation import checkers as c
 from tests.simulation import profile as profiles
 from tests.simulation.disk import Disk

@@ -6,8 +6,8 @@ from collections.abc import Callable
 
 import pytest
 
-from p2p.ids import Index, Term, VoterId
 from p2p.raft.effects import COMMAND, Config, Entry, HardState
+from p2p.system.ids import Index, Term, VoterId
 from tests.simulation import checkers as c
 from tests.simulation import model
 from tests.simulation.world import Violation

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from p2p.ids import Index, Term, VoterId
 from p2p.raft.effects import Config, HardState, Persist, Send, SnapshotMeta
 from p2p.raft.journal.log import LogStart
 from p2p.raft.messages import Append, AppendReply, PreVoteReply, VoteReply
 from p2p.raft.replica import CANDIDATE, FOLLOWER, Installed, Persisted, Received, Replica, Tick
+from p2p.system.ids import Index, Term, VoterId
 
 A, B, C, D, E = FIVE = tuple(VoterId(f"n{n}@d") for n in range(1, 6))
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from p2p.ids import VoterId
 from p2p.raft.effects import CONFIG, Config, Entry, Persist, RoleChanged, SnapshotMeta
 from p2p.raft.messages import AppendReply, Message, Vote, VoteReply
 from p2p.raft.replica import CLOSE_ENTRIES, LEADER, Received
+from p2p.system.ids import VoterId
 from tests.simulation import checkers as c
 from tests.simulation.disk import Disk
 from tests.simulation.model import LEASE_SECONDS, ORDERS, REFUSED

@@ -8,9 +8,9 @@ from collections import Counter
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from p2p.ids import NodeId, VoterId, node_of
 from p2p.raft.messages import Message
 from p2p.raft.replica import Received, Unreachable
+from p2p.system.ids import NodeId, VoterId, node_of
 from tests.simulation.profile import Profile
 
 if TYPE_CHECKING:

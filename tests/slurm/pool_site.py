@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.slurm import reference
-from tests.support.sshd import Sshd, keygen
+from tests.support.servers.sshd import Sshd, keygen
 
 
 class Site:

@@ -12,8 +12,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from tests.support.nodes import wait_until
+from tests.support.platforms.programs import lack
 from tests.support.ports import free_port
-from tests.support.programs import lack
 
 NODES = ("n1", "n2")
 CPUS, GPUS, MEMORY_MB = 8, 2, 16000  # of each node

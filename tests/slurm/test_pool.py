@@ -10,8 +10,8 @@ import pytest
 
 from tests.slurm.pool_site import running_site
 from tests.support.cli import p2pctl
-from tests.support.documents import Page, run
 from tests.support.nodes import NodeProcess, node_offering, wait_until
+from tests.support.sources.documents import Page, run
 
 WALL_SECONDS, GRACE_SECONDS = 120, 30
 # It logs an epoch each half second. It finishes only if it has resumed.

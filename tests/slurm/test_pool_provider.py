@@ -10,8 +10,8 @@ import sys
 import pytest
 
 from coordination.pools.records import Listed, Pool, Presence, Resources
-from p2p.pools.providers.base import ProviderError
-from p2p.pools.providers.slurm import SlurmProvider
+from p2p.features.pools.providers.base import ProviderError
+from p2p.features.pools.providers.slurm import SlurmProvider
 from tests.slurm.pool_site import Site, running_site
 from tests.support.nodes import wait_until
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from p2p.files import sender
+from p2p.transfer.sending import sender
 
 
 def rewrite_after_reading(monkeypatch: pytest.MonkeyPatch, file: Path, times: int) -> None:

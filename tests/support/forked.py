@@ -261,7 +261,7 @@ def main() -> int:
         from p2p.cli import app, client, lazy  # noqa: F401 - what `main` imports before it knows which order it is
         from p2p.cli.main import main as go_on
     if kind == "fleet":
-        from p2p.cli.commands import fleet as cli  # noqa: F401 - with asyncssh and all it needs
+        from p2p.cli.fleet import commands as cli  # noqa: F401 - with asyncssh and all it needs
     gc.freeze()
     asked = serve(listener)
     if asked is None:

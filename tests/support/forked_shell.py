@@ -9,7 +9,7 @@ import tempfile
 from pathlib import Path
 
 from tests.runbook import interpreter
-from tests.support.documents import activated
+from tests.support.sources.documents import activated
 
 
 @functools.cache

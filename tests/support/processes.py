@@ -10,7 +10,7 @@ from pathlib import Path
 
 import psutil
 
-from p2p.syscalls import ProcessHandle
+from p2p.system.syscalls import ProcessHandle
 from tests.support.patience import HUNG
 
 

@@ -15,7 +15,7 @@ from typing import Any
 from tests.support.cli import DONE, p2pctl
 from tests.support.nodes import NodeProcess, wait_until
 from tests.support.patience import HUNG
-from tests.support.programs import needs
+from tests.support.platforms.programs import needs
 
 
 class Ssh:

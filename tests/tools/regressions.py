@@ -36,7 +36,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a thousand jobs that depend on a thousand others take a million rows": Fault(
         "6bcbe3e",
-        "coordination/leader/submission.py",
+        "coordination/leader/submitting/submission.py",
         "if lists and len(ids) >= LISTED else []",
         "if lists and len(ids) >= 1_000_000 else []",
         "tests/unit/coordination/queue/test_dependencies.py::test_barrier_needs_a_linear_number_of_dependency_rows",
@@ -58,24 +58,24 @@ FAULTS: dict[str, Fault] = {
     # Files
     "two jobs that save the same weights at the same time lose them": Fault(
         "65570d3",
-        "p2p/files/incoming.py",
+        "p2p/transfer/incoming.py",
         "        except OSError:\n            if self._lacks(id):\n",
         "        except OSError:\n            if True:\n",
         "tests/unit/p2p/filestore/test_store.py::test_concurrent_adds_of_the_same_file_do_not_interfere",
     ),
     "a node's data directory is uploaded with the folder around it": Fault(
         "8c4f1cd",
-        "p2p/files/choose.py",
+        "p2p/transfer/sending/choose.py",
         "if path and entries.keys() >= OF_A_NODE:",
         "if False:",
-        "tests/unit/p2p/files/test_choose.py::test_node_data_folder_is_never_uploaded",
+        "tests/unit/p2p/transfer/sending/test_choose.py::test_node_data_folder_is_never_uploaded",
     ),
     "p2pctl gives up on a folder when a file changes during the upload": Fault(
         "45ba8c3",
-        "p2p/files/sender.py",
+        "p2p/transfer/sending/sender.py",
         "for _ in range(READS - 1):",
         "for _ in range(0):",
-        "tests/cluster/test_working_dir.py::test_file_that_changes_during_upload_is_read_again",
+        "tests/cluster/files/test_working_dir.py::test_file_that_changes_during_upload_is_read_again",
     ),
     # Leases
     "a leader that was frozen expires every lease": Fault(
@@ -90,7 +90,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/queue/state_machine.py",
         "worker=item.worker,\n                gpu_memory_mb",
         'worker=row.worker or "",\n                gpu_memory_mb',
-        "tests/unit/coordination/leader/test_gangs.py::test_member_failure_counts_only_against_its_node",
+        "tests/unit/coordination/leader/placing/test_gangs.py::test_member_failure_counts_only_against_its_node",
     ),
     # Placement
     "a faulty node that drained the queue first is never detected": Fault(
@@ -110,10 +110,10 @@ FAULTS: dict[str, Fault] = {
     # Arrays
     "the log of an array's member is not found": Fault(
         "c374349",
-        "p2p/api/routes/logs.py",
+        "p2p/api/routes/jobs/logs.py",
         r'r"[A-Za-z0-9_-]{1,56}(\.[0-9]{1,7})?"',
         'r"[A-Za-z0-9_-]{1,64}"',
-        "tests/unit/p2p/api/test_forward.py::test_the_log_of_an_arrays_member_is_found_by_its_name",
+        "tests/unit/p2p/api/server/test_forward.py::test_the_log_of_an_arrays_member_is_found_by_its_name",
     ),
     # Schedules
     "any client can read the credentials of a recurring job": Fault(
@@ -196,21 +196,21 @@ FAULTS: dict[str, Fault] = {
         "p2p/api/server/relay.py",
         "if NO_TUNNEL not in response.headers:",
         "if True:",
-        "tests/unit/p2p/api/test_relay.py::test_next_anchor_is_tried_if_one_has_no_tunnel",
+        "tests/unit/p2p/api/server/test_relay.py::test_next_anchor_is_tried_if_one_has_no_tunnel",
     ),
     "idle connections lock other clients out of a node with TLS": Fault(
         "7f79995",
         "p2p/api/server/tls_listener.py",
         "next(iter(self._handshakes)).cancel()",
         "connection.close()\n                continue",
-        "tests/unit/p2p/api/test_tls_listener.py::test_oldest_incomplete_handshake_is_closed_at_the_limit",
+        "tests/unit/p2p/api/server/test_tls_listener.py::test_oldest_incomplete_handshake_is_closed_at_the_limit",
     ),
     "the most common rejection hides all others in the log": Fault(
         "09160a1",
         "p2p/api/server/listener.py",
         '_refusals.log(logging.INFO, cause, "%s", sentence)',
         '_refusals.log(logging.INFO, "", "%s", sentence)',
-        "tests/unit/p2p/api/test_tls_listener.py::test_rejections_are_rate_limited_per_cause",
+        "tests/unit/p2p/api/server/test_tls_listener.py::test_rejections_are_rate_limited_per_cause",
     ),
     # Jobs and their runner
     "a job that exits while its node restarts is forgotten": Fault(
@@ -244,10 +244,10 @@ FAULTS: dict[str, Fault] = {
     # Logs
     "the log stream of a running job closes when its node restarts": Fault(
         "2fdb2d2",
-        "p2p/status/node_status.py",
+        "p2p/monitoring/status/node_status.py",
         "elif self.settings.worker:",
         "elif False:",
-        "tests/unit/p2p/status/test_node_status.py::test_starting_node_reports_that_it_does_not_know_what_it_runs",
+        "tests/unit/p2p/monitoring/status/test_node_status.py::test_starting_node_reports_that_it_does_not_know_what_it_runs",
     ),
     # The HTTP API
     "a deposed leader denies an acknowledged write": Fault(
@@ -255,14 +255,14 @@ FAULTS: dict[str, Fault] = {
         "p2p/api/server/context.py",
         'return int(status["journal"]["commit_index"]) if confirmed else None',
         'return int(status["journal"]["commit_index"])',
-        "tests/unit/p2p/api/test_forward.py::test_only_a_confirmed_leader_reports_that_an_entry_does_not_exist",
+        "tests/unit/p2p/api/server/test_forward.py::test_only_a_confirmed_leader_reports_that_an_entry_does_not_exist",
     ),
     "a wrong method waits for a leader": Fault(
         "c02caa1",
         "p2p/api/server/forward.py",
         "if kind == LOCAL or request.match_info.http_exception is not None:",
         "if kind == LOCAL:",
-        "tests/unit/p2p/api/test_forward.py::test_unknown_path_or_method_is_rejected_locally",
+        "tests/unit/p2p/api/server/test_forward.py::test_unknown_path_or_method_is_rejected_locally",
     ),
     # Authorization
     "any local user can call the peer endpoints": Fault(
@@ -270,7 +270,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/api/server/security.py",
         "request.method in SAFE_METHODS and needed is VIEWER",
         "request.method in SAFE_METHODS",
-        "tests/unit/p2p/api/test_security.py::test_peer_endpoints_need_the_token_on_loopback",
+        "tests/unit/p2p/api/server/test_security.py::test_peer_endpoints_need_the_token_on_loopback",
     ),
     "the token is sent to any process that listens on a stopped node's port": Fault(
         "978cf96",
@@ -286,14 +286,14 @@ FAULTS: dict[str, Fault] = {
         "coordination/http/endpoint.py",
         "if response.length and len(raw) < MAX_RESPONSE_BYTES:",
         "if False:",
-        "tests/cluster/test_cli_bad_responses.py::test_truncated_response_to_a_write_means_an_unknown_outcome",
+        "tests/cluster/cli/test_bad_responses.py::test_truncated_response_to_a_write_means_an_unknown_outcome",
     ),
     "a quoted command line costs three attempts": Fault(
         "aef0717",
-        "p2p/cli/commands/submit.py",
+        "p2p/cli/submit/command.py",
         "        submission.check_not_quoted(command)\n",
         "",
-        "tests/unit/p2p/cli/test_submission.py::test_quoted_command_line_is_rejected_with_a_hint",
+        "tests/unit/p2p/cli/submit/test_submission.py::test_quoted_command_line_is_rejected_with_a_hint",
     ),
     # The doctor
     "the doctor suggests no fix for a closed port": Fault(
@@ -325,14 +325,14 @@ FAULTS: dict[str, Fault] = {
         "p2p/cluster/clocks.py",
         "            self._ahead.clear()\n",
         "            pass\n",
-        "tests/unit/p2p/alerting/test_repair_lines.py::test_jump_of_the_leaders_clock_is_not_blamed_on_other_nodes",
+        "tests/unit/p2p/monitoring/alerting/test_repair_lines.py::test_jump_of_the_leaders_clock_is_not_blamed_on_other_nodes",
     ),
     "a cleared alert stays active after a leader change": Fault(
         "8f39899",
-        "p2p/alerting/delivery/channel.py",
+        "p2p/monitoring/alerting/delivery/channel.py",
         "if notice.void:  # since the last try",
         "if False:  # since the last try",
-        "tests/unit/p2p/alerting/test_webhook.py::test_leader_deposed_between_tries_does_not_retry",
+        "tests/unit/p2p/monitoring/alerting/test_webhook.py::test_leader_deposed_between_tries_does_not_retry",
     ),
     "an oversized stack dump blocks the node forever": Fault(
         "0a06ab8",
@@ -347,7 +347,7 @@ FAULTS: dict[str, Fault] = {
         "config/monitoring/p2p.rules.yml",
         "(p2p_has_leader and on (cluster, instance) (p2p_is_voter == 1)) == 1",
         "(p2p_has_leader and on (cluster, instance) (p2p_is_voter == 1)) == 2",
-        "tests/unit/p2p/metrics/test_monitoring_files.py::test_every_alert_fires_when_it_should_and_only_then",
+        "tests/unit/p2p/monitoring/prometheus/test_monitoring_files.py::test_every_alert_fires_when_it_should_and_only_then",
     ),
     # Fleets
     "a failed restart leaves the node stopped": Fault(
@@ -399,7 +399,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/api/app.py",
         "response.force_close()",
         "pass",
-        "tests/unit/p2p/api/test_connections.py::test_unreadable_body_gets_connection_close",
+        "tests/unit/p2p/api/server/test_connections.py::test_unreadable_body_gets_connection_close",
     ),
     "the doctor crashes when a node closes its event stream": Fault(
         "9bdf662",
@@ -414,21 +414,21 @@ FAULTS: dict[str, Fault] = {
         "coordination/http/connection.py",
         ', "X-P2P-Asked-As": new_key()}',
         "}",
-        "tests/unit/p2p/api/test_forward.py::test_p2pctl_keeps_the_request_name_across_retries",
+        "tests/unit/p2p/api/server/test_forward.py::test_p2pctl_keeps_the_request_name_across_retries",
     ),
     "a node that forwards to no other forgets the requests that it rejected": Fault(
         "f207d4d",
         "p2p/api/server/forward.py",
         "REQUEST_NAME.set(RequestName(forwarded.name, forwarded.at_ms))\n            return",
         "return",
-        "tests/unit/p2p/api/test_forward.py::test_single_voter_remembers_rejected_requests",
+        "tests/unit/p2p/api/server/test_forward.py::test_single_voter_remembers_rejected_requests",
     ),
     "a job finds the node's packages instead of its user's": Fault(
         "35f214b",
         "p2p/worker/allocations.py",
         "job_environment.environment(os.environ, commands)",
         '{**os.environ, "PYTHONPATH": str(job_environment.ROOT)}',
-        "tests/cluster/test_job_environment.py::test_job_imports_the_same_modules_as_in_the_shell",
+        "tests/cluster/jobs/test_job_environment.py::test_job_imports_the_same_modules_as_in_the_shell",
     ),
     "a runner exits when the disk has no space for its log": Fault(
         "110ff31",
@@ -463,35 +463,35 @@ FAULTS: dict[str, Fault] = {
         "p2p/api/server/forward.py",
         "time.time() - self._context.seconds_in_socket()",
         "time.time()",
-        "tests/unit/p2p/api/test_forward.py::test_time_in_the_socket_counts_toward_the_age_of_a_request",
+        "tests/unit/p2p/api/server/test_forward.py::test_time_in_the_socket_counts_toward_the_age_of_a_request",
     ),
     "a leader that is cut off denies what its successor has acknowledged": Fault(
         "fb612aa",
         "p2p/api/server/context.py",
         "and await self._leads_for_sure() and",
         "and",
-        "tests/unit/p2p/api/test_forward.py::test_partitioned_leader_does_not_deny_that_an_entry_exists",
+        "tests/unit/p2p/api/server/test_forward.py::test_partitioned_leader_does_not_deny_that_an_entry_exists",
     ),
     "a submission fails while its leader is being deposed": Fault(
         "fb612aa",
         "p2p/api/server/forward.py",
         "if problem.status not in (503, 504) or isinstance(problem, Defect):",
         "if True:",
-        "tests/unit/p2p/api/test_forward.py::test_request_is_retried_while_a_deposed_dispatcher_is_still_open",
+        "tests/unit/p2p/api/server/test_forward.py::test_request_is_retried_while_a_deposed_dispatcher_is_still_open",
     ),
     "a healthy job is killed because its node was briefly unreachable": Fault(
         "0efac96",
         "coordination/leader/dispatcher.py",
         "if not attempts or (level := self.level()) < 2:",
         "if True:",
-        "tests/unit/coordination/leader/test_absent_nodes.py::test_job_resumes_if_its_node_returns_in_time",
+        "tests/unit/coordination/leader/placing/test_absent_nodes.py::test_job_resumes_if_its_node_returns_in_time",
     ),
     "a day of training restarts after half a minute of silence": Fault(
         "0efac96",
         "coordination/leader/leases.py",
         "return max(self.lease_ms, wanted)",
         "return self.lease_ms",
-        "tests/unit/coordination/leader/test_absent_nodes.py::test_leader_waits_longer_for_a_job_that_has_run_longer",
+        "tests/unit/coordination/leader/placing/test_absent_nodes.py::test_leader_waits_longer_for_a_job_that_has_run_longer",
     ),
     "the only voter rejects writes that wait for its slow disk": Fault(
         "95646c6",
@@ -505,7 +505,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/cli/output/terminal.py",
         "min(width, MOST_PADDING)",
         "width",
-        "tests/unit/p2p/cli/test_terminal.py::test_one_long_cell_does_not_pad_every_other_line_of_a_pipe",
+        "tests/unit/p2p/cli/output/test_terminal.py::test_one_long_cell_does_not_pad_every_other_line_of_a_pipe",
     ),
     "a fleet has at most 64 hosts": Fault(
         "2c0ef32",
@@ -519,7 +519,7 @@ FAULTS: dict[str, Fault] = {
         "p2p/api/server/security.py",
         " and not _came_through_proxy(request):",
         ":",
-        "tests/unit/p2p/api/test_security.py::test_request_through_a_local_proxy_needs_the_token",
+        "tests/unit/p2p/api/server/test_security.py::test_request_through_a_local_proxy_needs_the_token",
     ),
     "a GPU without dedicated memory is never offered": Fault(
         "dce013c",
@@ -540,11 +540,11 @@ FAULTS: dict[str, Fault] = {
         "p2p/api/routes/events.py",
         "if last:  # an",
         "if after is None and last:  # an",
-        "tests/unit/p2p/api/test_event_relay.py::test_last_event_id_overrides_after",
+        "tests/unit/p2p/api/server/test_event_relay.py::test_last_event_id_overrides_after",
     ),
     "job cgroups escape the systemd unit of their node": Fault(
         "867ecec",
-        "p2p/runner/groups.py",
+        "p2p/runner/linux/groups.py",
         "if _is_delegated(path) or path.suffix in _UNITS)",
         "if _is_delegated(path))",
         "tests/unit/p2p/runner/test_groups.py::test_cgroup_delegated_to_a_unit_manager_is_not_used",
@@ -566,10 +566,10 @@ FAULTS: dict[str, Fault] = {
     ),
     "a node dies without an alert": Fault(
         "0084336",
-        "p2p/alerting/detectors/dead_nodes.py",
+        "p2p/monitoring/alerting/detectors/dead_nodes.py",
         "if member.state is State.DEAD:",
         "if False:",
-        "tests/unit/p2p/alerting/test_dead_nodes.py::test_dead_worker_alert_lists_its_gpus_and_jobs",
+        "tests/unit/p2p/monitoring/alerting/test_dead_nodes.py::test_dead_worker_alert_lists_its_gpus_and_jobs",
     ),
     "a job that was killed for its own memory limit is retried": Fault(
         "ca10bb6",
@@ -666,7 +666,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a runner misses SIGTERM while hundreds of jobs exit": Fault(
         "8c23816",
-        "p2p/runner/signals.py",
+        "p2p/runner/linux/signals.py",
         "    set_listening(True)",
         "    for pair in handlers.items():\n"
         "        asyncio.get_running_loop().add_signal_handler(*pair)\n"
@@ -706,7 +706,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/leader/rounds.py",
         "if capacity is None or not capacity.ports:",
         "if True:",
-        "tests/unit/coordination/leader/test_rounds.py::test_gang_gets_a_port_that_is_free_on_its_first_member",
+        "tests/unit/coordination/leader/placing/test_rounds.py::test_gang_gets_a_port_that_is_free_on_its_first_member",
     ),
     # Logs, upgrades
     "the log of a job that printed nothing is an error once its node is gone": Fault(
@@ -793,19 +793,19 @@ FAULTS: dict[str, Fault] = {
         "p2p/installed.py",
         "sys.meta_path.append(_Last)",
         "sys.path.append(_HERE)",
-        "tests/cluster/test_installed.py::test_conflicting_package_is_installed_after_ours",
+        "tests/cluster/deploy/test_installed.py::test_conflicting_package_is_installed_after_ours",
     ),
     # Performance
     "a batch of large arrays makes every voter iterate over all members": Fault(
         "ee406d5",
-        "coordination/jobs/indexes.py",
+        "coordination/jobs/values/indexes.py",
         "if any(before[-1] >= span[0] for before, span in pairwise(ordered)):",
         "if spans:",
         "tests/unit/coordination/queue/test_arrays.py::test_disjoint_ranges_are_not_enumerated",
     ),
     "thousands of attempts that finish together block all other writes": Fault(
         "87770d9",
-        "coordination/leader/batches.py",
+        "coordination/leader/submitting/batches.py",
         "return (items[at : at + most] for at in range(0, len(items), most))",
         "return iter((items,))",
         "tests/unit/coordination/leader/test_new_leader.py::test_large_finish_request_is_split_into_several_entries",
@@ -820,17 +820,17 @@ FAULTS: dict[str, Fault] = {
     # User input
     "sbatch rejects --licenses, --reservation and --mpi": Fault(
         "321b326",
-        "p2p/cli/slurm/options.py",
+        "p2p/features/slurm/commands/options.py",
         'self.warn(f"--{name} is ignored: {EXPLAINED[name]}")',
         "raise self.wrong(name, EXPLAINED[name])",
-        "tests/unit/p2p/cli/test_slurm_submit.py::test_ignored_options_of_the_command_line_and_of_variables_cause_warnings",
+        "tests/unit/p2p/features/slurm/test_submit.py::test_ignored_options_of_the_command_line_and_of_variables_cause_warnings",
     ),
     "srun in a job rejects --mpi=pmix and other options that a step can do without": Fault(
         "321b326",
-        "p2p/slurm/srun_options.py",
+        "p2p/features/slurm/in_job/srun_options.py",
         'self.warn(f"--{name} is ignored: {_IGNORED[name]}")',
         "raise InvalidOption(name)",
-        "tests/unit/p2p/slurm/test_batch.py::test_options_that_a_step_can_do_without_are_ignored_with_a_warning",
+        "tests/unit/p2p/features/slurm/test_batch.py::test_options_that_a_step_can_do_without_are_ignored_with_a_warning",
     ),
     "a loosely typed node name resolves only after the node has claimed": Fault(
         "19e2e54",
@@ -874,7 +874,7 @@ FAULTS: dict[str, Fault] = {
         "coordination/jobs/job.py",
         '{"type": "array", "items": {}}',
         '{"type": "array"}',
-        "tests/unit/p2p/api/test_openapi.py::test_schemas_avoid_what_client_generators_drop",
+        "tests/unit/p2p/api/server/test_openapi.py::test_schemas_avoid_what_client_generators_drop",
     ),
     "a URL with a user name is rejected": Fault(
         "a9562801",
@@ -902,14 +902,14 @@ FAULTS: dict[str, Fault] = {
         "p2p/client/warm/backlog.py",
         "call.assign(job)",
         "call.job = job",
-        "tests/cluster/test_released_programs.py::test_job_of_an_executors_future_has_the_calls_result",
+        "tests/cluster/client/test_released_programs.py::test_job_of_an_executors_future_has_the_calls_result",
     ),
     "a worker that completed counts as crashed": Fault(
         "209b2b6f",
         "p2p/client/warm/supervisor.py",
         "        if not code:\n",
         "        if False:\n",
-        "tests/cluster/test_released_programs.py::test_stored_id_of_a_worker_gives_a_small_result_and_explains_a_large_one",
+        "tests/cluster/client/test_released_programs.py::test_stored_id_of_a_worker_gives_a_small_result_and_explains_a_large_one",
     ),
     # Resuming, and p2pctl run
     "a job that started over has no warning": Fault(
@@ -921,7 +921,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a full store evicts the earlier snapshots of a pinned job": Fault(
         "785310b7",
-        "coordination/reads/spare_snapshots.py",
+        "coordination/reads/files/spare_snapshots.py",
         "WHERE NOT {IS_PINNED} AND",
         "WHERE",
         "tests/unit/coordination/queue/test_attempt_snapshots.py::test_nothing_is_spare_that_the_next_attempt_or_a_pin_needs",
@@ -931,21 +931,21 @@ FAULTS: dict[str, Fault] = {
         "p2p/cli/run/earlier_runs.py",
         "if is_same and not continues else",
         "if False else",
-        "tests/cluster/test_run.py::test_only_other_programs_get_the_files_of_an_earlier_run",
+        "tests/cluster/cli/test_run.py::test_only_other_programs_get_the_files_of_an_earlier_run",
     ),
     "run overwrites a result that the user has edited": Fault(
         "662eb64f",
         "p2p/cli/run/bring_back.py",
         "return self._ledger.is_unchanged(path)",
         "return True",
-        "tests/cluster/test_run.py::test_edited_result_of_an_earlier_run_is_not_overwritten",
+        "tests/cluster/cli/test_run.py::test_edited_result_of_an_earlier_run_is_not_overwritten",
     ),
     "run starts a local node when the cluster is unreachable": Fault(
         "2fe6a3dc",
         "p2p/cli/local_node.py",
         "and not _is_configured(call, client) ",
         "",
-        "tests/cluster/test_run.py::test_unreachable_cluster_starts_no_node",
+        "tests/cluster/cli/test_run.py::test_unreachable_cluster_starts_no_node",
     ),
 }
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.mounts import mounted
 from tests.support.nodes import ROOT, wait_until
+from tests.support.platforms.mounts import mounted
 
 TMPFS = ("-t", "tmpfs", "-o", "size=1m", "none")
 
@@ -23,7 +23,7 @@ def test_mount_is_removed_after_the_block_and_after_a_kill(tmp_path: Path) -> No
     held = f"""if True:
         import sys
         from pathlib import Path
-        from tests.support.mounts import mounted
+        from tests.support.platforms.mounts import mounted
         with mounted(Path(sys.argv[1]), *{TMPFS}):
             print(Path(sys.argv[1]).is_mount(), flush=True)
             sys.stdin.read()"""

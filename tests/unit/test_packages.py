@@ -1,6 +1,6 @@
 """The installed dependencies are sufficient: every module can be imported, and the CLI renders all of its help.
 
-tests/cluster/test_other_versions.py also runs this on the newest Python, and with the lowest versions of them.
+tests/cluster/deploy/test_other_versions.py also runs this on the newest Python, and with the lowest versions of them.
 """
 
 from __future__ import annotations

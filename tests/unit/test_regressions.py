@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.ci_tests import runs_in_ci
 from tests.support.repository import ROOT
+from tests.support.sources.ci_tests import runs_in_ci
 from tests.tools.planting import exam
 from tests.tools.regressions import FAULTS
 

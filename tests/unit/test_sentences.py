@@ -7,7 +7,7 @@ import re
 
 import pytest
 
-from tests.support.sentences import Sentence, classes, sentences
+from tests.support.sources.sentences import Sentence, classes, sentences
 
 pytestmark = pytest.mark.system
 
@@ -22,7 +22,7 @@ FAULTS = {
     "an apology or a shout": re.compile(r"!$|\b([Ss]orry|[Oo]ops|[Pp]lease|[Uu]nfortunately)\b"),
 }
 MOST_CHARACTERS = 420
-LAID_OUT = ("p2p/cli/top/", "p2p/cli/commands/fleet.py")  # these align keys and commands in columns
+LAID_OUT = ("p2p/cli/top/", "p2p/cli/fleet/commands.py")  # these align keys and commands in columns
 
 
 def wrong(sentence: Sentence, names: frozenset[str]) -> list[str]:

@@ -10,9 +10,9 @@ import sys
 import pytest
 import yaml
 
-from tests.support.ci_tests import runs_in_ci
 from tests.support.ports import BLOCK, free_port
 from tests.support.repository import ROOT
+from tests.support.sources.ci_tests import runs_in_ci
 from tests.tiers import PARTS
 
 PAGE = ROOT / "docs/testing.md"

@@ -4,7 +4,7 @@ The rule is asynchronous successive halving (Li et al., 2020, "A System for Mass
 in the variant that stops runs and never pauses them. A *rung* is a number of reports of the metric. A run that reaches
 a rung is compared with the runs that reached it earlier, and continues only if it is among the best of them.
 
-`p2p.worker.agent.early_stops` notices the rungs, and `coordination.queue.rung_table` records the decisions.
+`p2p.features.experiments.early_stops` notices the rungs, and `coordination.queue.tables.rungs` records the decisions.
 """
 
 from __future__ import annotations
@@ -13,9 +13,9 @@ import re
 from collections.abc import Collection, Iterator, Sequence
 from typing import NamedTuple
 
-from coordination.jobs import direction
-from coordination.jobs.metric_patterns import misspelled
-from coordination.jobs.objective import Notation, Objective, check_direction
+from coordination.jobs.experiments import direction
+from coordination.jobs.experiments.metric_patterns import misspelled
+from coordination.jobs.experiments.objective import Notation, Objective, check_direction
 
 # Many programs report once before they train, which is too early to compare them. The rungs 2, 6, 18, 54, … are also
 # rare as a number of epochs, so runs are seldom stopped at their last report.

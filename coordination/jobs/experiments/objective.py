@@ -12,7 +12,7 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from coordination.jobs.direction import by_name, needs_direction
+from coordination.jobs.experiments.direction import by_name, needs_direction
 
 LONGEST_NAME = 200
 MOST_NAMED = 3  # runs in one note

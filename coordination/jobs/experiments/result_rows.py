@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import urlencode
 
 from coordination.errors import InvalidInput
-from coordination.jobs.objective import Notation
+from coordination.jobs.experiments.objective import Notation
 
 MOST_IDS = 250  # they must fit into a request line
 FIELDS = ("id", "name", "state", "stopped_early", "attempts", "duration_seconds", "gpu_hours")

@@ -8,7 +8,7 @@ from __future__ import annotations
 import posixpath
 from collections.abc import Collection, Mapping
 
-from coordination.jobs.output_paths import contains
+from coordination.jobs.values.output_paths import contains
 
 
 def check(links: Mapping[str, str], *, cwd: str | None, inputs: Collection[str], outputs: Collection[str]) -> None:

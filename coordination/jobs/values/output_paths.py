@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Collection, Iterable
 
-from coordination.jobs.indexes import PLACEHOLDER
+from coordination.jobs.values.indexes import PLACEHOLDER
 
 MAX_PATHS = 100
 MAX_CHARS = 1_000

@@ -12,7 +12,7 @@ from collections.abc import Collection, Mapping, Sequence
 from fnmatch import fnmatchcase
 from typing import Any, NamedTuple
 
-from coordination.jobs.output_paths import WHOLE_DIRECTORY, is_on_host
+from coordination.jobs.values.output_paths import WHOLE_DIRECTORY, is_on_host
 
 MAX_WORDS = 100
 ANY_DEPTH = "**"

@@ -11,8 +11,8 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Set
 from hashlib import blake2b
 from typing import NamedTuple
 
-from coordination.leader.cached_trees import CachedTrees, Request, Turn
-from coordination.leader.lost_files import Absence
+from coordination.leader.files.cached_trees import CachedTrees, Request, Turn
+from coordination.leader.files.lost import Absence
 
 ARCHIVE = "(archive)"  # listed among the holders of a tree that is in the archive; not a valid node id
 

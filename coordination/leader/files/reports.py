@@ -1,4 +1,4 @@
-"""Combines the locations of trees (`file_holders`) with their owners (`coordination.reads.file_owners`)."""
+"""Combines the locations of trees (`file_holders`) with their owners (`coordination.reads.files.owners`)."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 
 from coordination.errors import Refused
 from coordination.job_warnings import FEW_LOG_COPIES
-from coordination.leader.file_holders import FileHolders
-from coordination.leader.lost_files import LOST, Absence
+from coordination.leader.files.holders import FileHolders
+from coordination.leader.files.lost import LOST, Absence
 from coordination.queue.commands import KEEPING
-from coordination.reads.file_owners import INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT, Owner
+from coordination.reads.files.owners import INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT, Owner
 from coordination.reads.reader import QueueReader
 
 T = TypeVar("T")

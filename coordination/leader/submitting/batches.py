@@ -15,7 +15,7 @@ from functools import partial
 from itertools import islice
 from typing import Protocol, TypeVar
 
-from coordination.jobs import services
+from coordination.jobs.values import services
 from coordination.queue import commands as c
 from coordination.queue.dependencies import BROKEN, no_job, seen_as, split, stands_for
 from coordination.queue.parts import Made, cut, made_of, not_made, share_keys, without

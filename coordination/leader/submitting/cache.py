@@ -14,10 +14,10 @@ from typing import Any, Protocol, TypeVar
 
 from coordination.errors import Refused
 from coordination.jobs import cache_keys
-from coordination.jobs.indexes import parse
-from coordination.leader import partial_arrays
-from coordination.leader.file_holders import FileHolders
-from coordination.leader.lost_files import LOST
+from coordination.jobs.values.indexes import parse
+from coordination.leader.files.holders import FileHolders
+from coordination.leader.files.lost import LOST
+from coordination.leader.submitting import partial_arrays
 from coordination.queue import commands as c
 from coordination.queue import publishing, specs
 from coordination.queue.dependencies import renamed, split

@@ -13,11 +13,11 @@ from typing import Any
 from config import json_text
 from coordination.errors import InvalidInput
 from coordination.job_warnings import first_of
-from coordination.jobs import output_paths, placeholders
 from coordination.jobs.grids import KEYS, MAX_NAME_CHARS, Grid, fill, names_in, param_text
-from coordination.jobs.indexes import PLACEHOLDER
 from coordination.jobs.job import MAX_JOB_BYTES, JobSpec
 from coordination.jobs.kinds import Kinds
+from coordination.jobs.values import output_paths, placeholders
+from coordination.jobs.values.indexes import PLACEHOLDER
 
 MAX_COMPARED = 5_000  # members whose output paths are compared; a larger grid in one directory needs {array_index}
 _NOT_IN_PATHS = re.compile(r"[*?$\[\]{}]|^~|(?:^|/)\.{0,2}(?:/|\Z)")

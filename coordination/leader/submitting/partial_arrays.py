@@ -11,8 +11,8 @@ from collections.abc import Iterator
 
 from coordination.job_warnings import first_of
 from coordination.jobs import cache_keys
-from coordination.jobs.indexes import parse
-from coordination.leader.batches import entry_slices
+from coordination.jobs.values.indexes import parse
+from coordination.leader.submitting.batches import entry_slices
 from coordination.queue import commands as c
 from coordination.reads.cached import Earlier
 from coordination.reads.reader import QueueReader

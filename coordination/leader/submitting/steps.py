@@ -11,14 +11,14 @@ from typing import Any, NamedTuple
 
 from coordination.access.callers import CALLER, Role
 from coordination.errors import InvalidInput, not_owner
-from coordination.jobs import services
-from coordination.jobs.indexes import parse
+from coordination.jobs.experiments.metric_patterns import misspelled
+from coordination.jobs.experiments.objective import Objective, doubted
 from coordination.jobs.job import JobSpec
-from coordination.jobs.metric_patterns import misspelled
-from coordination.jobs.objective import Objective, doubted
-from coordination.jobs.output_paths import contains
-from coordination.jobs.sources import MAX_FOLDERS, is_in_place
 from coordination.jobs.validation import join
+from coordination.jobs.values import services
+from coordination.jobs.values.indexes import parse
+from coordination.jobs.values.output_paths import contains
+from coordination.jobs.values.sources import MAX_FOLDERS, is_in_place
 from coordination.leader.iterations import name_of
 from coordination.queue import specs
 from coordination.queue.commands import NewJob

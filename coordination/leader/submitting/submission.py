@@ -16,23 +16,25 @@ from pydantic import ValidationError
 
 from config import json_text
 from coordination.errors import InvalidInput
-from coordination.jobs import fields, halving, links, output_paths, provenance, resume_arguments, services, sources
+from coordination.jobs import fields, provenance
+from coordination.jobs.experiments import halving
 from coordination.jobs.features import needed_by
 from coordination.jobs.field_types import exit_codes
 from coordination.jobs.grids import fill
 from coordination.jobs.ids import new_ids
-from coordination.jobs.indexes import MAX_ARRAY_BYTES, PLACEHOLDER, parse
 from coordination.jobs.job import IDLE_SECONDS, MAX_BATCH_JOBS, MAX_JOB_BYTES, JobSpec
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.lane import ONE_CPU, LaneKey, beside_files, lane_text, with_features
 from coordination.jobs.locality import environment_tag, url_tag
 from coordination.jobs.names import NameIndex
 from coordination.jobs.validation import first_problem, join
-from coordination.leader.alike import OWN, Pattern, pattern_of
-from coordination.leader.grid_jobs import GridJob
-from coordination.leader.steps import Publisher, Steps
+from coordination.jobs.values import links, output_paths, resume_arguments, services, sources
+from coordination.jobs.values.indexes import MAX_ARRAY_BYTES, PLACEHOLDER, parse
+from coordination.leader.submitting.grid_jobs import GridJob
+from coordination.leader.submitting.similar_jobs import OWN, Pattern, pattern_of
+from coordination.leader.submitting.steps import Publisher, Steps
 from coordination.queue.commands import Needs, NewJob
-from coordination.reads.files import Version
+from coordination.reads.files.names import Version
 
 LISTED = 10  # a list of at least this many dependencies is stored once for all jobs that share it
 LARGE_BYTES = 64 << 20  # from this size, a job prefers nodes that already have the input
@@ -42,7 +44,7 @@ ID_BYTES = 24  # the size of one id in a JSON list
 
 
 class Precedent(NamedTuple):
-    """A job that a later request may copy (see `alike`), and the other inputs from which it was built."""
+    """A job that a later request may copy (see `similar_jobs`), and the other inputs from which it was built."""
 
     pattern: Pattern
     given: tuple[object, ...]

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 from coordination.queue import commands as c
 from coordination.queue.arrays import ArrayTable
 from coordination.queue.gates import awaited_by
-from coordination.queue.log_table import EMPTY
+from coordination.queue.tables.logs import EMPTY
 
 UNKNOWN, UNFINISHED, PINNED = "unknown", "unfinished", "pinned"
 

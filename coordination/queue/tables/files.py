@@ -1,7 +1,7 @@
 """The queue's records of files: named versions, jobs' outputs and checkpoints, and the trees that jobs need.
 
-Only the roots of trees are stored here (`p2p.files`), and the data is on the nodes. A tree is kept while one of these
-tables refers to it, and may be deleted otherwise.
+Only the roots of trees are stored here (`p2p.transfer`), and the data is on the nodes. A tree is kept while one of
+these tables refers to it, and may be deleted otherwise.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple, Self
 
 from coordination.errors import Refused, not_owner
-from coordination.queue import attempt_snapshots
 from coordination.queue import commands as c
+from coordination.queue.tables import attempt_snapshots
 
 _ROOT = re.compile(r"[0-9a-f]{64}")
 MAX_VERSIONS = 100_000  # of all names together

@@ -11,8 +11,8 @@ from typing import Any, NamedTuple
 
 from coordination.jobs.job import FINISHED
 from coordination.queue import commands as c
-from coordination.queue.attempt_snapshots import EARLIER_TREES
 from coordination.queue.dependencies import HELD
+from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
 
 PIN, UNPIN, FETCHED, WARN, UNWARN = "pin", "unpin", "fetched", "warn", "unwarn"
 WARNING_MS = 86_400_000

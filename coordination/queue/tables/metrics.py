@@ -1,4 +1,5 @@
-"""The summaries of the metrics of attempts (`coordination.jobs.metric_summary`), which the queue only stores."""
+"""The summaries of the metrics of attempts (`coordination.jobs.experiments.metric_summary`), which the queue only
+stores."""
 
 from __future__ import annotations
 

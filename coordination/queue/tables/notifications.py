@@ -1,8 +1,9 @@
 """The tables ``watched`` and ``notifications``: the jobs that have `notify`, and the messages that are due to them.
 
 The entry that starts or finishes a job also adds its notification, so every voter knows which are undelivered. The
-leader sends them (`p2p.alerting.jobs`), and then journals the outcome. A notification holds all facts of its message,
-because an undelivered one outlives the record of its job. Delivered and failed ones are deleted with that record.
+leader sends them (`p2p.features.notifications`), and then journals the outcome. A notification holds all facts of its
+message, because an undelivered one outlives the record of its job. Delivered and failed ones are deleted with that
+record.
 """
 
 from __future__ import annotations
@@ -15,8 +16,8 @@ import msgpack
 
 from coordination.events import Event
 from coordination.events import EventType as E
-from coordination.jobs import notify
-from coordination.jobs.indexes import PLACEHOLDER
+from coordination.jobs.values import notify
+from coordination.jobs.values.indexes import PLACEHOLDER
 from coordination.queue import commands as c
 from coordination.queue.arrays import Array
 

@@ -1,10 +1,11 @@
 """The values of array members at the rungs of early stopping, and the decisions that followed from them.
 
 A job has one row for each rung, whichever attempt reached it first, so repeated reports change nothing. A row with a
-`reason` stops the job. That decision also holds for its later attempts. See `coordination.jobs.halving` for the rule.
+`reason` stops the job. That decision also holds for its later attempts. See `coordination.jobs.experiments.halving` for
+the rule.
 
 If the direction of the metric is only a guess, a job also has a row with 0 `reports`, whose value is the trend of its
-curve. No job is stopped while the trends of its array rise (`coordination.jobs.direction`).
+curve. No job is stopped while the trends of its array rise (`coordination.jobs.experiments.direction`).
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from collections.abc import Callable
 from typing import Any
 
 from coordination.causes import STOPPED_EARLY_REASON
-from coordination.jobs import direction, halving
+from coordination.jobs.experiments import direction, halving
 from coordination.queue import commands as c
 from coordination.queue.arrays import Array, ArrayTable
 

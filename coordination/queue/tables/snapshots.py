@@ -11,9 +11,9 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Any, NamedTuple, Self
 
-from coordination.queue import attempt_snapshots
 from coordination.queue import commands as c
-from coordination.queue.file_table import KEPT, MAX_SAVED_NAME, Outputs
+from coordination.queue.tables import attempt_snapshots
+from coordination.queue.tables.files import KEPT, MAX_SAVED_NAME, Outputs
 
 # How the process had ended when a snapshot was taken. STOPPED: it was released, preempted or drained.
 RUNNING, STOPPED, FAILED, COMPLETED = "", "stopped", "failed", "completed"

@@ -1,4 +1,4 @@
-"""Chooses the best of some runs (`coordination.reads.runs`), and says what the choice rests on. Pure.
+"""Chooses the best of some runs (`coordination.reads.experiments.runs`), and says what the choice rests on. Pure.
 
 ``GET /results`` and a pipeline's ``best`` both use `choose`, so they agree on the run and on the warnings.
 """
@@ -10,9 +10,9 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from coordination.job_warnings import first_of
-from coordination.jobs import direction
-from coordination.jobs.objective import Candidate, Objective
-from coordination.reads.runs import Run
+from coordination.jobs.experiments import direction
+from coordination.jobs.experiments.objective import Candidate, Objective
+from coordination.reads.experiments.runs import Run
 
 _LEFT_OUT = {"failed": "it failed", "cancelled": "it was cancelled"}
 _OUTPUTS = {

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Any, NamedTuple
 
-from coordination.jobs.number_text import with_numbers
+from coordination.jobs.experiments.number_text import with_numbers
 
 STEPS = ("step", "global_step", "iteration", "epoch", "turn", "done")  # the first of these that a job reports
 TOTALS = frozenset({"of", "steps", "total", "epochs"})  # the totals that accompany a step

@@ -8,10 +8,10 @@ from operator import itemgetter
 from typing import Any
 
 from config import json_text
-from coordination.jobs import metric_summary
-from coordination.jobs.metric_summary import READ_RESULT_BYTES, Summary
-from coordination.jobs.number_text import with_numbers
-from coordination.reads.curves import numbers_of
+from coordination.jobs.experiments import metric_summary
+from coordination.jobs.experiments.metric_summary import READ_RESULT_BYTES, Summary
+from coordination.jobs.experiments.number_text import with_numbers
+from coordination.reads.experiments.curves import numbers_of
 
 # An attempt that was lost with its node has no result, and its newest snapshot has its summary.
 _ATTEMPTS = (

@@ -1,4 +1,4 @@
-"""Combines runs (`coordination.reads.runs`) into a sorted table. Pure."""
+"""Combines runs (`coordination.reads.experiments.runs`) into a sorted table. Pure."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from operator import itemgetter
 from typing import Any, NamedTuple
 
 from coordination.errors import InvalidInput
-from coordination.jobs.direction import by_name
+from coordination.jobs.experiments.direction import by_name
+from coordination.jobs.experiments.objective import Objective
+from coordination.jobs.experiments.result_rows import NUMBER, UNFINISHED, parse_sort
 from coordination.jobs.job import JobState
-from coordination.jobs.objective import Objective
-from coordination.jobs.result_rows import NUMBER, UNFINISHED, parse_sort
-from coordination.reads import choice
-from coordination.reads.curves import STEPS, TOTALS
-from coordination.reads.runs import Run
+from coordination.reads.experiments import choice
+from coordination.reads.experiments.curves import STEPS, TOTALS
+from coordination.reads.experiments.runs import Run
 
 MOST_SUMMARIES = 1_000_000  # runs times metrics, which bounds the memory of one request
 MOST_NAMED = 30

@@ -1,7 +1,7 @@
 """Reads jobs as the runs of an experiment: their parameters, metrics, outputs, duration and GPU hours.
 
 A request is divided into `Span`s of job numbers, and each span is one query. Other reads can then run in between.
-`coordination.reads.results` combines the runs into a table.
+`coordination.reads.experiments.results` combines the runs into a table.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from typing import Any, NamedTuple
 from config import json_text
 from coordination import job_warnings
 from coordination.jobs import grids
-from coordination.jobs.indexes import PLACEHOLDER, parse
-from coordination.jobs.metric_summary import Summary
-from coordination.queue import resume_check_table
+from coordination.jobs.experiments.metric_summary import Summary
+from coordination.jobs.values.indexes import PLACEHOLDER, parse
+from coordination.queue.tables import resume_checks as resume_check_table
+from coordination.reads.experiments.metrics import MetricReads
 from coordination.reads.masking import masked
-from coordination.reads.metrics import MetricReads
 from coordination.reads.numbers import JobNumbers
 
 Run = dict[str, Any]

@@ -7,13 +7,14 @@ from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from coordination import job_warnings
-from coordination.queue import attempt_snapshots, deleted_files, log_table
-from coordination.queue.attempt_snapshots import EARLIER_TREES
-from coordination.queue.file_table import owner_of
-from coordination.queue.snapshot_table import Recorded, recorded
-from coordination.reads import file_usage
-from coordination.reads.file_owners import FileOwners
-from coordination.reads.spare_snapshots import Spare, spare_snapshots
+from coordination.queue.tables import attempt_snapshots, deleted_files
+from coordination.queue.tables import logs as log_table
+from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
+from coordination.queue.tables.files import owner_of
+from coordination.queue.tables.snapshots import Recorded, recorded
+from coordination.reads.files import usage as file_usage
+from coordination.reads.files.owners import FileOwners
+from coordination.reads.files.spare_snapshots import Spare, spare_snapshots
 
 
 class Version(NamedTuple):

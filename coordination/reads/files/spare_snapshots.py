@@ -6,9 +6,9 @@ import json
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from coordination.queue.attempt_snapshots import EARLIER_TREES
 from coordination.queue.commands import SpareSnapshot
-from coordination.queue.kept_jobs import IS_PINNED
+from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
+from coordination.queue.tables.kept_jobs import IS_PINNED
 
 
 class Spare(NamedTuple):

@@ -9,9 +9,9 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from coordination.queue.attempt_snapshots import EARLIER_TREES
 from coordination.queue.commands import NewJob
-from coordination.queue.snapshot_table import COMPLETED, Snapshot
+from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
+from coordination.queue.tables.snapshots import COMPLETED, Snapshot
 
 _SUMS = {
     "outputs": "SELECT seq, total(size) FROM (SELECT DISTINCT seq, root, size FROM outputs) GROUP BY seq",

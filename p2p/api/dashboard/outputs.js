@@ -14,7 +14,7 @@ const keyOf = (one) => `${one.attempt}.${one.rank}.${one.isSnapshot ? 1 : 0}`;
 
 const partsOf = ({ members, attempt: number, at }) => members.filter((one) => one.outputs).map(({ rank, outputs: tree }) => ({ ...tree, attempt: number, rank, at, isSnapshot: true }));
 
-/** The trees of a job's latest snapshot that no published outputs supersede (as in `p2p.api.routes.outputs`), its published outputs, and the last snapshots of earlier attempts that have none. */
+/** The trees of a job's latest snapshot that no published outputs supersede (as in `p2p.api.routes.files.outputs`), its published outputs, and the last snapshots of earlier attempts that have none. */
 function treesOf({ outputs: left = [], snapshot, earlier_snapshots: earlier = [], state }) {
   const supersedes = (one) => one.attempt > snapshot.attempt || (one.attempt === snapshot.attempt && (one.ok || snapshot.final));
   const latest = snapshot && state !== "completed" ? partsOf(snapshot).filter(({ rank }) => !left.some((one) => one.rank === rank && supersedes(one))) : [];

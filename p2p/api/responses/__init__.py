@@ -1,7 +1,7 @@
 """The types of the API's responses, one module per topic.
 
 They only feed the OpenAPI description, and a running node does not validate against them.
-`tests/cluster/test_api_responses.py` checks every type against the responses of a real node. A field needs no
+`tests/cluster/api/test_responses.py` checks every type against the responses of a real node. A field needs no
 description if its name, which ends with the unit, explains it.
 """
 

@@ -9,7 +9,7 @@ from typing_extensions import TypedDict
 from coordination.jobs.fields import STORED_DEFAULTS
 from coordination.jobs.job import GitState, JobState
 from p2p.api.responses import AsOf, At, says, with_job_fields
-from p2p.api.responses.notifications import JobNotification
+from p2p.features.notifications.responses import JobNotification
 
 
 class Submitted(TypedDict):

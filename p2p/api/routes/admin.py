@@ -9,7 +9,7 @@ from pydantic import Field
 
 from coordination.jobs.field_types import StrictModel, Text
 from p2p.api.responses.node import Led, Standing, Voters
-from p2p.api.routes.queue import Nothing
+from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import CONSISTENCY, fresh, operation
 

@@ -18,7 +18,7 @@ from p2p.api.responses.queue import AlertCleared, AlertRaised, Alerts
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.gather import gather
 from p2p.api.server.operation import flag, fresh, operation
-from p2p.status.node_status import alerts_of
+from p2p.monitoring.status.node_status import alerts_of
 
 routes = web.RouteTableDef()
 

@@ -9,15 +9,15 @@ from pathlib import Path
 from aiohttp import web
 
 from p2p.api.responses.backup import ArchiveStatus, QueueBackup
-from p2p.api.routes.queue import Nothing
+from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import operation
-from p2p.backup.queue_copy import QueueCopy, copy_queue
-from p2p.files.durable import delete
+from p2p.filestore.backup.queue_copy import QueueCopy, copy_queue
 from p2p.filestore.node_files import NodeFiles
 from p2p.raft.recovery import state_path
 from p2p.raft.storage.room import is_full
+from p2p.transfer.durable import delete
 
 routes = web.RouteTableDef()
 

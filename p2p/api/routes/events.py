@@ -23,7 +23,7 @@ from p2p.api.server.errors import Problem
 from p2p.api.server.event_relay import LOST, EventRelay
 from p2p.api.server.operation import DeclaredAnswer, Header, integer, operation, string
 from p2p.api.server.relay import DIRECT, relay
-from p2p.tasks import wait_for_event
+from p2p.system.tasks import wait_for_event
 
 routes = web.RouteTableDef()
 

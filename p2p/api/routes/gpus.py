@@ -1,4 +1,5 @@
-"""``/gpus``: the cluster's GPUs and their jobs, gathered from all nodes. `p2p.status.gpu_table` builds the rows."""
+"""``/gpus``: the cluster's GPUs and their jobs, gathered from all nodes. `p2p.monitoring.status.gpu_table` builds the
+rows."""
 
 from __future__ import annotations
 
@@ -11,7 +12,7 @@ from p2p.api.responses.gpus import Gpus
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.gather import gather
 from p2p.api.server.operation import flag, operation
-from p2p.status.gpu_table import STATES, unknown_rows
+from p2p.monitoring.status.gpu_table import STATES, unknown_rows
 
 routes = web.RouteTableDef()
 

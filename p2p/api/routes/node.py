@@ -11,12 +11,12 @@ from pydantic import Field
 from coordination.errors import InvalidInput
 from coordination.health import from_a_copy
 from coordination.jobs.field_types import Number, StrictModel, Text
-from coordination.leader.departures import FOR_REMOVAL, Remaining
+from coordination.leader.files.departures import FOR_REMOVAL, Remaining
 from coordination.queue.commands import KEEPING
 from coordination.removal import DONE
 from p2p.api.responses.node import BriefStatus, Health, Index, Mark, Nodes, Ready, ShuttingDown, Status
-from p2p.api.routes.queue import Nothing
-from p2p.api.routes.removal import NODE, check_known, lock_out_if_gone, removals
+from p2p.api.routes.access.removal import NODE, check_known, lock_out_if_gone, removals
+from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import (

@@ -8,16 +8,13 @@ from typing import cast
 from aiohttp import web
 
 from config.units import LATEST
-from coordination.jobs.services import READY_PATH, Probe
+from coordination.jobs.values.services import READY_PATH, Probe
 from coordination.leader.leader_events import HeardUpTo
-from p2p.api.routes import stored_logs
-from p2p.api.routes.curves import reported_here
-from p2p.api.routes.logs import JOB_ID
-from p2p.api.routes.ports import ports_here
-from p2p.api.routes.processes import look
-from p2p.api.routes.services import probe_here
-from p2p.api.routes.signals import signal_here
-from p2p.api.routes.stacks import stack_here
+from p2p.api.routes.jobs import stored_logs
+from p2p.api.routes.jobs.logs import JOB_ID
+from p2p.api.routes.jobs.ports import ports_here
+from p2p.api.routes.jobs.processes import look
+from p2p.api.routes.jobs.stacks import stack_here
 from p2p.api.server.bodies import check_query, query_int, query_number, read_object, read_raw
 from p2p.api.server.context import answer, context
 from p2p.api.server.errors import Problem
@@ -25,10 +22,13 @@ from p2p.api.server.relay import relay
 from p2p.cluster.membership.member import MalformedMessage, MembershipError
 from p2p.cluster.peer_client import PACKED
 from p2p.cluster.refused_nodes import MOST
+from p2p.features.experiments.report_file import Window
+from p2p.features.experiments.routes.curves import reported_here
+from p2p.features.services.routes import probe_here
+from p2p.features.slurm.in_job.control import Target
+from p2p.features.slurm.routes import signal_here
 from p2p.raft.journal import snapshot
-from p2p.slurm.control import Target
 from p2p.worker.agent import dispatcher_client
-from p2p.worker.report_file import Window
 
 routes = web.RouteTableDef()
 
@@ -147,8 +147,8 @@ async def capabilities(request: web.Request) -> web.Response:
 
 @routes.get("/peer/progress/{job}/{attempt:[0-9]{1,9}}")
 async def progress(request: web.Request) -> web.Response:
-    """Returns the progress samples of a local attempt (`p2p.worker.progress_log`). These are the first ?limit= samples
-    ?after= a time, or with ?thinned=1 enough for a chart."""
+    """Returns the progress samples of a local attempt (`p2p.features.experiments.progress_log`). These are the first
+    ?limit= samples ?after= a time, or with ?thinned=1 enough for a chart."""
     check_query(request, "after", "limit", "thinned")
     after, limit = query_number(request, "after", most=LATEST), query_int(request, "limit", least=1, most=1 << 30)
     wanted = None if "thinned" in request.query else Window.of(after, limit)

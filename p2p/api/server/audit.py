@@ -15,8 +15,8 @@ from aiohttp import web
 from config.submitter import printable
 from coordination.access.callers import CALLER, Caller
 from coordination.jobs.names import shortened_list
-from coordination.queue.audit_table import SUBMIT
 from coordination.queue.commands import AuditRecord
+from coordination.queue.tables.audit import SUBMIT
 from p2p.api.server import caller_header
 from p2p.api.server.bodies import SMALL_BYTES, decode, is_msgpack, read_raw
 from p2p.api.server.context import Context

@@ -11,7 +11,7 @@ import aiohttp
 from aiohttp import web
 
 from p2p.cluster.transport.streams import Stream, TunnelError
-from p2p.tasks import cancel_all
+from p2p.system.tasks import cancel_all
 
 CHUNK_BYTES = 256 << 10
 DRAIN_SECONDS = 30.0  # for the last data of a stream that has closed

@@ -34,15 +34,15 @@ from p2p.api.server.operation import CONSISTENCY, MIN_INDEX
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
+from p2p.features.experiments.report_file import ReportFiles
+from p2p.features.pools.loop import PoolsLoop
 from p2p.filestore.node_files import NodeFiles
-from p2p.histograms import Traffic
 from p2p.loops.audit_log import AuditLogLoop
-from p2p.loops.pools import PoolsLoop
 from p2p.loops.process_watch import JobView
 from p2p.raft.driver import View
+from p2p.system.histograms import Traffic
 from p2p.worker.gpu.record import GpuRecord
 from p2p.worker.inspection.ports import Connection
-from p2p.worker.report_file import ReportFiles
 from p2p.worker.usage_history import UsageHistory
 
 MIN_INDEX_SECONDS = 2.0
@@ -95,7 +95,7 @@ class Context:
     stopping: asyncio.Event = field(default_factory=asyncio.Event)
     traffic: Traffic = field(default_factory=Traffic)
     report_files: ReportFiles = field(default_factory=ReportFiles)
-    port_connections: dict[str, Connection] = field(default_factory=dict)  # by name (`p2p.api.routes.ports`)
+    port_connections: dict[str, Connection] = field(default_factory=dict)  # by name (`p2p.api.routes.jobs.ports`)
 
     def alone(self) -> bool:
         """Whether this node leads a cluster of one voter."""

@@ -24,7 +24,7 @@ from coordination.leader.leader_events import key_of
 from p2p.api.server.context import Context
 from p2p.api.server.relay import DIRECT
 from p2p.cluster.leader_tracker import Deposed
-from p2p.tasks import wait_for_event
+from p2p.system.tasks import wait_for_event
 
 log = logging.getLogger(__name__)
 

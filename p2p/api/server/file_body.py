@@ -21,9 +21,9 @@ from typing import IO, NamedTuple
 
 from aiohttp import web
 
-from p2p import syscalls
-from p2p.files.content import read_fully
 from p2p.filestore.node_files import NodeFiles
+from p2p.system import syscalls
+from p2p.transfer.content import read_fully
 
 log = logging.getLogger(__name__)
 

@@ -33,7 +33,6 @@ from coordination.errors import CoordinationError
 from coordination.leader.proposals import REQUEST_NAME, RequestName
 from coordination.queue.keys import new_key
 from coordination.reads.reader import ENTRIES_READ
-from p2p import tls
 from p2p.api.server import caller_header
 from p2p.api.server.bodies import read_raw
 from p2p.api.server.context import MADE_KEY, Context
@@ -43,7 +42,8 @@ from p2p.api.server.operation import WAIT
 from p2p.cluster.leader_tracker import AskerGone, Deposed, Leader
 from p2p.cluster.transport.headers import HOP_BY_HOP, without
 from p2p.raft.driver import Overloaded, Stopped
-from p2p.tasks import cancel_all
+from p2p.system import tls
+from p2p.system.tasks import cancel_all
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 

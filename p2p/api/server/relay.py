@@ -18,13 +18,13 @@ from aiohttp import web
 
 from coordination.errors import Refused
 from coordination.http.link import BYTES
-from p2p import tls
 from p2p.api.server.context import Context, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import JSON
 from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
 from p2p.cluster.transport.streams import NoTunnel, TunnelError
-from p2p.ids import NodeId
+from p2p.system import tls
+from p2p.system.ids import NodeId
 
 DIRECT = "X-P2P-Direct"  # set by a node that has already chosen the target
 LIVE = "live"  # its value if the attempt is unfinished

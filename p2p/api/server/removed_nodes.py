@@ -10,7 +10,7 @@ from p2p.api.server.context import Context
 from p2p.api.server.errors import Problem
 from p2p.cluster.lock_out import REMOVED
 from p2p.cluster.refused_nodes import ASKER
-from p2p.tls import certificate_id
+from p2p.system.tls import certificate_id
 
 
 def check_not_removed(request: web.Request, context: Context) -> None:

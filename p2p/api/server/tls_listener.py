@@ -14,8 +14,8 @@ import socket
 import ssl
 from collections.abc import Callable
 
-from p2p.tasks import cancel_all
-from p2p.tls import describe_error
+from p2p.system.tasks import cancel_all
+from p2p.system.tls import describe_error
 
 log = logging.getLogger(__name__)
 

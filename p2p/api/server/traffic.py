@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable
 from aiohttp import hdrs, web
 from aiohttp.typedefs import Middleware
 
-from p2p.histograms import Traffic
+from p2p.system.histograms import Traffic
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 

@@ -12,7 +12,7 @@ from config import units
 from coordination.wording import clock
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.output.terminal import Table
-from p2p.errors import Usage
+from p2p.system.errors import Usage
 
 app = typer.Typer()
 PAGE = 1_000

@@ -12,7 +12,7 @@ from config.access import SettingsError
 from coordination.http import authority
 from p2p.cli.call import Answer, Call, a_context, command, listing, usage_errors, warn
 from p2p.cli.output.terminal import Table
-from p2p.errors import Usage
+from p2p.system.errors import Usage
 
 app = typer.Typer(help="List the clusters that you have logged in to, and select one.")
 OVERRIDING = ("P2P_URL", "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE", "RINGRIFT_CLUSTER_AUTH_TOKEN", "P2P_TOKEN")

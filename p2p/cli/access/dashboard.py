@@ -8,11 +8,11 @@ from typing import Annotated
 
 import typer
 
+from p2p.cli.access.dashboard_relay import DashboardRelay
+from p2p.cli.access.verify_login import whoami
 from p2p.cli.call import Call, command
-from p2p.cli.dashboard_relay import DashboardRelay
 from p2p.cli.output import terminal
 from p2p.cli.port_forward import HERE, listen
-from p2p.cli.verify_login import whoami
 
 app = typer.Typer()
 

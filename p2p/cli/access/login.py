@@ -19,12 +19,12 @@ from config.contexts import Context
 from coordination.errors import InvalidInput
 from coordination.http import authority
 from coordination.http.endpoint import Endpoint
-from p2p.cli import pasted, verify_login
+from p2p.cli.access import pasted, verify_login
+from p2p.cli.access.contexts import warn_of_variables
 from p2p.cli.call import Answer, Call, a_context, command, usage_errors
-from p2p.cli.commands.contexts import warn_of_variables
 from p2p.cli.output import terminal
 from p2p.cli.output.plain import plain
-from p2p.errors import Usage
+from p2p.system.errors import Usage
 
 app = typer.Typer()
 USER_TOKEN = "p2p_"  # noqa: S105 - only the prefix

@@ -11,7 +11,7 @@ import typer
 from p2p.cli.call import Answer, Call, JsonObject, command, listing
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
-from p2p.errors import Usage
+from p2p.system.errors import Usage
 
 app = typer.Typer(help="Limit the GPUs, CPUs and running jobs of each user.")
 RESOURCES = ("gpus", "cpus", "jobs")

@@ -15,7 +15,7 @@ from coordination.wording import clock
 from p2p.cli.call import Answer, Call, JsonObject, command, listing
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
-from p2p.errors import Usage
+from p2p.system.errors import Usage
 
 app = typer.Typer(help="Manage the secrets that jobs get with --secret.")
 

@@ -19,10 +19,10 @@ from coordination.wording import clock
 from p2p.access.private_file import write_private
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client, ask_until
-from p2p.cli.commands.logs import say, time_of
+from p2p.cli.jobs.logs import say, time_of
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import plain
-from p2p.errors import CliError, Failed, Usage
+from p2p.system.errors import CliError, Failed, Usage
 
 app = typer.Typer(help="Rotate the cluster token.", no_args_is_help=True)
 

@@ -12,7 +12,7 @@ from coordination.http.target import Target
 from p2p.cli.call import Call, warn
 from p2p.cli.client import CONNECT_SECONDS, Client
 from p2p.cli.output import terminal
-from p2p.errors import CliError, Failed, Unreachable
+from p2p.system.errors import CliError, Failed, Unreachable
 
 _NETWORK = "check the addresses, and that this machine can reach them (VPN, firewall or ssh tunnel)"
 _NEW_LINE = "ask an admin of the cluster for a new login command"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import typer
 
+from p2p.cli.access.users import expiry
 from p2p.cli.call import Answer, Call, command
-from p2p.cli.commands.users import expiry
 
 app = typer.Typer()
 

@@ -1,4 +1,4 @@
-"""``backup`` and ``restore``: their flags and output. The work is done in `p2p.backup`."""
+"""``backup`` and ``restore``: their flags and output. The work is done in `p2p.filestore.backup`."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ import typer
 from config.settings import NODE_ID
 from coordination.http.link import Links
 from coordination.wording import clock, size_of
-from p2p.backup.prune import prune
-from p2p.backup.save import NodeSource, Saver, named_trees
-from p2p.cli import cluster_requests
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
+from p2p.cli.commands import cluster_requests
 from p2p.cli.output import cluster as show
 from p2p.cli.output.byte_bar import counting
 from p2p.cli.output.terminal import plain
-from p2p.errors import Failed, Usage
-from p2p.files.download import Unavailable
-from p2p.filestore.archive import Archive, BadObject, Manifest
-from p2p.filestore.bucket import BucketError, open_bucket
+from p2p.filestore.backup.archive import Archive, BadObject, Manifest
+from p2p.filestore.backup.bucket import BucketError, open_bucket
+from p2p.filestore.backup.prune import prune
+from p2p.filestore.backup.save import NodeSource, Saver, named_trees
+from p2p.system.errors import Failed, Usage
+from p2p.transfer.download import Unavailable
 
 app = typer.Typer()
 COPY_SECONDS = 300.0  # for the leader to copy a large queue
@@ -174,7 +174,7 @@ def restore(
     Every object is verified by its digest. Missing and corrupt objects are named, the rest is restored, and the exit
     code is 1. Other nodes can join the new cluster with empty data directories.
     """
-    from p2p.backup import restore as restoring  # imports SQLite and the queue, which `backup` does not need
+    from p2p.filestore.backup import restore as restoring  # imports SQLite and the queue, which `backup` does not need
     from p2p.raft.storage import StorageError
 
     archive, node = _open(source), _node_id(node_id, data_dir)

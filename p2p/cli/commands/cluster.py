@@ -8,11 +8,11 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli import cluster_requests
 from p2p.cli.call import Answer, Call, JsonObject, command
+from p2p.cli.commands import cluster_requests
 from p2p.cli.output import archive_status
 from p2p.cli.output import cluster as show
-from p2p.errors import CliError
+from p2p.system.errors import CliError
 
 app = typer.Typer()
 
@@ -84,7 +84,7 @@ def recover(
     Run this on the voter's machine while its node is stopped. Without --i-accept-data-loss, the command reports what
     may be lost, changes nothing and exits with 1.
     """
-    from p2p.cli import recover  # imports SQLite and the queue, which would slow down other commands
+    from p2p.cli.commands import recover  # imports SQLite and the queue, which would slow down other commands
 
     data = recover.recover(data_dir, node=node_id, accepted=accepted)
     return Answer(data, recover.lines(data), int(not data["done"]))

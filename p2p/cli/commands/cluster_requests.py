@@ -8,7 +8,7 @@ from typing import Any
 from coordination.removal import is_down, is_released, is_removed
 from p2p.cli.client import Client
 from p2p.cli.output.cluster import gone_for
-from p2p.errors import CliError, Failed
+from p2p.system.errors import CliError, Failed
 
 JsonObject = dict[str, Any]
 

@@ -8,7 +8,7 @@ import typer
 
 from p2p.cli.call import Answer, Call, command
 from p2p.cli.output import terminal
-from p2p.errors import Usage
+from p2p.system.errors import Usage
 
 app = typer.Typer()
 SHELLS = ("bash", "zsh", "fish", "powershell", "pwsh")

@@ -17,13 +17,13 @@ from coordination.http.endpoint import NETWORK_ERRORS
 from coordination.http.events import Event, EventStream
 from p2p.cli.call import Call, command
 from p2p.cli.client import READ_SECONDS, Client, cli_error, cli_errors
-from p2p.cli.commands.logs import say
 from p2p.cli.complete import a_job
 from p2p.cli.follow import Contact
 from p2p.cli.ids import full_id
+from p2p.cli.jobs.logs import say
 from p2p.cli.output import event_lines, terminal
 from p2p.cli.output import queue as show_queue
-from p2p.errors import Unreachable, Usage
+from p2p.system.errors import Unreachable, Usage
 
 app = typer.Typer()
 REMEMBERED_SECONDS = 20.0  # the time limit for reading a node's history

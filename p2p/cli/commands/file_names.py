@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import re
 
-from coordination.jobs.file_names import split_version
-from p2p.errors import Usage
+from coordination.jobs.values.file_names import split_version
+from p2p.system.errors import Usage
 
 NEWEST = ("latest", "newest")
 _WINDOWS = re.compile(r"[A-Za-z]:[\\/]|.*\\")

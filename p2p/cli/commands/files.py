@@ -13,15 +13,15 @@ from coordination.wording import files_of, size_of
 from p2p.cli import transfers
 from p2p.cli.call import Answer, Call, JsonObject, command, listing
 from p2p.cli.client import Client
-from p2p.cli.commands.logs import say
+from p2p.cli.commands.file_names import new_name, read_name
 from p2p.cli.commands.space import WHEN_FREED, freed_lines, usage
 from p2p.cli.complete import a_file
-from p2p.cli.file_names import new_name, read_name
+from p2p.cli.jobs.logs import say
 from p2p.cli.output.cluster import age
 from p2p.cli.output.terminal import Table, plain
-from p2p.errors import Usage
-from p2p.files.landing import Wanted
-from p2p.files.results import differing
+from p2p.system.errors import Usage
+from p2p.transfer.fetching.landing import Wanted
+from p2p.transfer.fetching.results import differing
 
 app = typer.Typer(help="Manage named files that jobs use as inputs.")
 PAGE = 1_000

@@ -10,10 +10,10 @@ import typer
 
 from p2p.cli.call import Answer, Call, command
 from p2p.cli.client import Client
-from p2p.cli.output import costs as show_costs
 from p2p.cli.output import gpu_timeline as draw_gpus
 from p2p.cli.output import gpus as show_gpus
-from p2p.errors import Failed, Usage
+from p2p.features.pools import cost_output as show_costs
+from p2p.system.errors import Failed, Usage
 
 app = typer.Typer()
 

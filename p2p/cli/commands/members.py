@@ -14,7 +14,7 @@ from p2p.cli.client import ask_until
 from p2p.cli.commands.nodes import Node, drain
 from p2p.cli.output import queue as show_queue
 from p2p.cli.output.terminal import Table, plain
-from p2p.errors import Failed
+from p2p.system.errors import Failed
 
 app = typer.Typer(help="List, remove and readmit nodes.")
 

@@ -19,10 +19,10 @@ from config.settings import Settings, load, log_file, parser
 from coordination.http.endpoint import Endpoint
 from p2p.cli import local_node
 from p2p.cli.call import Answer, Call, command
-from p2p.errors import CliError, Usage
 from p2p.startup.import_path import isolated_command
 from p2p.startup.start_line import FLEET_HINT, FROM_INVENTORY, is_fleet_node
-from p2p.syscalls import ProcessHandle
+from p2p.system.errors import CliError, Usage
+from p2p.system.syscalls import ProcessHandle
 
 app = typer.Typer(help="Start, inspect and stop the local node.")
 Flags = Annotated[

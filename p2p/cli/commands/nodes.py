@@ -12,13 +12,13 @@ from coordination import removal
 from coordination.wording import count, size_of
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
-from p2p.cli.commands.logs import say, time_of
 from p2p.cli.complete import a_node
 from p2p.cli.follow import Contact
+from p2p.cli.jobs.logs import say, time_of
 from p2p.cli.output import queue as show_queue
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import plain
-from p2p.errors import CliError, Failed, Usage
+from p2p.system.errors import CliError, Failed, Usage
 
 app = typer.Typer()
 LOOK_SECONDS = 0.5

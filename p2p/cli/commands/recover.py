@@ -17,14 +17,14 @@ import apsw
 from coordination.queue import commands
 from coordination.wording import clock
 from p2p.cli.output import cluster as show
-from p2p.errors import Failed, Usage
-from p2p.ids import Index, NodeId, node_of
 from p2p.raft.effects import Config
 from p2p.raft.journal import snapshot
 from p2p.raft.storage import StorageError, lock
 from p2p.raft.storage.disk import DiskLog
 from p2p.raft.storage.identity import new_cluster_id
 from p2p.raft.storage.inspect_store import StoreSummary, inspect_store
+from p2p.system.errors import Failed, Usage
+from p2p.system.ids import Index, NodeId, node_of
 
 FLAG = "--i-accept-data-loss"
 WISH = "voter.wish"  # see `p2p.cluster.cluster`

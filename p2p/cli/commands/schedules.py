@@ -9,13 +9,13 @@ from urllib.parse import quote
 
 import typer
 
-from p2p.cli import submission
 from p2p.cli.call import Answer, Call, command, listing
 from p2p.cli.client import Client
-from p2p.cli.commands.submit import job_of
 from p2p.cli.complete import a_kind, a_schedule
 from p2p.cli.output import queue as show_queue
-from p2p.errors import Usage
+from p2p.cli.submit import submission
+from p2p.cli.submit.command import job_of
+from p2p.system.errors import Usage
 
 app = typer.Typer(help="Manage recurring jobs.")
 Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the schedule.", autocompletion=a_schedule)]
@@ -95,7 +95,7 @@ def _job(
         if not command and kind is None:
             raise Usage("there is no command to schedule", "specify one after --, or use --kind or --file")
         return job_of({"kind": kind, "secret": secret}, command)
-    from p2p.cli import jobs_file, jobs_folders
+    from p2p.cli.submit import jobs_file, jobs_folders
 
     if command or kind or secret:
         raise Usage("--file: cannot be combined with a command, --kind or --secret")

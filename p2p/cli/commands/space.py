@@ -13,8 +13,8 @@ from p2p.cli.client import Client
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_ids
 from p2p.cli.output.terminal import Table
-from p2p.errors import Failed
-from p2p.files.results import named
+from p2p.system.errors import Failed
+from p2p.transfer.fetching.results import named
 
 app = typer.Typer()
 PARTS = ("outputs", "snapshots", "logs", "inputs")

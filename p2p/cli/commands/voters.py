@@ -6,8 +6,8 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli import cluster_requests
 from p2p.cli.call import Answer, Call, command, listing
+from p2p.cli.commands import cluster_requests
 from p2p.cli.complete import a_node
 from p2p.cli.output import cluster as show
 

@@ -28,7 +28,7 @@ from p2p.cli.doctor.facts import ClusterFacts, Visit
 from p2p.cli.doctor.findings import Finding, Level, warning
 from p2p.cli.doctor.machine import MachineFacts, inspect_machine, token_source
 from p2p.cli.parallel import at_once
-from p2p.errors import Usage
+from p2p.system.errors import Usage
 
 JsonObject = dict[str, Any]
 MACHINE_SECONDS = 5.0

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from coordination.errors import InvalidInput
-from coordination.jobs import result_rows
-from coordination.jobs.objective import Notation, Objective
+from coordination.jobs.experiments import result_rows
+from coordination.jobs.experiments.objective import Notation, Objective
 from coordination.wording import count
 from p2p.cli.call import JsonObject, warn
 from p2p.cli.client import Client
 from p2p.cli.ids import LISTING
 from p2p.cli.output import terminal
-from p2p.cli.output.results import winner
-from p2p.errors import Failed, Usage
+from p2p.features.experiments.output import winner
+from p2p.system.errors import Failed, Usage
 
 
 def parse(option: str, text: str) -> Notation:

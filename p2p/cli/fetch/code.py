@@ -10,10 +10,10 @@ from p2p.cli import job_specs, transfers
 from p2p.cli.call import Answer
 from p2p.cli.client import Client
 from p2p.cli.output import terminal
-from p2p.errors import Failed
-from p2p.files.landing import Wanted
-from p2p.files.results import differing
-from p2p.files.selection import Selection
+from p2p.system.errors import Failed
+from p2p.transfer.fetching.landing import Wanted
+from p2p.transfer.fetching.results import differing
+from p2p.transfer.fetching.selection import Selection
 
 
 def fetch_code(client: Client, id: str, folder: Path | None, selection: Selection, *, overwrite: bool) -> Answer:

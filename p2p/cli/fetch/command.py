@@ -14,23 +14,24 @@ from typing import Annotated
 import typer
 
 from coordination.jobs import outcome
-from p2p.cli import best_run, transfers
+from p2p.cli import transfers
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
-from p2p.cli.commands.fetch_report import FetchReport
-from p2p.cli.commands.logs import Interrupted, say
 from p2p.cli.complete import a_job
 from p2p.cli.failover import add_other_nodes
+from p2p.cli.fetch import best_run
+from p2p.cli.fetch.report import FetchReport
 from p2p.cli.follow import BRIEF_SECONDS, PATIENCE_SECONDS, Contact, get_with_retries
 from p2p.cli.ids import full_id, is_whole
 from p2p.cli.job_numbers import split_number
+from p2p.cli.jobs.logs import Interrupted, say
 from p2p.cli.output import terminal
-from p2p.errors import CliError, Failed, Usage
-from p2p.files.fetch_record import FinalResult, final_result, is_among, request_bodies
-from p2p.files.job_changes import Ask, JobChanges, record_of
-from p2p.files.landing import Landed, Wanted
-from p2p.files.results import TRIES, Choice, Left, Place, folder_of, left_by, places, snapshot_of
-from p2p.files.selection import Selection
+from p2p.system.errors import CliError, Failed, Usage
+from p2p.transfer.fetching.fetch_record import FinalResult, final_result, is_among, request_bodies
+from p2p.transfer.fetching.job_changes import Ask, JobChanges, record_of
+from p2p.transfer.fetching.landing import Landed, Wanted
+from p2p.transfer.fetching.results import TRIES, Choice, Left, Place, folder_of, left_by, places, snapshot_of
+from p2p.transfer.fetching.selection import Selection
 
 app = typer.Typer()
 LOOK_SECONDS = 0.5
@@ -134,7 +135,7 @@ def fetch(
     names = len(words) == 1 or not all(word[:1].isdigit() for word in words[:-1])
     ids, folder = _sorted_out(words, lambda text: full_id(client, text, ask=ask, names=names or text in words[:-1]))
     if code:
-        from p2p.cli.commands.fetch_code import fetch_code
+        from p2p.cli.fetch.code import fetch_code
 
         if len(ids) > 1 or watch or checkpoints or completed or failed or attempt is not None or best is not None:
             raise Usage("--code takes one job, and only the options --include, --exclude and --overwrite")

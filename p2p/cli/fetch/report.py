@@ -10,12 +10,12 @@ from coordination.job_warnings import drops_results
 from coordination.jobs import outcome
 from coordination.wording import files_of, size_of
 from p2p.cli.call import Answer, JsonObject
-from p2p.cli.commands.logs import say
+from p2p.cli.jobs.logs import say
 from p2p.cli.output import terminal
-from p2p.errors import CliError, Failed
-from p2p.files.landing import Landed
-from p2p.files.results import Choice, Left, Nothing, Part, conflicts, differing, named, why_nothing
-from p2p.files.selection import Selection
+from p2p.system.errors import CliError, Failed
+from p2p.transfer.fetching.landing import Landed
+from p2p.transfer.fetching.results import Choice, Left, Nothing, Part, conflicts, differing, named, why_nothing
+from p2p.transfer.fetching.selection import Selection
 
 MOST_WARNED = 10  # jobs whose warnings are printed
 

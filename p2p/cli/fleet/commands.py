@@ -23,9 +23,9 @@ import typer
 
 from coordination import removal
 from p2p.cli.call import Answer, Call, command
-from p2p.cli.commands import fleet_invites
+from p2p.cli.fleet import invites as fleet_invites
+from p2p.cli.fleet import output as access
 from p2p.cli.output import cluster as show
-from p2p.cli.output import fleet as access
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
 from p2p.deploy import new_hosts, orders, package
@@ -34,7 +34,7 @@ from p2p.deploy.inventory import Inventory, find, load
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.orders import Fleet
 from p2p.deploy.tunnel import Tunnel
-from p2p.errors import Usage
+from p2p.system.errors import Usage
 
 app = typer.Typer(help="Install, start, upgrade and stop nodes on many hosts over SSH.")
 

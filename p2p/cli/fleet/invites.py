@@ -15,14 +15,14 @@ import yaml
 from coordination.wording import clock
 from p2p.cli import transfers, units
 from p2p.cli.call import Answer, Call, JsonObject, command, listing
+from p2p.cli.fleet.output import KEPT, linked_folders
 from p2p.cli.output import terminal
-from p2p.cli.output.fleet import KEPT, linked_folders
 from p2p.cli.output.terminal import Table
 from p2p.deploy import inventory as inventories
 from p2p.deploy import invite as invitation
 from p2p.deploy import join, package
 from p2p.deploy.onhost.protocol import OrderError
-from p2p.errors import Failed, Usage
+from p2p.system.errors import Failed, Usage
 
 app = typer.Typer(help="List and revoke the invites for new machines.")
 

@@ -10,21 +10,21 @@ import typer
 import typer.core
 
 from coordination.jobs import outcome
-from p2p.cli import owner_options, pages, processes
+from p2p.cli import owner_options
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
-from p2p.cli.commands import queue
 from p2p.cli.complete import a_group, a_job, a_node, a_state
 from p2p.cli.ids import full_id, full_ids
 from p2p.cli.job_numbers import shown_id
-from p2p.cli.log_lines import last_lines
+from p2p.cli.jobs import pages, processes, queue
+from p2p.cli.jobs.log_lines import last_lines
 from p2p.cli.output import failures as show_failures
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
 from p2p.cli.output.cluster import gone_for
 from p2p.cli.output.terminal import Table
 from p2p.cli.owner_options import Mine, User
-from p2p.errors import CliError, Failed, Usage
+from p2p.system.errors import CliError, Failed, Usage
 
 app = typer.Typer()
 FAILED_SHOWN = 20  # attempts, below the jobs of a node

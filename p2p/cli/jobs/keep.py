@@ -7,11 +7,11 @@ from typing import Annotated
 import typer
 
 from p2p.cli.call import Answer, Call, command
-from p2p.cli.commands.jobs import Ids
 from p2p.cli.ids import full_ids
+from p2p.cli.jobs.command import Ids
 from p2p.cli.output.terminal import plain
-from p2p.errors import Failed
-from p2p.files.results import deletion, record_batches
+from p2p.system.errors import Failed
+from p2p.transfer.fetching.results import deletion, record_batches
 
 app = typer.Typer()
 

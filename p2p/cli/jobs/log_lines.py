@@ -13,8 +13,8 @@ from coordination.jobs import outcome
 from coordination.wording import last_line
 from p2p.cli.client import Client
 from p2p.cli.follow import Contact, Output, Part, Say, Sink, Source, get_with_retries
-from p2p.cli.pages import pages
-from p2p.errors import CliError
+from p2p.cli.jobs.pages import pages
+from p2p.system.errors import CliError
 
 LOOK_SECONDS, LONGEST_SECONDS = 0.5, 10.0
 JsonObject = dict[str, Any]

@@ -14,10 +14,8 @@ import typer
 
 from coordination.http.connection import TRANSIENT
 from coordination.jobs import outcome
-from p2p.cli import log_lines, processes
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
-from p2p.cli.commands.jobs import Id, Ids
 from p2p.cli.follow import (
     Closed,
     Contact,
@@ -34,11 +32,13 @@ from p2p.cli.follow import (
 )
 from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import shown_id
+from p2p.cli.jobs import log_lines, processes
+from p2p.cli.jobs.command import Id, Ids
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
 from p2p.cli.sinks import both, documents, matching, of_array_member, of_members
 from p2p.cli.units import InvalidValue, seconds
-from p2p.errors import CliError, Failed, Usage
+from p2p.system.errors import CliError, Failed, Usage
 
 app = typer.Typer()
 STREAMS = ("stdout", "stderr", "both")

@@ -17,7 +17,7 @@ from p2p.cli.client import Client
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
 from p2p.cli.owner_options import login_name, names_others
-from p2p.errors import CliError, Failed
+from p2p.system.errors import CliError, Failed
 
 PAGE = 1_000
 JOBS, FOR_PEOPLE = "/jobs", "/job_list"

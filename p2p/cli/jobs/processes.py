@@ -13,7 +13,7 @@ from p2p.cli.client import Client
 from p2p.cli.job_numbers import shown_id
 from p2p.cli.output.terminal import Table, plain
 from p2p.cli.parallel import at_once
-from p2p.errors import CliError
+from p2p.system.errors import CliError
 
 JsonObject = dict[str, Any]
 ASK_SECONDS = 8.0

@@ -19,7 +19,7 @@ from p2p.cli.output import queue as show_queue
 from p2p.cli.output import terminal
 from p2p.cli.output.cluster import count
 from p2p.cli.owner_options import Mine, User
-from p2p.errors import Failed, Usage
+from p2p.system.errors import Failed, Usage
 
 app = typer.Typer()
 HOUR = 3_600.0

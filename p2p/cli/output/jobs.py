@@ -12,17 +12,17 @@ from operator import itemgetter
 from typing import Any
 
 from coordination.jobs import outcome, provenance
+from coordination.jobs.experiments.objective import Objective
 from coordination.jobs.names import shortened_list
-from coordination.jobs.objective import Objective
-from coordination.jobs.sources import is_in_place
+from coordination.jobs.values.sources import is_in_place
 from coordination.reads.progress import PREPARING, WAITS_FOR_UPGRADE
 from coordination.wording import clock, files_of, last_line, size_of, span
 from p2p.cli.job_numbers import shown_id
 from p2p.cli.output.arrays import grid_of, members, name_of, time_left
 from p2p.cli.output.cluster import age
-from p2p.cli.output.notifications import delivery
 from p2p.cli.output.terminal import Table, plain
-from p2p.files.results import deletion
+from p2p.features.notifications.output import delivery
+from p2p.transfer.fetching.results import deletion
 
 JsonObject = dict[str, Any]
 _HEAD = ("ID", "STATE", "KIND", "NODE", "USER", "AGE", "TIME", "TRY", "FILES", "NAME", "COMMAND", "DETAILS")

@@ -22,7 +22,7 @@ from typing import Any, TextIO
 from coordination.wording import plain as plain
 from p2p.cli.output.widths import beginning, told_apart
 from p2p.cli.output.widths import width as _width
-from p2p.portable import is_broken_pipe
+from p2p.system.portable import is_broken_pipe
 
 _BOLD, _DIM, _RED, _GREEN, _YELLOW, _CYAN = "1", "2", "31", "32", "33", "36"
 STYLES = {

@@ -24,15 +24,15 @@ from p2p.cli.client import Client
 from p2p.cli.job_numbers import array_number_of
 from p2p.cli.run.earlier_runs import program_of
 from p2p.cli.run.ledger import Brought, Ledger
-from p2p.errors import CliError
-from p2p.files.choose import folders_above
-from p2p.files.content import hash_file
-from p2p.files.download import fetch_tree
-from p2p.files.fetch_record import final_result, request_bodies
-from p2p.files.landing import Landed
-from p2p.files.results import Choice, Left, conflicts, left_by
-from p2p.files.selection import Selection
-from p2p.files.tree import Entry
+from p2p.system.errors import CliError
+from p2p.transfer.content import hash_file
+from p2p.transfer.download import fetch_tree
+from p2p.transfer.fetching.fetch_record import final_result, request_bodies
+from p2p.transfer.fetching.landing import Landed
+from p2p.transfer.fetching.results import Choice, Left, conflicts, left_by
+from p2p.transfer.fetching.selection import Selection
+from p2p.transfer.sending.choose import folders_above
+from p2p.transfer.tree import Entry
 
 RUNS = "p2p-runs"
 

@@ -17,22 +17,23 @@ import typer
 
 from coordination.http.connection import new_key
 from coordination.jobs import outcome
-from p2p import portable
-from p2p.cli import follow, local_node, project_file, short_help, submission, working_folder
+from p2p.cli import follow, local_node, short_help
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
-from p2p.cli.commands import submit as submitting
-from p2p.cli.commands.logs import Interrupted, say, time_of
 from p2p.cli.complete import a_job
 from p2p.cli.failover import add_other_nodes
 from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import array_number_of
+from p2p.cli.jobs.logs import Interrupted, say, time_of
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.run import defaults, earlier_runs, grid, ledger, project, single
 from p2p.cli.run.bring_back import Destination
-from p2p.errors import CliError, Usage
-from p2p.files import git_state
-from p2p.files.working_dir import WorkingDir
+from p2p.cli.submit import command as submitting
+from p2p.cli.submit import project_file, submission, working_folder
+from p2p.system import portable
+from p2p.system.errors import CliError, Usage
+from p2p.transfer.sending import git_state
+from p2p.transfer.sending.working_dir import WorkingDir
 
 app = typer.Typer()
 _OWN_FAILURE = re.compile(r" \([^()]* is one of no_retry_exit_codes\)")  # the user has not set that field

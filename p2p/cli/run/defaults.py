@@ -11,7 +11,7 @@ from typing import Any
 
 from p2p.cli.client import Client
 from p2p.cli.run import project
-from p2p.errors import Failed
+from p2p.system.errors import Failed
 
 OFF = "none"
 # The program's own exit codes. A program that is missing on a host has none, and is tried once on each host.

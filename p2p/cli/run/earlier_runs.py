@@ -17,9 +17,9 @@ from itertools import takewhile
 
 from coordination.job_warnings import first_of
 from p2p.cli.run.ledger import Ledger
-from p2p.files.choose import OWN, Chosen, folders_above
-from p2p.files.landing import STAGING
-from p2p.files.selection import Selection
+from p2p.transfer.fetching.landing import STAGING
+from p2p.transfer.fetching.selection import Selection
+from p2p.transfer.sending.choose import OWN, Chosen, folders_above
 
 _SCRIPT = re.compile(r"[^-=][^=]*\.(?:py|sh|bash|R|r|jl|js|lua|pl|rb|ipynb)")
 _PLAIN = re.compile(r"[\w./-]*[A-Za-z][\w-]*")

@@ -10,14 +10,16 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
 from coordination.jobs import outcome
-from p2p.cli import best_run, follow
+from p2p.cli import follow
 from p2p.cli.call import JsonObject, Shown
 from p2p.cli.client import Client
-from p2p.cli.commands.results import PIPE_COLUMNS, USUAL_COLUMN
-from p2p.cli.output import results, terminal
+from p2p.cli.fetch import best_run
+from p2p.cli.output import terminal
 from p2p.cli.run.bring_back import Destination, shown
-from p2p.errors import CliError
-from p2p.files.job_changes import JobChanges, record_of
+from p2p.features.experiments import output as results
+from p2p.features.experiments.commands.results import PIPE_COLUMNS, USUAL_COLUMN
+from p2p.system.errors import CliError
+from p2p.transfer.fetching.job_changes import JobChanges, record_of
 
 LOOK_SECONDS = 1.0
 IDLE_FACTOR = 5  # the pause is at least this many times as long as the requests took

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from p2p.errors import Usage
-from p2p.files import git
+from p2p.system.errors import Usage
+from p2p.transfer.sending import git
 
 _OTHERS = ("requirements.txt", "environment.yml", "environment.yaml", "pixi.toml")
 

@@ -9,7 +9,7 @@ from coordination.jobs import outcome
 from p2p.cli import follow
 from p2p.cli.call import JsonObject
 from p2p.cli.client import Client
-from p2p.cli.commands.logs import sinks_of
+from p2p.cli.jobs.logs import sinks_of
 from p2p.cli.output import jobs as show_jobs
 
 PREPARING_SECONDS = 1.5  # most jobs start sooner

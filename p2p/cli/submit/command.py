@@ -13,19 +13,20 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from coordination.http.connection import new_key
-from p2p.cli import grid_options, short_help, submission, units
+from p2p.cli import short_help, units
 from p2p.cli.call import Answer, Call, command
 from p2p.cli.client import Client
 from p2p.cli.complete import a_file, a_group, a_job, a_kind, a_node
-from p2p.cli.flag_fields import field_of
 from p2p.cli.ids import dependency
 from p2p.cli.output import terminal
+from p2p.cli.submit import grid_options, submission
+from p2p.cli.submit.flag_fields import field_of
 from p2p.cli.units import listed
-from p2p.errors import CliError, Failed, Unknown, Usage
-from p2p.files import git_state
+from p2p.system.errors import CliError, Failed, Unknown, Usage
+from p2p.transfer.sending import git_state
 
 if TYPE_CHECKING:
-    from p2p.files.working_dir import WorkingDir
+    from p2p.transfer.sending.working_dir import WorkingDir
 
 app = typer.Typer()
 NEEDS, LIFE, PLACE = "Resources and placement", "Scheduling and retries", "Environment and files"
@@ -492,14 +493,14 @@ def resolve(client: Client, flags: dict[str, Any], options: Mapping[str, Any]) -
     flags["stdin"] = submission.standard_input(words, wanted=options["stdin"], source=sys.stdin.buffer)
     flags["depends-on"] = _full_ids(client, options["depends_on"])
     if options["from_"] or options["best"] is not None:
-        from p2p.cli import source_options
+        from p2p.cli.submit import source_options
 
         flags["from"] = source_options.field_of(client, options["from_"], options["best"])
 
 
 def time_to_wait(options: Mapping[str, Any]) -> float | None:
     """The seconds of ``--within``, which are validated before anything is submitted. Raises Usage."""
-    from p2p.cli.commands.logs import time_of
+    from p2p.cli.jobs.logs import time_of
 
     seconds = time_of("within", options["within"])
     if seconds is not None and not options["wait"]:
@@ -557,7 +558,7 @@ def with_folder(
 ) -> dict[str, Any]:
     """Validate the flags, upload the working directory, and return the body of the job. For a rerun, that body changes
     the `earlier` one. `revise` may change which files are uploaded."""
-    from p2p.cli import working_folder
+    from p2p.cli.submit import working_folder
 
     try:
         folder = working_folder.find(given)
@@ -606,7 +607,7 @@ def _submit_file(
     client: Client, file: Path, flags: dict[str, Any], options: Mapping[str, Any]
 ) -> tuple[list[str], Any, bool, list[str]]:
     """The ids, the response, whether one of the jobs is an array, and the jobs' names if they are named steps."""
-    from p2p.cli import job_overrides, jobs_file, jobs_folders
+    from p2p.cli.submit import job_overrides, jobs_file, jobs_folders
 
     if options["idempotency_key"] is not None:
         raise Usage("--idempotency-key: cannot be combined with --file", "give each job in the file a unique-key")
@@ -631,7 +632,7 @@ def _submit_file(
 def wait_for(
     call: Call, client: Client, ids: list[str], response: Any, within: float | None, *, has_array: bool
 ) -> Answer:
-    from p2p.cli.commands.logs import show_to_the_end, until_over
+    from p2p.cli.jobs.logs import show_to_the_end, until_over
 
     many = len(ids) > 1 or has_array or "count" in response
     if call.as_json or many:

@@ -7,7 +7,8 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from p2p.cli import grid_options, units
+from p2p.cli import units
+from p2p.cli.submit import grid_options
 
 Target = tuple[str, Callable[[Any], Any] | None]  # the path of the field, and the parser of the value
 

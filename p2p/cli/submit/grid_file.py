@@ -19,7 +19,7 @@ from typing import NamedTuple
 
 from config import documents
 from config.documents import Unreadable
-from coordination.jobs.grid_syntax import MAX_NAMES, NAME, Rows, check_names
+from coordination.jobs.values.grid_syntax import MAX_NAMES, NAME, Rows, check_names
 
 MOST_BYTES = 4 << 20
 SEPARATORS = ",;\t|"

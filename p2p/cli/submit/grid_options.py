@@ -10,7 +10,7 @@ from typing import Any
 from p2p.cli.client import Client
 from p2p.cli.output import terminal
 from p2p.cli.units import InvalidValue
-from p2p.errors import CliError
+from p2p.system.errors import CliError
 
 
 def axes(words: Iterable[str]) -> dict[str, str]:
@@ -31,7 +31,7 @@ def rows(path: Path | list[dict[str, str]]) -> list[dict[str, str]]:
     if isinstance(path, list):
         return path
     from config.documents import Unreadable
-    from p2p.cli import grid_file
+    from p2p.cli.submit import grid_file
 
     try:
         return grid_file.read(path, lambda note: terminal.err(terminal.plain(f"p2pctl: {path}: {note}")))

@@ -19,10 +19,10 @@ from pydantic import BaseModel, TypeAdapter, ValidationError, create_model
 from coordination.jobs.field_types import StrictModel, as_written
 from coordination.jobs.job import JobSpec
 from coordination.jobs.validation import first_problem
-from p2p.cli import submission
-from p2p.cli.command_line import arguments_of
-from p2p.cli.flag_fields import FIELDS, REPEATABLE, field_of
-from p2p.errors import Usage
+from p2p.cli.submit import submission
+from p2p.cli.submit.command_line import arguments_of
+from p2p.cli.submit.flag_fields import FIELDS, REPEATABLE, field_of
+from p2p.system.errors import Usage
 
 Body = dict[str, Any]
 FREE = "x-"  # keys with this prefix are ignored; authors use them for anchors and notes

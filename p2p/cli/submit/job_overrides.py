@@ -7,10 +7,10 @@ from pathlib import Path
 from typing import Any
 
 from coordination.jobs.job import SlurmBatch
-from p2p.cli import spec_changes, submission, working_folder
-from p2p.cli.flag_fields import field_of
-from p2p.cli.job_keys import MODIFIERS, BadKey, Body, Settings, key_of, normalized
-from p2p.errors import Usage
+from p2p.cli.submit import spec_changes, submission, working_folder
+from p2p.cli.submit.flag_fields import field_of
+from p2p.cli.submit.job_keys import MODIFIERS, BadKey, Body, Settings, key_of, normalized
+from p2p.system.errors import Usage
 
 
 class Overrides:

@@ -22,14 +22,14 @@ from typing import Any, NamedTuple
 
 from config import documents, json_text
 from config.documents import Document, Unreadable
-from p2p.cli import job_keys, steps
 from p2p.cli.client import Client
-from p2p.cli.command_line import arguments_of
-from p2p.cli.job_keys import FREE, BadKey, Settings
-from p2p.cli.job_overrides import Overrides
-from p2p.cli.submission import folder_of, post_jobs, report_reuse
-from p2p.errors import CliError, Failed, Usage
-from p2p.files.tree import ROOT
+from p2p.cli.submit import job_keys, steps
+from p2p.cli.submit.command_line import arguments_of
+from p2p.cli.submit.job_keys import FREE, BadKey, Settings
+from p2p.cli.submit.job_overrides import Overrides
+from p2p.cli.submit.submission import folder_of, post_jobs, report_reuse
+from p2p.system.errors import CliError, Failed, Usage
+from p2p.transfer.tree import ROOT
 
 NOT_SENT = "0" * 64  # placeholder for the root of a folder that is not uploaded yet
 MOST_BYTES = 256 << 20  # of a file: about a million jobs
@@ -351,7 +351,7 @@ def _checked(jobs: Sequence[FileJob], beside: Path) -> list[FileJob]:
         body, given = job.body, job.body.get("working_dir")
         if isinstance(given, str) and not ROOT.fullmatch(given):
             if given not in folders:
-                from p2p.cli import working_folder
+                from p2p.cli.submit import working_folder
 
                 try:
                     folders[given] = working_folder.find(given, beside)

@@ -8,10 +8,10 @@ from pathlib import Path
 from typing import Any
 
 from p2p.cli.client import Client
-from p2p.cli.jobs_file import FileJob, problem_of
-from p2p.cli.working_folder import WorkingFolder
-from p2p.errors import Usage
-from p2p.files.omitted import JOB_FILE
+from p2p.cli.submit.jobs_file import FileJob, problem_of
+from p2p.cli.submit.working_folder import WorkingFolder
+from p2p.system.errors import Usage
+from p2p.transfer.sending.omitted import JOB_FILE
 
 
 def send_folders(client: Client, jobs: Sequence[FileJob], path: Path, *, yes: bool) -> list[FileJob]:

@@ -9,9 +9,9 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
-from coordination.jobs.output_paths import normalize
-from p2p.errors import Usage
-from p2p.portable import with_slashes
+from coordination.jobs.values.output_paths import normalize
+from p2p.system.errors import Usage
+from p2p.system.portable import with_slashes
 
 
 class InvalidOutput(Usage):

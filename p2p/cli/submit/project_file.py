@@ -8,10 +8,11 @@ from pathlib import Path
 from typing import Any
 
 from config.documents import Unreadable
-from p2p.cli import grid_options, units
-from p2p.cli.flag_fields import FIELDS, REPEATABLE
+from p2p.cli import units
 from p2p.cli.output import terminal
-from p2p.errors import Usage
+from p2p.cli.submit import grid_options
+from p2p.cli.submit.flag_fields import FIELDS, REPEATABLE
+from p2p.system.errors import Usage
 
 NAME = "p2p.yaml"
 _NO_FLAG = ("links", "not_sent", "git", "rerun_of", "slurm", "user")
@@ -103,7 +104,7 @@ def _note(text: str) -> None:
 
 
 def _read(path: Path) -> dict[str, Any]:
-    from p2p.cli import job_keys, jobs_file
+    from p2p.cli.submit import job_keys, jobs_file
 
     jobs = jobs_file.as_written(path)
     if len(jobs) > 1:

@@ -13,16 +13,17 @@ import typer.core
 
 from coordination.http.connection import new_key
 from coordination.jobs import provenance
-from p2p.cli import job_specs, spec_changes, submission
+from p2p.cli import job_specs
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
-from p2p.cli.commands import submit as submitting
 from p2p.cli.complete import a_job
 from p2p.cli.job_numbers import array_number_of
 from p2p.cli.job_specs import Spec
 from p2p.cli.output import terminal
-from p2p.errors import CliError, Failed, Usage
-from p2p.files import git_state
+from p2p.cli.submit import command as submitting
+from p2p.cli.submit import spec_changes, submission
+from p2p.system.errors import CliError, Failed, Usage
+from p2p.transfer.sending import git_state
 
 app = typer.Typer()
 CALLS = "calls/"  # `p2p.Client` stores large function arguments under such a name, and drops it after the submission
@@ -161,7 +162,7 @@ def _function_arguments(client: Client, earlier: Spec, body: JsonObject) -> Iter
         yield
         return
     from p2p.cli import transfers
-    from p2p.files.download import fetch_tree
+    from p2p.transfer.download import fetch_tree
 
     with transfers.errors():
         tree = fetch_tree(earlier.input_roots[path], [client.way()])

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from coordination.jobs import sources
+from coordination.jobs.values import sources
 from p2p.cli.client import Client
 from p2p.cli.ids import full_id
-from p2p.errors import CliError, Usage
+from p2p.system.errors import CliError, Usage
 
 
 def field_of(client: Client, words: Sequence[str] | None, best: str | None) -> dict[str, dict[str, Any]] | None:

@@ -12,11 +12,11 @@ from contextlib import suppress
 from copy import deepcopy
 from typing import Any
 
-from coordination.jobs import metric_patterns
+from coordination.jobs.experiments import metric_patterns
 from coordination.jobs.grids import labels_of, names_in, param_text
-from coordination.jobs.indexes import parse
-from p2p.errors import Usage
-from p2p.slurm.spec import array_variables
+from coordination.jobs.values.indexes import parse
+from p2p.features.slurm.in_job.spec import array_variables
+from p2p.system.errors import Usage
 
 Body = dict[str, Any]
 ADDED_TO = ("outputs", "not_nodes")

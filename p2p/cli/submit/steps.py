@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from graphlib import CycleError, TopologicalSorter
 from typing import Any
 
-from coordination.jobs.sources import CONDITIONS
+from coordination.jobs.values.sources import CONDITIONS
 from p2p.cli.ids import is_whole
 
 Body = dict[str, Any]

@@ -13,11 +13,11 @@ from urllib.parse import quote
 
 from config import secret_names
 from config.documents import Unreadable, decode
-from p2p import portable
 from p2p.cli.client import Client
 from p2p.cli.output import terminal
-from p2p.engines import exposure
-from p2p.errors import CliError, Failed, Usage
+from p2p.features.engines import exposure
+from p2p.system import portable
+from p2p.system.errors import CliError, Failed, Usage
 
 MAX_STDIN_BYTES = 256 << 10
 MOST_REUSED = 20  # jobs that are reported individually
@@ -43,7 +43,7 @@ def post_jobs(client: Client, body: dict[str, Any], **options: str) -> dict[str,
 
 
 def declared_outputs(paths: Sequence[str], cwd: str | None, command: Sequence[str], uploaded: Path | None) -> list[str]:
-    from p2p.cli import output_options
+    from p2p.cli.submit import output_options
 
     if uploaded is None:
         return output_options.relative_to(Path(cwd).expanduser() if cwd is not None else None, paths)
@@ -54,7 +54,7 @@ def declared_outputs(paths: Sequence[str], cwd: str | None, command: Sequence[st
 
 
 def under_engine(command: Sequence[str], *, cluster: str | None, torchrun: bool, per_node: int | None) -> list[str]:
-    """Prefix the command with the launcher for Dask, Ray or torchrun (`p2p.engines`)."""
+    """Prefix the command with the launcher for Dask, Ray or torchrun (`p2p.features.engines`)."""
     if cluster is not None and cluster not in CLUSTERS:
         raise Usage(f"--cluster: must be {' or '.join(CLUSTERS)}")
     if cluster is not None and torchrun:
@@ -108,7 +108,7 @@ def report_reuse(jobs: Sequence[Mapping[str, Any]], response: Mapping[str, Any])
 def warn_about_earlier_outputs(jobs: Iterable[Mapping[str, Any]]) -> None:
     """For jobs that run in a directory of the host. Call it before they are submitted, and can write there."""
     if jobs := [job for job in jobs if job.get("outputs")]:
-        from p2p.files import earlier_outputs
+        from p2p.transfer.sending import earlier_outputs
 
         if warning := earlier_outputs.on_host(jobs):
             terminal.err(terminal.plain(f"p2pctl: {warning}"))

@@ -15,11 +15,11 @@ from coordination.wording import size_of
 from p2p.cli import transfers
 from p2p.cli.client import Client
 from p2p.cli.output import terminal
-from p2p.errors import Usage
-from p2p.files import earlier_outputs
-from p2p.files.tree import BadTree
-from p2p.files.working_dir import WorkingDir
-from p2p.portable import with_slashes
+from p2p.system.errors import Usage
+from p2p.system.portable import with_slashes
+from p2p.transfer.sending import earlier_outputs
+from p2p.transfer.sending.working_dir import WorkingDir
+from p2p.transfer.tree import BadTree
 
 MOST_COMPARED = 10_000  # paths, to suggest one
 

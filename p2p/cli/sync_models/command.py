@@ -9,12 +9,12 @@ from dataclasses import asdict
 from pathlib import Path
 
 from coordination.wording import size_of
-from p2p.cli import models
 from p2p.cli.call import Answer, Call, print_answer
-from p2p.cli.models import Model, Share
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
-from p2p.errors import CliError
+from p2p.cli.sync_models import models
+from p2p.cli.sync_models.models import Model, Share
+from p2p.system.errors import CliError
 
 NONE = "there are no models: p2pctl files put FOLDER models/NAME --kind model --tag promoted"
 MORE = """

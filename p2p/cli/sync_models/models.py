@@ -18,7 +18,7 @@ from coordination.wording import size_of
 from p2p.cli.client import Client, ask_until
 from p2p.cli.interrupts import WAKE_SECONDS
 from p2p.cli.output.terminal import Bar
-from p2p.errors import CliError, Usage
+from p2p.system.errors import CliError, Usage
 
 KIND, PROMOTED = "model", "promoted"
 MOST_AT_ONCE = 16

@@ -18,13 +18,13 @@ from typing import Any
 from rich.console import Console
 
 from coordination.http.target import Target
-from p2p import portable
 from p2p.cli.client import Client
 from p2p.cli.output import terminal
 from p2p.cli.top import draw
 from p2p.cli.top.fetch import CONNECT_SECONDS, Fetcher
 from p2p.cli.top.view import View
-from p2p.errors import CliError
+from p2p.system import portable
+from p2p.system.errors import CliError
 
 
 def run(target: Target, *, interval: float, single: bool, owner: dict[str, str] | None = None) -> int:

@@ -28,7 +28,7 @@ from p2p.cli.output.terminal import Table
 from p2p.cli.parallel import at_once
 from p2p.cli.top import picture
 from p2p.cli.top.picture import Picture, Sample
-from p2p.errors import CliError, Failed, Unknown, Unreachable
+from p2p.system.errors import CliError, Failed, Unknown, Unreachable
 
 CONNECT_SECONDS, ANSWER_SECONDS = 1.0, 3.0
 PACE = 10.0  # minimum pause after a refresh, as a multiple of its duration

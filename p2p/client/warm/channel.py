@@ -1,4 +1,5 @@
-"""A connection to a worker's port, through any node. See `p2p.api.routes.ports` for the route and `wire` for the data.
+"""A connection to a worker's port, through any node. See `p2p.api.routes.jobs.ports` for the route and `wire` for the
+data.
 
 The nodes provide TLS, check that the caller owns the job, and relay to nodes that accept no connections.
 """

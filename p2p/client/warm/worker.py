@@ -25,7 +25,7 @@ from p2p.client.warm.backlog import Backlog
 from p2p.client.warm.channel import Broken, NotSent
 from p2p.client.warm.session import PING_SECONDS, Session
 from p2p.client.warm.worker_job import EXIT_SECONDS, Unsupported, WorkerJob
-from p2p.files.omitted import covers
+from p2p.transfer.sending.omitted import covers
 
 IDLE_SECONDS = 30.0
 CONTENDED_IDLE_SECONDS = 2.0

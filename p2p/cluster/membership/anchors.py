@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from hashlib import blake2b
 from heapq import nlargest
 
-from p2p.ids import NodeId
+from p2p.system.ids import NodeId
 
 
 def weight(node: NodeId, anchor: NodeId) -> bytes:

@@ -11,7 +11,7 @@ from itertools import islice
 from math import ceil, log10
 
 from p2p.cluster.membership.member import Member
-from p2p.ids import NodeId
+from p2p.system.ids import NodeId
 
 FEED_ENTRIES = 1_024  # newest changes an anchor can replay; a member that missed more compares the full state
 FEED_REPEATS = 2  # replies in which a change is repeated: the first reply may have come too late

@@ -81,8 +81,8 @@ from p2p.cluster.membership.probe_order import Draw
 from p2p.cluster.membership.roster import Roster
 from p2p.cluster.membership.suspicion import Suspicion, least_seconds
 from p2p.cluster.membership.timers import Timers
-from p2p.histograms import NETWORK_BOUNDS, Histogram
-from p2p.ids import ClusterId, NodeId
+from p2p.system.histograms import NETWORK_BOUNDS, Histogram
+from p2p.system.ids import ClusterId, NodeId
 
 ENVELOPE_BYTES = 96  # of a message without its names and updates
 FEED_UPDATES = 32  # changes looked at for one reply to an outbound-only member

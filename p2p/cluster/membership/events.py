@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from p2p.cluster.membership.hint import LeaderHint
 from p2p.cluster.membership.member import Member, Scalar
 from p2p.cluster.membership.message import Message
-from p2p.ids import ClusterId, NodeId
+from p2p.system.ids import ClusterId, NodeId
 
 # --- events ---------------------------------------------------------------------------------------------------------
 

@@ -7,7 +7,7 @@ from typing import Any
 
 from p2p.cluster.membership.config import MAX_ADDRESS_CHARS, MAX_TERM
 from p2p.cluster.membership.member import MalformedMessage, identifier, number
-from p2p.ids import NodeId
+from p2p.system.ids import NodeId
 
 
 @dataclass(frozen=True, slots=True)

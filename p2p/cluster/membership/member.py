@@ -23,7 +23,7 @@ from p2p.cluster.membership.config import (
     MAX_META_KEYS,
     MAX_VIA,
 )
-from p2p.ids import ClusterId, DiskId, NodeId
+from p2p.system.ids import ClusterId, DiskId, NodeId
 
 Scalar = str | int | float | bool | None
 Meta = Mapping[str, Scalar]

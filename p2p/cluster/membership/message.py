@@ -22,7 +22,7 @@ from p2p.cluster.membership.config import (
 )
 from p2p.cluster.membership.hint import LeaderHint
 from p2p.cluster.membership.member import MalformedMessage, Member, identifier, number
-from p2p.ids import ClusterId, NodeId
+from p2p.system.ids import ClusterId, NodeId
 
 VERSION = 1
 MAX_PATIENCE_MS = 60_000

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 from p2p.cluster.membership.member import Member
 from p2p.cluster.membership.message import Join, Message
-from p2p.ids import NodeId
+from p2p.system.ids import NodeId
 
 
 @dataclass(slots=True)

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import Protocol
 
-from p2p.ids import NodeId
+from p2p.system.ids import NodeId
 
 
 class Draw(Protocol):

@@ -9,7 +9,7 @@ from p2p.cluster.membership.config import MAX_TOMBSTONES, MembershipConfig
 from p2p.cluster.membership.member import Member, State
 from p2p.cluster.membership.message import FullState
 from p2p.cluster.membership.probe_order import Draw, ProbeOrder
-from p2p.ids import NodeId
+from p2p.system.ids import NodeId
 
 
 class Roster:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from math import log, log10
 
 from p2p.cluster.membership.config import MembershipConfig
-from p2p.ids import NodeId
+from p2p.system.ids import NodeId
 
 MOST_HELD_BACK = 8  # Lifeguard stretches a timeout by as much
 

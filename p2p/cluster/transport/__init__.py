@@ -24,7 +24,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Literal, Protocol
 
-from p2p.ids import NodeId, VoterId
+from p2p.system.ids import NodeId, VoterId
 
 Channel = Literal["control", "log"]
 MAX_FRAME_BYTES = 20 * 1024 * 1024  # one WebSocket message; the largest entry is a batch of 16 MiB

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 
 from p2p.cluster.transport.link import Link
 from p2p.cluster.transport.outbox import Outbox
-from p2p.tasks import wait_for_event
+from p2p.system.tasks import wait_for_event
 
 T = TypeVar("T")
 

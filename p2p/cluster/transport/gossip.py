@@ -62,10 +62,10 @@ from p2p.cluster.refused_nodes import ROTATED
 from p2p.cluster.transport.gossip_capabilities import Capabilities
 from p2p.cluster.transport.gossip_http import ExchangeFailed, Poster
 from p2p.cluster.transport.gossip_join import JoinRefused, JoinRound, NotJoined, rounds
-from p2p.histograms import NETWORK_BOUNDS, Histogram, HistogramSnapshot
-from p2p.ids import ClusterId, DiskId, NodeId
-from p2p.patient_loop import next_beat
-from p2p.tasks import cancel_all, wait_for_event
+from p2p.system.histograms import NETWORK_BOUNDS, Histogram, HistogramSnapshot
+from p2p.system.ids import ClusterId, DiskId, NodeId
+from p2p.system.patient_loop import next_beat
+from p2p.system.tasks import cancel_all, wait_for_event
 
 __all__ = ["Gossip", "GossipBusy", "GossipStopped", "JoinRefused", "NotJoined"]
 

@@ -16,7 +16,7 @@ from p2p.cluster.membership.config import MAX_MEMBERS
 from p2p.cluster.membership.member import Member
 from p2p.cluster.membership.probe_order import Draw
 from p2p.cluster.transport.gossip_http import ExchangeFailed, Poster
-from p2p.ids import NodeId
+from p2p.system.ids import NodeId
 
 log = logging.getLogger(__name__)
 

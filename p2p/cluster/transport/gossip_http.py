@@ -18,8 +18,8 @@ from coordination.http.endpoint import bearer
 from p2p.cluster.lock_out import LockOut
 from p2p.cluster.membership.config import MAX_MESSAGE_BYTES
 from p2p.cluster.refused_nodes import ASKER
-from p2p.tasks import cancel_all
-from p2p.tls import describe_error
+from p2p.system.tasks import cancel_all
+from p2p.system.tls import describe_error
 
 PATH = "/peer/gossip"
 CONTENT_TYPE = "application/msgpack"

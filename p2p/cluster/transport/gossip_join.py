@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from p2p.cluster.membership.config import MAX_SEEDS
 from p2p.cluster.membership.events import Joined
 from p2p.cluster.membership.member import MembershipError
-from p2p.ids import NodeId
+from p2p.system.ids import NodeId
 
 
 class JoinRefused(MembershipError):

@@ -34,7 +34,7 @@ from p2p.cluster.transport.hello import (
 )
 from p2p.cluster.transport.link import Link, Socket, sever, tune
 from p2p.cluster.transport.rate_limited_log import RateLimitedLog
-from p2p.ids import VoterId
+from p2p.system.ids import VoterId
 
 log = logging.getLogger(__name__)
 

@@ -11,7 +11,7 @@ from typing import NamedTuple
 import msgpack
 
 from p2p.cluster.transport import TransportError
-from p2p.ids import NodeId, VoterId, node_of
+from p2p.system.ids import NodeId, VoterId, node_of
 
 WIRE_VERSION = 1
 OLDEST_WIRE_VERSION = 1  # newer peers are accepted, and decide themselves whether they are compatible

@@ -22,7 +22,7 @@ from p2p.cluster.transport import ignore
 from p2p.cluster.transport.frames import BadFrame, pack, unpack
 from p2p.cluster.transport.hello import DONE, Hello
 from p2p.cluster.transport.outbox import Outbox
-from p2p.ids import NodeId, VoterId
+from p2p.system.ids import NodeId, VoterId
 
 # Quoted, because these classes are generic only since aiohttp 3.14.
 Socket: TypeAlias = "aiohttp.ClientWebSocketResponse[bool] | web.WebSocketResponse[bool]"

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Generic, Protocol, TypeVar
 
-from p2p.ids import NodeId, VoterId
+from p2p.system.ids import NodeId, VoterId
 
 
 class OpenLink(Protocol):

@@ -20,9 +20,9 @@ from p2p.cluster.transport.hello import DONE, REFUSED, STOPPING, Hello, encode
 from p2p.cluster.transport.link import End, Link, Socket
 from p2p.cluster.transport.link_table import LinkTable
 from p2p.cluster.transport.outbox import LIMITS, Outbox
-from p2p.ids import NodeId, VoterId, node_of
-from p2p.tasks import spawn
-from p2p.tls import describe_error
+from p2p.system.ids import NodeId, VoterId, node_of
+from p2p.system.tasks import spawn
+from p2p.system.tls import describe_error
 
 log = logging.getLogger(__name__)
 

@@ -40,8 +40,8 @@ from p2p.cluster.transport.streams import (
     TunnelTimeout,
     reset_error,
 )
-from p2p.ids import NodeId
-from p2p.tasks import spawn
+from p2p.system.ids import NodeId
+from p2p.system.tasks import spawn
 
 log = logging.getLogger(__name__)
 

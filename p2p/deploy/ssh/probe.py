@@ -9,9 +9,9 @@ from __future__ import annotations
 import shlex
 
 from p2p.deploy.inventory import HostPlan
-from p2p.deploy.remote import Remote
 from p2p.deploy.service import Machine
-from p2p.errors import CliError, Failed, Unreachable
+from p2p.deploy.ssh.remote import Remote
+from p2p.system.errors import CliError, Failed, Unreachable
 
 PYTHONS = ("python3", "python3.14", "python3.13", "python3.12", "python3.11", "python")
 PROBE_SECONDS = 20.0  # after login; a slower host is considered hung

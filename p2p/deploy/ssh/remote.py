@@ -1,8 +1,8 @@
 """An SSH connection to one host: commands with deadlines, atomic file writes and host key checks.
 
-As in OpenSSH, a host with an unknown or changed key is rejected, and ``~/.ssh/config`` applies (`p2p.deploy.openssh`).
-Only public key authentication is used. Data is sent on standard input, because other users can read command lines. sshd
-needs no SFTP, and forwarding only for ``fleet tunnel``.
+As in OpenSSH, a host with an unknown or changed key is rejected, and ``~/.ssh/config`` applies
+(`p2p.deploy.ssh.openssh`). Only public key authentication is used. Data is sent on standard input, because other users
+can read command lines. sshd needs no SFTP, and forwarding only for ``fleet tunnel``.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from types import TracebackType
 from typing import Any, Self, cast
 
 from p2p.deploy.inventory import HostPlan, Inventory
-from p2p.deploy.openssh import USERS_KNOWN, SshTarget, asyncssh
-from p2p.errors import CliError, Failed, Unreachable
-from p2p.tasks import cancel_all
+from p2p.deploy.ssh.openssh import USERS_KNOWN, SshTarget, asyncssh
+from p2p.system.errors import CliError, Failed, Unreachable
+from p2p.system.tasks import cancel_all
 
 CONNECT_SECONDS = 15.0
 COMMAND_SECONDS = 60.0

@@ -12,9 +12,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from p2p.job_user import JobUser
-from p2p.worker.containers import gpus
-from p2p.worker.containers.gpus import GpuAccess
+from p2p.features.containers import gpus
+from p2p.features.containers.gpus import GpuAccess
+from p2p.system.job_user import JobUser
 
 DOCKER, PODMAN, APPTAINER = NAMES = ("docker", "podman", "apptainer")
 PROBE_SECONDS = 60.0

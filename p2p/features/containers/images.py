@@ -17,15 +17,16 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from coordination.job_warnings import OLD_IMAGE
-from coordination.jobs import features, images
+from coordination.jobs import features
+from coordination.jobs.values import images
+from p2p.features.containers import engines, launch, node_python
+from p2p.features.containers.engines import APPTAINER, DOCKER, Container
+from p2p.features.containers.launch import Image, Runtime
 from p2p.filestore.shared_work import SharedWork
-from p2p.job_user import JobUser
 from p2p.runner.containers import record
-from p2p.tasks import in_thread
+from p2p.system.job_user import JobUser
+from p2p.system.tasks import in_thread
 from p2p.worker import job_environment, side_process
-from p2p.worker.containers import engines, launch, node_python
-from p2p.worker.containers.engines import APPTAINER, DOCKER, Container
-from p2p.worker.containers.launch import Image, Runtime
 
 log = logging.getLogger(__name__)
 

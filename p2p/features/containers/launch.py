@@ -13,14 +13,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol
 
-from coordination.jobs.images import PASSWORD
-from p2p.job_user import JobUser, acting
+from coordination.jobs.values.images import PASSWORD
+from p2p.features.containers import node_python
+from p2p.features.containers.engines import APPTAINER, Container, Engine, Mount
+from p2p.features.containers.node_python import NodePython
 from p2p.runner.containers import init, keeper, record
 from p2p.runner.containers.keeper import Plan
 from p2p.startup import import_path
-from p2p.worker.containers import node_python
-from p2p.worker.containers.engines import APPTAINER, Container, Engine, Mount
-from p2p.worker.containers.node_python import NodePython
+from p2p.system.job_user import JobUser, acting
 from p2p.worker.folder_paths import View
 
 LEFTOVER_SECONDS = 5.0  # as in the runner

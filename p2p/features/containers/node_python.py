@@ -60,8 +60,8 @@ def write_commands(python: NodePython, folder: Path) -> None:
     pickler = HOST + os.path.realpath(cloudpickle.origin) if cloudpickle and cloudpickle.origin else ""
     scripts = {
         "p2pctl": f'exec {shlex.join(python.command("p2p.p2pctl"))} "$@"',
-        ENGINE: f'exec {shlex.join(python.command("p2p.engines.main"))} "$@"',
-        INTERACTIVE: f'exec {shlex.join(python.command("p2p.interactive.main"))} "$@"',
+        ENGINE: f'exec {shlex.join(python.command("p2p.features.engines.main"))} "$@"',
+        INTERACTIVE: f'exec {shlex.join(python.command("p2p.features.interactive.in_job.main"))} "$@"',
         OWN_PYTHON: f'unset PYTHONHOME; PYTHONPATH={shlex.quote(python.path)} exec {interpreter} "$@"',
         MASK: f"exec {interpreter} -I -S {shlex.quote(f'{HOST}{ROOT}/p2p/runner/masking.py')}",
         # A client names its own Python by default, which an image rarely has at the same path.

@@ -8,9 +8,9 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from p2p.engines import credentials
-from p2p.engines.driver import Driver
-from p2p.engines.job import Member
+from p2p.features.engines import credentials
+from p2p.features.engines.driver import Driver
+from p2p.features.engines.job import Member
 
 HTTP_ADDRESS = "127.0.0.1:0"  # Dask's HTTP servers have no authentication
 _TLS_SETTINGS = (

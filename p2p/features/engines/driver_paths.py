@@ -21,8 +21,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from p2p.engines.job import Member
-from p2p.engines.worker_site import sitecustomize
+from p2p.features.engines.job import Member
+from p2p.features.engines.worker_site import sitecustomize
 
 
 def describe(member: Member) -> dict[str, str]:

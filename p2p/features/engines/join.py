@@ -5,11 +5,11 @@ from __future__ import annotations
 import signal
 import sys
 
-from p2p.engines import driver_paths
-from p2p.engines.cluster import Cluster
-from p2p.engines.job import Member
-from p2p.engines.meeting import is_over, knock
-from p2p.engines.processes import Processes, exit_code
+from p2p.features.engines import driver_paths
+from p2p.features.engines.cluster import Cluster
+from p2p.features.engines.job import Member
+from p2p.features.engines.meeting import is_over, knock
+from p2p.features.engines.processes import Processes, exit_code
 
 END_SECONDS = 10.0  # how long to wait for the queue to stop this member after rank 0 is gone
 

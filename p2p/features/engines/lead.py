@@ -11,13 +11,13 @@ import traceback
 from collections.abc import Sequence
 from typing import Any, NoReturn
 
-from p2p.engines import driver_paths
-from p2p.engines.cluster import Cluster
-from p2p.engines.driver import NOT_FOUND
-from p2p.engines.job import Member
-from p2p.engines.meeting import Door
-from p2p.engines.processes import Processes, exit_code
-from p2p.syscalls import ProcessHandle
+from p2p.features.engines import driver_paths
+from p2p.features.engines.cluster import Cluster
+from p2p.features.engines.driver import NOT_FOUND
+from p2p.features.engines.job import Member
+from p2p.features.engines.meeting import Door
+from p2p.features.engines.processes import Processes, exit_code
+from p2p.system.syscalls import ProcessHandle
 
 LOOK_SECONDS = 0.05
 

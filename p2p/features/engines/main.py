@@ -7,13 +7,13 @@ import os
 import sys
 from collections.abc import Sequence
 
-from p2p.engines import torchrun
-from p2p.engines.dask_cluster import DaskCluster
-from p2p.engines.driver import NOT_FOUND, lacks, taken_apart
-from p2p.engines.job import KEY_VARIABLE, Member, member_of
-from p2p.engines.join import join
-from p2p.engines.lead import lead
-from p2p.engines.ray_cluster import RayCluster
+from p2p.features.engines import torchrun
+from p2p.features.engines.dask_cluster import DaskCluster
+from p2p.features.engines.driver import NOT_FOUND, lacks, taken_apart
+from p2p.features.engines.job import KEY_VARIABLE, Member, member_of
+from p2p.features.engines.join import join
+from p2p.features.engines.lead import lead
+from p2p.features.engines.ray_cluster import RayCluster
 
 CLUSTERS: dict[str, type[DaskCluster] | type[RayCluster]] = {"dask": DaskCluster, "ray": RayCluster}
 NO_KEY = (

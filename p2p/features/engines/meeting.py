@@ -16,8 +16,8 @@ import time
 from ipaddress import ip_address
 from typing import Any, Self
 
-from p2p.engines.credentials import meeting_context
-from p2p.engines.job import Member
+from p2p.features.engines.credentials import meeting_context
+from p2p.features.engines.job import Member
 
 EVERYWHERE = "0.0.0.0"  # noqa: S104 - only where rank 0 is known by an address that its machine does not have
 OVER = b"over\n"

@@ -9,7 +9,7 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Self
 
-from p2p.syscalls import ProcessHandle, first_ready
+from p2p.system.syscalls import ProcessHandle, first_ready
 
 LAST_WORD_SECONDS = 5.0  # an engine failure is ignored if the driver exits within this time
 STOP_SECONDS = 3.0  # the runner kills the remaining processes 5 s after the main process exits

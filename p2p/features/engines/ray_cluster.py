@@ -10,8 +10,8 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Any
 
-from p2p.engines.driver import Driver
-from p2p.engines.job import Member
+from p2p.features.engines.driver import Driver
+from p2p.features.engines.job import Member
 
 LINKS = Path("/tmp")  # noqa: S108 - the paths of sockets must be short, and those of jobs are not
 STORE_SHARE = 0.3  # of the job's memory, for objects that tasks share; Ray's own default

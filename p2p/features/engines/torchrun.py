@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from p2p.engines.driver import Driver
-from p2p.engines.job import Member
+from p2p.features.engines.driver import Driver
+from p2p.features.engines.job import Member
 
 PACKAGE = "torch"
 _START = Path(__file__).with_name("start_torchrun.py")

@@ -12,20 +12,20 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.files import outside_links
-from p2p.files.durable import delete
-from p2p.files.tree import BadTree
+from p2p.features.containers.launch import side_command
+from p2p.features.environments import activation, bytecode, capture, installers, read_tracer
+from p2p.features.environments.host import Python, Pythons
+from p2p.features.environments.installers import BuildCaches
+from p2p.features.environments.project import Project, Reads
+from p2p.features.environments.recipes import Recipe, Tool
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.unpack import fill
-from p2p.job_user import acting
+from p2p.system.job_user import acting
+from p2p.transfer.durable import delete
+from p2p.transfer.sending import outside_links
+from p2p.transfer.tree import BadTree
 from p2p.worker import overlays, side_process, user_processes, uv_guard
 from p2p.worker.allocations import LocalJob
-from p2p.worker.containers.launch import side_command
-from p2p.worker.environments import activation, bytecode, capture, installers, read_tracer
-from p2p.worker.environments.host import Python, Pythons
-from p2p.worker.environments.installers import BuildCaches
-from p2p.worker.environments.project import Project, Reads
-from p2p.worker.environments.recipes import Recipe, Tool
 
 LOG, FOLDERS, OPENED = "log", "folders", "opened"
 # A build's path is replaced by a job's in binary files too, so it must be at least as long. With this width, the first

@@ -10,9 +10,9 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.files.scan import Scanned, all_files, leads_out, scan
-from p2p.portable import READ_NO_FOLLOW
-from p2p.worker.environments.result import MANIFEST, Manifest
+from p2p.features.environments.result import MANIFEST, Manifest
+from p2p.system.portable import READ_NO_FOLLOW
+from p2p.transfer.sending.scan import Scanned, all_files, leads_out, scan
 
 _MARKS = (b"/pyvenv.cfg", b"/conda-meta/history")
 _SMALL_BYTES = 1 << 20

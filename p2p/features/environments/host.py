@@ -14,7 +14,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from p2p.job_user import JobUser
+from p2p.system.job_user import JobUser
 
 QUERY_SECONDS = 60.0
 _DESCRIBE = (

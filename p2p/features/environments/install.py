@@ -8,12 +8,12 @@ import threading
 import time
 from pathlib import Path
 
-from p2p.files.durable import delete
-from p2p.files.tree import Entry
-from p2p.filestore.input_paths import make_parents, remove_conflicts
+from p2p.features.environments.host import Python
+from p2p.features.environments.result import Result
 from p2p.filestore.store import Store
-from p2p.worker.environments.host import Python
-from p2p.worker.environments.result import Result
+from p2p.transfer.durable import delete
+from p2p.transfer.tree import Entry
+from p2p.worker.agent.inputs.input_paths import make_parents, remove_conflicts
 
 _INTERPRETER = re.compile(rb".*/bin/python[0-9.]*")
 _HOME = re.compile(rb"^home = .*", re.MULTILINE)

@@ -7,10 +7,10 @@ import threading
 from contextlib import suppress
 from pathlib import Path
 
-from p2p.job_user import acting
+from p2p.runner.linux.posix_spawn import LOG_FLAGS
 from p2p.runner.logs import StreamCap
-from p2p.runner.posix_spawn import LOG_FLAGS
 from p2p.runner.stream import Stream, gap_notice
+from p2p.system.job_user import acting
 from p2p.worker.allocations import LocalJob
 
 

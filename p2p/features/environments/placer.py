@@ -11,16 +11,16 @@ import threading
 from contextlib import suppress
 from pathlib import Path
 
-from p2p.files.durable import delete
-from p2p.filestore.input_paths import make_parents, remove_conflicts
+from p2p.features.environments import activation, install
+from p2p.features.environments.result import Prepared, Result
 from p2p.filestore.store import Store
-from p2p.job_user import acting
+from p2p.system.job_user import acting
+from p2p.transfer.durable import delete
 from p2p.worker import input_notes, overlays
 from p2p.worker.agent import mount_rules
-from p2p.worker.agent.input_copies import InputCopies
+from p2p.worker.agent.inputs.copies import InputCopies
+from p2p.worker.agent.inputs.input_paths import make_parents, remove_conflicts
 from p2p.worker.allocations import Allocations, LocalJob
-from p2p.worker.environments import activation, install
-from p2p.worker.environments.result import Prepared, Result
 from p2p.worker.input_notes import InputNotes
 
 MOUNTED_BYTES = 1 << 20  # a smaller environment is simply copied

@@ -11,9 +11,9 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from p2p.files.content import digest_of
-from p2p.files.tree import Entry, Tree
 from p2p.filestore.store import Store
+from p2p.transfer.content import digest_of
+from p2p.transfer.tree import Entry, Tree
 
 MAX_TEXT_BYTES = 4 << 20  # of a file that is read to choose a recipe
 

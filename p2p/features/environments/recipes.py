@@ -11,12 +11,12 @@ from dataclasses import dataclass, field, replace
 from enum import Enum, auto
 from typing import Any
 
-from coordination.jobs.environment_files import Format, format_of
 from coordination.jobs.features import programs
-from p2p.worker.environments import uv_run
-from p2p.worker.environments.activation import AFTER, BEFORE, PREVIOUS, WORK
-from p2p.worker.environments.project import Project
-from p2p.worker.environments.uv_run import inside
+from coordination.jobs.values.environment_files import Format, format_of
+from p2p.features.environments import uv_run
+from p2p.features.environments.activation import AFTER, BEFORE, PREVIOUS, WORK
+from p2p.features.environments.project import Project
+from p2p.features.environments.uv_run import inside
 from p2p.worker.job_environment import VENV
 
 # Installers look for these files, so a new one must change the key although no earlier build has read it.

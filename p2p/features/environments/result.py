@@ -6,9 +6,9 @@ from typing import NamedTuple
 
 import msgpack
 
-from p2p.files.tree import Entry, Tree
+from p2p.features.environments.host import Python
 from p2p.filestore.store import Missing, Store
-from p2p.worker.environments.host import Python
+from p2p.transfer.tree import Entry, Tree
 
 VERSION = 1  # part of every key, so a node never meets another
 MANIFEST = b".p2p-result"

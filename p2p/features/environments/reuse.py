@@ -16,13 +16,13 @@ import msgpack
 
 from coordination.jobs.cache_keys import TRACE_VARIABLE
 from coordination.jobs.job import INPUT_MODE
+from p2p.features.environments import host, installers, result
+from p2p.features.environments.build import Built
+from p2p.features.environments.host import Python
+from p2p.features.environments.project import Project, Reads, digest
+from p2p.features.environments.recipes import Recipe, Tool
 from p2p.filestore.tree_cache import MAX_NOTE_BYTES, Cached
 from p2p.worker.allocations import LocalJob
-from p2p.worker.environments import host, installers, result
-from p2p.worker.environments.build import Built
-from p2p.worker.environments.host import Python
-from p2p.worker.environments.project import Project, Reads, digest
-from p2p.worker.environments.recipes import Recipe, Tool
 
 _PINNED_PATCH = re.compile(r"^(?:requires-python\s*=.*|[a-z-]*@?)\d+\.\d+\.\d+", re.MULTILINE)
 _NEEDS_QUOTES = re.compile(r"[^\w/.+-]")

@@ -2,7 +2,7 @@
 
 Jobs that would run the same build wait for one run, and see its output in their stderr. The run is killed when the last
 of them is cancelled, when it exceeds the first one's limits, or when the node stops. A failure is remembered, so that
-the next jobs fail immediately with the same message. `p2p.worker.environments` has the steps.
+the next jobs fail immediately with the same message. `p2p.features.environments` has the steps.
 """
 
 from __future__ import annotations
@@ -19,21 +19,21 @@ from typing import NamedTuple
 
 from config.settings import WorkerSettings
 from coordination.jobs.locality import environment_tag
-from p2p.files.durable import delete
+from p2p.features.environments import installers, recipes
+from p2p.features.environments.build import LOG, Build, BuildFailed, Site
+from p2p.features.environments.host import Pythons
+from p2p.features.environments.live_log import LiveLog
+from p2p.features.environments.project import Project
+from p2p.features.environments.recipes import NoRecipe, Recipe, Tool
+from p2p.features.environments.result import Prepared, Result
+from p2p.features.environments.reuse import Reuse
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.shared_work import SharedWork
 from p2p.filestore.tree_cache import Cached, TreeCache, Wanted
 from p2p.runner import logs
-from p2p.tasks import cancel_all
+from p2p.system.tasks import cancel_all
+from p2p.transfer.durable import delete
 from p2p.worker.allocations import Key, LocalJob, memory_limit_mb
-from p2p.worker.environments import installers, recipes
-from p2p.worker.environments.build import LOG, Build, BuildFailed, Site
-from p2p.worker.environments.host import Pythons
-from p2p.worker.environments.live_log import LiveLog
-from p2p.worker.environments.project import Project
-from p2p.worker.environments.recipes import NoRecipe, Recipe, Tool
-from p2p.worker.environments.result import Prepared, Result
-from p2p.worker.environments.reuse import Reuse
 from p2p.worker.job_environment import VENV
 
 REMEMBERED_SECONDS = 600.0  # how long a failure is cached

@@ -1,6 +1,6 @@
 """Follows the metric of attempts that have ``stop_early``, reports their rungs to the leader, and stops the losers.
 
-The leader remembers every value and decision (`coordination.queue.rung_table`), so nothing here needs to survive a
+The leader remembers every value and decision (`coordination.queue.tables.rungs`), so nothing here needs to survive a
 restart. While there is no leader, the attempts keep running and their rungs are reported later.
 """
 
@@ -15,14 +15,14 @@ from dataclasses import dataclass
 
 from coordination.causes import STOPPED_EARLY
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.jobs import direction, halving
+from coordination.jobs.experiments import direction, halving
 from coordination.leader.leases import Notice
 from coordination.queue.commands import Rung
+from p2p.features.experiments.metric_watch import MetricWatch, Series
+from p2p.features.experiments.metrics.series import Point
 from p2p.raft.driver import Overloaded
 from p2p.worker.agent.dispatcher_client import LeaderDispatcher
-from p2p.worker.agent.metric_watch import MetricWatch, Series
 from p2p.worker.allocations import Key, LocalJob
-from p2p.worker.job_metrics.series import Point
 
 log = logging.getLogger(__name__)
 

@@ -1,8 +1,8 @@
 """Reads the metrics of this node's attempts while they run, and to the end when they have exited.
 
-`p2p.worker.job_metrics` does the reading, in slices of time so that one job's large files delay no other job. The
-summaries of running attempts go to the leader's memory, and the last one is part of the attempt's result. Of a gang,
-only rank 0 is read. Each snapshot gets all values so far, which the next attempt continues.
+`p2p.features.experiments.metrics` does the reading, in slices of time so that one job's large files delay no other job.
+The summaries of running attempts go to the leader's memory, and the last one is part of the attempt's result. Of a
+gang, only rank 0 is read. Each snapshot gets all values so far, which the next attempt continues.
 """
 
 from __future__ import annotations
@@ -18,20 +18,20 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.jobs import metric_summary
-from coordination.jobs.metric_summary import Extent
+from coordination.jobs.experiments import metric_summary
+from coordination.jobs.experiments.metric_summary import Extent
 from coordination.leader.live_metrics import LiveMetrics
-from coordination.reads.metrics import result_numbers
-from p2p.worker import progress_log, report_file
-from p2p.worker.agent import changes, metric_files
+from coordination.reads.experiments.metrics import result_numbers
+from p2p.features.experiments import metric_files, progress_log, report_file
+from p2p.features.experiments.metrics import history, not_compared
+from p2p.features.experiments.metrics.collector import Collector
+from p2p.features.experiments.metrics.file_sources import is_metric_file
+from p2p.features.experiments.metrics.patterns import Matcher
+from p2p.features.experiments.metrics.series import Point
 from p2p.worker.agent.dispatcher_client import LeaderDispatcher
+from p2p.worker.agent.outputs import changes
 from p2p.worker.allocations import CHECKPOINT_FILE, CHECKPOINTS, OUTPUTS, Allocations, Key, LocalJob
 from p2p.worker.job_environment import STDIN_FILE
-from p2p.worker.job_metrics import history, not_compared
-from p2p.worker.job_metrics.collector import Collector
-from p2p.worker.job_metrics.file_sources import is_metric_file
-from p2p.worker.job_metrics.patterns import Matcher
-from p2p.worker.job_metrics.series import Point
 from p2p.worker.snapshots.places import Listing
 from p2p.worker.snapshots.save_time import last_save
 from p2p.worker.snapshots.watcher import Metrics

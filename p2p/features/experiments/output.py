@@ -6,12 +6,12 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from textwrap import TextWrapper
 from typing import Any, NamedTuple
 
-from coordination.jobs.objective import Objective
-from coordination.jobs.result_rows import unfinished
+from coordination.jobs.experiments.objective import Objective
+from coordination.jobs.experiments.result_rows import unfinished
 from coordination.wording import plain, span
-from p2p.cli.output.chart import figure
 from p2p.cli.output.terminal import GAP, NOTHING, Table
 from p2p.cli.output.widths import both_ends, told_apart, width
+from p2p.features.experiments.chart import figure
 
 Json = Mapping[str, Any]
 WIDEST_CELL = 24

@@ -1,9 +1,9 @@
-"""Logs the numbers in each attempt's ``progress.json`` over time, for `coordination.reads.curves`.
+"""Logs the numbers in each attempt's ``progress.json`` over time, for `coordination.reads.experiments.curves`.
 
 When the log exceeds `MOST_BYTES` it is thinned by half, which preserves the shape of the curve. ``progress.json`` is
 read only once per heartbeat. A job that needs every report kept writes ``reports.jsonl`` (`p2p.client.in_job`), which
 is then used instead (`report_file`). Charts also get the metrics that were read from a job's other files and its output
-(`p2p.worker.job_metrics`).
+(`p2p.features.experiments.metrics`).
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from coordination.jobs.number_text import with_numbers
-from coordination.reads.curves import Sample, has_too_many, numbers_of
+from coordination.jobs.experiments.number_text import with_numbers
+from coordination.reads.experiments.curves import Sample, has_too_many, numbers_of
+from p2p.features.experiments.report_file import FLAGS, TICK_SECONDS, TOO_LARGE, TOO_MANY, ReportFiles, Window, gaps_in
 from p2p.worker.allocations import MAX_PROGRESS_BYTES, read_json
-from p2p.worker.report_file import FLAGS, TICK_SECONDS, TOO_LARGE, TOO_MANY, ReportFiles, Window, gaps_in
 
 FILE = ".progress.jsonl"
 MOST_BYTES = 1 << 20

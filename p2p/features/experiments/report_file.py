@@ -21,9 +21,9 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from coordination.jobs.number_text import with_numbers
+from coordination.jobs.experiments.number_text import with_numbers
 from coordination.jobs.validation import MAX_DEPTH, nested_deeper
-from coordination.reads.curves import MOST_NUMBERS, Sample, has_too_many, numbers_of
+from coordination.reads.experiments.curves import MOST_NUMBERS, Sample, has_too_many, numbers_of
 
 REPORTS = "reports.jsonl"
 MOST_BYTES = 16 << 20  # read at a time; if more is unread, only the end of the file is read

@@ -1,4 +1,4 @@
-"""Starts a program of `p2p.interactive` inside a running job, and returns a connection to it.
+"""Starts a program of `p2p.features.interactive.in_job` inside a running job, and returns a connection to it.
 
 The runner starts it, or the init of the job's container, because only they still have the job's environment after a
 restart of the node. The program then connects to a socket that exists only for this purpose.
@@ -18,7 +18,7 @@ from p2p.runner.client import RunnerClient
 from p2p.runner.containers.channel import Channel, address, entrance_address
 from p2p.runner.protocol import RunnerError
 from p2p.startup import import_path
-from p2p.tasks import in_thread
+from p2p.system.tasks import in_thread
 from p2p.worker import user_processes
 from p2p.worker.agent.mount_rules import MOUNTS
 from p2p.worker.allocations import LocalJob

@@ -1,6 +1,6 @@
 """Joins the mounts of a running job, and then executes a command.
 
-This file runs as a script with the job's environment, and as the job's user (`p2p.worker.entrance`).
+This file runs as a script with the job's environment, and as the job's user (`p2p.features.interactive.entrance`).
 """
 
 from __future__ import annotations

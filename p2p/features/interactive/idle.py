@@ -18,12 +18,12 @@ from dataclasses import dataclass
 from coordination.causes import IDLE
 from coordination.leader.leases import Notice
 from coordination.wording import span
-from p2p.interactive.entry import INPUT_FILE
-from p2p.interactive.job_files import IDLE_WARNING
-from p2p.job_user import acting
+from p2p.features.interactive.in_job.entry import INPUT_FILE
+from p2p.features.interactive.in_job.job_files import IDLE_WARNING
 from p2p.runner.client import ActivitySample
-from p2p.runner.posix_spawn import LOG_FLAGS
-from p2p.tasks import wait_for_event
+from p2p.runner.linux.posix_spawn import LOG_FLAGS
+from p2p.system.job_user import acting
+from p2p.system.tasks import wait_for_event
 from p2p.worker.agent.activity import gpu_use_of
 from p2p.worker.allocations import Allocations, Key, LocalJob
 from p2p.worker.gpu.devices import IDLE_BELOW
@@ -132,7 +132,8 @@ def _input_stamp(job: LocalJob) -> int:
 
 
 def _warn(job: LocalJob, seconds: float) -> None:
-    """Writes to the job's log, and to the file from which `p2p.interactive.terminals` shows the warning. Blocks."""
+    """Writes to the job's log, and to the file from which `p2p.features.interactive.in_job.terminals` shows the
+    warning. Blocks."""
     line = f"p2p: job {job.id} is idle, and stops in {span(seconds)} unless it is used.\n"
     for name, flags in (("stderr", 0), (IDLE_WARNING, os.O_TRUNC)):
         try:

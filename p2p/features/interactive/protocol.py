@@ -1,4 +1,5 @@
-"""The messages between a client and `command`, or the main process of an interactive job. `p2p.steps.wire` frames them.
+"""The messages between a client and `command`, or the main process of an interactive job. `p2p.worker.steps.wire`
+frames them.
 
 The client's first message is one of these:
 
@@ -35,7 +36,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 COMMAND, SSH = "command", "ssh"
-PROGRAMS = {COMMAND: "p2p.interactive.command", SSH: "p2p.interactive.ssh_server"}
+PROGRAMS = {COMMAND: "p2p.features.interactive.in_job.command", SSH: "p2p.features.interactive.in_job.ssh_server"}
 INPUT_WINDOW = 2 << 20
 ALIVE_SECONDS = 2.0
 CONNECTION_FAILED = 255  # the exit code for a failure that is not the command's, as with ssh

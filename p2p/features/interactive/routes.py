@@ -2,8 +2,8 @@
 ssh.
 
 ``/jobs/{id}/entrance`` says where the job runs. ``/enter/NODE/JOB/ATTEMPT/PROGRAM`` is a WebSocket whose binary
-messages form a byte stream to a new process in the job (`p2p.interactive`). The stream from the job starts with a line
-of JSON, which is ``{}`` or has the ``status`` and ``detail`` of an error.
+messages form a byte stream to a new process in the job (`p2p.features.interactive.in_job`). The stream from the job
+starts with a line of JSON, which is ``{}`` or has the ``status`` and ``detail`` of an error.
 
 The first node checks the caller and writes the audit record. It relays to the job's node, or to an anchor of an
 outbound-only node, which continues through the tunnel.
@@ -21,18 +21,18 @@ import aiohttp
 from aiohttp import web
 
 from coordination.errors import Refused
-from p2p import tls
-from p2p.api.responses.entrance import Entrance
-from p2p.api.routes.logs import JOB, JOB_ID, RANK, attempt_worker, find_one, id_in_path
-from p2p.api.routes.processes import check_job_owner
+from p2p.api.routes.jobs.logs import JOB, JOB_ID, RANK, attempt_worker, find_one, id_in_path
+from p2p.api.routes.jobs.processes import check_job_owner
 from p2p.api.server import audit, byte_streams, ownership
 from p2p.api.server.byte_streams import BROKEN, ByteStream, OverSocket, OverTunnel, OverWebSocket
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import operation
 from p2p.api.server.relay import BEGIN_SECONDS, DIRECT
 from p2p.cluster.transport.streams import Stream, TunnelError
-from p2p.ids import NodeId
-from p2p.interactive.protocol import PROGRAMS
+from p2p.features.interactive.protocol import PROGRAMS
+from p2p.features.interactive.responses import Entrance
+from p2p.system import tls
+from p2p.system.ids import NodeId
 
 routes = web.RouteTableDef()
 

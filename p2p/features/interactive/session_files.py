@@ -10,9 +10,9 @@ import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from p2p.job_user import acting
-from p2p.worker.agent.changes import has_work_folder, start_folder
-from p2p.worker.agent.undeclared import UndeclaredFiles
+from p2p.system.job_user import acting
+from p2p.worker.agent.outputs.changes import has_work_folder, start_folder
+from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.allocations import LocalJob
 from p2p.worker.snapshots.places import DECLARED, Listing, Place, Places, Stamp, list_place
 from p2p.worker.snapshots.writers import JobWriters

@@ -9,9 +9,9 @@ import typer
 
 from coordination.wording import clock, plain
 from p2p.cli.call import Answer, Call, command
-from p2p.cli.output.notifications import delivery
 from p2p.cli.output.terminal import Table
-from p2p.errors import Usage
+from p2p.features.notifications.output import delivery
+from p2p.system.errors import Usage
 
 app = typer.Typer()
 

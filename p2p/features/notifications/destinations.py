@@ -11,10 +11,10 @@ from typing import Any, NamedTuple
 
 from config.email_address import is_address
 from config.settings import Settings
-from coordination.jobs import notify
-from p2p.alerting.delivery.channel import Sink
-from p2p.alerting.delivery.mail import Mail
-from p2p.alerting.delivery.notifier import command_sinks, webhook_sinks
+from coordination.jobs.values import notify
+from p2p.monitoring.alerting.delivery.channel import Sink
+from p2p.monitoring.alerting.delivery.mail import Mail
+from p2p.monitoring.alerting.delivery.notifier import command_sinks, webhook_sinks
 
 KIND = "email"  # the access records with the users' addresses
 EMAIL, WEBHOOKS, COMMAND = "email", "webhooks", "command"

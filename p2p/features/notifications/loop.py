@@ -7,8 +7,8 @@ from contextlib import suppress
 
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue.commands import NOTIFICATIONS
-from p2p.alerting.jobs.destinations import Destinations
-from p2p.alerting.jobs.sender import Sender
+from p2p.features.notifications.destinations import Destinations
+from p2p.features.notifications.sender import Sender
 from p2p.loops.base import Loop
 
 IDLE_SECONDS, AFTER_ERROR_SECONDS = 600.0, 2.0

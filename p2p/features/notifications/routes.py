@@ -15,11 +15,11 @@ from coordination.jobs.field_types import StrictModel, Text
 from coordination.operations import check_text
 from coordination.reads.notifications import shown
 from p2p.access.records import Change
-from p2p.alerting.jobs.destinations import KIND, Destinations
-from p2p.api.responses.notifications import UserNotifications
 from p2p.api.server import ownership
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import FRESHNESS, fresh, integer, operation, string
+from p2p.features.notifications.destinations import KIND, Destinations
+from p2p.features.notifications.responses import UserNotifications
 
 routes = web.RouteTableDef()
 

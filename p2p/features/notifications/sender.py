@@ -15,14 +15,14 @@ from collections import Counter, defaultdict
 from collections.abc import Hashable
 from typing import NamedTuple
 
-from coordination.jobs import notify
+from coordination.jobs.values import notify
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
-from coordination.queue.notification_table import FAILED, PENDING, SENT, Notification
+from coordination.queue.tables.notifications import FAILED, PENDING, SENT, Notification
 from coordination.reads import notifications as wording
-from p2p.alerting.delivery.channel import Sink
-from p2p.alerting.delivery.notice import DeliveryFailed, Notice
-from p2p.alerting.jobs.destinations import EMAIL, Destination, Destinations
+from p2p.features.notifications.destinations import EMAIL, Destination, Destinations
+from p2p.monitoring.alerting.delivery.channel import Sink
+from p2p.monitoring.alerting.delivery.notice import DeliveryFailed, Notice
 
 log = logging.getLogger(__name__)
 

@@ -13,10 +13,10 @@ from coordination.pools.facts import Listing, UpResult
 from coordination.pools.records import CALL_SECONDS, Machine, Pool
 from coordination.wording import span
 from p2p.access.secrets import Secrets
-from p2p.pools.providers import PROVIDERS
-from p2p.pools.providers.base import MAX_MESSAGE_CHARS, Provider, ProviderError
+from p2p.features.pools.providers import PROVIDERS
+from p2p.features.pools.providers.base import MAX_MESSAGE_CHARS, Provider, ProviderError
 from p2p.runner.masking import Mask
-from p2p.tasks import cancel_all, spawn
+from p2p.system.tasks import cancel_all, spawn
 
 log = logging.getLogger(__name__)
 

@@ -9,11 +9,11 @@ from urllib.parse import quote
 
 import typer
 
-from p2p.cli import pool_options
 from p2p.cli.call import Answer, Call, JsonObject, command, listing
-from p2p.cli.output import pools as output
-from p2p.cli.pool_options import Given
-from p2p.errors import Usage
+from p2p.features.pools import flags as pool_options
+from p2p.features.pools import output
+from p2p.features.pools.flags import Given
+from p2p.system.errors import Usage
 
 app = typer.Typer(help="Add nodes from Slurm, Kubernetes or a cloud while jobs wait, and release them when idle.")
 

@@ -18,10 +18,10 @@ from coordination.pools.records import HOUR_MS, Machine
 from coordination.reads.allocations import Allocation
 from coordination.reads.reader import QueueReader
 from coordination.wording import count, span
-from p2p.api.responses.costs import CostReport
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import fresh, integer, operation, string
-from p2p.pools.store import MACHINE, MOST_PAST, PAST_MACHINE, machine_from
+from p2p.features.pools.cost_responses import CostReport
+from p2p.features.pools.store import MACHINE, MOST_PAST, PAST_MACHINE, machine_from
 
 routes = web.RouteTableDef()
 

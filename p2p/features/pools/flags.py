@@ -13,9 +13,10 @@ from config.documents import Unreadable
 from config.units import InvalidValue, seconds
 from coordination.pools.names import POOL_NAME
 from coordination.pools.resources import PoolResources
-from p2p.cli import pool_node, units
+from p2p.cli import units
 from p2p.cli.call import Call
-from p2p.errors import Usage
+from p2p.features.pools import node_flags as pool_node
+from p2p.system.errors import Usage
 
 T = TypeVar("T")
 MOST_SCRIPT_BYTES = 64 << 10

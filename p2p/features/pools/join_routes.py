@@ -1,4 +1,4 @@
-"""``/join/pool``, where the machine of a pool presents its join token (`p2p.pools.joining`).
+"""``/join/pool``, where the machine of a pool presents its join token (`p2p.features.pools.joining`).
 
 A machine uses its token together with a random key. The record then has the digest of both, so the token alone is no
 longer valid, while the machine can still repeat a request whose response was lost.
@@ -20,13 +20,13 @@ from coordination.http.link import BYTES
 from coordination.jobs.field_types import StrictModel
 from coordination.pools.records import Machine, Pool
 from p2p.access.cluster_token import digest
-from p2p.api.responses.pool_join import PoolJoinPlan
-from p2p.api.routes.invites import TOKEN, reject_token
-from p2p.api.routes.users import NO_STORE
+from p2p.api.routes.access.invites import TOKEN, reject_token
+from p2p.api.routes.access.users import NO_STORE
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import DeclaredAnswer, operation, string
-from p2p.pools import joining, node_certificate, node_options, release
-from p2p.pools.store import PoolStore, Stored
+from p2p.features.pools import joining, node_certificate, node_options, release
+from p2p.features.pools.join_responses import PoolJoinPlan
+from p2p.features.pools.store import PoolStore, Stored
 
 routes = web.RouteTableDef()
 

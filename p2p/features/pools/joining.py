@@ -1,7 +1,7 @@
 """The join token of a pool's machine, the command that makes the machine a node, and the node's settings.
 
 The command downloads `p2p.access.join_script` and checks its digest. That script verifies the cluster's CA, downloads
-the leader's release (`p2p.pools.release`) and runs its `p2p.deploy.pool_machine`.
+the leader's release (`p2p.features.pools.release`) and runs its `p2p.features.pools.machine`.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from p2p.access import join_script
 from p2p.access.cluster_token import digest
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import State
-from p2p.pools import node_certificate
-from p2p.pools.node_certificate import Leader
-from p2p.pools.node_options import merged, options_of
-from p2p.pools.providers.base import ProviderError
+from p2p.features.pools import node_certificate
+from p2p.features.pools.node_certificate import Leader
+from p2p.features.pools.node_options import merged, options_of
+from p2p.features.pools.providers.base import ProviderError
 
 MAX_COMMAND_CHARS = 1_500
 MAX_ADDRESSES = 3

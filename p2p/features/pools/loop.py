@@ -12,8 +12,8 @@ from typing import Any
 from coordination.alert_catalogue import POOL_FAILING
 from coordination.alerts import AlertBook
 from coordination.errors import Refused
-from coordination.leader.departures import FOR_REMOVAL
 from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.files.departures import FOR_REMOVAL
 from coordination.pools import limits, names
 from coordination.pools.decision import Decider, Decision
 from coordination.pools.facts import Facts
@@ -22,11 +22,11 @@ from coordination.pools.template import template
 from coordination.pools.troubles import Troubles
 from coordination.pools.waiting import Outlook
 from p2p.cluster.cluster import Cluster
+from p2p.features.pools import joining, report
+from p2p.features.pools.calls import ProviderCalls
+from p2p.features.pools.observer import Observer
+from p2p.features.pools.store import PoolStore, Stored
 from p2p.loops.base import Loop
-from p2p.pools import joining, report
-from p2p.pools.calls import ProviderCalls
-from p2p.pools.observer import Observer
-from p2p.pools.store import PoolStore, Stored
 
 log = logging.getLogger(__name__)
 

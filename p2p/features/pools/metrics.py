@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import Counter
 
 from coordination.pools.records import State
-from p2p.loops.pools import PoolsLoop
-from p2p.metrics.parts import Parts
-from p2p.metrics.renderer import Renderer
+from p2p.features.pools.loop import PoolsLoop
+from p2p.monitoring.prometheus.parts import Parts
+from p2p.monitoring.prometheus.renderer import Renderer
 
 STATES = tuple(state.value for state in State if state is not State.RELEASED)
 

@@ -10,7 +10,7 @@ from typing import Any
 import yaml
 
 from p2p.cli.call import Call
-from p2p.errors import Failed, Usage
+from p2p.system.errors import Failed, Usage
 
 _TYPED = ("settings", "resources")  # their values are YAML, and those of the other options are text
 _OWN_CERTIFICATE = "or pass a key and its certificate in one PEM file: --node-option certificate=FILE"
@@ -73,7 +73,7 @@ def _issue(pool_name: str, file: Path | None, trusted: list[str]) -> str:
     from coordination.http import authority  # these are slow to load
     from p2p.deploy import inventory as inventories
     from p2p.deploy.certificates import authority_of
-    from p2p.tls import POOL_SUBJECT
+    from p2p.system.tls import POOL_SUBJECT
 
     path = inventories.find(file)
     needs = "the cluster uses TLS, so the pool's nodes need a certificate"

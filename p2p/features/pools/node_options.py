@@ -14,8 +14,8 @@ from config.access import SettingsError
 from coordination.errors import InvalidInput
 from coordination.jobs.field_types import StrictModel, Text
 from coordination.pools.records import Pool
-from p2p.pools import node_certificate, release
-from p2p.pools.node_certificate import Leader
+from p2p.features.pools import node_certificate, release
+from p2p.features.pools.node_certificate import Leader
 from p2p.worker.resources import ResourcesFile
 
 # The settings that the join command decides, each with the node option that replaces it, if there is one.

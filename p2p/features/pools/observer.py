@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from coordination.leader.departures import Remaining
 from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.files.departures import Remaining
 from coordination.pools.backlog import Backlog, free_soon
 from coordination.pools.facts import NodeFacts, Room, Waiting
 from coordination.pools.records import Pool
 from coordination.pools.template import template
 from p2p.cluster.cluster import Cluster
-from p2p.ids import NodeId
+from p2p.system.ids import NodeId
 
 USUAL_START_SECONDS, LONGEST_START_SECONDS = 30.0, 600.0
 

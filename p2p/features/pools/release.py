@@ -17,7 +17,7 @@ from pathlib import Path
 
 from coordination.errors import Refused
 
-ROOT = Path(__file__).resolve().parents[2]
+ROOT = Path(__file__).resolve().parents[3]
 PACKAGE = "p2porchestrator"
 # The shipped files, by folder. The other files in a checkout's `config` are the user's settings and credentials.
 _SHIPPED = {

@@ -8,9 +8,9 @@ from typing import Any
 from coordination.pools import lifecycle, limits, names
 from coordination.pools.records import Machine, Pool, State
 from coordination.wording import span
-from p2p.pools.calls import ProviderCalls
-from p2p.pools.observer import Observer
-from p2p.pools.store import Stored
+from p2p.features.pools.calls import ProviderCalls
+from p2p.features.pools.observer import Observer
+from p2p.features.pools.store import Stored
 
 
 def describe(stored: Stored, calls: ProviderCalls, observer: Observer, now_ms: int) -> dict[str, Any]:

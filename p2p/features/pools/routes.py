@@ -1,4 +1,4 @@
-"""``/pools``: adds, changes, lists and removes pools. `p2p.loops.pools` acts on their records."""
+"""``/pools``: adds, changes, lists and removes pools. `p2p.features.pools.loop` acts on their records."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from coordination.jobs.names import shortened_list
 from coordination.pools.names import POOL_NAME
 from coordination.pools.records import Pool, State
 from coordination.queue.commands import POOLS
-from p2p.api.responses.pools import PoolList
-from p2p.api.routes.queue import Nothing
+from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import flag, fresh, operation
-from p2p.pools import node_options, settings
-from p2p.pools.settings import NewPool, PoolChange
-from p2p.pools.store import Stored
+from p2p.features.pools import node_options, settings
+from p2p.features.pools.responses import PoolList
+from p2p.features.pools.settings import NewPool, PoolChange
+from p2p.features.pools.store import Stored
 
 routes = web.RouteTableDef()
 

@@ -14,8 +14,8 @@ from coordination.jobs.validation import first_problem
 from coordination.pools.names import POOL_NAME
 from coordination.pools.records import Pool, Resources
 from coordination.pools.resources import PoolResources
-from p2p.pools.node_options import merged
-from p2p.pools.providers import PROVIDERS
+from p2p.features.pools.node_options import merged
+from p2p.features.pools.providers import PROVIDERS
 
 MOST_NODES = 1_000
 YEAR_SECONDS = 365 * 86_400

@@ -15,16 +15,16 @@ import typer
 import typer.core
 
 from coordination.errors import Refused, not_owner
-from p2p.cli import forward_command
+from p2p.cli.access.verify_login import whoami
 from p2p.cli.call import Call, JsonObject, command
 from p2p.cli.client import Client, cli_error
 from p2p.cli.complete import a_job
 from p2p.cli.ids import find_service, full_id, service_path
 from p2p.cli.output import terminal
 from p2p.cli.port_forward import HERE, Target, listen, serve
-from p2p.cli.service_forward import ServiceForward
-from p2p.cli.verify_login import whoami
-from p2p.errors import CliError, Failed, Usage
+from p2p.features.services import forward_command
+from p2p.features.services.forward import ServiceForward
+from p2p.system.errors import CliError, Failed, Usage
 
 app = typer.Typer()
 PORTS = range(1, 1 << 16)

@@ -11,7 +11,7 @@ from p2p.cli.call import JsonObject
 from p2p.cli.client import Client
 from p2p.cli.output.jobs import why_not_ready
 from p2p.cli.port_forward import Target, has_hung_up, relay
-from p2p.errors import CliError, Failed
+from p2p.system.errors import CliError, Failed
 
 FRESH_SECONDS = 1.0  # how long the service's record is reused
 AGAIN_SECONDS = 0.25

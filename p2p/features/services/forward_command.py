@@ -9,7 +9,7 @@ import subprocess
 import sys
 from collections.abc import Sequence
 
-from p2p.errors import CliError
+from p2p.system.errors import CliError
 
 PLACEHOLDER = re.compile(r"(?<![$%])\{url\}")  # ${url} belongs to a shell, and %{url} to curl
 VARIABLE = "P2P_FORWARD_URL"

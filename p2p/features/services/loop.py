@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from coordination.jobs.services import Readiness
+from coordination.jobs.values.services import Readiness
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.leases import Lease
 from p2p.loops.base import Loop
-from p2p.tasks import cancel_all
+from p2p.system.tasks import cancel_all
 
 NOT_READY_SECONDS, READY_SECONDS = 1.0, 5.0  # between the probes of one service
 

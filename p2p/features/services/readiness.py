@@ -8,7 +8,7 @@ from collections.abc import Sequence
 import aiohttp
 from yarl import URL
 
-from coordination.jobs.services import Probe, Readiness
+from coordination.jobs.values.services import Probe, Readiness
 from p2p.worker.inspection.ports import Port
 
 PROBE_SECONDS = 3.0

@@ -8,17 +8,17 @@ from aiohttp import web
 
 from coordination.access.callers import CALLER
 from coordination.errors import CoordinationError, Refused
-from coordination.jobs import services
 from coordination.jobs.names import shortened_list
-from coordination.jobs.services import Probe, Readiness
+from coordination.jobs.values import services
+from coordination.jobs.values.services import Probe, Readiness
 from coordination.leader.leases import Lease
 from p2p.api.responses.jobs import JobRecord
-from p2p.api.routes.ports import local_ports
-from p2p.api.routes.processes import Running, told_by
+from p2p.api.routes.jobs.ports import local_ports
+from p2p.api.routes.jobs.processes import Running, told_by
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem, problem_of
 from p2p.api.server.operation import FRESHNESS, fresh, operation, string
-from p2p.worker.inspection.readiness import readiness
+from p2p.features.services.readiness import readiness
 
 routes = web.RouteTableDef()
 

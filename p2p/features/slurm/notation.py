@@ -41,7 +41,7 @@ def ranges(numbers: Sequence[int], digits: int = 0) -> str:
 
 
 def host_list(hosts: Iterable[str]) -> str:
-    """``n1 n2 n3 a`` -> ``n[1-3],a``, the inverse of `p2p.slurm.lists.hosts`."""
+    """``n1 n2 n3 a`` -> ``n[1-3],a``, the inverse of `p2p.features.slurm.in_job.lists.hosts`."""
     parts = []
     split = ((match[1], match[2]) for host in hosts if (match := _NUMBERED.fullmatch(host)))
     for (stem, is_numbered), group in itertools.groupby(split, lambda pair: (pair[0], bool(pair[1]))):

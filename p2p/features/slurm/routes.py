@@ -1,6 +1,7 @@
 """``/jobs/{id}/signal``: sends a signal to a running Slurm batch job.
 
-This module finds the job's first node. There, `p2p.slurm.control` passes the signal to the job's runtime.
+This module finds the job's first node. There, `p2p.features.slurm.in_job.control` passes the signal to the job's
+runtime.
 """
 
 from __future__ import annotations
@@ -15,12 +16,12 @@ from pydantic import Field
 from coordination.errors import Refused
 from coordination.jobs.field_types import StrictModel, Whole
 from p2p.api.responses.processes import Signalled
-from p2p.api.routes.logs import JOB, find_one, id_in_path
+from p2p.api.routes.jobs.logs import JOB, find_one, id_in_path
 from p2p.api.server import ownership
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import operation
 from p2p.api.server.relay import elsewhere, relay
-from p2p.slurm import control
+from p2p.features.slurm.in_job import control
 
 routes = web.RouteTableDef()
 

@@ -13,14 +13,14 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from urllib.parse import quote
 
-from coordination.jobs import indexes
-from p2p.cli import pages
+from coordination.jobs.values import indexes
 from p2p.cli.call import JsonObject
 from p2p.cli.client import Client
 from p2p.cli.ids import LISTING, full_id
 from p2p.cli.job_numbers import own_number_of
-from p2p.cli.slurm.states import FINISHED, QUEUED
-from p2p.errors import Failed, Usage
+from p2p.cli.jobs import pages
+from p2p.features.slurm.states import FINISHED, QUEUED
+from p2p.system.errors import Failed, Usage
 
 NOT_FOUND = 404
 MOST_SKIPPED = 10  # unwanted records between two wanted ones that cost less than another request

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from p2p.cli.call import JsonObject
-from p2p.errors import Usage
+from p2p.system.errors import Usage
 
 QUEUED = ("waiting", "pending")
 UNFINISHED = (*QUEUED, "claimed", "running")

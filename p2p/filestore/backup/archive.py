@@ -20,11 +20,11 @@ from concurrent.futures import Future
 from contextlib import suppress
 from typing import Any, NamedTuple, TypeVar
 
-from p2p.files.content import digest_of
-from p2p.files.incoming import Incoming
-from p2p.files.tree import ROOT, BadTree, Tree, decode
-from p2p.filestore.bucket import Bucket, BucketError
-from p2p.tasks import start_thread
+from p2p.filestore.backup.bucket import Bucket, BucketError
+from p2p.system.tasks import start_thread
+from p2p.transfer.content import digest_of
+from p2p.transfer.incoming import Incoming
+from p2p.transfer.tree import ROOT, BadTree, Tree, decode
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -44,8 +44,8 @@ class NotOwner(BucketError):
 
 
 class Manifest(NamedTuple):
-    """One point in time. `queue` is the root of the tree with the queue's copy (`p2p.backup.queue_copy`). `missing`
-    has the roots that this copy names and that could not be saved."""
+    """One point in time. `queue` is the root of the tree with the queue's copy (`p2p.filestore.backup.queue_copy`).
+    `missing` has the roots that this copy names and that could not be saved."""
 
     cluster: str
     applied: int

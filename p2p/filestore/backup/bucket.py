@@ -13,8 +13,8 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from config.urls import without_passwords
-from p2p import portable
 from p2p.filestore.remote_fetch import install_command, shown
+from p2p.system import portable
 
 
 class BucketError(Exception):

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from coordination.http.link import Links
-from p2p.backup.save import named_trees
-from p2p.files.content import digests_of
-from p2p.files.download import Stopped
-from p2p.filestore.archive import CHUNKS, TREES, Archive, ManifestKey, chunk_key, in_parallel, tree_key
-from p2p.filestore.bucket import BucketError
+from p2p.filestore.backup.archive import CHUNKS, TREES, Archive, ManifestKey, chunk_key, in_parallel, tree_key
+from p2p.filestore.backup.bucket import BucketError
+from p2p.filestore.backup.save import named_trees
+from p2p.transfer.content import digests_of
+from p2p.transfer.download import Stopped
 
 NEWEST = 3  # manifests of an archive that are always kept
 DELETE_AT_ONCE = 500

@@ -14,11 +14,11 @@ from typing import Any, NamedTuple
 
 import apsw
 
-from coordination.reads.files import FileReads
-from p2p.backup.save import STATE, TREE_LIST
-from p2p.files.durable import delete
-from p2p.files.scan import Scanned, scan
+from coordination.reads.files.names import FileReads
+from p2p.filestore.backup.save import STATE, TREE_LIST
 from p2p.raft.journal import snapshot
+from p2p.transfer.durable import delete
+from p2p.transfer.sending.scan import Scanned, scan
 
 PAGE = 10_000
 

@@ -19,18 +19,18 @@ import apsw
 
 from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader
-from p2p.backup.save import PARALLEL_TREES, STATE, named_trees
-from p2p.files.content import digests_of
-from p2p.files.durable import delete
-from p2p.filestore.archive import Archive, BadObject, Manifest, in_parallel
+from p2p.filestore.backup.archive import Archive, BadObject, Manifest, in_parallel
+from p2p.filestore.backup.save import PARALLEL_TREES, STATE, named_trees
 from p2p.filestore.flush import sync_file_system
 from p2p.filestore.store import Incoming, Store
-from p2p.ids import ClusterId, Index, NodeId, Term
 from p2p.raft.effects import Config
 from p2p.raft.journal import snapshot
 from p2p.raft.storage import CHAIN_BYTES
 from p2p.raft.storage.disk import DiskLog
 from p2p.raft.storage.identity import new_cluster_id
+from p2p.system.ids import ClusterId, Index, NodeId, Term
+from p2p.transfer.content import digests_of
+from p2p.transfer.durable import delete
 
 UNFINISHED, SALVAGED = "restoring", "salvaged"
 

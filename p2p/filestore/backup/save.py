@@ -8,12 +8,12 @@ from itertools import compress
 from typing import Protocol
 
 from coordination.http.link import Address, LinkBroken, LinkRefused, Links, read_into
-from p2p.files.content import digest_of, digests_of, read_fully
-from p2p.files.download import BATCH_SPANS, MOST_BATCH_BYTES, TRIES, Stopped, Unavailable, fetch_tree
-from p2p.files.parts import Part, Parts, batches, ranges
-from p2p.files.scan import Scanned
-from p2p.files.tree import Tree
-from p2p.filestore.archive import Archive, BadObject, chunk_key, in_parallel, tree_key
+from p2p.filestore.backup.archive import Archive, BadObject, chunk_key, in_parallel, tree_key
+from p2p.transfer.content import digest_of, digests_of, read_fully
+from p2p.transfer.download import BATCH_SPANS, MOST_BATCH_BYTES, TRIES, Stopped, Unavailable, fetch_tree
+from p2p.transfer.parts import Part, Parts, batches, ranges
+from p2p.transfer.sending.scan import Scanned
+from p2p.transfer.tree import Tree
 
 STATE, TREE_LIST = "state.db", "trees.txt"  # the files in a copy of the queue
 PARALLEL_TREES = 4

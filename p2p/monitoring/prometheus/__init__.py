@@ -8,7 +8,7 @@ against it.
 
 from __future__ import annotations
 
-from p2p.metrics.exposition import Exposition
-from p2p.metrics.parts import Parts
+from p2p.monitoring.prometheus.exposition import Exposition
+from p2p.monitoring.prometheus.parts import Parts
 
 __all__ = ["Exposition", "Parts"]

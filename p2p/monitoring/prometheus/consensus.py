@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections import Counter
 
 from p2p.cluster.membership.member import State
-from p2p.ids import disk_of, node_of
-from p2p.metrics.parts import Parts
-from p2p.metrics.renderer import Renderer
+from p2p.monitoring.prometheus.parts import Parts
+from p2p.monitoring.prometheus.renderer import Renderer
 from p2p.raft.journal import snapshot
 from p2p.raft.quorum import majority
+from p2p.system.ids import disk_of, node_of
 
 STATES = tuple(str(state) for state in State)
 

@@ -1,4 +1,5 @@
-"""The Grafana dashboard (config/monitoring/grafana-dashboard.json) as rows of panels. `p2p.metrics.document` writes it.
+"""The Grafana dashboard (config/monitoring/grafana-dashboard.json) as rows of panels.
+`p2p.monitoring.prometheus.document` writes it.
 
 It has three variables: the data source, the cluster, and the nodes of the cluster. Metrics that all voters share are
 shown once, as the leader reports it (the `p2p:…` sums of the rules).

@@ -17,10 +17,11 @@ from prometheus_client.gc_collector import GCCollector
 from prometheus_client.process_collector import ProcessCollector
 
 from coordination.reads.reader import QueueReader
-from p2p.metrics import consensus, machine, pools, work
-from p2p.metrics.parts import Parts
-from p2p.metrics.renderer import Renderer, prefers_openmetrics, text_of
-from p2p.tasks import cancel_all
+from p2p.features.pools import metrics as pools
+from p2p.monitoring.prometheus import consensus, machine, work
+from p2p.monitoring.prometheus.parts import Parts
+from p2p.monitoring.prometheus.renderer import Renderer, prefers_openmetrics, text_of
+from p2p.system.tasks import cancel_all
 
 log = logging.getLogger(__name__)
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import math
 
-from p2p.histograms import Histogram, RecentMaximum
-from p2p.patient_loop import BEAT_SECONDS, next_beat
+from p2p.system.histograms import Histogram, RecentMaximum
+from p2p.system.patient_loop import BEAT_SECONDS, next_beat
 
 PAUSE_SECONDS = 1.0  # if a timer is this late, the process or its machine was paused
 LONG_PAUSE_SECONDS = 5.0  # others have noticed it, and may have elected another leader

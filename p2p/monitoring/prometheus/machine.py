@@ -8,9 +8,9 @@ from collections import Counter
 from coordination.alert_catalogue import SEVERITIES
 from coordination.daemon_types import DaemonState
 from p2p.loops.file_alerts import FileAlertsLoop
-from p2p.metrics.catalogue import NOTICES, TRACES
-from p2p.metrics.parts import Parts
-from p2p.metrics.renderer import Renderer
+from p2p.monitoring.prometheus.catalogue import NOTICES, TRACES
+from p2p.monitoring.prometheus.parts import Parts
+from p2p.monitoring.prometheus.renderer import Renderer
 
 MIB = 1 << 20
 

@@ -14,12 +14,12 @@ from coordination.events import EventType as E
 from coordination.leader.queue_stats import QueueStats
 from coordination.reads.reader import QueueReader
 from p2p.filestore.node_files import NodeFiles
-from p2p.histograms import Traffic
-from p2p.metrics.catalogue import MAX_KINDS, OTHER, REASONS
-from p2p.metrics.lag import LoopLag
-from p2p.metrics.renderer import KnownLabels
+from p2p.monitoring.prometheus.catalogue import MAX_KINDS, OTHER, REASONS
+from p2p.monitoring.prometheus.lag import LoopLag
+from p2p.monitoring.prometheus.renderer import KnownLabels
+from p2p.monitoring.status.node_status import NodeStatus
 from p2p.raft.storage.disk import DiskLog
-from p2p.status.node_status import NodeStatus
+from p2p.system.histograms import Traffic
 
 T = TypeVar("T")
 

@@ -12,8 +12,8 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from prometheus_client.openmetrics import exposition as openmetrics
 from prometheus_client.utils import floatToGoString
 
-from p2p.histograms import HistogramSnapshot
-from p2p.metrics.catalogue import CATALOGUE, FAMILIES, OTHER, Family
+from p2p.monitoring.prometheus.catalogue import CATALOGUE, FAMILIES, OTHER, Family
+from p2p.system.histograms import HistogramSnapshot
 
 PLAIN = "text/plain; version=0.0.4; charset=utf-8"
 OPEN = "application/openmetrics-text; version=1.0.0; charset=utf-8"

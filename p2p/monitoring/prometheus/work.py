@@ -8,13 +8,13 @@ from coordination.jobs.job import JobState
 from coordination.leader import queue_stats
 from coordination.leader.queue_stats import BOUNDS_SECONDS
 from coordination.reads.reader import QueueReader
-from p2p.histograms import HistogramSnapshot
 from p2p.loops.health_monitor import HealthMonitorLoop
 from p2p.loops.job_reaper import JobReaperLoop
 from p2p.loops.worker_pull import WorkerPullLoop
-from p2p.metrics.catalogue import FORESEEN_REASONS, LAPSES, OTHER
-from p2p.metrics.parts import Parts, reason_of
-from p2p.metrics.renderer import Renderer
+from p2p.monitoring.prometheus.catalogue import FORESEEN_REASONS, LAPSES, OTHER
+from p2p.monitoring.prometheus.parts import Parts, reason_of
+from p2p.monitoring.prometheus.renderer import Renderer
+from p2p.system.histograms import HistogramSnapshot
 
 EVENTS = ("submitted", "completed", "failed", "cancelled", "retried")
 OLDEST_ROWS = 20_000  # oldest pending jobs that are read to find the oldest of each kind: 20 ms at most

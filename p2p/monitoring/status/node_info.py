@@ -13,11 +13,11 @@ from coordination.alerts import AlertBook
 from coordination.queue.commands import LEVEL
 from p2p.loops.base import Loop
 from p2p.loops.worker_pull import WorkerPullLoop
+from p2p.monitoring.status.gpu_table import gpu_rows
 from p2p.raft.storage.room import FULL
 from p2p.startup.code_digest import code_digest
 from p2p.startup.start_line import own_start_line
-from p2p.status.gpu_table import gpu_rows
-from p2p.tls import Tls
+from p2p.system.tls import Tls
 from p2p.worker.gpu.accounting import ownership
 from p2p.worker.gpu.devices import Reading, free_mb, usage
 from p2p.worker.gpu.sampler import GpuSampler

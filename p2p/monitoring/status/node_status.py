@@ -18,11 +18,11 @@ from p2p.cluster.cluster import Cluster
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.membership.member import Member, State
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
-from p2p.ids import node_of
 from p2p.loops.base import Loop
+from p2p.monitoring.status.node_info import NodeInfo
 from p2p.raft.driver import Driver
 from p2p.raft.effects import Config
-from p2p.status.node_info import NodeInfo
+from p2p.system.ids import node_of
 from p2p.worker.usage_history import UsageHistory
 
 STALE_SECONDS = 3.0  # a follower that has not heard from its leader for this long counts as leaderless

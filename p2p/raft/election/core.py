@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from p2p.ids import Term, VoterId
 from p2p.raft.election.rank import Timers, order, rank
 from p2p.raft.messages import PreVote
 from p2p.raft.quorum import majority
+from p2p.system.ids import Term, VoterId
 
 REMEMBERED_CHANGES = 16
 MOST_ROUNDS = 64  # the backoff stops growing after this many rounds

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from p2p.ids import VoterId, node_of
+from p2p.system.ids import VoterId, node_of
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

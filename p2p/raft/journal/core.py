@@ -10,10 +10,10 @@ from collections import deque
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from p2p.ids import Index, Term, VoterId
 from p2p.raft.effects import COMMAND, Entry
 from p2p.raft.journal.log import Log, LogStart
 from p2p.raft.quorum import committed
+from p2p.system.ids import Index, Term, VoterId
 
 
 class Accepted(NamedTuple):

@@ -6,8 +6,8 @@ from bisect import bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from p2p.ids import Index, Term
 from p2p.raft.effects import CONFIG, Config, Entry
+from p2p.system.ids import Index, Term
 
 KEPT_ENTRIES = 4_096
 KEPT_BYTES = 32 << 20

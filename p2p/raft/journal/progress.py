@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass, field
 
-from p2p.ids import Index, VoterId
 from p2p.raft.journal.log import NOTHING
+from p2p.system.ids import Index, VoterId
 
 PIPELINE = 4
 BATCH_ENTRIES = 256

@@ -22,8 +22,8 @@ from typing import NamedTuple, cast
 
 import apsw
 
-from p2p.ids import Index, Term
 from p2p.raft.effects import Config, SnapshotMeta
+from p2p.system.ids import Index, Term
 
 KEEP = 2
 PAGES_A_STEP = 2_000

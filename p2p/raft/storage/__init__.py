@@ -15,9 +15,9 @@ from hashlib import sha256
 from typing import Protocol
 from zlib import crc32
 
-from p2p.ids import ClusterId, DiskId, Index, NodeId, Term, VoterId, node_of, voter_id
 from p2p.raft.effects import COMMAND, Config, Entry, HardState
 from p2p.raft.journal.log import LogStart
+from p2p.system.ids import ClusterId, DiskId, Index, NodeId, Term, VoterId, node_of, voter_id
 
 CHAIN_BYTES = 16
 COMPACT_SLICE = 2_000  # entries forgotten between two batches

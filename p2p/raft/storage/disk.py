@@ -18,8 +18,6 @@ from typing import Any, cast
 import apsw
 
 from coordination.queue.database import found_no_room
-from p2p.histograms import WRITE_BOUNDS, Histogram
-from p2p.ids import ClusterId, Index, NodeId, Term
 from p2p.raft.effects import CONFIG, Config, Entry, HardState
 from p2p.raft.storage import (
     ALL_BYTES,
@@ -42,6 +40,8 @@ from p2p.raft.storage import (
 )
 from p2p.raft.storage.identity import place_of
 from p2p.raft.storage.verify import verify
+from p2p.system.histograms import WRITE_BOUNDS, Histogram
+from p2p.system.ids import ClusterId, Index, NodeId, Term
 
 # The WAL is reused from its start after this many pages (2 MiB). Syncing a file that does not grow is a third faster.
 CHECKPOINT_PAGES = 500

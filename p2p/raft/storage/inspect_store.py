@@ -7,10 +7,10 @@ from typing import Any, NamedTuple, cast
 
 import apsw
 
-from p2p.ids import Index, Term
 from p2p.raft.effects import COMMAND, CONFIG, Config
 from p2p.raft.storage import Identity, StorageError, meta
 from p2p.raft.storage.identity import place_of
+from p2p.system.ids import Index, Term
 
 NEWEST = 1_000  # how many entries, from the end, are searched for a command
 

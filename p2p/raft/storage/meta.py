@@ -9,10 +9,10 @@ from __future__ import annotations
 from typing import Any
 from zlib import crc32
 
-from p2p.ids import ClusterId, DiskId, NodeId, Term, VoterId, voter_id
 from p2p.raft.effects import Config, HardState
 from p2p.raft.storage import CHAIN_BYTES, Identity, adopted_config
 from p2p.raft.storage.identity import FileLocation, new_disk_id
+from p2p.system.ids import ClusterId, DiskId, NodeId, Term, VoterId, voter_id
 
 FORMAT = 2
 SCHEMA = """

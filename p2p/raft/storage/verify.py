@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from p2p.ids import Index, Term
 from p2p.raft.effects import CONFIG, Config, Entry
 from p2p.raft.storage import NOTHING_CHANGED, CorruptLog, judge, sums
+from p2p.system.ids import Index, Term
 
 Row = tuple[int, int, int, bytes, bytes, int]  # index, term, checksum, chain, body, kind; damage can make it anything
 

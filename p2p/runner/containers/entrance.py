@@ -1,4 +1,5 @@
-"""Lets the node start another process in a running container, as a child of its init (`p2p.worker.entrance`).
+"""Lets the node start another process in a running container, as a child of its init
+(`p2p.features.interactive.entrance`).
 
 Unlike the engines' own ``exec``, this works alike in all of them, and shows the engine no variable or secret.
 """
@@ -12,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from p2p.runner.containers.channel import Channel, entrance_address
-from p2p.runner.processes import host_folder
+from p2p.runner.linux.processes import host_folder
 
 INIT = "p2p.runner.containers.init"
 REQUEST_SECONDS = 5.0

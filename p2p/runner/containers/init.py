@@ -21,9 +21,9 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
-from p2p.runner import process_tree, processes
 from p2p.runner.containers.channel import TERM_MAIN, Channel, address
 from p2p.runner.containers.entrance import Entrance
+from p2p.runner.linux import process_tree, processes
 
 IMAGE_PATH = "/.p2p/image-path"  # in the PATH that the keeper sends, this stands for the image's own
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"

@@ -21,10 +21,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from p2p.runner import processes
 from p2p.runner.containers import record as records
 from p2p.runner.containers.channel import TERM_MAIN, TERM_OTHERS, Channel, address
 from p2p.runner.containers.record import Record
+from p2p.runner.linux import processes
 
 PREFIX = "P2P_FOR_IMAGE_"
 NOT_RUNNABLE = 126

@@ -7,7 +7,7 @@ import os
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.runner import processes
+from p2p.runner.linux import processes
 
 FOLDER = "containers"  # in the runner's directory
 SUFFIX = ".json"

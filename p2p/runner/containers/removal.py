@@ -11,10 +11,10 @@ import sys
 import time
 from pathlib import Path
 
-from p2p.runner import processes
 from p2p.runner.containers import record as records
 from p2p.runner.containers.init import KILL_SECONDS, signal_descendants
 from p2p.runner.containers.record import Record
+from p2p.runner.linux import processes
 
 PROCESS_SECONDS = 10.0  # for the processes to exit after SIGKILL
 ENGINE_SECONDS = 15.0

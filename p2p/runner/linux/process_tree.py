@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TypeVar
 
-from p2p.runner import processes
-from p2p.runner.processes import Stat
+from p2p.runner.linux import processes
+from p2p.runner.linux.processes import Stat
 
 T = TypeVar("T")
 

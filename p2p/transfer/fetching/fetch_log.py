@@ -22,10 +22,10 @@ from typing import NamedTuple
 
 import msgpack
 
-from p2p.files.content import digest_of
-from p2p.files.layout import without_rank
-from p2p.files.remembered import usual_place
-from p2p.files.tree import Entry
+from p2p.transfer.content import digest_of
+from p2p.transfer.fetching.layout import without_rank
+from p2p.transfer.sending.remembered import usual_place
+from p2p.transfer.tree import Entry
 
 VERSION = 1
 KEPT_SECONDS = 60 * 86_400

@@ -11,9 +11,9 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from coordination.http.link import Address
-from p2p.files.download import Unavailable, fetch_tree
-from p2p.files.results import Choice, JsonObject, Left, left_by, record_batches
-from p2p.files.selection import Selection
+from p2p.transfer.download import Unavailable, fetch_tree
+from p2p.transfer.fetching.results import Choice, JsonObject, Left, left_by, record_batches
+from p2p.transfer.fetching.selection import Selection
 
 
 class FinalResult(NamedTuple):

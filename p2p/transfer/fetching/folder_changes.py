@@ -10,10 +10,10 @@ import stat
 from collections.abc import Callable
 from pathlib import Path
 
-from p2p.files.content import CHUNK_BYTES, digests_of, hash_file
-from p2p.files.fetch_log import FetchLog, Written
-from p2p.files.layout import Layout, parents
-from p2p.files.tree import Entry
+from p2p.transfer.content import CHUNK_BYTES, digests_of, hash_file
+from p2p.transfer.fetching.fetch_log import FetchLog, Written
+from p2p.transfer.fetching.layout import Layout, parents
+from p2p.transfer.tree import Entry
 
 
 class Changes:

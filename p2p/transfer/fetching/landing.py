@@ -4,7 +4,8 @@ Only missing and changed files are downloaded. Files that an earlier fetch of th
 they are replaced atomically, extended in place if they have only grown, or deleted. Any other file that differs is left
 alone and reported. A folder that does not exist yet appears complete.
 
-`p2p.files.layout` decides where each file goes, and `p2p.files.folder_changes` what has to be done for that.
+`p2p.transfer.fetching.layout` decides where each file goes, and `p2p.transfer.fetching.folder_changes` what has to be
+done for that.
 """
 
 from __future__ import annotations
@@ -21,15 +22,15 @@ from pathlib import Path
 from typing import NamedTuple
 
 from coordination.http.link import Address
-from p2p.files import local_names
-from p2p.files.content import CHUNK_BYTES
-from p2p.files.download import fetch_tree
-from p2p.files.fetch_log import FetchLog, Written
-from p2p.files.folder_changes import Changes, local_path
-from p2p.files.layout import Conflict, Layout, Placed, lay_out, parents, without_rank
-from p2p.files.selection import Selection
-from p2p.files.staging import Begin, Staging, locked
-from p2p.files.tree import Entry, Tree
+from p2p.transfer.content import CHUNK_BYTES
+from p2p.transfer.download import fetch_tree
+from p2p.transfer.fetching import local_names
+from p2p.transfer.fetching.fetch_log import FetchLog, Written
+from p2p.transfer.fetching.folder_changes import Changes, local_path
+from p2p.transfer.fetching.layout import Conflict, Layout, Placed, lay_out, parents, without_rank
+from p2p.transfer.fetching.selection import Selection
+from p2p.transfer.fetching.staging import Begin, Staging, locked
+from p2p.transfer.tree import Entry, Tree
 
 STAGING = ".p2p-fetch"
 

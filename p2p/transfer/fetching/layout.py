@@ -11,7 +11,7 @@ import stat
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
-from p2p.files.tree import Entry
+from p2p.transfer.tree import Entry
 
 _RANK_FOLDER = re.compile(rb"^(?:rank-\d+_*/)+")
 

@@ -18,9 +18,9 @@ from collections.abc import Iterable, Mapping
 from itertools import chain, count
 
 from coordination.job_warnings import first_of
-from p2p import portable
-from p2p.files.layout import parents
-from p2p.files.tree import Entry
+from p2p.system import portable
+from p2p.transfer.fetching.layout import parents
+from p2p.transfer.tree import Entry
 
 _NOT_UTF8 = "[\udc80-\udcff]"
 # Reserved characters, a trailing dot or space, and the first letter of a device's name.

@@ -15,8 +15,8 @@ from typing import Any, NamedTuple
 
 from coordination.jobs import outcome
 from coordination.wording import clock, span
-from p2p.files.landing import Landed, Wanted
-from p2p.files.selection import Selection
+from p2p.transfer.fetching.landing import Landed, Wanted
+from p2p.transfer.fetching.selection import Selection
 
 JsonObject = dict[str, Any]
 MOST_NAMED = 3

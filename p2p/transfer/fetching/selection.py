@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable
 
-from p2p.files.ignore_files import IgnoreFile
+from p2p.transfer.ignore_files import IgnoreFile
 
 
 class _Patterns:

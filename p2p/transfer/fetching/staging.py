@@ -16,12 +16,12 @@ from functools import cached_property
 from pathlib import Path
 
 from coordination.http.link import Address
-from p2p.files.content import read_fully
-from p2p.files.download import Download
-from p2p.files.durable import delete
-from p2p.files.incoming import BadPart, Incoming
-from p2p.files.tree import Entry, Tree
-from p2p.portable import lock_folder
+from p2p.system.portable import lock_folder
+from p2p.transfer.content import read_fully
+from p2p.transfer.download import Download
+from p2p.transfer.durable import delete
+from p2p.transfer.incoming import BadPart, Incoming
+from p2p.transfer.tree import Entry, Tree
 
 Begin = Callable[[int], Callable[[int], None]]
 Chunks = Mapping[bytes, tuple[Path, int]]  # digest -> a local file that has this chunk, and the offset in it

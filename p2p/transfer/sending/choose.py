@@ -4,7 +4,7 @@
 - Elsewhere: everything that ``.gitignore`` files do not exclude.
 - ``.p2pignore`` files take precedence. They exclude more, or include with ``!``, even from an ignored folder.
 - Version control data, Python environments, caches and a node's data folder are never uploaded.
-- `p2p.files.working_dir` then removes credentials from this choice.
+- `p2p.transfer.sending.working_dir` then removes credentials from this choice.
 - A folder that is not ignored is created even if none of its files are sent, because programs expect to write into it.
 """
 
@@ -18,10 +18,11 @@ from itertools import chain, repeat
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.files import git, ignore_files
-from p2p.files.ignore_files import IgnoreFile, Level
-from p2p.files.omitted import ENVIRONMENT, UNKNOWN, Collector, Ignored, Omitted
-from p2p.files.tree import MAX_ENTRIES, BadTree, shown
+from p2p.transfer import ignore_files
+from p2p.transfer.ignore_files import IgnoreFile, Level
+from p2p.transfer.sending import git
+from p2p.transfer.sending.omitted import ENVIRONMENT, UNKNOWN, Collector, Ignored, Omitted
+from p2p.transfer.tree import MAX_ENTRIES, BadTree, shown
 
 OWN, GITS = ".p2pignore", ".gitignore"
 MADE_ANEW = frozenset({

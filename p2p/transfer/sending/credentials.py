@@ -11,7 +11,7 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 
-from p2p.portable import READ_NO_FOLLOW
+from p2p.system.portable import READ_NO_FOLLOW
 
 MAX_BYTES = 64 << 10
 MAX_SEARCHED = 5_000  # with more small files, only those at the top level or with a suspect name are read

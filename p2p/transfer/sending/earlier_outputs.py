@@ -15,10 +15,10 @@ from pathlib import Path
 from typing import Any
 
 from coordination.job_warnings import MOST_NAMED, first_of
-from coordination.jobs import grid_syntax, indexes, output_paths
 from coordination.jobs.grids import Grid, fill, names_in, param_text
-from p2p.files.choose import OWN, Chosen, folders_above
-from p2p.files.omitted import as_line
+from coordination.jobs.values import grid_syntax, indexes, output_paths
+from p2p.transfer.sending.choose import OWN, Chosen, folders_above
+from p2p.transfer.sending.omitted import as_line
 
 MOST_RUNS = 1_000  # of an array or a grid, whose outputs are checked
 MOST_ENTRIES = 1_000  # that are read in each output on the disk

@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from p2p.files import git
+from p2p.transfer.sending import git
 
 STATUS_SECONDS = 2.0  # `git status` reads the metadata of every tracked file, which is slow on some file systems
 MAX_BRANCH_CHARS = 255
@@ -46,7 +46,7 @@ def _named(commit: str, branch: str) -> dict[str, Any]:
 
 def add_to(jobs: list[dict[str, Any]]) -> None:
     """Sets `git` in the jobs that start in a folder which this machine has too. Runs git once for each checkout. An
-    uploaded folder gets the field from `p2p.files.working_dir`."""
+    uploaded folder gets the field from `p2p.transfer.sending.working_dir`."""
     checkouts: dict[str, Path | None] = {}
     states: dict[Path, dict[str, Any] | None] = {}
     for job in jobs:

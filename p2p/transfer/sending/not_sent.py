@@ -1,5 +1,5 @@
 """Reports what a working directory leaves behind: one line for the submitter, and the job's ``not_sent`` field, from
-which a worker explains a failure (`p2p.worker.agent.missing_files`). Blocks, for a bounded time.
+which a worker explains a failure (`p2p.worker.agent.outputs.missing_files`). Blocks, for a bounded time.
 
 Only names and sizes of ignored files are looked at, never their content.
 """
@@ -19,9 +19,9 @@ from typing import NamedTuple
 
 from coordination.job_warnings import MOST_NAMED, first_of
 from coordination.wording import size_of
-from p2p.files.choose import MADE_ANEW, MARKS, OF_ENVIRONMENT, OWN, Chosen
-from p2p.files.omitted import ENVIRONMENT, LFS, STEP_OUTPUT, Collector, Ignored, Omitted, as_line
-from p2p.portable import READ_NO_FOLLOW
+from p2p.system.portable import READ_NO_FOLLOW
+from p2p.transfer.sending.choose import MADE_ANEW, MARKS, OF_ENVIRONMENT, OWN, Chosen
+from p2p.transfer.sending.omitted import ENVIRONMENT, LFS, STEP_OUTPUT, Collector, Ignored, Omitted, as_line
 
 LARGE_BYTES = 10_000_000
 MAX_FIELD_BYTES = 1_500  # every job of an array stores the field

@@ -11,9 +11,9 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from p2p import portable
-from p2p.files.scan import leads_out
-from p2p.files.tree import BadTree
+from p2p.system import portable
+from p2p.transfer.sending.scan import leads_out
+from p2p.transfer.tree import BadTree
 
 MAX_LINKS = 100  # the limit of the job's field
 

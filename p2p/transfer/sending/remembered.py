@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgpack
 
-from p2p.files.content import digest_of
+from p2p.transfer.content import digest_of
 
 VERSION = 1
 TICK_NS = 2_000_000_000  # the coarsest timestamp resolution among file systems

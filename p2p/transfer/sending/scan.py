@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import cast
 
-from p2p.files.content import CHUNK_BYTES, digest_of, hash_file, read_fully
-from p2p.files.remembered import RememberedFolder
-from p2p.files.tree import MAX_PATH, BadTree, Entry, Tree, check_entry, shown, tree_of
-from p2p.portable import READ_NO_FOLLOW, permissions, pread, with_slashes
+from p2p.system.portable import READ_NO_FOLLOW, permissions, pread, with_slashes
+from p2p.transfer.content import CHUNK_BYTES, digest_of, hash_file, read_fully
+from p2p.transfer.sending.remembered import RememberedFolder
+from p2p.transfer.tree import MAX_PATH, BadTree, Entry, Tree, check_entry, shown, tree_of
 
 TRIES = 3  # of a file that is written while it is read
 THREADS = min(4, os.cpu_count() or 1)

@@ -16,7 +16,7 @@ from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 
-from p2p.files import git
+from p2p.transfer.sending import git
 
 ARCHIVAL, PKG_INFO = b".git_archival.txt", b"PKG-INFO"
 FILE_LIST = b"scm_file_list.json"  # from this, setuptools-scm 10 takes the data files of a package

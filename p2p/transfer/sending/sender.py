@@ -16,13 +16,13 @@ from typing import Any, NamedTuple, Protocol
 
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused
 from coordination.wording import files_of, size_of
-from p2p.files import scm_version
-from p2p.files.choose import Chosen
-from p2p.files.remembered import RememberedFolder, usual_place
-from p2p.files.scan import Scanned, merged, scan
-from p2p.files.tree import Tree
-from p2p.files.upload import Changed, await_copies, upload
-from p2p.files.working_dir import WorkingDir
+from p2p.transfer.sending import scm_version
+from p2p.transfer.sending.choose import Chosen
+from p2p.transfer.sending.remembered import RememberedFolder, usual_place
+from p2p.transfer.sending.scan import Scanned, merged, scan
+from p2p.transfer.sending.upload import Changed, await_copies, upload
+from p2p.transfer.sending.working_dir import WorkingDir
+from p2p.transfer.tree import Tree
 
 READS = 3  # a program may write into its folder while it submits jobs, as Optuna does
 LARGE_BYTES = 1 << 30  # a larger working directory needs confirmation, and a larger upload is announced

@@ -12,9 +12,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from coordination.jobs.output_paths import contains, outermost
-from p2p.files import git
-from p2p.files.choose import Chosen
+from coordination.jobs.values.output_paths import contains, outermost
+from p2p.transfer.sending import git
+from p2p.transfer.sending.choose import Chosen
 
 _PLACEHOLDERS = frozenset({".gitkeep", ".keep", ".gitignore"})  # files that only keep a directory in git
 _WORD = re.compile(r"""[^\s"'=<>|;&(),]+""")

@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Any
 
 from coordination.http.link import Link, LinkBroken, LinkRefused
-from p2p.files.content import digest_of, read_fully
-from p2p.files.parts import Parts, batches, ranges
-from p2p.files.scan import Scanned
-from p2p.files.tree import BadTree
-from p2p.portable import BINARY
+from p2p.system.portable import BINARY
+from p2p.transfer.content import digest_of, read_fully
+from p2p.transfer.parts import Parts, batches, ranges
+from p2p.transfer.sending.scan import Scanned
+from p2p.transfer.tree import BadTree
 
 BATCH_BYTES = 64 << 20
 BATCH_SPANS = 300

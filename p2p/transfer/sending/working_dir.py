@@ -1,5 +1,5 @@
 """A working directory on the submitter's machine: the paths of its tree, the notices for the submitter, and the fields
-that its jobs get. `p2p.files.sender` uploads it. Blocks."""
+that its jobs get. `p2p.transfer.sending.sender` uploads it. Blocks."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from pathlib import Path
 from typing import Any
 
 from coordination.job_warnings import MOST_NAMED, first_of
-from p2p.files import credentials, git_state, outside_links, step_outputs
-from p2p.files.choose import OWN, choose, folders_above
-from p2p.files.not_sent import NotSent
-from p2p.files.omitted import CREDENTIAL, STEP_OUTPUT, Omitted, as_line
-from p2p.files.tree import BadTree, Tree, shown
+from p2p.transfer.sending import credentials, git_state, outside_links, step_outputs
+from p2p.transfer.sending.choose import OWN, choose, folders_above
+from p2p.transfer.sending.not_sent import NotSent
+from p2p.transfer.sending.omitted import CREDENTIAL, STEP_OUTPUT, Omitted, as_line
+from p2p.transfer.tree import BadTree, Tree, shown
 
 
 class WorkingDir:

@@ -15,17 +15,20 @@ from coordination import job_warnings
 from coordination.causes import IDLE, SERVICE_EXITED, STOPPED_EARLY
 from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone, AttemptLog
 from coordination.scheduling.cuda_oom import TAIL_BYTES, is_cuda_oom
-from p2p.job_user import acting
+from p2p.features.experiments import progress_log
+from p2p.features.experiments.metric_watch import NO_REPORTS, NOTHING, SLICE_SECONDS, Collected, MetricWatch
+from p2p.features.interactive import idle
 from p2p.runner.client import AttemptReport, RunnerClient
 from p2p.runner.logs import tail
-from p2p.worker import input_notes, progress_log
-from p2p.worker.agent import idle, missing_files, same_path
+from p2p.system.job_user import acting
+from p2p.worker import input_notes
+from p2p.worker.agent import same_path
 from p2p.worker.agent.dispatcher_client import LeaderDispatcher
 from p2p.worker.agent.job_files import JobFiles, completed, ran_to_end
-from p2p.worker.agent.job_logs import JobLogs, is_long
 from p2p.worker.agent.job_secrets import SECRET_MISSING, mask_report_files
-from p2p.worker.agent.metric_watch import NO_REPORTS, NOTHING, SLICE_SECONDS, Collected, MetricWatch
-from p2p.worker.agent.pending_logs import LogSource
+from p2p.worker.agent.logs.job_logs import JobLogs, is_long
+from p2p.worker.agent.logs.pending_logs import LogSource
+from p2p.worker.agent.outputs import missing_files
 from p2p.worker.agent.resume_reports import ResumeReports
 from p2p.worker.allocations import (
     CHECKPOINT_FILE,
@@ -307,5 +310,5 @@ def _ran_out_of_gpu_memory(job: LocalJob, error: str) -> bool:
 
 
 def _has_merged_output(job: LocalJob) -> bool:
-    """Whether this is a batch script whose stderr goes to its stdout (see `p2p.slurm.script`)."""
+    """Whether this is a batch script whose stderr goes to its stdout (see `p2p.features.slurm.in_job.script`)."""
     return job.description.get("slurm") is not None and not read_end(job.folder / "stderr", 1)

@@ -14,23 +14,23 @@ from typing import Any, Protocol
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.features import FIRST_RELEASE, SECOND_RELEASE
 from coordination.leader import live_metrics
-from coordination.leader.cached_trees import CacheOffer, CacheReport, Listing, Request, Turn
-from coordination.leader.departures import DepartureOrder, Remaining
 from coordination.leader.dispatcher import Beat, Dispatcher, WorkerCapacity
-from coordination.leader.file_holders import FilesReport
-from coordination.leader.file_reports import surplus_on
+from coordination.leader.files.cached_trees import CacheOffer, CacheReport, Listing, Request, Turn
+from coordination.leader.files.departures import DepartureOrder, Remaining
+from coordination.leader.files.holders import FilesReport
+from coordination.leader.files.lost import Absence
+from coordination.leader.files.reports import surplus_on
 from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import ActivityReport, AttemptId, Notice
 from coordination.leader.live_metrics import LiveMetrics
 from coordination.leader.log_keeper import keep_logs
-from coordination.leader.lost_files import Absence
 from coordination.leader.resume_check_keeper import keep_resume_checks
 from coordination.leader.resume_keeper import note_resume
 from coordination.leader.rung_keeper import reach_rungs
 from coordination.leader.snapshot_keeper import OldSnapshots, SnapshotReceipt
 from coordination.leader.snapshot_offers import Candidate, SnapshotOffer
 from coordination.queue.commands import AttemptDone, AttemptLog, Began, ResumeCheck, Rung, SpareSnapshot
-from coordination.reads.spare_snapshots import Spare
+from coordination.reads.files.spare_snapshots import Spare
 from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.cluster.leader_tracker import Deposed, LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable

@@ -10,7 +10,7 @@ from coordination.leader.dispatcher import Beat
 from coordination.leader.leases import AttemptId, Notice
 from p2p.raft.driver import Overloaded
 from p2p.runner.client import ActivitySample
-from p2p.tasks import wait_for_event
+from p2p.system.tasks import wait_for_event
 from p2p.worker.agent.activity import activity_of, changed_progress, gpu_use_of
 from p2p.worker.agent.dispatcher_client import LeaderDispatcher
 from p2p.worker.agent.progress_outbox import ProgressOutbox

@@ -17,21 +17,21 @@ from coordination import job_warnings
 from coordination.causes import STOPPED_EARLY
 from coordination.leader.older_voters import held_progress
 from coordination.queue.commands import SETUP_FAILED, UNSPENT
-from coordination.queue.file_table import Outputs
-from p2p.files import outside_links
-from p2p.files.download import Unavailable
-from p2p.files.tree import BadTree
+from coordination.queue.tables.files import Outputs
+from p2p.features.environments.worker import SetupFailed
+from p2p.features.interactive.session_files import is_session
 from p2p.filestore.node_files import Copies, NodeFiles
 from p2p.filestore.store import BadPart, Missing
-from p2p.job_user import acting
 from p2p.runner.client import AttemptReport
-from p2p.tasks import cancel_all
-from p2p.worker.agent.job_outputs import outputs_of
-from p2p.worker.agent.job_setup import SetupFailed
+from p2p.system.job_user import acting
+from p2p.system.tasks import cancel_all
+from p2p.transfer.download import Unavailable
+from p2p.transfer.sending import outside_links
+from p2p.transfer.tree import BadTree
+from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
 from p2p.worker.agent.job_snapshots import RESTORED, STOPPED_FOR, JobSnapshots
-from p2p.worker.agent.session_files import is_session
-from p2p.worker.agent.undeclared import UndeclaredFiles, output_flag
-from p2p.worker.agent.work_folder import NotPrepared, WorkFolders
+from p2p.worker.agent.outputs.job_outputs import outputs_of
+from p2p.worker.agent.outputs.undeclared import UndeclaredFiles, output_flag
 from p2p.worker.allocations import Key, LocalJob
 from p2p.worker.snapshots.capture import Changed
 from p2p.worker.snapshots.watcher import Final

@@ -21,18 +21,19 @@ from coordination.causes import IDLE, STOPPED_EARLY
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.snapshot_warnings import NOT_KEPT, NOT_TAKEN
 from coordination.queue.commands import UNSPENT, Began
-from coordination.queue.snapshot_table import COMPLETED, FAILED, STOPPED
-from p2p.files.download import Unavailable
-from p2p.files.durable import delete
+from coordination.queue.tables.snapshots import COMPLETED, FAILED, STOPPED
+from p2p.features.experiments import metric_files
+from p2p.features.interactive.session_files import SessionPlaces, SessionWriters, is_session
 from p2p.filestore.node_files import NodeFiles
 from p2p.raft.driver import Overloaded
 from p2p.runner.client import AttemptReport
-from p2p.runner.processes import Stat
-from p2p.tasks import cancel_all
-from p2p.worker.agent import metric_files, resuming, same_path, snapshot_restore
-from p2p.worker.agent.session_files import SessionPlaces, SessionWriters, is_session
+from p2p.runner.linux.processes import Stat
+from p2p.system.tasks import cancel_all
+from p2p.transfer.download import Unavailable
+from p2p.transfer.durable import delete
+from p2p.worker.agent import resuming, same_path, snapshot_restore
+from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.agent.snapshot_copies import SnapshotCopies
-from p2p.worker.agent.undeclared import UndeclaredFiles
 from p2p.worker.allocations import CHECKPOINTS, OUTPUTS, Key, LocalJob
 from p2p.worker.inspection import processes as job_processes
 from p2p.worker.resume_check.checks import ResumeChecks

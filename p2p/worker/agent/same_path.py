@@ -15,7 +15,7 @@ from pathlib import Path
 
 from coordination import job_warnings
 from coordination.jobs.job import INPUT_MODE
-from p2p.job_user import acting
+from p2p.system.job_user import acting
 from p2p.worker import folder_paths, overlays
 from p2p.worker.agent import mount_rules
 from p2p.worker.allocations import CHECKPOINT_FILE, LocalJob, read_end

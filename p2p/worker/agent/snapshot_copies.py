@@ -12,10 +12,10 @@ from typing import NamedTuple
 
 from coordination.job_warnings import first_of
 from coordination.leader.snapshot_offers import Candidate, SnapshotOffer
-from coordination.queue.file_table import Saved
-from coordination.queue.snapshot_table import Snapshot
-from p2p.files.download import Unavailable
+from coordination.queue.tables.files import Saved
+from coordination.queue.tables.snapshots import Snapshot
 from p2p.filestore.node_files import NodeFiles
+from p2p.transfer.download import Unavailable
 from p2p.worker.allocations import LocalJob
 from p2p.worker.snapshots.watcher import Taken
 

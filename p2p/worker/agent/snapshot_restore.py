@@ -12,11 +12,11 @@ from typing import NamedTuple
 import msgpack
 
 from coordination import job_warnings
-from p2p.files.download import Unavailable
-from p2p.files.tree import BadTree
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Missing
-from p2p.job_user import acting
+from p2p.system.job_user import acting
+from p2p.transfer.download import Unavailable
+from p2p.transfer.tree import BadTree
 from p2p.worker.allocations import LocalJob
 from p2p.worker.snapshots.activity import Borrowed
 from p2p.worker.snapshots.places import Place, Places, user_path

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.runner import processes
+from p2p.runner.linux import processes
 from p2p.worker.gpu.devices import IDLE_BELOW, Gpu, Holder, ProcessInfo, Reading
 
 Key = tuple[str, int]

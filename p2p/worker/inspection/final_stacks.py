@@ -20,7 +20,7 @@ AHEAD_SECONDS = 4.0  # before the timeout; taking the stacks needs up to 3 s
 MOST_AT_ONCE = 4  # further jobs that time out at the same time get no stacks
 
 
-class LastLooks:
+class FinalStacks:
     def __init__(self, allocations: Allocations, pids: Callable[[Key], Awaitable[list[int]]]) -> None:
         """`pids` returns the processes of an attempt, likely Python processes first."""
         self._allocations, self._pids = allocations, pids

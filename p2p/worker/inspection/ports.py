@@ -12,7 +12,7 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.runner import processes
+from p2p.runner.linux import processes
 
 _SOCKET, _LISTEN = "socket:[", "0A"
 

@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.runner import process_tree, processes
 from p2p.runner.containers.record import KEEPER_NAME
-from p2p.runner.processes import Stat
+from p2p.runner.linux import process_tree, processes
+from p2p.runner.linux.processes import Stat
 from p2p.worker.gpu.devices import Holder
 from p2p.worker.inspection.waits import Wait, wait_of
 

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from p2p.job_user import acting
+from p2p.system.job_user import acting
 from p2p.worker.snapshots import half_saves, names
 from p2p.worker.snapshots.growth import Growth
 from p2p.worker.snapshots.half_saves import Sign

@@ -13,13 +13,13 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from p2p.files.content import CHUNK_BYTES
-from p2p.files.durable import delete, write_behind
-from p2p.files.scan import scan
-from p2p.files.tree import BadTree, Entry, Tree, tree_of
 from p2p.filestore.store import Store
-from p2p.job_user import acting
-from p2p.syscalls import copy_range
+from p2p.system.job_user import acting
+from p2p.system.syscalls import copy_range
+from p2p.transfer.content import CHUNK_BYTES
+from p2p.transfer.durable import delete, write_behind
+from p2p.transfer.sending.scan import scan
+from p2p.transfer.tree import BadTree, Entry, Tree, tree_of
 from p2p.worker import folder_paths
 from p2p.worker.snapshots import manifest
 from p2p.worker.snapshots.growth import ends_with

@@ -11,7 +11,7 @@ from typing import NamedTuple, Self
 
 import msgpack
 
-from p2p.files.tree import BadTree
+from p2p.transfer.tree import BadTree
 from p2p.worker import folder_paths
 
 PATH = b"manifest"  # in the tree of a snapshot

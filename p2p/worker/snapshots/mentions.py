@@ -9,7 +9,7 @@ import os
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 
-from p2p.portable import READ_NO_FOLLOW
+from p2p.system.portable import READ_NO_FOLLOW
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Contents

@@ -11,13 +11,13 @@ from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import NamedTuple
 
-from coordination.jobs.output_paths import outermost
-from p2p.files.choose import MADE_ANEW, MARKS, OF_A_NODE
-from p2p.job_user import acting
+from coordination.jobs.values.output_paths import outermost
+from p2p.system.job_user import acting
+from p2p.transfer.sending.choose import MADE_ANEW, MARKS, OF_A_NODE
 from p2p.worker.allocations import LocalJob
 
 OUTPUTS, CHECKPOINTS, DECLARED = b"outputs", b"checkpoints", b"declared"
-HISTORY = b"metrics"  # beside them in the tree of a snapshot: `p2p.worker.job_metrics.history`
+HISTORY = b"metrics"  # beside them in the tree of a snapshot: `p2p.features.experiments.metrics.history`
 _NOT_SOURCE = frozenset(map(os.fsencode, MADE_ANEW))
 _ENVIRONMENT = frozenset(map(os.fsencode, MARKS))
 _NODE_DATA = frozenset(map(os.fsencode, OF_A_NODE))

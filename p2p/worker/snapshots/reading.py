@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from p2p.portable import READ_NO_FOLLOW
+from p2p.system.portable import READ_NO_FOLLOW
 
 
 def open_quietly(location: bytes) -> int:

@@ -16,10 +16,10 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from p2p.files.content import hash_file
-from p2p.files.durable import delete
-from p2p.files.tree import Entry, Tree, check_entry
 from p2p.filestore.store import Store
+from p2p.transfer.content import hash_file
+from p2p.transfer.durable import delete
+from p2p.transfer.tree import Entry, Tree, check_entry
 from p2p.worker.snapshots import manifest
 from p2p.worker.snapshots.manifest import Manifest
 from p2p.worker.snapshots.names import parent_of

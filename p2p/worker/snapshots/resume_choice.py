@@ -12,8 +12,8 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from coordination.job_warnings import first_of
-from coordination.jobs import resume_arguments
-from coordination.jobs.resume_arguments import ANY_DEPTH, PathWord
+from coordination.jobs.values import resume_arguments
+from coordination.jobs.values.resume_arguments import ANY_DEPTH, PathWord
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, OUTPUTS, user_path
 

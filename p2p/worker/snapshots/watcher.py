@@ -11,10 +11,10 @@ from typing import NamedTuple
 
 from coordination.job_warnings import first_of
 from coordination.leader.snapshot_warnings import NOT_TAKEN
-from coordination.queue.file_table import Outputs
-from coordination.queue.snapshot_table import COMPLETED, RUNNING, Snapshot
-from p2p.files.tree import BadTree, Tree
+from coordination.queue.tables.files import Outputs
+from coordination.queue.tables.snapshots import COMPLETED, RUNNING, Snapshot
 from p2p.filestore.store import BadPart
+from p2p.transfer.tree import BadTree, Tree
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.activity import Activity, End, Period
 from p2p.worker.snapshots.capture import Capture, Changed, Files

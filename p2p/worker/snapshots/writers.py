@@ -13,8 +13,8 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Protocol
 
-from p2p.runner import processes
-from p2p.runner.processes import Stat
+from p2p.runner.linux import processes
+from p2p.runner.linux.processes import Stat
 from p2p.worker.snapshots.places import Places
 
 STOP_SECONDS, STOP_CHECK_SECONDS = 1.0, 0.001  # for processes to act on SIGSTOP

@@ -10,9 +10,9 @@ import asyncio
 import socket
 from collections.abc import Awaitable, Callable
 
-from p2p.engines import meeting
-from p2p.engines.credentials import meeting_context
-from p2p.engines.job import Member
+from p2p.features.engines import meeting
+from p2p.features.engines.credentials import meeting_context
+from p2p.features.engines.job import Member
 
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 CONNECT_SECONDS = 10.0

@@ -11,8 +11,8 @@ from typing import Any
 
 import psutil
 
-from p2p.steps import pipes, processes
-from p2p.steps.wire import Message
+from p2p.worker.steps import pipes, processes
+from p2p.worker.steps.wire import Message
 
 Send = Callable[[Message, bytes], None]
 

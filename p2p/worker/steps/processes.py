@@ -20,7 +20,7 @@ from functools import partial
 
 import psutil
 
-from p2p.runner import processes as runner
+from p2p.runner.linux import processes as runner
 
 MARK = "P2P_TASK_GROUP"  # identifies a group's processes after they have left their session and lost their parent
 POLL_SECONDS = 0.1

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from p2p.job_user import JobUser, Unusable
+from p2p.system.job_user import JobUser, Unusable
 from p2p.worker import user_processes
 from tests.support import cli
 from tests.support.cli import DONE

@@ -20,7 +20,7 @@ from tests.support.certificates import Authority
 from tests.support.cli import p2pctl
 from tests.support.nodes import NodeProcess
 from tests.support.ports import free_port
-from tests.support.recorder import recording
+from tests.support.servers.recorder import recording
 
 ADMIN = "a-token-that-only-tests-have"
 

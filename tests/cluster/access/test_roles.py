@@ -25,9 +25,9 @@ from tests.cluster.streams import streaming
 from tests.support.certificates import Authority
 from tests.support.cli import DONE, REFUSED, USAGE, Said, begin
 from tests.support.described import Described
-from tests.support.documents import Page
 from tests.support.inside import p2pctl
 from tests.support.nodes import NEVER, ClusterProcesses, NodeProcess, wait_until
+from tests.support.sources.documents import Page
 
 TOKEN = "a-token-that-only-tests-have"
 # A value for each parameter with a pattern, by the start of the route.

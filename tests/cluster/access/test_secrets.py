@@ -13,9 +13,9 @@ import pytest
 from p2p import Client
 from tests.support import forked_shell
 from tests.support.cli import Said
-from tests.support.documents import Page, run
 from tests.support.inside import p2pctl
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
+from tests.support.sources.documents import Page, run
 
 TOKEN = "token-token-token-token"
 VALUE = "hf_Zq81kT0ps3cr3t"

@@ -17,10 +17,10 @@ import yaml
 
 from tests.support.certificates import Authority
 from tests.support.cli import DONE, UNREACHABLE, environment, p2pctl
-from tests.support.documents import Page, run
 from tests.support.nodes import ROOT, NodeProcess, wait_until
 from tests.support.patience import HUNG
-from tests.support.programs import needs
+from tests.support.platforms.programs import needs
+from tests.support.sources.documents import Page, run
 
 TOKEN = "a-token-that-only-tests-have"
 
@@ -33,7 +33,7 @@ class Made:
         with Page("docs/how-to/tls.md") as page:
             make, self.login, self.use = page.take("bash")
             fleet, settings = map(yaml.safe_load, page.take("yaml"))
-        assert fleet == {"tls": True}  # tests/cluster/test_fleet.py covers the rest
+        assert fleet == {"tls": True}  # tests/cluster/deploy/test_fleet.py covers the rest
         self.token_file = folder / "token"
         self.token_file.write_text(TOKEN)
         self.token_file.chmod(0o600)

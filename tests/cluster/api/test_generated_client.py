@@ -9,7 +9,7 @@ import urllib.request
 import uv
 
 from tests.support.nodes import NEVER, ROOT
-from tests.support.programs import needs_packages
+from tests.support.platforms.programs import needs_packages
 
 GENERATOR = "openapi-python-client>=0.29.1,<0.30"  # not in the test extra, because it needs an older typer
 
@@ -32,5 +32,5 @@ def test_generated_client_submits_and_reads_jobs(running_node, tmp_path):
     (tmp_path / "config.yaml").write_text("post_hooks: []")  # no formatting
     options = "--path openapi.json --config config.yaml --meta none --output-path generated --fail-on-warning"
     run("openapi-python-client", "generate", *options.split())
-    read = run("python", "-P", ROOT / "tests/support/generated_client.py", running_node.url, "openapi.json").split()
+    read = run("python", "-P", ROOT / "tests/cluster/api/generated_client.py", running_node.url, "openapi.json").split()
     assert {"status", "queueStatus", "getJobFile", "dashboardFile"} <= set(read)

@@ -15,7 +15,7 @@ import pytest
 
 from p2p.cli import follow
 from p2p.cli.client import Client
-from tests.cluster.test_cli_errors import answering, http_answer
+from tests.cluster.cli.test_errors import answering, http_answer
 from tests.support.cli import DONE, UNKNOWN, UNREACHABLE, USAGE, command, environment
 from tests.support.inside import p2pctl
 from tests.support.nodes import ROOT, NodeProcess

@@ -17,7 +17,7 @@ from p2p.cli.app import app
 from p2p.cli.client import Client
 from p2p.cli.lazy import built
 from p2p.cli.main import main
-from p2p.errors import Failed, Usage
+from p2p.system.errors import Failed, Usage
 from tests.support import inside
 from tests.support.cli import DONE, REFUSED, Said
 from tests.support.nodes import NodeProcess
@@ -152,7 +152,7 @@ def test_fetch_keeps_a_folder_that_has_the_name_of_a_job(
         raise Usage(f"{len(ids)} jobs into {folder}")
 
     first, _ = submit(idle_node, "one"), submit(idle_node, "model")
-    monkeypatch.setattr("p2p.cli.commands.fetch.places", places)
+    monkeypatch.setattr("p2p.cli.fetch.command.places", places)
     assert "1 jobs into model" in p2pctl("fetch", first, "model", via=idle_node).err
     assert "2 jobs into None" in p2pctl("fetch", "one", "model", via=idle_node).err
 

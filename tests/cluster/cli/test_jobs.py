@@ -17,8 +17,9 @@ from pathlib import Path
 
 import pytest
 
-from p2p.cli import jobs_file, pages
-from tests.cluster.test_cli_errors import answering, http_answer
+from p2p.cli.jobs import pages
+from p2p.cli.submit import jobs_file
+from tests.cluster.cli.test_errors import answering, http_answer
 from tests.support.cli import DONE, REFUSED, USAGE, begin, command, environment
 from tests.support.inside import p2pctl
 from tests.support.nodes import NEVER, ClusterProcesses, NodeProcess, node_offering, wait_until

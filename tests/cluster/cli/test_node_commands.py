@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.checkout import end
 from tests.support.cli import Said, p2pctl
 from tests.support.nodes import wait_until
+from tests.support.platforms.checkout import end
 from tests.support.ports import free_port
 
 

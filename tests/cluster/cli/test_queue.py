@@ -17,7 +17,7 @@ from tests.support.cli import DONE, REFUSED, begin, environment
 from tests.support.inside import p2pctl
 from tests.support.nodes import NodeProcess, wait_until
 from tests.support.patience import HUNG
-from tests.support.programs import needs
+from tests.support.platforms.programs import needs
 from tests.support.terminals import OnTerminal
 
 ONCE = ("--cpus", "0.1", "--max-attempts", "1")

@@ -17,7 +17,7 @@ from tests.support.inside import p2pctl
 from tests.support.nodes import NodeProcess, node_offering
 from tests.support.patience import HUNG
 from tests.support.ports import free_port
-from tests.unit.p2p.files.test_git_state import commit, git
+from tests.unit.p2p.transfer.sending.test_git_state import commit, git
 
 TRAIN = 'mkdir -p out/last; echo "$1" >> out/last/model; cat out/last/model; echo note >&2; exit "${2:-0}"\n'
 

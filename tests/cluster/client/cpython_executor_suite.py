@@ -17,7 +17,8 @@ SUITES = {
     "InitializerMixin": "test_init",
     "FailingInitializerMixin": "test_init",
 }
-# These cannot test a class outside the standard library. tests/cluster/test_executor.py covers the interpreter's exit.
+# These cannot test a class outside the standard library. tests/cluster/client/test_executor.py covers the interpreter's
+# exit.
 NOT_APPLICABLE = {
     "test_interpreter_shutdown": "imports the class from concurrent.futures",
     "test_submit_after_interpreter_shutdown": "imports the class from concurrent.futures",

@@ -1,4 +1,5 @@
-"""Hydra's own launcher tests, from the installed package, with our launcher. `tests.cluster.test_hydra` runs them."""
+"""Hydra's own launcher tests, from the installed package, with our launcher. `tests.cluster.client.test_hydra` runs
+them."""
 
 import pytest
 from hydra.test_utils import launcher_common_tests as common

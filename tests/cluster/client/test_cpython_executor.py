@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.nodes import NEVER, ROOT, node_offering
-from tests.support.programs import lack
+from tests.support.platforms.programs import lack
 
 SECONDS = 5 * NEVER  # for one suite, which starts dozens of workers
 INTERFACE = ("ExecutorTest", "InitializerMixin", "FailingInitializerMixin")
@@ -36,7 +36,7 @@ def cpython_tests() -> Path:
 def test_cpython_executor_tests_pass(tmp_path: Path, suites: tuple[str, ...]) -> None:
     (tmp_path / "lib").mkdir()
     (tmp_path / "lib/test").symlink_to(cpython_tests())
-    (tmp_path / "lib/suite.py").symlink_to(ROOT / "tests/support/cpython_executor_suite.py")
+    (tmp_path / "lib/suite.py").symlink_to(ROOT / "tests/cluster/client/cpython_executor_suite.py")
     env = {**os.environ, "PYTHONPATH": f"{tmp_path}/lib:{ROOT}"}
     with node_offering(tmp_path, {"cpus": 4}) as node:
 

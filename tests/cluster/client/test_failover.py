@@ -20,7 +20,7 @@ from tests.support.cli import DONE, UNKNOWN, UNREACHABLE, begin
 from tests.support.inside import p2pctl
 from tests.support.nodes import ClusterProcesses, NodeProcess, queue_of
 from tests.support.patience import HUNG
-from tests.support.scripted_node import CRASH, Request, reply, scripted
+from tests.support.servers.scripted_node import CRASH, Request, reply, scripted
 
 
 @pytest.fixture(scope="module")

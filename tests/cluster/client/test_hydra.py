@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.documents import SECONDS, Page, activated, run
-from tests.support.libraries import shared_python
 from tests.support.nodes import ROOT, NodeProcess, node_offering
+from tests.support.platforms.libraries import shared_python
+from tests.support.sources.documents import SECONDS, Page, activated, run
 
 Multirun = Callable[..., subprocess.CompletedProcess[str]]
 TRAIN = """
@@ -82,7 +82,7 @@ def files_in(folder: Path) -> dict[str, str]:
 @pytest.mark.campaign("libraries")
 def test_hydras_own_launcher_tests_pass(tmp_path: Path, python: Path, node: NodeProcess) -> None:
     (work := tmp_path / "work").mkdir()
-    shutil.copy(ROOT / "tests/support/hydra_suite.py", work)
+    shutil.copy(ROOT / "tests/cluster/client/hydra_suite.py", work)
     plugins = "--disable-plugin-autoload -p hydra.extra.pytest_plugin -p no:cacheprovider"
     output = run(f"{python} -m pytest -q {plugins} --basetemp ../temporary hydra_suite.py", work, P2P_URL=node.url)
     assert re.match(r"\d\d passed(, \d+ warnings?)? in ", output.splitlines()[-1]), output

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import other_platform
 from tests.support.cli import environment
 from tests.support.nodes import ROOT, NodeProcess
 from tests.support.patience import HUNG
+from tests.support.platforms import other_platform
 
 # Runs several command lines in one process, because starting Python takes longer than most of them.
 COMMANDS = """

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.documents import Page, run
-from tests.support.libraries import python_with, shared_python
 from tests.support.nodes import node_offering
+from tests.support.platforms.libraries import python_with, shared_python
+from tests.support.sources.documents import Page, run
 
 LIBRARIES = ("joblib", "scikit-learn", "optuna", "dask")
 SAID = (

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 import yaml
 
-from tests.support.documents import Page, run
-from tests.support.libraries import shared_python
 from tests.support.nodes import ClusterProcesses
+from tests.support.platforms.libraries import shared_python
+from tests.support.sources.documents import Page, run
 
 CHECKPOINT = """
 import submitit, time

@@ -15,8 +15,8 @@ import yaml
 
 from p2p import Client
 from p2p.client.warm import worker_job
-from tests.support.builds import SECOND_RELEASE, node_prefix
 from tests.support.nodes import NEVER, QUICK, ClusterProcesses, NodeProcess, wait_until
+from tests.support.platforms.builds import SECOND_RELEASE, node_prefix
 
 HIDDEN = "n4"  # the only worker; it accepts no connections
 

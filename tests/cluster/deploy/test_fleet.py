@@ -19,12 +19,12 @@ import pytest
 
 from p2p.deploy import inventory
 from tests.runbook import pages
-from tests.support.documents import Page, activated, run
 from tests.support.long_job import LongJob
 from tests.support.nodes import ROOT, UNKNOWN, wait_until
 from tests.support.ports import free_port
 from tests.support.processes import wait_ended
-from tests.support.sshd import FleetOfHosts
+from tests.support.servers.sshd import FleetOfHosts
+from tests.support.sources.documents import Page, activated, run
 
 PAGE = "docs/how-to/fleet.md"
 

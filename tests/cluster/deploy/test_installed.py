@@ -16,9 +16,9 @@ import pytest
 
 from p2p.deploy import package
 from p2p.startup.code_digest import code_digest
-from tests.support.checkout import end
 from tests.support.cli import environment
 from tests.support.nodes import ROOT, wait_until
+from tests.support.platforms.checkout import end
 from tests.support.ports import free_port
 
 UV = shutil.which("uv", path=f"{Path(sys.executable).parent}:{os.environ['PATH']}")

@@ -20,16 +20,16 @@ import yaml
 
 from p2p.access import join_script
 from p2p.deploy import certificates, inventory, package
-from p2p.pools import release
+from p2p.features.pools import release
 from tests.support.cli import DONE, REFUSED, Said
 from tests.support.described import Described
-from tests.support.documents import SECONDS, Page, activated
 from tests.support.inside import p2pctl
 from tests.support.nodes import NodeProcess, wait_until
 from tests.support.ports import free_port
 from tests.support.processes import kill_all
 from tests.support.secured import TOKEN
-from tests.support.systemd import Systemd
+from tests.support.servers.systemd import Systemd
+from tests.support.sources.documents import SECONDS, Page, activated
 
 SECRET = "the-private-key-of-the-node"
 

@@ -22,7 +22,7 @@ from p2p.deploy.certificates import DAY, authority_of, names_of
 from tests.support.long_job import LongJob
 from tests.support.nodes import ROOT, UNKNOWN, wait_until
 from tests.support.ports import free_port
-from tests.support.sshd import FleetOfHosts
+from tests.support.servers.sshd import FleetOfHosts
 
 pytestmark = pytest.mark.campaign("crashes")
 NODE = "scripts.p2p_orchestrator"

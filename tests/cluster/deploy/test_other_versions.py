@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import uv
 
-from tests.support.programs import from_conda
+from tests.support.platforms.programs import from_conda
 from tests.support.repository import ROOT
 
 NEWEST_PYTHON = "3.14"  # the newest for which every dependency has a wheel
@@ -19,14 +19,14 @@ TOOLS = ("pytest", "pytest-asyncio", "pytest-xdist", "hypothesis")  # any versio
 SMOKE = (
     "tests/unit/test_packages.py",
     "tests/unit/coordination/leader/test_new_leader.py",  # depends on the order of asyncio's callbacks
-    "tests/cluster/test_one_node.py::test_process_gets_its_exact_arguments_and_its_result_and_logs_are_kept",
-    "tests/cluster/test_one_node.py::test_job_survives_a_killed_node_and_keeps_its_exit_code",
-    "tests/cluster/test_cluster_failover.py::test_kill_9_of_the_leader_loses_and_duplicates_nothing",
+    "tests/cluster/jobs/test_one_node.py::test_process_gets_its_exact_arguments_and_its_result_and_logs_are_kept",
+    "tests/cluster/jobs/test_one_node.py::test_job_survives_a_killed_node_and_keeps_its_exit_code",
+    "tests/cluster/nodes/test_failover.py::test_kill_9_of_the_leader_loses_and_duplicates_nothing",
 )
 USERS_OF_LIBRARIES = (
     "tests/conformance",
     "tests/unit/p2p/cluster/transport/test_links.py",
-    "tests/unit/p2p/test_tracing.py",
+    "tests/unit/p2p/monitoring/test_tracing.py",
 )
 
 

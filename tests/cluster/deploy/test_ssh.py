@@ -16,13 +16,13 @@ import pytest
 
 from p2p.deploy import inventory
 from p2p.deploy.host import Host
-from p2p.deploy.remote import Remote
-from p2p.errors import CliError, Failed, Unreachable
+from p2p.deploy.ssh.remote import Remote
+from p2p.system.errors import CliError, Failed, Unreachable
 from tests.support.nodes import wait_until
+from tests.support.platforms.programs import needs
 from tests.support.ports import free_port
 from tests.support.processes import wait_ended
-from tests.support.programs import needs
-from tests.support.sshd import FleetOfHosts, keygen
+from tests.support.servers.sshd import FleetOfHosts, keygen
 
 
 @pytest.fixture(scope="module")

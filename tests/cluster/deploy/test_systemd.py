@@ -11,8 +11,8 @@ import pytest
 from tests.support.long_job import LongJob
 from tests.support.nodes import ROOT, UNKNOWN, wait_until
 from tests.support.processes import wait_ended
-from tests.support.sshd import FleetOfHosts
-from tests.support.systemd import Systemd
+from tests.support.servers.sshd import FleetOfHosts
+from tests.support.servers.systemd import Systemd
 
 UNIT, NODE = "p2p-orchestrator.service", "scripts.p2p_orchestrator"
 

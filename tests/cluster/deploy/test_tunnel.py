@@ -11,7 +11,7 @@ import psutil
 import pytest
 
 from tests.support.ports import free_port
-from tests.support.sshd import FleetOfHosts
+from tests.support.servers.sshd import FleetOfHosts
 
 pytestmark = pytest.mark.campaign("crashes")
 

@@ -13,9 +13,9 @@ from subprocess import PIPE
 import psutil
 import pytest
 
-from tests.support.checkout import checkout, end
 from tests.support.cli import environment
 from tests.support.nodes import NEVER, wait_until
+from tests.support.platforms.checkout import checkout, end
 
 # The quick demo with a few short games, which are too few to learn from.
 FEW_GAMES = """

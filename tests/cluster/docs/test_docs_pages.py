@@ -17,13 +17,13 @@ from pathlib import Path
 import pytest
 
 from coordination.jobs.kinds import Kinds
-from p2p.api.routes import pools
+from p2p.features.pools import routes as pools
 from tests.support import forked_shell
-from tests.support.documents import Page, activated, run
-from tests.support.monitoring import MONITORING
 from tests.support.nodes import NodeProcess, node_offering, wait_until
+from tests.support.platforms.programs import needs, needs_packages
 from tests.support.ports import free_port
-from tests.support.programs import needs, needs_packages
+from tests.support.sources.documents import Page, activated, run
+from tests.support.sources.monitoring import MONITORING
 
 SAID = {
     "docs/jobs.md": (
@@ -120,7 +120,7 @@ def test_prometheus_scrapes_a_node_with_the_shipped_configuration(node: NodeProc
     (files / "cluster.token").write_text("a node without a token reads none")
     with Page("docs/monitoring.md") as page:
         look, start, rules = page.take("bash")
-        # tests/unit/p2p/metrics/test_monitoring_files.py runs both.
+        # tests/unit/p2p/monitoring/prometheus/test_monitoring_files.py runs both.
         assert rules == "promtool check rules p2p.rules.yml\npromtool test rules p2p.rules.test.yml\n"
         assert "p2p_is_leader 1.0" in run(look.replace("localhost:8770", node.address), tmp_path)
         targets = (files / "targets/example.yml").read_text()

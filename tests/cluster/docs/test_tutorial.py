@@ -11,10 +11,10 @@ from pathlib import Path
 
 import numpy as np
 
-from tests.support.checkout import checkout, on_free_ports
-from tests.support.documents import SECONDS, Page, run
 from tests.support.nodes import QUICK, wait_until
+from tests.support.platforms.checkout import checkout, on_free_ports
 from tests.support.ports import free_port
+from tests.support.sources.documents import SECONDS, Page, run
 
 SLOW = "-- python train.py --pause 3"
 # The first attempt cannot finish before it is killed. The second one waits only until `run` has reported it.

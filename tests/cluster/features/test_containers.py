@@ -18,15 +18,17 @@ from typing import Any, NamedTuple
 import psutil
 import pytest
 
-from tests.support import containers, inside, registry
+from tests.support import inside
 from tests.support.cli import begin, p2pctl
-from tests.support.containers import Engine
-from tests.support.documents import Page
 from tests.support.nodes import NodeProcess, wait_until
 from tests.support.patience import HUNG
+from tests.support.platforms import containers
+from tests.support.platforms.containers import Engine
 from tests.support.ports import free_port
 from tests.support.processes import wait_ended, words_of
 from tests.support.secured import log_of, secured_node
+from tests.support.servers import registry
+from tests.support.sources.documents import Page
 from tests.support.ssh_client import Ssh
 
 campaign = pytest.mark.campaign("libraries")

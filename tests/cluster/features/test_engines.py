@@ -13,9 +13,9 @@ import pytest
 import yaml
 
 from tests.support.cli import begin
-from tests.support.libraries import shared_python
 from tests.support.nodes import NEVER, ClusterProcesses, NodeProcess, wait_until
-from tests.support.programs import needs_packages
+from tests.support.platforms.libraries import shared_python
+from tests.support.platforms.programs import needs_packages
 
 BUSY = {
     "dask": """

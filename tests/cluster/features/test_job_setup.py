@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from coordination.http.link import Link, address
-from p2p.files.scan import scan
-from p2p.files.upload import upload
+from p2p.transfer.sending.scan import scan
+from p2p.transfer.sending.upload import upload
 from tests.support import cli
 from tests.support.inside import p2pctl
 from tests.support.nodes import NodeProcess, wait_until
-from tests.support.package_index import Index, make_wheel
+from tests.support.servers.package_index import Index, make_wheel
 
 PROJECT = '[project]\nname = "mine"\nversion = "0"\nrequires-python = ">=3.11"\ndependencies = ["tiny-model"]\n'
 PROGRAM = "import sys, tiny_model, tiny_data\nprint(tiny_model.NAME, tiny_data.NAME, sys.argv[1])\n"

@@ -7,10 +7,10 @@ from pathlib import Path
 import yaml
 
 from tests.runbook import interpreter
-from tests.support.documents import Page, activated, run
 from tests.support.inside import p2pctl
 from tests.support.nodes import NodeProcess, wait_until
-from tests.support.smtp_server import SmtpServer
+from tests.support.servers.smtp_server import SmtpServer
+from tests.support.sources.documents import Page, activated, run
 
 
 def test_guide_works_and_a_restart_during_an_outage_loses_nothing(tmp_path: Path) -> None:

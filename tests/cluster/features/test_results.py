@@ -1,5 +1,5 @@
 """`p2pctl results`, `fetch --best` and `Client.results` on a real node. The rules are tested in
-tests/unit/coordination/reads/test_results.py."""
+tests/unit/coordination/reads/experiments/test_results.py."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from p2p import Client
-from p2p.cli.commands import fetch
+from p2p.cli.fetch import command as fetch
 from tests.support.cli import REFUSED, USAGE
 from tests.support.inside import p2pctl
 from tests.support.nodes import NodeProcess, node_offering

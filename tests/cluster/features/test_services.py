@@ -14,13 +14,13 @@ import pytest
 
 from coordination.errors import Refused
 from p2p import Client
-from p2p.cli.forward_command import filled
+from p2p.features.services.forward_command import filled
 from tests.support.cli import REFUSED, USAGE, begin, p2pctl
-from tests.support.documents import Page, run
 from tests.support.inside import p2pctl as inside
 from tests.support.nodes import NodeProcess, node_offering, wait_until
 from tests.support.patience import HUNG
-from tests.support.programs import needs
+from tests.support.platforms.programs import needs
+from tests.support.sources.documents import Page, run
 
 SERVER = """
 import http.server, os, pathlib, sys

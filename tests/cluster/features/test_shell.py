@@ -8,10 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import cli, documents, inside
+from tests.support import cli, inside
 from tests.support.cli import DONE, p2pctl
-from tests.support.documents import Page
 from tests.support.nodes import ClusterProcesses, NodeProcess, node_offering, wait_until
+from tests.support.sources import documents
+from tests.support.sources.documents import Page
 from tests.support.terminals import OnTerminal
 
 slow = pytest.mark.campaign("interfaces")  # waits for a timeout that must be long enough for a busy machine

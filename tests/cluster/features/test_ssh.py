@@ -16,16 +16,16 @@ from pathlib import Path
 import psutil
 import pytest
 
-from p2p.deploy.openssh import asyncssh
-from p2p.interactive.entry import INPUT_FILE
+from p2p.deploy.ssh.openssh import asyncssh
+from p2p.features.interactive.in_job.entry import INPUT_FILE
 from tests.support.cli import USAGE, p2pctl
-from tests.support.documents import Page, run
 from tests.support.nodes import NodeProcess, wait_until
 from tests.support.patience import HUNG
+from tests.support.platforms.programs import needs
 from tests.support.ports import free_port
 from tests.support.processes import wait_ended
-from tests.support.programs import needs
 from tests.support.secured import log_of, secured_node
+from tests.support.sources.documents import Page, run
 from tests.support.ssh_client import Ssh
 from tests.support.terminals import OnTerminal
 

@@ -6,9 +6,9 @@ from pathlib import Path
 
 from tests.support import forked_shell
 from tests.support.cli import DONE
-from tests.support.documents import Page, run
 from tests.support.inside import p2pctl
 from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, wait_until
+from tests.support.sources.documents import Page, run
 
 # Reports its loss twice once its `start` file exists, and completes once `finish` exists.
 TRAIN = """

@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from p2p.backup.prune import HOUR, expired
-from p2p.files.content import CHUNK_BYTES, digest_of
-from p2p.filestore.archive import ManifestKey, chunk_key
+from p2p.filestore.backup.archive import ManifestKey, chunk_key
+from p2p.filestore.backup.prune import HOUR, expired
+from p2p.transfer.content import CHUNK_BYTES, digest_of
 from tests.support.cli import DONE, REFUSED, USAGE
 from tests.support.inside import p2pctl
 from tests.support.nodes import NodeProcess, wait_until

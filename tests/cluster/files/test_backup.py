@@ -12,13 +12,13 @@ import pytest
 import yaml
 
 from config.settings import ArchiveSettings
-from p2p.files.content import digest_of
-from p2p.filestore.archive import chunk_key
+from p2p.filestore.backup.archive import chunk_key
+from p2p.transfer.content import digest_of
 from tests.support.cli import DONE, REFUSED, USAGE
-from tests.support.documents import Page, run
 from tests.support.inside import p2pctl
 from tests.support.nodes import QUICK, NodeProcess
-from tests.support.sshd import FleetOfHosts
+from tests.support.servers.sshd import FleetOfHosts
+from tests.support.sources.documents import Page, run
 
 WRITES = "echo model > $P2P_OUTPUT_DIR/model; echo notes > $P2P_OUTPUT_DIR/notes"
 

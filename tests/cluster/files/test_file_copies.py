@@ -18,10 +18,10 @@ import yaml
 
 from coordination.http.endpoint import Endpoint
 from coordination.http.link import Address, Link
-from p2p.cli import sync_models
-from p2p.files.landing import Wanted, land
-from p2p.files.scan import Scanned, scan
-from p2p.files.upload import upload
+from p2p.cli.sync_models import command as sync_models
+from p2p.transfer.fetching.landing import Wanted, land
+from p2p.transfer.sending.scan import Scanned, scan
+from p2p.transfer.sending.upload import upload
 from tests.support.certificates import Authority
 from tests.support.cli import environment
 from tests.support.nodes import QUICK, ROOT, ClusterProcesses, NodeProcess, destroy, wait_until

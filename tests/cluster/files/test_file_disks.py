@@ -10,10 +10,10 @@ from pathlib import Path
 import pytest
 
 from coordination.http.link import Link, LinkRefused, address
-from p2p.files.tree import Entry, tree_of
-from p2p.files.upload import upload
+from p2p.transfer.sending.upload import upload
+from p2p.transfer.tree import Entry, tree_of
 from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, wait_until
-from tests.unit.p2p.files.trees import written
+from tests.unit.p2p.transfer.trees import written
 
 ROOM = 50e6  # bytes available for files on each node
 

@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 import yaml
 
-from p2p.files.scan import scan
+from p2p.transfer.sending.scan import scan
 from tests.support import cli as cli_process
 from tests.support.cli import DONE, REFUSED, USAGE, begin
-from tests.support.documents import Page, run
 from tests.support.inside import p2pctl
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 from tests.support.patience import HUNG
+from tests.support.sources.documents import Page, run
 
 ODD_NAMES = ("with space", "two\nlines", "データ/重み.bin", "-rf", "a'b\"c$d", "\x1b[2J")
 TRAIN = """

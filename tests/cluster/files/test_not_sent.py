@@ -8,7 +8,7 @@ import pytest
 
 from p2p import Client
 from p2p.client.futures import JobFailed
-from tests.cluster.test_working_dir import LIGHT, run
+from tests.cluster.files.test_working_dir import LIGHT, run
 from tests.support.cli import DONE
 from tests.support.inside import p2pctl
 from tests.support.nodes import NEVER, NodeProcess

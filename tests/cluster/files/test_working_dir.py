@@ -9,7 +9,7 @@ import pytest
 
 from coordination.errors import InvalidInput
 from p2p import Client
-from p2p.files import sender
+from p2p.transfer.sending import sender
 from tests.support.changing_files import rewrite_after_reading
 from tests.support.cli import DONE, USAGE, Said, command, environment
 from tests.support.inside import p2pctl

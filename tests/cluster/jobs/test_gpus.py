@@ -16,8 +16,8 @@ import pytest
 import yaml
 
 from tests.cluster.crashes import job_processes
-from tests.support.gpus import HAS_GPU
 from tests.support.nodes import ROOT, NodeProcess, wait_until
+from tests.support.platforms.gpus import HAS_GPU
 
 MIB = 1 << 20
 FIRST, SECOND = (f"GPU-11111111-2222-3333-4444-55555555550{n}" for n in (1, 2))

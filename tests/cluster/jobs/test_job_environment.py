@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.nodes import NodeProcess
 
-ROOT = Path(__file__).parents[2]
+ROOT = Path(__file__).parents[3]
 PROGRAM = """
 import json, os, sys
 import app, config, pydantic

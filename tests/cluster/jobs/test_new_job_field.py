@@ -21,7 +21,7 @@ from tests.support.nodes import PROGRAM, ROOT, NodeProcess
 NAME = "example_threads"  # replaces the name in the docs, in case that becomes a real field
 EDITS = [  # the file, and the start of the line before which the snippet is inserted
     ("coordination/jobs/job.py", "    folder: bool = job_field("),
-    ("p2p/cli/commands/submit.py", "    within: Annotated["),
+    ("p2p/cli/submit/command.py", "    within: Annotated["),
     ("p2p/worker/allocations.py", '        if description.get("name"):'),
 ]
 REPORT = ["sh", "-c", 'echo "${OMP_NUM_THREADS:-0}" > "$P2P_JOB_DIR/result.json"']
@@ -116,7 +116,7 @@ def test_the_job_is_rejected_while_a_voter_has_the_previous_level(source: Path) 
         from coordination.errors import Refused
         from coordination.jobs.kinds import Kinds
         from coordination.leader.older_voters import check_jobs
-        from coordination.leader.submission import Submission
+        from coordination.leader.submitting.submission import Submission
         from coordination.queue.commands import LEVEL
 
         submission = Submission(Kinds({{}}), 0, batch=False)

@@ -12,14 +12,14 @@ import pytest
 
 from coordination.jobs.job import JobSpec, Requires
 from p2p import Client
-from p2p.files import git_state
+from p2p.transfer.sending import git_state
 from tests.support import forked_shell
 from tests.support.cli import DONE, REFUSED, USAGE, Said
-from tests.support.documents import Page, run
 from tests.support.inside import p2pctl
 from tests.support.nodes import NodeProcess, node_offering
 from tests.support.patience import HUNG
-from tests.unit.p2p.files.test_git_state import commit, git
+from tests.support.sources.documents import Page, run
+from tests.unit.p2p.transfer.sending.test_git_state import commit, git
 
 NOWHERE = {"labels": {"zone": "none"}}  # no node runs such a job
 NOT_REPEATED = {"user", "not_before", "rerun_of"}

@@ -8,9 +8,9 @@ import pytest
 
 from p2p import Client
 from tests.support import forked_shell
-from tests.support.documents import Page, run
 from tests.support.inside import p2pctl
 from tests.support.nodes import NodeProcess
+from tests.support.sources.documents import Page, run
 
 FLAGS = ("--cpus", "0.01", "--retry-backoff", "0")
 NOT_ADDED = "the arguments of --resume-with were not added: the restored snapshot has "

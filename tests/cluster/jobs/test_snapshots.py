@@ -9,8 +9,8 @@ from urllib.parse import quote
 import pytest
 
 from p2p import Client
-from tests.support.documents import Page, activated
 from tests.support.nodes import QUICK, ClusterProcesses, wait_until
+from tests.support.sources.documents import Page, activated
 
 # Runs the Python statements that a test puts into its attempt's folder, one file at a time.
 PUPPET = """

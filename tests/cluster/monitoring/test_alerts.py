@@ -15,8 +15,8 @@ import pytest
 import yaml
 
 from tests.cluster.channel import Channel, kept, no_secret
-from tests.support.documents import Page, run
 from tests.support.nodes import ROOT, NodeProcess, wait_until
+from tests.support.sources.documents import Page, run
 
 
 @pytest.fixture(scope="module")

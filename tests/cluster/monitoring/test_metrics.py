@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 import yaml
 
-from p2p.metrics.catalogue import MAX_KINDS, OTHER
+from p2p.monitoring.prometheus.catalogue import MAX_KINDS, OTHER
 from tests.cluster.samples import never_down, of, promtool_is_content, samples, value
 from tests.cluster.streams import streaming
 from tests.support.nodes import ROOT, NodeProcess, wait_until

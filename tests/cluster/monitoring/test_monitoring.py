@@ -17,15 +17,15 @@ import pytest
 import yaml
 
 from coordination.jobs.job import JobState
-from p2p.metrics.catalogue import CATALOGUE, FAMILIES, ReportedBy
+from p2p.monitoring.prometheus.catalogue import CATALOGUE, FAMILIES, ReportedBy
 from tests.cluster.channel import Channel, kept, no_secret
 from tests.cluster.samples import Samples, names, never_down, of, promtool_is_content, samples
 from tests.cluster.streams import LIFE, streaming
 from tests.support.certificates import Authority
-from tests.support.collector import Collector
 from tests.support.described import Described
-from tests.support.monitoring import dashboard_queries, metrics_in, recorded, rule_queries
 from tests.support.nodes import QUICK, ROOT, ClusterProcesses, NodeProcess, wait_until
+from tests.support.servers.collector import Collector
+from tests.support.sources.monitoring import dashboard_queries, metrics_in, recorded, rule_queries
 
 TOKEN = "a-token-that-only-tests-have"
 VOTERS = ("n1", "n2", "n3")

@@ -18,11 +18,11 @@ import yaml
 from config.settings import TracingSettings
 from coordination.events import Event, EventType
 from coordination.reads import trace
-from p2p.tracing import Tracer
-from tests.support.collector import Collector, Received
-from tests.support.documents import Page, run
+from p2p.monitoring.tracing import Tracer
 from tests.support.nodes import NodeProcess, wait_until
 from tests.support.patience import HUNG
+from tests.support.servers.collector import Collector, Received
+from tests.support.sources.documents import Page, run
 
 INSTALL = "pip install opentelemetry-sdk opentelemetry-exporter-otlp-proto-http"
 PARENT = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01"

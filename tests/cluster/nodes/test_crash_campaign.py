@@ -6,7 +6,7 @@ restarted. Finally the ledger, the clients' records and the queue must agree.
 
 The quick tier has two kills, and the campaign has twelve. For a long run that prints its statistics::
 
-    P2P_CRASH_ROUNDS=200 python -m pytest -s tests/cluster/test_crash_campaign.py
+    P2P_CRASH_ROUNDS=200 python -m pytest -s tests/cluster/nodes/test_crash_campaign.py
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ keeps all of its files.
 Three nodes without a shared disk run the jobs. One at a time is killed and restarted, whether it is leading, sending
 files or receiving them. For a long run::
 
-    P2P_CRASH_ROUNDS=200 python -m pytest -s tests/cluster/test_crash_files.py
+    P2P_CRASH_ROUNDS=200 python -m pytest -s tests/cluster/nodes/test_crash_files.py
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ import pytest
 import yaml
 
 from coordination.http.link import address
-from p2p.files.landing import Wanted, land
+from p2p.transfer.fetching.landing import Wanted, land
 from tests.support.cli import DONE, begin
 from tests.support.inside import p2pctl
 from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, wait_until

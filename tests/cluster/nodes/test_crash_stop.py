@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.mounts import mounted
 from tests.support.nodes import NEVER, UNKNOWN, NodeProcess, wait_until
 from tests.support.patience import HUNG
+from tests.support.platforms.mounts import mounted
 
 SMALL = {"cpus": 0.1}
 

@@ -14,9 +14,9 @@ from typing import Any
 import pytest
 
 from tests.cluster.histories import Clients, check
-from tests.support.mounts import mounted
 from tests.support.nodes import NEVER, ClusterProcesses, NodeProcess, wait_until
 from tests.support.patience import HUNG
+from tests.support.platforms.mounts import mounted
 
 SETTINGS = {
     "cluster": {"young_steady_seconds": 0.3, "steady_seconds": 1, "snapshot_entries": 25, "keep_entries": 5},

@@ -11,10 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.support import inside, old_kernel
-from tests.support.checkout import end
+from tests.support import inside
 from tests.support.cli import DONE, environment
 from tests.support.nodes import wait_until
+from tests.support.platforms import old_kernel
+from tests.support.platforms.checkout import end
 from tests.support.ports import free_port
 
 # The outer shell has a trap, so it waits for its child and does not pass SIGTERM on.
@@ -31,7 +32,7 @@ def folder(tmp_path: Path) -> Iterator[Path]:
 
 
 def test_setup_sigterm_restart_and_stop_work_without_newer_system_calls(folder: Path) -> None:
-    """tests/unit/p2p/test_syscalls.py also covers calls that fail with EPERM."""
+    """tests/unit/p2p/system/test_syscalls.py also covers calls that fail with EPERM."""
     port = str(free_port())
     prefix = [*old_kernel.command("ENOSYS"), sys.executable, "-m", "p2p"]
     url = f"127.0.0.1:{port}"

@@ -6,9 +6,9 @@ import time
 
 import yaml
 
-from tests.support.documents import Page
-from tests.support.metadata_mock import metadata_service
 from tests.support.nodes import QUICK, ClusterProcesses, wait_until
+from tests.support.servers.metadata_mock import metadata_service
+from tests.support.sources.documents import Page
 
 
 def test_a_notice_stops_the_job_and_the_node(tmp_path):

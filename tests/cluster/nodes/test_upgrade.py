@@ -17,10 +17,10 @@ import psutil
 import pytest
 
 from coordination.queue.commands import LEVEL
-from tests.support.builds import FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, node_prefix
 from tests.support.cli import REFUSED, Said
 from tests.support.inside import p2pctl
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
+from tests.support.platforms.builds import FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, node_prefix
 
 SMALL = {"cpus": 0.1}
 WRITES_OUTPUT = ["sh", "-c", 'echo "$P2P_NODE_ID" > "${P2P_OUTPUT_DIR:?}/node"']

@@ -1,7 +1,7 @@
 """Four nodes, three of them voters: their responses with and without a majority, and voter changes by operators and the
 autopilot.
 
-Forwarding is tested in tests/unit/p2p/api/test_forward.py, and the autopilot's decisions in test_autopilot.py.
+Forwarding is tested in tests/unit/p2p/api/server/test_forward.py, and the autopilot's decisions in test_autopilot.py.
 """
 
 from __future__ import annotations

@@ -1,4 +1,5 @@
-"""A simulated leader, which drives the real `Decider` as `p2p.loops.pools` does, and the journal that it writes."""
+"""A simulated leader, which drives the real `Decider` as `p2p.features.pools.loop` does, and the journal that it
+writes."""
 
 from __future__ import annotations
 

@@ -10,7 +10,6 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
-from p2p.ids import ClusterId, DiskId, Index, NodeId, Term
 from p2p.raft.effects import CONFIG, Config, Entry, HardState
 from p2p.raft.storage import (
     ALL_BYTES,
@@ -30,6 +29,7 @@ from p2p.raft.storage import (
 )
 from p2p.raft.storage.identity import new_disk_id
 from p2p.raft.storage.verify import verify
+from p2p.system.ids import ClusterId, DiskId, Index, NodeId, Term
 
 Record = tuple[Entry, int, bytes]  # entry, checksum, chain
 

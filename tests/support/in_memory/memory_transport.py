@@ -13,7 +13,7 @@ from collections.abc import Collection
 
 from p2p.cluster.transport import Channel, OnLink, OnReceive, check_size, ignore
 from p2p.cluster.transport.outbox import LIMITS, Outbox
-from p2p.ids import NodeId, VoterId, node_of
+from p2p.system.ids import NodeId, VoterId, node_of
 
 
 class Hub:

@@ -17,7 +17,7 @@ from p2p.cluster.membership.core import MembershipCore
 from p2p.cluster.membership.events import Answered, Effect, Event, Failed, Reply, Requested, Send, Tick
 from p2p.cluster.membership.message import Join, Message, Ping, Probe, encode
 from p2p.cluster.membership.probe_order import Draw
-from p2p.ids import NodeId
+from p2p.system.ids import NodeId
 
 Watch = Callable[[NodeId, Effect, float], None]
 

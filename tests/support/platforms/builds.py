@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.programs import lack
+from tests.support.platforms.programs import lack
 from tests.support.repository import GIT
 
 FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE = "0afae84", "cbc1c88c", "75a3d704"

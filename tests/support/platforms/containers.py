@@ -13,11 +13,11 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from tests.support import registry
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
+from tests.support.platforms.programs import lack, needs
 from tests.support.ports import free_port
-from tests.support.programs import lack, needs
+from tests.support.servers import registry
 
 
 class Engine(NamedTuple):

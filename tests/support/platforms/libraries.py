@@ -14,7 +14,7 @@ import uv
 
 from p2p.deploy import package
 from tests.support import garbage
-from tests.support.programs import needs_packages
+from tests.support.platforms.programs import needs_packages
 
 SMALL = ("dask[distributed]", "hydra-core", "joblib", "submitit")
 

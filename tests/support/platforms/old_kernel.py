@@ -1,7 +1,7 @@
 """Runs a command as if on Linux 4.4: every system call that was added later fails, in all its descendants too.
 
-    python -m tests.support.old_kernel ENOSYS COMMAND...    # an old kernel, or gVisor
-    python -m tests.support.old_kernel EPERM COMMAND...     # the seccomp profile of an old Docker
+    python -m tests.support.platforms.old_kernel ENOSYS COMMAND...    # an old kernel, or gVisor
+    python -m tests.support.platforms.old_kernel EPERM COMMAND...     # the seccomp profile of an old Docker
 
 It installs a seccomp filter, which needs no root.
 """

@@ -1,7 +1,7 @@
 """Runs Python code as if on Windows or macOS: ``python other_platform.py win32|darwin CODE [ARGUMENT ...]``.
 
-The modules and attributes that the platform lacks are removed, and `p2p.portable` is imported under the platform's
-name. Paths, sockets and the file system are still those of Linux.
+The modules and attributes that the platform lacks are removed, and `p2p.system.portable` is imported under the
+platform's name. Paths, sockets and the file system are still those of Linux.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def _imitate_windows() -> None:
     def open_file(path: Any, flags: int, mode: int = 0o777) -> int:
         if Path(os.fsdecode(path)).is_dir():
             raise PermissionError(13, "Windows cannot open a directory", path)
-        is_ours = sys._getframe(1).f_globals["__name__"].startswith("p2p.files.")
+        is_ours = sys._getframe(1).f_globals["__name__"].startswith("p2p.transfer.")
         assert flags & O_BINARY or not is_ours, f"{path} is opened in text mode"
         return real_open(path, flags & ~O_BINARY, mode)
 
@@ -76,7 +76,7 @@ def imitate(platform: str) -> None:
     if platform == "win32":
         _imitate_windows()
     real, sys.platform = sys.platform, platform
-    importlib.import_module("p2p.portable")
+    importlib.import_module("p2p.system.portable")
     sys.platform = real
 
 

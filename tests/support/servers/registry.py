@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from tests.lab import packages
-from tests.support.programs import lack
+from tests.support.platforms.programs import lack
 
 USERNAME, PASSWORD = "ann", "pw-7Hq2xLk9"
 _HTPASSWD = "$2b$04$abcdefghijklmnopqrstuuFpqd49x1.tWF8/q5g35ib0HytWBT/qK"  # bcrypt of PASSWORD

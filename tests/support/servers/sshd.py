@@ -26,9 +26,9 @@ import yaml
 from tests.support.fleet_cli import FleetCommand
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
+from tests.support.platforms.programs import needs
 from tests.support.ports import free_port
 from tests.support.processes import kill_all
-from tests.support.programs import needs
 
 PYTHON = sys.executable
 

@@ -18,7 +18,7 @@ import pytest
 
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
-from tests.support.programs import needs
+from tests.support.platforms.programs import needs
 
 TARGETS = (
     "default multi-user basic sysinit shutdown network network-online local-fs swap sockets timers paths slices "

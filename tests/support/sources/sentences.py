@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from tests.support.repository import ROOT
 
-FOLDERS = ("coordination", "p2p/alerting", "p2p/api", "p2p/cli", "p2p/cluster", "p2p/deploy", "p2p/loops", "p2p/runner",
-           "p2p/node", "p2p/startup", "p2p/status", "p2p/worker")  # fmt: skip
+FOLDERS = ("coordination", "p2p/api", "p2p/cli", "p2p/cluster", "p2p/deploy", "p2p/features", "p2p/loops",
+           "p2p/monitoring", "p2p/node", "p2p/runner", "p2p/startup", "p2p/worker")  # fmt: skip
 NOT_IN = ("p2p/cluster/transport", "p2p/cluster/membership")  # messages between nodes
 LEAST_WORDS = 3
 NOT_FOR_USERS = frozenset(

@@ -7,7 +7,7 @@ import pytest
 from coordination.job_warnings import MOST_OF_GANG, drops_results, of_gang, split
 from coordination.queue import commands as c
 from tests.unit.coordination.drive import T0, Queue, new_job
-from tests.unit.coordination.leader.test_gangs import GANG
+from tests.unit.coordination.leader.placing.test_gangs import GANG
 
 LINK = "left out of its outputs: 'a' is a link to '/b', which leads out of the folder"
 INVALID = "its result was not taken: result.json is not JSON: Expecting value"

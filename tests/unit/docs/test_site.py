@@ -15,11 +15,11 @@ import pytest
 
 from p2p.api.app import routes
 from p2p.api.server.openapi import declared
-from p2p.cli.slurm.options import SBATCH, SRUN
-from p2p.slurm.getopt import Value
-from tests.support.documents import Page
+from p2p.features.slurm.commands.options import SBATCH, SRUN
+from p2p.features.slurm.in_job.getopt import Value
 from tests.support.nodes import ROOT
 from tests.support.patience import HUNG
+from tests.support.sources.documents import Page
 
 SITE = sorted(str(page.relative_to(ROOT)) for page in (ROOT / "docs").rglob("*.md"))
 PAGES = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md", *SITE]
@@ -84,7 +84,7 @@ def test_every_page_with_commands_has_a_test_that_runs_them() -> None:
     runners = [
         text
         for file in (ROOT / "tests").rglob("test_*.py")
-        if "tests.support.documents" in (text := file.read_text(encoding="utf-8")) or "tests.runbook" in text
+        if "tests.support.sources.documents" in (text := file.read_text(encoding="utf-8")) or "tests.runbook" in text
     ]
     for name in PAGES:
         if Page(name).left:

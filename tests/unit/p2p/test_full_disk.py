@@ -19,7 +19,6 @@ import pytest
 from config.settings import Settings, load
 from coordination.event_log import RotatingFile
 from p2p import main
-from p2p.ids import ClusterId, Index, Term
 from p2p.node import Node
 from p2p.raft.effects import Config, SnapshotMeta, StateDigest
 from p2p.raft.journal import checkpoints, snapshot
@@ -29,6 +28,7 @@ from p2p.raft.storage import DiskFull, lock, room
 from p2p.raft.storage.room import is_full
 from p2p.runner.daemon import write_log
 from p2p.startup import respawn
+from p2p.system.ids import ClusterId, Index, Term
 from tests.support.nodes import wait_until
 from tests.unit.coordination.drive import Queue, connection, dump, new_job
 from tests.unit.p2p.raft.driving import SECONDS, DriverHarness, WatchedMachine

@@ -20,10 +20,10 @@ from coordination.jobs.field_types import Number, Root, StrictModel, Whole
 from p2p.access import join_script
 from p2p.access.invites import AGAIN, Invite, Invites
 from p2p.api.responses.invites import InviteList, InviteRecord, IssuedInvite, JoinCredentials, JoinPlan
-from p2p.api.routes.downloads import download
-from p2p.api.routes.queue import Nothing
-from p2p.api.routes.removal import let_back_in
-from p2p.api.routes.users import NO_STORE
+from p2p.api.routes.access.removal import let_back_in
+from p2p.api.routes.access.users import NO_STORE
+from p2p.api.routes.files.downloads import download
+from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server import caller_header
 from p2p.api.server.bad_tokens import BadTokens
 from p2p.api.server.context import Context, answer, context

@@ -15,7 +15,7 @@ from coordination.operations import check_text
 from coordination.scheduling.quotas import DEFAULT, KIND
 from p2p.access.records import Change
 from p2p.api.responses.quotas import QuotaList
-from p2p.api.routes.queue import Nothing
+from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import fresh, operation
 

@@ -9,12 +9,12 @@ from pydantic import Field
 
 from coordination.errors import Refused
 from coordination.jobs.field_types import StrictModel
-from coordination.leader.departures import FOR_REMOVAL
+from coordination.leader.files.departures import FOR_REMOVAL
 from coordination.queue.commands import TEAMS
 from coordination.removal import DONE
 from p2p.access.removal import Removals
 from p2p.api.responses.node import NodeReadmitted, NodeRemoved, RemovedNodes
-from p2p.api.routes.queue import Nothing
+from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import operation

@@ -10,7 +10,7 @@ from coordination.access.callers import CALLER, Role
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs.field_types import StrictModel
 from p2p.api.responses.secrets import DeletedSecret, SecretList, SecretRecord
-from p2p.api.routes.queue import Nothing
+from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.bodies import read_object, validate
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import flag, fresh, operation, string

@@ -14,12 +14,12 @@ from coordination.http import authority
 from coordination.jobs.field_types import Number, StrictModel
 from p2p.access import users
 from p2p.access.records import Change
-from p2p.alerting.jobs import destinations
 from p2p.api.responses.users import IssuedToken, RemovedUser, RevokedTokens, RoleName, UserList, UserRecord, WhoAmI
-from p2p.api.routes.queue import Nothing
+from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import fresh, operation
 from p2p.api.server.security import bearer_token
+from p2p.features.notifications import destinations
 
 routes = web.RouteTableDef()
 

@@ -10,11 +10,11 @@ from typing import NamedTuple
 from aiohttp import web
 
 from p2p.api.server.errors import Problem
-from p2p.files.content import CHUNK_BYTES, digests_of
-from p2p.files.tree import Entry
-from p2p.filestore.archive import Archive, BadObject, in_parallel
-from p2p.filestore.bucket import BucketError
-from p2p.tasks import in_thread
+from p2p.filestore.backup.archive import Archive, BadObject, in_parallel
+from p2p.filestore.backup.bucket import BucketError
+from p2p.system.tasks import in_thread
+from p2p.transfer.content import CHUNK_BYTES, digests_of
+from p2p.transfer.tree import Entry
 
 log = logging.getLogger(__name__)
 

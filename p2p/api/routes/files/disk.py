@@ -7,7 +7,7 @@ from urllib.parse import urlencode
 from aiohttp import web
 
 from p2p.api.responses.node import Cleaned
-from p2p.api.routes.queue import Nothing
+from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import flag, operation, string
 from p2p.api.server.relay import elsewhere, relay

@@ -16,17 +16,17 @@ from aiohttp import web
 
 from coordination.errors import Refused
 from coordination.http.link import BYTES
-from p2p.api.routes import archived
-from p2p.api.routes.logs import range_of
-from p2p.api.routes.trees import from_elsewhere, root_of
+from p2p.api.routes.files import archived
+from p2p.api.routes.files.trees import from_elsewhere, root_of
+from p2p.api.routes.jobs.logs import range_of
 from p2p.api.server.bodies import check_query
 from p2p.api.server.context import context
 from p2p.api.server.errors import Problem
 from p2p.api.server.file_body import Piece, send
 from p2p.api.server.relay import NO_HEADERS
-from p2p.files.tree import Entry, Tree, shown
-from p2p.filestore.archive import Archive
+from p2p.filestore.backup.archive import Archive
 from p2p.filestore.store import Missing, Store
+from p2p.transfer.tree import Entry, Tree, shown
 
 routes = web.RouteTableDef()
 

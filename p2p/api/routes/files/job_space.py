@@ -21,9 +21,9 @@ from coordination.errors import Refused
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused
 from coordination.jobs.field_types import Root, StrictModel
 from coordination.queue import commands as c
-from coordination.reads.file_usage import Target
+from coordination.reads.files.usage import Target
 from p2p.api.responses.space import DeletedJobFiles, FileUsage
-from p2p.api.routes.worker import JobId
+from p2p.api.routes.jobs.worker import JobId
 from p2p.api.server import ownership
 from p2p.api.server.bodies import check_query, read_raw
 from p2p.api.server.context import Context, answer, context

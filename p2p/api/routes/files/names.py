@@ -13,18 +13,18 @@ from pydantic import AfterValidator, Field
 from coordination.access.callers import CALLER
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.field_types import Root, ShortWord, StrictModel, Whole
-from coordination.jobs.file_names import NAME as FILE_NAME
-from coordination.jobs.file_names import check_name, split_version
-from coordination.leader.file_reports import all_missing
+from coordination.jobs.values.file_names import NAME as FILE_NAME
+from coordination.jobs.values.file_names import check_name, split_version
+from coordination.leader.files.lost import LOST
+from coordination.leader.files.reports import all_missing
 from coordination.leader.iterations import name_of
-from coordination.leader.lost_files import LOST
 from coordination.queue import commands as c
-from coordination.reads.files import Version
+from coordination.reads.files.names import Version
 from p2p.api.responses.files import DroppedFiles, FileList, FileVersions, MissingFileList, NodeFilesRoom, PutAnswer
+from p2p.api.routes.files.job_space import free_trees
+from p2p.api.routes.files.outputs import holders
 from p2p.api.routes.history import NODE
-from p2p.api.routes.job_space import free_trees
-from p2p.api.routes.outputs import holders
-from p2p.api.routes.queue import Nothing
+from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server import ownership
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import FRESHNESS, fresh, integer, operation, string

@@ -15,15 +15,15 @@ from aiohttp import web
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.http.link import BYTES
-from coordination.queue import deleted_files
+from coordination.queue.tables import deleted_files
 from p2p.api.responses.files import JobFiles
-from p2p.api.routes.downloads import download, path_in
-from p2p.api.routes.logs import JOB, find_job, id_in_path
+from p2p.api.routes.files.downloads import download, path_in
+from p2p.api.routes.jobs.logs import JOB, find_job, id_in_path
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import DeclaredAnswer, Header, flag, integer, operation
-from p2p.files.download import Unavailable
-from p2p.files.results import snapshot_of
-from p2p.files.tree import Entry, Tree
+from p2p.transfer.download import Unavailable
+from p2p.transfer.fetching.results import snapshot_of
+from p2p.transfer.tree import Entry, Tree
 
 routes = web.RouteTableDef()
 

@@ -1,5 +1,5 @@
-"""``/trees``: uploads and downloads of trees by root (`p2p.files`), used by nodes and ``p2pctl``. A node serves its own
-store, and relays requests for other trees to a node that has them.
+"""``/trees``: uploads and downloads of trees by root (`p2p.transfer`), used by nodes and ``p2pctl``. A node serves its
+own store, and relays requests for other trees to a node that has them.
 
 A tree may have a million files, so bodies are streamed and part numbers are resolved in threads. Only the listing is
 held in memory. One request transfers at most `MOST_BYTES`, which limits the loss when a connection breaks.
@@ -20,20 +20,20 @@ from coordination.errors import Refused
 from coordination.http.link import BYTES
 from coordination.jobs import provenance
 from coordination.queue.commands import SNAPSHOTS
-from p2p.api.routes import archived
+from p2p.api.routes.files import archived
 from p2p.api.server.bodies import check_query, query_int, query_text, read_raw
 from p2p.api.server.context import answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.file_body import Piece, send
 from p2p.api.server.relay import DIRECT, NO_HEADERS, NOT_HERE, elsewhere, relay
 from p2p.cluster.releases import voters_below
-from p2p.files.parts import BadParts, Part, Parts, ranges
-from p2p.files.tree import MAX_BYTES, ROOT, BadTree, Tree, decode
 from p2p.filestore import bundles
-from p2p.filestore.archive import Archive
+from p2p.filestore.backup.archive import Archive
 from p2p.filestore.store import BadPart, Incoming, Missing
 from p2p.raft.storage.room import is_full
-from p2p.tasks import in_thread
+from p2p.system.tasks import in_thread
+from p2p.transfer.parts import BadParts, Part, Parts, ranges
+from p2p.transfer.tree import MAX_BYTES, ROOT, BadTree, Tree, decode
 
 routes = web.RouteTableDef()
 
@@ -65,7 +65,7 @@ def _roots_of(request: web.Request) -> list[str]:
 
 @routes.post("/trees")
 async def begin(request: web.Request) -> web.Response:
-    """Accepts the listing of a tree (`p2p.files.tree`), and responds with the parts that this node lacks."""
+    """Accepts the listing of a tree (`p2p.transfer.tree`), and responds with the parts that this node lacks."""
     check_query(request)
     files = context(request).files
     with _body(request):
@@ -250,7 +250,7 @@ async def hold_bundle(request: web.Request) -> web.Response:
 @routes.post("/trees/download")
 async def download(request: web.Request) -> web.Response:
     """Makes this node download a URL for a node that cannot. The body is ``[node, key, url]`` in JSON. Responds within
-    seconds, and the client polls until the response is not empty (`p2p.worker.agent.url_helpers`)."""
+    seconds, and the client polls until the response is not empty (`p2p.worker.agent.inputs.url_helpers`)."""
     check_query(request)
     errands = context(request).files.errands
     try:

@@ -6,7 +6,7 @@ from aiohttp import web
 
 from coordination.errors import Refused
 from p2p.api.responses.graph import JobGraph
-from p2p.api.routes.jobs import JOB
+from p2p.api.routes.jobs.records import JOB
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import FRESHNESS, fresh, operation
 

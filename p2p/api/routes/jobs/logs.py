@@ -22,17 +22,17 @@ from aiohttp import web
 
 from coordination import causes
 from coordination.errors import InvalidInput, Refused
-from coordination.queue import deleted_files
-from coordination.queue.log_table import StoredLog
-from p2p.api.routes import stored_logs
+from coordination.queue.tables import deleted_files
+from coordination.queue.tables.logs import StoredLog
+from p2p.api.routes.jobs import stored_logs
 from p2p.api.server.context import Context, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.leader_lookup import from_leader
 from p2p.api.server.operation import TEXT, DeclaredAnswer, Header, flag, integer, operation, string
 from p2p.api.server.relay import DIRECT, LIVE, listens, relay
 from p2p.cluster.peer_client import PeerRefused
-from p2p.files.download import Unavailable
 from p2p.runner.stream import KeptRange, Stream, gap_notice
+from p2p.transfer.download import Unavailable
 
 routes = web.RouteTableDef()
 

@@ -20,8 +20,8 @@ from aiohttp import web
 from coordination.errors import Refused
 from coordination.http.link import BYTES
 from p2p.api.responses.processes import JobPorts
-from p2p.api.routes.logs import JOB, JOB_ID, NODE, RANK
-from p2p.api.routes.processes import ONE_OF_THEM, check_job_owner, running_attempt, told_by
+from p2p.api.routes.jobs.logs import JOB, JOB_ID, NODE, RANK
+from p2p.api.routes.jobs.processes import ONE_OF_THEM, check_job_owner, running_attempt, told_by
 from p2p.api.server.bodies import query_int, query_text, read_raw, refuse_others
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem

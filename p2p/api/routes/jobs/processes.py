@@ -10,7 +10,7 @@ from aiohttp import web
 
 from coordination.errors import InvalidInput, Refused
 from p2p.api.responses.processes import JobProcesses
-from p2p.api.routes.logs import JOB, NODE, RANK, attempt_worker, find_job, find_one, id_in_path
+from p2p.api.routes.jobs.logs import JOB, NODE, RANK, attempt_worker, find_job, find_one, id_in_path
 from p2p.api.server import ownership
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem

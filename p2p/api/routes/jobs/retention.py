@@ -8,7 +8,7 @@ from aiohttp import web
 from pydantic import Field, StrictBool
 
 from coordination.jobs.field_types import StrictModel, Text
-from coordination.queue.kept_jobs import FETCHED, PIN, UNPIN
+from coordination.queue.tables.kept_jobs import FETCHED, PIN, UNPIN
 from p2p.api.responses.jobs import MarkedJobs
 from p2p.api.server import ownership
 from p2p.api.server.context import answer, context

@@ -11,7 +11,7 @@ from coordination.errors import InvalidInput
 from coordination.jobs.field_types import ShortWord
 from coordination.jobs.schedules import Schedule
 from p2p.api.responses.queue import Dropped, ScheduleList, ScheduleRecord
-from p2p.api.routes.queue import Nothing
+from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server import ownership
 from p2p.api.server.bodies import read_object
 from p2p.api.server.context import answer, context

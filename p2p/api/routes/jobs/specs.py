@@ -12,7 +12,7 @@ from coordination.reads import specs
 from coordination.reads.masking import masked_body
 from coordination.reads.reader import QueueReader
 from p2p.api.responses.specs import SpecOfJob
-from p2p.api.routes.jobs import JOB
+from p2p.api.routes.jobs.records import JOB
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import FRESHNESS, flag, fresh, operation
 

@@ -14,10 +14,10 @@ from aiohttp import web
 
 from coordination.errors import Refused
 from p2p.api.responses.processes import Stack
-from p2p.api.routes import stored_logs
-from p2p.api.routes.logs import ATTEMPT, JOB, JOB_ID, NODE, RANK, attempt_worker, find_one, id_in_path
-from p2p.api.routes.processes import ONE_OF_THEM, Running, check_job_owner, running_attempt, told_by
-from p2p.api.routes.queue import Nothing
+from p2p.api.routes.jobs import stored_logs
+from p2p.api.routes.jobs.logs import ATTEMPT, JOB, JOB_ID, NODE, RANK, attempt_worker, find_one, id_in_path
+from p2p.api.routes.jobs.processes import ONE_OF_THEM, Running, check_job_owner, running_attempt, told_by
+from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import operation

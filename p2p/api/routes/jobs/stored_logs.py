@@ -13,17 +13,17 @@ from urllib.parse import quote
 
 from coordination.errors import Refused
 from coordination.queue.commands import KEEPING
-from coordination.queue.log_table import EMPTY, StoredLog
+from coordination.queue.tables.logs import EMPTY, StoredLog
 from p2p.api.server.context import Context
 from p2p.api.server.errors import Problem
 from p2p.api.server.leader_lookup import from_leader
 from p2p.cluster.peer_client import PeerRefused
 from p2p.cluster.releases import is_below, voters_below
-from p2p.files.download import Unavailable
 from p2p.filestore.store import Missing
 from p2p.filestore.tree_reader import TreeReader
-from p2p.ids import NodeId
 from p2p.runner.stream import Stream
+from p2p.system.ids import NodeId
+from p2p.transfer.download import Unavailable
 from p2p.worker.log_trees import EmptyAttempt, StoredAttempt, written_in
 
 T = TypeVar("T")

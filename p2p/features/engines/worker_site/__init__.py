@@ -1,1 +1,1 @@
-"""The directory that `p2p.engines.driver_paths` puts on the ``PYTHONPATH`` of Dask and Ray workers."""
+"""The directory that `p2p.features.engines.driver_paths` puts on the ``PYTHONPATH`` of Dask and Ray workers."""

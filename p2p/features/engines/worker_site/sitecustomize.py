@@ -1,7 +1,8 @@
 """Lets the tasks of a Dask or Ray worker use paths that the driver named on another host.
 
 The user's Python imports this file at startup, so it imports nothing of this project and must run on older Pythons.
-`p2p.engines.driver_paths` passes it pairs of directories: the driver's, and this member's own. It changes three things:
+`p2p.features.engines.driver_paths` passes it pairs of directories: the driver's, and this member's own. It changes
+three things:
 
 - Python's file functions replace the driver's directory at the start of a path with the member's.
 - Creating a file in the member's directories also creates its parents, which the driver made only on its own host.

@@ -12,9 +12,9 @@ from urllib.parse import quote
 
 from coordination.http.link import Address, Link
 from coordination.wording import size_of
-from p2p.files.download import fetch_tree
-from p2p.files.scm_version import GENERATED
-from p2p.files.tree import Entry
+from p2p.transfer.download import fetch_tree
+from p2p.transfer.sending.scm_version import GENERATED
+from p2p.transfer.tree import Entry
 
 MAX_FILE_BYTES = 256 << 10  # a larger file is only named, because difflib takes quadratic time
 MAX_COMPARED = 200  # files whose lines are compared; further files are only named

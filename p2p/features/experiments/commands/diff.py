@@ -11,13 +11,14 @@ from typing import Annotated, Any
 import typer
 
 from coordination.jobs.grids import param_text
-from p2p.cli import code_diff, job_specs, transfers
+from p2p.cli import job_specs, transfers
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
 from p2p.cli.complete import a_job
 from p2p.cli.job_specs import Spec
 from p2p.cli.output import terminal
-from p2p.errors import CliError
+from p2p.features.experiments.commands import code_diff
+from p2p.system.errors import CliError
 
 app = typer.Typer()
 NOT_COMPARED = ("rerun_of", "not_sent", "working_dir")

@@ -11,16 +11,16 @@ from typing import Annotated
 import typer
 
 from config import json_text
-from coordination.jobs import result_rows
-from p2p.cli.best_run import parse, read
+from coordination.jobs.experiments import result_rows
 from p2p.cli.call import Answer, Call, JsonObject, command, warn
 from p2p.cli.client import Client
 from p2p.cli.complete import a_job
+from p2p.cli.fetch.best_run import parse, read
 from p2p.cli.ids import full_ids
 from p2p.cli.job_numbers import short_id
-from p2p.cli.output import results as output
 from p2p.cli.output import terminal
-from p2p.errors import Usage
+from p2p.features.experiments import output
+from p2p.system.errors import Usage
 
 app = typer.Typer()
 PIPE_COLUMNS = 100

@@ -3,5 +3,5 @@
 A *source* turns one file or stream into samples, a block at a time: `own_reports`, `tensorboard`, `lightning`,
 `trainer_state` and `patterns`. `collector` merges the sources of one attempt into one `series` for each `metric`,
 which continues the `history` of the attempt's snapshot. The summary, the rungs and the `curve_file` come from these.
-`p2p.worker.agent.metric_watch` decides when that happens. Everything here blocks.
+`p2p.features.experiments.metric_watch` decides when that happens. Everything here blocks.
 """

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from p2p.worker.job_metrics.printed_lines import Printed
+from p2p.features.experiments.metrics.printed_lines import Printed
 
 STANDING_POSITIONS = 3  # tqdm draws a running value at two positions
 RUNNING_CHANGES = 3  # after which a value that happens to stay the same is not standing

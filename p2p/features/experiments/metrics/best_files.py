@@ -10,7 +10,7 @@ import re
 from collections.abc import Mapping
 from contextlib import suppress
 
-from p2p.files.content import hash_file
+from p2p.transfer.content import hash_file
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.places import Places, user_path
 from p2p.worker.snapshots.reading import open_quietly

@@ -13,20 +13,20 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from coordination import job_warnings
-from coordination.jobs import halving
-from coordination.jobs.metric_summary import MOST_METRICS, Extent
-from coordination.reads.curves import GREATEST, LONGEST_NAME, Sample, step_name
-from p2p.job_user import acting, as_node
+from coordination.jobs.experiments import halving
+from coordination.jobs.experiments.metric_summary import MOST_METRICS, Extent
+from coordination.reads.experiments.curves import GREATEST, LONGEST_NAME, Sample, step_name
+from p2p.features.experiments.metrics import best_files, file_sources
+from p2p.features.experiments.metrics.curve_file import CurveFile, Drawn
+from p2p.features.experiments.metrics.file_sources import Restored
+from p2p.features.experiments.metrics.history import History, Saved, plain
+from p2p.features.experiments.metrics.metric import Metric, Start
+from p2p.features.experiments.metrics.own_reports import OwnReports
+from p2p.features.experiments.metrics.patterns import Matcher, Patterns
+from p2p.features.experiments.metrics.series import Point, Series
+from p2p.features.experiments.metrics.source import Source, Unreadable
+from p2p.system.job_user import acting, as_node
 from p2p.worker.allocations import LocalJob
-from p2p.worker.job_metrics import best_files, file_sources
-from p2p.worker.job_metrics.curve_file import CurveFile, Drawn
-from p2p.worker.job_metrics.file_sources import Restored
-from p2p.worker.job_metrics.history import History, Saved, plain
-from p2p.worker.job_metrics.metric import Metric, Start
-from p2p.worker.job_metrics.own_reports import OwnReports
-from p2p.worker.job_metrics.patterns import Matcher, Patterns
-from p2p.worker.job_metrics.series import Point, Series
-from p2p.worker.job_metrics.source import Source, Unreadable
 from p2p.worker.snapshots.places import Places
 
 log = logging.getLogger(__name__)

@@ -6,7 +6,7 @@ import csv
 import re
 from typing import NamedTuple
 
-from coordination.reads.curves import STEPS, step_name
+from coordination.reads.experiments.curves import STEPS, step_name
 
 DELIMITERS = ",;\t|"
 # Other names of a step column, in lower case and without separators. The first one that a table has is its step.

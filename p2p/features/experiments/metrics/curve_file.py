@@ -15,10 +15,10 @@ from contextlib import suppress
 from operator import attrgetter
 from typing import NamedTuple
 
-from coordination.reads.curves import MOST_NUMBERS
-from p2p.worker import progress_log
-from p2p.worker.job_metrics.series import MOST_POINTS, Point
-from p2p.worker.report_file import FLAGS
+from coordination.reads.experiments.curves import MOST_NUMBERS
+from p2p.features.experiments import progress_log
+from p2p.features.experiments.metrics.series import MOST_POINTS, Point
+from p2p.features.experiments.report_file import FLAGS
 
 
 class Drawn(NamedTuple):

@@ -12,9 +12,9 @@ from array import array
 from collections.abc import Sequence
 from contextlib import suppress
 
-from coordination.reads.curves import Sample
-from p2p.worker.job_metrics import lightning, tensorboard, trainer_state
-from p2p.worker.job_metrics.source import Source
+from coordination.reads.experiments.curves import Sample
+from p2p.features.experiments.metrics import lightning, tensorboard, trainer_state
+from p2p.features.experiments.metrics.source import Source
 
 RESTORED_SECONDS = 60.0  # of reading, for which the start of an attempt waits at most
 

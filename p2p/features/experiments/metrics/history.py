@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
-from p2p.worker.job_metrics.series import Point, Series
+from p2p.features.experiments.metrics.series import Point, Series
 
 VERSION = 1
 NEAR = 5  # steps on each side of an interruption, which show the usual interval

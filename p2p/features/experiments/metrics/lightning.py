@@ -9,10 +9,10 @@ from __future__ import annotations
 import re
 from collections import Counter
 
-from coordination.jobs.number_text import is_number_like, number_in_cell
-from coordination.reads.curves import Sample
-from p2p.worker.job_metrics.csv_header import Header, cells_of, header_in
-from p2p.worker.job_metrics.source import LONGEST_LINE, TOO_LONG, Lines, Unreadable
+from coordination.jobs.experiments.number_text import is_number_like, number_in_cell
+from coordination.reads.experiments.curves import Sample
+from p2p.features.experiments.metrics.csv_header import Header, cells_of, header_in
+from p2p.features.experiments.metrics.source import LONGEST_LINE, TOO_LONG, Lines, Unreadable
 
 FILE = "metrics.csv"
 MOST_TITLES = 100  # lines before the header

@@ -6,13 +6,13 @@ import math
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
-from coordination.jobs import direction
-from coordination.jobs.metric_summary import Extent
-from coordination.reads.results import HELD_OUT
-from p2p.worker.job_metrics import history
-from p2p.worker.job_metrics.history import Continued, Saved
-from p2p.worker.job_metrics.patterns import Patterns
-from p2p.worker.job_metrics.series import Series, extent_of, thinned
+from coordination.jobs.experiments import direction
+from coordination.jobs.experiments.metric_summary import Extent
+from coordination.reads.experiments.results import HELD_OUT
+from p2p.features.experiments.metrics import history
+from p2p.features.experiments.metrics.history import Continued, Saved
+from p2p.features.experiments.metrics.patterns import Patterns
+from p2p.features.experiments.metrics.series import Series, extent_of, thinned
 
 STARTS_LATE = "the values of an earlier attempt are missing"
 

@@ -6,10 +6,10 @@ import time
 from collections.abc import Collection
 
 from coordination.job_warnings import NOT_COMPARED
-from coordination.jobs import halving
-from coordination.jobs.metric_patterns import similar
+from coordination.jobs.experiments import halving
+from coordination.jobs.experiments.metric_patterns import similar
+from p2p.features.experiments.metrics.collector import Collector
 from p2p.worker.allocations import LocalJob
-from p2p.worker.job_metrics.collector import Collector
 
 PATIENCE_SECONDS = 600.0
 MOST_NAMED = 20

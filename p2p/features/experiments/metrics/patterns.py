@@ -21,15 +21,15 @@ from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any
 
-from coordination.reads.curves import Sample, step_name
-from p2p.job_user import as_node
+from coordination.reads.experiments.curves import Sample, step_name
+from p2p.features.experiments.metrics import matching, rank_processes
+from p2p.features.experiments.metrics.bars import Bars
+from p2p.features.experiments.metrics.printed_lines import Line, Printed, lines_of
+from p2p.features.experiments.metrics.printed_steps import OTHER, Steps
+from p2p.features.experiments.metrics.ranks import Copies, Ranks
+from p2p.features.experiments.metrics.source import Unreadable
 from p2p.runner.stream import Stream
-from p2p.worker.job_metrics import matching, rank_processes
-from p2p.worker.job_metrics.bars import Bars
-from p2p.worker.job_metrics.printed_lines import Line, Printed, lines_of
-from p2p.worker.job_metrics.printed_steps import OTHER, Steps
-from p2p.worker.job_metrics.ranks import Copies, Ranks
-from p2p.worker.job_metrics.source import Unreadable
+from p2p.system.job_user import as_node
 
 BLOCK_BYTES = 32 << 10  # of output; a longer line is searched in pieces
 ALLOWANCE_SECONDS = 1.0  # of CPU time that a pattern can save up

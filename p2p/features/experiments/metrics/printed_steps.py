@@ -10,7 +10,7 @@ import math
 from collections import Counter, defaultdict, deque
 from itertools import islice
 
-from p2p.worker.job_metrics.printed_lines import Printed
+from p2p.features.experiments.metrics.printed_lines import Printed
 
 MOST_UNPAIRED = 20_000  # steps of a stream, and values of a metric
 OTHER = {"stdout": "stderr", "stderr": "stdout"}

@@ -8,7 +8,7 @@ from collections import defaultdict
 from contextlib import suppress
 from pathlib import Path
 
-from p2p.runner import process_tree
+from p2p.runner.linux import process_tree
 
 _VARIABLE = re.compile(rb"(?:^|\0)(?:LOCAL_RANK|RANK|OMPI_COMM_WORLD_RANK|PMI_RANK|SLURM_PROCID)=(\d+)")
 _WRITTEN = re.compile(rb"wchar: (\d+)")

@@ -13,7 +13,7 @@ from itertools import groupby
 from operator import attrgetter
 from typing import NamedTuple
 
-from coordination.jobs.metric_summary import Extent
+from coordination.jobs.experiments.metric_summary import Extent
 
 MOST_POINTS = 2_000  # after the head; more are thinned
 STRETCHES, NEWEST = 400, 200  # what thinning leaves: two points of each stretch, and the newest points

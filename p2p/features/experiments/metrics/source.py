@@ -6,8 +6,8 @@ import codecs
 import os
 from typing import Protocol
 
-from coordination.reads.curves import Sample
-from p2p.worker.report_file import CHECKED_BYTES, opened
+from coordination.reads.experiments.curves import Sample
+from p2p.features.experiments.report_file import CHECKED_BYTES, opened
 
 BLOCK_BYTES = 128 << 10  # read in one step, which takes some tens of milliseconds at most
 LONGEST_LINE = 1 << 20

@@ -13,11 +13,11 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any
 
-from coordination.reads.curves import Sample
-from p2p.files.content import read_fully
-from p2p.worker.job_metrics.placeholders import HPARAMS, Placeholders, Scalar
-from p2p.worker.job_metrics.source import BLOCK_BYTES, Unreadable
-from p2p.worker.report_file import opened
+from coordination.reads.experiments.curves import Sample
+from p2p.features.experiments.metrics.placeholders import HPARAMS, Placeholders, Scalar
+from p2p.features.experiments.metrics.source import BLOCK_BYTES, Unreadable
+from p2p.features.experiments.report_file import opened
+from p2p.transfer.content import read_fully
 
 IN_NAME = "tfevents"  # the rule by which TensorBoard recognizes its files
 LARGEST_EVENT = 4 << 20  # a larger one is an image, a graph or similar, and is skipped unread

@@ -12,11 +12,11 @@ import re
 import time
 from typing import Any
 
-from coordination.jobs.number_text import with_numbers
-from coordination.reads.curves import Sample, numbers_of
-from p2p.files.content import read_fully
-from p2p.worker.job_metrics.source import Unreadable
-from p2p.worker.report_file import opened
+from coordination.jobs.experiments.number_text import with_numbers
+from coordination.reads.experiments.curves import Sample, numbers_of
+from p2p.features.experiments.metrics.source import Unreadable
+from p2p.features.experiments.report_file import opened
+from p2p.transfer.content import read_fully
 
 FILE = "trainer_state.json"
 MOST_BYTES = 32 << 20

@@ -1,7 +1,7 @@
 """``/curves``: charts of the metrics that jobs reported, with one line per job.
 
-Collects the input of `coordination.reads.curves`: each job's result from the journal, and each attempt's reports from
-its node or from the stored copy. Attempts with neither are listed as missing.
+Collects the input of `coordination.reads.experiments.curves`: each job's result from the journal, and each attempt's
+reports from its node or from the stored copy. Attempts with neither are listed as missing.
 """
 
 from __future__ import annotations
@@ -15,20 +15,20 @@ from urllib.parse import quote, urlencode
 from aiohttp import web
 
 from coordination.errors import InvalidInput, Refused
-from coordination.reads.curves import Chart, Curve, Sample, has_too_many, laid_over, of_job, thinned
-from p2p.api.responses.curves import Curves
-from p2p.api.routes import stored_logs
-from p2p.api.routes.logs import attempt_worker
+from coordination.reads.experiments.curves import Chart, Curve, Sample, has_too_many, laid_over, of_job, thinned
+from p2p.api.routes.jobs import stored_logs
+from p2p.api.routes.jobs.logs import attempt_worker
 from p2p.api.server.bodies import ids_in
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import FRESHNESS, fresh, operation, string
 from p2p.api.server.relay import ask
 from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
-from p2p.worker import progress_log
+from p2p.features.experiments import progress_log
+from p2p.features.experiments.curve_responses import Curves
+from p2p.features.experiments.progress_log import Reported
+from p2p.features.experiments.report_file import TOO_MANY, Window
 from p2p.worker.log_trees import CURVES
-from p2p.worker.progress_log import Reported
-from p2p.worker.report_file import TOO_MANY, Window
 
 routes = web.RouteTableDef()
 

@@ -8,14 +8,14 @@ from typing import Any
 from aiohttp import web
 
 from config.units import LATEST
-from p2p.api.responses.curves import Reports
-from p2p.api.routes.curves import attempts_of, reported
-from p2p.api.routes.logs import JOB, find_one, id_in_path
-from p2p.api.routes.stored_logs import COPY_FROM
+from p2p.api.routes.jobs.logs import JOB, find_one, id_in_path
+from p2p.api.routes.jobs.stored_logs import COPY_FROM
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import integer, number, operation
-from p2p.worker.progress_log import Reported
-from p2p.worker.report_file import Window
+from p2p.features.experiments.curve_responses import Reports
+from p2p.features.experiments.progress_log import Reported
+from p2p.features.experiments.report_file import Window
+from p2p.features.experiments.routes.curves import attempts_of, reported
 
 routes = web.RouteTableDef()
 

@@ -1,5 +1,5 @@
-"""``/results``: the runs of an experiment as a table. `coordination.reads.runs` reads them, and
-`coordination.reads.results` sorts them."""
+"""``/results``: the runs of an experiment as a table. `coordination.reads.experiments.runs` reads them, and
+`coordination.reads.experiments.results` sorts them."""
 
 from __future__ import annotations
 
@@ -10,20 +10,20 @@ from functools import partial
 from aiohttp import web
 
 from coordination.errors import InvalidInput, Refused
-from coordination.jobs.indexes import MAX_MEMBERS
-from coordination.jobs.result_rows import MOST_IDS
+from coordination.jobs.experiments.result_rows import MOST_IDS
+from coordination.jobs.values.indexes import MAX_MEMBERS
 from coordination.leader import live_metrics
-from coordination.leader.file_reports import missing_of_job
+from coordination.leader.files.reports import missing_of_job
 from coordination.operations import check_text
-from coordination.reads.file_owners import OUTPUTS
+from coordination.reads.experiments.results import Table
+from coordination.reads.experiments.runs import Span, Stored, runs_to_come
+from coordination.reads.files.owners import OUTPUTS
 from coordination.reads.reader import QueueReader
-from coordination.reads.results import Table
-from coordination.reads.runs import Span, Stored, runs_to_come
 from coordination.wording import count
-from p2p.api.responses.results import Results
 from p2p.api.server.bodies import ids_in
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import FRESHNESS, flag, fresh, integer, operation, string
+from p2p.features.experiments.result_responses import Results
 
 routes = web.RouteTableDef()
 

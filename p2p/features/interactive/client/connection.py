@@ -1,4 +1,4 @@
-"""A byte stream to a new process inside a running job, through any node. See `p2p.api.routes.enter`."""
+"""A byte stream to a new process inside a running job, through any node. See `p2p.features.interactive.routes`."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ import aiohttp
 from config import submitter
 from coordination.http.endpoint import bearer
 from p2p.cli.client import PATIENCE_SECONDS, PAUSE_SECONDS, Client
-from p2p.errors import CliError, Failed, Unreachable
-from p2p.tasks import in_thread
+from p2p.system.errors import CliError, Failed, Unreachable
+from p2p.system.tasks import in_thread
 
 HANDSHAKE_SECONDS = 20.0
 ENTER_SECONDS = 90.0  # the job's node gives up earlier
@@ -60,8 +60,8 @@ class Connection:
 async def connect(
     client: Client, job: str, program: str, *, rank: int | None = None, patience: float = PATIENCE_SECONDS
 ) -> AsyncIterator[Connection]:
-    """Starts one of `p2p.interactive.protocol.PROGRAMS` in the job with this whole id. If a node responds, a temporary
-    problem is retried for `patience` seconds. Raises CliError."""
+    """Starts one of `p2p.features.interactive.protocol.PROGRAMS` in the job with this whole id. If a node responds, a
+    temporary problem is retried for `patience` seconds. Raises CliError."""
     until = time.monotonic() + patience
     while True:
         async with AsyncExitStack() as stack:

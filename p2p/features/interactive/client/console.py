@@ -1,4 +1,5 @@
-"""Connects this process's standard streams to a command or a terminal in a job. See `p2p.interactive.protocol`."""
+"""Connects this process's standard streams to a command or a terminal in a job. See
+`p2p.features.interactive.protocol`."""
 
 from __future__ import annotations
 
@@ -11,14 +12,14 @@ from typing import NamedTuple
 
 from coordination.wording import plain
 from p2p.cli.client import PAUSE_SECONDS, Client
-from p2p.cli.enter import keyboard
-from p2p.cli.enter.connection import Connection, connect, is_temporary
 from p2p.cli.failover import add_other_nodes
-from p2p.errors import CliError
-from p2p.interactive import protocol
-from p2p.steps import wire
-from p2p.steps.wire import Message
-from p2p.tasks import cancel_all, spawn
+from p2p.features.interactive import protocol
+from p2p.features.interactive.client import keyboard
+from p2p.features.interactive.client.connection import Connection, connect, is_temporary
+from p2p.system.errors import CliError
+from p2p.system.tasks import cancel_all, spawn
+from p2p.worker.steps import wire
+from p2p.worker.steps.wire import Message
 
 REATTACH_SILENCE = 5 * protocol.ALIVE_SECONDS
 COMMAND_SILENCE = 120.0  # giving up hangs the command up, so this outlasts a short network outage

@@ -10,8 +10,8 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
-from p2p import portable
-from p2p.interactive.protocol import Terminal
+from p2p.features.interactive.protocol import Terminal
+from p2p.system import portable
 
 CHUNK_BYTES = 256 << 10
 

@@ -18,9 +18,9 @@ from typing import NamedTuple
 from config import contexts
 from config.access import with_home
 from coordination.http.target import Target
-from p2p import portable
-from p2p.errors import Usage
 from p2p.startup.import_path import isolated_command
+from p2p.system import portable
+from p2p.system.errors import Usage
 
 PROXY = "ssh-proxy"
 PROBE_SECONDS = 30.0

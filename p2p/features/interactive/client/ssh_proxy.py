@@ -9,11 +9,11 @@ import sys
 import threading
 from contextlib import suppress
 
-from p2p import portable
 from p2p.cli.client import Client
-from p2p.cli.enter.connection import Connection, connect
-from p2p.interactive import protocol
-from p2p.tasks import cancel_all
+from p2p.features.interactive import protocol
+from p2p.features.interactive.client.connection import Connection, connect
+from p2p.system import portable
+from p2p.system.tasks import cancel_all
 
 CHUNK_BYTES = 256 << 10
 INPUT, OUTPUT = 0, 1
@@ -22,7 +22,7 @@ INPUT, OUTPUT = 0, 1
 async def relay(client: Client, job: str, rank: int | None) -> None:
     """Returns when either side closes. Raises CliError."""
     if sys.platform == "linux":
-        from p2p.steps.pipes import enlarge
+        from p2p.worker.steps.pipes import enlarge
 
         enlarge(INPUT)
         enlarge(OUTPUT)

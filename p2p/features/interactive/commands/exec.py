@@ -7,10 +7,10 @@ from typing import Annotated
 import typer
 
 from p2p.cli.call import Call, command
-from p2p.cli.commands.jobs import Id
-from p2p.cli.enter import console, keyboard
 from p2p.cli.ids import full_id
-from p2p.errors import Usage
+from p2p.cli.jobs.command import Id
+from p2p.features.interactive.client import console, keyboard
+from p2p.system.errors import Usage
 
 app = typer.Typer()
 

@@ -1,4 +1,4 @@
-"""``notebook``: runs JupyterLab in a job (`p2p.interactive.notebook`), and forwards its port."""
+"""``notebook``: runs JupyterLab in a job (`p2p.features.interactive.in_job.notebook`), and forwards its port."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ from coordination.jobs import outcome
 from p2p.cli import follow, port_forward
 from p2p.cli.call import Call, JsonObject, command
 from p2p.cli.client import Client
-from p2p.cli.commands import sessions
-from p2p.cli.commands.logs import Interrupted, say
 from p2p.cli.complete import a_job
-from p2p.cli.enter.connection import connect
 from p2p.cli.failover import add_other_nodes
 from p2p.cli.ids import full_id
+from p2p.cli.jobs.logs import Interrupted, say
 from p2p.cli.output import terminal
-from p2p.errors import CliError, Failed
-from p2p.interactive import protocol
-from p2p.steps import wire
+from p2p.features.interactive import protocol
+from p2p.features.interactive.client.connection import connect
+from p2p.features.interactive.commands import sessions
+from p2p.system.errors import CliError, Failed
+from p2p.worker.steps import wire
 
 app = typer.Typer()
 USUAL_PORT = 8888

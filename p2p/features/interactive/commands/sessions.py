@@ -11,18 +11,19 @@ from typing import Any
 
 from coordination.http.connection import new_key
 from coordination.jobs import outcome
-from coordination.jobs.sources import is_in_place
+from coordination.jobs.values.sources import is_in_place
 from coordination.wording import files_of, size_of, span
-from p2p.cli import follow, submission
+from p2p.cli import follow
 from p2p.cli.call import JsonObject
 from p2p.cli.client import Client
-from p2p.cli.commands import submit as submitting
-from p2p.cli.commands.logs import Interrupted, say
+from p2p.cli.jobs.logs import Interrupted, say
 from p2p.cli.output import jobs as show_jobs
-from p2p.errors import CliError, Failed, Usage
-from p2p.files import git_state
+from p2p.cli.submit import command as submitting
+from p2p.cli.submit import submission
+from p2p.system.errors import CliError, Failed, Usage
+from p2p.transfer.sending import git_state
 
-PROGRAM = "p2p-interactive"  # see `p2p.interactive.main`
+PROGRAM = "p2p-interactive"  # see `p2p.features.interactive.in_job.main`
 OPTIONS = (  # those of ``submit`` that apply to an interactive job
     "name", "cpus", "memory", "disk", "gpus", "gpu_memory", "gpu_model", "gpu_share", "min_compute_capability", "label",
     "not_label", "not_node", "anti_affinity", "node", "priority", "group", "time_limit", "grace", "lost_after",
@@ -80,7 +81,7 @@ def submit_new(client: Client, options: Mapping[str, Any], command: Sequence[str
 
 
 def empty_folder(client: Client) -> JsonObject:
-    from p2p.cli import working_folder
+    from p2p.cli.submit import working_folder
 
     with tempfile.TemporaryDirectory() as folder:
         return {
@@ -148,7 +149,7 @@ def left_running(record: JsonObject, command: str) -> str:
 
 def attach(client: Client, id: str, *, is_new: bool) -> int:
     """Waits for a shell's job, and joins its terminal. Returns the exit code."""
-    from p2p.cli.enter import console
+    from p2p.features.interactive.client import console
 
     record = wait_for_start(client, id, is_new=is_new)
     if not outcome.is_over(record):

@@ -12,12 +12,12 @@ import typer.core
 from coordination.jobs import outcome
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
-from p2p.cli.commands import sessions
-from p2p.cli.commands.logs import say
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import shown_id
-from p2p.errors import Failed, Usage
+from p2p.cli.jobs.logs import say
+from p2p.features.interactive.commands import sessions
+from p2p.system.errors import Failed, Usage
 
 app = typer.Typer()
 SEPARATOR = "\0"  # stands for ``--``, which the parser removes; no argument can contain it
@@ -107,7 +107,7 @@ def _find(client: Client, text: str) -> JsonObject:
 
 
 def _enter(client: Client, record: JsonObject, argv: Sequence[str], rank: int | None) -> int:
-    from p2p.cli.enter import console, keyboard
+    from p2p.features.interactive.client import console, keyboard
 
     id = record["id"]
     if sessions.mode_of(record) == "shell" and not argv and not rank:
@@ -119,8 +119,9 @@ def _enter(client: Client, record: JsonObject, argv: Sequence[str], rank: int | 
 
 def _reopen(client: Client, record: JsonObject, options: Mapping[str, Any], argv: Sequence[str]) -> str:
     """Submits a shell in place of a finished job, and returns its id."""
-    from p2p.cli import job_specs, reopening, spec_changes
-    from p2p.cli.commands import rerun
+    from p2p.cli import job_specs
+    from p2p.cli.submit import rerun, spec_changes
+    from p2p.features.interactive.commands import reopening
 
     earlier = job_specs.read(client, record["id"])
     flags, every = sessions.flags_of(client, options)

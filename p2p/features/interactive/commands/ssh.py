@@ -11,9 +11,9 @@ from typing import Annotated
 import typer
 
 from p2p.cli.call import Answer, Call, command, warn
-from p2p.cli.enter import ssh_config
 from p2p.cli.ids import full_id
-from p2p.errors import Usage
+from p2p.features.interactive.client import ssh_config
+from p2p.system.errors import Usage
 
 app = typer.Typer()
 TOKEN_FILE = "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE"  # noqa: S105 - the name of a variable
@@ -63,7 +63,7 @@ def ssh_proxy(
 
     This is the ProxyCommand in the output of `p2pctl jobs ssh-config`. Only ssh needs to run it.
     """
-    from p2p.cli.enter.ssh_proxy import relay  # imports aiohttp
+    from p2p.features.interactive.client.ssh_proxy import relay  # imports aiohttp
 
     job, rank = ssh_config.parse_host(host)
     if call.as_json or os.isatty(0):

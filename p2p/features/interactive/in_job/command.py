@@ -8,13 +8,14 @@ import signal
 import socket
 from contextlib import suppress
 
-from p2p.interactive import entry, protocol
-from p2p.interactive.process import NotStarted, Process, login_command, shell_code
-from p2p.interactive.protocol import Terminal
-from p2p.runner.processes import host_folder
-from p2p.steps import wire
-from p2p.steps.wire import Message
-from p2p.tasks import cancel_all, in_thread
+from p2p.features.interactive import protocol
+from p2p.features.interactive.in_job import entry
+from p2p.features.interactive.in_job.process import NotStarted, Process, login_command, shell_code
+from p2p.features.interactive.protocol import Terminal
+from p2p.runner.linux.processes import host_folder
+from p2p.system.tasks import cancel_all, in_thread
+from p2p.worker.steps import wire
+from p2p.worker.steps.wire import Message
 
 ATTACH_SECONDS = 30.0  # for the main process of a job that has just started to listen
 RETRY_SECONDS = 0.05

@@ -18,8 +18,8 @@ from functools import lru_cache
 from pathlib import Path
 
 from p2p.runner.containers.channel import Channel, address
-from p2p.runner.processes import children
-from p2p.steps import processes
+from p2p.runner.linux.processes import children
+from p2p.worker.steps import processes
 
 INPUT_FILE = ".last-input"  # in the job's folder
 LEFTOVER_SECONDS = 1.0  # between two checks for descendants

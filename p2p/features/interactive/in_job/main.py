@@ -12,8 +12,8 @@ import signal
 import sys
 from collections.abc import Sequence
 
-from p2p.interactive import entry, terminals
-from p2p.steps import processes
+from p2p.features.interactive.in_job import entry, terminals
+from p2p.worker.steps import processes
 
 USAGE = "usage: p2p-interactive shell [COMMAND...] | notebook | address\n"
 
@@ -21,7 +21,7 @@ USAGE = "usage: p2p-interactive shell [COMMAND...] | notebook | address\n"
 def main() -> int:
     match sys.argv[1:]:
         case ["address"]:
-            from p2p.interactive import notebook
+            from p2p.features.interactive.in_job import notebook
 
             return notebook.print_address()
         case ["shell", *_] | ["notebook"]:
@@ -43,11 +43,11 @@ async def _run(mode: str, command: Sequence[str]) -> int:
     warning = asyncio.create_task(terminals.show_idle_warnings())
     try:
         if mode == "shell":
-            from p2p.interactive.shared_terminal import SharedTerminal
+            from p2p.features.interactive.in_job.shared_terminal import SharedTerminal
 
             code = await SharedTerminal(command).run()
         else:
-            from p2p.interactive import notebook
+            from p2p.features.interactive.in_job import notebook
 
             code = await notebook.run()
         if entry.stopping.is_set():  # they may still be saving

@@ -18,13 +18,13 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
-from p2p.interactive import entry, terminals
-from p2p.interactive.job_files import JUPYTER
-from p2p.interactive.jupyter_setup import NoJupyter, server_command
-from p2p.interactive.process import shell_code
-from p2p.runner.processes import initial_environment
-from p2p.steps import pipes, processes
-from p2p.tasks import cancel_all, in_thread
+from p2p.features.interactive.in_job import entry, terminals
+from p2p.features.interactive.in_job.job_files import JUPYTER
+from p2p.features.interactive.in_job.jupyter_setup import NoJupyter, server_command
+from p2p.features.interactive.in_job.process import shell_code
+from p2p.runner.linux.processes import initial_environment
+from p2p.system.tasks import cancel_all, in_thread
+from p2p.worker.steps import pipes, processes
 
 HOST = "127.0.0.1"
 ADDRESS = "address.json"  # exists once the server responds

@@ -15,9 +15,9 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from p2p.interactive.protocol import Terminal
-from p2p.runner.processes import initial_environment
-from p2p.steps import pipes, processes
+from p2p.features.interactive.protocol import Terminal
+from p2p.runner.linux.processes import initial_environment
+from p2p.worker.steps import pipes, processes
 
 NOT_RUNNABLE, NOT_FOUND = 126, 127  # the exit codes of shells
 _TERMINFO = ("/etc/terminfo", "/lib/terminfo", "/usr/share/terminfo", "/usr/lib/terminfo")

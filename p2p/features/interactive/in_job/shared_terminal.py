@@ -14,13 +14,14 @@ import sys
 from collections.abc import Sequence
 from contextlib import closing, suppress
 
-from p2p.interactive import entry, protocol
-from p2p.interactive.process import NotStarted, Process, login_command, shell_code
-from p2p.interactive.protocol import Terminal
-from p2p.runner.processes import host_folder
-from p2p.steps import wire
-from p2p.steps.wire import Message
-from p2p.tasks import cancel_all, in_thread, spawn
+from p2p.features.interactive import protocol
+from p2p.features.interactive.in_job import entry
+from p2p.features.interactive.in_job.process import NotStarted, Process, login_command, shell_code
+from p2p.features.interactive.protocol import Terminal
+from p2p.runner.linux.processes import host_folder
+from p2p.system.tasks import cancel_all, in_thread, spawn
+from p2p.worker.steps import wire
+from p2p.worker.steps.wire import Message
 
 SCROLLBACK_BYTES = 1 << 20
 STALL_SECONDS = 15.0  # a client that reads nothing for this long is disconnected, so that the command can continue
@@ -166,7 +167,7 @@ class SharedTerminal:
 
 
 def _receive(messenger: socket.socket) -> tuple[socket.socket, Message] | None:
-    """Takes a client's socket and its request from `p2p.interactive.command`. Blocks."""
+    """Takes a client's socket and its request from `p2p.features.interactive.in_job.command`. Blocks."""
     with messenger, suppress(OSError):
         messenger.setblocking(True)
         if entry.is_trusted(messenger) and (descriptors := socket.recv_fds(messenger, 1, 1)[1]):

@@ -18,8 +18,8 @@ with warnings.catch_warnings():
     import asyncssh
     from asyncssh.constants import MSG_IGNORE
 
-from p2p.interactive import entry
-from p2p.interactive.ssh_session import Session
+from p2p.features.interactive.in_job import entry
+from p2p.features.interactive.in_job.ssh_session import Session
 
 # OpenSSH's client reports that its output is closed, as in `ssh JOB yes | head`, only to servers with this prefix.
 VERSION = "OpenSSH_compatible_p2p"

@@ -13,11 +13,11 @@ from typing import cast
 import asyncssh
 from asyncssh.stream import SSHServerStreamSession
 
-from p2p.interactive import entry, ssh_modes
-from p2p.interactive.process import NotStarted, Process, login_command, shell_code
-from p2p.interactive.protocol import Terminal
-from p2p.interactive.ssh_files import Files
-from p2p.tasks import cancel_all
+from p2p.features.interactive.in_job import entry, ssh_modes
+from p2p.features.interactive.in_job.process import NotStarted, Process, login_command, shell_code
+from p2p.features.interactive.in_job.ssh_files import Files
+from p2p.features.interactive.protocol import Terminal
+from p2p.system.tasks import cancel_all
 
 INPUT_BYTES = 256 << 10
 _SCP = re.compile(r"scp( -[dprv])* -[ft] ")  # as a client starts it; a user's own `scp` is an ordinary command

@@ -1,4 +1,5 @@
-"""What runs on a pool's machine, after the join command has downloaded the leader's release (`p2p.pools.joining`).
+"""What runs on a pool's machine, after the join command has downloaded the leader's release
+(`p2p.features.pools.joining`).
 
     install.py       uses the join token, and replaces the process with the supervisor ── options.py
        └── release_cache.py   the virtual environments, which machines with a common file system share

@@ -15,7 +15,7 @@ from pathlib import Path
 from p2p.access.private_file import write_private
 from p2p.deploy.join import Progress
 from p2p.deploy.onhost.protocol import JsonObject, OrderError
-from p2p.deploy.pool_machine import options, release_cache
+from p2p.features.pools.machine import options, release_cache
 
 DEFAULT_FOLDER = "~/p2p-pool"
 PLAN = "config/plan.json"
@@ -47,7 +47,7 @@ def join(name: str, arguments: Sequence[str], wheel: bytes, post: Callable[[Json
             write_private(folder / PLAN, json.dumps({**plan, "options": vars(given)}).encode())
             signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)  # until the supervisor handles them
             python = str(environment / "bin/python")
-            os.execv(python, [python, "-I", "-m", "p2p.deploy.pool_machine.supervisor", str(folder)])  # noqa: S606
+            os.execv(python, [python, "-I", "-m", "p2p.features.pools.machine.supervisor", str(folder)])  # noqa: S606
     except OrderError as error:
         return "\n  ".join(filter(None, [f"error: {name}: {error.sentence}", _for_pools(error.hint)]))
     except OSError as error:

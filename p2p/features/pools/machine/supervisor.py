@@ -1,7 +1,7 @@
 """Runs a pool's node. When the node exits, stops its runner and its jobs, and deletes its directory.
 
-``python -m p2p.deploy.pool_machine.supervisor FOLDER`` reads the plan that `install` has left there. Its exit code is
-the node's (`p2p.main`), or 0 if it was asked to stop. It restarts a node that has crashed, whose jobs then continue.
+``python -m p2p.features.pools.machine.supervisor FOLDER`` reads the plan that `install` has left there. Its exit code
+is the node's (`p2p.main`), or 0 if it was asked to stop. It restarts a node that has crashed, whose jobs then continue.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from p2p.deploy.onhost import node_client
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.processes import lock_holder, runner_pid, send_signal
 from p2p.deploy.onhost.protocol import JsonObject, OrderError
-from p2p.deploy.pool_machine import node_files, release_cache
-from p2p.deploy.pool_machine.install import PLAN, STOP_SIGNALS
 from p2p.deploy.respawn import CLUSTER_LOST, LOG_BYTES, STEADY_SECONDS
-from p2p.runner import processes
+from p2p.features.pools.machine import node_files, release_cache
+from p2p.features.pools.machine.install import PLAN, STOP_SIGNALS
+from p2p.runner.linux import processes
 from p2p.startup.respawn import FATAL
 
 MAX_CRASHES = 5  # in a row, each within STEADY_SECONDS of its start

@@ -11,7 +11,7 @@ from typing import IO, ClassVar, NamedTuple
 
 from coordination.jobs.field_types import StrictModel
 from coordination.pools.records import Listed, Pool
-from p2p.tasks import kill_group
+from p2p.system.tasks import kill_group
 
 MAX_OUTPUT_BYTES = 16 << 20
 MAX_MESSAGE_CHARS = 1_000

@@ -13,7 +13,7 @@ from pydantic import Field
 from coordination.errors import InvalidInput
 from coordination.jobs.field_types import Argument, Seconds, StrictModel
 from coordination.pools.records import Listed, Pool
-from p2p.pools.providers.base import Provider, ProviderError
+from p2p.features.pools.providers.base import Provider, ProviderError
 
 MAX_SCRIPT_CHARS = 64 << 10
 Script = Annotated[Argument, Field(min_length=1, max_length=MAX_SCRIPT_CHARS)]

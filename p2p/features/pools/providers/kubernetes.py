@@ -16,9 +16,9 @@ from typing import Any
 
 from coordination.errors import InvalidInput
 from coordination.pools.records import Listed, Pool
-from p2p.pools.providers import kubernetes_pod, kubernetes_status
-from p2p.pools.providers.base import MAX_MESSAGE_CHARS, Provider, ProviderError
-from p2p.pools.providers.kubernetes_pod import KubernetesOptions, Object
+from p2p.features.pools.providers import kubernetes_pod, kubernetes_status
+from p2p.features.pools.providers.base import MAX_MESSAGE_CHARS, Provider, ProviderError
+from p2p.features.pools.providers.kubernetes_pod import KubernetesOptions, Object
 
 KUBECONFIG = "KUBECONFIG"  # as a secret of the pool, the content of the file and not its path
 LOG_LINES = 20

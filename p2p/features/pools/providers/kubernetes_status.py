@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from coordination.pools.records import Listed, Presence
-from p2p.pools.providers.kubernetes_pod import CONTAINER, Object
+from p2p.features.pools.providers.kubernetes_pod import CONTAINER, Object
 
 _ORDINARY_WAITS = frozenset({"ContainerCreating", "PodInitializing"})
 

@@ -16,9 +16,9 @@ from tempfile import TemporaryFile
 from coordination.errors import InvalidInput
 from coordination.pools import names
 from coordination.pools.records import Listed, Pool, Presence
-from p2p.pools.providers import slurm_queue, slurm_scripts
-from p2p.pools.providers.base import MAX_MESSAGE_CHARS, Provider, ProviderError
-from p2p.pools.providers.slurm_options import SlurmOptions, sbatch_arguments
+from p2p.features.pools.providers import slurm_queue, slurm_scripts
+from p2p.features.pools.providers.base import MAX_MESSAGE_CHARS, Provider, ProviderError
+from p2p.features.pools.providers.slurm_options import SlurmOptions, sbatch_arguments
 
 SSH_KEY = "SSH_KEY"  # as a secret of the pool, the private key for the login host
 RELEASED = "released"

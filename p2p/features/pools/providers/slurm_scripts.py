@@ -6,11 +6,11 @@ import math
 import shlex
 
 from coordination.pools.records import Pool
-from p2p.pools.providers.slurm_options import SlurmOptions
+from p2p.features.pools.providers.slurm_options import SlurmOptions
 
 START, END = "--- p2p output ---", "--- p2p end ---"
 
-# Every imitation of a Slurm command is a short script that calls p2pctl (`p2p.cli.slurm.install`).
+# Every imitation of a Slurm command is a short script that calls p2pctl (`p2p.features.slurm.commands.install`).
 _REAL_SLURM = """\
 slurm() {
   local program skipped= IFS=$'\\n'

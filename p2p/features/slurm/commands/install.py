@@ -11,11 +11,11 @@ from typing import Annotated
 
 import typer
 
-from p2p import portable
 from p2p.cli.call import Answer, Call, command
-from p2p.errors import CliError
-from p2p.slurm.spec import PROGRAMS
+from p2p.features.slurm.in_job.spec import PROGRAMS
 from p2p.startup.import_path import isolated_command
+from p2p.system import portable
+from p2p.system.errors import CliError
 
 app = typer.Typer(help="Use sbatch and the other Slurm commands, or install them as programs.")
 HEADER = b"#!/bin/sh\n# Written by `p2pctl slurm install`, which may replace this file.\n"

@@ -8,8 +8,8 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from config.units import mib
-from p2p.cli.slurm.options import Options
-from p2p.slurm import values
+from p2p.features.slurm.commands.options import Options
+from p2p.features.slurm.in_job import values
 
 MEMORY_OPTIONS = ("mem", "mem-per-cpu", "mem-per-gpu")
 

@@ -6,8 +6,8 @@ Scripts often have placeholders in these options, so a value that cannot be used
 from __future__ import annotations
 
 from config.email_address import is_address
-from coordination.jobs import notify
-from p2p.cli.slurm.options import Options
+from coordination.jobs.values import notify
+from p2p.features.slurm.commands.options import Options
 
 _EVENTS = {"BEGIN": ("begin",), "END": ("end",), "FAIL": ("fail",), "ALL": notify.EVENTS}
 

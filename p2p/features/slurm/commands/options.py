@@ -11,11 +11,11 @@ from enum import IntEnum
 from typing import TypeVar
 
 from config.units import InvalidValue
-from p2p.cli.slurm.script import Line
-from p2p.errors import Usage
-from p2p.slurm import getopt
-from p2p.slurm.getopt import Option, Value, exact_table_of, table_of
-from p2p.slurm.srun_options import NO_PMI
+from p2p.features.slurm.commands.script import Line
+from p2p.features.slurm.in_job import getopt
+from p2p.features.slurm.in_job.getopt import Option, Value, exact_table_of, table_of
+from p2p.features.slurm.in_job.srun_options import NO_PMI
+from p2p.system.errors import Usage
 
 Parsed = TypeVar("Parsed")
 
@@ -79,7 +79,7 @@ OF_THE_STEP = table_of("""
     unbuffered/u wait/W=
 """)
 SRUN = SBATCH | OF_THE_STEP | exact_table_of(" ".join(_SRUN_REASONS))
-SRUN |= table_of("pty jobid=") | exact_table_of("idle-timeout=")  # see `p2p.cli.slurm.pty`
+SRUN |= table_of("pty jobid=") | exact_table_of("idle-timeout=")  # see `p2p.features.slurm.commands.pty`
 SRUN |= {short: Option("", SRUN[name].value, abbreviated=False) for short, name in _SHORTENED.items()}
 
 # Slurm's input variables are SBATCH_ and the option's name in capitals, with these exceptions.

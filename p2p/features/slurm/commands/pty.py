@@ -9,9 +9,9 @@ from typing import Any
 from p2p.cli import units
 from p2p.cli.client import Client
 from p2p.cli.ids import full_id
-from p2p.cli.slurm.options import GLOBAL, OF_THE_STEP, Given, Options
-from p2p.cli.slurm.submit import say
-from p2p.slurm.spec import NOWHERE
+from p2p.features.slurm.commands.options import GLOBAL, OF_THE_STEP, Given, Options
+from p2p.features.slurm.commands.submit import say
+from p2p.features.slurm.in_job.spec import NOWHERE
 
 _ALREADY_SO = ("pty", "overlap", "preserve-env", "unbuffered", "quiet")
 _NEED_NO_TERMINAL = (
@@ -44,7 +44,7 @@ def take_fields(line: Given) -> dict[str, Any]:
 
 def enter(client: Client, line: Given, command: Sequence[str]) -> int:
     """Runs the command in the job of ``--jobid``, with all its resources. Returns the exit code."""
-    from p2p.cli.enter import console
+    from p2p.features.interactive.client import console
 
     for name in line.values.keys() - {"jobid", *_ALREADY_SO, *GLOBAL}:
         raise line.wrong(name, "cannot be combined with --jobid", "to choose a node: p2pctl jobs shell JOB --rank N")

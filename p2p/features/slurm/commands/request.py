@@ -11,13 +11,13 @@ from datetime import datetime
 from typing import Any
 
 from config.units import mib
-from coordination.jobs.indexes import parse
-from p2p.cli.slurm import exports, mail
-from p2p.cli.slurm.layout import MEMORY_OPTIONS, Layout, Machines, layout_of
-from p2p.cli.slurm.notation import CLUSTER, PARTITION
-from p2p.cli.slurm.options import Given, Options
-from p2p.slurm import lists, values
-from p2p.slurm.spec import array_variables
+from coordination.jobs.values.indexes import parse
+from p2p.features.slurm.commands import exports, mail
+from p2p.features.slurm.commands.layout import MEMORY_OPTIONS, Layout, Machines, layout_of
+from p2p.features.slurm.commands.options import Given, Options
+from p2p.features.slurm.in_job import lists, values
+from p2p.features.slurm.in_job.spec import array_variables
+from p2p.features.slurm.notation import CLUSTER, PARTITION
 
 ANY_CODE = ["1-128", "129-255"]  # Slurm requeues a job after a node failure, never after a job failure
 EXCLUSIVE = "exclusive"

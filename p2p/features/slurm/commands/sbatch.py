@@ -18,14 +18,14 @@ from p2p.cli.call import Answer, Call, command
 from p2p.cli.client import Client
 from p2p.cli.job_numbers import number_of
 from p2p.cli.output import terminal
-from p2p.cli.slurm import options, script
-from p2p.cli.slurm.options import Given, Options
-from p2p.cli.slurm.request import request_of
-from p2p.cli.slurm.submit import Source, body_of, machines_of, say, submit, unknown_nodes
-from p2p.cli.submission import MAX_STDIN_BYTES, hint_at_secrets, warn_about_earlier_outputs
-from p2p.engines import exposure
-from p2p.errors import Failed, Usage
-from p2p.slurm.spec import NOWHERE, RUN_ARGUMENTS
+from p2p.cli.submit.submission import MAX_STDIN_BYTES, hint_at_secrets, warn_about_earlier_outputs
+from p2p.features.engines import exposure
+from p2p.features.slurm.commands import options, script
+from p2p.features.slurm.commands.options import Given, Options
+from p2p.features.slurm.commands.request import request_of
+from p2p.features.slurm.commands.submit import Source, body_of, machines_of, say, submit, unknown_nodes
+from p2p.features.slurm.in_job.spec import NOWHERE, RUN_ARGUMENTS
+from p2p.system.errors import Failed, Usage
 
 app = typer.Typer()
 AS_WRITTEN = {"ignore_unknown_options": True, "allow_interspersed_args": False, "help_option_names": ["--help"]}
@@ -93,11 +93,11 @@ def srun(
     Inside a job submitted with `p2pctl slurm sbatch`, it starts tasks on that job's nodes instead.
     """
     if os.environ.get("P2P_STEP_SOCKET"):
-        from p2p.slurm.srun import main as start_step
+        from p2p.features.slurm.in_job.srun import main as start_step
 
         return Answer({}, (), start_step(words or []))
-    from p2p.cli.commands.logs import show_to_the_end
-    from p2p.cli.slurm.srun import piped_input, script_of, take_step_options
+    from p2p.cli.jobs.logs import show_to_the_end
+    from p2p.features.slurm.commands.srun import piped_input, script_of, take_step_options
 
     line, command = options.parse(words or [], table=options.SRUN)
     _share(call, line)
@@ -120,8 +120,8 @@ def srun(
 
 def _in_terminal(client: Client, line: Given, command: Sequence[str]) -> int:
     """``srun --pty``. Returns the exit code."""
-    from p2p.cli.commands import sessions
-    from p2p.cli.slurm import pty
+    from p2p.features.interactive.commands import sessions
+    from p2p.features.slurm.commands import pty
 
     if "jobid" in line.values:
         return pty.enter(client, line, command)
@@ -237,7 +237,7 @@ def _answer(call: Call, client: Client, job: Options, response: dict[str, Any]) 
     lines = [] if job.has("quiet") and not job.has("parsable") else [told]
     if not job.has("wait"):
         return Answer(data, lines)
-    from p2p.cli.commands.logs import until_over
+    from p2p.cli.jobs.logs import until_over
 
     if lines and not call.as_json:
         terminal.out(told)
@@ -249,7 +249,7 @@ def _answer(call: Call, client: Client, job: Options, response: dict[str, Any]) 
 def _highest_code(client: Client, array: str) -> int:
     """The highest exit code of an array's failed members, which Slurm reports for the array. 0 if none has failed."""
     from coordination.jobs import outcome
-    from p2p.cli.slurm import selection
+    from p2p.features.slurm import selection
 
     members = selection.named(client, [array]).jobs.values()
     return max((outcome.exit_code(member) for member in members if member["state"] == "failed"), default=0)

@@ -9,12 +9,12 @@ from collections.abc import Sequence
 
 from config.documents import Unreadable, decode
 from p2p.cli.output import terminal
-from p2p.cli.slurm.options import OF_THE_STEP, Given
-from p2p.cli.slurm.submit import say
-from p2p.cli.submission import MAX_STDIN_BYTES
-from p2p.errors import Usage
-from p2p.slurm.getopt import InvalidOption, Value
-from p2p.slurm.srun_options import StepOptions
+from p2p.cli.submit.submission import MAX_STDIN_BYTES
+from p2p.features.slurm.commands.options import OF_THE_STEP, Given
+from p2p.features.slurm.commands.submit import say
+from p2p.features.slurm.in_job.getopt import InvalidOption, Value
+from p2p.features.slurm.in_job.srun_options import StepOptions
+from p2p.system.errors import Usage
 
 INPUT_WAIT_SECONDS = 1.0  # programs often leave a pipe open on which they never write
 _HINT = "put the data in a file and use --input=FILE, or use --input=none"

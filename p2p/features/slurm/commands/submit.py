@@ -10,21 +10,22 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from p2p.cli import submission
 from p2p.cli.client import Client
-from p2p.cli.commands.submit import job_of, with_folder
 from p2p.cli.ids import full_id
 from p2p.cli.output import terminal
-from p2p.cli.output_options import InvalidOutput
-from p2p.cli.slurm import exports, job_copy
-from p2p.cli.slurm.layout import Machine
-from p2p.cli.slurm.options import Options
-from p2p.cli.slurm.request import Request, labels_of
-from p2p.cli.slurm.script import Script
-from p2p.errors import CliError, Failed
-from p2p.files import git_state
-from p2p.slurm import file_names, lists, values
-from p2p.slurm.spec import NOWHERE, PROGRAM, Batch
+from p2p.cli.submit import submission
+from p2p.cli.submit.command import job_of, with_folder
+from p2p.cli.submit.output_options import InvalidOutput
+from p2p.features.slurm import job_copy
+from p2p.features.slurm.commands import exports
+from p2p.features.slurm.commands.layout import Machine
+from p2p.features.slurm.commands.options import Options
+from p2p.features.slurm.commands.request import Request, labels_of
+from p2p.features.slurm.commands.script import Script
+from p2p.features.slurm.in_job import file_names, lists, values
+from p2p.features.slurm.in_job.spec import NOWHERE, PROGRAM, Batch
+from p2p.system.errors import CliError, Failed
+from p2p.transfer.sending import git_state
 
 MOST_NAMED = 1_000  # unfinished jobs of one name that --dependency=singleton waits for
 MAX_EXPORT_BYTES = 512 << 10
@@ -206,7 +207,7 @@ def _dependencies(client: Client, job: Options, name: str) -> list[str]:
 
 def _unfinished(client: Client, name: str) -> list[str]:
     """Dependencies on the submitter's unfinished jobs of this name."""
-    from p2p.cli import pages
+    from p2p.cli.jobs import pages
 
     found = []
     for state in ("running", "claimed", "pending", "waiting"):

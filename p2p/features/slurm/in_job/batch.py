@@ -21,15 +21,15 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import NoReturn
 
-from p2p.engines.job import Member
-from p2p.slurm import control, job_variables, lists, spec
-from p2p.slurm.allocation import Allocation, Share
-from p2p.slurm.controller import Controller
-from p2p.slurm.member import TERMINATED, describe, follow, prepare, this_member
-from p2p.slurm.script import Script
-from p2p.steps import processes, wire
-from p2p.steps.host import Send, TaskHost
-from p2p.steps.wire import Message
+from p2p.features.engines.job import Member
+from p2p.features.slurm.in_job import control, job_variables, lists, spec
+from p2p.features.slurm.in_job.allocation import Allocation, Share
+from p2p.features.slurm.in_job.controller import Controller
+from p2p.features.slurm.in_job.member import TERMINATED, describe, follow, prepare, this_member
+from p2p.features.slurm.in_job.script import Script
+from p2p.worker.steps import processes, wire
+from p2p.worker.steps.host import Send, TaskHost
+from p2p.worker.steps.wire import Message
 
 PORTS = range(30_000, 32_000)  # for MASTER_PORT: below those that nodes reserve for gangs, and the ephemeral ones
 # When another node stops or disconnects, the queue normally stops the whole job and retries it. Until then its tasks
@@ -85,7 +85,7 @@ class FirstNode:
 
     async def _gather(self, script: Script) -> None:
         """Waits until all nodes have joined, or the job is stopped."""
-        from p2p.steps import gang
+        from p2p.worker.steps import gang
 
         def remind() -> None:
             ids = os.environ["P2P_GANG_NODES"].split(",")

@@ -11,7 +11,7 @@ import socket
 from pathlib import Path
 from typing import Literal
 
-from p2p.steps import wire
+from p2p.worker.steps import wire
 
 VARIABLE = "P2P_STEP_SOCKET"  # the socket's name, which starts with `PREFIX`
 PREFIX = "p2p-steps-"

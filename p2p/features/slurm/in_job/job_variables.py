@@ -8,8 +8,8 @@ import socket
 from collections.abc import Mapping
 from pathlib import Path
 
-from p2p.slurm import control, lists
-from p2p.slurm.spec import PROGRAMS, Batch
+from p2p.features.slurm.in_job import control, lists
+from p2p.features.slurm.in_job.spec import PROGRAMS, Batch
 from p2p.startup.import_path import isolated_command
 
 FOLDER = "slurm"  # in the job's folder
@@ -97,7 +97,7 @@ def _path(programs: Path, submitted: str, node: str) -> str:
 def write_programs(env: Mapping[str, str], rank: int) -> None:
     """Creates the job's folders, and Slurm's programs in the first folder of its PATH. Raises OSError."""
     folder = Path(env["P2P_JOB_DIR"])
-    p2pctl, srun = (shlex.join(isolated_command(module)) for module in ("p2p.p2pctl", "p2p.slurm.srun"))
+    p2pctl, srun = (shlex.join(isolated_command(module)) for module in ("p2p.p2pctl", "p2p.features.slurm.in_job.srun"))
     programs = {name: f'exec {p2pctl} {name} "$@"' for name in PROGRAMS}
     programs["srun"] = f'{control.VARIABLE}={env[control.VARIABLE]} exec {srun} "$@"'
     programs |= {"module": "", "ml": ""}  # the shell functions of environment modules take precedence

@@ -13,12 +13,12 @@ from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
 from pathlib import Path
 
-from p2p.engines.job import Member, member_of
-from p2p.slurm import control, job_variables
-from p2p.slurm.spec import Batch
-from p2p.steps import processes, wire
-from p2p.steps.host import TaskHost
-from p2p.steps.wire import Message
+from p2p.features.engines.job import Member, member_of
+from p2p.features.slurm.in_job import control, job_variables
+from p2p.features.slurm.in_job.spec import Batch
+from p2p.worker.steps import processes, wire
+from p2p.worker.steps.host import TaskHost
+from p2p.worker.steps.wire import Message
 
 Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 TERMINATED = 128 + signal.SIGTERM
@@ -59,7 +59,7 @@ def describe(env: dict[str, str], first_home: str) -> Message:
 async def follow(batch: Batch, member: Member, stopping: asyncio.Event) -> int:
     """Runs tasks for the first node until it closes the connection. A failure of the job is the first node's to report:
     if this process failed with it, a job whose first node has died would not be retried."""
-    from p2p.steps import gang
+    from p2p.worker.steps import gang
 
     link: asyncio.StreamWriter | None = None
 

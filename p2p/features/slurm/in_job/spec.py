@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from coordination.jobs.indexes import Indexes
+    from coordination.jobs.values.indexes import Indexes
 
 PROGRAM = "p2p-batch"  # the job's command is ``p2p-batch NAME ARGUMENTS``
 PROGRAMS = ("sbatch", "srun", "squeue", "scancel", "sinfo", "sacct", "sacctmgr", "scontrol", "sshare")
@@ -21,7 +21,7 @@ class Batch:
     """A script and its options. The field names are stored with jobs, so new fields need defaults."""
 
     script: str
-    path: str = ""  # of the submitted file, if there is one; see `p2p.cli.slurm.job_copy`
+    path: str = ""  # of the submitted file, if there is one; see `p2p.features.slurm.job_copy`
     # Slurm's variables that are known at submission. SLURM_TASKS_PER_NODE and SLURM_JOB_CPUS_PER_NODE are required, and
     # define the allocation. SLURM_SUBMIT_DIR defaults to the directory where the job starts, and may be relative to it.
     variables: dict[str, str] = field(default_factory=dict)

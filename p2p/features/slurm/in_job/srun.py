@@ -13,14 +13,14 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import BinaryIO
 
-from p2p.slurm import control, lists, task_variables, values
-from p2p.slurm.allocation import Share
-from p2p.slurm.getopt import InvalidOption
-from p2p.slurm.log_files import write_all
-from p2p.slurm.srun_options import StepOptions
-from p2p.slurm.task_streams import Inputs, Outputs
-from p2p.steps import wire
-from p2p.steps.wire import Message
+from p2p.features.slurm.in_job import control, lists, task_variables, values
+from p2p.features.slurm.in_job.allocation import Share
+from p2p.features.slurm.in_job.getopt import InvalidOption
+from p2p.features.slurm.in_job.log_files import write_all
+from p2p.features.slurm.in_job.srun_options import StepOptions
+from p2p.features.slurm.in_job.task_streams import Inputs, Outputs
+from p2p.worker.steps import wire
+from p2p.worker.steps.wire import Message
 
 FORWARDED = (signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM, signal.SIGINT)
 ENDING = (signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)  # forwarded, and followed by SIGKILL after the grace period

@@ -7,9 +7,9 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import TypeVar
 
 from config.units import InvalidValue, mib
-from p2p.slurm import lists, values
-from p2p.slurm.allocation import Request
-from p2p.slurm.getopt import InvalidOption, Option, Value, exact_table_of, split, table_of
+from p2p.features.slurm.in_job import lists, values
+from p2p.features.slurm.in_job.allocation import Request
+from p2p.features.slurm.in_job.getopt import InvalidOption, Option, Value, exact_table_of, split, table_of
 
 T = TypeVar("T")
 MOST_TASKS_PER_NODE = 512  # Slurm's default

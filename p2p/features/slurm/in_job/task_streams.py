@@ -11,11 +11,11 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 
-from p2p.slurm import file_names
-from p2p.slurm.getopt import InvalidOption
-from p2p.slurm.log_files import LogFile, write_all
-from p2p.slurm.srun_options import StepOptions
-from p2p.steps.wire import CHUNK_BYTES, Message
+from p2p.features.slurm.in_job import file_names
+from p2p.features.slurm.in_job.getopt import InvalidOption
+from p2p.features.slurm.in_job.log_files import LogFile, write_all
+from p2p.features.slurm.in_job.srun_options import StepOptions
+from p2p.worker.steps.wire import CHUNK_BYTES, Message
 
 Write = Callable[[bytes], None]
 Tasks = Mapping[int, Mapping[str, str]]  # the environment of each task

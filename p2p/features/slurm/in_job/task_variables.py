@@ -10,10 +10,10 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Mapping, Sequence
 
-from p2p.slurm import lists
-from p2p.slurm.allocation import Share, in_turn
-from p2p.slurm.srun_options import StepOptions
-from p2p.steps.wire import Message
+from p2p.features.slurm.in_job import lists
+from p2p.features.slurm.in_job.allocation import Share, in_turn
+from p2p.features.slurm.in_job.srun_options import StepOptions
+from p2p.worker.steps.wire import Message
 
 _NODE_OWNED = ("CUDA_VISIBLE_DEVICES", "P2P_GPU_INDEXES", "SLURM_GPUS_ON_NODE", "SLURM_STEP_GPUS")
 _SHOWN = ("cpus-per-task", "ntasks-per-node", "gpus", "gpus-per-node", "gpus-per-task", "ntasks-per-gpu")

@@ -7,9 +7,9 @@ from typing import Annotated
 import typer
 
 from p2p.cli.call import Answer, Call
-from p2p.cli.slurm import querying
-from p2p.cli.slurm.querying import flag, option
-from p2p.errors import Usage
+from p2p.features.slurm.queries import querying
+from p2p.features.slurm.queries.querying import flag, option
+from p2p.system.errors import Usage
 
 app = typer.Typer()
 ENTITIES = ("account", "assoc", "association", "user")

@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple, TypeVar
 
 from p2p.cli.output import terminal
-from p2p.cli.slurm.querying import unknown
-from p2p.errors import Usage
+from p2p.features.slurm.queries.querying import unknown
+from p2p.system.errors import Usage
 
 Row = TypeVar("Row")
 USUAL_WIDTH = 20  # of -O

@@ -15,9 +15,9 @@ from dataclasses import dataclass
 from p2p.cli.call import JsonObject
 from p2p.cli.job_numbers import array_number_of, number_of, own_number_of
 from p2p.cli.output import jobs as show_jobs
-from p2p.cli.slurm import job_copy, states
-from p2p.cli.slurm.notation import CLUSTER, PARTITION, clock, date, memory, ranges
-from p2p.slurm import file_names
+from p2p.features.slurm import job_copy, states
+from p2p.features.slurm.in_job import file_names
+from p2p.features.slurm.notation import CLUSTER, PARTITION, clock, date, memory, ranges
 
 _FAILURES = {
     "FAILED": "NonZeroExitCode",
@@ -29,7 +29,7 @@ _FAILURES = {
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """A row of `p2p.cli.slurm.selection` at the time `now`."""
+    """A row of `p2p.features.slurm.selection` at the time `now`."""
 
     row: JsonObject
     now: float

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from p2p.cli.slurm.job_fields import Job
-from p2p.cli.slurm.querying import Several, words
-from p2p.errors import Usage
-from p2p.slurm import lists
+from p2p.features.slurm.in_job import lists
+from p2p.features.slurm.queries.job_fields import Job
+from p2p.features.slurm.queries.querying import Several, words
+from p2p.system.errors import Usage
 
 
 def matching(jobs: Iterable[Job], nodes: Several, **fields: Several) -> list[Job]:

@@ -7,9 +7,9 @@ from dataclasses import dataclass
 
 from p2p.cli.call import JsonObject
 from p2p.cli.client import Client
-from p2p.cli.slurm import selection
-from p2p.cli.slurm.job_fields import jobs_of
-from p2p.cli.slurm.notation import natural
+from p2p.features.slurm import selection
+from p2p.features.slurm.notation import natural
+from p2p.features.slurm.queries.job_fields import jobs_of
 
 STATES = {
     "idle": "idle", "mix": "mixed", "alloc": "allocated", "drng": "draining", "drain": "drained", "down": "down",

@@ -13,8 +13,8 @@ import typer.core
 from p2p.cli.call import Answer, Call, command
 from p2p.cli.complete import a_group
 from p2p.cli.output import terminal
-from p2p.cli.slurm.notation import VERSION
-from p2p.errors import Usage
+from p2p.features.slurm.notation import VERSION
+from p2p.system.errors import Usage
 
 _WORD = re.compile(r"(?:[^,\[]|\[[^\]]*\]?)+")
 

@@ -15,11 +15,12 @@ import typer
 from p2p.cli.call import Answer, Call
 from p2p.cli.complete import a_group, a_job
 from p2p.cli.output import terminal
-from p2p.cli.slurm import querying, selection, states
-from p2p.cli.slurm.job_fields import Job, jobs_of
-from p2p.cli.slurm.job_filter import matching
-from p2p.cli.slurm.querying import Several, flag, option, words
-from p2p.errors import Usage
+from p2p.features.slurm import selection, states
+from p2p.features.slurm.queries import querying
+from p2p.features.slurm.queries.job_fields import Job, jobs_of
+from p2p.features.slurm.queries.job_filter import matching
+from p2p.features.slurm.queries.querying import Several, flag, option, words
+from p2p.system.errors import Usage
 
 app = typer.Typer()
 USUAL = "JobID,JobName,Partition,Account,AllocCPUS,State,ExitCode"

@@ -10,17 +10,17 @@ from urllib.parse import quote
 
 import typer
 
-from coordination.jobs.indexes import parse
+from coordination.jobs.values.indexes import parse
 from coordination.wording import count
-from p2p.cli import pages
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
 from p2p.cli.complete import a_group, a_job
 from p2p.cli.ids import LISTING, full_id
+from p2p.cli.jobs import pages
 from p2p.cli.output import terminal
-from p2p.cli.slurm.querying import option
-from p2p.errors import Failed, Usage
-from p2p.slurm.values import MAX_SIGNAL, SIGNALS
+from p2p.features.slurm.in_job.values import MAX_SIGNAL, SIGNALS
+from p2p.features.slurm.queries.querying import option
+from p2p.system.errors import Failed, Usage
 
 app = typer.Typer()
 FORBIDDEN, NOT_FOUND, CONFLICT = 403, 404, 409

@@ -13,16 +13,17 @@ from urllib.parse import quote
 
 import typer
 
-from coordination.jobs.indexes import MAX_MEMBERS
+from coordination.jobs.values.indexes import MAX_MEMBERS
 from p2p.cli.call import Answer, Call
 from p2p.cli.output import terminal
-from p2p.cli.slurm import node_fields, querying, selection, states
-from p2p.cli.slurm.job_fields import Job, jobs_of
-from p2p.cli.slurm.job_filter import hosts
-from p2p.cli.slurm.node_fields import Node
-from p2p.cli.slurm.notation import CLUSTER, PARTITION, VERSION, date, host_list, natural
-from p2p.cli.slurm.querying import flag, words
-from p2p.errors import CliError, Usage
+from p2p.features.slurm import selection, states
+from p2p.features.slurm.notation import CLUSTER, PARTITION, VERSION, date, host_list, natural
+from p2p.features.slurm.queries import node_fields, querying
+from p2p.features.slurm.queries.job_fields import Job, jobs_of
+from p2p.features.slurm.queries.job_filter import hosts
+from p2p.features.slurm.queries.node_fields import Node
+from p2p.features.slurm.queries.querying import flag, words
+from p2p.system.errors import CliError, Usage
 
 app = typer.Typer()
 SUPPORTED = "use show job, show node, show partition, show config, show hostnames, show hostlist or requeue"

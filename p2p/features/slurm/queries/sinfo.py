@@ -11,13 +11,13 @@ from typing import Annotated
 import typer
 
 from p2p.cli.call import Answer, Call
-from p2p.cli.slurm import columns, node_fields, querying
-from p2p.cli.slurm.columns import Field
-from p2p.cli.slurm.job_filter import hosts
-from p2p.cli.slurm.node_fields import Node
-from p2p.cli.slurm.notation import PARTITION, date
-from p2p.cli.slurm.querying import Several, flag, option, words
-from p2p.errors import Usage
+from p2p.features.slurm.notation import PARTITION, date
+from p2p.features.slurm.queries import columns, node_fields, querying
+from p2p.features.slurm.queries.columns import Field
+from p2p.features.slurm.queries.job_filter import hosts
+from p2p.features.slurm.queries.node_fields import Node
+from p2p.features.slurm.queries.querying import Several, flag, option, words
+from p2p.system.errors import Usage
 
 app = typer.Typer()
 USUAL = "%#P %.5a %.10l %.6D %.6t %N"

@@ -9,17 +9,18 @@ from typing import Annotated, Any
 
 import typer
 
-from p2p.cli import pages
 from p2p.cli.call import Answer, Call
 from p2p.cli.client import Client
 from p2p.cli.complete import a_job
-from p2p.cli.slurm import columns, querying, selection, states
-from p2p.cli.slurm.columns import Field
-from p2p.cli.slurm.job_fields import Job, jobs_of
-from p2p.cli.slurm.job_filter import matching
-from p2p.cli.slurm.notation import natural
-from p2p.cli.slurm.querying import Several, flag, option, words
-from p2p.slurm import values
+from p2p.cli.jobs import pages
+from p2p.features.slurm import selection, states
+from p2p.features.slurm.in_job import values
+from p2p.features.slurm.notation import natural
+from p2p.features.slurm.queries import columns, querying
+from p2p.features.slurm.queries.columns import Field
+from p2p.features.slurm.queries.job_fields import Job, jobs_of
+from p2p.features.slurm.queries.job_filter import matching
+from p2p.features.slurm.queries.querying import Several, flag, option, words
 
 app = typer.Typer()
 USUAL = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R"

@@ -17,9 +17,9 @@ from typing import Protocol
 from tenacity import AsyncRetrying, RetryCallState, retry_if_exception, stop_before_delay
 from tenacity import wait_random_exponential as jittered
 
-from p2p.alerting.delivery.notice import DeliveryFailed, Notice
-from p2p.alerting.delivery.outbox import Outbox, Outcome
-from p2p.tasks import wait_for_event
+from p2p.monitoring.alerting.delivery.notice import DeliveryFailed, Notice
+from p2p.monitoring.alerting.delivery.outbox import Outbox, Outcome
+from p2p.system.tasks import wait_for_event
 
 log = logging.getLogger(__name__)
 

@@ -11,8 +11,8 @@ import json
 import os
 from collections.abc import Sequence
 
-from p2p.alerting.delivery.notice import DeliveryFailed, Notice
-from p2p.tasks import kill_group
+from p2p.monitoring.alerting.delivery.notice import DeliveryFailed, Notice
+from p2p.system.tasks import kill_group
 
 RETRY_EXIT_CODE = 75
 _SECRETS = frozenset({"RINGRIFT_CLUSTER_AUTH_TOKEN"})  # a command that needs it can read the file

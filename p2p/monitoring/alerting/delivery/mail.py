@@ -19,7 +19,7 @@ from email.utils import formatdate
 
 from config.settings import SmtpSettings
 from coordination.wording import plain
-from p2p.alerting.delivery.notice import DeliveryFailed, Notice
+from p2p.monitoring.alerting.delivery.notice import DeliveryFailed, Notice
 
 MAX_SUBJECT_CHARS = 300
 MAX_RESPONSE_CHARS = 200

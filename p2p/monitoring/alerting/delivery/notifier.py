@@ -15,11 +15,11 @@ from typing import Any
 
 from config.settings import AlertSettings, SmtpSettings
 from coordination.events import Event
-from p2p.alerting.delivery.channel import FIRST_PAUSE_SECONDS, Channel, Sink
-from p2p.alerting.delivery.command import Command
-from p2p.alerting.delivery.mail import Mail
-from p2p.alerting.delivery.notice import OF_ALERTS, Notice, rank
-from p2p.alerting.delivery.webhook import Webhook
+from p2p.monitoring.alerting.delivery.channel import FIRST_PAUSE_SECONDS, Channel, Sink
+from p2p.monitoring.alerting.delivery.command import Command
+from p2p.monitoring.alerting.delivery.mail import Mail
+from p2p.monitoring.alerting.delivery.notice import OF_ALERTS, Notice, rank
+from p2p.monitoring.alerting.delivery.webhook import Webhook
 
 log = logging.getLogger(__name__)
 

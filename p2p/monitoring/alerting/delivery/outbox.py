@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from enum import Enum
 
 from coordination.alert_catalogue import SHARED
-from p2p.alerting.delivery.notice import CLUSTER, Notice
+from p2p.monitoring.alerting.delivery.notice import CLUSTER, Notice
 
 LIMIT = 1_000
 

@@ -18,7 +18,7 @@ import aiohttp
 from yarl import URL
 
 from config.settings import is_loopback
-from p2p.alerting.delivery.notice import DeliveryFailed, Notice
+from p2p.monitoring.alerting.delivery.notice import DeliveryFailed, Notice
 
 MAX_TEXT = 2_000  # the limit of Discord; Slack accepts more
 MAX_RETRY_AFTER_SECONDS = 86_400.0

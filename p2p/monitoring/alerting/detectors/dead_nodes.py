@@ -15,10 +15,10 @@ from typing import Any, NamedTuple, Protocol
 from coordination.alert_catalogue import NODE_DEAD, AlertName
 from coordination.alerts import AlertBook
 from coordination.leader.dispatcher import Dispatcher
-from p2p.alerting.detectors.last_signs import Gone
-from p2p.alerting.detectors.repair_lines import RepairLines
 from p2p.cluster.membership.member import Member, State
-from p2p.ids import NodeId
+from p2p.monitoring.alerting.detectors.last_signs import Gone
+from p2p.monitoring.alerting.detectors.repair_lines import RepairLines
+from p2p.system.ids import NodeId
 
 MAX_SEPARATE = 20  # dead nodes that have an alert of their own; the others share one
 SHARED_ALERT = NODE_DEAD.about("*")

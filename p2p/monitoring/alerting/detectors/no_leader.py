@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable
 from typing import Protocol
 
-from p2p.alerting.detectors.repair_lines import RepairLines
 from p2p.cluster.membership.member import Member, State
-from p2p.ids import NodeId
+from p2p.monitoring.alerting.detectors.repair_lines import RepairLines
+from p2p.system.ids import NodeId
 
 SHOWN = 5
 MEANS = "Nothing can be submitted; running jobs continue."

@@ -12,11 +12,11 @@ from collections.abc import Callable, Iterable
 from coordination.alert_catalogue import CLOCK_OFF, NODE_REFUSED, OTHER_CODE, AlertName
 from coordination.alerts import AlertBook
 from coordination.wording import span
-from p2p.alerting.detectors.repair_lines import RepairLines
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import Member, State
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.cluster.refused_nodes import SET_CLOCK
+from p2p.monitoring.alerting.detectors.repair_lines import RepairLines
 
 TELL_SECONDS = 2.0
 SHOWN = 5

@@ -31,11 +31,11 @@ from typing import NamedTuple
 
 import msgpack
 
-from p2p.files.durable import delete
-from p2p.files.tree import Entry, Tree
 from p2p.filestore.keeper import NoRoom
 from p2p.filestore.store import Store
-from p2p.job_user import as_node
+from p2p.system.job_user import as_node
+from p2p.transfer.durable import delete
+from p2p.transfer.tree import Entry, Tree
 from p2p.worker.job_folders import INPUT_COPIES
 
 BLOCK_BYTES = 4096

@@ -10,9 +10,9 @@ import stat
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from p2p.files.content import hash_file
-from p2p.files.durable import delete
-from p2p.files.tree import Entry, Tree
+from p2p.transfer.content import hash_file
+from p2p.transfer.durable import delete
+from p2p.transfer.tree import Entry, Tree
 
 
 class PathBlocked(Exception):

@@ -17,15 +17,15 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from coordination.jobs.locality import url_tag
-from p2p.files.content import digest_of
-from p2p.files.download import Unavailable
-from p2p.filestore import url_scope
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.remote_fetch import NOT_FOUND, UNREACHABLE, shown
 from p2p.filestore.shared_work import SharedWork
 from p2p.filestore.tree_cache import Cached, TreeCache, Wanted
-from p2p.worker.agent.url_download import DownloadFailed, download
-from p2p.worker.agent.url_helpers import Errands, Helpers
+from p2p.transfer.content import digest_of
+from p2p.transfer.download import Unavailable
+from p2p.worker.agent.inputs import url_scope
+from p2p.worker.agent.inputs.url_download import DownloadFailed, download
+from p2p.worker.agent.inputs.url_helpers import Errands, Helpers
 from p2p.worker.allocations import LocalJob
 
 log = logging.getLogger(__name__)

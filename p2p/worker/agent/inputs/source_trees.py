@@ -7,11 +7,11 @@ from collections.abc import Mapping
 from contextlib import ExitStack
 from typing import Any
 
-from p2p.files.download import Unavailable
-from p2p.files.layout import Layout, Placed, lay_out, parents
-from p2p.files.tree import BadTree, Tree, shown, tree_of
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Store
+from p2p.transfer.download import Unavailable
+from p2p.transfer.fetching.layout import Layout, Placed, lay_out, parents
+from p2p.transfer.tree import BadTree, Tree, shown, tree_of
 
 AT_ONCE = 8  # downloads
 

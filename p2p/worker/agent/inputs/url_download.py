@@ -7,14 +7,14 @@ import os
 import secrets
 from pathlib import Path
 
-from p2p.files.download import Unavailable
-from p2p.files.durable import delete
-from p2p.files.scan import scan
-from p2p.files.tree import BadTree
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.remote_fetch import ANSWER, CONTENT, ORDER, shown
 from p2p.filestore.store import Store
 from p2p.startup import import_path
+from p2p.transfer.download import Unavailable
+from p2p.transfer.durable import delete
+from p2p.transfer.sending.scan import scan
+from p2p.transfer.tree import BadTree
 from p2p.worker import job_environment, side_process
 
 LOG = "log"

@@ -14,11 +14,11 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from coordination.http.link import LinkBroken, LinkRefused
-from p2p.files.download import Unavailable
 from p2p.filestore.node_files import HOLD_SECONDS, NodeFiles
 from p2p.filestore.remote_fetch import shown
 from p2p.filestore.tree_cache import Cached
-from p2p.tasks import cancel_all
+from p2p.system.tasks import cancel_all
+from p2p.transfer.download import Unavailable
 
 PATH = "/trees/download"
 MOST_ASKED = 8  # nodes per download; the next attempt asks others first

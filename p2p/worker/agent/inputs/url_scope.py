@@ -9,8 +9,8 @@ from collections.abc import Mapping
 from contextlib import suppress
 from urllib.parse import urlsplit
 
-from p2p.files.content import digest_of
 from p2p.filestore.remote_fetch import is_remote
+from p2p.transfer.content import digest_of
 
 _LOCAL_NAMES = ("localhost", "localdomain", "ip6-localhost", "docker.internal", "containers.internal")
 _METADATA_NAMES = ("metadata", "metadata.google.internal", "instance-data")  # they describe the machine that asks

@@ -1,7 +1,7 @@
 """Builds the directory that a job starts in: a private copy of its ``working_dir``, with its environment and inputs.
 
 Decides for each input whether it is an overlay mount (`p2p.worker.overlays`) or a private copy
-(`p2p.worker.agent.input_copies`). Either way the job sees regular files, and its writes reach no other job.
+(`p2p.worker.agent.inputs.copies`). Either way the job sees regular files, and its writes reach no other job.
 """
 
 from __future__ import annotations
@@ -17,10 +17,9 @@ from pathlib import Path
 
 from config.settings import Settings
 from coordination import job_warnings
-from p2p.files.durable import delete
-from p2p.files.omitted import STEP_OUTPUT
-from p2p.files.tree import Tree
-from p2p.filestore.input_paths import PathBlocked, make_parents, remove_conflicts
+from p2p.features.environments.placer import EnvironmentPlacer
+from p2p.features.environments.result import Prepared
+from p2p.features.environments.worker import JobSetup
 from p2p.filestore.keeper import NoRoom
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.remote_fetch import is_remote, shown
@@ -28,16 +27,19 @@ from p2p.filestore.shared_folder import SINGLE
 from p2p.filestore.store import Missing
 from p2p.filestore.tree_cache import TreeCache
 from p2p.filestore.unpack import unpack
-from p2p.job_user import acting
+from p2p.system.job_user import acting
+from p2p.transfer.durable import delete
+from p2p.transfer.sending.omitted import STEP_OUTPUT
+from p2p.transfer.tree import Tree
 from p2p.worker import input_notes, overlays, sources
-from p2p.worker.agent import input_copies, mount_rules, source_trees
-from p2p.worker.agent.changes import start_folder
-from p2p.worker.agent.environment_placer import EnvironmentPlacer
-from p2p.worker.agent.input_copies import InputCopies, disk_bytes
-from p2p.worker.agent.job_setup import JobSetup
-from p2p.worker.agent.remote_inputs import RemoteInputs
+from p2p.worker.agent import mount_rules
+from p2p.worker.agent.inputs import copies as input_copies
+from p2p.worker.agent.inputs import source_trees
+from p2p.worker.agent.inputs.copies import InputCopies, disk_bytes
+from p2p.worker.agent.inputs.input_paths import PathBlocked, make_parents, remove_conflicts
+from p2p.worker.agent.inputs.remote import RemoteInputs
+from p2p.worker.agent.outputs.changes import start_folder
 from p2p.worker.allocations import Allocations, LocalJob
-from p2p.worker.environments.result import Prepared
 from p2p.worker.input_notes import InputNotes
 
 log = logging.getLogger(__name__)

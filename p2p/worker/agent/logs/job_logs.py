@@ -19,15 +19,15 @@ from typing import NamedTuple
 from coordination import job_warnings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.queue.commands import AttemptLog
-from coordination.queue.log_table import EMPTY
+from coordination.queue.tables.logs import EMPTY
 from p2p.cluster.transient import TRANSIENT_ERRORS
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Missing
 from p2p.raft.driver import Overloaded
 from p2p.runner.client import AttemptReport
-from p2p.tasks import wait_for_event
-from p2p.worker.agent.empty_logs import EmptyLogs
-from p2p.worker.agent.pending_logs import LogSource, PendingLogs
+from p2p.system.tasks import wait_for_event
+from p2p.worker.agent.logs.empty_logs import EmptyLogs
+from p2p.worker.agent.logs.pending_logs import LogSource, PendingLogs
 from p2p.worker.allocations import Allocations, Key, LocalJob
 from p2p.worker.log_trees import TreeWriter, Written, written_in
 

@@ -18,9 +18,9 @@ from typing import NamedTuple
 
 import msgpack
 
-from p2p.files.choose import MADE_ANEW, MARKS, OF_A_NODE
-from p2p.interactive.job_files import JUPYTER
-from p2p.portable import READ_NO_FOLLOW
+from p2p.features.interactive.in_job.job_files import JUPYTER
+from p2p.system.portable import READ_NO_FOLLOW
+from p2p.transfer.sending.choose import MADE_ANEW, MARKS, OF_A_NODE
 from p2p.worker.allocations import LocalJob
 
 MANIFEST = "work.manifest"

@@ -16,9 +16,18 @@ from pathlib import Path
 from typing import Any
 
 from coordination.job_warnings import BROKEN_LINK, LFS_POINTER, MOST_NAMED, NOT_SENT
-from p2p.files.choose import OWN
-from p2p.files.omitted import CREDENTIAL, ENVIRONMENT, JOB_FILE, LFS, STEP_OUTPUT, as_line, covers, directory_of
-from p2p.job_user import acting
+from p2p.system.job_user import acting
+from p2p.transfer.sending.choose import OWN
+from p2p.transfer.sending.omitted import (
+    CREDENTIAL,
+    ENVIRONMENT,
+    JOB_FILE,
+    LFS,
+    STEP_OUTPUT,
+    as_line,
+    covers,
+    directory_of,
+)
 from p2p.worker import folder_paths
 from p2p.worker.allocations import LocalJob, read_end
 

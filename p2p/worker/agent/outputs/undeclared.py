@@ -18,11 +18,11 @@ from pathlib import Path
 from typing import NamedTuple
 
 from coordination.job_warnings import FILES_NOT_KEPT, MOST_NAMED, SOME_OUTPUTS_DROPPED, first_of
-from p2p.files.scan import Scanned, scan
-from p2p.files.tree import MAX_ENTRIES, shown
 from p2p.filestore.sizes import size_text
-from p2p.job_user import acting, as_node
-from p2p.worker.agent.changes import Change, changes, record_start, start_folder, strays
+from p2p.system.job_user import acting, as_node
+from p2p.transfer.sending.scan import Scanned, scan
+from p2p.transfer.tree import MAX_ENTRIES, shown
+from p2p.worker.agent.outputs.changes import Change, changes, record_start, start_folder, strays
 from p2p.worker.allocations import LocalJob
 from p2p.worker.job_folders import protect
 from p2p.worker.snapshots.weights import is_weights

@@ -6,8 +6,8 @@ import asyncio
 import time
 from collections.abc import Iterable
 
-from p2p.worker.agent.changes import has_work_folder
-from p2p.worker.agent.undeclared import UndeclaredFiles
+from p2p.worker.agent.outputs.changes import has_work_folder
+from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.allocations import Allocations, LocalJob
 
 CHECK_SECONDS = 15.0  # the shortest interval, and the age at which a job is first checked

@@ -11,11 +11,12 @@ from pathlib import Path
 import pytest
 
 from tests.cluster.samples import of, samples
-from tests.support import cloud_mock, forked_shell
-from tests.support.documents import Page, run
+from tests.support import forked_shell
 from tests.support.nodes import ROOT, NodeProcess, node_offering, wait_until
-from tests.support.programs import needs
-from tests.support.scripted_pool import add_pool, run_on_pool
+from tests.support.platforms.programs import needs
+from tests.support.pools.scripted_pool import add_pool, run_on_pool
+from tests.support.servers import cloud_mock
+from tests.support.sources.documents import Page, run
 
 
 @pytest.fixture

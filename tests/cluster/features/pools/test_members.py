@@ -13,7 +13,7 @@ from typing import Any
 import psutil
 import pytest
 
-from tests.cluster.test_leaving import SMALL, output_of, produce
+from tests.cluster.nodes.test_leaving import SMALL, output_of, produce
 from tests.support.inside import p2pctl
 from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, _processes_in, wait_until
 from tests.support.patience import HUNG

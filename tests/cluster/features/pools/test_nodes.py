@@ -15,14 +15,14 @@ import psutil
 import pytest
 
 from p2p.deploy import certificates, inventory, package
-from p2p.pools import release
-from p2p.pools.joining import MAX_COMMAND_CHARS
+from p2p.features.pools import release
+from p2p.features.pools.joining import MAX_COMMAND_CHARS
 from tests.support.described import Described
-from tests.support.documents import Page, run
 from tests.support.nodes import NodeProcess, wait_until
 from tests.support.patience import HUNG
-from tests.support.pool_machines import ManualPool
+from tests.support.pools.pool_machines import ManualPool
 from tests.support.secured import TOKEN, log_of
+from tests.support.sources.documents import Page, run
 
 
 @pytest.fixture(scope="module")
@@ -192,6 +192,6 @@ def test_release_has_the_files_of_the_built_wheel_and_rebuilds_itself_when_insta
     assert contents(BytesIO(wheel)) == contents(package.find(None).wheel())
     zipfile.ZipFile(BytesIO(wheel)).extractall(tmp_path)
     paths = [str(tmp_path / "p2porchestrator"), str(tmp_path)]
-    program = f"import sys; sys.path[:0] = {paths}; from p2p.pools import release as r; "
+    program = f"import sys; sys.path[:0] = {paths}; from p2p.features.pools import release as r; "
     program += f"assert str(r.ROOT) == {paths[0]!r}; sys.stdout.buffer.write(r.wheel())"
     assert subprocess.run([sys.executable, "-I", "-c", program], capture_output=True, check=True).stdout == wheel

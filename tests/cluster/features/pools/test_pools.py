@@ -10,10 +10,10 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.support.documents import Page, run
 from tests.support.inside import p2pctl
 from tests.support.nodes import QUICK, ROOT, ClusterProcesses, wait_until
 from tests.support.processes import kill_all
+from tests.support.sources.documents import Page, run
 
 LOCAL = ROOT / "examples/pools/local"
 KILLS = int(os.environ.get("P2P_CRASH_ROUNDS", "20"))

@@ -16,7 +16,7 @@ from p2p.client.watcher import Watcher
 from tests.support.cli import DONE, REFUSED, UNKNOWN, UNREACHABLE, USAGE
 from tests.support.inside import p2pctl
 from tests.support.ports import free_port
-from tests.support.scripted_node import CRASH, HANG_UP, reply, scripted
+from tests.support.servers.scripted_node import CRASH, HANG_UP, reply, scripted
 
 CREATED = reply(201, id="j1", created=True)
 NO_LEADER = reply(503, detail="there is no leader now; nothing was done")

@@ -11,7 +11,7 @@ import pytest
 from coordination.http.link import Link
 from p2p import Client
 from tests.support.inside import p2pctl
-from tests.support.scripted_node import CRASH, HANG_UP, reply, scripted
+from tests.support.servers.scripted_node import CRASH, HANG_UP, reply, scripted
 
 HEAD, REPLAYED = b"HTTP/1.1 200 OK\r\n\r\n", b": replayed\n\n"
 

@@ -21,7 +21,7 @@ from p2p.cli.client import Client as CliClient
 from p2p.cli.main import main
 from tests.support.certificates import Authority
 from tests.support.ports import free_port
-from tests.support.recorder import recording
+from tests.support.servers.recorder import recording
 
 A, B, C = (f"https://127.0.0.1:{port}" for port in (1, 2, 3))
 TOKEN, CLUSTER_TOKEN = "a-secret-token", "RINGRIFT_CLUSTER_AUTH_TOKEN"

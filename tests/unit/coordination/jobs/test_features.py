@@ -19,7 +19,7 @@ from coordination.leader.dispatcher import WorkerCapacity
 from coordination.leader.job_secrets import NoSecrets, Wanted
 from coordination.leader.work_alerts import work_alerts
 from coordination.queue import commands as c
-from coordination.queue.file_table import Outputs
+from coordination.queue.tables.files import Outputs
 from coordination.scheduling.fit import Offer
 from p2p.worker.agent.dispatcher_client import capacity_message, capacity_of
 from tests.unit.coordination.leader.harness import LeaderWithWorkers

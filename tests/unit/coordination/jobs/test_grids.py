@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from coordination.errors import InvalidInput
-from coordination.jobs.grid_syntax import normalize
 from coordination.jobs.grids import Grid
 from coordination.jobs.kinds import Kind, Kinds
-from coordination.leader.submission import Submission
+from coordination.jobs.values.grid_syntax import normalize
+from coordination.leader.submitting.submission import Submission
 from coordination.queue import commands as c
 from coordination.reads.masking import masked
 from coordination.reads.reader import QueueReader

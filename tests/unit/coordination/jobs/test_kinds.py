@@ -11,7 +11,7 @@ from config.settings import ROOT
 from coordination.errors import InvalidInput
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kind, Kinds
-from coordination.leader.submission import Submission
+from coordination.leader.submitting.submission import Submission
 
 PLAY = Kind.model_validate(
     {
@@ -238,7 +238,7 @@ def test_shipped_catalogue_as_a_whole() -> None:
 
 def test_jobs_from_the_bundled_populator_are_accepted() -> None:
     from coordination.leader.population import wanted
-    from coordination.leader.submission import Submission
+    from coordination.leader.submitting.submission import Submission
 
     shipped = Kinds.load(ROOT / "config/jobs.yaml", {})
     plan = wanted(shipped, {}, force=True)

@@ -14,7 +14,7 @@ from coordination.jobs.features import FEATURES, needed_by
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.leader.recurring import Scheduler
 from coordination.leader.rounds import WorkerCapacity
-from coordination.leader.submission import Submission
+from coordination.leader.submitting.submission import Submission
 from coordination.scheduling.fit import Offer
 from p2p.worker.allocations import LocalJob
 from tests.unit.coordination.jobs.test_features import ROOT, Leader

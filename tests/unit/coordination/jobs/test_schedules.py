@@ -264,7 +264,7 @@ async def test_schedule_reports_the_state_of_its_last_job(leader: LocalLeader, s
 
 
 async def test_number_of_schedules_is_limited(scheduler: Scheduler, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("coordination.queue.schedule_table.MAX_SCHEDULES", 2)
+    monkeypatch.setattr("coordination.queue.tables.schedules.MAX_SCHEDULES", 2)
     for name in ("a", "b", "a"):
         await scheduler.put(name, HOURLY)
     with pytest.raises(Refused) as refused:

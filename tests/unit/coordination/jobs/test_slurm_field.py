@@ -13,7 +13,7 @@ from coordination.jobs.features import FEATURES
 from coordination.jobs.job import JobSpec, SlurmBatch
 from coordination.leader.dispatcher import WorkerCapacity
 from coordination.scheduling.fit import Offer
-from p2p.slurm.spec import Batch
+from p2p.features.slurm.in_job.spec import Batch
 from tests.unit.coordination.jobs.test_features import Leader, leader  # noqa: F401 - a fixture
 
 BATCH = asdict(Batch(script="#!/bin/sh\necho private \\{array_index} é", environment={"A": "private {array_index}"}))

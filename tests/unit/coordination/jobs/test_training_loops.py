@@ -12,8 +12,8 @@ from coordination.errors import InvalidInput
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.training_loops import TrainingLoop
 from coordination.leader.iterations import LastJob, Progress, Step, jobs_of, next_step, tags_of, weights_of
-from coordination.leader.submission import Submission
-from coordination.reads.files import Version
+from coordination.leader.submitting.submission import Submission
+from coordination.reads.files.names import Version
 from examples.learner.__main__ import build_parser
 
 A, B = "a" * 64, "b" * 64

@@ -10,11 +10,11 @@ from typing import Any
 import pytest
 
 from coordination.queue import commands as c
-from coordination.queue.file_table import Outputs
-from coordination.queue.snapshot_table import RUNNING, STOPPED, Snapshot
-from tests.unit.coordination.leader import test_pipelines
+from coordination.queue.tables.files import Outputs
+from coordination.queue.tables.snapshots import RUNNING, STOPPED, Snapshot
+from tests.unit.coordination.leader.submitting import test_pipelines
+from tests.unit.coordination.leader.submitting.test_pipelines import root_of
 from tests.unit.coordination.leader.test_new_leader import leading
-from tests.unit.coordination.leader.test_pipelines import root_of
 
 SERVICE = {"command": ["serve"], "service": True, "name": "db", "outputs": "state"}
 

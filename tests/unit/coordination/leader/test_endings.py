@@ -15,8 +15,8 @@ from coordination.leader.rounds import LEAST_HEADS
 from coordination.queue import commands as c
 from coordination.scheduling.wall_time import ENDS_SLACK_MS
 from tests.unit.coordination.drive import T0, Queue, new_job
+from tests.unit.coordination.leader.placing.test_rounds import Workers
 from tests.unit.coordination.leader.test_new_leader import LEASE, leading
-from tests.unit.coordination.leader.test_rounds import Workers
 from tests.unit.coordination.scheduling.virtual_cluster import box
 
 GRACE = 30_000

@@ -12,11 +12,11 @@ import pytest
 from coordination.errors import OutcomeUnknown
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.jobs.training_loops import TrainingLoop
-from coordination.leader.file_holders import FilesReport
+from coordination.leader.files.holders import FilesReport
 from coordination.leader.loop_keeper import KEPT_VERSIONS, REPORTED_SECONDS, LoopKeeper
 from coordination.queue import commands as c
-from coordination.queue.file_table import Outputs
-from coordination.reads.files import Version
+from coordination.queue.tables.files import Outputs
+from coordination.reads.files.names import Version
 from coordination.unified_queue_populator import Populator
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.leader.departures import FOR_REMOVAL
 from coordination.leader.dispatcher import WorkerCapacity
+from coordination.leader.files.departures import FOR_REMOVAL
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
 from tests.unit.coordination.drive import T0, new_job

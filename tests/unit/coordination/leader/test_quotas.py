@@ -15,8 +15,8 @@ from coordination.errors import InvalidInput
 from coordination.health import QueueFigures, judge
 from coordination.leader import quota_rules
 from coordination.queue import commands as c
+from tests.unit.coordination.leader.placing.test_rounds import Workers
 from tests.unit.coordination.leader.test_new_leader import leading
-from tests.unit.coordination.leader.test_rounds import Workers
 from tests.unit.coordination.scheduling.virtual_cluster import box
 
 GPU = {"gpus": 1}

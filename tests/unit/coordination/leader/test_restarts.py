@@ -14,9 +14,9 @@ from coordination.jobs.features import FEATURES
 from coordination.leader.dispatcher import Beat, WorkerCapacity
 from coordination.leader.leases import ActivityReport, Notice
 from coordination.queue import commands as c
-from coordination.queue.file_table import Outputs
 from coordination.queue.restarts import HEALTHY_MS, KEPT_ATTEMPTS
 from coordination.queue.state_machine import MAX_HISTORY
+from coordination.queue.tables.files import Outputs
 from coordination.scheduling.fit import Offer
 from tests.unit.coordination.jobs.test_features import ROOT, Leader
 from tests.unit.coordination.leader.test_new_leader import LEASE, leading

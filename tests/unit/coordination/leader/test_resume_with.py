@@ -9,7 +9,7 @@ import pytest
 from coordination.errors import InvalidInput
 from coordination.jobs.grids import Template
 from coordination.jobs.kinds import Kinds
-from coordination.leader.submission import Submission
+from coordination.leader.submitting.submission import Submission
 
 JOB = {"command": ["train"], "outputs": ["out"], "resume_with": "--resume out/last.pt"}
 

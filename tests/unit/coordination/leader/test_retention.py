@@ -10,12 +10,12 @@ from coordination.errors import Refused
 from coordination.events import EventBus
 from coordination.leader import file_expiry, retention
 from coordination.leader.file_expiry import FileExpiry
-from coordination.leader.file_holders import FilesReport
-from coordination.leader.file_reports import single_log_copies
+from coordination.leader.files.holders import FilesReport
+from coordination.leader.files.reports import single_log_copies
 from coordination.queue import commands as c
-from coordination.queue.file_table import Outputs
-from coordination.queue.kept_jobs import FETCHED, PIN, UNPIN
-from coordination.queue.snapshot_table import Snapshot
+from coordination.queue.tables.files import Outputs
+from coordination.queue.tables.kept_jobs import FETCHED, PIN, UNPIN
+from coordination.queue.tables.snapshots import Snapshot
 from tests.unit.coordination.drive import DAY, new_job
 from tests.unit.coordination.leader.test_new_leader import LocalLeader, leading
 

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from coordination.leader.another_try import LONG_MS
 from coordination.leader.dispatcher import GATHER_MS
+from coordination.leader.retry_decision import LONG_MS
 from coordination.queue import commands as c
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 from tests.unit.coordination.leader.test_new_leader import LEASE

@@ -5,11 +5,11 @@ from __future__ import annotations
 import pytest
 
 from coordination.errors import Refused
-from coordination.jobs import direction
+from coordination.jobs.experiments import direction
 from coordination.leader.rung_keeper import reach_rungs
 from coordination.queue import commands as c
+from tests.unit.coordination.leader.submitting.test_pipelines import Leader
 from tests.unit.coordination.leader.test_new_leader import leading
-from tests.unit.coordination.leader.test_pipelines import Leader
 
 RISING, FALLING = [1, 2, 3, 4, 5, 6], [6, 5, 4, 3, 2, 1]
 

@@ -6,11 +6,11 @@ import asyncio
 
 import pytest
 
-from coordination.leader.batches import MOST_ENDS, MOST_ITEMS
 from coordination.leader.dispatcher import WorkerCapacity
+from coordination.leader.submitting.batches import MOST_ENDS, MOST_ITEMS
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
-from tests.unit.coordination.leader.test_immediate_claims import Leader, leader
+from tests.unit.coordination.leader.placing.test_immediate_claims import Leader, leader
 
 __all__ = ["leader"]
 

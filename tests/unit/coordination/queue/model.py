@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
-from coordination.jobs.indexes import parse
+from coordination.jobs.values.indexes import parse
 from coordination.queue.commands import AttemptDone, NewJob
 
 UNFINISHED = ("waiting", "pending", "claimed", "running")

@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from coordination.errors import InvalidInput, Refused
-from coordination.jobs.indexes import MAX_MEMBERS, parse
 from coordination.jobs.kinds import Kind, Kinds
-from coordination.leader.submission import Submission
+from coordination.jobs.values.indexes import MAX_MEMBERS, parse
+from coordination.leader.submitting.submission import Submission
 from coordination.queue import arrays
 from coordination.queue import commands as c
 from coordination.queue.arrays import MOST_AHEAD, MOST_AT_ONCE

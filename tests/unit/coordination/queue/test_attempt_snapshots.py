@@ -8,13 +8,13 @@ from pathlib import Path
 import apsw
 import pytest
 
-from coordination.queue import attempt_snapshots
 from coordination.queue import commands as c
-from coordination.queue.file_table import Outputs
-from coordination.queue.snapshot_table import Snapshot
 from coordination.queue.state_machine import QueueState
+from coordination.queue.tables import attempt_snapshots
+from coordination.queue.tables.files import Outputs
+from coordination.queue.tables.snapshots import Snapshot
 from coordination.reads.reader import QueueReader
-from p2p.files.results import Choice, Nothing, left_by, why_nothing
+from p2p.transfer.fetching.results import Choice, Nothing, left_by, why_nothing
 from tests.unit.coordination.drive import new_job
 from tests.unit.coordination.queue.test_files_of_jobs import FileQueue
 

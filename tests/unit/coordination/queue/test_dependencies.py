@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from coordination.jobs.kinds import Kinds
-from coordination.leader.submission import LISTED, Submission
+from coordination.leader.submitting.submission import LISTED, Submission
 from coordination.queue import commands as c
 from coordination.queue import dependencies
 from coordination.queue.state_machine import QueueState

@@ -18,7 +18,7 @@ import msgpack
 import pytest
 
 from coordination.queue import commands as c
-from tests.support.builds import unpack
+from tests.support.platforms.builds import unpack
 from tests.support.repository import ROOT
 from tests.unit.coordination.drive import Queue, connection, new_job
 

@@ -10,10 +10,10 @@ import pytest
 
 from coordination.errors import Refused
 from coordination.jobs.kinds import Kinds
-from coordination.leader.submission import LARGE_BYTES, Submission
+from coordination.leader.submitting.submission import LARGE_BYTES, Submission
 from coordination.queue import commands as c
-from coordination.queue.file_table import KEPT, Outputs, Saved
-from coordination.reads.files import Version
+from coordination.queue.tables.files import KEPT, Outputs, Saved
+from coordination.reads.files.names import Version
 from coordination.reads.reader import QueueReader
 from coordination.scheduling.fit import need_of
 from tests.unit.coordination.drive import Queue, new_job

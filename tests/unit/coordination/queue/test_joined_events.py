@@ -10,7 +10,7 @@ from coordination.events import EventType as E
 from coordination.leader.queue_stats import QueueStats
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
-from p2p.metrics.parts import EventCounts
+from p2p.monitoring.prometheus.parts import EventCounts
 from tests.unit.coordination.drive import T0, Queue, new_job
 from tests.unit.coordination.queue.test_earlier_builds import Journal
 

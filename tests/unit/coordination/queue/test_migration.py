@@ -13,14 +13,14 @@ import pytest
 
 from config.settings import ROOT
 from coordination.errors import Refused
-from coordination.jobs.metric_summary import Extent, packed
+from coordination.jobs.experiments.metric_summary import Extent, packed
 from coordination.queue import commands as c
-from coordination.queue.file_table import Outputs
-from coordination.queue.snapshot_table import Snapshot
 from coordination.queue.sql import migrations
 from coordination.queue.state_machine import SCHEMA_VERSION, QueueState
+from coordination.queue.tables.files import Outputs
+from coordination.queue.tables.snapshots import Snapshot
 from coordination.reads.reader import QueueReader
-from tests.support.builds import FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, unpack
+from tests.support.platforms.builds import FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, unpack
 from tests.unit.coordination.drive import T0, Queue, connection, dump, new_job
 
 DATA = ROOT / "tests/data"

@@ -12,9 +12,9 @@ from typing import TypeVar
 import pytest
 
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.leader import batches
-from coordination.leader.batches import MOST_ITEMS
 from coordination.leader.dispatcher import TOGETHER
+from coordination.leader.submitting import batches
+from coordination.leader.submitting.batches import MOST_ITEMS
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader

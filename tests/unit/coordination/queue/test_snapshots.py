@@ -18,8 +18,8 @@ from coordination.leader.snapshot_offers import (
     common_moment,
 )
 from coordination.queue import commands as c
-from coordination.queue.file_table import Outputs
-from coordination.queue.snapshot_table import COMPLETED, FAILED, RUNNING, STOPPED, Snapshot
+from coordination.queue.tables.files import Outputs
+from coordination.queue.tables.snapshots import COMPLETED, FAILED, RUNNING, STOPPED, Snapshot
 from tests.unit.coordination.drive import new_job
 from tests.unit.coordination.queue.test_files_of_jobs import A, B, C, D, FileQueue
 

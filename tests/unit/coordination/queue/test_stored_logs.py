@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from coordination.queue import commands as c
-from coordination.queue.log_table import EMPTY
+from coordination.queue.tables.logs import EMPTY
 from tests.unit.coordination.drive import new_job
 from tests.unit.coordination.queue.test_files_of_jobs import A, B, C, FileQueue
 

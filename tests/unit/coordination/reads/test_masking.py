@@ -2,7 +2,7 @@
 
 from coordination.queue.commands import AttemptDone
 from coordination.reads.masking import masked
-from tests.unit.coordination.leader.test_immediate_claims import Leader, leading
+from tests.unit.coordination.leader.placing.test_immediate_claims import Leader, leading
 
 URL, SHOWN = "postgresql://app:hunter2@db:5432/runs", "postgresql://app:***@db:5432/runs"
 

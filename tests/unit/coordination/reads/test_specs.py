@@ -1,4 +1,5 @@
-"""The submitted form of jobs of a kind, and what is hidden in it. tests/cluster/test_rerun.py covers the fields."""
+"""The submitted form of jobs of a kind, and what is hidden in it. tests/cluster/jobs/test_rerun.py covers the
+fields."""
 
 from __future__ import annotations
 
@@ -6,7 +7,7 @@ from typing import Any
 
 from coordination.access.callers import CALLER, Caller, Role
 from coordination.jobs.kinds import Kind, Kinds
-from coordination.leader.submission import Submission
+from coordination.leader.submitting.submission import Submission
 from coordination.reads.masking import masked_body
 from coordination.reads.specs import Stored, body_of
 

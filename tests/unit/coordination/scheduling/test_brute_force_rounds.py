@@ -18,8 +18,8 @@ from coordination.jobs.job import Requires
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Node, Offer, take, with_defaults
 from coordination.scheduling.planner import PlanPolicy
+from tests.unit.coordination.leader.placing.test_rounds import Workers
 from tests.unit.coordination.leader.test_new_leader import leading
-from tests.unit.coordination.leader.test_rounds import Workers
 from tests.unit.coordination.scheduling import brute_force
 from tests.unit.coordination.scheduling.brute_force import NAMES, random_offer, random_requires
 

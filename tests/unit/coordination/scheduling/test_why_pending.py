@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from coordination.leader.departures import FOR_REMOVAL
 from coordination.leader.dispatcher import WorkerCapacity
+from coordination.leader.files.departures import FOR_REMOVAL
 from coordination.leader.work_alerts import work_alerts
 from coordination.operations import Operations
 from coordination.queue import commands as c

@@ -11,7 +11,7 @@ from p2p.access import sealed_tokens
 from p2p.access.cluster_token import MOST_KNOWN, ClusterToken, digest
 from p2p.access.rotation import _replaced
 from p2p.access.token_delivery import may_fetch
-from p2p.tls import certificate_id
+from p2p.system.tls import certificate_id
 
 PREPARED = {"serial": 1, "current": digest("old"), "pending": [digest("new")], "former": []}
 ROTATED = {**_replaced(PREPARED, "new", 100), "serial": 2}

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from coordination.errors import Refused
-from coordination.queue import access_table
 from coordination.queue import commands as c
+from coordination.queue.tables import access as access_table
 from p2p.access.records import AccessRecords, Change
 from tests.unit.p2p.api.boxes import boxes
 

@@ -47,10 +47,10 @@ from p2p.cluster.membership.member import State
 from p2p.cluster.peer_client import PeerClient
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Store
-from p2p.ids import DiskId, NodeId, Term, voter_id
 from p2p.loops.audit_log import AuditLogLoop
 from p2p.loops.process_watch import JobView
 from p2p.raft.effects import Config
+from p2p.system.ids import DiskId, NodeId, Term, voter_id
 from p2p.worker.inspection import python_stack
 from p2p.worker.usage_history import UsageHistory
 from tests.support.patience import HUNG

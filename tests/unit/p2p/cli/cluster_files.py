@@ -11,9 +11,9 @@ from typing import Any
 from urllib.parse import parse_qsl
 
 from coordination.http.link import Address, address
-from p2p.files.content import CHUNK_BYTES, digest_of
-from p2p.files.parts import Parts
-from p2p.files.tree import Entry, Tree, tree_of
+from p2p.transfer.content import CHUNK_BYTES, digest_of
+from p2p.transfer.parts import Parts
+from p2p.transfer.tree import Entry, Tree, tree_of
 
 FOLDER = None
 Files = Mapping[str, bytes | str | None]  # content of a file, target of a link, or FOLDER

@@ -10,13 +10,13 @@ from typing import Any
 import pytest
 
 from coordination.errors import NodeUnreachable
-from p2p.alerting.detectors.repair_lines import RepairLines
 from p2p.cli import client
 from p2p.cli.main import main
 from p2p.cli.output import queue as show_queue
 from p2p.deploy import inventory
-from p2p.errors import Usage
+from p2p.monitoring.alerting.detectors.repair_lines import RepairLines
 from p2p.startup.start_line import start_line
+from p2p.system.errors import Usage
 
 
 @pytest.fixture
@@ -84,6 +84,6 @@ def test_failed_array_shows_the_errors_of_its_members(
     members = [{"id": f"a.{n}", "state": "failed", "error": "no data" if n else "no disk"} for n in range(6)]
     fake = SimpleNamespace(read=lambda path: {"jobs": members} if "state=failed" in path else array)
     monkeypatch.setattr("p2p.cli.call.Call.client", lambda _: fake)
-    monkeypatch.setattr("p2p.cli.commands.jobs.full_id", lambda *_, **__: "a")
+    monkeypatch.setattr("p2p.cli.jobs.command.full_id", lambda *_, **__: "a")
     assert main([command, "a"]) == 0
     assert "a.1 and 4 more: no data; a.0: no disk" in capsys.readouterr().out

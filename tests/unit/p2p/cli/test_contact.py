@@ -6,11 +6,11 @@ import pytest
 
 from p2p.cli import follow
 from p2p.cli.client import Client
-from p2p.cli.commands import logs as orders_output
 from p2p.cli.commands import nodes as orders_nodes
-from p2p.errors import Failed, Unreachable
+from p2p.cli.jobs import logs as orders_output
+from p2p.system.errors import Failed, Unreachable
 from tests.support.ports import free_port
-from tests.support.scripted_node import reply, scripted
+from tests.support.servers.scripted_node import reply, scripted
 
 
 def test_wait_warns_then_gives_up_on_an_unreachable_node(

@@ -12,8 +12,8 @@ from urllib.parse import parse_qsl, urlsplit
 import pytest
 
 from p2p import Client
-from p2p.cli.commands import fetch as orders_fetch
-from p2p.files.job_changes import JobChanges
+from p2p.cli.fetch import command as orders_fetch
+from p2p.transfer.fetching.job_changes import JobChanges
 from tests.support.cli import Said
 from tests.support.inside import p2pctl
 from tests.unit.p2p.cli.cluster_files import FakeNode, Files, fake_node

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from p2p.cli.commands.fetch import _sorted_out
-from p2p.cli.file_names import new_name, read_name
-from p2p.errors import Failed, Usage
+from p2p.cli.commands.file_names import new_name, read_name
+from p2p.cli.fetch.command import _sorted_out
+from p2p.system.errors import Failed, Usage
 
 WHOLE = "1mabgbqr846s6z2b31tf5"
 

@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from p2p.cli.client import Client
-from p2p.cli.commands.fetch import _sorted_out
+from p2p.cli.fetch.command import _sorted_out
 from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import array_number_of, number_of, own_number_of
-from p2p.errors import Failed
+from p2p.system.errors import Failed
 
 JOB, ARRAY = "1mad7476caqw2fxtjcvj6", "1mad74g3maqw2fxtjcvj6"
 IDS = {7: JOB, 8: ARRAY, 9: f"{ARRAY}.4"}

@@ -9,7 +9,7 @@ import pytest
 
 from p2p.cli.run import earlier_runs, project
 from p2p.cli.run.ledger import Brought, Ledger
-from p2p.files.choose import choose
+from p2p.transfer.sending.choose import choose
 
 DEPENDENCIES = '[project]\ndependencies = ["numpy"]\n'
 

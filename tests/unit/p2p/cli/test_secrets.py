@@ -3,8 +3,8 @@
 import pytest
 
 from config.secret_names import check_value, is_credential
-from p2p.cli.commands.secrets import MOST_READ, _text_of
-from p2p.cli.commands.submit import job_of
+from p2p.cli.access.secrets import MOST_READ, _text_of
+from p2p.cli.submit.command import job_of
 
 
 @pytest.mark.parametrize(

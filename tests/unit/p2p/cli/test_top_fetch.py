@@ -14,7 +14,7 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from p2p.cli.top.fetch import MAX_ADDRESSES, MAX_SAMPLED, PACE, Fetcher
-from p2p.errors import Unreachable
+from p2p.system.errors import Unreachable
 from tests.support.nodes import wait_until
 
 NODES, JOBS = 1_000, 100_000

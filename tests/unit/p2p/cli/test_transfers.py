@@ -14,11 +14,11 @@ import pytest
 from coordination.http import link
 from p2p.cli import transfers
 from p2p.cli.client import Client
-from p2p.errors import CliError, Unreachable
-from p2p.files import staging
-from p2p.files.landing import Landed, Wanted
-from p2p.files.scan import scan
-from p2p.files.sender import announcement
+from p2p.system.errors import CliError, Unreachable
+from p2p.transfer.fetching import staging
+from p2p.transfer.fetching.landing import Landed, Wanted
+from p2p.transfer.sending.scan import scan
+from p2p.transfer.sending.sender import announcement
 from tests.support.patience import HUNG
 
 ROOT = "0" * 64

@@ -14,8 +14,8 @@ from coordination.errors import NodeUnreachable
 from p2p.client import folder_watch, pinned_folder
 from p2p.client.own_writes import unrecorded as by_unknown_writer
 from p2p.client.pinned_folder import ExecutorFolder, PinnedFolder
-from p2p.files import sender
-from p2p.files.sender import Sender, Sent
+from p2p.transfer.sending import sender
+from p2p.transfer.sending.sender import Sender, Sent
 
 FILES = {"config.txt": "1", "train.py": "1", "lib/model.py": "1", "conf.yaml": "1", "run.log": "1"}
 

@@ -12,9 +12,9 @@ from config.settings import ClusterSettings
 from p2p.cluster.autopilot import Change, decide
 from p2p.cluster.autopilot_facts import Follower, Member, Policy
 from p2p.cluster.voter_admin import policy_of
-from p2p.ids import NodeId, VoterId, node_of, voter_id
 from p2p.raft.effects import Config
 from p2p.raft.quorum import majority
+from p2p.system.ids import NodeId, VoterId, node_of, voter_id
 
 POLICY = Policy()
 LONG = 10_000.0

@@ -26,8 +26,8 @@ from p2p.cluster.bootstrap import MAX_CLOSURE, Hello, Join, Refuse, Wait, confir
 from p2p.cluster.bootstrapper import Bootstrapper
 from p2p.cluster.cluster import PROTOCOL
 from p2p.cluster.peer_client import PeerUnreachable
-from p2p.ids import ClusterId, DiskId, NodeId
 from p2p.raft.effects import Config
+from p2p.system.ids import ClusterId, DiskId, NodeId
 from tests.support.patience import HUNG
 
 

@@ -9,7 +9,7 @@ import pytest
 
 from p2p.cluster import leader_tracker as leadership
 from p2p.cluster.leader_tracker import NOBODY, AskerGone, Deposed, Leader, LeaderTracker
-from p2p.ids import NodeId, Term
+from p2p.system.ids import NodeId, Term
 
 
 def leader_at(term: int, node: str | None, address: str | None = "there:1") -> Leader:

@@ -17,7 +17,7 @@ from p2p.cluster import peer_client as module
 from p2p.cluster.peer_client import PACKED, PeerClient, PeerRefused, PeerUnreachable, unpack
 from tests.support.patience import HUNG
 from tests.support.ports import free_port
-from tests.support.serving import Served
+from tests.support.servers.serving import Served
 
 TOKEN = "token-token-token-token"
 

@@ -33,10 +33,10 @@ from p2p.cluster.transport.gossip import JoinRefused
 from p2p.cluster.voter_admin import VoterAdmin
 from p2p.cluster.voter_alerts import VoterAlerts, queues_differ
 from p2p.cluster.voter_levels import VoterLevels
-from p2p.ids import ClusterId, DiskId, NodeId, Term, VoterId, voter_id
 from p2p.raft.effects import Config, RoleChanged
 from p2p.raft.election.rank import WAN
 from p2p.raft.replica import ConfigRefused, NotLeader
+from p2p.system.ids import ClusterId, DiskId, NodeId, Term, VoterId, voter_id
 from tests.support.patience import HUNG
 
 

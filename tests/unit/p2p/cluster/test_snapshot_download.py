@@ -12,8 +12,8 @@ import pytest
 from p2p.cluster import snapshot_download as module
 from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
 from p2p.cluster.snapshot_download import SnapshotDownloader
-from p2p.ids import NodeId
 from p2p.raft.journal import snapshot
+from p2p.system.ids import NodeId
 from tests.unit.p2p.raft.test_snapshot import offered
 
 LEADER = NodeId("leader")

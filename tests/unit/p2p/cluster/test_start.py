@@ -17,9 +17,9 @@ from p2p.cluster import cluster as module
 from p2p.cluster.cluster import WISH, Cluster, ClusterCallbacks
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient
-from p2p.ids import ClusterId, DiskId, NodeId, Term
 from p2p.raft.effects import Config, RoleChanged
 from p2p.raft.storage import Identity
+from p2p.system.ids import ClusterId, DiskId, NodeId, Term
 from tests.support.patience import HUNG
 
 

@@ -23,7 +23,7 @@ from typing import Any
 import pytest
 import yaml
 
-from coordination.leader.departures import FOR_REMOVAL, Remaining
+from coordination.leader.files.departures import FOR_REMOVAL, Remaining
 from coordination.removal import DONE
 from p2p.cli.main import main
 from p2p.deploy import addresses, host_pool, onhost_archive, orders, package, rolling
@@ -31,8 +31,8 @@ from p2p.deploy.onhost import inspection, installation, lifecycle, node_client, 
 from p2p.deploy.onhost import service_managers as managers
 from p2p.deploy.onhost import token as tokens
 from p2p.deploy.onhost.local_host import LocalHost
-from p2p.deploy.remote import Done
-from p2p.errors import Unreachable
+from p2p.deploy.ssh.remote import Done
+from p2p.system.errors import Unreachable
 from tests.support.nodes import ROOT
 
 NO_PROCESS = 1 << 23  # above any real pid, so that a stray signal reaches no process

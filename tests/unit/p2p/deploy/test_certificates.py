@@ -15,8 +15,8 @@ from p2p.deploy import inventory
 from p2p.deploy.certificates import DAY, Authority, authority_of, names_of
 from p2p.deploy.layout import Secrets
 from p2p.deploy.onhost.inspection import certificates, node_certificate
-from p2p.errors import Usage
-from p2p.tls import Tls, TlsError
+from p2p.system.errors import Usage
+from p2p.system.tls import Tls, TlsError
 
 NAMES = frozenset({"box-1", "10.0.0.1", "localhost", "127.0.0.1"})
 

@@ -10,7 +10,7 @@ import pytest
 from p2p.deploy import orders
 from p2p.deploy.host_pool import HostPool
 from p2p.deploy.rolling import Facts
-from p2p.errors import Failed
+from p2p.system.errors import Failed
 
 
 class Draining:

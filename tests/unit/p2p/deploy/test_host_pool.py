@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from p2p.deploy.host_pool import HostPool, spread
-from p2p.errors import Failed
+from p2p.system.errors import Failed
 
 
 class ExpiringHost:

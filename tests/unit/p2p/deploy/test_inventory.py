@@ -9,7 +9,7 @@ import pytest
 
 from config.settings import ROOT
 from p2p.deploy import inventory
-from p2p.errors import Usage
+from p2p.system.errors import Usage
 
 TWO = "hosts:\n  box-1: 10.0.0.1\n  box-2: {address: 10.0.0.2, priority: 5}\n"
 

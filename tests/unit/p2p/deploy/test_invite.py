@@ -15,7 +15,7 @@ from p2p.access import join_script
 from p2p.deploy import certificates, inventory, invite, join
 from p2p.deploy.layout import Layout, Secrets
 from p2p.deploy.service import Machine
-from p2p.errors import CliError
+from p2p.system.errors import CliError
 
 HOSTS = "defaults: {labels: {a: b}}\nsettings: {host: 127.0.0.1}\nhosts: {box-1: 127.0.0.1}\n"
 

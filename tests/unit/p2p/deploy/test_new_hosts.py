@@ -10,9 +10,9 @@ import pytest
 
 from p2p.deploy import advertising, destinations, inventory, inventory_text, new_hosts
 from p2p.deploy.host_pool import HostPool
-from p2p.deploy.openssh import SshTarget
-from p2p.errors import Failed, Usage
-from tests.support.programs import needs
+from p2p.deploy.ssh.openssh import SshTarget
+from p2p.system.errors import Failed, Usage
+from tests.support.platforms.programs import needs
 from tests.unit.p2p.deploy.fake_fleet import FakeFleet, FakeMachine
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from p2p.deploy import package
-from p2p.errors import Failed, Usage
+from p2p.system.errors import Failed, Usage
 
 
 @pytest.fixture

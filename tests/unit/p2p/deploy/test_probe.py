@@ -11,9 +11,9 @@ from typing import Any
 import pytest
 
 from p2p.deploy.inventory import HostPlan
-from p2p.deploy.probe import machine_of
-from p2p.deploy.remote import Done
-from p2p.errors import CliError, Unreachable
+from p2p.deploy.ssh.probe import machine_of
+from p2p.deploy.ssh.remote import Done
+from p2p.system.errors import CliError, Unreachable
 
 
 class Shell:

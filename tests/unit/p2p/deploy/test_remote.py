@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from p2p.deploy.remote import _append
+from p2p.deploy.ssh.remote import _append
 
 
 @pytest.mark.parametrize(

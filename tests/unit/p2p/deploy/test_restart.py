@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import signal
 
-from p2p.errors import Unreachable
+from p2p.system.errors import Unreachable
 from tests.unit.p2p.deploy.fake_fleet import FakeFleet
 
 

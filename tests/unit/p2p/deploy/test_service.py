@@ -10,7 +10,7 @@ import pytest
 
 from p2p.deploy import service
 from p2p.deploy.service import Machine
-from tests.support.programs import needs
+from tests.support.platforms.programs import needs
 
 SHIPPED = service.UNIT_FILE.read_text()
 

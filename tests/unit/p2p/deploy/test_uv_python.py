@@ -14,9 +14,9 @@ import pytest
 
 from p2p.deploy import host_pool, inventory
 from p2p.deploy.host_pool import HostPool
-from p2p.deploy.remote import Done
+from p2p.deploy.ssh.remote import Done
 from p2p.deploy.uv_python import VERSION
-from p2p.errors import Failed, Unreachable
+from p2p.system.errors import Failed, Unreachable
 
 
 class OldHost:

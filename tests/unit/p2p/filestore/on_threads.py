@@ -11,11 +11,11 @@ from typing import Any
 
 from config.settings import FileSettings
 from coordination.errors import Refused
-from coordination.leader.cached_trees import CacheReport, Request, Turn
-from coordination.leader.file_holders import FileHolders
-from p2p.files.download import Unavailable
+from coordination.leader.files.cached_trees import CacheReport, Request, Turn
+from coordination.leader.files.holders import FileHolders
 from p2p.filestore.cache_reports import CacheReports
 from p2p.filestore.store import Store
+from p2p.transfer.download import Unavailable
 
 
 class CacheLeader:

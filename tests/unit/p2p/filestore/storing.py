@@ -13,8 +13,8 @@ import sys
 from itertools import count
 from pathlib import Path
 
-from p2p.files.scan import Scanned, scan
 from p2p.filestore.store import Store
+from p2p.transfer.sending.scan import Scanned, scan
 
 
 def say(*words: object) -> None:

@@ -16,15 +16,15 @@ from config.settings import ArchiveSettings
 from coordination.alerts import AlertBook
 from coordination.events import EventBus
 from coordination.http.link import Links
-from coordination.leader.file_holders import FileHolders
-from p2p.backup.prune import prune
-from p2p.backup.save import STATE, TREE_LIST, FolderSource, Saver
-from p2p.files.content import digest_of
-from p2p.files.download import Unavailable
-from p2p.files.scan import Scanned, scan
-from p2p.filestore.archive import CHUNKS, MANIFESTS, TREES, Archive, Manifest, chunk_key, tree_key
-from p2p.filestore.bucket import BucketError, open_bucket
+from coordination.leader.files.holders import FileHolders
+from p2p.filestore.backup.archive import CHUNKS, MANIFESTS, TREES, Archive, Manifest, chunk_key, tree_key
+from p2p.filestore.backup.bucket import BucketError, open_bucket
+from p2p.filestore.backup.prune import prune
+from p2p.filestore.backup.save import STATE, TREE_LIST, FolderSource, Saver
 from p2p.loops import archive as archive_loop
+from p2p.transfer.content import digest_of
+from p2p.transfer.download import Unavailable
+from p2p.transfer.sending.scan import Scanned, scan
 
 MODEL = chunk_key(digest_of(b"model"))
 

@@ -4,9 +4,9 @@ import os
 
 import pytest
 
-from p2p.files.scan import scan
 from p2p.filestore import bundles
 from p2p.filestore.store import Store
+from p2p.transfer.sending.scan import scan
 
 
 @pytest.fixture

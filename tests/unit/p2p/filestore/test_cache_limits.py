@@ -18,8 +18,8 @@ from p2p.filestore.cache_entries import CacheEntry
 from p2p.filestore.cache_limits import CacheLimits
 from p2p.filestore.keeper import NoRoom
 from p2p.filestore.package_caches import PackageCaches
-from tests.unit.p2p.files.trees import kept, written
 from tests.unit.p2p.filestore.test_keeper import HOUR, KeptStore
+from tests.unit.p2p.transfer.trees import kept, written
 
 
 class Caches(KeptStore):

@@ -9,7 +9,7 @@ from typing import Any, cast
 
 import pytest
 
-from coordination.leader.file_holders import ARCHIVE
+from coordination.leader.files.holders import ARCHIVE
 from p2p.filestore import evacuation
 from p2p.filestore.evacuation import Evacuation, Shortfall
 from p2p.filestore.store import Held

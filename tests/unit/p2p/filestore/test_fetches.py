@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 
 from coordination.http.link import Address
-from p2p.files import download
-from p2p.files.download import Pace
 from p2p.filestore import fetches
 from p2p.filestore.fetches import Fetch, Fetches
 from p2p.filestore.store import Store
+from p2p.transfer import download
+from p2p.transfer.download import Pace
 from tests.support.patience import HUNG
-from tests.unit.p2p.files.sources import Source, sources
+from tests.unit.p2p.transfer.sources import Source, sources
 
 
 class FetchingNode:

@@ -12,7 +12,7 @@ import pytest
 from config.settings import FileSettings
 from coordination.alerts import AlertBook
 from coordination.events import EventBus
-from coordination.leader.file_holders import FilesReport
+from coordination.leader.files.holders import FilesReport
 from coordination.leader.snapshot_warnings import NOT_TAKEN
 from coordination.queue import commands as c
 from p2p.filestore.store import Store

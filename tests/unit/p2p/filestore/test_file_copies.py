@@ -9,13 +9,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from coordination.leader.file_holders import FilesReport
-from coordination.leader.file_reports import surplus_on
+from coordination.leader.files.holders import FilesReport
+from coordination.leader.files.reports import surplus_on
 from coordination.queue import commands as c
 from p2p.cluster.membership.member import State
 from p2p.loops.file_copies import LOST_AFTER, MOST_PER_NODE, REPORT_SECONDS, FileCopiesLoop
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
-from tests.unit.p2p.alerting.test_dead_nodes import Gossip
+from tests.unit.p2p.monitoring.alerting.test_dead_nodes import Gossip
 
 PATIENCE = 30.0
 A, B, C = ("a" * 64, "b" * 64, "c" * 64)

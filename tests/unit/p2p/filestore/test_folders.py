@@ -10,12 +10,12 @@ from pathlib import Path
 import msgpack
 import pytest
 
-from p2p.files.scan import scan
-from p2p.files.tree import tree_of
 from p2p.filestore import shared_folder
 from p2p.filestore.store import Missing, Store
 from p2p.filestore.unpack import unpack
-from tests.unit.p2p.files.trees import LARGE, bring, look, written
+from p2p.transfer.sending.scan import scan
+from p2p.transfer.tree import tree_of
+from tests.unit.p2p.transfer.trees import LARGE, bring, look, written
 
 
 def odd(at: Path) -> Path:

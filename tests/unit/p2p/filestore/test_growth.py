@@ -11,24 +11,24 @@ from typing import Any
 
 import pytest
 
-from p2p.files.download import Download, _Batch
-from p2p.files.scan import Scanned, scan
 from p2p.filestore.store import Store
 from p2p.filestore.unpack import unpack
-from tests.unit.p2p.files.trees import bring, written
+from p2p.transfer.download import Download, _Batch
+from p2p.transfer.sending.scan import Scanned, scan
+from tests.unit.p2p.transfer.trees import bring, written
 
 FEW, FACTOR = 50, 6
 Step = Callable[[Path, Scanned], Callable[[], object]]
 
 
 def lines_run(work: Callable[[], object]) -> int:
-    """The number of lines of `p2p.files` that `work` executes."""
+    """The number of lines of `p2p.transfer` that `work` executes."""
     lines = 0
 
     def count(frame: Any, event: str, _: object) -> Any:
         nonlocal lines
         lines += event == "line"
-        return count if frame.f_globals.get("__name__", "").startswith("p2p.files.") else None
+        return count if frame.f_globals.get("__name__", "").startswith("p2p.transfer.") else None
 
     before = sys.gettrace()
     sys.settrace(count)

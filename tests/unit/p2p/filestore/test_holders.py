@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from coordination.errors import Refused
-from coordination.leader.file_holders import FileHolders, FilesReport
+from coordination.leader.files.holders import FileHolders, FilesReport
 from p2p.loops import file_report as file_loops
 from p2p.loops.file_report import FileReportLoop
 

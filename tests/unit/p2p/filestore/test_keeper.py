@@ -20,7 +20,7 @@ from p2p.filestore.keeper import SETTLED_SECONDS, YOUNG_SECONDS, Keeper
 from p2p.filestore.store import Store
 from p2p.loops.file_keeper import FileKeeperLoop
 from tests.support.patience import HUNG
-from tests.unit.p2p.files.trees import kept, written
+from tests.unit.p2p.transfer.trees import kept, written
 
 HOUR = 3600.0
 

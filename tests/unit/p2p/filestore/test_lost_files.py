@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from coordination.errors import Refused
-from coordination.leader.file_reports import missing_of_job
-from coordination.leader.lost_files import AWAY, LOST, Absence, reports_loss
+from coordination.leader.files.lost import AWAY, LOST, Absence, reports_loss
+from coordination.leader.files.reports import missing_of_job
 from coordination.queue import commands as c
-from coordination.queue.file_table import Outputs
+from coordination.queue.tables.files import Outputs
 from tests.unit.p2p.filestore.test_file_alerts import Watch
 
 OUTPUT, INPUT = "d" * 64, "e" * 64

@@ -12,11 +12,11 @@ from config.settings import FileSettings
 from coordination.errors import Refused
 from coordination.queue.commands import LEVEL
 from p2p.cluster.membership.member import State
-from p2p.files.scan import scan
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Missing, Store
-from tests.unit.p2p.alerting.test_dead_nodes import Gossip
-from tests.unit.p2p.files.sources import folder_of
+from p2p.transfer.sending.scan import scan
+from tests.unit.p2p.monitoring.alerting.test_dead_nodes import Gossip
+from tests.unit.p2p.transfer.sources import folder_of
 
 
 class Cluster(Gossip):

@@ -7,17 +7,17 @@ import shutil
 import pytest
 
 from config.settings import FileSettings
-from coordination.leader.file_holders import FilesReport
-from coordination.leader.lost_files import LOST, Absence
+from coordination.leader.files.holders import FilesReport
+from coordination.leader.files.lost import LOST, Absence
 from coordination.leader.snapshot_keeper import OldSnapshots
 from coordination.leader.snapshot_offers import Candidate, SnapshotOffer
 from coordination.queue import commands as c
-from coordination.queue.file_table import Outputs
-from coordination.queue.snapshot_table import Snapshot
-from coordination.reads.spare_snapshots import Spare
-from p2p.files.scan import scan
+from coordination.queue.tables.files import Outputs
+from coordination.queue.tables.snapshots import Snapshot
+from coordination.reads.files.spare_snapshots import Spare
 from p2p.filestore.keeper import Keeper
 from p2p.filestore.snapshot_space import SnapshotSpace, choose
+from p2p.transfer.sending.scan import scan
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 from tests.unit.p2p.filestore.test_keeper import KeptStore
 

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from p2p.files import incoming
-from p2p.files.scan import scan
 from p2p.filestore.store import BadPart, Missing, Store
-from tests.unit.p2p.files.trees import LARGE, bring, kept, written
+from p2p.transfer import incoming
+from p2p.transfer.sending.scan import scan
+from tests.unit.p2p.transfer.trees import LARGE, bring, kept, written
 
 
 def flip(path: Path) -> None:

@@ -15,11 +15,11 @@ from pathlib import Path
 
 import pytest
 
-from p2p.files.content import digest_of
-from p2p.files.tree import decode
 from p2p.filestore.store import Store
+from p2p.transfer.content import digest_of
+from p2p.transfer.tree import decode
 from tests.support.nodes import ROOT
-from tests.unit.p2p.files.trees import LARGE, look, written
+from tests.unit.p2p.transfer.trees import LARGE, look, written
 
 pytestmark = pytest.mark.system
 

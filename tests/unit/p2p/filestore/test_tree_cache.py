@@ -10,10 +10,10 @@ from typing import Any
 import pytest
 
 from coordination.errors import Refused
-from coordination.leader.cached_trees import MAKES, TURN_MS, WANTS, Request
-from p2p.files.scan import scan
+from coordination.leader.files.cached_trees import MAKES, TURN_MS, WANTS, Request
 from p2p.filestore import tree_cache
 from p2p.filestore.tree_cache import Cached, TreeCache, Wanted
+from p2p.transfer.sending.scan import scan
 from tests.unit.p2p.filestore.on_threads import CacheLeader, FilesOnThreads
 
 

@@ -11,7 +11,7 @@ from pydantic import ValidationError
 from config.settings import SpotNoticeSettings
 from p2p.loops import spot_notices
 from p2p.loops.spot_notices import LEAST_NOTICE_SECONDS, PROVIDERS, SpotNoticeLoop
-from tests.support.metadata_mock import azure_event, metadata_service
+from tests.support.servers.metadata_mock import azure_event, metadata_service
 
 each_provider = pytest.mark.parametrize("provider", PROVIDERS)
 

@@ -10,7 +10,7 @@ import pytest
 from config.settings import TracingSettings
 from coordination.events import Event
 from coordination.events import EventType as E
-from p2p.tracing import Tracer
+from p2p.monitoring.tracing import Tracer
 
 
 def tracer(leads: bool = True) -> Tracer:
@@ -42,7 +42,7 @@ def test_default_service_name_and_instance(monkeypatch: pytest.MonkeyPatch) -> N
 @pytest.mark.parametrize("leads", [True, False])
 def test_only_a_leader_counts_traces_dropped_from_a_full_buffer(monkeypatch: pytest.MonkeyPatch, leads: bool) -> None:
     """A follower buffers them only in case it becomes leader, so dropping them loses nothing."""
-    monkeypatch.setattr("p2p.tracing.MAX_WAITING", 3)
+    monkeypatch.setattr("p2p.monitoring.tracing.MAX_WAITING", 3)
     full = tracer(leads)
     full.on_events([(n, Event(E.WORK_COMPLETED, n, {"job": f"j{n}"})) for n in range(8)])
     assert full.ends == {"sent": 0, "dropped": 5 if leads else 0, "failed": 0}

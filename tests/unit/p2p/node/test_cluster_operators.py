@@ -17,8 +17,8 @@ from coordination.errors import InvalidInput, Refused
 from coordination.unified_queue_populator import get_queue_populator
 from coordination.work_queue import get_work_queue
 from p2p.cluster.leader_tracker import Leader
-from p2p.ids import NodeId, Term
 from p2p.node.serving import backend_for
+from p2p.system.ids import NodeId, Term
 from tests.unit.p2p.api.boxes import TOKEN, Box, Boxes, boxes
 
 TOKENED = {"Authorization": f"Bearer {TOKEN}"}

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from config.settings import WorkerSettings
-from coordination.leader.departures import Remaining
+from coordination.leader.files.departures import Remaining
 from p2p.node.shutdown import Shutdown
 from tests.support.patience import HUNG
 

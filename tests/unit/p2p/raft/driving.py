@@ -7,12 +7,12 @@ from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from typing import Any
 
-from p2p.ids import ClusterId, Index, NodeId
 from p2p.raft.driver import Driver, boot_seconds
 from p2p.raft.effects import Config, Entry, HardState
 from p2p.raft.election.rank import Timers
 from p2p.raft.replica import Replica
-from tests.support.memory_log import MemoryLog
+from p2p.system.ids import ClusterId, Index, NodeId
+from tests.support.in_memory.memory_log import MemoryLog
 from tests.support.patience import HUNG
 
 SECONDS = HUNG

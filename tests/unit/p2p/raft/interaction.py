@@ -12,7 +12,6 @@ from collections import deque
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field, replace
 
-from p2p.ids import ClusterId, DiskId, Index, NodeId, Term, VoterId, node_of, voter_id
 from p2p.raft.effects import (
     CONFIG,
     Apply,
@@ -57,7 +56,8 @@ from p2p.raft.replica import (
     SnapshotOffered,
     Tick,
 )
-from tests.support.memory_log import MemoryLog
+from p2p.system.ids import ClusterId, DiskId, Index, NodeId, Term, VoterId, node_of, voter_id
+from tests.support.in_memory.memory_log import MemoryLog
 
 CLUSTER = ClusterId("c")
 MOST_ROUNDS = 400  # a cluster that is still active after this many rounds is livelocked

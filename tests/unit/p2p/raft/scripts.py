@@ -33,7 +33,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from p2p.ids import node_of
 from p2p.raft.effects import Config
 from p2p.raft.replica import (
     ConfigRefused,
@@ -46,6 +45,7 @@ from p2p.raft.replica import (
     Transfer,
     Unreachable,
 )
+from p2p.system.ids import node_of
 from tests.unit.p2p.raft.interaction import Cluster, Node, body, config_text, voter
 
 INDENT = "    "

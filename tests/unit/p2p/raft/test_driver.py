@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
-from p2p.ids import Index, Term, VoterId
 from p2p.raft.driver import MAX_BATCH_ENTRIES, MAX_UNAPPLIED_BATCHES, NotLeader, Overloaded, Stopped
 from p2p.raft.effects import Config
 from p2p.raft.election.rank import Timers
 from p2p.raft.messages import Append, AppendReply, Message
 from p2p.raft.replica import Received
+from p2p.system.ids import Index, Term, VoterId
 from tests.support.nodes import wait_until
 from tests.unit.p2p.raft.driving import SECONDS, DriverHarness, WatchedMachine, in_thread
 

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from p2p.ids import Index, Term, VoterId
 from p2p.raft.effects import Config, Entry
 from p2p.raft.messages import Append, AppendReply, Message, PreVote, PreVoteReply, Vote, VoteReply
+from p2p.system.ids import Index, Term, VoterId
 from tests.support.nodes import wait_until
 from tests.unit.p2p.raft.driving import SECONDS, DriverHarness, Gate, in_thread
 

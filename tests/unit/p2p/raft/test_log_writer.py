@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from p2p.ids import Index, NodeId, Term, VoterId
 from p2p.raft import log_writer
 from p2p.raft.effects import Entry, HardState, Persist
 from p2p.raft.log_writer import LogWriter
 from p2p.raft.storage import DiskFull, room
-from tests.support.memory_log import MemoryLog
+from p2p.system.ids import Index, NodeId, Term, VoterId
+from tests.support.in_memory.memory_log import MemoryLog
 from tests.unit.p2p.raft.driving import SECONDS, Gate
 
 

@@ -9,7 +9,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2p.ids import Index, Term, VoterId
 from p2p.raft.messages import (
     LARGEST,
     WIRE_VERSION,
@@ -26,6 +25,7 @@ from p2p.raft.messages import (
     decode,
     encode,
 )
+from p2p.system.ids import Index, Term, VoterId
 
 numbers = st.integers(0, LARGEST)
 priorities = st.integers(-LARGEST, LARGEST)

@@ -9,7 +9,6 @@ import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from p2p.ids import Index, Term, VoterId
 from p2p.raft.effects import Apply, Config, HardState, Persist, ReadFailed, ReadReady, RoleChanged, Send
 from p2p.raft.election.rank import Timers
 from p2p.raft.journal.log import LogStart
@@ -30,6 +29,7 @@ from p2p.raft.replica import (
     Tick,
     Transfer,
 )
+from p2p.system.ids import Index, Term, VoterId
 from tests.unit.p2p.raft.interaction import Cluster, voter
 
 A, B = VoterId("a@1"), VoterId("b@1")

@@ -6,7 +6,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2p.ids import Index, Term, VoterId
 from p2p.raft.effects import Config, ReadReady
 from p2p.raft.messages import Append, AppendReply, TimeoutNow
 from p2p.raft.replica import (
@@ -21,6 +20,7 @@ from p2p.raft.replica import (
     Reconfigure,
     Tick,
 )
+from p2p.system.ids import Index, Term, VoterId
 from tests.unit.p2p.raft.interaction import Cluster, voter
 
 

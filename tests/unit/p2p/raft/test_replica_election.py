@@ -6,10 +6,10 @@ import itertools
 
 import pytest
 
-from p2p.ids import Index, Term
 from p2p.raft.effects import Effect, RoleChanged, Send
 from p2p.raft.messages import Append, AppendReply, Message, PreVote, PreVoteReply, TimeoutNow, Vote, VoteReply
 from p2p.raft.replica import CANDIDATE, FOLLOWER, LEADER, ConfigRefused, Received, SetFitness, Tick, Transfer
+from p2p.system.ids import Index, Term
 from tests.unit.p2p.raft.interaction import Cluster, voter
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from p2p.ids import Index, Term
 from p2p.raft.effects import NO_MARK, Effect, Entry, Fetch, ReadReady, StateDigest
 from p2p.raft.journal.progress import BATCH_BYTES, BATCH_ENTRIES, PROBE, REPLICATE, SNAPSHOT
 from p2p.raft.messages import Append, AppendReply, BadMessage, decode, encode
@@ -21,6 +20,7 @@ from p2p.raft.replica import (
     Transfer,
     Unreachable,
 )
+from p2p.system.ids import Index, Term
 from tests.unit.p2p.raft.interaction import Cluster, voter
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from p2p.ids import Index, Term, VoterId
 from p2p.raft.effects import Config, Effect, HardState, Install, OfferSnapshot, RoleChanged, SnapshotMeta
 from p2p.raft.journal.log import LogStart
 from p2p.raft.journal.progress import REPLICATE, SNAPSHOT
@@ -21,6 +20,7 @@ from p2p.raft.replica import (
     Tick,
     Unreachable,
 )
+from p2p.system.ids import Index, Term, VoterId
 from tests.unit.p2p.raft.interaction import Cluster, voter
 
 CONFIG = Config((voter("n1"), voter("n2"), voter("n3")))

@@ -17,13 +17,13 @@ import pytest
 
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
-from p2p.ids import ClusterId, Index, Term, VoterId
 from p2p.raft.driver import Driver, boot_seconds
 from p2p.raft.effects import Config, Entry, HardState, SnapshotMeta
 from p2p.raft.journal import snapshot
 from p2p.raft.replica import Replica
+from p2p.system.ids import ClusterId, Index, Term, VoterId
 from tests.simulation.workload import Workload, dump, dump_file, new_job, replayed
-from tests.support.memory_log import MemoryLog
+from tests.support.in_memory.memory_log import MemoryLog
 from tests.support.nodes import wait_until
 from tests.unit.p2p.raft.driving import NODE, SECONDS
 

@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
-from p2p.ids import Index, Term
 from p2p.raft.effects import COMMAND, CONFIG, Config, Entry, SnapshotMeta
 from p2p.raft.state_applier import Batch, SnapshotPolicy, StateApplier, Stopped
+from p2p.system.ids import Index, Term
 from tests.unit.p2p.raft.driving import SECONDS, Trace, WatchedMachine
 
 

@@ -10,8 +10,8 @@ import jsonschema_rs
 import pytest
 
 from config import documents
-from p2p.cli import job_keys
-from p2p.cli.flag_fields import REPEATABLE, field_of
+from p2p.cli.submit import job_keys
+from p2p.cli.submit.flag_fields import REPEATABLE, field_of
 from p2p.reference import job_file
 from tests.support.nodes import ROOT
 

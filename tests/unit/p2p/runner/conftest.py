@@ -13,9 +13,9 @@ import pytest
 
 from p2p.runner.client import AttemptReport, RunnerClient, StartSpec
 from p2p.runner.orphans import PROCESS_NAME
-from p2p.syscalls import ProcessHandle
-from tests.support.builds import needs_runner_of, unpack
+from p2p.system.syscalls import ProcessHandle
 from tests.support.patience import patient
+from tests.support.platforms.builds import needs_runner_of, unpack
 from tests.unit.p2p.runner import starting
 
 DEADLINE_SECONDS = 20.0  # scaled by load; the operations take milliseconds, so only a hang reaches it

@@ -69,7 +69,7 @@ def _parent() -> socket.socket:
 
 def _begin_late() -> None:
     """Delays the report of each spawned process. The delay is long at first and shrinks with each process."""
-    from p2p.runner.posix_spawn import Process
+    from p2p.runner.linux.posix_spawn import Process
 
     begin, numbers = Process.begin, itertools.count(1)
 

@@ -14,9 +14,9 @@ from pathlib import Path
 
 import pytest
 
-from p2p.runner import groups
-from p2p.runner.groups import Group, Groups, Unusable
-from p2p.runner.kernel_log import KernelLog
+from p2p.runner.linux import groups
+from p2p.runner.linux.groups import Group, Groups, Unusable
+from p2p.runner.linux.kernel_log import KernelLog
 from tests.support.nodes import ROOT
 from tests.support.patience import HUNG
 
@@ -256,7 +256,7 @@ def test_a_delegated_unit_is_emptied_into_a_leaf_and_used():
     unit.mkdir()
     os.setxattr(unit, "trusted.delegate", b"1")
     script = (
-        "import sys; from pathlib import Path; from p2p.runner.groups import Groups\n"
+        "import sys; from pathlib import Path; from p2p.runner.linux.groups import Groups\n"
         "found = Groups.find(Path('/of/a/runner'), print); print(found.base)\n"
         "print(open('/proc/self/cgroup').read().strip().rpartition('::')[2])\n"
         "group = found.make('j', 1, 100); print(group.kills()); print(group.remove()); found.close()\n"

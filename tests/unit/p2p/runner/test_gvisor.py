@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from p2p.runner import processes
+from p2p.runner.linux import processes
 
 
 def test_boot_time_identifies_the_boot_where_there_is_no_boot_id(tmp_path: Path, monkeypatch: pytest.MonkeyPatch):

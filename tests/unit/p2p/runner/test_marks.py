@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from p2p.runner import processes
+from p2p.runner.linux import processes
 
 
 @pytest.fixture

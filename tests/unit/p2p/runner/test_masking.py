@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from p2p.runner import masking, processes
+from p2p.runner import masking
+from p2p.runner.linux import processes
 from p2p.runner.masking import Mask, MaskedStream
 from tests.support.nodes import wait_until
 

@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from p2p.runner import memory, processes
+from p2p.runner import memory
+from p2p.runner.linux import processes
 from p2p.runner.memory import used_mb
 from p2p.runner.protocol import StartSpec
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from p2p.runner.protocol import StartSpec
-from tests.support.builds import FIRST_RELEASE, SECOND_RELEASE
+from tests.support.platforms.builds import FIRST_RELEASE, SECOND_RELEASE
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 import apsw
 import pytest
 
-from p2p.runner import processes
+from p2p.runner.linux import processes
 from tests.support.patience import HUNG
 from tests.unit.p2p.runner.test_stopping import WITH_A_WORKER
 

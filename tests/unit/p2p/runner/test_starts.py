@@ -14,8 +14,8 @@ from pathlib import Path
 
 import pytest
 
-from p2p.runner import posix_spawn
 from p2p.runner.attempts import Attempt
+from p2p.runner.linux import posix_spawn
 from p2p.runner.starts import Outcome, Starts
 from p2p.runner.stream import Stream
 from tests.support.patience import HUNG

@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from p2p.histograms import REQUEST_BOUNDS, WRITE_BOUNDS, Histogram, RecentMaximum, Traffic
+from p2p.system.histograms import REQUEST_BOUNDS, WRITE_BOUNDS, Histogram, RecentMaximum, Traffic
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from p2p.patient_loop import PatientLoop
+from p2p.system.patient_loop import PatientLoop
 
 
 @pytest.fixture

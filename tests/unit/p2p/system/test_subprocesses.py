@@ -6,9 +6,9 @@ import asyncio
 
 import pytest
 
-from p2p.alerting.delivery.command import Command
-from p2p.alerting.delivery.notice import Notice
-from p2p.pools.providers import PROVIDERS
+from p2p.features.pools.providers import PROVIDERS
+from p2p.monitoring.alerting.delivery.command import Command
+from p2p.monitoring.alerting.delivery.notice import Notice
 from p2p.runner.launch import launch
 from tests.unit.coordination.pools.support import pool
 

@@ -1,4 +1,4 @@
-"""`p2p.syscalls` and its callers behave alike whether the system calls work, fail or are missing."""
+"""`p2p.system.syscalls` and its callers behave alike whether the system calls work, fail or are missing."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from types import SimpleNamespace
 import pytest
 
 from coordination.shared_log import LogEnd, WrittenEvents
-from p2p import syscalls
 from p2p.api.server import file_body
 from p2p.filestore import flush
-from p2p.runner import processes
-from p2p.syscalls import ProcessHandle, first_ready
+from p2p.runner.linux import processes
+from p2p.system import syscalls
+from p2p.system.syscalls import ProcessHandle, first_ready
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
 

@@ -11,7 +11,7 @@ import aiohttp
 import pytest
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from p2p.tls import Tls, TlsError, _shake_hands, describe_error
+from p2p.system.tls import Tls, TlsError, _shake_hands, describe_error
 from tests.support.certificates import DAY, Authority
 from tests.support.ports import free_port
 

@@ -11,11 +11,11 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 from coordination.http.link import Address, address
-from p2p.files.content import CHUNK_BYTES, read_fully
-from p2p.files.parts import Parts, ranges
-from p2p.files.scan import scan
-from p2p.files.tree import Tree, decode
 from p2p.filestore.store import Incoming, Store
+from p2p.transfer.content import CHUNK_BYTES, read_fully
+from p2p.transfer.parts import Parts, ranges
+from p2p.transfer.sending.scan import scan
+from p2p.transfer.tree import Tree, decode
 from tests.support.patience import HUNG
 
 Send = Callable[["Source", int, bytes], bytes]

@@ -11,12 +11,12 @@ import pytest
 
 from coordination.http import link
 from coordination.http.link import Links
-from p2p.files import download
-from p2p.files.download import Download, Stopped, Unavailable, fetch_tree
 from p2p.filestore.store import Incoming, Store
+from p2p.transfer import download
+from p2p.transfer.download import Download, Stopped, Unavailable, fetch_tree
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
-from tests.unit.p2p.files.sources import Source, sources
+from tests.unit.p2p.transfer.sources import Source, sources
 
 
 @pytest.fixture(autouse=True)

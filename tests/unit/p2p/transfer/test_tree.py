@@ -13,10 +13,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2p.files.content import DIGEST_BYTES
-from p2p.files.parts import BadParts, Parts, batches, ranges
-from p2p.files.tree import VERSION, BadTree, Entry, decode, tree_of
-from tests.unit.p2p.files.trees import LARGE, file, folder, link
+from p2p.transfer.content import DIGEST_BYTES
+from p2p.transfer.parts import BadParts, Parts, batches, ranges
+from p2p.transfer.tree import VERSION, BadTree, Entry, decode, tree_of
+from tests.unit.p2p.transfer.trees import LARGE, file, folder, link
 
 
 def sent(*entries: tuple[object, ...]) -> bytes:

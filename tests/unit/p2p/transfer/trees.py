@@ -6,10 +6,10 @@ import stat
 import tempfile
 from pathlib import Path
 
-from p2p.files.content import CHUNK_BYTES, hash_file
-from p2p.files.scan import Scanned, scan
-from p2p.files.tree import Entry
 from p2p.filestore.store import Incoming, Store
+from p2p.transfer.content import CHUNK_BYTES, hash_file
+from p2p.transfer.sending.scan import Scanned, scan
+from p2p.transfer.tree import Entry
 
 LARGE = bytes(range(256)) * (CHUNK_BYTES // 128) + b"the third chunk"  # three chunks
 

@@ -8,12 +8,12 @@ from random import Random
 
 import pytest
 
-from p2p.files.download import Unavailable
 from p2p.filestore.store import Store
 from p2p.filestore.tree_reader import TreeReader
 from p2p.runner.logs import StreamCap
 from p2p.runner.masking import Mask
 from p2p.runner.stream import Stream
+from p2p.transfer.download import Unavailable
 from p2p.worker import log_trees
 from p2p.worker.log_trees import StoredAttempt, TreeWriter, written_in
 

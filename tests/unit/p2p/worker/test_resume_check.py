@@ -13,7 +13,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from p2p.files.tree import Entry
+from p2p.transfer.tree import Entry
 from p2p.worker.agent.resume_reports import ResumeReports
 from p2p.worker.allocations import LocalJob
 from p2p.worker.resume_check import checks, restored, roles

@@ -11,7 +11,7 @@ from coordination.jobs.kinds import Kind, Kinds
 from coordination.leader.rounds import for_worker
 from coordination.reads.specs import Stored, body_of
 from p2p.worker import thread_limits
-from tests.unit.coordination.leader.test_submission import submit
+from tests.unit.coordination.leader.submitting.test_submission import submit
 
 ONE = Kind.model_validate({"requires": {"cpus": 1}})
 KINDS = Kinds({"one": ONE, "any": Kind(), "command": ONE}, {})  # `command` as in the jobs.yaml of earlier releases

@@ -6,7 +6,7 @@ import math
 
 import pytest
 
-from coordination.jobs import direction
+from coordination.jobs.experiments import direction
 
 NAMES = {
     "max": "rollout/ep_rew_mean charts/episodic_return AverageReturn is_success win_rate elo eval_top1 top_5 pass@1 "

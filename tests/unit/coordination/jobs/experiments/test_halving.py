@@ -1,6 +1,7 @@
 """The field ``stop_early``, and what its default rule saves in simulated sweeps.
 
-To print the figures of docs/benchmarks.md: P2P_CAMPAIGN=1000 pytest -s tests/unit/coordination/jobs/test_halving.py
+To print the figures of docs/benchmarks.md: P2P_CAMPAIGN=1000 pytest -s
+tests/unit/coordination/jobs/experiments/test_halving.py
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import statistics
 import pytest
 from pydantic import ValidationError
 
-from coordination.jobs import halving
+from coordination.jobs.experiments import halving
 from coordination.jobs.job import JobSpec
 
 RUNS, EPOCHS = 27, 30

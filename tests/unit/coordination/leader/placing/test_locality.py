@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from coordination.jobs.locality import environment_tag, url_tag
-from coordination.leader.cached_trees import CacheReport, Listing
-from coordination.leader.file_holders import FileHolders
-from coordination.leader.submission import MOST_TAGGED
+from coordination.leader.files.cached_trees import CacheReport, Listing
+from coordination.leader.files.holders import FileHolders
+from coordination.leader.submitting.submission import MOST_TAGGED
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fit import Node, Offer, need_of
 from coordination.scheduling.scoring import RoomScoring
-from tests.unit.coordination.leader.test_submission import one, submit
+from tests.unit.coordination.leader.submitting.test_submission import one, submit
 
 ROOT, URL = "a" * 64, "https://data.example/x"
 

@@ -13,11 +13,11 @@ from coordination.causes import STOPPED_EARLY
 from coordination.errors import InvalidInput
 from coordination.jobs import outcome
 from coordination.queue import commands as c
-from coordination.queue.file_table import Outputs
+from coordination.queue.tables.files import Outputs
 from coordination.reads import notifications
+from tests.unit.coordination.leader.submitting.test_pipelines import BEST, Leader, root_of
 from tests.unit.coordination.leader.test_new_leader import leading
-from tests.unit.coordination.leader.test_pipelines import BEST, Leader, root_of
-from tests.unit.coordination.reads.test_metric_summaries import packed
+from tests.unit.coordination.reads.experiments.test_metric_summaries import packed
 
 
 @pytest.fixture

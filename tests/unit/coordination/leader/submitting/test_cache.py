@@ -12,12 +12,12 @@ import pytest
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs.job import JobSpec
 from coordination.jobs.schedules import Schedule
-from coordination.leader.lost_files import LOST, Absence
+from coordination.leader.files.lost import LOST, Absence
 from coordination.queue import commands as c
 from coordination.reads.specs import body_of
-from tests.unit.coordination.leader import test_pipelines
+from tests.unit.coordination.leader.submitting import test_pipelines
+from tests.unit.coordination.leader.submitting.test_pipelines import root_of
 from tests.unit.coordination.leader.test_new_leader import leading
-from tests.unit.coordination.leader.test_pipelines import root_of
 
 STEP = {"command": ["run"], "working_dir": "a" * 64, "cache": True, "max_attempts": 1}
 GRID = {"command": ["run", "{a}", "{b}"], "grid": {"a": [1, 2], "b": [3]}}

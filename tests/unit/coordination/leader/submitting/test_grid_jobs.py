@@ -11,7 +11,7 @@ import pytest
 
 from coordination.jobs.schedules import Schedule
 from coordination.leader.recurring import Scheduler
-from coordination.reads.runs import runs_to_come
+from coordination.reads.experiments.runs import runs_to_come
 from tests.unit.coordination.leader.test_new_leader import LocalLeader, leading
 
 

@@ -19,8 +19,8 @@ from coordination.job_warnings import OUTPUT_ABSENT
 from coordination.leader.recurring import Scheduler
 from coordination.queue import commands as c
 from coordination.queue import dependencies
-from coordination.queue.file_table import Outputs
 from coordination.queue.state_machine import QueueState
+from coordination.queue.tables.files import Outputs
 from tests.unit.coordination.drive import dump
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 from tests.unit.coordination.leader.test_new_leader import leading

@@ -11,7 +11,7 @@ import pytest
 from coordination.errors import InvalidInput
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
-from coordination.leader.submission import Submission
+from coordination.leader.submitting.submission import Submission
 
 NOW = 1_700_000_000_000
 KINDS = Kinds({})

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from coordination.reads.curves import Chart, Curve, Line, Sample, laid_over, numbers_of, of_job, thinned
+from coordination.reads.experiments.curves import Chart, Curve, Line, Sample, laid_over, numbers_of, of_job, thinned
 
 
 @pytest.mark.parametrize(

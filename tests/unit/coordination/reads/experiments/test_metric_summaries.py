@@ -5,14 +5,14 @@ from contextlib import closing
 
 import pytest
 
-from coordination.jobs import metric_summary
-from coordination.jobs.objective import Candidate, Objective
+from coordination.jobs.experiments import metric_summary
+from coordination.jobs.experiments.objective import Candidate, Objective
 from coordination.queue import commands as c
-from coordination.queue.file_table import Outputs
-from coordination.queue.snapshot_table import Snapshot
-from coordination.reads.metrics import MetricReads
+from coordination.queue.tables.files import Outputs
+from coordination.queue.tables.snapshots import Snapshot
+from coordination.reads.experiments.metrics import MetricReads
 from coordination.reads.reader import QueueReader
-from p2p.worker.job_metrics.series import Point, extent_of
+from p2p.features.experiments.metrics.series import Point, extent_of
 from tests.unit.coordination.drive import Queue, connection, new_job
 
 

@@ -12,12 +12,12 @@ import pytest
 from coordination import job_warnings
 from coordination.causes import STOPPED_EARLY
 from coordination.errors import InvalidInput
-from coordination.jobs import result_rows
+from coordination.jobs.experiments import result_rows
 from coordination.queue import commands as c
-from coordination.queue.file_table import Outputs
-from coordination.reads import results, runs
+from coordination.queue.tables.files import Outputs
+from coordination.reads.experiments import results, runs
 from coordination.reads.reader import QueueReader
-from p2p.cli.output import results as output
+from p2p.features.experiments import output
 from tests.unit.coordination.drive import Queue, new_job
 
 HOUR = 3_600_000

@@ -1,8 +1,8 @@
 """The audit log, and the names in job histories."""
 
 # ruff: noqa: F811 - tests take the imported fixture as a parameter
-from coordination.queue import audit_table
 from coordination.queue import commands as c
+from coordination.queue.tables import audit as audit_table
 from p2p.loops import audit_log
 from tests.unit.p2p.api.boxes import boxes
 from tests.unit.p2p.api.team import team  # noqa: F401

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from coordination.errors import Refused
-from p2p.api.routes.logs import attempt_worker, range_of
+from p2p.api.routes.jobs.logs import attempt_worker, range_of
 
 ALONE: dict[str, Any] = {
     "id": "j",

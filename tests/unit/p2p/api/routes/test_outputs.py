@@ -10,10 +10,10 @@ from unittest.mock import AsyncMock
 import pytest
 
 from coordination.queue import commands as c
-from coordination.queue.file_table import Outputs
-from coordination.queue.snapshot_table import FAILED, RUNNING, Snapshot
-from p2p.api.routes.downloads import disposition
-from p2p.files.scan import scan
+from coordination.queue.tables.files import Outputs
+from coordination.queue.tables.snapshots import FAILED, RUNNING, Snapshot
+from p2p.api.routes.files.downloads import disposition
+from p2p.transfer.sending.scan import scan
 from tests.unit.p2p.api.boxes import Boxes, boxes
 
 STRANGE = 'a "b"\n<img src=x>ü 50%2F;.html'.encode() + b"\xff"

@@ -12,7 +12,7 @@ from pathlib import Path
 from p2p.cli.client import Client
 from p2p.cli.port_forward import Target, carry
 from tests.unit.p2p.api.boxes import Boxes
-from tests.unit.p2p.api.test_processes import led, running  # noqa: F401
+from tests.unit.p2p.api.routes.test_processes import led, running  # noqa: F401
 
 NAME = "a" * 20
 

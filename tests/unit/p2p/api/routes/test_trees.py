@@ -15,15 +15,15 @@ import aiohttp
 import pytest
 
 from coordination.http.link import BYTES
-from coordination.leader.file_holders import FilesReport
+from coordination.leader.files.holders import FilesReport
 from p2p.api import app
-from p2p.api.routes import trees
+from p2p.api.routes.files import trees
 from p2p.api.server import file_body
 from p2p.api.server.file_body import Piece
 from p2p.api.server.listener import listen
-from p2p.files.content import CHUNK_BYTES
-from p2p.files.parts import Parts
-from p2p.files.scan import Scanned, scan
+from p2p.transfer.content import CHUNK_BYTES
+from p2p.transfer.parts import Parts
+from p2p.transfer.sending.scan import Scanned, scan
 from tests.support.certificates import Authority
 from tests.support.patience import HUNG
 from tests.unit.p2p.api.boxes import TOKEN, Answer, Box, boxes
@@ -124,7 +124,7 @@ async def test_full_disk_gives_507_and_the_upload_can_resume(
         await expects(only.a, large)
         target = f"/trees/{large.tree.root}/parts?parts="
         with monkeypatch.context() as full:
-            full.setattr("p2p.files.incoming.pwrite", no_room)
+            full.setattr("p2p.transfer.incoming.pwrite", no_room)
             told = await only.a.ask("POST", f"{target}0", raw=b"small", headers=OCTETS)
             assert (told.status, "no room" in told.detail) == (507, True)
         assert (await only.a.ask("POST", f"{target}0", raw=b"small", headers=OCTETS)).body["missing"] == "1-2"

@@ -20,7 +20,7 @@ from p2p.api.routes import events
 from p2p.api.server import event_relay
 from p2p.api.server.event_relay import EventRelay
 from p2p.api.server.relay import DIRECT
-from p2p.ids import NodeId
+from p2p.system.ids import NodeId
 from tests.unit.coordination.drive import new_job
 from tests.unit.p2p.api.boxes import SECONDS, Box, Boxes, boxes
 

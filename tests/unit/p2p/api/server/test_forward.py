@@ -22,7 +22,7 @@ from coordination.scheduling.fit import Offer
 from p2p.api.server import forward
 from p2p.cli.client import Client
 from p2p.cluster.leader_tracker import Leader
-from p2p.ids import NodeId, Term
+from p2p.system.ids import NodeId, Term
 from tests.support.patience import patient
 from tests.support.ports import free_port
 from tests.unit.coordination.drive import new_job

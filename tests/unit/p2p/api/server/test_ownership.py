@@ -10,7 +10,7 @@ import pytest
 
 from coordination.leader.recurring import Scheduler
 from coordination.queue import commands as c
-from p2p.api.routes import files
+from p2p.api.routes.files import names as files
 from p2p.api.server.bodies import SMALL_BYTES
 from tests.unit.p2p.api.team import Team, team  # noqa: F401
 

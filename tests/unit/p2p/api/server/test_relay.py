@@ -13,9 +13,9 @@ import pytest
 from coordination.queue import commands as c
 from p2p.api.server import relay
 from p2p.cluster.transport.streams import NoTunnel, TunnelLost
-from p2p.ids import NodeId
+from p2p.system.ids import NodeId
 from tests.unit.p2p.api.boxes import SECONDS, Boxes, boxes
-from tests.unit.p2p.api.test_forward import dead_address
+from tests.unit.p2p.api.server.test_forward import dead_address
 
 
 @pytest.fixture

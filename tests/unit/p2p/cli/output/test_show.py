@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from coordination.wording import size_of
-from p2p.cli import cluster_requests as orders
+from p2p.cli.commands import cluster_requests as orders
 from p2p.cli.commands import files as orders_files
-from p2p.cli.commands import jobs as orders_jobs
+from p2p.cli.jobs import command as orders_jobs
 from p2p.cli.output import cluster as show
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import queue as show_queue

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from p2p.cli import cluster_requests as orders
+from p2p.cli.commands import cluster_requests as orders
 from p2p.cli.output import cluster as show
 from p2p.cli.output import terminal
 

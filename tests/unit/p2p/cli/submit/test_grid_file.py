@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from config.documents import Unreadable
-from p2p.cli import grid_file, jobs_file
-from p2p.cli.commands.submit import job_of
-from p2p.errors import Usage
+from p2p.cli.submit import grid_file, jobs_file
+from p2p.cli.submit.command import job_of
+from p2p.system.errors import Usage
 
 RUNS = [{"model": "größer", "lr": "0.001", "id": "007"}, {"model": "a, b", "lr": "1.5E-04", "id": "8"}]
 COMMAS = 'model,lr,id\ngrößer,0.001,007\n"a, b",1.5E-04,8\n'

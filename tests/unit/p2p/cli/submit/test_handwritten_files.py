@@ -13,11 +13,11 @@ import pytest
 
 from config import documents
 from p2p.client.folder import send_folder
-from p2p.files.choose import choose
-from p2p.files.sender import Sender
+from p2p.transfer.sending.choose import choose
+from p2p.transfer.sending.sender import Sender
 from tests.support.cli import DONE, USAGE
 from tests.support.inside import p2pctl
-from tests.unit.p2p.cli.test_slurm_commands import Queue, queue  # noqa: F401 - a fixture
+from tests.unit.p2p.features.slurm.test_commands import Queue, queue  # noqa: F401 - a fixture
 
 # ruff: noqa: F811 - `queue` is a fixture
 

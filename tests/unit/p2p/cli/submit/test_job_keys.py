@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from p2p.cli import job_keys, jobs_file, project_file
-from p2p.cli.command_line import arguments_of
-from p2p.cli.commands import submit
-from p2p.cli.job_overrides import Overrides
-from p2p.errors import Usage
+from p2p.cli.submit import command as submit
+from p2p.cli.submit import job_keys, jobs_file, project_file
+from p2p.cli.submit.command_line import arguments_of
+from p2p.cli.submit.job_overrides import Overrides
+from p2p.system.errors import Usage
 
 
 @pytest.fixture

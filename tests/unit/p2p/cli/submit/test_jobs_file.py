@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from p2p.cli import jobs_file
 from p2p.cli.client import Client
-from p2p.cli.jobs_folders import send_folders
-from p2p.cli.working_folder import WorkingFolder
-from p2p.errors import Usage
+from p2p.cli.submit import jobs_file
+from p2p.cli.submit.jobs_folders import send_folders
+from p2p.cli.submit.working_folder import WorkingFolder
+from p2p.system.errors import Usage
 
 NOBODY = Client("http://nobody", None)  # never receives a request
 

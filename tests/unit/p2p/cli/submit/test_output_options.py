@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from p2p.cli import jobs_file
 from p2p.cli.client import Client
-from p2p.cli.working_folder import WorkingFolder
-from p2p.errors import Failed, Usage
+from p2p.cli.submit import jobs_file
+from p2p.cli.submit.working_folder import WorkingFolder
+from p2p.system.errors import Failed, Usage
 from tests.support.cli import DONE, USAGE
 from tests.support.inside import p2pctl
 

@@ -8,10 +8,11 @@ from typing import Any
 
 import pytest
 
-from p2p.cli.commands import rerun, submit
-from p2p.cli.spec_changes import changed
-from p2p.cli.submission import post_jobs
-from p2p.errors import Failed, Usage
+from p2p.cli.submit import command as submit
+from p2p.cli.submit import rerun
+from p2p.cli.submit.spec_changes import changed
+from p2p.cli.submit.submission import post_jobs
+from p2p.system.errors import Failed, Usage
 
 Body = dict[str, Any]
 ROWS = [{"lr": "1", "bs": "2"}, {"lr": "3", "bs": "2"}]

@@ -6,8 +6,8 @@ import io
 
 import pytest
 
-from p2p.cli.submission import MAX_STDIN_BYTES, standard_input
-from p2p.errors import Usage
+from p2p.cli.submit.submission import MAX_STDIN_BYTES, standard_input
+from p2p.system.errors import Usage
 
 
 @pytest.mark.parametrize(

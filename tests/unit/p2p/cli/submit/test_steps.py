@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from p2p.cli import jobs_file
-from p2p.errors import Usage
+from p2p.cli.submit import jobs_file
+from p2p.system.errors import Usage
 
 OUTSIDE = "01jb2x7k3m9qv4c8d5e6f"
 BACKWARDS = f"""\

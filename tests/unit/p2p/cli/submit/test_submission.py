@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from p2p.cli.commands.submit import job_of
-from p2p.cli.submission import under_engine
-from p2p.errors import Usage
+from p2p.cli.submit.command import job_of
+from p2p.cli.submit.submission import under_engine
+from p2p.system.errors import Usage
 
 
 @pytest.mark.parametrize("line", ["python train.py", "echo a && echo b"])

@@ -2,7 +2,7 @@
 
 import pytest
 
-from p2p.cli import submission
+from p2p.cli.submit import submission
 
 
 @pytest.fixture

@@ -12,8 +12,8 @@ from p2p.cluster.membership.events import Answered, Effect, Event, Failed, Reply
 from p2p.cluster.membership.hint import NO_LEADER, LeaderHint
 from p2p.cluster.membership.member import Member, State
 from p2p.cluster.membership.message import Ack, Body, Message, News
-from p2p.ids import ClusterId, DiskId, NodeId
-from tests.support.simulated_gossip import Network, Watch
+from p2p.system.ids import ClusterId, DiskId, NodeId
+from tests.support.in_memory.simulated_gossip import Network, Watch
 
 E = TypeVar("E")
 B = TypeVar("B")

@@ -33,7 +33,7 @@ from p2p.cluster.membership.message import (
     Refuse,
     Welcome,
 )
-from p2p.ids import ClusterId, DiskId, NodeId
+from p2p.system.ids import ClusterId, DiskId, NodeId
 from tests.unit.p2p.cluster.membership.driving import NOW_MS, Driven, only, record, sends, the_reply
 
 BLANK = ClusterId("")

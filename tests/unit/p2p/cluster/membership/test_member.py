@@ -20,7 +20,7 @@ from p2p.cluster.membership.member import (
     checked_meta,
     first_record,
 )
-from p2p.ids import DiskId, NodeId
+from p2p.system.ids import DiskId, NodeId
 from tests.unit.p2p.cluster.membership.driving import record
 
 scalars = st.none() | st.booleans() | st.integers(-(2**31), 2**31) | st.text(max_size=8) | st.floats(allow_nan=False)

@@ -28,7 +28,7 @@ from p2p.cluster.membership.message import (
     decode,
     encode,
 )
-from p2p.ids import ClusterId, NodeId
+from p2p.system.ids import ClusterId, NodeId
 from tests.unit.p2p.cluster.membership.driving import record
 
 STATE = FullState((record("a"), record("b", state=State.DEAD, by=NodeId("a"))), {NodeId("b"): 60})

@@ -16,7 +16,7 @@ from p2p.cluster.membership.config import MembershipConfig
 from p2p.cluster.membership.probe_order import ProbeOrder
 from p2p.cluster.membership.suspicion import Suspicion
 from p2p.cluster.membership.timers import Timers
-from p2p.ids import NodeId
+from p2p.system.ids import NodeId
 from tests.unit.p2p.cluster.membership.driving import record
 
 NODES = [NodeId(f"n{i}") for i in range(40)]

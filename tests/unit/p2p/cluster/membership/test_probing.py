@@ -10,7 +10,7 @@ from p2p.cluster.membership.core import GOSSIP
 from p2p.cluster.membership.events import Changed, LoopLag, SetMeta, Tick, Updated
 from p2p.cluster.membership.member import State
 from p2p.cluster.membership.message import Ack, Nack, News, Ping, Probe
-from p2p.ids import NodeId
+from p2p.system.ids import NodeId
 from tests.unit.p2p.cluster.membership.driving import Driven, only, record, sends, the_reply
 
 PEERS = [record(f"n{i}") for i in range(6)]

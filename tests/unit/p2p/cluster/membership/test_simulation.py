@@ -16,8 +16,8 @@ from p2p.cluster.membership.core import MembershipCore
 from p2p.cluster.membership.events import Changed, Conflict, Effect, JoinThrough, Leave, SetMeta, Updated
 from p2p.cluster.membership.hint import LeaderHint
 from p2p.cluster.membership.member import State
-from p2p.ids import NodeId
-from tests.support.simulated_gossip import Network
+from p2p.system.ids import NodeId
+from tests.support.in_memory.simulated_gossip import Network
 from tests.unit.p2p.cluster.membership.driving import cluster_of, record
 
 LONG = pytest.mark.campaign("simulation")

@@ -14,7 +14,7 @@ from p2p.cluster.membership.hint import LeaderHint
 from p2p.cluster.membership.member import State
 from p2p.cluster.membership.message import Ack, Digest, FullState, Nack, News, Ping, Probe, encode
 from p2p.cluster.membership.roster import Roster
-from p2p.ids import NodeId
+from p2p.system.ids import NodeId
 from tests.unit.p2p.cluster.membership.driving import Driven, only, record, sends, the_reply
 
 PEERS = [record(f"n{i}") for i in range(6)]

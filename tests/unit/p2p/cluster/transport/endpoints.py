@@ -15,10 +15,10 @@ from p2p.cluster.transport import Transport
 from p2p.cluster.transport.dialer import Timing
 from p2p.cluster.transport.handshake import PATH
 from p2p.cluster.transport.links import Links
-from p2p.ids import NodeId, VoterId, node_of
-from tests.support.memory_transport import Hub
+from p2p.system.ids import NodeId, VoterId, node_of
+from tests.support.in_memory.memory_transport import Hub
 from tests.support.patience import HUNG
-from tests.support.serving import Served
+from tests.support.servers.serving import Served
 
 T = TypeVar("T")
 CLUSTER = "c1"

@@ -15,7 +15,7 @@ from p2p.cluster.transport.hello import (
     encode,
     refusal,
 )
-from p2p.ids import VoterId
+from p2p.system.ids import VoterId
 
 OURS = Hello(1, "c1", VoterId("a@1"), "", "boot-a", 0)
 

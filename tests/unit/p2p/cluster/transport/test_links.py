@@ -20,7 +20,7 @@ from p2p.cluster.transport.frames import pack
 from p2p.cluster.transport.handshake import PATH
 from p2p.cluster.transport.hello import REFUSED, WIRE_VERSION, decode
 from p2p.cluster.transport.outbox import LIMITS
-from p2p.ids import NodeId, VoterId
+from p2p.system.ids import NodeId, VoterId
 from tests.support.patience import HUNG, patient
 from tests.unit.p2p.cluster.transport.endpoints import CLUSTER, QUICK, Endpoint, OverSockets, Server, persist, turns
 

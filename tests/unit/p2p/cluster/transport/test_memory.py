@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from p2p.ids import NodeId
+from p2p.system.ids import NodeId
 from tests.unit.p2p.cluster.transport.endpoints import Endpoint, InMemory, turns
 
 A, B, C = NodeId("a"), NodeId("b"), NodeId("c")

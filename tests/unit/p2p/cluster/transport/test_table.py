@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from p2p.cluster.transport.link_table import LinkTable
-from p2p.ids import NodeId, VoterId, node_of
+from p2p.system.ids import NodeId, VoterId, node_of
 
 B = VoterId("b@1")
 NODE = NodeId("b")

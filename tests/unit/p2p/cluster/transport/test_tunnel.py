@@ -23,9 +23,9 @@ from p2p.cluster.transport.streams import (
     TunnelTimeout,
 )
 from p2p.cluster.transport.tunnel import CHANNEL, MAX_STREAMS, Tunnel, TunnelResponse
-from p2p.ids import NodeId, VoterId
+from p2p.system.ids import NodeId, VoterId
 from tests.support.patience import HUNG, patient
-from tests.support.serving import Served
+from tests.support.servers.serving import Served
 from tests.unit.p2p.cluster.transport.endpoints import Endpoint, OverSockets, nothing_leaks, persist
 
 ANCHOR, HIDDEN = NodeId("a"), NodeId("o")

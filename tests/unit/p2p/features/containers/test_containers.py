@@ -1,14 +1,16 @@
-"""The decisions about a job with an image that need no engine. `tests/cluster/test_containers.py` runs real ones."""
+"""The decisions about a job with an image that need no engine. `tests/cluster/features/test_containers.py` runs real
+ones."""
 
 from __future__ import annotations
 
 import pytest
 
-from coordination.jobs import features, images
+from coordination.jobs import features
 from coordination.jobs.job import JobSpec
+from coordination.jobs.values import images
 from coordination.scheduling.fit import Node, Offer, compile_need, with_defaults
 from coordination.scheduling.reasons import tally
-from p2p.worker.containers.gpus import GpuAccess, cdi_names
+from p2p.features.containers.gpus import GpuAccess, cdi_names
 
 VOID = ["--env", "NVIDIA_VISIBLE_DEVICES=void"]
 

@@ -13,12 +13,12 @@ from typing import Any
 import pytest
 import uv
 
-from p2p.engines import ray_cluster, start_torchrun, torchrun
-from p2p.engines.dask_cluster import DaskCluster
-from p2p.engines.driver import UV_OPTIONS, Driver, lacks, taken_apart
-from p2p.engines.job import Member, member_of
-from p2p.engines.main import main
-from p2p.engines.ray_cluster import RayCluster
+from p2p.features.engines import ray_cluster, start_torchrun, torchrun
+from p2p.features.engines.dask_cluster import DaskCluster
+from p2p.features.engines.driver import UV_OPTIONS, Driver, lacks, taken_apart
+from p2p.features.engines.job import Member, member_of
+from p2p.features.engines.main import main
+from p2p.features.engines.ray_cluster import RayCluster
 
 
 @pytest.mark.parametrize(

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from p2p.engines.driver_paths import describe, redirected
-from p2p.engines.job import Member
+from p2p.features.engines.driver_paths import describe, redirected
+from p2p.features.engines.job import Member
 
 TASK = """
 import os, pathlib, pickle, shutil, sys

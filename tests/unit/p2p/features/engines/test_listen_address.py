@@ -6,8 +6,8 @@ import socket
 
 import pytest
 
-from p2p.engines.job import Member
-from p2p.engines.meeting import EVERYWHERE, Door
+from p2p.features.engines.job import Member
+from p2p.features.engines.meeting import EVERYWHERE, Door
 
 
 @pytest.mark.parametrize(("address", "listens_at"), [("box-1", EVERYWHERE), ("127.0.0.1", "127.0.0.1")])

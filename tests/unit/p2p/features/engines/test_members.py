@@ -13,9 +13,9 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.support import old_kernel
 from tests.support.nodes import ROOT, wait_until
 from tests.support.patience import HUNG
+from tests.support.platforms import old_kernel
 from tests.support.ports import free_port
 
 pytestmark = pytest.mark.system
@@ -23,10 +23,10 @@ pytestmark = pytest.mark.system
 ENGINE = """
 import os, sys
 sys.path.insert(0, {root!r})
-from p2p.engines import processes
-from p2p.engines.job import member_of
-from p2p.engines.join import join
-from p2p.engines.lead import lead
+from p2p.features.engines import processes
+from p2p.features.engines.job import member_of
+from p2p.features.engines.join import join
+from p2p.features.engines.lead import lead
 
 class Shells:
     title, module, package = "Shells", "none", "none"

@@ -16,12 +16,12 @@ from typing import Any
 import pytest
 
 from p2p import Client
-from p2p.cli.commands import submit
-from p2p.engines import credentials, exposure, ray_cluster, start_ray, start_torchrun
-from p2p.engines.dask_cluster import DaskCluster
-from p2p.engines.driver import Driver
-from p2p.engines.job import Member, member_of
-from p2p.engines.meeting import Door, is_over, knock
+from p2p.cli.submit import command as submit
+from p2p.features.engines import credentials, exposure, ray_cluster, start_ray, start_torchrun
+from p2p.features.engines.dask_cluster import DaskCluster
+from p2p.features.engines.driver import Driver
+from p2p.features.engines.job import Member, member_of
+from p2p.features.engines.meeting import Door, is_over, knock
 from tests.support.patience import HUNG
 
 DRIVER = Driver(["python"], ["python", "a.py"])

@@ -11,10 +11,10 @@ import pytest
 
 from config.settings import WorkerSettings
 from coordination.scheduling.fit import Offer
-from p2p.files.scan import scan
 from p2p.filestore.tree_cache import TreeCache
+from p2p.transfer.sending.scan import scan
 from p2p.worker import job_environment
-from p2p.worker.agent.work_folder import WorkFolders
+from p2p.worker.agent.inputs.work_folder import WorkFolders
 from p2p.worker.allocations import Allocations
 from tests.unit.p2p.filestore.on_threads import CacheLeader, FilesOnThreads
 

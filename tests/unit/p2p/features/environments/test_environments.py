@@ -7,13 +7,13 @@ import platform
 
 import pytest
 
+from p2p.features.environments import host, installers, uv_run
+from p2p.features.environments.host import Python
+from p2p.features.environments.worker import SetupFailed
 from p2p.worker import overlays
-from p2p.worker.agent import input_copies
-from p2p.worker.agent.job_setup import SetupFailed
-from p2p.worker.environments import host, installers, uv_run
-from p2p.worker.environments.host import Python
-from tests.support.package_index import Index, make_source_package, make_wheel
-from tests.support.programs import from_conda, needs
+from p2p.worker.agent.inputs import copies as input_copies
+from tests.support.platforms.programs import from_conda, needs
+from tests.support.servers.package_index import Index, make_source_package, make_wheel
 
 PROJECT = '[project]\nname = "x"\nversion = "0"\nrequires-python = ">=3.11"\ndependencies = ["tiny"]\n'
 REQUIREMENTS = {"environment": "requirements.txt"}

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from p2p.files.scan import scan
-from p2p.worker.agent import job_setup
-from p2p.worker.agent.job_setup import SetupFailed
-from p2p.worker.environments.project import Project
+from p2p.features.environments import worker as job_setup
+from p2p.features.environments.project import Project
+from p2p.features.environments.worker import SetupFailed
+from p2p.transfer.sending.scan import scan
 from tests.support.nodes import wait_until
 
 

@@ -10,11 +10,11 @@ from types import SimpleNamespace
 import pytest
 
 from coordination.errors import Refused
-from coordination.jobs import halving
-from p2p.worker.agent.early_stops import EarlyStops, rungs_of
-from p2p.worker.agent.metric_watch import MetricWatch
+from coordination.jobs.experiments import halving
+from p2p.features.experiments.early_stops import EarlyStops, rungs_of
+from p2p.features.experiments.metric_watch import MetricWatch
+from p2p.features.experiments.metrics.series import Point
 from p2p.worker.allocations import LocalJob
-from p2p.worker.job_metrics.series import Point
 
 NAN = math.nan
 

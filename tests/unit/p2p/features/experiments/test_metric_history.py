@@ -7,20 +7,19 @@ import shutil
 
 import pytest
 
-from coordination.jobs import metric_summary
-from coordination.reads.curves import of_job
-from p2p.files.content import digest_of
-from p2p.files.tree import Entry
-from p2p.worker import progress_log
-from p2p.worker.agent import metric_files, metric_watch
-from p2p.worker.job_metrics import history, series
-from p2p.worker.job_metrics.history import Saved
-from p2p.worker.job_metrics.metric import STARTS_LATE, Metric, Start
-from p2p.worker.job_metrics.series import Point, Series
+from coordination.jobs.experiments import metric_summary
+from coordination.reads.experiments.curves import of_job
+from p2p.features.experiments import metric_files, metric_watch, progress_log
+from p2p.features.experiments.metrics import history, series
+from p2p.features.experiments.metrics.history import Saved
+from p2p.features.experiments.metrics.metric import STARTS_LATE, Metric, Start
+from p2p.features.experiments.metrics.series import Point, Series
+from p2p.transfer.content import digest_of
+from p2p.transfer.tree import Entry
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Contents
 from tests.support.resuming_trainer import SOURCES, Trainer, patterns
-from tests.unit.p2p.worker.agent.test_metric_watch import matcher, node  # noqa: F401 - fixtures
+from tests.unit.p2p.features.experiments.test_metric_watch import matcher, node  # noqa: F401 - fixtures
 
 
 @pytest.mark.parametrize("source", SOURCES)

@@ -8,8 +8,8 @@ import sys
 
 import pytest
 
-from p2p.worker.job_metrics import matching, rank_processes
-from p2p.worker.job_metrics.patterns import Patterns
+from p2p.features.experiments.metrics import matching, rank_processes
+from p2p.features.experiments.metrics.patterns import Patterns
 
 VAL, EPOCH = r"val[ =]([0-9.]+)", r"Epoch (\d+)"
 

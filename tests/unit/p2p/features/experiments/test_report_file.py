@@ -8,8 +8,17 @@ from pathlib import Path
 
 import pytest
 
-from p2p.worker import report_file
-from p2p.worker.report_file import NOT_FINITE, NOT_JSON, REPORTS, TOO_LARGE, TOO_MANY, ReportFiles, Window, gaps_in
+from p2p.features.experiments import report_file
+from p2p.features.experiments.report_file import (
+    NOT_FINITE,
+    NOT_JSON,
+    REPORTS,
+    TOO_LARGE,
+    TOO_MANY,
+    ReportFiles,
+    Window,
+    gaps_in,
+)
 
 
 def lines(steps: range, **numbers: float) -> bytes:

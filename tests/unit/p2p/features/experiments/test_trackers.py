@@ -10,8 +10,8 @@ import pytest
 
 from config.settings import WorkerSettings
 from coordination.scheduling.fit import Offer
+from p2p.features.experiments.trackers import variables
 from p2p.worker.allocations import Allocations
-from p2p.worker.experiment_trackers import variables
 
 GANG = {"rank": 1, "members": ["a", "b"], "master_addr": "a", "master_port": 20_000}
 ARRAY = {"id": "1m85", "index": 7, "size": 9}

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from p2p.interactive.shared_terminal import Scrollback
-from p2p.worker.agent.idle import IdleClock
+from p2p.features.interactive.idle import IdleClock
+from p2p.features.interactive.in_job.shared_terminal import Scrollback
 
 
 def run(*, until=20_000, stamp=lambda now: 0, cpu=lambda now: 0.0, gpu=lambda now: None):

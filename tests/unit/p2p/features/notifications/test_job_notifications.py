@@ -13,12 +13,12 @@ from config import settings
 from coordination.errors import InvalidInput, Refused
 from coordination.queue import commands as c
 from coordination.reads.notifications import shown
-from p2p.alerting.jobs.destinations import Destinations
-from p2p.alerting.jobs.sender import GIVE_UP_MS, PAGE, Sender
-from tests.support.smtp_server import SmtpServer
+from p2p.features.notifications.destinations import Destinations
+from p2p.features.notifications.sender import GIVE_UP_MS, PAGE, Sender
+from tests.support.servers.smtp_server import SmtpServer
 from tests.unit.coordination.drive import dump
 from tests.unit.coordination.leader.test_new_leader import LocalLeader, leading
-from tests.unit.p2p.alerting.receiver import Receiver
+from tests.unit.p2p.monitoring.alerting.receiver import Receiver
 
 
 class Leader(LocalLeader):

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 from coordination.errors import Refused
 from coordination.pools.records import Machine
-from p2p.pools.calls import ProviderCalls
+from p2p.features.pools.calls import ProviderCalls
 from tests.unit.coordination.pools.support import pool
 
 KEY, TOKEN = "key-5f2b9c41d7", "token-77e1a0c3b2"

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 
 from p2p.cli.commands.gpus import _usage
-from p2p.cli.output.costs import costs
-from p2p.errors import Failed
+from p2p.features.pools.cost_output import costs
+from p2p.system.errors import Failed
 
 
 def amount(cost: float) -> dict:

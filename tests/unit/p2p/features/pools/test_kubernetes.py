@@ -14,8 +14,8 @@ from pydantic import ValidationError
 
 from coordination.errors import InvalidInput
 from coordination.pools.records import Listed, Pool, Presence, Resources
-from p2p.pools.providers import kubernetes_pod, kubernetes_status
-from p2p.pools.providers.kubernetes import KubernetesProvider
+from p2p.features.pools.providers import kubernetes_pod, kubernetes_status
+from p2p.features.pools.providers.kubernetes import KubernetesProvider
 
 NAME, LABEL = "k8s-0123abcd-1", "0123abcd"
 SMALL = Resources(cpus=1)

@@ -1,4 +1,5 @@
-"""The parts of the join command that run on a pool's machine. tests/cluster/test_pool_nodes.py runs the whole."""
+"""The parts of the join command that run on a pool's machine. tests/cluster/features/pools/test_nodes.py runs the
+whole."""
 
 import io
 import os
@@ -14,7 +15,7 @@ import yaml
 
 from p2p.access.token_delivery import may_fetch
 from p2p.deploy.onhost.protocol import OrderError
-from p2p.deploy.pool_machine import node_files, options, release_cache
+from p2p.features.pools.machine import node_files, options, release_cache
 from p2p.worker.resources import detect
 from tests.support.nodes import ROOT
 from tests.support.patience import HUNG
@@ -58,7 +59,7 @@ def installations(folder):
 
 
 def test_installation_needs_only_the_standard_library():
-    subprocess.run([sys.executable, "-S", "-c", "import p2p.deploy.pool_machine.install"], cwd=ROOT, check=True)
+    subprocess.run([sys.executable, "-S", "-c", "import p2p.features.pools.machine.install"], cwd=ROOT, check=True)
 
 
 def test_concurrent_machines_install_a_release_once(tmp_path, pip):

@@ -13,11 +13,11 @@ import pytest
 import yaml
 
 from coordination.pools.records import Pool, Resources
-from p2p.pools.providers.base import ProviderError
-from p2p.pools.providers.command import CommandProvider
-from tests.support.cloud_mock import ERROR, install
+from p2p.features.pools.providers.base import ProviderError
+from p2p.features.pools.providers.command import CommandProvider
 from tests.support.nodes import ROOT
-from tests.support.programs import needs
+from tests.support.platforms.programs import needs
+from tests.support.servers.cloud_mock import ERROR, install
 
 pytestmark = pytest.mark.system
 NAME = "gpu-0123abcd-1"

@@ -14,11 +14,11 @@ from pydantic import ValidationError
 
 from coordination.errors import InvalidInput
 from coordination.pools.records import Listed, Pool, Presence, Resources
-from p2p.cli.slurm import install
-from p2p.pools.providers import slurm_queue, slurm_scripts
-from p2p.pools.providers.base import ProviderError
-from p2p.pools.providers.slurm import SlurmProvider
-from p2p.pools.providers.slurm_options import SlurmOptions, sbatch_arguments
+from p2p.features.pools.providers import slurm_queue, slurm_scripts
+from p2p.features.pools.providers.base import ProviderError
+from p2p.features.pools.providers.slurm import SlurmProvider
+from p2p.features.pools.providers.slurm_options import SlurmOptions, sbatch_arguments
+from p2p.features.slurm.commands import install
 
 NAME, LABEL = "hpc-0123abcd-1", "0123abcd"
 SMALL = Resources(cpus=1)

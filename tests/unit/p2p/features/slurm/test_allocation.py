@@ -7,9 +7,9 @@ from collections import Counter
 
 import pytest
 
-from p2p.slurm import lists
-from p2p.slurm.allocation import Allocation, Impossible, Request, Share
-from p2p.slurm.srun_options import StepOptions
+from p2p.features.slurm.in_job import lists
+from p2p.features.slurm.in_job.allocation import Allocation, Impossible, Request, Share
+from p2p.features.slurm.in_job.srun_options import StepOptions
 
 TOTAL = [Share(node, cpus, (0, 1), 1000) for node, cpus in enumerate((4, 4, 2))]
 

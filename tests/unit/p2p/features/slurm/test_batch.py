@@ -14,7 +14,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from p2p.slurm import lists, spec
+from p2p.features.slurm.in_job import lists, spec
 from p2p.startup.import_path import isolated_command
 from tests.support.nodes import NEVER, wait_until
 from tests.support.ports import free_port
@@ -45,7 +45,7 @@ class Job:
                 "MASTER_ADDR": "127.0.0.1", "MASTER_PORT": str(port), "RANK": str(rank), "NODE_RANK": str(rank),
                 "WORLD_SIZE": str(nodes), "P2P_GANG_NODES": "n0,n1", "P2P_GANG_KEY": "key",
             }  # fmt: skip
-            command = [*isolated_command("p2p.slurm.batch"), str(folder.parents[1]), "--", "test.sh"]
+            command = [*isolated_command("p2p.features.slurm.in_job.batch"), str(folder.parents[1]), "--", "test.sh"]
             with (folder / "stdout").open("ab") as log:
                 variables = own | (gang if nodes > 1 else {}) | (env or {})
                 self.members.append(

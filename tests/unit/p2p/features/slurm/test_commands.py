@@ -10,7 +10,7 @@ import pytest
 
 from coordination.jobs.features import upgrade_first
 from p2p.cli.client import Client
-from p2p.errors import Failed
+from p2p.system.errors import Failed
 from tests.support.cli import DONE, REFUSED, USAGE
 from tests.support.inside import p2pctl
 

@@ -15,9 +15,9 @@ from typing import Any
 import pytest
 
 from p2p.cli.client import Client
-from p2p.cli.slurm import sacct, sinfo, squeue
-from p2p.cli.slurm.notation import host_list
-from p2p.slurm import lists
+from p2p.features.slurm.in_job import lists
+from p2p.features.slurm.notation import host_list
+from p2p.features.slurm.queries import sacct, sinfo, squeue
 from tests.support.cli import DONE, REFUSED, USAGE
 from tests.support.inside import p2pctl
 from tests.support.nodes import ROOT

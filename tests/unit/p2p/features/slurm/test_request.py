@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from p2p.cli.slurm.exports import exported, words_of
-from p2p.cli.slurm.layout import Machine
-from p2p.cli.slurm.options import Options, of_environment, parse
-from p2p.cli.slurm.request import Request, request_of
-from p2p.errors import Usage
+from p2p.features.slurm.commands.exports import exported, words_of
+from p2p.features.slurm.commands.layout import Machine
+from p2p.features.slurm.commands.options import Options, of_environment, parse
+from p2p.features.slurm.commands.request import Request, request_of
+from p2p.system.errors import Usage
 
 NOW = datetime(2026, 1, 31, 12, tzinfo=UTC)
 

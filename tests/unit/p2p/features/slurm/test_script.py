@@ -7,8 +7,8 @@ import re
 import pytest
 
 from config.documents import Unreadable
-from p2p.cli.slurm import options, script
-from p2p.errors import Usage
+from p2p.features.slurm.commands import options, script
+from p2p.system.errors import Usage
 from tests.support.nodes import ROOT
 
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from coordination.queue import commands as c
-from p2p.slurm import control
+from p2p.features.slurm.in_job import control
 from tests.unit.p2p.api.team import Team, team  # noqa: F401
 
 USR1 = {"signal": 10, "target": "script"}

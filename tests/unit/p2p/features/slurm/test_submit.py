@@ -11,8 +11,8 @@ import pytest
 
 from p2p.cli.call import Answer
 from p2p.cli.client import Client
-from p2p.cli.commands import logs
-from p2p.cli.slurm import srun
+from p2p.cli.jobs import logs
+from p2p.features.slurm.commands import srun
 from tests.support.cli import DONE, USAGE
 from tests.support.inside import p2pctl
 

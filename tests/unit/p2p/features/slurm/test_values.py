@@ -10,7 +10,7 @@ import pytest
 from config.units import InvalidValue
 from coordination.jobs.ids import id_time_ms, new_ids
 from p2p.cli.job_numbers import id_of, number_of
-from p2p.slurm import file_names, values
+from p2p.features.slurm.in_job import file_names, values
 
 NOW = datetime(2026, 1, 31, 12, 0, 30, tzinfo=UTC)
 

@@ -13,7 +13,7 @@ from aiohttp import web
 from coordination.events import Event
 from coordination.events import EventType as E
 from tests.support.patience import HUNG
-from tests.support.serving import Served
+from tests.support.servers.serving import Served
 
 HANG = "hang"
 CUT = "cut"

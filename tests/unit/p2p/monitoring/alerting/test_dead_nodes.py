@@ -13,9 +13,9 @@ from coordination.events import EventBus
 from coordination.health import NEWS_SECONDS, with_dead_nodes
 from coordination.leader.rounds import WorkerCapacity
 from coordination.scheduling.fit import GpuOffer, Offer
-from p2p.alerting.detectors.dead_nodes import MAX_SEPARATE, REMEMBERED_SECONDS, SHARED_ALERT, DeadNodes
 from p2p.cluster.membership.member import Member, State, first_record
-from p2p.ids import DiskId, NodeId
+from p2p.monitoring.alerting.detectors.dead_nodes import MAX_SEPARATE, REMEMBERED_SECONDS, SHARED_ALERT, DeadNodes
+from p2p.system.ids import DiskId, NodeId
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 
 MISSED = 30.0

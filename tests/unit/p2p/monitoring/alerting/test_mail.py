@@ -11,13 +11,13 @@ import pytest
 from config import settings
 from config.access import SettingsError
 from config.settings import AlertSettings, SmtpSettings
-from p2p.alerting.delivery.mail import Mail
-from p2p.alerting.delivery.notice import DeliveryFailed, Notice
-from p2p.alerting.delivery.notifier import AlertNotifier
+from p2p.monitoring.alerting.delivery.mail import Mail
+from p2p.monitoring.alerting.delivery.notice import DeliveryFailed, Notice
+from p2p.monitoring.alerting.delivery.notifier import AlertNotifier
 from tests.support.certificates import Authority
 from tests.support.patience import HUNG
-from tests.support.smtp_server import SmtpServer
-from tests.unit.p2p.alerting.receiver import raised, until
+from tests.support.servers.smtp_server import SmtpServer
+from tests.unit.p2p.monitoring.alerting.receiver import raised, until
 
 ANN = "ann@example.org"
 

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from p2p.alerting.detectors import last_signs
-from p2p.alerting.detectors.last_signs import Gone, LastSigns
-from p2p.alerting.detectors.odd_nodes import other_code
 from p2p.cluster.membership.member import Member, State, first_record
 from p2p.cluster.peer_client import PeerClient
 from p2p.cluster.refused_nodes import ASKER, CLOCK, FORGOTTEN_SECONDS, MOST, SPEAKS, RefusedNodes
-from p2p.ids import DiskId, NodeId
+from p2p.monitoring.alerting.detectors import last_signs
+from p2p.monitoring.alerting.detectors.last_signs import Gone, LastSigns
+from p2p.monitoring.alerting.detectors.odd_nodes import other_code
+from p2p.system.ids import DiskId, NodeId
 from tests.support.ports import free_port
 
 

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2p.alerting.delivery.notice import Notice, State
-from p2p.alerting.delivery.outbox import Outbox, Outcome
+from p2p.monitoring.alerting.delivery.notice import Notice, State
+from p2p.monitoring.alerting.delivery.outbox import Outbox, Outcome
 
 
 def notice(state: State, name: str, was: str = "") -> Notice:

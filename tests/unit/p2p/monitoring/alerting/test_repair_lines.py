@@ -8,13 +8,13 @@ from typing import Any
 
 import pytest
 
-from p2p.alerting.detectors.no_leader import no_leader_text
-from p2p.alerting.detectors.repair_lines import RepairLines
 from p2p.cluster.clocks import KEPT, OLD_SECONDS, Clocks
 from p2p.cluster.membership.member import Member, State, first_record
 from p2p.cluster.refused_nodes import ASKER, CLOCK
-from p2p.ids import DiskId, NodeId
+from p2p.monitoring.alerting.detectors.no_leader import no_leader_text
+from p2p.monitoring.alerting.detectors.repair_lines import RepairLines
 from p2p.startup.start_line import TOKEN, TOKEN_FILE, start_line
+from p2p.system.ids import DiskId, NodeId
 
 
 def member(node: str, host: str, state: State = State.ALIVE, **meta: Any) -> Member:

@@ -15,11 +15,11 @@ from pydantic import SecretStr
 
 from config.settings import AlertSettings
 from coordination.events import EventBus
-from p2p.alerting.delivery.notice import Notice
-from p2p.alerting.delivery.notifier import AlertNotifier
-from p2p.alerting.delivery.webhook import Webhook, body, proxy_of, seconds_of, text
+from p2p.monitoring.alerting.delivery.notice import Notice
+from p2p.monitoring.alerting.delivery.notifier import AlertNotifier
+from p2p.monitoring.alerting.delivery.webhook import Webhook, body, proxy_of, seconds_of, text
 from tests.support.patience import HUNG
-from tests.unit.p2p.alerting.receiver import CUT, HANG, Receiver, cleared, raised, until
+from tests.unit.p2p.monitoring.alerting.receiver import CUT, HANG, Receiver, cleared, raised, until
 
 PAUSE = 0.02
 

@@ -18,15 +18,15 @@ from coordination.events import Event
 from coordination.events import EventType as E
 from p2p.api.app import routes
 from p2p.api.server import traffic as api_traffic
-from p2p.histograms import HistogramSnapshot
-from p2p.metrics import exposition
-from p2p.metrics.catalogue import CATALOGUE, FAMILIES, MAX_KINDS, OTHER, REASONS
-from p2p.metrics.exposition import Exposition
-from p2p.metrics.lag import LoopLag
-from p2p.metrics.parts import EventCounts, reason_of
-from p2p.metrics.renderer import OPEN, PLAIN, KnownLabels, Renderer, prefers_openmetrics, text_of
+from p2p.monitoring.prometheus import exposition
+from p2p.monitoring.prometheus.catalogue import CATALOGUE, FAMILIES, MAX_KINDS, OTHER, REASONS
+from p2p.monitoring.prometheus.exposition import Exposition
+from p2p.monitoring.prometheus.lag import LoopLag
+from p2p.monitoring.prometheus.parts import EventCounts, reason_of
+from p2p.monitoring.prometheus.renderer import OPEN, PLAIN, KnownLabels, Renderer, prefers_openmetrics, text_of
+from p2p.system.histograms import HistogramSnapshot
 from tests.support.patience import HUNG
-from tests.support.programs import needs
+from tests.support.platforms.programs import needs
 
 # -- names -------------------------------------------------------------------------------------------------------------
 
@@ -292,7 +292,7 @@ async def test_request_received_while_the_loop_was_blocked_is_known_to_be_old(mo
         writer.close()
 
     server = await asyncio.start_server(read, "127.0.0.1", 0)
-    monkeypatch.setattr("p2p.metrics.lag.LONG_PAUSE_SECONDS", 1.0)
+    monkeypatch.setattr("p2p.monitoring.prometheus.lag.LONG_PAUSE_SECONDS", 1.0)
     lag = LoopLag()
     assert lag.long_pause()[1] == float("inf")
     lag.start()

@@ -1,6 +1,6 @@
 """The alert rules, Prometheus example and Grafana dashboard in config/monitoring/, and docs/monitoring.md.
 
-tests/cluster/test_metrics.py checks that a live node exports the metrics they use.
+tests/cluster/monitoring/test_metrics.py checks that a live node exports the metrics they use.
 """
 
 from __future__ import annotations
@@ -16,10 +16,10 @@ import pytest
 import yaml
 
 from config.settings import ROOT, HealthSettings
-from p2p.metrics.catalogue import CATALOGUE
-from p2p.metrics.document import DASHBOARD, PAGE, dashboard_text, table, with_table
-from tests.support.monitoring import MONITORING, dashboard_queries, metrics_in, recorded, rule_queries
-from tests.support.programs import needs
+from p2p.monitoring.prometheus.catalogue import CATALOGUE
+from p2p.monitoring.prometheus.document import DASHBOARD, PAGE, dashboard_text, table, with_table
+from tests.support.platforms.programs import needs
+from tests.support.sources.monitoring import MONITORING, dashboard_queries, metrics_in, recorded, rule_queries
 
 RULES: dict[str, Any] = yaml.safe_load((MONITORING / "p2p.rules.yml").read_text(encoding="utf-8"))
 TESTS: dict[str, Any] = yaml.safe_load((MONITORING / "p2p.rules.test.yml").read_text(encoding="utf-8"))
@@ -116,7 +116,7 @@ def test_the_example_keeps_the_token_out_of_the_configuration() -> None:
 
 
 def test_dashboard_is_up_to_date() -> None:
-    assert DASHBOARD.read_text(encoding="utf-8") == dashboard_text(), "run python -m p2p.metrics.document"
+    assert DASHBOARD.read_text(encoding="utf-8") == dashboard_text(), "run python -m p2p.monitoring.prometheus.document"
 
 
 def test_dashboard_is_valid_for_grafana() -> None:
@@ -165,7 +165,7 @@ def test_queries_use_only_existing_metrics_and_labels() -> None:
 
 def test_metrics_table_in_the_docs_is_up_to_date() -> None:
     page = PAGE.read_text(encoding="utf-8")
-    assert with_table(page) == page, "run python -m p2p.metrics.document"
+    assert with_table(page) == page, "run python -m p2p.monitoring.prometheus.document"
     assert all(f"`{name}`" in table() for name in CATALOGUE)
 
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from p2p.status.node_status import NodeStatus
+from p2p.monitoring.status.node_status import NodeStatus
 
 
 def runs(*, worker: Any, takes_jobs: bool = True) -> bool | None:

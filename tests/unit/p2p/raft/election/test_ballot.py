@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2p.ids import Term, VoterId
 from p2p.raft.election.core import Ballot
+from p2p.system.ids import Term, VoterId
 
 VOTERS = tuple(VoterId(name) for name in ("a@1", "b@1", "c@1", "d@1", "e@1"))
 A, B, C, D, E = VOTERS

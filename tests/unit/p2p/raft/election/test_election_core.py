@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2p.ids import Index, Term, VoterId
 from p2p.raft.election.core import CHANGES_SECONDS, MOST_ROUNDS, REMEMBERED_CHANGES, ElectionCore
 from p2p.raft.election.rank import Timers
 from p2p.raft.messages import PreVote
+from p2p.system.ids import Index, Term, VoterId
 
 A, B, C = (VoterId(name) for name in ("a@1", "b@1", "c@1"))
 VOTERS = (A, B, C)

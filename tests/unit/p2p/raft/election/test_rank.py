@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from p2p.ids import VoterId
 from p2p.raft.election.rank import WAN, Timers, order, rank
+from p2p.system.ids import VoterId
 
 A, B, C, D = (VoterId(name) for name in ("a@9", "b@1", "c@5", "d@3"))
 

@@ -15,10 +15,10 @@ import pytest
 from coordination.queue import commands as c
 from coordination.queue import database
 from coordination.queue.state_machine import QueueState
-from p2p.ids import Index, Term
 from p2p.raft.effects import COMMAND, Entry
 from p2p.raft.journal import checkpoints
 from p2p.raft.state_applier import Batch, StateApplier
+from p2p.system.ids import Index, Term
 from tests.support.nodes import wait_until
 from tests.unit.coordination.drive import T0, Queue, new_job
 from tests.unit.p2p.raft.driving import SECONDS, Gate, WatchedMachine

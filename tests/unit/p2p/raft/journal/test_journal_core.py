@@ -9,10 +9,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from p2p.ids import Index, Term, VoterId
 from p2p.raft.effects import Config, Entry
 from p2p.raft.journal.core import Accepted, Conflict, JournalCore
 from p2p.raft.journal.log import LogStart
+from p2p.system.ids import Index, Term, VoterId
 
 A, B, C, D, E = (VoterId(name) for name in ("a@1", "b@1", "c@1", "d@1", "e@1"))
 

@@ -9,10 +9,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from p2p.ids import Index, Term, VoterId
 from p2p.raft.effects import COMMAND, CONFIG, Config, Entry
 from p2p.raft.journal import log as log_module
 from p2p.raft.journal.log import Log, LogStart
+from p2p.system.ids import Index, Term, VoterId
 
 
 def config(number: int) -> Config:

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
 
-from p2p.ids import Index, VoterId
 from p2p.raft.journal.progress import ANSWERS, PIPELINE, PROBE, REPLICATE, SNAPSHOT, Progress
+from p2p.system.ids import Index, VoterId
 
 F = VoterId("f@1")
 

@@ -12,11 +12,11 @@ from typing import Any, BinaryIO
 
 import pytest
 
-from p2p.files import folder_changes
-from p2p.files.content import CHUNK_BYTES
-from p2p.files.download import Unavailable
-from p2p.files.landing import Landed, Wanted, land
-from p2p.files.selection import Selection
+from p2p.transfer.content import CHUNK_BYTES
+from p2p.transfer.download import Unavailable
+from p2p.transfer.fetching import folder_changes
+from p2p.transfer.fetching.landing import Landed, Wanted, land
+from p2p.transfer.fetching.selection import Selection
 from tests.unit.p2p.cli.cluster_files import FOLDER, FakeNode, Files, fake_node
 
 AT = 1_700_000_000.25

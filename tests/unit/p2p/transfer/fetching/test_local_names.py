@@ -8,9 +8,9 @@ from pathlib import PureWindowsPath
 
 import pytest
 
-from p2p import portable
-from p2p.files.local_names import adapt
-from p2p.files.tree import Entry
+from p2p.system import portable
+from p2p.transfer.fetching.local_names import adapt
+from p2p.transfer.tree import Entry
 
 
 @pytest.fixture(autouse=True)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from p2p.cli.output import jobs as show_jobs
-from p2p.files.results import Choice, Nothing, folder_of, left_by, places, why_nothing
+from p2p.transfer.fetching.results import Choice, Nothing, folder_of, left_by, places, why_nothing
 
 OUT = Path("out")
 

@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from coordination.event_log import EventLog
-from p2p.files.choose import Chosen, choose
-from p2p.files.tree import BadTree
+from p2p.transfer.sending.choose import Chosen, choose
+from p2p.transfer.tree import BadTree
 
 
 @pytest.fixture(autouse=True)
@@ -264,7 +264,7 @@ def test_the_search_for_empty_folders_is_limited_and_says_so(
 ) -> None:
     write(folder, *(f"{name}/x.jpg" for name in "abcd"), git="*.jpg\n")
     git(folder, "init")
-    monkeypatch.setattr(f"p2p.files.choose.{limit}", 2)
+    monkeypatch.setattr(f"p2p.transfer.sending.choose.{limit}", 2)
     chosen = choose(folder)
     assert names(chosen) == {"a", "b"}
     assert chosen.notes == ["too many folders have no files to send; not created: 'c/' and 1 more"]

@@ -5,10 +5,10 @@ from pathlib import Path
 
 import pytest
 
-from p2p.files import credentials
-from p2p.files.working_dir import WorkingDir
+from p2p.transfer.sending import credentials
+from p2p.transfer.sending.working_dir import WorkingDir
 
-ROOT = Path(__file__).parents[4]
+ROOT = Path(__file__).parents[5]
 TOKEN = "0f3a9c1e5b7d2468" * 2
 
 

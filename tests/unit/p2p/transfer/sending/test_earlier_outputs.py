@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from p2p.files import earlier_outputs
-from p2p.files.choose import Chosen
+from p2p.transfer.sending import earlier_outputs
+from p2p.transfer.sending.choose import Chosen
 
 SIZES = {"train.py": 9, "out/ckpt.pt": 9, "empty/.gitkeep": 0, "empty/README.md": 9, "sub/runs/2/ckpt.pt": 9}
 

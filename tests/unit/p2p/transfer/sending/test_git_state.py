@@ -11,9 +11,9 @@ import pytest
 
 from coordination.jobs import provenance
 from coordination.jobs.job import JobSpec
-from p2p.files import git_state, scm_version
-from p2p.files.choose import choose
-from p2p.files.working_dir import WorkingDir
+from p2p.transfer.sending import git_state, scm_version
+from p2p.transfer.sending.choose import choose
+from p2p.transfer.sending.working_dir import WorkingDir
 from tests.support.patience import HUNG
 
 SCM = '[project]\nname = "tool"\n[tool.setuptools_scm]\n'

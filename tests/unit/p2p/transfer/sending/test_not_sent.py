@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 
 from coordination.jobs.job import JobSpec
-from p2p.files import not_sent
-from p2p.files.choose import choose
-from p2p.files.not_sent import NotSent
-from p2p.files.omitted import as_line, covers
-from tests.unit.p2p.files.test_choose import _own_git, git, names, write  # noqa: F401 - an autouse fixture
+from p2p.transfer.sending import not_sent
+from p2p.transfer.sending.choose import choose
+from p2p.transfer.sending.not_sent import NotSent
+from p2p.transfer.sending.omitted import as_line, covers
+from tests.unit.p2p.transfer.sending.test_choose import _own_git, git, names, write  # noqa: F401 - an autouse fixture
 
 POINTER = f"version https://git-lfs.github.com/spec/v1\noid sha256:{'4d' * 32}\nsize 123456789\n"
 in_and_outside_git = pytest.mark.parametrize("in_git", [False, True])

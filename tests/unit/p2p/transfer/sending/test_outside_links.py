@@ -9,11 +9,11 @@ import pytest
 
 from coordination.errors import InvalidInput
 from coordination.jobs.kinds import Kinds
-from coordination.leader.submission import Submission
-from p2p.files import outside_links
-from p2p.files.scan import scan
-from p2p.files.tree import BadTree
-from p2p.files.working_dir import WorkingDir
+from coordination.leader.submitting.submission import Submission
+from p2p.transfer.sending import outside_links
+from p2p.transfer.sending.scan import scan
+from p2p.transfer.sending.working_dir import WorkingDir
+from p2p.transfer.tree import BadTree
 
 ROOT = "0" * 64
 UPGRADED = {"job_fields": ["links", "not_sent"]}

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from p2p.files import scan as scanning
-from p2p.files.remembered import RememberedFolder
-from p2p.files.scan import scan
-from p2p.files.tree import Tree
+from p2p.transfer.sending import scan as scanning
+from p2p.transfer.sending.remembered import RememberedFolder
+from p2p.transfer.sending.scan import scan
+from p2p.transfer.tree import Tree
 
 OLD = time.time() - 100
 

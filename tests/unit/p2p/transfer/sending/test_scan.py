@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from p2p.files import scan as scan_module
-from p2p.files.content import CHUNK_BYTES
-from p2p.files.scan import Scanned, scan
-from p2p.files.tree import BadTree
+from p2p.transfer.content import CHUNK_BYTES
+from p2p.transfer.sending import scan as scan_module
+from p2p.transfer.sending.scan import Scanned, scan
+from p2p.transfer.tree import BadTree
 
 
 def contents(scanned: Scanned) -> dict[str, str | int]:

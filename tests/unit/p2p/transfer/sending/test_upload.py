@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from coordination.http.link import LinkRefused, Links
-from p2p.files import upload as sending
-from p2p.files.scan import Scanned, scan
-from p2p.files.upload import upload
-from tests.unit.p2p.files.sources import Source, folder_of, sources
+from p2p.transfer.sending import upload as sending
+from p2p.transfer.sending.scan import Scanned, scan
+from p2p.transfer.sending.upload import upload
+from tests.unit.p2p.transfer.sources import Source, folder_of, sources
 
 
 @pytest.fixture

@@ -23,7 +23,7 @@ from coordination.queue.commands import AttemptDone
 from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.cluster.leader_tracker import Leader
 from p2p.cluster.peer_client import PeerClient
-from p2p.ids import NodeId, Term
+from p2p.system.ids import NodeId, Term
 from p2p.worker.agent.dispatcher_client import (
     DispatcherClient,
     capacity_message,

@@ -15,14 +15,14 @@ from types import SimpleNamespace
 import pytest
 
 from coordination.errors import Refused
-from coordination.queue.log_table import EMPTY
+from coordination.queue.tables.logs import EMPTY
 from coordination.scheduling.fit import Offer
 from p2p.filestore.node_files import Copies
 from p2p.filestore.store import Store
 from p2p.runner.client import AttemptReport
-from p2p.worker.agent import empty_logs, job_logs
 from p2p.worker.agent.attempt_results import ResultOutbox
-from p2p.worker.agent.job_logs import JobLogs
+from p2p.worker.agent.logs import empty_logs, job_logs
+from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.allocations import Allocations
 
 

@@ -9,13 +9,13 @@ from types import SimpleNamespace
 import pytest
 
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.queue.file_table import Outputs, Saved
-from coordination.queue.snapshot_table import Recorded, Snapshot
+from coordination.queue.tables.files import Outputs, Saved
+from coordination.queue.tables.snapshots import Recorded, Snapshot
 from coordination.scheduling.fit import Offer
-from p2p.files.download import Unavailable
 from p2p.filestore.node_files import Copies
 from p2p.filestore.store import Store
 from p2p.runner.client import AttemptReport
+from p2p.transfer.download import Unavailable
 from p2p.worker.agent import job_files, job_snapshots
 from p2p.worker.agent.activity import activity_of
 from p2p.worker.agent.attempt_results import result_of

@@ -17,7 +17,7 @@ from p2p.worker.allocations import LocalJob
 from p2p.worker.resume_check.checks import Details, ResumeChecks
 from tests.unit.coordination.drive import dump
 from tests.unit.coordination.leader.test_new_leader import leading
-from tests.unit.p2p.alerting.test_job_notifications import Leader
+from tests.unit.p2p.features.notifications.test_job_notifications import Leader
 
 STEPS = "its epoch went back from 7 to 1"
 

@@ -16,10 +16,10 @@ import pytest
 
 from config.settings import WorkerSettings
 from coordination.jobs.job import INPUT_MODE
-from coordination.queue.snapshot_table import Recorded
+from coordination.queue.tables.snapshots import Recorded
 from coordination.scheduling.fit import Offer
-from p2p.job_user import JobUser
-from p2p.runner.processes import mark_of, read_stat
+from p2p.runner.linux.processes import mark_of, read_stat
+from p2p.system.job_user import JobUser
 from p2p.worker import folder_paths, job_folders, overlays
 from p2p.worker.agent import same_path
 from p2p.worker.agent.job_snapshots import JobSnapshots

@@ -16,9 +16,9 @@ import pytest
 
 from p2p.worker.gpu.devices import Gpu, Health, Holder, Reading
 from p2p.worker.gpu.nvml import Library, NvmlAbsent, NvmlReader, Recorded, Recorder, main, record
-from tests.support.gpus import HAS_GPU
 from tests.support.nodes import ROOT, wait_until
 from tests.support.patience import HUNG
+from tests.support.platforms.gpus import HAS_GPU
 
 pytestmark = pytest.mark.system
 

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 from coordination.scheduling.fit import Offer
-from p2p.status.gpu_table import gpu_rows
+from p2p.monitoring.status.gpu_table import gpu_rows
 from p2p.worker.allocations import Allocations
 from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
 

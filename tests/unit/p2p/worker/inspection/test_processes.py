@@ -17,7 +17,7 @@ import pytest
 from coordination.errors import Refused
 from p2p.loops import process_watch
 from p2p.loops.process_watch import ProcessWatchLoop
-from p2p.runner import processes
+from p2p.runner.linux import processes
 from p2p.worker.allocations import NO_MASK
 from p2p.worker.gpu.devices import Reading
 from p2p.worker.inspection.processes import ENDED, STOPPED, WAITS, WORKS, Idle, Process, as_tree

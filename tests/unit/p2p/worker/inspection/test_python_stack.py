@@ -15,11 +15,10 @@ from typing import Any
 import pytest
 
 from p2p.runner.client import AttemptReport
-from p2p.worker.agent import last_looks
 from p2p.worker.agent.attempt_results import result_of
-from p2p.worker.agent.last_looks import LastLooks
 from p2p.worker.allocations import LocalJob
-from p2p.worker.inspection import python_stack
+from p2p.worker.inspection import final_stacks, python_stack
+from p2p.worker.inspection.final_stacks import FinalStacks
 from tests.support.patience import HUNG
 
 
@@ -105,11 +104,11 @@ async def test_stack_is_saved_before_the_time_limit_and_named_in_the_error(
     jobs = {one.key: one for one in (job("soon", 3.0), job("later", 1_000.0), job("free", None))}
     allocations: Any = SimpleNamespace(jobs=jobs, node="n1", smallest_gpu_mb=lambda job: 0)
 
-    async def pids(key: last_looks.Key) -> list[int]:
+    async def pids(key: final_stacks.Key) -> list[int]:
         return [1]
 
     pretend(monkeypatch, tmp_path, "echo 'train (train.py:7)'")
-    looks = LastLooks(allocations, pids)
+    looks = FinalStacks(allocations, pids)
     looks.plan(10.0)
     await asyncio.gather(*looks._planned.values())
     errors = {}

@@ -6,7 +6,7 @@ import os
 import shutil
 from contextlib import contextmanager
 
-from coordination.queue.snapshot_table import FAILED
+from coordination.queue.tables.snapshots import FAILED
 from p2p.filestore.store import Store
 from p2p.worker.allocations import LocalJob
 from p2p.worker.snapshots.activity import Activity, End

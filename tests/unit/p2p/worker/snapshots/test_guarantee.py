@@ -10,7 +10,7 @@ from random import Random
 
 import pytest
 
-from coordination.queue.snapshot_table import STOPPED
+from coordination.queue.tables.snapshots import STOPPED
 from p2p.worker.snapshots import capture
 from tests.unit.p2p.worker.snapshots.attempt import Attempt, read
 

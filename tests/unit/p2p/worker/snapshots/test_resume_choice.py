@@ -6,8 +6,8 @@ import shlex
 
 import pytest
 
-from coordination.jobs.resume_arguments import appended
-from p2p.files.tree import Entry
+from coordination.jobs.values.resume_arguments import appended
+from p2p.transfer.tree import Entry
 from p2p.worker.agent import resuming
 from p2p.worker.allocations import LocalJob
 from p2p.worker.snapshots.restore import Contents

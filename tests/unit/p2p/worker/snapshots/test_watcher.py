@@ -12,8 +12,8 @@ import zipfile
 
 import pytest
 
-from coordination.queue.snapshot_table import COMPLETED, STOPPED
-from p2p.files.tree import Entry
+from coordination.queue.tables.snapshots import COMPLETED, STOPPED
+from p2p.transfer.tree import Entry
 from p2p.worker.snapshots import capture
 from p2p.worker.snapshots.half_saves import is_whole
 from p2p.worker.snapshots.restore import ASIDE, Contents

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from p2p.runner.processes import read_stat
+from p2p.runner.linux.processes import read_stat
 from p2p.worker.snapshots.writers import JobWriters
 from tests.support.nodes import wait_until
 from tests.unit.p2p.worker.snapshots.attempt import Attempt
@@ -19,7 +19,7 @@ input()
 """
 PAUSES = """
 import sys
-from p2p.runner.processes import read_stat
+from p2p.runner.linux.processes import read_stat
 from p2p.worker.snapshots.writers import JobWriters
 with JobWriters(lambda: [read_stat(sys.argv[1])]).paused():
     print(flush=True)

@@ -18,15 +18,15 @@ import pytest
 from config.settings import WorkerSettings
 from coordination.jobs.job import INPUT_MODE
 from coordination.scheduling.fit import Offer
-from p2p.files.scan import scan
 from p2p.filestore.tree_cache import TreeCache
+from p2p.transfer.sending.scan import scan
 from p2p.worker import input_notes, overlays
-from p2p.worker.agent import input_copies
-from p2p.worker.agent.work_folder import NotPrepared, WorkFolders
+from p2p.worker.agent.inputs import copies as input_copies
+from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
 from p2p.worker.allocations import Allocations, LocalJob
 from p2p.worker.job_folders import INPUT_COPIES
-from tests.unit.p2p.files.trees import look, written
 from tests.unit.p2p.filestore.on_threads import FilesOnThreads
+from tests.unit.p2p.transfer.trees import look, written
 
 pytestmark = pytest.mark.system
 

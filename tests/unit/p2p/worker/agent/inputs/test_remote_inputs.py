@@ -15,11 +15,11 @@ from typing import Any
 
 import pytest
 
-from p2p.files.download import Unavailable
 from p2p.filestore import remote_fetch
 from p2p.filestore.tree_cache import TreeCache
-from p2p.worker.agent import remote_inputs
-from p2p.worker.agent.remote_inputs import RemoteInputs
+from p2p.transfer.download import Unavailable
+from p2p.worker.agent.inputs import remote as remote_inputs
+from p2p.worker.agent.inputs.remote import RemoteInputs
 from tests.support.patience import HUNG
 from tests.unit.p2p.filestore.on_threads import FilesOnThreads
 

@@ -11,17 +11,17 @@ from typing import Any
 import pytest
 
 from config.settings import FileSettings
-from p2p.files.content import digest_of
-from p2p.files.download import Unavailable
-from p2p.files.scan import scan
-from p2p.filestore import url_scope
 from p2p.filestore.remote_fetch import NOT_FOUND, UNREACHABLE
 from p2p.filestore.tree_cache import TreeCache
-from p2p.worker.agent import remote_inputs
-from p2p.worker.agent.remote_inputs import RemoteInputs
-from p2p.worker.agent.url_download import DownloadFailed
-from tests.unit.p2p.files.test_remote_inputs import job_with
+from p2p.transfer.content import digest_of
+from p2p.transfer.download import Unavailable
+from p2p.transfer.sending.scan import scan
+from p2p.worker.agent.inputs import remote as remote_inputs
+from p2p.worker.agent.inputs import url_scope
+from p2p.worker.agent.inputs.remote import RemoteInputs
+from p2p.worker.agent.inputs.url_download import DownloadFailed
 from tests.unit.p2p.filestore.on_threads import CacheLeader, FilesOnThreads
+from tests.unit.p2p.worker.agent.inputs.test_remote_inputs import job_with
 
 URL = "https://data.example/x"
 

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from p2p.files.scan import scan
 from p2p.filestore.store import Store
-from p2p.worker.agent.source_trees import combine
+from p2p.transfer.sending.scan import scan
+from p2p.worker.agent.inputs.source_trees import combine
 
 MERGED = {"model", "d/shard", "rank-1/model"}
 

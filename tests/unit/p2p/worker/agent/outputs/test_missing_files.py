@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 from coordination import job_warnings
-from coordination.leader.another_try import missing
+from coordination.leader.retry_decision import missing
 from coordination.queue.commands import AttemptDone
-from p2p.worker.agent import missing_files
-from p2p.worker.agent.missing_files import Failure
+from p2p.worker.agent.outputs import missing_files
+from p2p.worker.agent.outputs.missing_files import Failure
 from p2p.worker.allocations import LocalJob
 
 NOT_SENT = {

@@ -14,10 +14,10 @@ import pytest
 
 from coordination.job_warnings import drops_results, joined, split
 from p2p.runner.client import ActivitySample
-from p2p.worker.agent import unprotected_files
 from p2p.worker.agent.activity import changed_progress
-from p2p.worker.agent.changes import MANIFEST
-from p2p.worker.agent.undeclared import KEEP_SCRIPT, LARGE_BYTES, UndeclaredFiles
+from p2p.worker.agent.outputs import unprotected_files
+from p2p.worker.agent.outputs.changes import MANIFEST
+from p2p.worker.agent.outputs.undeclared import KEEP_SCRIPT, LARGE_BYTES, UndeclaredFiles
 from p2p.worker.allocations import LocalJob
 
 POLICY = UndeclaredFiles(node="n1", host="box", limit_bytes=1_000)

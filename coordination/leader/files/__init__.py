@@ -1,0 +1,1 @@
+"""What the leader knows about the files on the nodes: who holds each tree, and what is lost or about to leave."""

@@ -1,0 +1,1 @@
+"""Turns a request into the jobs of a Submit command. `submission` is the place to start reading."""

@@ -1,0 +1,1 @@
+"""The routes that store, list, download and delete files."""

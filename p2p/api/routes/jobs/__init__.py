@@ -1,0 +1,1 @@
+"""The routes that submit, inspect and change jobs. `records` has ``/jobs`` itself."""

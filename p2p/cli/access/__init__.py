@@ -1,0 +1,1 @@
+"""The commands for logins, users, quotas, secrets, the cluster token and the audit log."""

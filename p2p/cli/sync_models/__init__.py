@@ -1,0 +1,1 @@
+"""``scripts/sync_models.py``, which distributes, verifies and prunes models."""

@@ -1,0 +1,1 @@
+"""``p2pctl results``, ``jobs plot`` and ``jobs diff``."""

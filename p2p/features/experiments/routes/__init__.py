@@ -1,0 +1,1 @@
+"""``/results``, ``/curves`` and ``/jobs/{id}/reports``."""

@@ -1,0 +1,1 @@
+"""Shells, commands, ssh and notebooks inside a job."""

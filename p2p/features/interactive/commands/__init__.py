@@ -1,0 +1,1 @@
+"""``p2pctl jobs shell``, ``exec``, ``notebook``, ``ssh-config`` and ``ssh-proxy``."""

@@ -1,0 +1,1 @@
+"""Services, and forwarding to the ports of jobs."""

@@ -1,0 +1,1 @@
+"""Reports on a node: `status` for users and other nodes, `prometheus`, `alerting` and `tracing`."""

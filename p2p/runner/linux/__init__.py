@@ -1,0 +1,1 @@
+"""The runner's use of the kernel: /proc, signals, cgroups, ``posix_spawn`` and the kernel's log."""

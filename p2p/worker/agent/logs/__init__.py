@@ -1,0 +1,1 @@
+"""Stores the logs of attempts on other nodes. Start with `job_logs`."""
