@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import signal
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -52,6 +53,7 @@ def test_cluster_of_the_first_release_is_upgraded_node_by_node(
         check_folder_field_with_the_first_release(cluster, first, new)
         check_job_operations(cluster, leader=first)
 
+        wait_idle(second)  # the second release would keep a busy runner of the first, which creates no $P2P_OUTPUT_DIR
         upgrade(cluster, second, releases[SECOND_RELEASE])
         held = jobs_whose_outputs_wait_for_the_first_release(cluster, project)
         upgrade(cluster, first)
@@ -145,7 +147,7 @@ def jobs_whose_outputs_wait_for_the_first_release(cluster: ClusterProcesses, pro
 
     def is_held(job: str) -> bool:
         record = new.job(job)
-        assert record["state"] not in ("completed", "failed"), record
+        assert record["state"] not in ("completed", "failed"), f"{record['state']}: {record['error']}"
         return "upgrade of n1" in str(record.get("progress"))
 
     def is_refused_for_the_old_leader() -> bool:
@@ -219,6 +221,18 @@ def on(node: NodeProcess) -> dict[str, object]:
 
 def wait_for_reason(via: NodeProcess, job: str, text: str) -> None:
     wait_until(lambda: text in (via.job(job)["why_pending"] or ""))
+
+
+def wait_idle(node: NodeProcess) -> None:
+    """Waits until the worker has no attempts. A job is cancelled in the queue before its worker has stopped it."""
+    node.wait_for(node.submit(command=["true"], requires=on(node)), "completed")  # earlier claims have now arrived
+
+    def is_idle() -> bool:
+        page = node.request("GET", "/metrics")[1]
+        counts = re.findall(r"^p2p_worker_(?:running_attempts|outbox_ends)\S* (\S+)$", page, re.MULTILINE)
+        return list(map(float, counts)) == [0, 0]
+
+    wait_until(is_idle)
 
 
 def upgrade(cluster: ClusterProcesses, node: NodeProcess, to: list[str] | None = None) -> None:
