@@ -28,6 +28,7 @@ CONTENT = {"peers": [], "auth_token_file": "config/token"}
 QUICK = {"young_steady_seconds": 0.3, "steady_seconds": 0.3}
 START = "nohup .venv/bin/python scripts/p2p_orchestrator.py >> logs/p2p.log 2>&1 &"
 VOTERS = ("box-1", "box-2", "box-3")
+Link = tuple[str, str, bool]  # the other node, the channel, and whether this node dialled
 
 
 class Box(Deployment):
@@ -182,6 +183,16 @@ class Fleet:
 
         wait_until(leads)
 
+    def lead_with_links(self, name: str, links: set[Link]) -> None:
+        """Make this host the leader, and wait until box-1 has these links. A node can learn who leads before they are
+        open, and a host that could not reach it earlier dials again only after a backoff."""
+
+        def linked() -> bool:
+            self.lead(name)
+            return links <= links_in(self.here.ask("/peer/links"))
+
+        wait_until(linked)
+
     def signal(self, name: str, number: int) -> None:
         os.kill(self[name].node_pid, number)
 
@@ -201,6 +212,11 @@ class Fleet:
     def destroy(self) -> None:
         for box in self.boxes.values():
             box.destroy()
+
+
+def links_in(page: dict[str, Any]) -> set[Link]:
+    """The links in a response of ``/peer/links``."""
+    return {(link["voter"].partition("@")[0], link["channel"], link["dialed"]) for link in page["links"]}
 
 
 @contextlib.contextmanager

@@ -6,7 +6,7 @@ import json
 import signal
 from collections.abc import Callable
 
-from tests.runbook.fleet import VOTERS, Fleet
+from tests.runbook.fleet import VOTERS, Fleet, links_in
 from tests.runbook.pages import Steps
 from tests.support.nodes import wait_until
 
@@ -134,10 +134,11 @@ def partitions(f: Fleet) -> Steps:
 @scene("Reading links and voters")
 def links_and_voters(f: Fleet) -> Steps:
     f.here.kill(signal.SIGTERM)  # a node counts rejected links since its start, and other scenes freeze its peers
-    f.heal().lead("box-3")
+    f.heal().lead("box-2")  # a log link is dialled only to send an entry, such as the first of box-3's new term
+    expected = {("box-3", "control", True), ("box-3", "log", False)}
+    f.lead_with_links("box-3", expected)
     done = yield
     assert {line.split()[0] for line in done.output.splitlines()[1:4]} == set(VOTERS)
     links = json.loads(done.output[done.output.index("{") :])
-    seen = {(link["voter"].partition("@")[0], link["channel"], link["dialed"]) for link in links["links"]}
-    assert {("box-3", "control", True), ("box-3", "log", False)} <= seen
-    assert not links["refused"]
+    assert expected <= links_in(links), done.output
+    assert not links["refused"], done.output

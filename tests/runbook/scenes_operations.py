@@ -265,7 +265,7 @@ def change_the_token(f: Fleet) -> None:
 
 @scene("Clocks")
 def clocks(f: Fleet) -> Steps:
-    f.lead("box-2")
+    f.lead_with_links("box-2", {("box-2", "control", True)})
     done = yield
     assert '"voter": "box-2@' in done.output
     assert max(abs(float(ms)) for ms in re.findall(r'"clock_ahead_ms": ([-\d.]+)', done.output)) < 1_000
