@@ -53,7 +53,12 @@ def no_leader(f: Fleet) -> Steps:
     assert json.loads(done.output)["reason"] == "no leader"
     f["box-2"].launch()
     wait_until(lambda: f["box-2"].ready() and f.here.ready())
-    f.lead("box-2")
+
+    def can_take_over() -> bool:
+        f.lead("box-2")  # it refuses a transfer until box-1 has responded in the new term
+        return any(row["node"] == "box-1" and row.get("ready") for row in f["box-2"].ask("/admin/voters")["voters"])
+
+    wait_until(can_take_over)
     term = f.here.status()["term"]
     done = yield
     assert '"leader":"box-1"' in done.output
