@@ -585,8 +585,9 @@ def monitoring(d: Deployment) -> Steps:
         d.wait_for(job, "completed")
     assert cron().returncode == 0
     wait_until(lambda: "ALERT_CLEARED alert=queue_check" in events.read_text())
+    node = d.node_pid
     d.order("/admin/shutdown")
-    wait_until(lambda: not d.ready())
+    wait_until(lambda: words_of(node) == b"")  # a node that is stopping is not ready, but still responds
     assert "no node responds" in cron().stderr
 
 
