@@ -75,10 +75,9 @@ def a_daemon_has_failed(d: Deployment) -> Steps:
     cause.unlink()
     done = yield
     assert "health_monitor is running" in done.output
-    events = (d.project / "logs/coordination.log").read_text()
-    assert "ALERT_RAISED alert=daemon_failed:health_monitor severity=critical" in events
     log = d.project / "logs/coordination.log"
     wait_until(lambda: "ALERT_CLEARED alert=daemon_failed:health_monitor" in log.read_text())
+    assert "ALERT_RAISED alert=daemon_failed:health_monitor severity=critical" in log.read_text()
     runs = d.ask("/status")["loops"]["HealthMonitorLoop"]["runs"]
     wait_until(lambda: d.ask("/status")["loops"]["HealthMonitorLoop"]["runs"] > runs + 1)
     assert daemon(d, "health_monitor")["state"] == "running"
