@@ -16,6 +16,7 @@ from typing import TextIO
 from config.access import SettingsError
 from config.settings import Settings, load
 from coordination.errors import CoordinationError
+from p2p.features.on_node import FEATURES
 from p2p.node import ClusterLost, Node, StartError, version
 from p2p.raft.storage import StorageError
 from p2p.raft.storage.room import is_full
@@ -90,7 +91,7 @@ async def _run(settings: Settings) -> None:
         log.warning("%s", warning)
     reported = False
     while True:
-        node = Node(settings)
+        node = Node(settings, FEATURES)
         try:
             return await node.run(ready=ready)
         except (OSError, StorageError) as error:

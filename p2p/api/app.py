@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gzip
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterable
 
 from aiohttp import web
 
@@ -28,21 +28,13 @@ from p2p.api.server.removed_nodes import check_not_removed
 from p2p.api.server.security import PEER_PATHS, SAFE_METHODS, Gate, host_names
 from p2p.api.server.traffic import counting
 from p2p.cluster.refused_nodes import ASKER, NEEDS_NEW, ROTATED, STRANGER
-from p2p.features.experiments.routes import curves, reports, results
-from p2p.features.interactive import routes as enter
-from p2p.features.notifications import routes as notifications
-from p2p.features.pools import cost_routes as costs
-from p2p.features.pools import join_routes as pool_join
-from p2p.features.pools import routes as pools
-from p2p.features.services import routes as services
-from p2p.features.slurm import routes as signals
 
 COMPRESS_BYTES = 32 << 10
 SKIPPED_BYTES = 64 << 10
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
-def build(context: Context) -> web.Application:
+def build(context: Context, of_features: Iterable[web.RouteTableDef]) -> web.Application:
     settings = context.settings
     forwarder = Forwarder(context)
     names = host_names(settings.advertise) | {settings.host}
@@ -97,7 +89,6 @@ def build(context: Context) -> web.Application:
     held_open.prepare(app, context)
     users.prepare(app, context)
     invites.prepare(app)
-    pool_join.prepare(app)
     dashboard.assets()
 
     async def stop(app: web.Application) -> None:
@@ -107,7 +98,7 @@ def build(context: Context) -> web.Application:
         context.dispatcher.wake_parked()
 
     app.on_shutdown.insert(0, stop)
-    all_routes = routes()
+    all_routes = routes(of_features)
     description.prepare(app, all_routes)
     app.add_routes(_with_expect_handler(route) for route in all_routes)
     return app
@@ -136,14 +127,15 @@ async def _compressed(request: web.Request, response: web.StreamResponse) -> web
     return response
 
 
-def routes() -> list[web.RouteDef]:
+def routes(of_features: Iterable[web.RouteTableDef]) -> list[web.RouteDef]:
     parts = (
-        node, history, gpus, gpu_times, costs, events, jobs, curves, reports, logs, processes, ports, stacks, outputs,
-        directory, files, graph, signals, enter, retention, removal, cluster_token, authority, pool_join,
+        node, history, gpus, gpu_times, events, jobs, logs, processes, ports, stacks, outputs,
+        directory, files, graph, retention, removal, cluster_token, authority,
         worker, queue, alerts, schedules, secrets, admin, backup, disk, description, trees, downloads, peer,
-        results, job_space, audit, quotas, pools, users, invites, specs, notifications, services, dashboard,
+        job_space, audit, quotas, users, invites, specs, dashboard,
     )  # fmt: skip
-    return [route for part in parts for route in part.routes if isinstance(route, web.RouteDef)]
+    tables = [*(part.routes for part in parts), *of_features]
+    return [route for table in tables for route in table if isinstance(route, web.RouteDef)]
 
 
 def _with_expect_handler(route: web.RouteDef) -> web.RouteDef:

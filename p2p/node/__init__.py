@@ -10,10 +10,12 @@ from __future__ import annotations
 import asyncio
 import gc
 import signal
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
+from config.settings import Settings
 from coordination.events import Event, EventType
 from p2p.node import consensus, credentials, daemons, host, lost, reporting, serving, worker
+from p2p.node.feature import NodeFeature
 from p2p.node.lost import ClusterLost
 from p2p.node.parts import NodeParts, StartError, log, version
 from p2p.node.shutdown import ShutdownRequested
@@ -24,6 +26,10 @@ __all__ = ["ClusterLost", "Node", "StartError", "version"]
 
 class Node(NodeParts):
     """One node, from start to stop. Callers need only `run`; tests also use `start` and `stop`."""
+
+    def __init__(self, settings: Settings, features: Sequence[NodeFeature]) -> None:
+        super().__init__(settings)
+        self._features = features
 
     async def start(self) -> None:
         """Starts the node. Raises StartError with a message for the operator."""
@@ -39,12 +45,16 @@ class Node(NodeParts):
         daemons.build(self)
         reporting.start_tracing(self)
         reporting.start_metrics(self)
+        for feature in self._features:
+            feature.register(self)
         if self.settings.worker:
             await worker.start_gpu_sampler(self)
-        await serving.serve_http(self, listener)
+        await serving.serve_http(self, listener, self._features)
         await consensus.join_cluster(self)  # a leader resigns before anything above is stopped
         if self.settings.worker:
-            worker.build(self, await worker.find_site(self))
+            pull_loop = worker.build(self, await worker.find_site(self))
+            for feature in self._features:
+                feature.register_worker(self, pull_loop)
         else:
             worker.download_for_others(self)
         daemons.start(self)

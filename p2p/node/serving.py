@@ -6,6 +6,7 @@ import asyncio
 import math
 import shutil
 import socket
+from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
@@ -24,12 +25,13 @@ from p2p.loops.job_reaper import JobReaperLoop
 from p2p.loops.process_watch import JobView, ProcessWatchLoop
 from p2p.monitoring.prometheus import Exposition
 from p2p.node import worker
+from p2p.node.feature import NodeFeature
 from p2p.node.parts import NodeParts
 from p2p.raft.driver import NotLeader
 from p2p.worker.allocations import attempt_folder
 
 
-async def serve_http(node: NodeParts, listener: socket.socket) -> None:
+async def serve_http(node: NodeParts, listener: socket.socket, features: Sequence[NodeFeature]) -> None:
     def watch() -> ProcessWatchLoop | None:
         loop = node.loops.get(ProcessWatchLoop.name)  # a worker adds it after the API has started
         return loop if isinstance(loop, ProcessWatchLoop) else None
@@ -99,7 +101,10 @@ async def serve_http(node: NodeParts, listener: socket.socket) -> None:
     probes = node.loops[ServiceProbesLoop.name]
     assert isinstance(probes, ServiceProbesLoop)
     probes.probe = lambda lease: services.probe(context, lease)
-    node.on_stop.append(await listen(api.build(context), listener, tls=node.tls.server if node.tls else None))
+    app = api.build(context, [table for feature in features for table in feature.routes])
+    for feature in features:
+        feature.serve(node, context, app)
+    node.on_stop.append(await listen(app, listener, tls=node.tls.server if node.tls else None))
 
 
 async def _read_index(node: NodeParts) -> int:

@@ -70,7 +70,7 @@ async def find_site(node: NodeParts) -> Site:
     return Site(settings.pool or "", host, node.shutdown.leaves_at)
 
 
-def build(node: NodeParts, site: Site) -> None:
+def build(node: NodeParts, site: Site) -> WorkerPullLoop:
     settings, gpu_reading, leader = node.settings, node.info.gpu_reading, node.leader_client()
     assert node.info.resources is not None
     allocations = Allocations(
@@ -108,6 +108,7 @@ def build(node: NodeParts, site: Site) -> None:
     node.add_daemon(DaemonType.PROCESS_WATCH, ProcessWatchLoop(worker, gpu_reading))
     _add_gpu_watch(node, worker)
     _limit_caches(node, worker)
+    return worker
 
 
 def _limit_caches(node: NodeParts, worker: WorkerPullLoop) -> None:

@@ -10,6 +10,7 @@ from p2p.api.app import routes
 from p2p.api.server.openapi import AUTH, INFO, PROBLEMS, describe
 from p2p.api.server.permissions import OPEN
 from p2p.api.server.security import SAFE_METHODS
+from p2p.features.on_node import ROUTES
 from p2p.reference.fields import plain, rows_of, table, type_of
 
 HEAD = """# HTTP API
@@ -28,7 +29,7 @@ Path = tuple[str, str, dict[str, Any]]  # method, path, operation (as OpenAPI ha
 
 def page() -> str:
     """Returns the page as Markdown."""
-    description = describe(routes(), version="", secured=True)
+    description = describe(routes(ROUTES), version="", secured=True)
     paths = [
         (method.upper(), path, operation)
         for path, methods in description["paths"].items()

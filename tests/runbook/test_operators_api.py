@@ -21,6 +21,7 @@ from coordination.daemon_types import DaemonType
 from coordination.errors import InvalidInput, NodeUnreachable, Refused
 from coordination.unified_queue_populator import get_queue_populator
 from coordination.work_queue import get_work_queue
+from p2p.features.on_node import FEATURES
 from p2p.loops.base import LoopHandle
 from p2p.loops.job_loops import JobReaperConfig, JobReaperLoop, WorkerPullLoop
 from p2p.node import Node
@@ -322,7 +323,7 @@ async def inside(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterat
             "populator": {"enabled": False},
         }
     )
-    node = Node(settings)
+    node = Node(settings, FEATURES)
     try:
         await node.start()
         yield node

@@ -15,6 +15,7 @@ import pytest
 
 from p2p.api.app import routes
 from p2p.api.server.openapi import declared
+from p2p.features.on_node import ROUTES
 from p2p.features.slurm.commands.options import SBATCH, SRUN
 from p2p.features.slurm.in_job.getopt import Value
 from tests.support.nodes import ROOT
@@ -150,7 +151,7 @@ def _options(order: Any) -> dict[str, bool]:
 
 
 def test_every_mentioned_endpoint_exists() -> None:
-    there = [(one.method, one.path.split("/")) for one in declared(routes())]
+    there = [(one.method, one.path.split("/")) for one in declared(routes(ROUTES))]
     for name in PAGES:
         for method, path in re.findall(r"`(GET|POST|DELETE) (/(?!peer/)[^`?\s]*)", Page(name).text):
             parts = path.split("/")

@@ -19,6 +19,7 @@ import pytest
 from config.settings import Settings, load
 from coordination.event_log import RotatingFile
 from p2p import main
+from p2p.features.on_node import FEATURES
 from p2p.node import Node
 from p2p.raft.effects import Config, SnapshotMeta, StateDigest
 from p2p.raft.journal import checkpoints, snapshot
@@ -320,7 +321,7 @@ async def test_first_start_without_space_for_its_folders_waits_too(
     def full(*_: Any, **__: Any) -> None:
         raise NO_ROOM
 
-    node = Node(load(["--data-dir", str(tmp_path / "new")]))
+    node = Node(load(["--data-dir", str(tmp_path / "new")]), FEATURES)
     monkeypatch.setattr(Path, "mkdir", full)
     with pytest.raises(OSError, match="No space") as failed:
         await node.start()

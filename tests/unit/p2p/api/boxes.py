@@ -45,6 +45,7 @@ from p2p.cluster.clocks import Clocks
 from p2p.cluster.leader_tracker import NOBODY, Leader, LeaderTracker
 from p2p.cluster.membership.member import State
 from p2p.cluster.peer_client import PeerClient
+from p2p.features.on_node import ROUTES
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Store
 from p2p.loops.audit_log import AuditLogLoop
@@ -286,7 +287,7 @@ class Box:
 
     async def start(self) -> None:
         await self.peers.start()
-        app = api.build(self.context)
+        app = api.build(self.context, ROUTES)
 
         @web.middleware
         async def watch(request: web.Request, handler: Any) -> Any:

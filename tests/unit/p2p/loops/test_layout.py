@@ -1,4 +1,4 @@
-"""`p2p.loops` contains only loops, each in a module named after its daemon."""
+"""`p2p.loops` contains only loops, each in a module named after its daemon. A feature's loop is in its package."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from p2p import loops
 from p2p.loops.base import Loop
 
 
-def test_each_daemon_has_one_module_with_one_loop() -> None:
+def test_each_module_has_the_loop_of_one_daemon() -> None:
     names = {module.name for module in pkgutil.iter_modules(loops.__path__)} - {"base", "job_loops"}
-    assert names == set(DaemonType)
+    assert names <= set(DaemonType)
     for name in names:
         module = importlib.import_module(f"p2p.loops.{name}")
         defined = [value for value in vars(module).values() if getattr(value, "__module__", "") == module.__name__]

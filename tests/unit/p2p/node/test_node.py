@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from config.settings import load
+from p2p.features.on_node import FEATURES
 from p2p.node import Node, host
 from tests.support.patience import HUNG
 
@@ -19,7 +20,9 @@ from tests.support.patience import HUNG
 def make_node(tmp_path: Path) -> Callable[[], Node]:
     """A factory for nodes that share one data directory and run no jobs."""
     folders = ["--data-dir", str(tmp_path / "n1"), "--log-dir", str(tmp_path / "logs")]
-    return lambda: Node(load(["--host", "127.0.0.1", "--port", "0", "--no-worker", "--no-populate", *folders]))
+    return lambda: Node(
+        load(["--host", "127.0.0.1", "--port", "0", "--no-worker", "--no-populate", *folders]), FEATURES
+    )
 
 
 async def run(node: Node, ready: Callable[[Node], None]) -> None:

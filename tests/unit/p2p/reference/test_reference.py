@@ -15,6 +15,7 @@ from coordination.jobs.kinds import Catalogue, Kind, Populate
 from coordination.jobs.schedules import Schedule
 from p2p.api.app import routes
 from p2p.api.server.openapi import declared
+from p2p.features.on_node import ROUTES
 from p2p.reference.__main__ import PAGES, main
 from p2p.reference.fields import plain, type_of
 from tests.support.nodes import ROOT
@@ -41,7 +42,7 @@ def test_outdated_page_is_reported_and_regenerated(
 
 def test_every_operation_is_on_the_page_with_a_command_to_try() -> None:
     page = PAGES["http-api.md"]()
-    for one in declared(routes()):
+    for one in declared(routes(ROUTES)):
         section = page.partition(f"\n### {one.method} {one.path}\n")[2].partition("\n### ")[0]
         assert one.summary[:20] in section.replace("&lt;", "<"), (one.method, one.path)
         assert "$ curl " in section, (one.method, one.path)

@@ -159,7 +159,7 @@ async def test_tree_is_served_over_tls(tmp_path: Path, large: Scanned) -> None:
         only.a.files.store.add(large.tree, large.files, link=False)
         with socket.create_server(("127.0.0.1", 0)) as listener:
             address = "{}:{}".format(*listener.getsockname())
-            stop = await listen(app.build(only.a.context), listener, tls=serving)
+            stop = await listen(app.build(only.a.context, []), listener, tls=serving)
             asking = ssl.create_default_context(cafile=str(authority.ca))
             url = f"https://{address}/trees/{large.tree.root}/parts?parts=0-2"
             async with aiohttp.ClientSession() as session, session.get(url, ssl=asking) as answer:

@@ -15,13 +15,14 @@ import pytest
 from p2p.api.app import routes
 from p2p.api.server.openapi import AUTH, INTERNAL, Declared, declared, describe, public
 from p2p.api.server.operation import operation_of
+from p2p.features.on_node import ROUTES
 
 KINDS = ["command", "training"]
 
 
 @pytest.fixture(scope="module")
 def description() -> dict[str, Any]:
-    return describe(routes(), version="1.2.3", secured=True, kinds=KINDS)
+    return describe(routes(ROUTES), version="1.2.3", secured=True, kinds=KINDS)
 
 
 def operations(description: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
@@ -42,12 +43,14 @@ def references(schema: Any) -> Iterator[str]:
 
 
 def test_every_public_route_is_declared() -> None:
-    lacking = [f"{route.method} {route.path}" for route in public(routes()) if operation_of(route.handler) is None]
+    lacking = [
+        f"{route.method} {route.path}" for route in public(routes(ROUTES)) if operation_of(route.handler) is None
+    ]
     assert not lacking, f"these have no @operation under their route: {lacking}"
 
 
 def test_internal_routes_are_not_described(description: dict[str, Any]) -> None:
-    assert [route.path for route in routes() if route.path.startswith(INTERNAL)]
+    assert [route.path for route in routes(ROUTES) if route.path.startswith(INTERNAL)]
     assert not [path for path in description["paths"] if path.startswith(INTERNAL)]
 
 
@@ -168,7 +171,7 @@ def test_kind_fields_list_the_known_kinds(description: dict[str, Any]) -> None:
     assert description["components"]["schemas"]["JobSpec"]["properties"]["kind"]["enum"] == KINDS
     [kind] = [p for p in description["paths"]["/jobs"]["get"]["parameters"] if p["name"] == "kind"]
     assert kind["schema"]["enum"] == KINDS
-    plain = describe(routes(), version="1", secured=True)
+    plain = describe(routes(ROUTES), version="1", secured=True)
     assert "enum" not in plain["components"]["schemas"]["JobSpec"]["properties"]["kind"]
 
 
@@ -176,7 +179,7 @@ def test_security_requirements_depend_on_the_token(description: dict[str, Any]) 
     assert description["paths"]["/jobs"]["post"]["security"] == [{"bearer": []}]
     assert description["paths"]["/jobs"]["get"]["security"] == [{}, {"bearer": []}]
     assert "security" not in description["paths"]["/health"]["get"]
-    open_to_its_user = describe(routes(), version="1", secured=False)
+    open_to_its_user = describe(routes(ROUTES), version="1", secured=False)
     assert "securitySchemes" not in open_to_its_user["components"]
     assert AUTH[False] in open_to_its_user["info"]["description"]
 
@@ -216,11 +219,11 @@ def test_each_path_has_one_tag_with_a_description(description: dict[str, Any]) -
 
 
 def test_tag_is_the_name_of_the_handlers_module() -> None:
-    one: Declared = next(declared(routes()))
+    one: Declared = next(declared(routes(ROUTES)))
     assert (one.method, one.path, one.tag) == ("GET", "/", "node")
 
 
 @pytest.mark.system
 def test_openapi_module_is_imported_lazily() -> None:
-    code = "import sys, p2p.api.app as app; assert app.routes() and 'p2p.api.server.openapi' not in sys.modules"
+    code = "import sys, p2p.api.app as app; assert app.routes([]) and 'p2p.api.server.openapi' not in sys.modules"
     subprocess.run([sys.executable, "-c", code], check=True)

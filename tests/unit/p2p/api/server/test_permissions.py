@@ -4,11 +4,12 @@ from aiohttp import web
 
 from p2p.api.app import routes
 from p2p.api.server.permissions import NODE, OPEN, ROLES, VIEWER, key_of
+from p2p.features.on_node import ROUTES
 
 
 def test_table_lists_exactly_the_routes():
     router = web.UrlDispatcher()
-    router.add_routes(routes())
+    router.add_routes(routes(ROUTES))
     assert {key_of(route.method, route.resource.canonical) for route in router.routes()} == set(ROLES)
 
 

@@ -1,4 +1,5 @@
-"""An attempt continues the metrics of its snapshot. `cluster/test_interrupted_grids.py` has the real interruptions."""
+"""An attempt continues the metrics of its snapshot. `cluster/features/test_interrupted_grids.py` has the real
+interruptions."""
 
 import json
 import math

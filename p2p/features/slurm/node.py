@@ -1,0 +1,8 @@
+"""What this feature adds to a node."""
+
+from __future__ import annotations
+
+from p2p.features.slurm import routes
+from p2p.node.feature import NodeFeature
+
+FEATURE = NodeFeature(routes=[routes.routes])

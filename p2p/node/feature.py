@@ -1,0 +1,25 @@
+"""What a feature adds to a node. `p2p.features.on_node` lists the features, and `Node.start` calls them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from aiohttp import web
+
+from p2p.api.server.context import Context
+from p2p.loops.worker_pull import WorkerPullLoop
+from p2p.node.parts import NodeParts
+
+
+@dataclass(frozen=True, kw_only=True)
+class NodeFeature:
+    """The steps run in the order of these fields."""
+
+    routes: Sequence[web.RouteTableDef] = ()
+    # Adds its loops. The queue and the file store are open, and the node has not joined its cluster yet.
+    register: Callable[[NodeParts], None] = lambda node: None
+    # Gives its handlers what they need, before the first request.
+    serve: Callable[[NodeParts, Context, web.Application], None] = lambda node, context, app: None
+    # Adds its hooks around an attempt, on a node that runs jobs.
+    register_worker: Callable[[NodeParts, WorkerPullLoop], None] = lambda node, worker: None
