@@ -22,13 +22,13 @@ from p2p.api.server.relay import relay
 from p2p.cluster.membership.member import MalformedMessage, MembershipError
 from p2p.cluster.peer_client import PACKED
 from p2p.cluster.refused_nodes import MOST
-from p2p.features.experiments.report_file import Window
 from p2p.features.experiments.routes.curves import reported_here
 from p2p.features.services.routes import probe_here
 from p2p.features.slurm.in_job.control import Target
 from p2p.features.slurm.routes import signal_here
 from p2p.raft.journal import snapshot
 from p2p.worker.agent import dispatcher_client
+from p2p.worker.reports.report_file import Window
 
 routes = web.RouteTableDef()
 
@@ -147,7 +147,7 @@ async def capabilities(request: web.Request) -> web.Response:
 
 @routes.get("/peer/progress/{job}/{attempt:[0-9]{1,9}}")
 async def progress(request: web.Request) -> web.Response:
-    """Returns the progress samples of a local attempt (`p2p.features.experiments.progress_log`). These are the first
+    """Returns the progress samples of a local attempt (`p2p.worker.reports.progress_log`). These are the first
     ?limit= samples ?after= a time, or with ?thinned=1 enough for a chart."""
     check_query(request, "after", "limit", "thinned")
     after, limit = query_number(request, "after", most=LATEST), query_int(request, "limit", least=1, most=1 << 30)

@@ -34,7 +34,6 @@ from p2p.api.server.operation import CONSISTENCY, MIN_INDEX
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
-from p2p.features.experiments.report_file import ReportFiles
 from p2p.features.pools.loop import PoolsLoop
 from p2p.filestore.node_files import NodeFiles
 from p2p.loops.audit_log import AuditLogLoop
@@ -43,6 +42,7 @@ from p2p.raft.driver import View
 from p2p.system.histograms import Traffic
 from p2p.worker.gpu.record import GpuRecord
 from p2p.worker.inspection.ports import Connection
+from p2p.worker.reports.report_file import ReportFiles
 from p2p.worker.usage_history import UsageHistory
 
 MIN_INDEX_SECONDS = 2.0

@@ -17,11 +17,11 @@ import msgpack
 from p2p.features.experiments.metrics import best_files, file_sources, history
 from p2p.features.experiments.metrics.collector import MOST_FILES
 from p2p.features.experiments.metrics.file_sources import is_metric_file
-from p2p.features.experiments.report_file import opened
 from p2p.system.job_user import acting
 from p2p.transfer.content import read_fully
 from p2p.worker.agent.outputs.changes import changes, has_work_folder
 from p2p.worker.allocations import LocalJob
+from p2p.worker.reports.report_file import opened
 from p2p.worker.snapshots.places import DECLARED, Place, Places, list_place
 from p2p.worker.snapshots.restore import Contents
 

@@ -22,7 +22,7 @@ from coordination.jobs.experiments import metric_summary
 from coordination.jobs.experiments.metric_summary import Extent
 from coordination.leader.live_metrics import LiveMetrics
 from coordination.reads.experiments.metrics import result_numbers
-from p2p.features.experiments import metric_files, progress_log, report_file
+from p2p.features.experiments import metric_files
 from p2p.features.experiments.metrics import history, not_compared
 from p2p.features.experiments.metrics.collector import Collector
 from p2p.features.experiments.metrics.file_sources import is_metric_file
@@ -32,6 +32,7 @@ from p2p.worker.agent.dispatcher_client import LeaderDispatcher
 from p2p.worker.agent.outputs import changes
 from p2p.worker.allocations import CHECKPOINT_FILE, CHECKPOINTS, OUTPUTS, Allocations, Key, LocalJob
 from p2p.worker.job_environment import STDIN_FILE
+from p2p.worker.reports import progress_log, report_file
 from p2p.worker.snapshots.places import Listing
 from p2p.worker.snapshots.save_time import last_save
 from p2p.worker.snapshots.watcher import Metrics

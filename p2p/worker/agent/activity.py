@@ -7,11 +7,11 @@ import time
 
 from coordination.leader.leases import ActivityReport
 from coordination.reads.progress import PREPARING
-from p2p.features.experiments import progress_log
 from p2p.runner.client import ActivitySample
 from p2p.worker.allocations import MAX_PROGRESS_BYTES, Allocations, Key, LocalJob, read_json
 from p2p.worker.gpu.accounting import CpuWork, ownership, utilization
 from p2p.worker.gpu.devices import IDLE_BELOW
+from p2p.worker.reports import progress_log
 
 
 def activity_of(

@@ -15,7 +15,6 @@ from coordination import job_warnings
 from coordination.causes import IDLE, SERVICE_EXITED, STOPPED_EARLY
 from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone, AttemptLog
 from coordination.scheduling.cuda_oom import TAIL_BYTES, is_cuda_oom
-from p2p.features.experiments import progress_log
 from p2p.features.experiments.metric_watch import NO_REPORTS, NOTHING, SLICE_SECONDS, Collected, MetricWatch
 from p2p.features.interactive import idle
 from p2p.runner.client import AttemptReport, RunnerClient
@@ -42,6 +41,7 @@ from p2p.worker.allocations import (
 )
 from p2p.worker.inspection import python_stack
 from p2p.worker.job_folders import note_end
+from p2p.worker.reports import progress_log
 
 REPORT_BATCH = 500
 REPORT_BYTES = 4 << 20  # of results and checkpoints in one report

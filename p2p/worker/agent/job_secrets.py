@@ -15,13 +15,13 @@ from typing import Any
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.job_secrets import SecretValues
-from p2p.features.experiments import progress_log, report_file
 from p2p.runner.client import RunnerClient
 from p2p.runner.masking import Mask
 from p2p.system.job_user import acting
 from p2p.transfer.content import read_fully
 from p2p.worker.agent.dispatcher_client import LeaderDispatcher
 from p2p.worker.allocations import CHECKPOINT_FILE, NO_MASK, Key, LocalJob
+from p2p.worker.reports import progress_log, report_file
 
 log = logging.getLogger(__name__)
 

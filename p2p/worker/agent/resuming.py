@@ -12,11 +12,11 @@ from collections.abc import Mapping
 from coordination import job_warnings
 from coordination.errors import Refused
 from coordination.jobs.ids import id_time_ms
-from p2p.features.experiments.report_file import opened
 from p2p.system.job_user import acting
 from p2p.transfer.content import hash_file
 from p2p.worker.agent.dispatcher_client import LeaderDispatcher
 from p2p.worker.allocations import LocalJob
+from p2p.worker.reports.report_file import opened
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.resume_choice import SavedFiles, choose

@@ -16,11 +16,11 @@ import msgpack
 from coordination.jobs.grids import param_text
 from p2p.features.experiments.metrics import history
 from p2p.features.experiments.metrics.file_sources import is_metric_file
-from p2p.features.experiments.report_file import FLAGS, opened
 from p2p.filestore.store import Missing, Store
 from p2p.system.job_user import acting
 from p2p.transfer.content import read_fully
 from p2p.worker.allocations import Key, LocalJob
+from p2p.worker.reports.report_file import FLAGS, opened
 from p2p.worker.resume_check import roles
 from p2p.worker.resume_check.first_access import FirstAccess
 from p2p.worker.resume_check.restored import RestoredFiles, Verdict, Version

@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from p2p.features.experiments.metrics.printed_lines import Printed
-from p2p.features.experiments.report_file import opened, parse
+from p2p.worker.reports.report_file import opened, parse
 
 FILE = ".ranks.json"  # by metric: the number of ranks, and how many values were read before that was known
 MOST_FILE_BYTES = 16 << 10

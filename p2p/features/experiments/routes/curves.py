@@ -24,11 +24,11 @@ from p2p.api.server.errors import Problem
 from p2p.api.server.operation import FRESHNESS, fresh, operation, string
 from p2p.api.server.relay import ask
 from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
-from p2p.features.experiments import progress_log
 from p2p.features.experiments.curve_responses import Curves
-from p2p.features.experiments.progress_log import Reported
-from p2p.features.experiments.report_file import TOO_MANY, Window
 from p2p.worker.log_trees import CURVES
+from p2p.worker.reports import progress_log
+from p2p.worker.reports.progress_log import Reported
+from p2p.worker.reports.report_file import TOO_MANY, Window
 
 routes = web.RouteTableDef()
 

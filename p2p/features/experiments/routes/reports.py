@@ -13,9 +13,9 @@ from p2p.api.routes.jobs.stored_logs import COPY_FROM
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import integer, number, operation
 from p2p.features.experiments.curve_responses import Reports
-from p2p.features.experiments.progress_log import Reported
-from p2p.features.experiments.report_file import Window
 from p2p.features.experiments.routes.curves import attempts_of, reported
+from p2p.worker.reports.progress_log import Reported
+from p2p.worker.reports.report_file import Window
 
 routes = web.RouteTableDef()
 

@@ -12,8 +12,8 @@ import pytest
 
 from p2p.client import in_job
 from p2p.client.in_job import report
-from p2p.features.experiments import progress_log
-from p2p.features.experiments.progress_log import FILE, add, read
+from p2p.worker.reports import progress_log
+from p2p.worker.reports.progress_log import FILE, add, read
 
 
 def told(**numbers: float) -> bytes:

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from p2p.features.experiments import report_file
-from p2p.features.experiments.report_file import (
+from p2p.worker.reports import report_file
+from p2p.worker.reports.report_file import (
     NOT_FINITE,
     NOT_JSON,
     REPORTS,

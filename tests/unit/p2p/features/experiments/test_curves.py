@@ -12,7 +12,7 @@ import pytest
 from coordination.queue import commands as c
 from p2p.api.routes import peer
 from p2p.api.server.bodies import check_query
-from p2p.features.experiments import progress_log
+from p2p.worker.reports import progress_log
 from tests.unit.p2p.api.boxes import Box, Boxes, boxes
 
 

@@ -7,7 +7,7 @@ import pytest
 from p2p.features.experiments.metrics import source, tensorboard
 from p2p.features.experiments.metrics.lightning import MetricsCsv
 from p2p.features.experiments.metrics.own_reports import OwnReports
-from p2p.features.experiments.report_file import ReportFiles
+from p2p.worker.reports.report_file import ReportFiles
 
 
 def read(reader):

@@ -10,13 +10,14 @@ import pytest
 
 from coordination.jobs.experiments import metric_summary
 from coordination.reads.experiments.curves import of_job
-from p2p.features.experiments import metric_files, metric_watch, progress_log
+from p2p.features.experiments import metric_files, metric_watch
 from p2p.features.experiments.metrics import history, series
 from p2p.features.experiments.metrics.history import Saved
 from p2p.features.experiments.metrics.metric import STARTS_LATE, Metric, Start
 from p2p.features.experiments.metrics.series import Point, Series
 from p2p.transfer.content import digest_of
 from p2p.transfer.tree import Entry
+from p2p.worker.reports import progress_log
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Contents
 from tests.support.resuming_trainer import SOURCES, Trainer, patterns

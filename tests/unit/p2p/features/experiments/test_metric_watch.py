@@ -17,7 +17,7 @@ from coordination.jobs.experiments import metric_summary
 from coordination.jobs.job import JobSpec
 from coordination.reads.experiments.curves import Sample, of_job, thinned
 from coordination.scheduling.fit import Offer
-from p2p.features.experiments import metric_files, metric_watch, progress_log
+from p2p.features.experiments import metric_files, metric_watch
 from p2p.features.experiments.metric_watch import MetricWatch
 from p2p.features.experiments.metrics import matching, patterns, source, tensorboard
 from p2p.runner.client import AttemptReport
@@ -27,6 +27,7 @@ from p2p.worker.agent import attempt_results
 from p2p.worker.agent.attempt_results import ResultOutbox
 from p2p.worker.agent.outputs import changes
 from p2p.worker.allocations import Allocations
+from p2p.worker.reports import progress_log
 
 SAMPLES = Path(__file__).parents[4] / "data/metrics"
 EVENTS = next((SAMPLES / "torch").glob("*tfevents*"))
