@@ -17,7 +17,7 @@ import time
 from pathlib import Path
 
 from bench.harness import new_folder, node, report
-from coordination.jobs.job import INPUT_MODE
+from coordination.jobs.limits import INPUT_MODE
 
 PACKAGES = ("numpy", "pandas", "scikit-learn")
 SETUP = "python3 -m venv .venv && .venv/bin/pip install -q -r requirements.txt"

@@ -16,7 +16,7 @@ from pathlib import Path
 
 from bench.files import MIB, make_large, make_small, timed
 from bench.harness import new_folder, report
-from coordination.jobs.job import INPUT_MODE
+from coordination.jobs.limits import INPUT_MODE
 from p2p import Client
 from tests.support.inside import p2pctl
 from tests.support.nodes import ClusterProcesses, NodeProcess

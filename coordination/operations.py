@@ -22,7 +22,7 @@ from coordination.daemon_types import DaemonState, DaemonType
 from coordination.errors import InvalidInput, Refused
 from coordination.health import QueueFigures, judge, with_dead_nodes
 from coordination.jobs.field_types import WORD
-from coordination.jobs.job import JobState
+from coordination.jobs.states import JobState
 from coordination.leader import snapshot_warnings
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.reports import missing_of_job, single_log_copies

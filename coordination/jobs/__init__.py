@@ -3,6 +3,8 @@
 Start with `job`. Its `JobSpec` declares every field of a job once: the type, the default, where the value goes and
 which nodes support it. `fields` derives the lists that the rest of the code needs from these declarations.
 
+- `requirements` and `compound_fields` declare the nested fields, and `rules` checks the fields against each other.
+- `states` and `limits` are constants, which need no pydantic.
 - `kinds` reads ``config/jobs.yaml``, which has command templates and defaults, `schedules` and `training_loops`.
 - `indexes`, `ids`, `output_paths`, `links`, `file_names` and `names` hold the syntax and rules of single values.
 - `features` says what a job needs of a node's software while a cluster runs several releases.

@@ -14,8 +14,9 @@ from typing import Any
 
 from coordination.jobs.declaration import Feature, declarations
 from coordination.jobs.fields import DEFAULTS
-from coordination.jobs.job import JobSpec, Requires
+from coordination.jobs.job import JobSpec
 from coordination.jobs.names import shortened_list
+from coordination.jobs.requirements import Requires
 
 _OF_FIELDS = [  # (parent, key, default, feature)
     (parent, key, DEFAULTS[name] if model is JobSpec else model.model_fields[name].default, field.feature)

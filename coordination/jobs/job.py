@@ -1,17 +1,16 @@
-"""The fields, limits and states of a job.
+"""The fields of a job.
 
 `JobSpec` is the body of ``POST /jobs``, and the only place where a field is declared (see docs/internals/queue.md). It
 rejects unknown fields, so that a misspelling is never ignored. Sizes, times and lists have the same syntax as in flags
 (`config.units`). Files that people write are validated with ``strict=False``, which converts between text and numbers.
 
-`coordination.jobs.kinds` supplies defaults, and `coordination.queue.state_machine` handles a job once it is accepted.
+`rules` checks the fields against each other, and `kinds` supplies defaults. `coordination.queue.state_machine` handles
+a job once it is accepted.
 """
 
 from __future__ import annotations
 
-import re
 from dataclasses import replace
-from enum import StrEnum
 from typing import Annotated, Any, Literal
 
 from pydantic import (
@@ -20,14 +19,14 @@ from pydantic import (
     Field,
     model_validator,
 )
-from typing_extensions import TypedDict
 
 from config import secret_names
 from config.submitter import MAX_CHARS as MAX_USER_CHARS
 from config.units import LATEST, listed
+from coordination.jobs import rules
+from coordination.jobs.compound_fields import GitState, SlurmBatch, SourceField, SourcePath
 from coordination.jobs.declaration import Feature, Route, job_field
 from coordination.jobs.experiments import metric_patterns
-from coordination.jobs.experiments.objective import check_direction
 from coordination.jobs.field_types import (
     AS_WRITTEN,
     TIME_SCHEMA,
@@ -39,7 +38,6 @@ from coordination.jobs.field_types import (
     InputPath,
     KindName,
     LinkTarget,
-    Mib,
     Number,
     OutputPath,
     Root,
@@ -51,191 +49,31 @@ from coordination.jobs.field_types import (
     Text,
     Whole,
     argument_list,
-    as_written,
-    capability_text,
     count_as_range,
-    fast_pattern,
     halving_rule,
     index_list,
     inputs_by_path,
     one_or_many,
-    path_inside,
-    plain_text,
     printable,
     secrets_by_variable,
     short_path_lists,
     unix_seconds,
 )
-from coordination.jobs.grids import Grid
-from coordination.jobs.values import environment_files, images, output_paths, resume_arguments, services
+from coordination.jobs.limits import ENV_NAME, MAX_STDIN_CHARS
+from coordination.jobs.requirements import Requires
+from coordination.jobs.values import images, output_paths, resume_arguments, services
 from coordination.jobs.values.file_names import NAME as FILE_NAME
 from coordination.jobs.values.file_names import check_name
 from coordination.jobs.values.indexes import MAX_MEMBERS
 from coordination.jobs.values.notify import normalize as normalize_notify
 from coordination.jobs.values.sources import MAX_SOURCES, by_path, is_in_place
 
-MAX_JOB_BYTES = 1 << 20
-MAX_STDIN_CHARS = 256 << 10
-MAX_EXPORTED = 2_000  # environment variables of a Slurm batch script
-MAX_BATCH_JOBS = 10_000
-MAX_SCHEDULES = 1_000
-IDLE_SECONDS = 3_600.0  # the default of `idle_seconds`
-RESERVED_ENV = re.compile(r"^(P2P_|CUDA_VISIBLE_DEVICES$|RINGRIFT_CLUSTER_AUTH_TOKEN)")
-INPUT_MODE = "P2P_INPUT_MODE"  # the one reserved variable that a job may set
-ENV_NAME = re.compile(r"^[A-Za-z_][A-Za-z0-9_]*$")
-
-
-class JobState(StrEnum):
-    """The states of a job. The edges between them are `coordination.queue.state_machine.EDGES`."""
-
-    WAITING = "waiting"
-    PENDING = "pending"
-    CLAIMED = "claimed"
-    RUNNING = "running"
-    COMPLETED = "completed"
-    FAILED = "failed"
-    CANCELLED = "cancelled"
-
-
-IN_PROGRESS = (JobState.CLAIMED, JobState.RUNNING)
-NOT_STARTED = (JobState.WAITING, JobState.PENDING)
-FINISHED = (JobState.COMPLETED, JobState.FAILED, JobState.CANCELLED)
-
-
-_FileName = Annotated[Text, Field(max_length=4_096)]
-LabelValue = Annotated[str, Field(max_length=200, json_schema_extra=AS_WRITTEN), BeforeValidator(as_written)]
-
-
-class Requires(StrictModel):
-    """The resources that a job needs on one node. Placement treats equal requirements as one *shape*."""
-
-    gpus: Whole = Field(0, ge=0, le=64, description="number of GPUs")
-    gpu_memory_mb: Mib = Field(0, ge=0, le=10_000_000, description="free memory on each GPU, in MiB or such as `16G`")
-    gpu_model: Annotated[str, Field(min_length=1, max_length=200), AfterValidator(fast_pattern)] | None = Field(
-        None, description="pattern to search for in the GPU's model name; A|B matches either"
-    )
-    gpu_share: Number = Field(1.0, gt=0, le=1, description="fraction of one GPU; a value below 1 needs `gpus: 1`")
-    min_compute_capability: (
-        Annotated[
-            str,
-            Field(pattern=r"^\d{1,2}\.\d{1,2}$", json_schema_extra={"x-or": [{"type": "number"}]}),
-            BeforeValidator(capability_text),
-        ]
-        | None
-    ) = Field(None, description='minimum CUDA compute capability, such as "8.0"')
-    cpus: Number = Field(1.0, ge=0, le=10_000, description="CPU cores; fractions allowed")
-    memory_mb: Mib = Field(0, ge=0, le=100_000_000, description="RAM, in MiB or such as `16G`")
-    disk_mb: Mib = Field(0, ge=0, le=1_000_000_000, description="free space on the data disk, in MiB or such as `16G`")
-    labels: dict[ShortWord, LabelValue] = Field(
-        default_factory=dict, max_length=32, description="labels that the node must have"
-    )
-    node: ShortWord | None = Field(None, description="id of the only node that may run the job")
-    not_labels: dict[ShortWord, LabelValue] = Field(
-        default_factory=dict, max_length=32, description="label values that the node must not have"
-    )
-    not_nodes: list[ShortWord] = job_field(
-        "ids of nodes that must not run the job",
-        list,
-        max_length=1_000,
-        feature=Feature("not_nodes", "excluded nodes", level=11, when=bool),
-    )
-    anti_affinity: ShortWord | None = Field(None, description="a node runs at most one job with this value at a time")
-
-    @model_validator(mode="after")
-    def _share_is_of_one_gpu(self) -> Requires:
-        if self.gpu_share < 1 and self.gpus != 1:
-            raise ValueError("gpu_share: below 1 it needs gpus: 1")
-        for name, value in self.not_labels.items():
-            if self.labels.get(name) == value:
-                raise ValueError(f"not_labels: {name}={value} is also required by labels, so no node can match")
-        if self.node in self.not_nodes:
-            raise ValueError(f"not_nodes: {self.node} is also required by node, so no node can match")
-        return self
-
-    def demands(self) -> dict[str, Any]:
-        """These requirements without the defaults."""
-        return self.model_dump(exclude_defaults=True)
-
-    def amounts(self) -> tuple[Any, ...]:
-        """A hashable key for these requirements, which is faster to compute than `demands`."""
-        values = {**self.__dict__, "not_nodes": tuple(self.not_nodes)}.values()
-        return tuple([tuple(value.items()) if type(value) is dict else value for value in values])
-
-
-class Source(StrictModel):
-    """A job or an array whose outputs another job receives."""
-
-    job: str = Field(min_length=1, max_length=64, description="its id; in a batch, #0 is the first job")
-    best: Annotated[str, Field(min_length=1, max_length=200), AfterValidator(_objective)] | None = Field(
-        None,
-        description="take only the array's member with the lowest value of this metric; `acc:max`: the highest; "
-        "`val:last` or `acc:last:max`: by the last value. A name such as `acc` needs `:max` or `:min`",
-    )
-
-
-def _objective(text: str) -> str:
-    check_direction(text)
-    return text
-
-
-def _source(value: Any) -> Any:
-    return {"job": str(value)} if isinstance(value, str | int) else value
-
-
-def _source_path(path: str) -> str:
-    return path if is_in_place(path) else path_inside(path)
-
-
-_SourcePath = Annotated[
-    str, Field(min_length=1, max_length=1_000), AfterValidator(plain_text), AfterValidator(_source_path)
-]
-_SOURCE_LIST: dict[str, Any] = {"type": "array", "items": {}}  # client generators drop a schema without `items`
-_Source = Annotated[
-    Source, BeforeValidator(_source), Field(json_schema_extra={"x-or": [{"type": "string"}, _SOURCE_LIST]})
-]
 _ReadyPath = Annotated[
     str,
     Field(max_length=1_000, json_schema_extra={"pattern": f"^{services.READY_PATH.pattern}$"}),
     AfterValidator(services.check_ready_path),
 ]
 _Published = Annotated[str, Field(json_schema_extra={"pattern": f"^{FILE_NAME.pattern}$"}), AfterValidator(check_name)]
-
-
-class SlurmBatch(StrictModel):
-    """A Slurm batch script and its options, for the program `p2p-batch`. `p2pctl slurm sbatch` sets it."""
-
-    script: Annotated[Text, Field(min_length=1, max_length=MAX_STDIN_CHARS)] = Field(description="the script's text")
-    path: _FileName = Field("", description="the file from which the script was read")
-    variables: dict[Annotated[str, Field(pattern=r"^SLURM_[A-Z0-9_]{1,60}$")], Argument] = Field(
-        default_factory=dict, max_length=100, description="Slurm's variables that are known at submission"
-    )
-    environment: dict[Annotated[Text, Field(max_length=1_000, pattern="^[^=]+$")], Argument] = Field(
-        default_factory=dict, max_length=MAX_EXPORTED, description="the submitter's environment variables"
-    )
-    output: _FileName = Field("/dev/null", description="file name pattern for standard output")
-    error: _FileName = Field("", description="file name pattern for standard error; by default that of `output`")
-    input: _FileName = Field("/dev/null", description="file name pattern for standard input")
-    open_mode: Literal["", "append", "truncate"] = Field("", description="by default only the first attempt truncates")
-    into_outputs: bool = Field(False, description="whether relative names of output files refer to $P2P_OUTPUT_DIR")
-    time_limit: Whole = Field(0, ge=0, description="the time limit in seconds; 0: none")
-    start_by: Whole = Field(0, ge=0, description="the script does not start after this time, in unix seconds; 0: none")
-    signal: Whole = Field(0, ge=0, le=64, description="number of the signal to send before the time limit; 0: none")
-    signal_seconds: Whole = Field(0, ge=0, description="how long before the time limit the signal is sent")
-    signal_script: bool = Field(False, description="whether the signal goes to the script instead of its steps")
-
-    @model_validator(mode="after")
-    def _check_names(self) -> SlurmBatch:
-        if name := next(filter(RESERVED_ENV.match, self.environment), None):
-            raise ValueError(f"environment: {name[:40]!r} is set by the node and cannot be given")
-        return self
-
-
-class GitState(TypedDict, total=False):
-    """The state of a git checkout. A value is omitted if it does not exist or is unknown."""
-
-    commit: Annotated[str, Field(pattern=r"^[0-9a-f]{7,64}$", description="hash of HEAD")]
-    branch: Annotated[Text, Field(min_length=1, max_length=255, description="name of the current branch")]
-    dirty: Annotated[bool, Field(description="whether tracked files have uncommitted changes")]
 
 
 def _has_paths(outputs: list[Any]) -> bool:
@@ -451,7 +289,7 @@ class JobSpec(StrictModel):
         checked="the named files exist",
     )
     # `from` is a keyword of Python. An alias would have to be named wherever a job is dumped or its fields are listed.
-    __annotations__["from"] = Annotated[dict[_SourcePath, _Source], BeforeValidator(by_path)]
+    __annotations__["from"] = Annotated[dict[SourcePath, SourceField], BeforeValidator(by_path)]
     vars()["from"] = job_field(
         "jobs and arrays to wait for, by the path in the job's folder that gets their outputs; an array gives one "
         "folder per member, or only its `best` member; the path `.` puts outputs at their own paths, and takes a list "
@@ -644,179 +482,6 @@ class JobSpec(StrictModel):
         return [*self.inputs, *(path for path in getattr(self, "from") if not is_in_place(path))]
 
     @model_validator(mode="after")
-    def _check_pipeline(self) -> JobSpec:
-        sources = getattr(self, "from")
-        if sources and (both := sources.keys() & self.inputs.keys()):
-            raise ValueError(f"from: {min(both)[:80]!r} is also the path of an input")
-        if output_paths.is_on_host(self.cwd or "") and any(map(is_in_place, sources)):
-            raise ValueError(
-                "from: the path '.' needs a directory of the job's own, but its cwd is on the node; "
-                "upload a working directory (--working-dir), or use another path"
-            )
-        if not self.folder and (sources or self.publish):
-            raise ValueError(f"{'from' if sources else 'publish'}: a job without a folder has no files")
-        if self.publish is not None and (self.is_array or self.nodes > 1):
-            what, best = ("an array", " --best METRIC") if self.is_array else ("a job on several nodes", "")
-            raise ValueError(
-                f"publish: {what} has several sets of outputs; publish them from a following job: "
-                f"--from JOB:in{best} --publish {self.publish} -- sh -c 'cp -R in/. \"$P2P_OUTPUT_DIR\"'"
-            )
+    def _check_rules(self) -> JobSpec:
+        rules.check(self)
         return self
-
-    @model_validator(mode="after")
-    def _check_cache(self) -> JobSpec:
-        if not self.cache:
-            return self
-        if self.working_dir is None and self.cwd is not None:
-            raise ValueError("cache: cannot detect changes to a directory on the node; upload it with --working-dir")
-        if any("://" in name for name in self.inputs.values()):
-            raise ValueError("cache: cannot detect changes behind a URL; store the files with `p2pctl files put`")
-        if self.samples is not None and self.seed is None:
-            raise ValueError("cache: samples differ in each submission unless there is a seed; give one")
-        if self.unique_key is not None:
-            raise ValueError("cache: cannot be combined with a unique_key; it prevents duplicates in the same way")
-        return self
-
-    @model_validator(mode="after")
-    def _check_grid(self) -> JobSpec:
-        if self.seed is not None and self.samples is None:
-            raise ValueError("seed: is the seed for `samples`, and there are none; it is not passed to the program")
-        if self.grid is None:
-            if self.samples is not None:
-                raise ValueError("samples: are drawn from a grid, and there is none")
-            if self.at_once is not None:
-                raise ValueError("at_once: limits a grid, and there is none; an array takes its limit as in 1-100%5")
-            return self
-        if self.array is not None or self.slurm is not None:
-            raise ValueError("grid: cannot be combined with `array` or `slurm`; `at_once` limits its concurrent runs")
-        if both := self.params.keys() & Grid(self.grid, self.samples).names:
-            raise ValueError(f"grid: {min(both)} is also a param; give it either one value or several")
-        return self
-
-    @model_validator(mode="after")
-    def _check_names(self) -> JobSpec:
-        for name in self.env:
-            if not ENV_NAME.fullmatch(name):
-                raise ValueError(f"env: {name[:40]!r} is not an environment variable's name")
-            if name == INPUT_MODE:
-                if self.env[name] not in ("auto", "copy", "overlay"):
-                    raise ValueError(f"env: {INPUT_MODE} must be auto, copy or overlay")
-            elif RESERVED_ENV.match(name):
-                raise ValueError(f"env: {name[:40]!r} is set by the node and cannot be given")
-        for name in self.secrets:
-            if not ENV_NAME.fullmatch(name):
-                raise ValueError(f"secrets: {name[:40]!r} is not an environment variable's name; give VARIABLE=NAME")
-            if RESERVED_ENV.match(name) or name in self.env:
-                raise ValueError(
-                    f"secrets: {name[:40]!r} is already set by {'env' if name in self.env else 'the node'}"
-                )
-        if self.working_dir is not None and self.cwd is not None:
-            if self.cwd.startswith("/") or ".." in self.cwd.split("/"):
-                raise ValueError("cwd: with working_dir it is a path inside that folder")
-        elif self.cwd is not None and not self.cwd.startswith(("/", "~/")) and self.cwd != "~":
-            raise ValueError("cwd: must be an absolute path, or begin with ~/, the home of its node's user")
-        if self.setup is not None and self.working_dir is None:
-            raise ValueError("setup: prepares a working_dir, and there is none")
-        if (self.links or self.not_sent) and self.working_dir is None:
-            raise ValueError(f"{'links' if self.links else 'not_sent'}: describes a working_dir, and there is none")
-        if not self.folder and (self.working_dir or self.inputs or self.stdin is not None):
-            raise ValueError("folder: working_dir, inputs and stdin are put into the job's folder, so they need one")
-        if not self.folder and self.slurm is not None:
-            raise ValueError("folder: a Slurm batch script is put into the job's folder, so it needs one")
-        if not self.folder and self.metrics:
-            raise ValueError("metrics: the output of a job without a folder (folder: false, --no-folder) is discarded")
-        if not self.folder and self.outputs:
-            raise ValueError("outputs: a job without a folder (folder: false, --no-folder) cannot keep files")
-        if not self.folder and self.resume_with:
-            raise ValueError("resume_with: a job without a folder (folder: false, --no-folder) has no snapshots")
-        if self.is_array and "array_index" in self.params:
-            raise ValueError("params: array_index is set by the array and cannot be given")
-        if self.kind == "command" and self.command is None:
-            raise ValueError("command: a job of kind 'command' needs a command")
-        return self
-
-    @model_validator(mode="after")
-    def _check_environment(self) -> JobSpec:
-        if self.environment is not None:
-            if self.working_dir is None:
-                raise ValueError("environment: names a file in a working_dir, and there is none")
-            environment_files.format_of(self.environment)
-        if self.setup_depends and self.setup is None:
-            raise ValueError("setup_depends: lists the files that a setup reads, and there is no setup")
-        return self
-
-    @model_validator(mode="after")
-    def _check_image(self) -> JobSpec:
-        if self.image is None:
-            return self
-        if self.environment is not None:
-            raise ValueError("environment: cannot be combined with an image; add packages to an image with setup")
-        if self.slurm is not None:
-            raise ValueError("image: a Slurm batch script cannot run in an image; start the container in the script")
-        if not self.folder:
-            raise ValueError("image: a job without a folder (folder: false, --no-folder) cannot run in an image")
-        if self.env.get(INPUT_MODE) == "overlay":
-            raise ValueError(f"env: a job with an image gets copies of its inputs, so {INPUT_MODE} cannot be overlay")
-        if images.PASSWORD in self.env:
-            raise ValueError(f"env: {images.PASSWORD} would be stored with the job; give it as a secret (--secret)")
-        if (images.PASSWORD in self.secrets) != (images.USERNAME in self.secrets or images.USERNAME in self.env):
-            raise ValueError(f"secrets: the login to a registry needs both {images.USERNAME} and {images.PASSWORD}")
-        return self
-
-    @model_validator(mode="after")
-    def _check_stop_early(self) -> JobSpec:
-        if self.stop_early is not None:
-            if not self.is_array:
-                raise ValueError("stop_early: compares runs with each other, so it needs an array or a grid")
-            if self.nodes > 1:
-                raise ValueError("stop_early: is not supported for jobs with several nodes")
-            if not self.folder:
-                raise ValueError("stop_early: a job without a folder (folder: false, --no-folder) has no metrics")
-        return self
-
-    @model_validator(mode="after")
-    def _check_service(self) -> JobSpec:
-        if not self.service:
-            if self.port is not None or self.ready_path is not None:
-                raise ValueError(f"{'port' if self.port else 'ready_path'}: only a service (--service) can have one")
-            return self
-        if self.name is None:
-            raise ValueError("name: a service needs a name (--name), by which it is reached")
-        if not services.NAME.fullmatch(self.name):
-            raise ValueError("name: a service's name starts with a letter, and has at most 63 letters, digits, - and _")
-        self._reject_for(
-            "a service",
-            interactive=(self.interactive, "an interactive job is never restarted"),
-            array=(self.array, "it has no replicas; submit several services with different names"),
-            grid=(self.grid, "it has no replicas; submit several services with different names"),
-            max_attempts=(self.max_attempts, "it is restarted indefinitely, except after no_retry_exit_codes"),
-            unique_key=(self.unique_key, "its name is unique already"),
-            cache=(self.cache, "it never completes"),
-            publish=(self.publish, "it never completes"),
-        )
-        return self
-
-    @model_validator(mode="after")
-    def _check_interactive(self) -> JobSpec:
-        if not self.interactive:
-            if self.idle_seconds is not None:
-                raise ValueError("idle_seconds: only an interactive job (--interactive) is stopped when it is idle")
-            return self
-        self._reject_for(
-            "an interactive job",
-            array=(self.array, "it is a single session"),
-            grid=(self.grid, "it is a single session"),
-            max_attempts=(self.max_attempts not in (None, 1), "it never runs a second time"),
-            cache=(self.cache, "its result depends on what the user does"),
-            resume_with=(self.resume_with, "it never runs a second time"),
-        )
-        return self
-
-    def _reject_for(self, what: str, **conflicts: tuple[Any, str]) -> None:
-        """Raises ValueError for the first field that is set, or if the job has no folder. Each keyword is a field, with
-        its value and the reason against it."""
-        for name, (value, reason) in conflicts.items():
-            if value:
-                raise ValueError(f"{name}: is not possible for {what}, because {reason}")
-        if not self.folder:
-            raise ValueError(f"folder: {what} needs a folder, so folder: false (--no-folder) is not possible")

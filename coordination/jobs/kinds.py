@@ -20,7 +20,8 @@ from coordination.errors import InvalidInput
 from coordination.jobs import fields
 from coordination.jobs.field_types import Argument, Number, Scalar, ShortWord, StrictModel, Whole
 from coordination.jobs.grids import param_text
-from coordination.jobs.job import MAX_SCHEDULES, JobSpec
+from coordination.jobs.job import JobSpec
+from coordination.jobs.limits import MAX_SCHEDULES
 from coordination.jobs.schedules import Schedule
 from coordination.jobs.training_loops import LoopName, TrainingLoop
 from coordination.jobs.values.indexes import PLACEHOLDER

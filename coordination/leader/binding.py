@@ -14,7 +14,8 @@ from typing import Any, Protocol
 
 from coordination import job_warnings
 from coordination.jobs.experiments.objective import Notation, Objective
-from coordination.jobs.job import FINISHED, MAX_JOB_BYTES
+from coordination.jobs.limits import MAX_JOB_BYTES
+from coordination.jobs.states import FINISHED
 from coordination.jobs.values.indexes import MAX_ARRAY_BYTES
 from coordination.leader import ended_services
 from coordination.leader.ended_services import Exits

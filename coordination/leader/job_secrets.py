@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 from coordination.errors import InvalidInput, Refused
-from coordination.jobs.job import IN_PROGRESS
+from coordination.jobs.states import IN_PROGRESS
 
 Wanted = Mapping[tuple[str | None, str], str]  # (a job's user, the name of a secret) -> a field that names it
 

@@ -13,7 +13,7 @@ from typing import Any, Protocol, TypeVar
 
 from coordination.access.callers import CALLER
 from coordination.errors import Refused
-from coordination.jobs.job import IN_PROGRESS, NOT_STARTED
+from coordination.jobs.states import IN_PROGRESS, NOT_STARTED
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.files.reports import lost_for_retry
 from coordination.leader.leases import LeaseTable

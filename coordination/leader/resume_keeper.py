@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from coordination.errors import Refused
-from coordination.jobs.job import MAX_JOB_BYTES
+from coordination.jobs.limits import MAX_JOB_BYTES
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
 

@@ -10,7 +10,7 @@ import json
 from collections.abc import Callable
 from typing import Any
 
-from coordination.jobs.job import FINISHED, JobState
+from coordination.jobs.states import FINISHED, JobState
 from coordination.queue import commands as c
 from coordination.queue import keys
 from coordination.queue.arrays import ArrayTable

@@ -27,8 +27,8 @@ from coordination.errors import Refused
 from coordination.events import Event
 from coordination.events import EventType as E
 from coordination.jobs.field_types import is_exit_code_of
-from coordination.jobs.job import FINISHED, IN_PROGRESS, NOT_STARTED, JobState
 from coordination.jobs.lane import Head
+from coordination.jobs.states import FINISHED, IN_PROGRESS, NOT_STARTED, JobState
 from coordination.jobs.values import services
 from coordination.queue import array_retries, publishing, restarts
 from coordination.queue import commands as c

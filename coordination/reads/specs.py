@@ -17,9 +17,10 @@ import msgpack
 
 from coordination.errors import InvalidInput
 from coordination.jobs import cache_keys, fields, grids
-from coordination.jobs.job import IDLE_SECONDS, JobSpec
+from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.lane import ONE_CPU, shown_requires
+from coordination.jobs.limits import IDLE_SECONDS
 from coordination.jobs.provenance import TEMPLATE
 from coordination.jobs.values import sources
 from coordination.jobs.values.indexes import PLACEHOLDER, parse

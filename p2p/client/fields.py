@@ -25,7 +25,8 @@ NOT_KEYWORDS = {
 @cache
 def keywords() -> dict[str, bool]:
     """Maps each keyword to whether it belongs in ``requires``."""
-    from coordination.jobs.job import JobSpec, Requires  # pydantic is slow to import
+    from coordination.jobs.job import JobSpec  # pydantic is slow to import
+    from coordination.jobs.requirements import Requires
 
     own = ["from_" if name == "from" else name for name in JobSpec.model_fields if name not in NOT_KEYWORDS]
     return dict.fromkeys(Requires.model_fields, True) | dict.fromkeys(own, False)

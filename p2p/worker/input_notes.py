@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from coordination import job_warnings
-from coordination.jobs.job import INPUT_MODE
+from coordination.jobs.limits import INPUT_MODE
 from p2p.worker import overlays
 
 FILE = "inputs.json"

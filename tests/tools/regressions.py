@@ -871,7 +871,7 @@ FAULTS: dict[str, Fault] = {
     # Programs of earlier releases
     "a generated client cannot submit jobs": Fault(
         "2745e39c",
-        "coordination/jobs/job.py",
+        "coordination/jobs/compound_fields.py",
         '{"type": "array", "items": {}}',
         '{"type": "array"}',
         "tests/unit/p2p/api/server/test_openapi.py::test_schemas_avoid_what_client_generators_drop",

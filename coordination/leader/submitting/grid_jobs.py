@@ -14,8 +14,9 @@ from config import json_text
 from coordination.errors import InvalidInput
 from coordination.job_warnings import first_of
 from coordination.jobs.grids import KEYS, MAX_NAME_CHARS, Grid, fill, names_in, param_text
-from coordination.jobs.job import MAX_JOB_BYTES, JobSpec
+from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
+from coordination.jobs.limits import MAX_JOB_BYTES
 from coordination.jobs.values import output_paths, placeholders
 from coordination.jobs.values.indexes import PLACEHOLDER
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from coordination.jobs import cache_keys
-from coordination.jobs.job import Source
+from coordination.jobs.compound_fields import Source
 from coordination.queue.commands import NewJob
 from coordination.reads.reader import QueueReader
 

@@ -13,7 +13,8 @@ import orjson
 
 from coordination.jobs.features import of_command
 from coordination.jobs.fields import DEFAULTS, PER_REQUEST
-from coordination.jobs.job import MAX_JOB_BYTES, JobSpec
+from coordination.jobs.job import JobSpec
+from coordination.jobs.limits import MAX_JOB_BYTES
 from coordination.jobs.locality import runs_uv
 from coordination.queue.commands import NewJob
 

@@ -9,7 +9,7 @@ import json
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
-from coordination.jobs.job import FINISHED
+from coordination.jobs.states import FINISHED
 from coordination.queue import commands as c
 from coordination.queue.dependencies import HELD
 from coordination.queue.tables.attempt_snapshots import EARLIER_TREES

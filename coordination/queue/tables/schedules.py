@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from coordination.errors import Refused
-from coordination.jobs.job import MAX_SCHEDULES
+from coordination.jobs.limits import MAX_SCHEDULES
 from coordination.queue import commands as c
 
 

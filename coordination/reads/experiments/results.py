@@ -13,7 +13,7 @@ from coordination.errors import InvalidInput
 from coordination.jobs.experiments.direction import by_name
 from coordination.jobs.experiments.objective import Objective
 from coordination.jobs.experiments.result_rows import NUMBER, UNFINISHED, parse_sort
-from coordination.jobs.job import JobState
+from coordination.jobs.states import JobState
 from coordination.reads.experiments import choice
 from coordination.reads.experiments.curves import STEPS, TOTALS
 from coordination.reads.experiments.runs import Run

@@ -7,7 +7,7 @@ from typing import Annotated, Any, Literal, NotRequired
 from typing_extensions import TypedDict
 
 from coordination.daemon_types import DaemonState
-from coordination.jobs.job import JobState
+from coordination.jobs.states import JobState
 from p2p.api.responses import AsOf, At, says
 from p2p.api.responses.jobs import StateCounts
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from coordination.jobs.job import SlurmBatch
+from coordination.jobs.compound_fields import SlurmBatch
 from p2p.cli.submit import spec_changes, submission, working_folder
 from p2p.cli.submit.flag_fields import field_of
 from p2p.cli.submit.job_keys import MODIFIERS, BadKey, Body, Settings, key_of, normalized

@@ -15,7 +15,7 @@ from typing import Any
 import msgpack
 
 from coordination.jobs.cache_keys import TRACE_VARIABLE
-from coordination.jobs.job import INPUT_MODE
+from coordination.jobs.limits import INPUT_MODE
 from p2p.features.environments import host, installers, result
 from p2p.features.environments.build import Built
 from p2p.features.environments.host import Python

@@ -6,7 +6,7 @@ from typing import Annotated, Any, Literal, NotRequired
 
 from typing_extensions import TypedDict
 
-from coordination.jobs.job import JobState
+from coordination.jobs.states import JobState
 from p2p.api.responses import AsOf, says
 
 

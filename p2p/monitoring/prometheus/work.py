@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 
-from coordination.jobs.job import JobState
+from coordination.jobs.states import JobState
 from coordination.leader import queue_stats
 from coordination.leader.queue_stats import BOUNDS_SECONDS
 from coordination.reads.reader import QueueReader

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from coordination.jobs.job import INPUT_MODE
+from coordination.jobs.limits import INPUT_MODE
 from p2p.transfer.tree import Tree
 from p2p.worker import overlays
 from p2p.worker.allocations import LocalJob

@@ -14,7 +14,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from coordination import job_warnings
-from coordination.jobs.job import INPUT_MODE
+from coordination.jobs.limits import INPUT_MODE
 from p2p.system.job_user import acting
 from p2p.worker import folder_paths, overlays
 from p2p.worker.agent import mount_rules

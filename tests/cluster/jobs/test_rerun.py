@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from coordination.jobs.job import JobSpec, Requires
+from coordination.jobs.job import JobSpec
+from coordination.jobs.requirements import Requires
 from p2p import Client
 from p2p.transfer.sending import git_state
 from tests.support import forked_shell

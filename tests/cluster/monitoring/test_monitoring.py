@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 import yaml
 
-from coordination.jobs.job import JobState
+from coordination.jobs.states import JobState
 from p2p.monitoring.prometheus.catalogue import CATALOGUE, FAMILIES, ReportedBy
 from tests.cluster.channel import Channel, kept, no_secret
 from tests.cluster.samples import Samples, names, never_down, of, promtool_is_content, samples

@@ -13,7 +13,9 @@ from coordination.access.callers import CALLER
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs.field_types import StrictModel, Text
 from coordination.jobs.fields import CHECKED
-from coordination.jobs.job import MAX_BATCH_JOBS, JobSpec, JobState
+from coordination.jobs.job import JobSpec
+from coordination.jobs.limits import MAX_BATCH_JOBS
+from coordination.jobs.states import JobState
 from coordination.operations import check_text
 from coordination.reads import trace
 from coordination.reads.ended_jobs import MARK, mark_of

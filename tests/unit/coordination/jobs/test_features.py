@@ -14,7 +14,8 @@ from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs import features
 from coordination.jobs.declaration import Feature, declarations
 from coordination.jobs.features import FEATURES, FIRST_RELEASE, SECOND_RELEASE
-from coordination.jobs.job import JobSpec, Requires
+from coordination.jobs.job import JobSpec
+from coordination.jobs.requirements import Requires
 from coordination.leader.dispatcher import WorkerCapacity
 from coordination.leader.job_secrets import NoSecrets, Wanted
 from coordination.leader.work_alerts import work_alerts

@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 from pydantic import ValidationError
 
+from coordination.jobs.compound_fields import SlurmBatch
 from coordination.jobs.features import FEATURES
-from coordination.jobs.job import JobSpec, SlurmBatch
+from coordination.jobs.job import JobSpec
 from coordination.leader.dispatcher import WorkerCapacity
 from coordination.scheduling.fit import Offer
 from p2p.features.slurm.in_job.spec import Batch

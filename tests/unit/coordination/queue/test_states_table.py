@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from config.settings import ROOT
-from coordination.jobs.job import FINISHED, JobState
+from coordination.jobs.states import FINISHED, JobState
 from coordination.queue.state_machine import EDGES
 
 PAGE = ROOT / "docs/architecture.md"

@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 
 from coordination.jobs import lane as lanes
-from coordination.jobs.job import Requires
 from coordination.jobs.lane import Head
+from coordination.jobs.requirements import Requires
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fair_share import FairShares
 from coordination.scheduling.fit import Need, Node, need_of, take, with_defaults

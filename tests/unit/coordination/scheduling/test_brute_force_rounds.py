@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from coordination.jobs.job import Requires
+from coordination.jobs.requirements import Requires
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Node, Offer, take, with_defaults
 from coordination.scheduling.planner import PlanPolicy

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordination.jobs.job import Requires
+from coordination.jobs.requirements import Requires
 from coordination.scheduling.fit import (
     WHOLE,
     GpuOffer,

@@ -7,7 +7,8 @@ from pathlib import Path
 import pytest
 
 from coordination.errors import InvalidInput
-from coordination.jobs.job import JobSpec, Requires
+from coordination.jobs.job import JobSpec
+from coordination.jobs.requirements import Requires
 from p2p.client.fields import body_of
 from p2p.reference import keywords
 

@@ -9,9 +9,9 @@ import pytest
 
 from coordination.errors import InvalidInput
 from coordination.jobs.ids import id_time_ms, new_ids
-from coordination.jobs.job import MAX_BATCH_JOBS, MAX_JOB_BYTES
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.jobs.lane import LaneKey, lane_key, shown_requires
+from coordination.jobs.limits import MAX_BATCH_JOBS, MAX_JOB_BYTES
 from coordination.leader.submitting.submission import Submission
 from coordination.queue.commands import NewJob, Submit, decode
 from coordination.scheduling.fit import need_of

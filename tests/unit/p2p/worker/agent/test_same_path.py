@@ -15,7 +15,7 @@ import msgpack
 import pytest
 
 from config.settings import WorkerSettings
-from coordination.jobs.job import INPUT_MODE
+from coordination.jobs.limits import INPUT_MODE
 from coordination.queue.tables.snapshots import Recorded
 from coordination.scheduling.fit import Offer
 from p2p.runner.linux.processes import mark_of, read_stat

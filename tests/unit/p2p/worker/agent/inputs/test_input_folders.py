@@ -16,7 +16,7 @@ from typing import Any
 import pytest
 
 from config.settings import WorkerSettings
-from coordination.jobs.job import INPUT_MODE
+from coordination.jobs.limits import INPUT_MODE
 from coordination.scheduling.fit import Offer
 from p2p.filestore.tree_cache import TreeCache
 from p2p.transfer.sending.scan import scan

@@ -1,0 +1,13 @@
+"""Limits on the size of submissions, and on the environment variables that a job may set."""
+
+import re
+
+MAX_JOB_BYTES = 1 << 20
+MAX_STDIN_CHARS = 256 << 10
+MAX_EXPORTED = 2_000  # environment variables of a Slurm batch script
+MAX_BATCH_JOBS = 10_000
+MAX_SCHEDULES = 1_000
+IDLE_SECONDS = 3_600.0  # the default of `idle_seconds`
+RESERVED_ENV = re.compile(r"^(P2P_|CUDA_VISIBLE_DEVICES$|RINGRIFT_CLUSTER_AUTH_TOKEN)")
+INPUT_MODE = "P2P_INPUT_MODE"  # the one reserved variable that a job may set
+ENV_NAME = re.compile(r"^[A-Za-z_][A-Za-z0-9_]*$")

@@ -1,0 +1,204 @@
+"""The rules between the fields of a job. Each error starts with the name of the field to which it is attributed."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any
+
+from coordination.jobs.grids import Grid
+from coordination.jobs.limits import ENV_NAME, INPUT_MODE, RESERVED_ENV
+from coordination.jobs.values import environment_files, images, output_paths, services
+from coordination.jobs.values.sources import is_in_place
+
+if TYPE_CHECKING:
+    from coordination.jobs.job import JobSpec
+
+
+def check(job: JobSpec) -> None:
+    """Raises ValueError for the first rule that the job breaks."""
+    _check_pipeline(job)
+    _check_cache(job)
+    _check_grid(job)
+    _check_variables(job)
+    _check_folders(job)
+    _check_command(job)
+    _check_environment(job)
+    _check_image(job)
+    _check_stop_early(job)
+    _check_service(job)
+    _check_interactive(job)
+
+
+def _check_pipeline(job: JobSpec) -> None:
+    sources = getattr(job, "from")
+    if sources and (both := sources.keys() & job.inputs.keys()):
+        raise ValueError(f"from: {min(both)[:80]!r} is also the path of an input")
+    if output_paths.is_on_host(job.cwd or "") and any(map(is_in_place, sources)):
+        raise ValueError(
+            "from: the path '.' needs a directory of the job's own, but its cwd is on the node; "
+            "upload a working directory (--working-dir), or use another path"
+        )
+    if not job.folder and (sources or job.publish):
+        raise ValueError(f"{'from' if sources else 'publish'}: a job without a folder has no files")
+    if job.publish is not None and (job.is_array or job.nodes > 1):
+        what, best = ("an array", " --best METRIC") if job.is_array else ("a job on several nodes", "")
+        raise ValueError(
+            f"publish: {what} has several sets of outputs; publish them from a following job: "
+            f"--from JOB:in{best} --publish {job.publish} -- sh -c 'cp -R in/. \"$P2P_OUTPUT_DIR\"'"
+        )
+
+
+def _check_cache(job: JobSpec) -> None:
+    if not job.cache:
+        return
+    if job.working_dir is None and job.cwd is not None:
+        raise ValueError("cache: cannot detect changes to a directory on the node; upload it with --working-dir")
+    if any("://" in name for name in job.inputs.values()):
+        raise ValueError("cache: cannot detect changes behind a URL; store the files with `p2pctl files put`")
+    if job.samples is not None and job.seed is None:
+        raise ValueError("cache: samples differ in each submission unless there is a seed; give one")
+    if job.unique_key is not None:
+        raise ValueError("cache: cannot be combined with a unique_key; it prevents duplicates in the same way")
+
+
+def _check_grid(job: JobSpec) -> None:
+    if job.seed is not None and job.samples is None:
+        raise ValueError("seed: is the seed for `samples`, and there are none; it is not passed to the program")
+    if job.grid is None:
+        if job.samples is not None:
+            raise ValueError("samples: are drawn from a grid, and there is none")
+        if job.at_once is not None:
+            raise ValueError("at_once: limits a grid, and there is none; an array takes its limit as in 1-100%5")
+        return
+    if job.array is not None or job.slurm is not None:
+        raise ValueError("grid: cannot be combined with `array` or `slurm`; `at_once` limits its concurrent runs")
+    if both := job.params.keys() & Grid(job.grid, job.samples).names:
+        raise ValueError(f"grid: {min(both)} is also a param; give it either one value or several")
+
+
+def _check_variables(job: JobSpec) -> None:
+    for name in job.env:
+        if not ENV_NAME.fullmatch(name):
+            raise ValueError(f"env: {name[:40]!r} is not an environment variable's name")
+        if name == INPUT_MODE:
+            if job.env[name] not in ("auto", "copy", "overlay"):
+                raise ValueError(f"env: {INPUT_MODE} must be auto, copy or overlay")
+        elif RESERVED_ENV.match(name):
+            raise ValueError(f"env: {name[:40]!r} is set by the node and cannot be given")
+    for name in job.secrets:
+        if not ENV_NAME.fullmatch(name):
+            raise ValueError(f"secrets: {name[:40]!r} is not an environment variable's name; give VARIABLE=NAME")
+        if RESERVED_ENV.match(name) or name in job.env:
+            raise ValueError(f"secrets: {name[:40]!r} is already set by {'env' if name in job.env else 'the node'}")
+
+
+def _check_folders(job: JobSpec) -> None:
+    if job.working_dir is not None and job.cwd is not None:
+        if job.cwd.startswith("/") or ".." in job.cwd.split("/"):
+            raise ValueError("cwd: with working_dir it is a path inside that folder")
+    elif job.cwd is not None and not job.cwd.startswith(("/", "~/")) and job.cwd != "~":
+        raise ValueError("cwd: must be an absolute path, or begin with ~/, the home of its node's user")
+    if job.setup is not None and job.working_dir is None:
+        raise ValueError("setup: prepares a working_dir, and there is none")
+    if (job.links or job.not_sent) and job.working_dir is None:
+        raise ValueError(f"{'links' if job.links else 'not_sent'}: describes a working_dir, and there is none")
+    if not job.folder and (job.working_dir or job.inputs or job.stdin is not None):
+        raise ValueError("folder: working_dir, inputs and stdin are put into the job's folder, so they need one")
+    if not job.folder and job.slurm is not None:
+        raise ValueError("folder: a Slurm batch script is put into the job's folder, so it needs one")
+    if not job.folder and job.metrics:
+        raise ValueError("metrics: the output of a job without a folder (folder: false, --no-folder) is discarded")
+    if not job.folder and job.outputs:
+        raise ValueError("outputs: a job without a folder (folder: false, --no-folder) cannot keep files")
+    if not job.folder and job.resume_with:
+        raise ValueError("resume_with: a job without a folder (folder: false, --no-folder) has no snapshots")
+
+
+def _check_command(job: JobSpec) -> None:
+    if job.is_array and "array_index" in job.params:
+        raise ValueError("params: array_index is set by the array and cannot be given")
+    if job.kind == "command" and job.command is None:
+        raise ValueError("command: a job of kind 'command' needs a command")
+
+
+def _check_environment(job: JobSpec) -> None:
+    if job.environment is not None:
+        if job.working_dir is None:
+            raise ValueError("environment: names a file in a working_dir, and there is none")
+        environment_files.format_of(job.environment)
+    if job.setup_depends and job.setup is None:
+        raise ValueError("setup_depends: lists the files that a setup reads, and there is no setup")
+
+
+def _check_image(job: JobSpec) -> None:
+    if job.image is None:
+        return
+    if job.environment is not None:
+        raise ValueError("environment: cannot be combined with an image; add packages to an image with setup")
+    if job.slurm is not None:
+        raise ValueError("image: a Slurm batch script cannot run in an image; start the container in the script")
+    if not job.folder:
+        raise ValueError("image: a job without a folder (folder: false, --no-folder) cannot run in an image")
+    if job.env.get(INPUT_MODE) == "overlay":
+        raise ValueError(f"env: a job with an image gets copies of its inputs, so {INPUT_MODE} cannot be overlay")
+    if images.PASSWORD in job.env:
+        raise ValueError(f"env: {images.PASSWORD} would be stored with the job; give it as a secret (--secret)")
+    if (images.PASSWORD in job.secrets) != (images.USERNAME in job.secrets or images.USERNAME in job.env):
+        raise ValueError(f"secrets: the login to a registry needs both {images.USERNAME} and {images.PASSWORD}")
+
+
+def _check_stop_early(job: JobSpec) -> None:
+    if job.stop_early is not None:
+        if not job.is_array:
+            raise ValueError("stop_early: compares runs with each other, so it needs an array or a grid")
+        if job.nodes > 1:
+            raise ValueError("stop_early: is not supported for jobs with several nodes")
+        if not job.folder:
+            raise ValueError("stop_early: a job without a folder (folder: false, --no-folder) has no metrics")
+
+
+def _check_service(job: JobSpec) -> None:
+    if not job.service:
+        if job.port is not None or job.ready_path is not None:
+            raise ValueError(f"{'port' if job.port else 'ready_path'}: only a service (--service) can have one")
+        return
+    if job.name is None:
+        raise ValueError("name: a service needs a name (--name), by which it is reached")
+    if not services.NAME.fullmatch(job.name):
+        raise ValueError("name: a service's name starts with a letter, and has at most 63 letters, digits, - and _")
+    _reject_for(
+        job,
+        "a service",
+        interactive=(job.interactive, "an interactive job is never restarted"),
+        array=(job.array, "it has no replicas; submit several services with different names"),
+        grid=(job.grid, "it has no replicas; submit several services with different names"),
+        max_attempts=(job.max_attempts, "it is restarted indefinitely, except after no_retry_exit_codes"),
+        unique_key=(job.unique_key, "its name is unique already"),
+        cache=(job.cache, "it never completes"),
+        publish=(job.publish, "it never completes"),
+    )
+
+
+def _check_interactive(job: JobSpec) -> None:
+    if not job.interactive:
+        if job.idle_seconds is not None:
+            raise ValueError("idle_seconds: only an interactive job (--interactive) is stopped when it is idle")
+        return
+    _reject_for(
+        job,
+        "an interactive job",
+        array=(job.array, "it is a single session"),
+        grid=(job.grid, "it is a single session"),
+        max_attempts=(job.max_attempts not in (None, 1), "it never runs a second time"),
+        cache=(job.cache, "its result depends on what the user does"),
+        resume_with=(job.resume_with, "it never runs a second time"),
+    )
+
+
+def _reject_for(job: JobSpec, what: str, **conflicts: tuple[Any, str]) -> None:
+    """Raises ValueError for the first field that is set, or if the job has no folder. Each keyword is a field, with
+    its value and the reason against it."""
+    for name, (value, reason) in conflicts.items():
+        if value:
+            raise ValueError(f"{name}: is not possible for {what}, because {reason}")
+    if not job.folder:
+        raise ValueError(f"folder: {what} needs a folder, so folder: false (--no-folder) is not possible")
