@@ -8,19 +8,14 @@ description if its name, which ends with the unit, explains it.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Annotated, Any, Literal, NotRequired, TypeVar, get_type_hints
+from typing import Annotated, Any, NotRequired, TypeVar, get_type_hints
 
-from pydantic import Field
 from typing_extensions import TypedDict
 
 from coordination.jobs.fields import stored_type
+from coordination.responses import says
 
 Shape = TypeVar("Shape")
-
-
-def says(text: str) -> Any:
-    """The description of a field."""
-    return Field(description=text)
 
 
 def with_job_fields(keys: Iterable[str], *, defaults: Mapping[str, Any]) -> Callable[[Shape], Shape]:
@@ -41,20 +36,6 @@ def with_job_fields(keys: Iterable[str], *, defaults: Mapping[str, Any]) -> Call
         return extended
 
     return extend
-
-
-At = Annotated[float, says("unix seconds")]
-
-
-class AsOf(TypedDict):
-    """The freshness of a response."""
-
-    term: int
-    index: Annotated[int, says("index of the newest journal entry that the response reflects")]
-    age_seconds: Annotated[
-        float | None, says("upper bound on the age of the data; null if the node has no copy of the queue")
-    ]
-    consistency: Literal["linearizable", "stale"]
 
 
 class Problem(TypedDict):

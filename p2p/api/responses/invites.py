@@ -6,7 +6,7 @@ from typing import Annotated, Any, Literal
 
 from typing_extensions import TypedDict
 
-from p2p.api.responses import AsOf, At, says
+from coordination.responses import AsOf, At, says
 
 IsMember = Annotated[bool, says("whether the node is a member already, so that the invite only upgrades it")]
 

@@ -6,7 +6,7 @@ from typing import Annotated, Any, Literal, NotRequired
 
 from typing_extensions import TypedDict
 
-from p2p.api.responses import AsOf, At, says
+from coordination.responses import AsOf, At, says
 from p2p.api.responses.queue import QueueFigures, QueueStatus
 
 Role = Annotated[

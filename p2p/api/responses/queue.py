@@ -8,7 +8,7 @@ from typing_extensions import TypedDict
 
 from coordination.daemon_types import DaemonState
 from coordination.jobs.states import JobState
-from p2p.api.responses import AsOf, At, says
+from coordination.responses import AsOf, At, says
 from p2p.api.responses.jobs import StateCounts
 
 

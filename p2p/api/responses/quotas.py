@@ -6,7 +6,7 @@ from typing import Annotated, NotRequired
 
 from typing_extensions import TypedDict
 
-from p2p.api.responses import AsOf, says
+from coordination.responses import AsOf, says
 
 
 class QuotaLimits(TypedDict):

@@ -7,7 +7,8 @@ from typing import Annotated, Any, Literal, NotRequired
 from typing_extensions import TypedDict
 
 from coordination.jobs.fields import ALWAYS_SENT, SENT
-from p2p.api.responses import says, with_job_fields
+from coordination.responses import says
+from p2p.api.responses import with_job_fields
 from p2p.api.responses.jobs import ArrayPlace, Input, SavedTree
 
 

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import msgpack
 from aiohttp import web
@@ -24,13 +24,14 @@ from coordination.leader.leader_events import LeaderEvents
 from coordination.operations import Operations
 from coordination.queue.keys import new_key
 from coordination.reads.reader import ENTRIES_READ
+from coordination.responses import AsOf
 from p2p.access.cluster_token import ClusterToken
 from p2p.access.job_credentials import JobCredentials
 from p2p.access.records import AccessRecords
 from p2p.access.secrets import Secrets
 from p2p.api.server.bodies import is_msgpack
 from p2p.api.server.errors import Problem
-from p2p.api.server.operation import CONSISTENCY, MIN_INDEX
+from p2p.api.server.operation import CONSISTENCY, MIN_INDEX, Json
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
@@ -48,6 +49,8 @@ from p2p.worker.usage_history import UsageHistory
 MIN_INDEX_SECONDS = 2.0
 PAGE_SECONDS = 0.7  # how long a status read waits for a majority to confirm the leader
 MAX_KEY = 200
+
+Body = TypeVar("Body")
 
 
 @dataclass(slots=True, kw_only=True)
@@ -105,7 +108,7 @@ class Context:
         """Whether the queue is replicated to this node."""
         return self.cluster.has_copy()
 
-    def as_of(self, consistency: str = "linearizable") -> dict[str, Any]:
+    def as_of(self, consistency: str = "linearizable") -> AsOf:
         """Returns the freshness of this node's copy. Its age is 0 on the leader, and elsewhere the time since the
         leader's last message."""
         view = self.view()
@@ -114,10 +117,10 @@ class Context:
             "term": view.term,
             "index": self.applied_index(),
             "age_seconds": round(age, 3) if math.isfinite(age) else None,
-            "consistency": consistency if self.dispatcher.leads else "stale",
+            "consistency": "linearizable" if self.dispatcher.leads and consistency == "linearizable" else "stale",
         }
 
-    async def read_point(self, request: web.Request, *, page: bool = False) -> dict[str, Any]:
+    async def read_point(self, request: web.Request, *, page: bool = False) -> AsOf:
         """Waits until a read satisfies ``?consistency=`` and ``?min_index=``, and returns `as_of`. Raises Problem 409
         if the entry does not exist, and 503 if this node has not applied it in time."""
         consistency, wanted = CONSISTENCY.of(request), MIN_INDEX.of(request)
@@ -186,12 +189,12 @@ def context(request: web.Request) -> Context:
 
 def answer(
     request: web.Request,
-    body: Any,
+    body: Body,
     *,
     status: int = 200,
-    as_of: dict[str, Any] | None = None,
+    as_of: AsOf | None = None,
     headers: dict[str, str] | None = None,
-) -> web.Response:
+) -> Json[Body]:
     """Builds a response: msgpack if the request was msgpack, and otherwise JSON. `as_of` is added as headers."""
     all_headers = dict(headers or {})
     if as_of is not None:
@@ -204,10 +207,10 @@ def answer(
         all_headers["X-P2P-Consistency"] = as_of["consistency"]
     if is_msgpack(request):
         packed = msgpack.packb(body, default=_as_float, unicode_errors="replace")
-        return web.Response(body=packed, status=status, content_type="application/msgpack", headers=all_headers)
+        return Json(body=packed, status=status, content_type="application/msgpack", headers=all_headers)
     # The output is ASCII, so that a lone surrogate in a user's text cannot cause an encoding error.
     text = json_text.compact(body) + b"\n"  # the newline is for shell users
-    return web.Response(body=text, status=status, content_type="application/json", headers=all_headers)
+    return Json(body=text, status=status, content_type="application/json", headers=all_headers)
 
 
 def _as_float(value: Any) -> Any:

@@ -14,7 +14,8 @@ import inspect
 import re
 import sys
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, NamedTuple
+from dataclasses import replace
+from typing import Any, NamedTuple, get_args, get_origin, get_type_hints
 
 from aiohttp import web
 from pydantic import TypeAdapter
@@ -30,6 +31,7 @@ from p2p.api.server.operation import (
     MIN_INDEX,
     DeclaredAnswer,
     Header,
+    Json,
     Link,
     Operation,
     first_sentence,
@@ -133,6 +135,12 @@ def declared(routes: Iterable[web.RouteDef]) -> Iterator[Declared]:
         found = operation_of(route.handler)
         if found is None:
             continue
+        shape = json_body(route.handler)
+        answers = {
+            status: replace(answer, shape=shape) if shape and answer.media == JSON else answer
+            for status, answer in found.answers.items()
+        }
+        found = replace(found, answers=answers)
         text = inspect.cleandoc(route.handler.__doc__ or "").replace("``", "`")
         verbs = VERB.search(route.path)
         needed = ROLES.get(key_of(route.method, PATTERN.sub(r"{\1}", route.path)), NODE)
@@ -140,6 +148,12 @@ def declared(routes: Iterable[web.RouteDef]) -> Iterator[Declared]:
             path, id = PATTERN.sub(r"{\1}", VERB.sub(verb, route.path)), found.id.replace("{verb}", verb)
             summary = found.verbs.get(verb) or first_sentence(text)
             yield Declared(route.method, path, id, route.handler.__module__, summary, text, found, needed)
+
+
+def json_body(handler: Any) -> Any:
+    """The `Body` of a handler that returns `Json[Body]`, alone or in a union. None for any other handler."""
+    returned = get_type_hints(handler, include_extras=True)["return"]
+    return next((get_args(one)[0] for one in (returned, *get_args(returned)) if get_origin(one) is Json), None)
 
 
 def describe(

@@ -2,8 +2,8 @@
 
 The same declaration validates requests and generates ``/openapi.json``, so the two cannot differ. Undeclared query
 parameters are rejected, declared ones are checked before the handler runs, and the handler receives the body as a
-model. A handler that parses a large body itself declares it with `reads`. Responses are not validated at run time, for
-speed, but tests check them against a running node.
+model. A handler that parses a large body itself declares it with `reads`. The type of a JSON response is the handler's
+return annotation, `Json[Body]`. mypy checks it, and a running node does not, for speed.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import re
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from types import MappingProxyType
-from typing import Any, Generic, TypeVar, overload
+from typing import Any, Generic, NewType, TypeVar, overload
 
 from aiohttp import web
 from pydantic import BaseModel
@@ -25,6 +25,15 @@ Model = TypeVar("Model", bound=BaseModel)
 Value = TypeVar("Value", covariant=True)
 
 JSON, TEXT = "application/json", "text/plain"
+
+
+class Json(web.Response, Generic[Value]):
+    """A response whose body is a `Value`, in JSON or msgpack. `context.answer` builds it."""
+
+
+# Another node's response, passed on unread. A handler that may relay returns `Json[Body] | Relayed`. A union with
+# `web.StreamResponse` would accept any body.
+Relayed = NewType("Relayed", web.StreamResponse)
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,8 +177,13 @@ IF_NONE_MATCH = Header(name="If-None-Match", about="the ETag of the client's cop
 UNCHANGED = DeclaredAnswer(about="the client's copy is up to date", media="", headers=(ETAG,))
 
 
-def fresh(shape: Any, about: str = "", *more: Header) -> DeclaredAnswer:
+PLAIN = DeclaredAnswer()
+
+
+def fresh(shape: Any = None, about: Any = "", *more: Header) -> DeclaredAnswer:
     """Declares a response read from replicated state, which has the `X-P2P-*` freshness headers."""
+    if isinstance(shape, str):  # fresh(about, *more), the only form once every handler returns Json
+        shape, about, more = None, shape, (about, *more) if about else ()
     return DeclaredAnswer(shape=shape, about=about, headers=(*AS_OF_HEADERS, *more))
 
 
@@ -212,12 +226,12 @@ def first_sentence(text: str) -> str:
 
 @overload
 def operation(
-    id: str, answers: Any, *, body: type[Model], **more: Any
+    id: str, answers: Any = PLAIN, *, body: type[Model], **more: Any
 ) -> Callable[[Callable[[web.Request, Model], Awaitable[web.StreamResponse]]], Handler]: ...
 @overload
-def operation(id: str, answers: Any, *, reads: Any = None, **more: Any) -> Callable[[Handler], Handler]: ...
+def operation(id: str, answers: Any = PLAIN, *, reads: Any = None, **more: Any) -> Callable[[Handler], Handler]: ...
 def operation(
-    id: str, answers: Any, *, body: type[BaseModel] | None = None, reads: Any = None, **more: Any
+    id: str, answers: Any = PLAIN, *, body: type[BaseModel] | None = None, reads: Any = None, **more: Any
 ) -> Callable[[Callable[..., Awaitable[web.StreamResponse]]], Handler]:
     """Declares a handler's inputs and responses. `answers` is a `DeclaredAnswer`, a mapping of them by status, or the
     type of a 200 body. With `body`, the handler receives the parsed model as its second argument."""

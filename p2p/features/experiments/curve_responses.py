@@ -7,7 +7,7 @@ from typing import Annotated
 from typing_extensions import TypedDict
 
 from coordination.jobs.states import JobState
-from p2p.api.responses import AsOf, At, says
+from coordination.responses import AsOf, At, says
 
 
 class DrawnJob(TypedDict):

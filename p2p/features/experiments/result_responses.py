@@ -7,7 +7,7 @@ from typing import Annotated, Any, Literal, NotRequired
 from typing_extensions import TypedDict
 
 from coordination.jobs.states import JobState
-from p2p.api.responses import AsOf, says
+from coordination.responses import AsOf, says
 
 
 class RunMetric(TypedDict):

@@ -6,7 +6,7 @@ from typing import Annotated, Literal, NotRequired
 
 from typing_extensions import TypedDict
 
-from p2p.api.responses import AsOf, At, says
+from coordination.responses import AsOf, At, says
 
 DeliveryState = Literal["pending", "sent", "failed"]
 

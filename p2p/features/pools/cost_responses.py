@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 from typing_extensions import TypedDict
 
-from p2p.api.responses import AsOf, At, says
+from coordination.responses import AsOf, At, says
 
 
 class Cost(TypedDict):

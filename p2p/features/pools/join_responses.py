@@ -6,7 +6,7 @@ from typing import Annotated, Any
 
 from typing_extensions import TypedDict
 
-from p2p.api.responses import says
+from coordination.responses import says
 
 
 class PoolJoinPlan(TypedDict):

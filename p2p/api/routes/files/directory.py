@@ -12,7 +12,7 @@ from urllib.parse import urlencode
 from aiohttp import web
 from typing_extensions import TypedDict
 
-from p2p.api.responses import says
+from coordination.responses import says
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.gather import ASK_SECONDS, gather
 from p2p.api.server.operation import flag, operation, string

@@ -24,6 +24,7 @@ from coordination.reads.job_list import CURSOR as CURSOR_PATTERN
 from coordination.reads.job_list import FIRST, place_of
 from coordination.reads.job_names import NameSearch
 from coordination.reads.reader import MAX_PAGE
+from coordination.responses import AsOf
 from p2p.api.responses.jobs import (
     ArrayRecord,
     JobList,
@@ -284,7 +285,7 @@ async def _ended(request: web.Request) -> web.Response:
     except ValueError as error:
         raise InvalidInput("ended_after", str(error)) from None
 
-    async def look() -> tuple[dict[str, Any], dict[str, Any]]:
+    async def look() -> tuple[dict[str, Any], AsOf]:
         nonlocal after
         as_of = await node_context.read_point(request)
         while True:
@@ -382,11 +383,11 @@ async def record(request: web.Request) -> web.Response:
     finish."""
     node_context, id = context(request), request.match_info["id"]
 
-    async def look() -> tuple[dict[str, Any], dict[str, Any]]:
+    async def look() -> tuple[dict[str, Any], AsOf]:
         as_of = await node_context.read_point(request)
         return await node_context.operations.job(id), as_of
 
-    def has_ended(found: tuple[dict[str, Any], dict[str, Any]]) -> bool:
+    def has_ended(found: tuple[dict[str, Any], AsOf]) -> bool:
         return found[0]["state"] in ENDED_STATES
 
     job, as_of = await until(request, look, has_ended, seconds=seconds_of(request), jobs=[id])
