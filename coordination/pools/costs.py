@@ -15,8 +15,21 @@ from typing import NamedTuple
 
 from config import json_text
 from coordination.pools.records import HOUR_MS, Machine
-from coordination.reads.allocations import Allocation
 from coordination.scheduling.fit import WHOLE
+
+
+class Allocation(NamedTuple):
+    """An attempt on one node, from its claim to its end, in unix milliseconds. `requires` is the JSON of its lane."""
+
+    node: str
+    from_ms: int
+    to_ms: int
+    job: str
+    user: str | None
+    group: str
+    kind: str
+    requires: str
+
 
 # What costs can be summed by. The members of an array count as one job.
 KEYS: dict[str, Callable[[Machine, Allocation], str | None]] = {

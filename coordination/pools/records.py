@@ -8,7 +8,6 @@ from typing import Any
 
 HOUR_MS = 3_600_000
 CALL_SECONDS = 120.0
-LABEL = "pool"  # the node label whose value is the name of the node's pool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

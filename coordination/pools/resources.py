@@ -16,7 +16,8 @@ from coordination.jobs.field_types import (
     Whole,
     capability_text,
 )
-from coordination.pools.records import LABEL, Resources
+from coordination.pools.records import Resources
+from coordination.scheduling.fit import POOL_LABEL
 
 MOST_GPUS = 256
 Size = Annotated[Mib, Field(ge=0, le=1 << 40)]
@@ -58,8 +59,8 @@ class PoolResources(StrictModel):
     def _is_consistent(self) -> PoolResources:
         if not self.gpus and (self.gpu_model or self.gpu_memory_mb or self.compute_capability):
             raise ValueError("describes a GPU, but `gpus` does not say how many each machine has")
-        if LABEL in self.labels:
-            raise ValueError(f"the label `{LABEL}` is set automatically, to the name of the pool")
+        if POOL_LABEL in self.labels:
+            raise ValueError(f"the label `{POOL_LABEL}` is set automatically, to the name of the pool")
         return self
 
     def as_record(self) -> Resources:

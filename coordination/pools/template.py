@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from coordination.jobs.features import FEATURES, GANG_KEY, OF_MACHINE
 from coordination.pools.facts import Room
-from coordination.pools.records import LABEL, Pool
-from coordination.scheduling.fit import GpuOffer, Node, Offer
+from coordination.pools.records import Pool
+from coordination.scheduling.fit import POOL_LABEL, GpuOffer, Node, Offer
 from coordination.scheduling.wall_time import longest_bound_ms
 
 START_MARGIN = 1.2
@@ -32,7 +32,7 @@ def template(pool: Pool) -> Room:
         memory_mb=resources.memory_mb or UNKNOWN_MB,
         disk_mb=resources.disk_mb or UNKNOWN_MB,
         gpus=gpus,
-        labels={**resources.labels, LABEL: pool.name},
+        labels={**resources.labels, POOL_LABEL: pool.name},
         features=frozenset({*FEATURES, *OF_MACHINE, GANG_KEY}),
     )
     return Room(Node.of(offer), PLACES, _longest_ms(pool))

@@ -10,7 +10,7 @@ import heapq
 import json
 import re
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import partial
@@ -38,7 +38,6 @@ from coordination.queue.tables.access import AccessReads
 from coordination.queue.tables.kept_jobs import RetentionReads
 from coordination.queue.tables.notifications import NotificationReads
 from coordination.reads import resume_warnings, services
-from coordination.reads.allocations import AllocationReads
 from coordination.reads.cached import CachedReads
 from coordination.reads.ended_jobs import EndedJobs, Mark
 from coordination.reads.error_groups import FailedJob, error_key
@@ -168,7 +167,6 @@ class QueueReader:
         self.sources = SourceReads(self._execute)
         self.list = JobList(self._execute, lambda id: self.job(id, history=False), self.array_row)
         self.runs = RunReads(self._execute, self.array_row)
-        self.allocations = AllocationReads(self._execute, self.array_row)
         self._ended = EndedJobs(self._execute, lambda id: self.job(id, history=False))
 
     def _open(self) -> None:
@@ -194,6 +192,10 @@ class QueueReader:
 
     def close(self) -> None:
         self._db.close()
+
+    def query(self, statement: str, values: Any) -> Sequence[tuple[Any, ...]]:
+        """The rows of a statement that belongs to a feature."""
+        return list(self._db.execute(statement, values))
 
     def _execute(self, statement: str, values: Any) -> Any:
         return self._db.execute(statement, values)

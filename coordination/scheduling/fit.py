@@ -22,6 +22,7 @@ from coordination.jobs.names import model_pattern
 
 WHOLE = 1000  # thousandths of one GPU, and of one core
 NO_END = 1 << 63  # later than any time plus any time limit
+POOL_LABEL = "pool"  # the node label whose value is the name of the pool that started the node
 MAX_KNOWN_NEEDS = 32_768
 MAX_ADMITTED = 4_096  # size of each node's cache for `admits`
 

@@ -100,9 +100,9 @@ _LISTED: dict[tuple[str, str], dict[str, Place]] = {
         "populator": _in("jobs.queue", "Show the status of the automatic queue filler."),
     },
     ("nodes", "Capacity"): {
-        "gpus": _in("commands.gpus", "Show GPU allocations and usage."),
+        "gpus": _feature("pools.commands.gpus", "Show GPU allocations and usage."),
         "workers": _in("jobs.queue", "List worker nodes with their job counts."),
-        "pools": _feature("pools.commands", "Rent nodes while jobs wait.", whole=True),
+        "pools": _feature("pools.commands.pools", "Rent nodes while jobs wait.", whole=True),
     },
     ("nodes", "Maintenance"): {
         "drain": _in("commands.nodes", "Prepare a node for a restart, or for its removal."),

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 from coordination.alert_catalogue import DAEMON_FAILED, GPU_ERROR, VOTES_LOST
 from coordination.daemon_manager import Daemon
 from coordination.daemon_types import DaemonType
@@ -15,10 +13,6 @@ from p2p.access.removal import Removals
 from p2p.access.rotation import Rotation
 from p2p.features.notifications import destinations
 from p2p.features.notifications.loop import JobNotificationsLoop
-from p2p.features.pools import joining
-from p2p.features.pools.calls import ProviderCalls
-from p2p.features.pools.loop import PoolsLoop
-from p2p.features.pools.store import PoolStore
 from p2p.features.services.loop import ServiceProbesLoop
 from p2p.filestore.backup.archive import Archive
 from p2p.loops.access_sync import AccessSyncLoop
@@ -61,7 +55,6 @@ def build(node: NodeParts) -> None:
     _add_alert_watch(node, repair)
     _add_job_notifications(node)
     _add_file_loops(node)
-    _add_pools(node)
     node.audit = AuditLogLoop(node.dispatcher, node.leadership, node.peers)
     node.add_daemon(DaemonType.AUDIT_LOG, node.audit)
     node.on_stop.append(node.audit.close)
@@ -173,12 +166,6 @@ def _add_job_notifications(node: NodeParts) -> None:
     node.access.subscribe(loop.poke)  # a user may have added an address
     node.on_stop.append(routes.close)
     node.add_daemon(DaemonType.JOB_NOTIFICATIONS, loop)
-
-
-def _add_pools(node: NodeParts) -> None:
-    calls = ProviderCalls(node.secrets, partial(joining.join_command, cluster=node), node.clock.now_ms)
-    node.pools = PoolsLoop(PoolStore(node.access), calls, node.dispatcher, node.cluster, node.alerts)
-    node.add_daemon(DaemonType.POOLS, node.pools)
 
 
 def _add_token_watch(node: NodeParts) -> None:

@@ -27,7 +27,6 @@ from p2p.access.secrets import Secrets
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient
-from p2p.features.pools.loop import PoolsLoop
 from p2p.filestore.node_files import NodeFiles
 from p2p.loops.audit_log import AuditLogLoop
 from p2p.loops.base import Loop
@@ -86,7 +85,6 @@ class NodeParts:
     operations: Operations  # daemons
     departure: DepartureLoop
     audit: AuditLogLoop
-    pools: PoolsLoop
 
     def __init__(self, settings: Settings) -> None:
         self.settings, self.port = settings, settings.port

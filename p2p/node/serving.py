@@ -53,7 +53,7 @@ async def serve_http(node: NodeParts, listener: socket.socket, features: Sequenc
         return await entrance.enter(loop.runner, found, module)
 
     await worker.start_job_credentials(node)
-    metrics = Exposition(node.metrics)
+    metrics = Exposition(node.metrics, *(feature.metrics for feature in features))
     node.on_stop += [metrics.stop, lambda: asyncio.to_thread(node.gpu_record.close)]
     context = Context(
         settings=node.settings,
@@ -68,7 +68,6 @@ async def serve_http(node: NodeParts, listener: socket.socket, features: Sequenc
         access=node.access,
         audit=node.audit,
         secrets=node.secrets,
-        pools=node.pools,
         read_index=lambda: _read_index(node),
         view=lambda: node.driver.view,
         applied_index=lambda: node.driver.applied_index,

@@ -9,8 +9,8 @@ from typing import Any
 
 from coordination.daemon_types import DaemonType
 from coordination.errors import Refused
-from coordination.pools.records import LABEL
 from coordination.queue.commands import KEEPING, METRICS
+from coordination.scheduling.fit import POOL_LABEL
 from p2p.access.job_credentials import JobCredentials, load_key
 from p2p.cluster.releases import voters_below
 from p2p.features.environments import installers
@@ -42,7 +42,7 @@ async def start_gpu_sampler(node: NodeParts) -> None:
     work = node.settings.work
     resources = await asyncio.to_thread(detect, node.settings.data_dir, node.settings.resources)
     if node.settings.pool is not None:
-        resources = replace(resources, labels={**resources.labels, LABEL: node.settings.pool})
+        resources = replace(resources, labels={**resources.labels, POOL_LABEL: node.settings.pool})
     interval, deadline = work.gpu_sample_seconds, work.gpu_deadline_seconds
     gpus = GpuSampler(resources.look, identify=identify, interval_seconds=interval, deadline_seconds=deadline)
     await asyncio.to_thread(gpus.start)

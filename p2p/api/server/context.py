@@ -35,7 +35,6 @@ from p2p.api.server.operation import CONSISTENCY, MIN_INDEX, Json
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
-from p2p.features.pools.loop import PoolsLoop
 from p2p.filestore.node_files import NodeFiles
 from p2p.loops.audit_log import AuditLogLoop
 from p2p.loops.process_watch import JobView
@@ -83,7 +82,6 @@ class Context:
     access: AccessRecords
     audit: AuditLogLoop
     secrets: Secrets
-    pools: PoolsLoop
     read_index: Callable[[], Awaitable[int]]
     view: Callable[[], View]
     applied_index: Callable[[], int]

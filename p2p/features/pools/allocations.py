@@ -7,10 +7,11 @@ reads can run in between.
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Collection, Container
-from typing import Any, NamedTuple
+from collections.abc import Collection, Container
 
+from coordination.pools.costs import Allocation
 from coordination.reads.owners import USER
+from coordination.reads.reader import QueueReader
 
 SLICE = 2_000  # jobs per query
 _LAST = (1 << 63) - 1
@@ -41,41 +42,24 @@ _CLAIMS = "SELECT worker, claimed FROM json_each(?) CROSS JOIN workers ON worker
 _DESCRIBED = "SELECT json_extract(CAST(spec AS TEXT), '$.name') FROM jobs WHERE id = ?"
 
 
-class Allocation(NamedTuple):
-    """An attempt on one node, from its claim to its end, in unix milliseconds. `requires` is the JSON of its lane."""
-
-    node: str
-    from_ms: int
-    to_ms: int
-    job: str
-    user: str | None
-    group: str
-    kind: str
-    requires: str
+def read_slice(
+    reader: QueueReader, nodes: Container[str], *, after: int, since_ms: int, now_ms: int
+) -> tuple[list[Allocation], int | None]:
+    """The allocations on these pool nodes of the jobs that follow number `after` and had not finished before
+    `since_ms`. Also returns the `after` of the next slice, if there may be one."""
+    end = reader.query(_END_OF_SLICE, (after, SLICE - 1))
+    last = end[0][0] if end else None
+    rows = reader.query(_ALLOCATIONS, {"after": after, "last": last or _LAST, "since": since_ms, "now": now_ms})
+    return [Allocation._make(row) for row in rows if row[0] in nodes], last
 
 
-class AllocationReads:
-    """Runs on the thread of its `QueueReader`."""
+def claims(reader: QueueReader, nodes: Collection[str]) -> dict[str, int]:
+    """How many attempts each node has had, including those of deleted jobs."""
+    return dict(reader.query(_CLAIMS, (json.dumps(list(nodes)),)))
 
-    def __init__(self, execute: Callable[[str, Any], Any], array: Callable[[str], dict[str, Any] | None]) -> None:
-        self._execute, self._array = execute, array
 
-    def slice(
-        self, nodes: Container[str], *, after: int, since_ms: int, now_ms: int
-    ) -> tuple[list[Allocation], int | None]:
-        """The allocations on these pool nodes of the jobs that follow number `after` and had not finished before
-        `since_ms`. Also returns the `after` of the next slice, if there may be one."""
-        end = self._execute(_END_OF_SLICE, (after, SLICE - 1)).fetchall()
-        last = end[0][0] if end else None
-        rows = self._execute(_ALLOCATIONS, {"after": after, "last": last or _LAST, "since": since_ms, "now": now_ms})
-        return [Allocation._make(row) for row in rows.fetchall() if row[0] in nodes], last
-
-    def claims(self, nodes: Collection[str]) -> dict[str, int]:
-        """How many attempts each node has had, including those of deleted jobs."""
-        return dict(self._execute(_CLAIMS, (json.dumps(list(nodes)),)))
-
-    def name_of(self, id: str) -> str | None:
-        """The name of a job or an array, if it has one."""
-        rows = self._execute(_DESCRIBED, (id,)).fetchall()
-        name: str | None = rows[0][0] if rows else (self._array(id) or {}).get("name")
-        return name
+def name_of(reader: QueueReader, id: str) -> str | None:
+    """The name of a job or an array, if it has one."""
+    rows = reader.query(_DESCRIBED, (id,))
+    name: str | None = rows[0][0] if rows else (reader.array_row(id) or {}).get("name")
+    return name

@@ -13,13 +13,13 @@ from typing import Any
 from aiohttp import web
 
 from coordination.leader.dispatcher import Dispatcher
-from coordination.pools.costs import KEYS, Amount, Costs, divide, paid_period, total
+from coordination.pools.costs import KEYS, Allocation, Amount, Costs, divide, paid_period, total
 from coordination.pools.records import HOUR_MS, Machine
-from coordination.reads.allocations import Allocation
 from coordination.reads.reader import QueueReader
 from coordination.wording import count, span
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import fresh, integer, operation, string
+from p2p.features.pools import allocations
 from p2p.features.pools.cost_responses import CostReport
 from p2p.features.pools.store import MACHINE, MOST_PAST, PAST_MACHINE, machine_from
 
@@ -41,7 +41,7 @@ async def costs(request: web.Request) -> web.Response:
     since_ms = until_ms - days * 24 * HOUR_MS
     machines, warnings = await _machines(dispatcher, since_ms, until_ms)
     new = [name for name, machine in machines.items() if machine.requested_ms >= since_ms]
-    claims = await dispatcher.ask(lambda reader: reader.allocations.claims(new))
+    claims = await dispatcher.ask(lambda reader: allocations.claims(reader, new))
     held = await _allocations(dispatcher, machines, since_ms, until_ms)
     body = await asyncio.to_thread(
         lambda: _page(divide(machines.values(), held, by=by, since_ms=since_ms, until_ms=until_ms), by, limit)
@@ -69,7 +69,7 @@ async def _machines(dispatcher: Dispatcher, since_ms: int, until_ms: int) -> tup
 
 async def _allocations(dispatcher: Dispatcher, machines: Mapping[str, Machine], since_ms: int, now_ms: int) -> Held:
     def read(after: int, reader: QueueReader) -> tuple[list[Allocation], int | None]:
-        return reader.allocations.slice(machines, after=after, since_ms=since_ms, now_ms=now_ms)
+        return allocations.read_slice(reader, machines, after=after, since_ms=since_ms, now_ms=now_ms)
 
     held, after = defaultdict(list), 0 if machines else None
     while after is not None:
@@ -99,7 +99,7 @@ def _rounded(amount: Amount) -> dict[str, float]:
 
 def _add_names(rows: list[dict[str, Any]], reader: QueueReader) -> None:
     for row in rows:
-        row["name"] = reader.allocations.name_of(row["of"])
+        row["name"] = allocations.name_of(reader, row["of"])
 
 
 def _missing_attempts(claims: Mapping[str, int], held: Held) -> list[str]:

@@ -23,8 +23,8 @@ from coordination.pools.troubles import Troubles
 from coordination.pools.waiting import Outlook
 from p2p.cluster.cluster import Cluster
 from p2p.features.pools import joining, report
-from p2p.features.pools.calls import ProviderCalls
 from p2p.features.pools.observer import Observer
+from p2p.features.pools.provider_calls import ProviderCalls
 from p2p.features.pools.store import PoolStore, Stored
 from p2p.loops.base import Loop
 

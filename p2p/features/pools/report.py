@@ -8,8 +8,8 @@ from typing import Any
 from coordination.pools import lifecycle, limits, names
 from coordination.pools.records import Machine, Pool, State
 from coordination.wording import span
-from p2p.features.pools.calls import ProviderCalls
 from p2p.features.pools.observer import Observer
+from p2p.features.pools.provider_calls import ProviderCalls
 from p2p.features.pools.store import Stored
 
 

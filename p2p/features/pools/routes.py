@@ -18,12 +18,14 @@ from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import flag, fresh, operation
 from p2p.features.pools import node_options, settings
+from p2p.features.pools.loop import PoolsLoop
 from p2p.features.pools.responses import PoolList
 from p2p.features.pools.settings import NewPool, PoolChange
 from p2p.features.pools.store import Stored
 
 routes = web.RouteTableDef()
 
+LOOP = web.AppKey("pools", PoolsLoop)
 MOST_POOLS, MOST_TRIES = 100, 5
 NAME = {"name": ("the pool's name", {"type": "string", "pattern": POOL_NAME})}
 FORCE = flag("force", "forget the pool immediately, and leave its machines running")
@@ -57,7 +59,7 @@ async def listing(request: web.Request) -> web.Response:
 @operation("addPool", PoolList, body=NewPool, example=EXAMPLE, problems=(409,), beyond=BEYOND)
 async def add(request: web.Request, body: NewPool) -> web.Response:
     """Adds a pool, and returns all pools."""
-    loop, dispatcher = context(request).pools, context(request).dispatcher
+    loop, dispatcher = request.app[LOOP], context(request).dispatcher
     if dispatcher.level() < POOLS:
         if older := dispatcher.voters_below(POOLS):
             raise Refused(409, f"upgrade every voter first; on an older release: {shortened_list(older)}")
@@ -96,7 +98,7 @@ async def change(request: web.Request, body: PoolChange) -> web.Response:
         pool = settings.changed(before, body, admin=CALLER.get().name, has_machines=has_machines)
         if body.model_fields_set & {"secrets", "node"}:
             pool = await _checked(request, pool)
-        await context(request).pools.store.write(stored, pools=[pool])
+        await request.app[LOOP].store.write(stored, pools=[pool])
 
     return answer(request, await _change(request, request.match_info["name"], write))
 
@@ -120,7 +122,7 @@ async def pause_or_resume(request: web.Request, body: Nothing) -> web.Response:
         pool = _named(request, stored)
         resumed = replace(pool, paused=False, removing=False, failures=0, error="")
         pool = replace(pool, paused=True) if request.match_info["verb"] == "pause" else resumed
-        await context(request).pools.store.write(stored, pools=[pool])
+        await request.app[LOOP].store.write(stored, pools=[pool])
 
     return answer(request, await _change(request, request.match_info["name"], write))
 
@@ -129,7 +131,7 @@ async def pause_or_resume(request: web.Request, body: Nothing) -> web.Response:
 @operation("removePool", PoolList, body=Nothing, query=(FORCE,), path=NAME, problems=(404, 409))
 async def remove(request: web.Request, body: Nothing) -> web.Response:
     """Removes a pool once its nodes have finished their jobs and were released. Returns all pools."""
-    store, abandoned = context(request).pools.store, list[str]()
+    store, abandoned = request.app[LOOP].store, list[str]()
 
     async def write(stored: Stored) -> None:
         pool, now_ms = _named(request, stored), context(request).dispatcher.now_ms()
@@ -159,7 +161,7 @@ async def _checked(request: web.Request, pool: Pool) -> Pool:
 
 async def _change(request: web.Request, name: str, write: Callable[[Stored], Awaitable[None]]) -> dict[str, Any]:
     """Repeats a write that was rejected because the loop had just changed the same record."""
-    loop = context(request).pools
+    loop = request.app[LOOP]
     try:
         for tries_left in reversed(range(MOST_TRIES)):
             try:
@@ -174,7 +176,7 @@ async def _change(request: web.Request, name: str, write: Callable[[Stored], Awa
 
 
 async def _report(request: web.Request) -> dict[str, Any]:
-    loop = context(request).pools
+    loop = request.app[LOOP]
     stored = await loop.store.read()
     report = loop.describe(stored)
     for row in report["pools"] if CALLER.get().role is Role.ADMIN else ():

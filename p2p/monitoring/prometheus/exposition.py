@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 
 from prometheus_client import CollectorRegistry
 from prometheus_client.core import Metric
@@ -17,7 +17,6 @@ from prometheus_client.gc_collector import GCCollector
 from prometheus_client.process_collector import ProcessCollector
 
 from coordination.reads.reader import QueueReader
-from p2p.features.pools import metrics as pools
 from p2p.monitoring.prometheus import consensus, machine, work
 from p2p.monitoring.prometheus.parts import Parts
 from p2p.monitoring.prometheus.renderer import Renderer, prefers_openmetrics, text_of
@@ -39,7 +38,6 @@ ON_THE_LOOP: dict[str, Part] = {
     "gossip": consensus.add_gossip,
     "desk": work.add_dispatcher,
     "worker": work.add_worker,
-    "pools": pools.add_pools,
     "files": machine.add_files,
     "gpus": machine.add_gpus,
     "loops": machine.add_loops,
@@ -52,11 +50,12 @@ QUEUE, ATTEMPTS = "queue", "attempts"
 class Exposition:
     """`page` must be called on the event loop."""
 
-    def __init__(self, parts: Parts) -> None:
+    def __init__(self, parts: Parts, *of_features: Mapping[str, Part]) -> None:
         self._parts = parts
+        self._on_the_loop = {name: part for more in (ON_THE_LOOP, *of_features) for name, part in more.items()}
         registry = CollectorRegistry(auto_describe=False)
         self._process_collectors = (ProcessCollector(registry=None), GCCollector(registry=registry))
-        self.errors = dict.fromkeys((*ON_THE_LOOP, *IN_A_THREAD, QUEUE, ATTEMPTS), 0)
+        self.errors = dict.fromkeys((*self._on_the_loop, *IN_A_THREAD, QUEUE, ATTEMPTS), 0)
         self._logged_at: dict[str, float] = {}
         self._rendering: dict[bool, asyncio.Task[tuple[bytes, str]]] = {}
 
@@ -71,7 +70,7 @@ class Exposition:
 
     async def _render(self, openly: bool) -> tuple[bytes, str]:
         whole_page = Renderer()
-        for name, part in ON_THE_LOOP.items():
+        for name, part in self._on_the_loop.items():
             self._add(whole_page, name, part)
         if self._parts.votes():
             self._add(whole_page, ATTEMPTS, work.add_attempts)

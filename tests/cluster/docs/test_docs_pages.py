@@ -17,7 +17,6 @@ from pathlib import Path
 import pytest
 
 from coordination.jobs.kinds import Kinds
-from p2p.features.pools import routes as pools
 from tests.support import forked_shell
 from tests.support.nodes import NodeProcess, node_offering, wait_until
 from tests.support.platforms.programs import needs, needs_packages
@@ -170,7 +169,8 @@ def test_every_command_in_the_http_reference_is_valid(tmp_path: Path) -> None:
         commands = [one for one in commands if not re.search(WITH_TOKEN_AND_TLS, one)]  # test_roles has a token and TLS
         node.submit(command=["sleep", "600"], service=True, name="nightly", requires={"cpus": 0})
         node.request("POST", "/quotas", {"user": "nightly", "gpus": 1})
-        node.request("POST", "/pools", {**pools.EXAMPLE, "name": "nightly"})
+        pool = {"name": "nightly", "provider": "command", "resources": {"cpus": 8}, "max_nodes": 0}
+        node.request("POST", "/pools", {**pool, "options": {"up": "false", "down": "true", "list": "true"}})
         lines = []
         for command in commands:
             ours = command.replace("localhost:8770", node.address).replace("gpu-07", node.node_id).strip()

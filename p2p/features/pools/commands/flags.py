@@ -15,7 +15,7 @@ from coordination.pools.names import POOL_NAME
 from coordination.pools.resources import PoolResources
 from p2p.cli import units
 from p2p.cli.call import Call
-from p2p.features.pools import node_flags as pool_node
+from p2p.features.pools.commands import node_flags
 from p2p.system.errors import Usage
 
 T = TypeVar("T")
@@ -62,7 +62,7 @@ def body(call: Call, name: str, given: Given, *, is_new: bool) -> dict[str, Any]
     for which, path in given.scripts.items():
         if path is not None:
             found.setdefault("options", {})[which] = _parsed(f"--{which}", path, _script)
-    if node := pool_node.node_options(call, name, given.node_options or [], given.inventory, is_new=is_new):
+    if node := node_flags.node_options(call, name, given.node_options or [], given.inventory, is_new=is_new):
         found["node"] = node
     return found
 

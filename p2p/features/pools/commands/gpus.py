@@ -1,26 +1,77 @@
-"""Formats what the machines of pools have cost."""
+"""``gpus``: the command of `p2p.cli.commands.gpus`, with the cost of pools added to ``--usage``."""
 
 from __future__ import annotations
 
-from typing import Any
+from functools import partial
+from typing import Annotated, Any, Literal
 
+import typer
+
+from p2p.cli.call import Answer, Call, command
+from p2p.cli.client import Client
+from p2p.cli.commands import gpus as core
 from p2p.cli.output.gpus import JsonObject, Shown, period
 from p2p.cli.output.terminal import NOTHING, Table, plain
+from p2p.system.errors import Failed
+
+app = typer.Typer()
 
 FIGURES = ("cost", "node_hours", "gpu_hours")
 HEAD = ("COST", "NODE HOURS", "GPU HOURS")
 
 
-def costs(data: JsonObject) -> Shown:
+def gpus(
+    call: Call,
+    by: core.Order = "held",
+    timeline: core.Timeline = False,
+    hours: core.Hours = 24,
+    usage: Annotated[
+        Literal["group", "kind", "user", "pool", "job"] | None,
+        typer.Option(
+            "--usage",
+            metavar="OF",
+            help="Sum allocated and busy GPU hours, and the cost of pools, by group, kind (job template) or user. "
+            "With pool or job, show only the cost of pools.",
+        ),
+    ] = None,
+    days: core.Days = 7,
+    limit: Annotated[
+        int, typer.Option("--limit", metavar="N", help="Maximum number of rows of costs for --usage, up to 10,000.")
+    ] = 50,
+) -> Answer:
+    with_costs = partial(_usage, by=usage, days=days, limit=limit) if usage else None
+    return core.report(call, by, timeline, hours, with_costs)
+
+
+gpus.__doc__ = core.gpus.__doc__
+command(app, "gpus")(gpus)
+
+
+def _usage(client: Client, by: str, days: int, limit: int) -> Answer:
+    """The nodes report GPU hours even without a leader, so a failure to get the costs does not hide them."""
+    path = f"/costs?by={by}&days={days}&limit={limit}"
+    if by in ("pool", "job"):
+        costs = client.get(path)
+        return Answer(costs, cost_table(costs))
+    hours = core.gpu_hours(client, by, days)
+    try:
+        costs = client.get(path)
+    except Failed as error:
+        if error.status not in (404, 503):
+            raise
+        # 404 is from a release without pools.
+        note = [] if error.status == 404 else [plain(f"warning: the cost of pools is not shown: {error}")]
+        return Answer({**hours.data, "costs": None}, [*hours.shown, *note])
+    table = ["", *cost_table(costs)] if costs["idle"] else []
+    return Answer({**hours.data, "costs": costs}, [*hours.shown, *table])
+
+
+def cost_table(data: JsonObject) -> Shown:
     if not data["idle"]:
         return [f"no pool had a machine in {period(data)}"]
     table = _by_pool(data) if data["by"] == "pool" and not data["omitted"] else _by_owner(data)
     warnings = [plain(f"warning: {warning}") for warning in data["warnings"]]
     return [f"Cost of pools{'' if data['by'] == 'pool' else ' by ' + data['by']} in {period(data)}", table, *warnings]
-
-
-def unavailable(error: Exception) -> Shown:
-    return [plain(f"warning: the cost of pools is not shown: {error}")]
 
 
 def _by_pool(data: JsonObject) -> Table:

@@ -10,9 +10,8 @@ from urllib.parse import quote
 import typer
 
 from p2p.cli.call import Answer, Call, JsonObject, command, listing
-from p2p.features.pools import flags as pool_options
-from p2p.features.pools import output
-from p2p.features.pools.flags import Given
+from p2p.features.pools.commands import flags, output
+from p2p.features.pools.commands.flags import Given
 from p2p.system.errors import Usage
 
 app = typer.Typer(help="Add nodes from Slurm, Kubernetes or a cloud while jobs wait, and release them when idle.")
@@ -84,13 +83,11 @@ def add(
         required |= {f"--{which}": path for which, path in scripts.items()}
     if missing := [flag for flag, value in required.items() if value is None]:
         raise Usage(f"missing {', '.join(missing)}", "see p2pctl nodes pools add --help")
-    pool_options.check_name(name)
+    flags.check_name(name)
     given = Given(
         resources, max_nodes, idle, join, wall, price, budget, secret, option, node_option, inventory, scripts
     )
-    call.client().post(
-        "/pools", {"name": name, "provider": provider, **pool_options.body(call, name, given, is_new=True)}
-    )
+    call.client().post("/pools", {"name": name, "provider": provider, **flags.body(call, name, given, is_new=True)})
     return _once_listed(call, name)
 
 
@@ -118,7 +115,7 @@ def set_it(
     given = Given(
         resources, max_nodes, idle, join, wall, price, budget, secret, option, node_option, inventory, scripts
     )
-    if not (body := pool_options.body(call, name, given, is_new=False)):
+    if not (body := flags.body(call, name, given, is_new=False)):
         raise Usage("there is no setting to change", "see p2pctl nodes pools set --help")
     call.client().post(_path(name), body)
     return _once_listed(call, name)
@@ -156,7 +153,7 @@ def remove(
 
 
 def _path(name: str) -> str:
-    pool_options.check_name(name)
+    flags.check_name(name)
     return f"/pools/{quote(name, safe='')}"
 
 

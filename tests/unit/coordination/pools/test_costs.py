@@ -10,9 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coordination.pools.costs import divide, total
+from coordination.pools.costs import Allocation, divide, total
 from coordination.pools.records import HOUR_MS, Machine
-from coordination.reads.allocations import Allocation
 
 
 def machine(start: float | None, end: float | None, *, name: str = "m", pool: str = "p", gpus: int = 4) -> Machine:

@@ -207,7 +207,6 @@ class Box:
         access = AccessRecords(folder, self.dispatcher, self.leadership, self.peers, lambda: "cluster")
         secrets = self.dispatcher.secrets = Secrets(access, DataKeys(cluster_token, lambda: folder / "secrets.key"))
         self.context = Context(
-            pools=None,  # type: ignore[arg-type]
             enter_attempt=_not_running,
             files=self.files,
             audit=AuditLogLoop(self.dispatcher, self.leadership, self.peers),

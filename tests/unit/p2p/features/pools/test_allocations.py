@@ -9,8 +9,8 @@ import pytest
 
 from coordination.pools.names import label_of, machine_name
 from coordination.queue import commands as c
-from coordination.reads import allocations
 from coordination.reads.reader import QueueReader
+from p2p.features.pools import allocations
 from tests.unit.coordination.drive import T0, Queue, connection, new_job
 
 A, B, OTHER = (machine_name("p", label_of("cluster"), number) for number in (1, 20, 3))
@@ -24,7 +24,7 @@ class Stored(Queue):
     def held(self, since: int = 0) -> list[tuple[str, str, int, int]]:
         found, after = [], 0
         while after is not None:
-            more, after = self.reader.allocations.slice({A, B}, after=after, since_ms=T0 + since, now_ms=self.now)
+            more, after = allocations.read_slice(self.reader, {A, B}, after=after, since_ms=T0 + since, now_ms=self.now)
             found += more
         return sorted((one.job, one.node, one.from_ms - T0, one.to_ms - T0) for one in found)
 
@@ -86,13 +86,13 @@ def test_attempts_that_a_long_history_has_lost_are_omitted_but_still_counted(que
         queue.wake()
     assert {end - start for _, _, start, end in queue.held()} == {1}
     assert len(queue.held()) < 80
-    assert queue.reader.allocations.claims([A, B]) == {A: 80}
+    assert allocations.claims(queue.reader, [A, B]) == {A: 80}
 
 
 def test_allocation_has_the_user_and_jobs_and_arrays_have_names(queue: Stored) -> None:
     spec = b'{"command":["true"],"user":"ann","name":"train"}'
     queue.submit(new_job("j", spec=spec, group="vision"), new_job("a", array="1-2", spec=spec))
     queue.claim("j", worker=A)
-    [one], _ = queue.reader.allocations.slice({A}, after=0, since_ms=0, now_ms=queue.now)
+    [one], _ = allocations.read_slice(queue.reader, {A}, after=0, since_ms=0, now_ms=queue.now)
     assert (one.user, one.group, one.kind) == ("ann", "vision", "command")
-    assert [queue.reader.allocations.name_of(id) for id in ("j", "a", "gone")] == ["train", "train", None]
+    assert [allocations.name_of(queue.reader, id) for id in ("j", "a", "gone")] == ["train", "train", None]

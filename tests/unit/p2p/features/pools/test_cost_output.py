@@ -6,8 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from p2p.cli.commands.gpus import _usage
-from p2p.features.pools.cost_output import costs
+from p2p.features.pools.commands.gpus import _usage, cost_table
 from p2p.system.errors import Failed
 
 
@@ -22,7 +21,7 @@ REPORT["idle"] = [{"pool": "a", **amount(2)}, {"pool": "b", **amount(4)}]
 
 
 def test_row_of_a_pool_includes_its_idle_time_and_a_pool_without_jobs_has_one() -> None:
-    _, table = costs({**REPORT, "by": "pool", "rows": [{"of": "b", **amount(1_000)}]})
+    _, table = cost_table({**REPORT, "by": "pool", "rows": [{"of": "b", **amount(1_000)}]})
     assert table.rows == [
         ["b", "1,004.00", "502.00", "2,008.00", "4.00", "8.00"],
         ["a", "2.00", "1.00", "4.00", "2.00", "4.00"],
@@ -32,7 +31,7 @@ def test_row_of_a_pool_includes_its_idle_time_and_a_pool_without_jobs_has_one() 
 
 def test_omitted_rows_idle_time_and_warnings_are_shown() -> None:
     rest = {"omitted": 3, "others": amount(100), "warnings": ["some are missing"]}
-    _, table, warning = costs({**REPORT, "by": "user", "rows": [{"of": None, **amount(900)}], **rest})
+    _, table, warning = cost_table({**REPORT, "by": "user", "rows": [{"of": None, **amount(900)}], **rest})
     assert [row[:2] for row in table.rows] == [
         ["not known", "900.00"],
         ["(3 more)", "100.00"],

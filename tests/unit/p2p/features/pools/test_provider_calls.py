@@ -7,8 +7,10 @@ from types import SimpleNamespace
 
 from coordination.errors import Refused
 from coordination.pools.records import Machine
-from p2p.features.pools.calls import ProviderCalls
+from p2p.features.pools.provider_calls import ProviderCalls
+from p2p.features.pools.providers import PROVIDERS
 from tests.unit.coordination.pools.support import pool
+from tests.unit.p2p.system.test_subprocesses import check_cancelled_call
 
 KEY, TOKEN = "key-5f2b9c41d7", "token-77e1a0c3b2"
 
@@ -60,3 +62,8 @@ async def test_a_request_is_not_sent_after_its_time_limit(tmp_path):
 
 async def test_a_deleted_secret_is_named():
     assert "there is no secret missing" in await error_of_up("true", secrets={"API_KEY": "missing"})
+
+
+async def test_script_has_exited_when_its_cancelled_call_returns(monkeypatch):
+    provider = PROVIDERS["command"](pool(provider="command"), "label", {})
+    await check_cancelled_call(lambda: provider.run(["sleep"]), monkeypatch)

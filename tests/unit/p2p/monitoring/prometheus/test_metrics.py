@@ -221,6 +221,12 @@ async def test_failing_collector_is_omitted_entirely_and_counted(only: dict[str,
         assert (told["p2p_scrape_errors_totaldesk"], told["p2p_scrape_errors_totalhttp"]) == (n, 0)
 
 
+async def test_collector_of_a_feature_is_rendered_and_has_an_error_count(only: dict[str, Any]) -> None:
+    of_feature = {"extra": lambda parts, page: page.add("p2p_leases", 3)}
+    told = await values(Exposition(FakeNode(votes=False), {}, of_feature))  # type: ignore[arg-type]
+    assert (told["p2p_leases"], told["p2p_scrape_errors_totalextra"]) == (3, 0)
+
+
 async def test_busy_reader_omits_only_the_queue_metrics(only: dict[str, Any]) -> None:
     only["http"] = lambda parts, page: page.add("p2p_event_listeners", 2)
     node = FakeNode()
