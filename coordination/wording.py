@@ -52,6 +52,15 @@ def size_of(size: float) -> str:
     return f"{size:.3g} TB"
 
 
+def figure(value: float) -> str:
+    """Format a number as ``12,345``, ``0.0123`` or ``3.1e-05``."""
+    if 1e-3 <= abs(value) < 1_000:
+        return f"{value:.4g}"
+    if 1_000 <= abs(value) < 1e9:
+        return f"{value:,.0f}"
+    return f"{value:.3g}"
+
+
 def files_of(count: int) -> str:
     """``1 file``, ``1,234 files``"""
     return f"{count:,} file{'s' * (count != 1)}"

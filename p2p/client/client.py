@@ -32,6 +32,7 @@ from coordination.http.connection import Connection, concerns_another_node, log,
 from coordination.http.events import follow_events
 from coordination.http.logs import LogStream
 from coordination.http.target import resolve
+from coordination.jobs import exposure
 from coordination.jobs.experiments import result_rows
 from p2p.client.calls import ROUNDS, Function, PackedCall, dumps, import_paths, packed, split
 from p2p.client.executor import Executor
@@ -45,7 +46,6 @@ from p2p.client.pool_call import Options, call_of
 from p2p.client.progress import shown
 from p2p.client.run_calls import FOLDER, RAISED
 from p2p.client.watcher import Watcher
-from p2p.features.engines import exposure
 from p2p.transfer.fetching.job_changes import members_of
 from p2p.transfer.fetching.results import Choice
 from p2p.transfer.fetching.selection import Selection

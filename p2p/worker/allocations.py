@@ -20,13 +20,13 @@ from config.settings import WorkerSettings
 from coordination.jobs import provenance
 from coordination.jobs.validation import MAX_DEPTH, nested_deeper
 from coordination.jobs.values import resume_arguments
+from coordination.jobs.values import slurm as slurm_spec
 from coordination.leader.job_secrets import SecretValues
 from coordination.reads import trace
 from coordination.scheduling.fit import Offer, Shape, take, with_defaults
 from p2p.features.containers import launch
 from p2p.features.containers.images import Images
 from p2p.features.experiments import trackers as experiment_trackers
-from p2p.features.slurm.in_job import spec as slurm_spec
 from p2p.raft.storage.room import is_full, take_room
 from p2p.runner.client import StartSpec
 from p2p.runner.environment import Environment

@@ -20,7 +20,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from coordination.jobs.features import programs
-from p2p.features.slurm.in_job.spec import PROGRAM as BATCH
+from coordination.jobs.values.slurm import PROGRAM as BATCH
 from p2p.startup import import_path
 from p2p.worker import uv_guard
 

@@ -1,4 +1,4 @@
-"""What ``sbatch`` tells the nodes about a batch job."""
+"""The job field `slurm`: a batch script and its options, as ``sbatch`` passes them to the nodes. Pure."""
 
 from __future__ import annotations
 

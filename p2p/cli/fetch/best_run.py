@@ -12,7 +12,7 @@ from p2p.cli.call import JsonObject, warn
 from p2p.cli.client import Client
 from p2p.cli.ids import LISTING
 from p2p.cli.output import terminal
-from p2p.features.experiments.output import winner
+from p2p.cli.output.results import winner
 from p2p.system.errors import Failed, Usage
 
 

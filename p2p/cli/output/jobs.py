@@ -21,13 +21,13 @@ from p2p.cli.job_numbers import shown_id
 from p2p.cli.output.arrays import grid_of, members, name_of, time_left
 from p2p.cli.output.cluster import age
 from p2p.cli.output.terminal import Table, plain
-from p2p.features.notifications.output import delivery
 from p2p.transfer.fetching.results import deletion
 
 JsonObject = dict[str, Any]
 _HEAD = ("ID", "STATE", "KIND", "NODE", "USER", "AGE", "TIME", "TRY", "FILES", "NAME", "COMMAND", "DETAILS")
 SILENT_SECONDS = 60.0  # shorter pauses are usual
 _NOWHERE = re.compile(r"^fits on (?:no node|none of \d+ nodes?), even when idle: ")
+_DELIVERY = {"sent": "sent", "pending": "not delivered yet", "failed": "not delivered"}
 _SPARE = ("KIND", "TRY", "FILES", "AGE", "COMMAND", "TIME", "NODE", "USER")
 
 
@@ -400,6 +400,15 @@ def taken(record: JsonObject, now: float) -> float:
 
 def command(record: JsonObject) -> str:
     return shlex.join(record.get("command") or ())
+
+
+def delivery(notification: JsonObject) -> str:
+    """``sent (e-mail to ann@example.org); not delivered yet (webhook 1 (example.org)): it responded with 503``."""
+    parts = [
+        _DELIVERY[one["state"]] + f" ({one['to']})" * (one["to"] != "-") + (f": {one['error']}" if one["error"] else "")
+        for one in notification["deliveries"]
+    ]
+    return "; ".join(parts) or _DELIVERY[notification["state"]]
 
 
 def line(text: str) -> str:

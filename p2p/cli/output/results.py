@@ -8,12 +8,13 @@ from typing import Any, NamedTuple
 
 from coordination.jobs.experiments.objective import Objective
 from coordination.jobs.experiments.result_rows import unfinished
-from coordination.wording import plain, span
+from coordination.wording import figure, plain, span
 from p2p.cli.output.terminal import GAP, NOTHING, Table
 from p2p.cli.output.widths import both_ends, told_apart, width
-from p2p.features.experiments.chart import figure
 
 Json = Mapping[str, Any]
+PIPE_COLUMNS = 100
+USUAL_COLUMN = 10  # with its gap
 WIDEST_CELL = 24
 MOST_NAMED = 8
 WORDS = {"min": "lowest", "max": "highest", "last": "last"}
@@ -29,6 +30,11 @@ class Column(NamedTuple):
     subject: str
     rank: int
     cell: Callable[[Json], str]
+
+
+def most_metrics(room: int) -> int:
+    """The number of metrics to request for a table of `room` characters. More cannot fit."""
+    return max(room // USUAL_COLUMN - 3, 1)
 
 
 def table(results: Json, room: int, *, all_metrics: bool) -> list[str | Table]:

@@ -14,10 +14,8 @@ from p2p.cli import follow
 from p2p.cli.call import JsonObject, Shown
 from p2p.cli.client import Client
 from p2p.cli.fetch import best_run
-from p2p.cli.output import terminal
+from p2p.cli.output import results, terminal
 from p2p.cli.run.bring_back import Destination, shown
-from p2p.features.experiments import output as results
-from p2p.features.experiments.commands.results import PIPE_COLUMNS, USUAL_COLUMN
 from p2p.system.errors import CliError
 from p2p.transfer.fetching.job_changes import JobChanges, record_of
 
@@ -70,8 +68,8 @@ def _line(member: JsonObject) -> str:
 
 def table(client: Client, id: str, limit: int | None = None) -> Shown:
     """The table of ``p2pctl results``. Raises CliError."""
-    room = shutil.get_terminal_size((PIPE_COLUMNS, 0)).columns
-    found = best_run.read(client, [id], sort=None, limit=limit, most=max(room // USUAL_COLUMN - 3, 1))
+    room = shutil.get_terminal_size((results.PIPE_COLUMNS, 0)).columns
+    found = best_run.read(client, [id], sort=None, limit=limit, most=results.most_metrics(room))
     return results.table(found, room, all_metrics=False)
 
 

@@ -15,7 +15,7 @@ from typing import Any
 from coordination.jobs.experiments import metric_patterns
 from coordination.jobs.grids import labels_of, names_in, param_text
 from coordination.jobs.values.indexes import parse
-from p2p.features.slurm.in_job.spec import array_variables
+from coordination.jobs.values.slurm import array_variables
 from p2p.system.errors import Usage
 
 Body = dict[str, Any]

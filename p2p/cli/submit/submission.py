@@ -13,9 +13,9 @@ from urllib.parse import quote
 
 from config import secret_names
 from config.documents import Unreadable, decode
+from coordination.jobs import exposure
 from p2p.cli.client import Client
 from p2p.cli.output import terminal
-from p2p.features.engines import exposure
 from p2p.system import portable
 from p2p.system.errors import CliError, Failed, Usage
 

@@ -90,12 +90,3 @@ def _coloured(marks: Sequence[tuple[str, int | None]]) -> Iterator[str]:
     for number, some in groupby(marks, key=itemgetter(1)):
         text = "".join(mark for mark, _ in some)
         yield text if number is None else f"\x1b[{COLOURS[number % len(COLOURS)]}m{text}\x1b[0m"
-
-
-def figure(value: float) -> str:
-    """Format a number as ``12,345``, ``0.0123`` or ``3.1e-05``."""
-    if 1e-3 <= abs(value) < 1_000:
-        return f"{value:.4g}"
-    if 1_000 <= abs(value) < 1e9:
-        return f"{value:,.0f}"
-    return f"{value:.3g}"

@@ -9,8 +9,8 @@ import typer
 
 from coordination.wording import clock, plain
 from p2p.cli.call import Answer, Call, command
+from p2p.cli.output.jobs import delivery
 from p2p.cli.output.terminal import Table
-from p2p.features.notifications.output import delivery
 from p2p.system.errors import Usage
 
 app = typer.Typer()

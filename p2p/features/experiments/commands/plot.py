@@ -11,12 +11,13 @@ from urllib.parse import urlencode
 
 import typer
 
+from coordination.wording import figure
 from p2p.cli.call import Answer, Call, command
 from p2p.cli.ids import full_ids
 from p2p.cli.jobs.command import Ids
 from p2p.cli.output import terminal
 from p2p.cli.output.cluster import count, span
-from p2p.features.experiments.chart import COLOURS, LETTERS, Style, draw, figure
+from p2p.features.experiments.chart import COLOURS, LETTERS, Style, draw
 from p2p.system.errors import Failed
 
 app = typer.Typer()

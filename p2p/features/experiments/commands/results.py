@@ -19,12 +19,10 @@ from p2p.cli.fetch.best_run import parse, read
 from p2p.cli.ids import full_ids
 from p2p.cli.job_numbers import short_id
 from p2p.cli.output import terminal
-from p2p.features.experiments import output
+from p2p.cli.output.results import PIPE_COLUMNS, most_metrics, table
 from p2p.system.errors import Usage
 
 app = typer.Typer()
-PIPE_COLUMNS = 100
-USUAL_COLUMN = 10  # with its gap; metrics that cannot fit are not requested
 
 
 @command(app, "results")
@@ -67,7 +65,7 @@ def results(
     if sort is not None:
         parse("--sort", sort)
     client, room = call.client(), shutil.get_terminal_size((PIPE_COLUMNS, 0)).columns
-    most = None if as_csv or call.as_json or metric else max(room // USUAL_COLUMN - 3, 1)
+    most = None if as_csv or call.as_json or metric else most_metrics(room)
     found = read(client, full_ids(client, ids), sort=sort, desc=desc, metrics=metric or (), limit=limit, most=most)
     if call.as_json:
         terminal.out(_json(found))
@@ -75,7 +73,7 @@ def results(
     for warning in found["warnings"]:
         warn(terminal.plain(warning))
     if not as_csv:
-        return Answer(found, output.table(_with_short_ids(client, found), room, all_metrics=bool(metric)))
+        return Answer(found, table(_with_short_ids(client, found), room, all_metrics=bool(metric)))
     lines = _csv(found)
     if terminal.is_terminal(sys.stdout):
         terminal.show(lines)

@@ -9,9 +9,9 @@ from typing import Any
 
 from coordination.jobs.features import programs
 from coordination.jobs.grids import param_text
+from coordination.jobs.values.slurm import NOWHERE, RUN_ARGUMENTS
 from coordination.jobs.values.sources import IN_PLACE
 from p2p.features.environments import uv_run
-from p2p.features.slurm.in_job.spec import NOWHERE, RUN_ARGUMENTS
 
 Body = dict[str, Any]
 KEPT = (

@@ -11,8 +11,8 @@ from typing import Annotated
 
 import typer
 
+from coordination.jobs.values.slurm import PROGRAMS
 from p2p.cli.call import Answer, Call, command
-from p2p.features.slurm.in_job.spec import PROGRAMS
 from p2p.startup.import_path import isolated_command
 from p2p.system import portable
 from p2p.system.errors import CliError

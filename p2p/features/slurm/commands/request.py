@@ -12,11 +12,11 @@ from typing import Any
 
 from config.units import mib
 from coordination.jobs.values.indexes import parse
+from coordination.jobs.values.slurm import array_variables
 from p2p.features.slurm.commands import exports, mail
 from p2p.features.slurm.commands.layout import MEMORY_OPTIONS, Layout, Machines, layout_of
 from p2p.features.slurm.commands.options import Given, Options
 from p2p.features.slurm.in_job import lists, values
-from p2p.features.slurm.in_job.spec import array_variables
 from p2p.features.slurm.notation import CLUSTER, PARTITION
 
 ANY_CODE = ["1-128", "129-255"]  # Slurm requeues a job after a node failure, never after a job failure

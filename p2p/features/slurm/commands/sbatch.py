@@ -14,17 +14,17 @@ import typer
 
 from config import documents
 from config.documents import Unreadable
+from coordination.jobs import exposure
+from coordination.jobs.values.slurm import NOWHERE, RUN_ARGUMENTS
 from p2p.cli.call import Answer, Call, command
 from p2p.cli.client import Client
 from p2p.cli.job_numbers import number_of
 from p2p.cli.output import terminal
 from p2p.cli.submit.submission import MAX_STDIN_BYTES, hint_at_secrets, warn_about_earlier_outputs
-from p2p.features.engines import exposure
 from p2p.features.slurm.commands import options, script
 from p2p.features.slurm.commands.options import Given, Options
 from p2p.features.slurm.commands.request import request_of
 from p2p.features.slurm.commands.submit import Source, body_of, machines_of, say, submit, unknown_nodes
-from p2p.features.slurm.in_job.spec import NOWHERE, RUN_ARGUMENTS
 from p2p.system.errors import Failed, Usage
 
 app = typer.Typer()

@@ -10,6 +10,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from coordination.jobs.values.slurm import NOWHERE, PROGRAM, Batch
 from p2p.cli.client import Client
 from p2p.cli.ids import full_id
 from p2p.cli.output import terminal
@@ -23,7 +24,6 @@ from p2p.features.slurm.commands.options import Options
 from p2p.features.slurm.commands.request import Request, labels_of
 from p2p.features.slurm.commands.script import Script
 from p2p.features.slurm.in_job import file_names, lists, values
-from p2p.features.slurm.in_job.spec import NOWHERE, PROGRAM, Batch
 from p2p.system.errors import CliError, Failed
 from p2p.transfer.sending import git_state
 

@@ -21,8 +21,9 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import NoReturn
 
+from coordination.jobs.values import slurm
 from p2p.features.engines.job import Member
-from p2p.features.slurm.in_job import control, job_variables, lists, spec
+from p2p.features.slurm.in_job import control, job_variables, lists
 from p2p.features.slurm.in_job.allocation import Allocation, Share
 from p2p.features.slurm.in_job.controller import Controller
 from p2p.features.slurm.in_job.member import TERMINATED, describe, follow, prepare, this_member
@@ -42,7 +43,7 @@ START_SECONDS = 3.0  # how much earlier than this process the time limit may hav
 class FirstNode:
     """Waits for the other nodes, runs the script and serves its steps."""
 
-    def __init__(self, batch: spec.Batch, member: Member, protected: Sequence[str], stopping: asyncio.Event) -> None:
+    def __init__(self, batch: slurm.Batch, member: Member, protected: Sequence[str], stopping: asyncio.Event) -> None:
         self._batch, self._member, self._protected, self._stopping = batch, member, protected, stopping
         self._began = time.monotonic()
         self._port = _free_port() if member.size > 1 else None
@@ -187,9 +188,9 @@ async def _run(protected: Sequence[str], arguments: Sequence[str]) -> NoReturn:
     processes.adopt_orphans()
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop)
     try:
-        stored = json.loads((member.folder / spec.FILE).read_bytes())
-        known = {field.name for field in dataclasses.fields(spec.Batch)}
-        batch = spec.Batch(**{name: value for name, value in stored.items() if name in known})
+        stored = json.loads((member.folder / slurm.FILE).read_bytes())
+        known = {field.name for field in dataclasses.fields(slurm.Batch)}
+        batch = slurm.Batch(**{name: value for name, value in stored.items() if name in known})
         if member.rank:
             code = await follow(batch, member, stopping)
         else:

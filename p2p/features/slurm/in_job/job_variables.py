@@ -8,8 +8,8 @@ import socket
 from collections.abc import Mapping
 from pathlib import Path
 
+from coordination.jobs.values.slurm import PROGRAMS, Batch
 from p2p.features.slurm.in_job import control, lists
-from p2p.features.slurm.in_job.spec import PROGRAMS, Batch
 from p2p.startup.import_path import isolated_command
 
 FOLDER = "slurm"  # in the job's folder

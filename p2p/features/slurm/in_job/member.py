@@ -13,9 +13,9 @@ from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
 from pathlib import Path
 
+from coordination.jobs.values.slurm import Batch
 from p2p.features.engines.job import Member, member_of
 from p2p.features.slurm.in_job import control, job_variables
-from p2p.features.slurm.in_job.spec import Batch
 from p2p.worker.steps import processes, wire
 from p2p.worker.steps.host import TaskHost
 from p2p.worker.steps.wire import Message

@@ -8,9 +8,9 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
+from coordination.jobs.values.slurm import NOWHERE, Batch
 from p2p.features.slurm.in_job import file_names, job_variables
 from p2p.features.slurm.in_job.log_files import LogFile, write_all
-from p2p.features.slurm.in_job.spec import NOWHERE, Batch
 from p2p.worker.steps import pipes, processes
 
 LAST_WORDS_SECONDS = 2.0  # for processes that outlive the script, such as the tee of ``exec > >(tee log)``

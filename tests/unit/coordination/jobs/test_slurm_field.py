@@ -12,9 +12,9 @@ from pydantic import ValidationError
 from coordination.jobs.compound_fields import SlurmBatch
 from coordination.jobs.features import FEATURES
 from coordination.jobs.job import JobSpec
+from coordination.jobs.values.slurm import Batch
 from coordination.leader.dispatcher import WorkerCapacity
 from coordination.scheduling.fit import Offer
-from p2p.features.slurm.in_job.spec import Batch
 from tests.unit.coordination.jobs.test_features import Leader, leader  # noqa: F401 - a fixture
 
 BATCH = asdict(Batch(script="#!/bin/sh\necho private \\{array_index} é", environment={"A": "private {array_index}"}))

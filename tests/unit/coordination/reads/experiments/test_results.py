@@ -17,7 +17,8 @@ from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.reads.experiments import results, runs
 from coordination.reads.reader import QueueReader
-from p2p.features.experiments import output
+from p2p.cli.output.results import table as table_of
+from p2p.cli.output.results import winner
 from tests.unit.coordination.drive import Queue, new_job
 
 HOUR = 3_600_000
@@ -242,7 +243,7 @@ DIVERGED, STOPPED, WHOLE = run(1, val=[1, None]), run(2, val=[2]) | {"stopped_ea
 
 def test_diverged_and_stopped_runs_are_passed_over_with_the_reason() -> None:
     found = page([DIVERGED, STOPPED, WHOLE, run(4, val=[9]) | {"stopped_early": True}], "val")
-    assert output.winner(found) == "lowest val of 4 completed runs (2 passed over): 3 in r3"
+    assert winner(found) == "lowest val of 4 completed runs (2 passed over): 3 in r3"
     assert found["warnings"] == [
         "r1 was passed over, because its last val is NaN or infinite",
         "r2 has a lower val (2), but was passed over because it was stopped early; "
@@ -295,25 +296,25 @@ def test_doubt_about_the_best_run_is_a_warning(some: list[dict], sort: str | Non
 
 
 def test_incomplete_values_are_marked_in_the_table() -> None:
-    table = output.table(page([GOOD, CUT]), 42, all_metrics=False)[0]
+    table = table_of(page([GOOD, CUT]), 42, all_metrics=False)[0]
     assert [row[2] for row in table.rows] == ["1", "2 (incomplete)"]
 
 
 def test_note_names_the_best_run_by_last_values_if_that_is_another() -> None:
     note = "r1 ended at 4; if the program keeps only its last model, use val:last, which chooses r2 (2)"
-    assert note in output.table(page([run(1, val=[9, 1, 4]), POOR], "val"), 200, all_metrics=False)
+    assert note in table_of(page([run(1, val=[9, 1, 4]), POOR], "val"), 200, all_metrics=False)
     assert page([run(1, val=[9, 1, 1.5]), POOR], "val")["best_note"] is None
 
 
 def test_divergence_is_visible_without_the_column_of_last_values() -> None:
-    table = output.table(page([DIVERGED, WHOLE]), 36, all_metrics=False)[0]
+    table = table_of(page([DIVERGED, WHOLE]), 36, all_metrics=False)[0]
     assert [row[2:] for row in table.rows] == [("1, then nan",), ("3",)]
 
 
 def test_winner_by_the_last_value_says_in_which_direction() -> None:
     some = [run(1, val=[1, 5]), run(2, val=[9, 3])]
-    assert output.winner(page(some, "val:last")) == "lowest last val of 2 completed runs: 3 in r2"
-    assert output.winner(page(some, "val:last:max")) == "highest last val of 2 completed runs: 5 in r1"
+    assert winner(page(some, "val:last")) == "lowest last val of 2 completed runs: 3 in r2"
+    assert winner(page(some, "val:last:max")) == "highest last val of 2 completed runs: 5 in r1"
 
 
 @pytest.mark.parametrize(
@@ -326,7 +327,7 @@ def test_winner_by_the_last_value_says_in_which_direction() -> None:
 )
 def test_table_has_one_column_of_each_metric_before_a_second_of_any(sort: str | None, heads: set[str]) -> None:
     found = page([run(1, val_acc=[1, 2], val_loss=[2, 1])], sort)
-    assert {head for head in output.table(found, 65, all_metrics=False)[0].head if "val" in head} == heads
+    assert {head for head in table_of(found, 65, all_metrics=False)[0].head if "val" in head} == heads
 
 
 def test_unknown_name_lists_the_known_ones_unless_nothing_was_reported_yet() -> None:

@@ -15,9 +15,10 @@ from typing import Any
 
 import pytest
 
+from coordination.jobs import exposure
 from p2p import Client
 from p2p.cli.submit import command as submit
-from p2p.features.engines import credentials, exposure, ray_cluster, start_ray, start_torchrun
+from p2p.features.engines import credentials, ray_cluster, start_ray, start_torchrun
 from p2p.features.engines.dask_cluster import DaskCluster
 from p2p.features.engines.driver import Driver
 from p2p.features.engines.job import Member, member_of

@@ -14,7 +14,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from p2p.features.slurm.in_job import lists, spec
+from coordination.jobs.values import slurm
+from p2p.features.slurm.in_job import lists
 from p2p.startup.import_path import isolated_command
 from tests.support.nodes import NEVER, wait_until
 from tests.support.ports import free_port
@@ -31,11 +32,11 @@ class Job:
     def start(self, script: str, nodes: int = 1, env: dict[str, str] | None = None, **fields: object) -> None:
         each, port = lists.counts_text([2] * nodes), free_port()
         variables = {"SLURM_TASKS_PER_NODE": each, "SLURM_JOB_CPUS_PER_NODE": each, "SLURM_JOB_NAME": "test"}
-        batch = spec.Batch(script=f"#!/bin/bash\n{script}\n", variables=variables, **fields)
+        batch = slurm.Batch(script=f"#!/bin/bash\n{script}\n", variables=variables, **fields)
         for rank in range(nodes):
             folder = self.folder(rank)
             (folder / "work").mkdir(parents=True)
-            (folder / spec.FILE).write_text(json.dumps(dataclasses.asdict(batch)))
+            (folder / slurm.FILE).write_text(json.dumps(dataclasses.asdict(batch)))
             own = {
                 "PATH": os.defpath, "PWD": str(folder / "work"), "HOME": f"/nonexistent/user{rank}",
                 "P2P_JOB_ID": "j", "P2P_JOB_NUMBER": "7", "P2P_ATTEMPT": "1", "P2P_NODE_ID": f"n{rank}",
