@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import gzip
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Iterable
 
 from aiohttp import web
+from aiohttp.typedefs import Handler
 
 from coordination.access.callers import CALLER, Caller
 from p2p.api import dashboard
@@ -22,7 +23,7 @@ from p2p.api.server.bodies import JSON_TYPE, MAX_REQUEST_BYTES, check_content_ty
 from p2p.api.server.context import CONTEXT, Context
 from p2p.api.server.errors import Problem, problem_of
 from p2p.api.server.forward import Forwarder
-from p2p.api.server.permissions import Permission, role_for
+from p2p.api.server.policy import Permission, Routes, policy_for, policy_of
 from p2p.api.server.relay import DIRECT
 from p2p.api.server.removed_nodes import check_not_removed
 from p2p.api.server.security import PEER_PATHS, SAFE_METHODS, Gate, host_names
@@ -31,10 +32,12 @@ from p2p.cluster.refused_nodes import ASKER, NEEDS_NEW, ROTATED, STRANGER
 
 COMPRESS_BYTES = 32 << 10
 SKIPPED_BYTES = 64 << 10
-Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
-def build(context: Context, of_features: Iterable[web.RouteTableDef]) -> web.Application:
+def build(context: Context, of_features: Iterable[Routes]) -> web.Application:
+    """Raises TypeError if a route has no policy."""
+    all_routes = routes(of_features)
+    byte_paths = tuple(route.path.partition("{")[0] for route in all_routes if policy_of(route).accepts_bytes)
     settings = context.settings
     forwarder = Forwarder(context)
     names = host_names(settings.advertise) | {settings.host}
@@ -47,15 +50,15 @@ def build(context: Context, of_features: Iterable[web.RouteTableDef]) -> web.App
             if request.version < (1, 0):
                 raise Problem(400, "the request line must end with HTTP/1.1", field="(request)")
             check_not_removed(request, context)
-            needed = role_for(request)
-            CALLER.set(caller := await _check_access(request, needed))
+            policy = policy_for(request)
+            CALLER.set(caller := await _check_access(request, policy.role))
             if ASKER in request.headers:
                 context.cluster.clocks.note(request.headers, context.cluster.knows)
             if request.method not in SAFE_METHODS and not _is_not_allowed(request):
-                check_content_type(request)
-            with gate.while_allowed(request, caller, needed):
+                check_content_type(request, byte_paths)
+            with gate.while_allowed(request, caller, policy.role):
                 response = await _respond(request, handler)
-                await record_write(context, request, caller, needed, response)
+                await record_write(context, request, caller, policy, response)
                 return _announced(request, await _compressed(request, response))
         except ConnectionResetError:
             raise  # the client has disconnected
@@ -98,7 +101,6 @@ def build(context: Context, of_features: Iterable[web.RouteTableDef]) -> web.App
         context.dispatcher.wake_parked()
 
     app.on_shutdown.insert(0, stop)
-    all_routes = routes(of_features)
     description.prepare(app, all_routes)
     app.add_routes(_with_expect_handler(route) for route in all_routes)
     return app
@@ -127,7 +129,7 @@ async def _compressed(request: web.Request, response: web.StreamResponse) -> web
     return response
 
 
-def routes(of_features: Iterable[web.RouteTableDef]) -> list[web.RouteDef]:
+def routes(of_features: Iterable[Routes]) -> list[web.RouteDef]:
     parts = (
         node, history, gpus, gpu_times, events, jobs, logs, processes, ports, stacks, outputs,
         directory, files, graph, retention, removal, cluster_token, authority,
@@ -135,7 +137,7 @@ def routes(of_features: Iterable[web.RouteTableDef]) -> list[web.RouteDef]:
         job_space, audit, quotas, users, invites, specs, dashboard,
     )  # fmt: skip
     tables = [*(part.routes for part in parts), *of_features]
-    return [route for table in tables for route in table if isinstance(route, web.RouteDef)]
+    return [route for table in tables for route in table]
 
 
 def _with_expect_handler(route: web.RouteDef) -> web.RouteDef:

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from aiohttp import web
 
 from p2p.api.server.context import Context
+from p2p.api.server.policy import Routes
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.monitoring.prometheus.exposition import Part
 from p2p.node.parts import NodeParts
@@ -17,7 +18,7 @@ from p2p.node.parts import NodeParts
 class NodeFeature:
     """The steps run in the order of these fields."""
 
-    routes: Sequence[web.RouteTableDef] = ()
+    routes: Sequence[Routes] = ()
     # Its parts of ``/metrics``, by the name under which their failures are counted. They run on the event loop.
     metrics: Mapping[str, Part] = field(default_factory=dict)
     # Adds its loops. The queue and the file store are open, and the node has not joined its cluster yet.

@@ -8,7 +8,7 @@ from typing import Any
 
 from p2p.api.app import routes
 from p2p.api.server.openapi import AUTH, INFO, PROBLEMS, describe
-from p2p.api.server.permissions import OPEN
+from p2p.api.server.policy import OPEN
 from p2p.api.server.security import SAFE_METHODS
 from p2p.features.on_node import ROUTES
 from p2p.reference.fields import plain, rows_of, table, type_of

@@ -12,11 +12,12 @@ from contextlib import closing
 
 import pytest
 
-from p2p.api.server.permissions import ADMIN, MEMBER, NODE, OPEN, ROLES, VIEWER
+from p2p.api.server.policy import ADMIN, MEMBER, NODE, OPEN, VIEWER
 from tests.cluster.access.test_roles import try_route
 from tests.lab.capture import Capture
 from tests.lab.lab import PORT, FromLaptop, Lab, eventually
 from tests.lab.machine import Folder
+from tests.support.route_policies import ROLES
 
 SECRET, NOT_SECRET = f"hf_{secrets.token_hex(16)}", f"plain_{secrets.token_hex(16)}"
 # The job uses its own credential until the file ~/stop appears, and fails with the first request that is rejected.

@@ -259,9 +259,9 @@ FAULTS: dict[str, Fault] = {
     ),
     "a wrong method waits for a leader": Fault(
         "c02caa1",
-        "p2p/api/server/forward.py",
-        "if kind == LOCAL or request.match_info.http_exception is not None:",
-        "if kind == LOCAL:",
+        "p2p/api/server/policy.py",
+        "UNKNOWN = Policy(VIEWER, LOCAL)",
+        "UNKNOWN = Policy(VIEWER, LEADER)",
         "tests/unit/p2p/api/server/test_forward.py::test_unknown_path_or_method_is_rejected_locally",
     ),
     # Authorization

@@ -21,8 +21,9 @@ from aiohttp import web
 
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import ETAG, IF_NONE_MATCH, UNCHANGED, DeclaredAnswer, operation
+from p2p.api.server.policy import LOCAL, OPEN, Policy, Routes
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 PAGE = "index.html"
 TYPES = {".html": "text/html", ".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
@@ -90,14 +91,14 @@ def assets() -> dict[str, Asset]:
     return found
 
 
-@routes.get("/dashboard")
+@routes.get("/dashboard", Policy(OPEN, LOCAL))
 @operation("dashboard", _file_answers(TYPES[".html"]), query=None, headers=(IF_NONE_MATCH,))
 async def page(request: web.Request) -> web.Response:
     """Serves the dashboard, which shows the cluster, the queue, jobs, logs and events."""
     return _send(request, PAGE)
 
 
-@routes.get("/dashboard/{asset}")
+@routes.get("/dashboard/{asset}", Policy(OPEN, LOCAL))
 @operation(
     "dashboardFile",
     _file_answers(", ".join(TYPES.values())),

@@ -12,8 +12,9 @@ from p2p.api.responses.node import Led, Standing, Voters
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import CONSISTENCY, fresh, operation
+from p2p.api.server.policy import ADMIN, LOCAL, VIEWER, Policy, Routes
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 NodeName = Annotated[Text, Field(min_length=1, max_length=63)]
 
@@ -30,7 +31,7 @@ class TransferBody(StrictModel):
     to: NodeName | None = Field(None, description="the voter to make leader; by default the first successor")
 
 
-@routes.get("/admin/voters")
+@routes.get("/admin/voters", Policy(VIEWER, awaits_deposed=True))
 @operation("listVoters", fresh(Voters), query=(CONSISTENCY,))
 async def voters(request: web.Request) -> web.Response:
     """Lists the voters as the leader sees them, with their disk ids and journal positions."""
@@ -38,28 +39,28 @@ async def voters(request: web.Request) -> web.Response:
     return answer(request, await node_context.cluster.voters(), as_of=node_context.as_of())
 
 
-@routes.post("/admin/voters/add")
+@routes.post("/admin/voters/add", Policy(ADMIN, extra_seconds=70.0, awaits_deposed=True))  # a new voter has to catch up
 @operation("addVoter", Voters, body=NodeBody, example={"node": "gpu-07"}, problems=(404, 409))
 async def add(request: web.Request, body: NodeBody) -> web.Response:
     """Adds a member as a learner, which becomes a voter once it has caught up."""
     return answer(request, await context(request).cluster.add_voter(body.node))
 
 
-@routes.post("/admin/voters/remove")
+@routes.post("/admin/voters/remove", Policy(ADMIN, extra_seconds=70.0, awaits_deposed=True))
 @operation("removeVoter", Voters, body=NodeBody, example={"node": "gpu-07"}, problems=(404, 409))
 async def remove(request: web.Request, body: NodeBody) -> web.Response:
     """Removes a member's vote. It remains a member. For the leader, the response waits until another voter leads."""
     return answer(request, await context(request).cluster.remove_voter(body.node))
 
 
-@routes.post("/admin/leadership/transfer")
+@routes.post("/admin/leadership/transfer", Policy(ADMIN, awaits_deposed=True))
 @operation("transferLeadership", Led, body=TransferBody, example={"to": "gpu-07"}, problems=(409,))
 async def transfer(request: web.Request, body: TransferBody) -> web.Response:
     """Transfers leadership to another voter, and responds once that voter leads."""
     return answer(request, await context(request).cluster.transfer(body.to))
 
 
-@routes.post("/admin/election/start")
+@routes.post("/admin/election/start", Policy(ADMIN, LOCAL))
 @operation("startElection", Led | Standing, body=Nothing, problems=(409,))
 async def election(request: web.Request, body: Nothing) -> web.Response:
     """Transfers leadership to the first successor. If there is no leader, this voter starts an election immediately."""

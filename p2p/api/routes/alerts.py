@@ -18,9 +18,10 @@ from p2p.api.responses.queue import AlertCleared, AlertRaised, Alerts
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.gather import gather
 from p2p.api.server.operation import flag, fresh, operation
+from p2p.api.server.policy import ADMIN, LOCAL, VIEWER, Policy, Routes
 from p2p.monitoring.status.node_status import alerts_of
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 THIS_NODE_ONLY = flag("here", "1: only the alerts of this node")
 MAX_ASKED = 16
@@ -43,7 +44,7 @@ class AlertName(StrictModel):
     name: Text = Field(min_length=1, max_length=100, description="name of the alert")
 
 
-@routes.get("/alerts")
+@routes.get("/alerts", Policy(VIEWER, LOCAL))
 @operation("listAlerts", fresh(Alerts), query=(THIS_NODE_ONLY,))
 async def standing(request: web.Request) -> web.Response:
     """Lists the active alerts of all nodes, oldest first."""
@@ -62,7 +63,7 @@ async def standing(request: web.Request) -> web.Response:
     return answer(request, {"alerts": alerts, "unreachable": unreachable, "as_of": as_of}, as_of=as_of)
 
 
-@routes.post("/alerts")
+@routes.post("/alerts", Policy(ADMIN))
 @operation(
     "raiseAlert",
     AlertRaised,
@@ -75,7 +76,7 @@ async def raise_alert(request: web.Request, body: AlertBody) -> web.Response:
     return answer(request, await context(request).operations.raise_alert(body.name, body.message, body.severity))
 
 
-@routes.post("/alerts/clear")
+@routes.post("/alerts/clear", Policy(ADMIN))
 @operation("clearAlert", AlertCleared, body=AlertName, beyond=PRINTED, example={"name": "backup"})
 async def clear_alert(request: web.Request, body: AlertName) -> web.Response:
     """Clears an alert that a user or a script raised."""

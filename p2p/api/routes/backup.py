@@ -13,16 +13,17 @@ from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import operation
+from p2p.api.server.policy import ADMIN, VIEWER, Policy, Routes
 from p2p.filestore.backup.queue_copy import QueueCopy, copy_queue
 from p2p.filestore.node_files import NodeFiles
 from p2p.raft.recovery import state_path
 from p2p.raft.storage.room import is_full
 from p2p.transfer.durable import delete
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 
-@routes.post("/admin/backup")
+@routes.post("/admin/backup", Policy(ADMIN, awaits_deposed=True))
 @operation("copyQueue", QueueBackup, body=Nothing, problems=(507,))
 async def backup(request: web.Request, body: Nothing) -> web.Response:
     """Copies the queue, with every acknowledged write, into a tree on the leader. The tree expires like any unused
@@ -43,7 +44,7 @@ async def backup(request: web.Request, body: Nothing) -> web.Response:
     return answer(request, {**found, "archive": node.files.archive.name if node.files.archive else None})
 
 
-@routes.get("/admin/archive")
+@routes.get("/admin/archive", Policy(VIEWER, awaits_deposed=True))
 @operation("getArchive", ArchiveStatus)
 async def archive(request: web.Request) -> web.Response:
     """Returns the state of the continuous backup at `archive.url`, as the leader sees it."""

@@ -13,8 +13,9 @@ from aiohttp import web
 
 from p2p.api.server.context import Context, context
 from p2p.api.server.operation import ETAG, IF_NONE_MATCH, JSON, UNCHANGED, DeclaredAnswer, operation
+from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 OPENAPI_ANSWER = DeclaredAnswer(shape=dict[str, Any], about="OpenAPI 3.1", headers=(ETAG,))
 
@@ -56,7 +57,7 @@ def prepare(app: web.Application, routes: Sequence[web.RouteDef]) -> None:
     app[DESCRIBER] = Describer(routes)
 
 
-@routes.get("/openapi.json")
+@routes.get("/openapi.json", Policy(VIEWER, LOCAL))
 @operation("openapi", {200: OPENAPI_ANSWER, 304: UNCHANGED}, headers=(IF_NONE_MATCH,))
 async def openapi(request: web.Request) -> web.Response:
     """Returns the OpenAPI description. It changes only with the node's version, so clients can use If-None-Match."""

@@ -22,10 +22,11 @@ from p2p.api.server.context import Context, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.event_relay import LOST, EventRelay
 from p2p.api.server.operation import DeclaredAnswer, Header, integer, operation, string
+from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
 from p2p.api.server.relay import DIRECT, relay
 from p2p.system.tasks import wait_for_event
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 SSE_QUEUE = 1_000
 AFTER = integer("after", "first replay the buffered events after this number; 0: all of them", least=0, most=1 << 60)
@@ -108,7 +109,7 @@ class _Listeners:
 _listeners = web.AppKey("listeners", _Listeners)
 
 
-@routes.get("/events", allow_head=False)
+@routes.get("/events", Policy(VIEWER, LOCAL, held=True), allow_head=False)
 @operation("events", STREAM, query=(AFTER, JOBS, GROUP), headers=(LAST_EVENT,), problems=(429,))
 async def events(request: web.Request) -> web.StreamResponse:
     """Streams events as server-sent events. They can be filtered by job or group."""

@@ -14,17 +14,18 @@ from p2p.api.routes.gpus import THIS_NODE_ONLY, nodes_with_gpus
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.gather import gather
 from p2p.api.server.operation import integer, operation, string
+from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
 from p2p.worker.gpu import bars as gpu_bars
 from p2p.worker.gpu.record import KEPT_HOURS, Piece
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 HOURS = integer("hours", "length of the period, in hours before now", least=1, most=KEPT_HOURS, default=24)
 DAYS = integer("days", "length of the period, in days before now", least=1, most=KEPT_HOURS // 24, default=7)
 BY = string("by", "field to sum the hours by", gpu_bars.BY, default="group")
 
 
-@routes.get("/gpus/timeline")
+@routes.get("/gpus/timeline", Policy(VIEWER, LOCAL))
 @operation("gpuTimeline", GpuTimeline, query=(HOURS, THIS_NODE_ONLY))
 async def timeline(request: web.Request) -> web.Response:
     """Returns a timeline of each GPU's jobs and idle periods."""
@@ -42,7 +43,7 @@ async def timeline(request: web.Request) -> web.Response:
     return answer(request, {"since": since, "until": until, "gpus": gpus, "unreachable": unreachable})
 
 
-@routes.get("/gpus/hours")
+@routes.get("/gpus/hours", Policy(VIEWER, LOCAL))
 @operation("gpuHours", GpuHours, query=(BY, DAYS, THIS_NODE_ONLY))
 async def hours(request: web.Request) -> web.Response:
     """Returns allocated and busy GPU hours by group, kind or user."""

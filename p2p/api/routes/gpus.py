@@ -12,14 +12,15 @@ from p2p.api.responses.gpus import Gpus
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.gather import gather
 from p2p.api.server.operation import flag, operation
+from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
 from p2p.monitoring.status.gpu_table import STATES, unknown_rows
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 THIS_NODE_ONLY = flag("here", "1: only the GPUs of this node")
 
 
-@routes.get("/gpus")
+@routes.get("/gpus", Policy(VIEWER, LOCAL))
 @operation("listGpus", Gpus, query=(THIS_NODE_ONLY,))
 async def gpus(request: web.Request) -> web.Response:
     """Lists every GPU of the cluster, with its jobs and utilization."""

@@ -9,16 +9,17 @@ from aiohttp import web
 from p2p.api.responses.node import NodeHistory
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import integer, operation
+from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
 from p2p.api.server.relay import elsewhere, relay
 from p2p.worker.usage_history import MINUTES
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 NODE = {"id": ("the node's id", {"type": "string", "minLength": 1})}
 LAST_MINUTES = integer("minutes", "length of the period, in minutes before now", least=1, most=MINUTES, default=MINUTES)
 
 
-@routes.get("/nodes/{id}/history")
+@routes.get("/nodes/{id}/history", Policy(VIEWER, LOCAL))
 @operation("nodeHistory", NodeHistory, query=(LAST_MINUTES,), path=NODE, problems=(404, 502))
 async def node_history(request: web.Request) -> web.StreamResponse:
     """Returns a node's recent CPU, memory, disk, job and GPU figures, sampled every ten seconds."""

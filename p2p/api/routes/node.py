@@ -29,16 +29,17 @@ from p2p.api.server.operation import (
     operation,
     operation_of,
 )
+from p2p.api.server.policy import ADMIN, LOCAL, OPEN, PAGE, VIEWER, Policy, Routes
 from p2p.cluster.releases import is_below
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 BRIEF = flag("brief", "1: omit the peers, the loops and the queue")
 METRICS = DeclaredAnswer(media=TEXT, about="Prometheus text format 0.0.4, or OpenMetrics if Accept requests it")
 RESTART_SECONDS = 30.0  # a node that has been down for longer is not just restarting
 
 
-@routes.get("/")
+@routes.get("/", Policy(VIEWER, LOCAL))
 @operation("index", Index, query=None)
 async def index(request: web.Request) -> web.Response:
     """Lists every endpoint with its method and purpose."""
@@ -59,14 +60,14 @@ def _pages(route: web.AbstractRoute) -> list[tuple[str, str]]:
     return [(path.replace("{verb}", verb), about) for verb, about in verbs.items()] or [(path, purpose)]
 
 
-@routes.get("/health")
+@routes.get("/health", Policy(OPEN, LOCAL))
 @operation("health", Health, query=None)
 async def health(request: web.Request) -> web.Response:
     """Responds with 200 while the node's process is running."""
     return answer(request, {"status": "ok"})
 
 
-@routes.get("/ready")
+@routes.get("/ready", Policy(VIEWER, LOCAL))
 @operation("ready", Ready, query=None)
 async def ready(request: web.Request) -> web.Response:
     """Responds with 200 if this node can accept work, or else with 503 and the reason."""
@@ -76,7 +77,7 @@ async def ready(request: web.Request) -> web.Response:
     return answer(request, {"ready": True})
 
 
-@routes.get("/status")
+@routes.get("/status", Policy(VIEWER, LOCAL))
 @operation("status", fresh(Status | BriefStatus), query=(BRIEF, *FRESHNESS))
 async def status(request: web.Request) -> web.Response:
     """Returns the status of this node and of the queue."""
@@ -92,7 +93,7 @@ async def status(request: web.Request) -> web.Response:
     return answer(request, {**full_status, "as_of": as_of}, as_of=as_of)
 
 
-@routes.get("/nodes")
+@routes.get("/nodes", Policy(VIEWER, PAGE, needs_copy=False))  # every member knows the nodes from gossip
 @operation("listNodes", fresh(Nodes), query=FRESHNESS)
 async def nodes(request: web.Request) -> web.Response:
     """Lists all nodes by id, with their state, role, resources and running jobs."""
@@ -122,7 +123,7 @@ class MarkBody(StrictModel):
     )
 
 
-@routes.post("/nodes/{id}/{verb:drain|undrain|cordon|uncordon}")
+@routes.post("/nodes/{id}/{verb:drain|undrain|cordon|uncordon}", Policy(ADMIN))
 @operation(
     "{verb}Node",
     Mark,
@@ -159,7 +160,7 @@ async def mark(request: web.Request, body: MarkBody) -> web.Response:
     return answer(request, with_departure(node_context, node_id, row))
 
 
-@routes.get("/metrics")
+@routes.get("/metrics", Policy(VIEWER, LOCAL))
 @operation("metrics", METRICS, query=None)
 async def metrics(request: web.Request) -> web.Response:
     """Returns this node's metrics as Prometheus text, or as OpenMetrics if the Accept header prefers it."""
@@ -167,7 +168,7 @@ async def metrics(request: web.Request) -> web.Response:
     return web.Response(body=body, headers={"Content-Type": kind, "Vary": "Accept"})
 
 
-@routes.post("/admin/shutdown")
+@routes.post("/admin/shutdown", Policy(ADMIN, LOCAL))
 @operation("shutdown", ShuttingDown, body=Nothing)
 async def shutdown(request: web.Request, body: Nothing) -> web.Response:
     """Stops this node cleanly. Its jobs keep running under the runner."""

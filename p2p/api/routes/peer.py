@@ -18,6 +18,7 @@ from p2p.api.routes.jobs.stacks import stack_here
 from p2p.api.server.bodies import check_query, query_int, query_number, read_object, read_raw
 from p2p.api.server.context import answer, context
 from p2p.api.server.errors import Problem
+from p2p.api.server.policy import LOCAL, NODE, Policy, Routes
 from p2p.api.server.relay import relay
 from p2p.cluster.membership.member import MalformedMessage, MembershipError
 from p2p.cluster.peer_client import PACKED
@@ -30,19 +31,19 @@ from p2p.raft.journal import snapshot
 from p2p.worker.agent import dispatcher_client
 from p2p.worker.reports.report_file import Window
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 MAX_CHUNK = 4 << 20
 MAX_WAIT_SECONDS = 2.0  # long-poll limit for the leader's events; the follower has other work too
 
 
-@routes.get("/peer/link", allow_head=False)
+@routes.get("/peer/link", Policy(NODE, LOCAL, held=True), allow_head=False)
 async def link(request: web.Request) -> web.StreamResponse:
     """Opens a WebSocket between two voters."""
     return await context(request).cluster.serve_link(request)
 
 
-@routes.post("/peer/gossip")
+@routes.post("/peer/gossip", Policy(NODE, LOCAL))
 async def gossip(request: web.Request) -> web.Response:
     """Handles a membership message, and responds with another."""
     check_query(request)
@@ -55,14 +56,14 @@ async def gossip(request: web.Request) -> web.Response:
     return web.Response(body=reply, content_type=PACKED)
 
 
-@routes.get("/peer/hello")
+@routes.get("/peer/hello", Policy(NODE, LOCAL))
 async def hello(request: web.Request) -> web.Response:
     """Returns this node's id, disk, cluster and configured peers."""
     check_query(request)
     return answer(request, context(request).cluster.hello(request.headers))
 
 
-@routes.post("/peer/refused")
+@routes.post("/peer/refused", Policy(NODE, LOCAL))
 async def refused(request: web.Request) -> web.Response:
     """Records the nodes that another node has rejected: ``{"nodes": {node: why}}``."""
     check_query(request)
@@ -72,14 +73,14 @@ async def refused(request: web.Request) -> web.Response:
     return answer(request, {})
 
 
-@routes.get("/peer/links")
+@routes.get("/peer/links", Policy(NODE, LOCAL))
 async def links(request: web.Request) -> web.Response:
     """Returns statistics of this voter's links: messages sent and dropped, and connections rejected."""
     check_query(request)
     return answer(request, context(request).cluster.links_status())
 
 
-@routes.get("/peer/alerts")
+@routes.get("/peer/alerts", Policy(NODE, LOCAL))
 async def alerts(request: web.Request) -> web.Response:
     """Returns the cluster's alerts and the leader-only events, for nodes with a copy of the queue.
 
@@ -102,7 +103,7 @@ async def alerts(request: web.Request) -> web.Response:
     return answer(request, news)
 
 
-@routes.get("/peer/access")
+@routes.get("/peer/access", Policy(NODE, LOCAL))
 async def access(request: web.Request) -> web.Response:
     """Returns the leader's access records. If the caller has that ?version= already, waits up to ?wait= seconds for a
     change, and returns an empty object if there is none. With ?own=1, any node returns its own copy."""
@@ -119,7 +120,7 @@ async def access(request: web.Request) -> web.Response:
     return answer(request, {} if version == copy.tag else copy._asdict())
 
 
-@routes.post("/peer/genesis")
+@routes.post("/peer/genesis", Policy(NODE, LOCAL))
 async def genesis(request: web.Request) -> web.Response:
     """Checks that this blank node sees the same members: ``{"members": [[node, disk]…]}``. Responds with ``{"why":
     ""}`` if it does, or else with the reason."""
@@ -133,7 +134,7 @@ async def genesis(request: web.Request) -> web.Response:
     return answer(request, {"why": await context(request).cluster.confirms([(m[0], m[1]) for m in members])})
 
 
-@routes.get("/peer/capabilities")
+@routes.get("/peer/capabilities", Policy(NODE, LOCAL))
 async def capabilities(request: web.Request) -> web.Response:
     """Returns the known resources of this node, or of ?node=."""
     check_query(request, "node")
@@ -145,7 +146,7 @@ async def capabilities(request: web.Request) -> web.Response:
     return answer(request, found)
 
 
-@routes.get("/peer/progress/{job}/{attempt:[0-9]{1,9}}")
+@routes.get("/peer/progress/{job}/{attempt:[0-9]{1,9}}", Policy(NODE, LOCAL))
 async def progress(request: web.Request) -> web.Response:
     """Returns the progress samples of a local attempt (`p2p.worker.reports.progress_log`). These are the first
     ?limit= samples ?after= a time, or with ?thinned=1 enough for a chart."""
@@ -161,7 +162,7 @@ async def progress(request: web.Request) -> web.Response:
     return answer(request, found._asdict())
 
 
-@routes.get("/peer/logs/{job}/{attempt:[0-9]{1,9}}")
+@routes.get("/peer/logs/{job}/{attempt:[0-9]{1,9}}", Policy(NODE, LOCAL))
 async def logs(request: web.Request) -> web.Response:
     """Lists the stored copies of an attempt's logs, from this node's copy of the queue."""
     check_query(request)
@@ -169,7 +170,7 @@ async def logs(request: web.Request) -> web.Response:
     return answer(request, {"logs": await stored_logs.recorded_here(context(request), job, attempt)})
 
 
-@routes.get("/peer/processes/{job}/{attempt:[0-9]{1,9}}")
+@routes.get("/peer/processes/{job}/{attempt:[0-9]{1,9}}", Policy(NODE, LOCAL))
 async def processes(request: web.Request) -> web.Response:
     """Returns the processes of a local attempt."""
     check_query(request)
@@ -177,7 +178,7 @@ async def processes(request: web.Request) -> web.Response:
     return answer(request, await look(context(request), job, attempt))
 
 
-@routes.get("/peer/ports/{job}/{attempt:[0-9]{1,9}}")
+@routes.get("/peer/ports/{job}/{attempt:[0-9]{1,9}}", Policy(NODE, LOCAL))
 async def ports(request: web.Request) -> web.Response:
     """Returns the listening ports of a local attempt."""
     check_query(request)
@@ -185,7 +186,7 @@ async def ports(request: web.Request) -> web.Response:
     return answer(request, await ports_here(context(request), job, attempt))
 
 
-@routes.get("/peer/ready/{job}/{attempt:[0-9]{1,9}}")
+@routes.get("/peer/ready/{job}/{attempt:[0-9]{1,9}}", Policy(NODE, LOCAL))
 async def ready(request: web.Request) -> web.Response:
     """Probes a local attempt of a service, on ?port= and with ?path=."""
     check_query(request, "port", "path")
@@ -196,7 +197,7 @@ async def ready(request: web.Request) -> web.Response:
     return answer(request, (await probe_here(context(request), job, attempt, probe))._asdict())
 
 
-@routes.get("/peer/stack/{job}/{attempt:[0-9]{1,9}}")
+@routes.get("/peer/stack/{job}/{attempt:[0-9]{1,9}}", Policy(NODE, LOCAL))
 async def stack(request: web.Request) -> web.Response:
     """Returns the saved stack traces of a local attempt, or takes new ones for the reason ?take=."""
     check_query(request, "take")
@@ -204,7 +205,9 @@ async def stack(request: web.Request) -> web.Response:
     return answer(request, await stack_here(context(request), job, attempt, request.query.get("take", "")))
 
 
-@routes.post("/peer/signal/{job}/{attempt:[0-9]{1,9}}/{number:[0-9]{1,2}}/{target:steps|script|all}")
+@routes.post(
+    "/peer/signal/{job}/{attempt:[0-9]{1,9}}/{number:[0-9]{1,2}}/{target:steps|script|all}", Policy(NODE, LOCAL)
+)
 async def signal(request: web.Request) -> web.Response:
     """Sends a signal to a local attempt of a Slurm batch job."""
     check_query(request)
@@ -213,7 +216,7 @@ async def signal(request: web.Request) -> web.Response:
     return answer(request, await signal_here(context(request), job, int(attempt), int(number), target))
 
 
-@routes.post("/peer/wish")
+@routes.post("/peer/wish", Policy(NODE, LOCAL))
 async def wish(request: web.Request) -> web.Response:
     """Stores whether an operator wants this node to vote: ``{"voter": true|false}``."""
     check_query(request)
@@ -226,7 +229,7 @@ async def wish(request: web.Request) -> web.Response:
     return answer(request, {"voter": voter})
 
 
-@routes.get("/peer/snapshot/{name}")
+@routes.get("/peer/snapshot/{name}", Policy(NODE, LOCAL))
 async def chunk(request: web.Request) -> web.Response:
     """Returns ?length= bytes of a snapshot, starting at ?offset=."""
     check_query(request, "offset", "length")
@@ -242,7 +245,7 @@ async def chunk(request: web.Request) -> web.Response:
     return web.Response(body=raw, content_type="application/octet-stream")
 
 
-@routes.post("/peer/desk/{call}")
+@routes.post("/peer/desk/{call}", Policy(NODE, LOCAL, held=True))
 async def dispatcher_call(request: web.Request) -> web.Response:
     """Executes a worker's call to the leader's dispatcher (`p2p.worker.agent.dispatcher_client`)."""
     check_query(request)
@@ -264,7 +267,7 @@ async def dispatcher_call(request: web.Request) -> web.Response:
     return answer(request, result)
 
 
-@routes.route("*", "/peer/tunnel/{node}/{path:.*}")
+@routes.route("*", "/peer/tunnel/{node}/{path:.*}", Policy(NODE, LOCAL, held=True, accepts_bytes=True))
 async def tunnel(request: web.Request) -> web.StreamResponse:
     """Relays a request to an outbound-only node through its tunnel."""
     rest = request.rel_url.raw_path.split("/", 4)[4]  # still quoted, because a name may contain a slash

@@ -21,7 +21,7 @@ from p2p.api.server import caller_header
 from p2p.api.server.bodies import SMALL_BYTES, decode, is_msgpack, read_raw
 from p2p.api.server.context import Context
 from p2p.api.server.errors import Problem
-from p2p.api.server.permissions import NODE, Permission
+from p2p.api.server.policy import NODE, Policy
 from p2p.api.server.relay import DIRECT
 from p2p.api.server.security import SAFE_METHODS, bearer_token
 from p2p.cluster.refused_nodes import ASKER
@@ -29,7 +29,6 @@ from p2p.cluster.refused_nodes import ASKER
 MAX_CHARS = 300
 ENTERED, OUTCOME_UNKNOWN = 101, 504
 _OF_NODES = (caller_header.HEADER, DIRECT, ASKER)  # a request with one of these was recorded by the first node
-_NAMED_IN_RESPONSE = (SUBMIT, "POST /trees", "POST /join")
 _NAMED = (
     "id", "ids", "jobs", "name", "user", "role", "node", "to", "alert", "kind", "group", "array", "root", "version",
     "gpus", "cpus", "shared", "include_running", "remove", "signal",
@@ -37,11 +36,11 @@ _NAMED = (
 
 
 async def record_write(
-    context: Context, request: web.Request, caller: Caller, needed: Permission, response: web.StreamResponse
+    context: Context, request: web.Request, caller: Caller, policy: Policy, response: web.StreamResponse
 ) -> None:
     """Records a write that was or may have been done, and waits until the record is stored. A submission does not wait,
     because its jobs name their user in any case. Nor does a write whose deadline has passed."""
-    if request.method in SAFE_METHODS or caller.via == "local" or needed is NODE or _is_data(request.path):
+    if request.method in SAFE_METHODS or caller.via == "local" or policy.role is NODE or policy.audit is None:
         return
     if response.status >= 300 and response.status != OUTCOME_UNKNOWN:
         return
@@ -49,7 +48,7 @@ async def record_write(
         return
     action = f"{request.method} {request.path}"
     at_ms = time.time_ns() // 1_000_000
-    target = await _target(request, response, is_in_response=action in _NAMED_IN_RESPONSE)
+    target = await _target(request, response, is_in_response=policy.audit == "response")
     _add(context, caller, at_ms, action, target, response.status)
     if action != SUBMIT and response.status != OUTCOME_UNKNOWN:
         await context.audit.flush()
@@ -81,11 +80,6 @@ def _add(context: Context, caller: Caller, at_ms: int, action: str, target: str,
             status=status,
         )
     )
-
-
-def _is_data(path: str) -> bool:
-    """Whether a write is one of the many steps of an upload or a port forward."""
-    return path.startswith("/ports/") or (path.startswith("/trees/") and path.endswith(("/parts", "/keep", "/verify")))
 
 
 async def _target(request: web.Request, response: web.StreamResponse, *, is_in_response: bool) -> str:

@@ -22,6 +22,7 @@ from coordination.errors import InvalidInput
 from coordination.http.link import BYTES
 from coordination.jobs.validation import MAX_DEPTH, first_problem, nested_deeper
 from p2p.api.server.errors import Problem
+from p2p.api.server.policy import policy_for
 
 MAX_REQUEST_BYTES = 16 << 20
 SMALL_BYTES = 64 << 10
@@ -32,7 +33,6 @@ _BATCH_HEAD = re.compile(r'\s*\{\s*"jobs"\s*:\s*\[\s*')
 _COMMA = re.compile(r"\s*,\s*")
 _CLOSE = re.compile(r"\s*\]\s*")
 _END = re.compile(r"\s*\}\s*$")
-TAKE_BYTES = ("/trees", "/ports/", "/peer/tunnel/")
 _NUMBER = re.compile(r"[0-9]{1,20}(\.[0-9]{1,40})?([eE][+-]?[0-9]{1,3})?")
 
 Model = TypeVar("Model", bound=BaseModel)
@@ -42,10 +42,10 @@ def is_msgpack(request: web.Request) -> bool:
     return request.content_type in MSGPACK_TYPES
 
 
-def check_content_type(request: web.Request) -> None:
-    """Rejects a write that is not JSON, msgpack or (where accepted) raw bytes. A cross-site form can send none of
+def check_content_type(request: web.Request, byte_paths: tuple[str, ...]) -> None:
+    """Rejects a write that is not JSON, msgpack or (below `byte_paths`) raw bytes. A cross-site form can send none of
     these."""
-    if request.path.startswith(TAKE_BYTES) and request.content_type == BYTES:
+    if request.path.startswith(byte_paths) and request.content_type == BYTES:
         return
     if request.content_type != JSON_TYPE and not is_msgpack(request):
         raise Problem(
@@ -115,7 +115,7 @@ async def read_raw(request: web.Request) -> bytes:
 async def read_value(request: web.Request) -> Any:
     """The body as a value; a large one is parsed off the event loop."""
     raw = await read_raw(request)
-    report = request.path.startswith("/worker/")
+    report = policy_for(request).lenient_json
     if len(raw) <= SMALL_BYTES:
         return decode(raw, packed=is_msgpack(request), report=report)
     return await asyncio.to_thread(decode, raw, packed=is_msgpack(request), report=report)

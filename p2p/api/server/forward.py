@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import asyncio
 import io
-import re
 import secrets
 import string
 import time
@@ -24,6 +23,7 @@ from urllib.parse import quote
 
 import aiohttp
 from aiohttp import web
+from aiohttp.typedefs import Handler
 from multidict import CIMultiDict, CIMultiDictProxy
 from tenacity import AsyncRetrying, retry_if_exception_type, stop_before_delay, wait_random_exponential
 from yarl import URL
@@ -37,15 +37,14 @@ from p2p.api.server import caller_header
 from p2p.api.server.bodies import read_raw
 from p2p.api.server.context import MADE_KEY, Context
 from p2p.api.server.errors import Defect, Problem, problem_of
-from p2p.api.server.older_releases import check_request
+from p2p.api.server.older_releases import check_leader
 from p2p.api.server.operation import WAIT
+from p2p.api.server.policy import LOCAL, PAGE, policy_for
 from p2p.cluster.leader_tracker import AskerGone, Deposed, Leader
 from p2p.cluster.transport.headers import HOP_BY_HOP, without
 from p2p.raft.driver import Overloaded, Stopped
 from p2p.system import tls
 from p2p.system.tasks import cancel_all
-
-Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 HOPS, DEADLINE, FORWARDED_BY = "X-P2P-Hops", "X-P2P-Deadline-Ms", "X-P2P-Forwarded-By"
 ASKED_AS = "X-P2P-Asked-As"  # the request's id, which is the same on every attempt and route
@@ -54,41 +53,11 @@ NOT_LEADER = "X-P2P-Not-Leader"
 MAX_HOPS = 2
 WRITE_SECONDS, READ_SECONDS, PAGE_SECONDS = 10.0, 2.0, 0.8
 LONGEST_SECONDS = 600.0
-# Extra time for slow endpoints: a claim is a long poll, and a new voter has to catch up.
-LONG_ANSWERS = {"/worker/claim": 60.0, "/admin/voters/add": 70.0, "/admin/voters/remove": 70.0}
-LONG_ANSWERS |= {"/file-usage": 10.0, "/delete-job-files": 30.0}  # these query every node
-LONG_ANSWERS |= {"/costs": 30.0}  # it reads the history of every job
 LATE_SECONDS = 1.0  # grace period after the deadline for the response to a write
 LOOK_SECONDS = 0.25
 CONNECT_SECONDS = 1.0
 MAX_ASKED = 3
 
-LEADER, PAGE, LOCAL = "leader", "page", "local"
-_LOCAL_PREFIXES = (
-    "/dashboard",
-    "/peer/",
-    "/trees",
-    "/admin/shutdown",
-    "/admin/election",
-    "/clean",
-    "/daemons",
-    "/directory",
-    "/enter/",
-    "/events",
-    "/gpus",
-    "/metrics",
-    "/ports/",
-    "/openapi.json",
-    "/health",
-    "/ready",
-    "/status",
-    "/whoami",
-)
-# The receiving node itself contacts the node that has an attempt's logs, processes or files.
-_OF_ATTEMPTS = re.compile(r"/jobs/.+/(entrance|logs|processes|ports|signal|stack|reports|files(/.*)?)", re.DOTALL)
-_PAGES = frozenset(
-    {"/work_queue_status", "/work_queue/history", "/work_queue/reasons", "/work_assignment_status", "/nodes"}
-)
 # Not forwarded: hop-by-hop headers, and those that authenticated the caller, because this node calls the leader with
 # the cluster's token. Each node sets the `_OWN_PREFIX` headers itself.
 _NOT_PASSED_ON = HOP_BY_HOP | {
@@ -126,19 +95,6 @@ class ForwardedRequest:
         return self.deadline - time.monotonic()
 
 
-def where(path: str, method: str) -> str:
-    """Returns where a request is served: LEADER, PAGE (the leader, or else the local copy) or LOCAL."""
-    if path == "/" or path.startswith(_LOCAL_PREFIXES) or _OF_ATTEMPTS.fullmatch(path):
-        return LOCAL
-    if path == "/alerts" and method in _READ_METHODS:
-        return LOCAL  # manual alerts go to the leader, but each node lists its own active ones
-    if path.startswith("/nodes/") and path.endswith(("/history", "/files")):
-        return LOCAL
-    if path in _PAGES:
-        return PAGE
-    return LEADER
-
-
 def seconds_left(request: web.Request) -> float:
     """Seconds until the caller's deadline, or the usual time for this kind of request. Raises Problem (400)."""
     default = WRITE_SECONDS if request.method not in ("GET", "HEAD") else READ_SECONDS + WAIT.of(request)
@@ -166,23 +122,25 @@ class Forwarder:
         """Returns the response of the local handler or of the leader. Raises the handler's errors, and Problem."""
         ENTRIES_READ.set([])  # one task handles all requests of a connection
         REQUEST_NAME.set(RequestName())
-        await check_request(self._context, request)
-        kind = where(request.path, request.method)
-        if kind == LOCAL or request.match_info.http_exception is not None:
-            return await handler(request)  # a wrong path or method is rejected locally
+        check_leader(self._context, request)
+        policy = policy_for(request)
+        if policy.check is not None:
+            await policy.check(request)
+        if policy.place is LOCAL:
+            return await handler(request)
         context = self._context
         stale = request.query.get("consistency") == "stale" or "min_index" in request.query
         hops = self._hops(request)
         if request.method in _READ_METHODS and stale:
             return await handler(request) if context.has_copy() else await self._page(request, handler, hops)
-        if kind == PAGE:
+        if policy.place is PAGE:
             return await self._page(request, handler, hops)
         forwarded = ForwardedRequest(
             hops=hops,
             deadline=time.monotonic() + seconds_left(request),
-            longer=LONG_ANSWERS.get(request.path, LATE_SECONDS if "wait" in request.query else 0.0),
+            longer=policy.extra_seconds or (LATE_SECONDS if "wait" in request.query else 0.0),
         )
-        if request.method == "POST" and _is_keyed(request.path):
+        if policy.keyed:
             client_key = request.headers.get("Idempotency-Key")
             forwarded.key = client_key if client_key is not None else new_key()
             MADE_KEY.set(forwarded.key)
@@ -301,10 +259,10 @@ class Forwarder:
 
         try:
             async with asyncio.timeout(remaining + forwarded.longer + (0.0 if is_read else LATE_SECONDS)):
-                # A leader that an admin command deposes still responds to that command. For a request that cannot be
-                # resent, it is worth waiting for a deposed leader, which may report that nothing was done.
-                admin, repeatable = request.path.startswith("/admin/"), is_read or forwarded.key is not None
-                patience = remaining if admin else 0.0 if repeatable else LATE_SECONDS
+                # For a request that cannot be resent, it is worth waiting for a deposed leader, which may report that
+                # nothing was done.
+                repeatable = is_read or forwarded.key is not None
+                patience = remaining if policy_for(request).awaits_deposed else 0.0 if repeatable else LATE_SECONDS
                 leadership = self._context.leadership
                 response, body = await leadership.unless_deposed(exchange(), gone=client_gone, last_word=patience)
         except AskerGone:
@@ -336,7 +294,7 @@ class Forwarder:
             copies = [copy for copy in context.cluster.copies() if copy[0] != leader.node][:MAX_ASKED]
             # There is no local fallback, so a slow response is better than none.
             page = await self._first_page(request, [Leader(leader.term, *copy) for copy in copies], hops, WRITE_SECONDS)
-            if page is None and request.path != "/nodes":  # every member knows the nodes from gossip
+            if page is None and policy_for(request).needs_copy:
                 raise Problem(503, "this node has no copy of the queue, and no node that has one can be reached")
         return page if page is not None else await handler(request)
 
@@ -377,11 +335,6 @@ def _request_name(request: web.Request) -> str:
     if name and not (len(name) <= 40 and name.isascii() and name.isalnum()):
         raise Problem(400, "must be a few letters and digits", field=ASKED_AS)
     return name
-
-
-def _is_keyed(path: str) -> bool:
-    """Whether the queue deduplicates this write by its key. Other writes are executed twice if sent twice."""
-    return path == "/jobs" or path.startswith("/jobs/")
 
 
 def _target(request: web.Request) -> str:

@@ -18,22 +18,30 @@ from coordination.jobs import features
 from coordination.jobs.features import FEATURES
 from coordination.queue.commands import FILES, LEVEL, TEAMS
 from p2p.api.server.bodies import decode, is_msgpack, read_raw
-from p2p.api.server.context import Context
+from p2p.api.server.context import Context, context
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.releases import is_below, voters_below
 
 
-async def check_request(context: Context, request: web.Request) -> None:
-    """Raises Refused (409) for an upload, a job or a user's write that has to wait for an upgrade."""
-    if request.method not in ("POST", "DELETE"):
+def check_leader(node: Context, request: web.Request) -> None:
+    """Raises Refused (409) for a user's write that has to wait for an upgrade."""
+    if request.method not in ("POST", "DELETE") or CALLER.get().via != "token":
         return
-    cluster, leader = context.cluster, context.leadership.leader.node
-    if CALLER.get().via == "token" and leader and is_below(cluster, leader, TEAMS):
+    if (leader := node.leadership.leader.node) and is_below(node.cluster, leader, TEAMS):
         raise Refused(409, f"the leader {leader} runs an older release, which does not check ownership; upgrade it")
-    if request.path in ("/trees", "/files"):
-        if voters := voters_below(cluster, FILES):
-            raise Refused(409, features.upgrade_first("files", voters))
-    elif request.path == "/jobs" and not context.dispatcher.leads and leader and is_below(cluster, leader, LEVEL):
+
+
+async def check_files(request: web.Request) -> None:
+    """Raises Refused (409) for an upload that has to wait for an upgrade."""
+    if voters := voters_below(context(request).cluster, FILES):
+        raise Refused(409, features.upgrade_first("files", voters))
+
+
+async def check_jobs(request: web.Request) -> None:
+    """Raises Refused (409) for a submission that has to wait for an upgrade."""
+    node = context(request)
+    cluster, leader = node.cluster, node.leadership.leader.node
+    if not node.dispatcher.leads and leader and is_below(cluster, leader, LEVEL):
         body = decode(await read_raw(request), packed=is_msgpack(request))
         with suppress(AttributeError, TypeError):  # the leader rejects a malformed body, and names the field
             for job in body.get("jobs", [body]):

@@ -1,6 +1,6 @@
 """Builds ``/openapi.json`` (OpenAPI 3.1) from the handlers' declarations (`operation`) and their models.
 
-Authentication, common errors and forwarding are derived from each route's method and path. `/peer/*` and `/trees` are
+Authentication, common errors and forwarding are derived from each route's method and policy. `/peer/*` and `/trees` are
 omitted, because they are internal to nodes and ``p2pctl`` and change between versions. Other clients use ``/files`` and
 ``/jobs/{id}/files``.
 
@@ -24,7 +24,6 @@ from coordination.http.link import BYTES
 from p2p.api.responses import Problem
 from p2p.api.server.bodies import MSGPACK_TYPES
 from p2p.api.server.errors import CONTENT_TYPE
-from p2p.api.server.forward import LOCAL, where
 from p2p.api.server.operation import (
     JSON,
     KEY,
@@ -37,12 +36,11 @@ from p2p.api.server.operation import (
     first_sentence,
     operation_of,
 )
-from p2p.api.server.permissions import NODE, OPEN, ROLES, VIEWER, Permission, key_of
+from p2p.api.server.policy import LOCAL, OPEN, VIEWER, Policy, policy_of
 from p2p.api.server.security import SAFE_METHODS
 
 VERB = re.compile(r"\{verb:([a-z|]+)\}")
 PATTERN = re.compile(r"\{(\w+):[^{}]+\}")  # of a parameter that may have slashes in it
-INTERNAL = ("/enter/", "/peer/", "/ports/", "/trees")
 TOKEN = "bearer"  # noqa: S105 - the name of the scheme
 
 INFO = """\
@@ -113,7 +111,7 @@ class Declared(NamedTuple):
     summary: str
     description: str
     operation: Operation
-    needed: Permission
+    policy: Policy
 
     @property
     def tag(self) -> str:
@@ -124,14 +122,9 @@ class Declared(NamedTuple):
         return self.method not in SAFE_METHODS
 
 
-def public(routes: Iterable[web.RouteDef]) -> list[web.RouteDef]:
-    """The routes for clients, without those that only nodes use."""
-    return [route for route in routes if not route.path.startswith(INTERNAL)]
-
-
 def declared(routes: Iterable[web.RouteDef]) -> Iterator[Declared]:
-    """The operations that the public routes declare, in their order. Routes that declare nothing are left out."""
-    for route in public(routes):
+    """The operations that the routes declare, in their order. Internal routes declare none, and are left out."""
+    for route in routes:
         found = operation_of(route.handler)
         if found is None:
             continue
@@ -143,11 +136,10 @@ def declared(routes: Iterable[web.RouteDef]) -> Iterator[Declared]:
         found = replace(found, answers=answers)
         text = inspect.cleandoc(route.handler.__doc__ or "").replace("``", "`")
         verbs = VERB.search(route.path)
-        needed = ROLES.get(key_of(route.method, PATTERN.sub(r"{\1}", route.path)), NODE)
         for verb in verbs[1].split("|") if verbs else [""]:
             path, id = PATTERN.sub(r"{\1}", VERB.sub(verb, route.path)), found.id.replace("{verb}", verb)
             summary = found.verbs.get(verb) or first_sentence(text)
-            yield Declared(route.method, path, id, route.handler.__module__, summary, text, found, needed)
+            yield Declared(route.method, path, id, route.handler.__module__, summary, text, found, policy_of(route))
 
 
 def json_body(handler: Any) -> Any:
@@ -264,7 +256,6 @@ def normalized(schema: Any) -> Any:
 
 def _operation(declaration: Declared, shapes: _Shapes, *, secured: bool) -> dict[str, Any]:
     op = declaration.operation
-    place = where(declaration.path, declaration.method)
     described: dict[str, Any] = {
         "operationId": declaration.id,
         "tags": [declaration.tag],
@@ -276,8 +267,8 @@ def _operation(declaration: Declared, shapes: _Shapes, *, secured: bool) -> dict
             *(_parameter("header", header.name, header.about, header.schema) for header in op.headers),
         ],
         "x-checked-beyond": _checked_beyond(op),
-        "x-answered-by": {LOCAL: "the receiving node"}.get(place, "the leader"),
-        "x-role": declaration.needed.label,
+        "x-answered-by": "the receiving node" if declaration.policy.place is LOCAL else "the leader",
+        "x-role": declaration.policy.role.label,
     }
     medias = (JSON, MSGPACK_TYPES[0]) if declaration.writes else (JSON,)
     if op.body is not None:
@@ -289,8 +280,8 @@ def _operation(declaration: Declared, shapes: _Shapes, *, secured: bool) -> dict
     described["responses"] |= {
         str(status): {"$ref": f"#/components/responses/Problem{status}"} for status in _problems(declaration)
     }
-    if secured and declaration.needed is not OPEN:
-        needs_token = declaration.writes or declaration.needed is not VIEWER
+    if secured and declaration.policy.role is not OPEN:
+        needs_token = declaration.writes or declaration.policy.role is not VIEWER
         described["security"] = [{TOKEN: []}] if needs_token else [{}, {TOKEN: []}]
     return described
 
@@ -352,7 +343,7 @@ def _problems(declaration: Declared) -> list[int]:
     declares."""
     op = declaration.operation
     statuses = {400, 403, 417, 503, *op.problems}
-    if declaration.needed is not OPEN:
+    if declaration.policy.role is not OPEN:
         statuses |= {401, 429}
     if op.query is not None:
         statuses.add(422)

@@ -1,4 +1,4 @@
-"""Keeps one user from changing what belongs to another. `permissions` decides which routes a role may use at all.
+"""Keeps one user from changing what belongs to another. `policy` decides which routes a role may use at all.
 
 A job belongs to its ``user``, a schedule to the ``user`` of its job, and a named file to the user who stored its
 first version. An admin may change all of them. Only the cluster token may act under another name.

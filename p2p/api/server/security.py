@@ -1,4 +1,4 @@
-"""Authenticates every request before its handler runs, and checks the caller's role against `permissions`.
+"""Authenticates every request before its handler runs, and checks the caller's role against the route's `policy`.
 
 On a cluster with a token, a request carries the cluster token, a user's token or a job's credential. A GET from
 loopback without any token is served as a viewer's, so local users can read the queue and logs, but not job files, which
@@ -37,7 +37,7 @@ from p2p.api.server import caller_header
 from p2p.api.server.bad_tokens import BadTokens
 from p2p.api.server.errors import Problem
 from p2p.api.server.open_reads import OpenReads
-from p2p.api.server.permissions import NODE, OPEN, VIEWER, Permission
+from p2p.api.server.policy import NODE, OPEN, VIEWER, Permission
 from p2p.api.server.socket_owner import socket_owner
 from p2p.cluster.refused_nodes import ROTATED
 

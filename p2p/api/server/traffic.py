@@ -6,25 +6,14 @@ To bound the number of labels, an unknown path is counted as `UNMATCHED`, and a 
 from __future__ import annotations
 
 import time
-from collections.abc import Awaitable, Callable
 
 from aiohttp import hdrs, web
-from aiohttp.typedefs import Middleware
+from aiohttp.typedefs import Handler, Middleware
 
+from p2p.api.server.policy import policy_for
 from p2p.system.histograms import Traffic
 
-Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
-
 UNMATCHED, OTHER, HUNG_UP = "(none)", "OTHER", "hung_up"
-# Long polls and file transfers, whose duration says nothing about this node's latency.
-HELD = frozenset(
-    {
-        "/events", "/worker/claim", "/jobs/{id}/logs", "/peer/link", "/peer/desk/{call}", "/peer/tunnel/{node}/{path}",
-        "/jobs/{id}/files/{path}", "/trees/{root}/files/{path}", "/trees/{root}/parts", "/trees/{root}/keep",
-        "/trees/{root}/hold", "/trees/hold", "/trees/{root}/verify", "/trees/download",
-        "/enter/{node}/{job}/{attempt}/{program}",
-    }
-)  # fmt: skip
 
 
 def counting(traffic: Traffic) -> Middleware:
@@ -44,6 +33,6 @@ def counting(traffic: Traffic) -> Middleware:
             route = resource.canonical if resource is not None else UNMATCHED
             method = request.method if request.method in hdrs.METH_ALL else OTHER
             seconds = time.perf_counter() - began
-            traffic.served(route, method, status, None if route in HELD or status == HUNG_UP else seconds)
+            traffic.served(route, method, status, None if policy_for(request).held or status == HUNG_UP else seconds)
 
     return count

@@ -27,6 +27,7 @@ from p2p.api.server import audit, byte_streams, ownership
 from p2p.api.server.byte_streams import BROKEN, ByteStream, OverSocket, OverTunnel, OverWebSocket
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import operation
+from p2p.api.server.policy import LOCAL, MEMBER, Policy, Routes
 from p2p.api.server.relay import BEGIN_SECONDS, DIRECT
 from p2p.cluster.transport.streams import Stream, TunnelError
 from p2p.features.interactive.protocol import PROGRAMS
@@ -34,7 +35,7 @@ from p2p.features.interactive.responses import Entrance
 from p2p.system import tls
 from p2p.system.ids import NodeId
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 PATH = "/enter/{node}/{job}/{attempt}/{program}"
 MOST_ENTRIES = 200  # connections to the jobs of one node; each is a process
@@ -42,7 +43,7 @@ _TARGET = re.compile(rf"/enter/[^/]+/(?P<job>{JOB_ID.pattern})/(?P<attempt>[0-9]
 _ACCEPTED = b"{}\n"
 
 
-@routes.get("/jobs/{id}/entrance")
+@routes.get("/jobs/{id}/entrance", Policy(MEMBER, LOCAL))
 @operation("getEntrance", Entrance, query=(RANK,), path=JOB, problems=(404, 409, 503))
 async def entrance(request: web.Request) -> web.Response:
     """Checks that the caller may enter a running job, and says where it runs. `p2pctl jobs exec` and
@@ -57,7 +58,7 @@ async def entrance(request: web.Request) -> web.Response:
     return answer(request, {"job": job["id"], "attempt": job["attempt"], "node": node})
 
 
-@routes.get(PATH, allow_head=False)
+@routes.get(PATH, Policy(MEMBER, LOCAL, held=True), allow_head=False)
 async def enter(request: web.Request) -> web.StreamResponse:
     """Connects the caller to a new process in a job."""
     node_context, (node, job, attempt, program) = context(request), request.match_info.values()

@@ -18,10 +18,11 @@ from p2p.access.records import Change
 from p2p.api.server import ownership
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import FRESHNESS, fresh, integer, operation, string
+from p2p.api.server.policy import MEMBER, VIEWER, Policy, Routes
 from p2p.features.notifications.destinations import KIND, Destinations
 from p2p.features.notifications.responses import UserNotifications
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 USUAL_LIMIT = 20
 USER = string("user", "the user; by default the caller; another user's needs the role admin")
@@ -39,7 +40,7 @@ class NewAddress(StrictModel):
     )
 
 
-@routes.get("/notifications")
+@routes.get("/notifications", Policy(VIEWER))
 @operation("listNotifications", fresh(UserNotifications), query=(USER, LIMIT, *FRESHNESS))
 async def listing(request: web.Request) -> web.Response:
     """Returns where a user's notifications are sent, and the newest ones with the state of their delivery."""
@@ -48,7 +49,7 @@ async def listing(request: web.Request) -> web.Response:
     return answer(request, {**report, "as_of": as_of}, as_of=as_of)
 
 
-@routes.post("/notifications/address")
+@routes.post("/notifications/address", Policy(MEMBER))
 @operation(
     "setNotificationAddress",
     UserNotifications,

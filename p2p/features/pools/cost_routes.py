@@ -19,11 +19,12 @@ from coordination.reads.reader import QueueReader
 from coordination.wording import count, span
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import fresh, integer, operation, string
+from p2p.api.server.policy import VIEWER, Policy, Routes
 from p2p.features.pools import allocations
 from p2p.features.pools.cost_responses import CostReport
 from p2p.features.pools.store import MACHINE, MOST_PAST, PAST_MACHINE, machine_from
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 BY = string("by", "field to sum the costs by; the members of an array count as one job", tuple(KEYS), default="pool")
 DAYS = integer("days", "length of the period, in days before now", least=1, most=30, default=7)
@@ -31,7 +32,7 @@ LIMIT = integer("limit", "maximum number of rows", least=0, most=10_000, default
 Held = Mapping[str, list[Allocation]]
 
 
-@routes.get("/costs")
+@routes.get("/costs", Policy(VIEWER, extra_seconds=30.0))  # it reads the history of every job
 @operation("getCosts", fresh(CostReport), query=(BY, DAYS, LIMIT))
 async def costs(request: web.Request) -> web.Response:
     """Returns the money and GPU hours that the machines of pools have cost, by pool, user, job, group or kind."""

@@ -24,11 +24,12 @@ from p2p.api.routes.access.invites import TOKEN, reject_token
 from p2p.api.routes.access.users import NO_STORE
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import DeclaredAnswer, operation, string
+from p2p.api.server.policy import OPEN, Policy, Routes
 from p2p.features.pools import joining, node_certificate, node_options, release
 from p2p.features.pools.join_responses import PoolJoinPlan
 from p2p.features.pools.store import PoolStore, Stored
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 NAME = string("name", "the name of the machine", default="")
 EXAMPLE = {"name": "slurm-1f2e3d4c-1", "key": "0123456789abcdef0123456789abcdef"}
@@ -57,7 +58,7 @@ def prepare(app: web.Application) -> None:
     app[WHEEL] = _Wheel()
 
 
-@routes.get("/join/pool/release")
+@routes.get("/join/pool/release", Policy(OPEN))  # it checks a join token itself
 @operation(
     "getPoolRelease",
     DeclaredAnswer(media=BYTES, about="a wheel"),
@@ -77,7 +78,7 @@ async def pool_release(request: web.Request) -> web.Response:
     return web.Response(body=wheel.content, content_type=BYTES)
 
 
-@routes.post("/join/pool")
+@routes.post("/join/pool", Policy(OPEN))  # it checks a join token itself
 @operation("joinPool", PoolJoinPlan, body=PoolJoin, example=EXAMPLE, headers=(TOKEN,), problems=(401, 409))
 async def join(request: web.Request, body: PoolJoin) -> web.Response:
     """Returns the credentials of a pool's node. Afterwards its join token is valid only with the same key, and only

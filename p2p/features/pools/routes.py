@@ -17,13 +17,14 @@ from coordination.queue.commands import POOLS
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import flag, fresh, operation
+from p2p.api.server.policy import ADMIN, VIEWER, Policy, Routes
 from p2p.features.pools import node_options, settings
 from p2p.features.pools.loop import PoolsLoop
 from p2p.features.pools.responses import PoolList
 from p2p.features.pools.settings import NewPool, PoolChange
 from p2p.features.pools.store import Stored
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 LOOP = web.AppKey("pools", PoolsLoop)
 MOST_POOLS, MOST_TRIES = 100, 5
@@ -47,7 +48,7 @@ EXAMPLE = {
 }
 
 
-@routes.get("/pools")
+@routes.get("/pools", Policy(VIEWER))
 @operation("listPools", fresh(PoolList))
 async def listing(request: web.Request) -> web.Response:
     """Lists the pools with their machines and spending."""
@@ -55,7 +56,7 @@ async def listing(request: web.Request) -> web.Response:
     return answer(request, {**await _report(request), "as_of": as_of}, as_of=as_of)
 
 
-@routes.post("/pools")
+@routes.post("/pools", Policy(ADMIN))
 @operation("addPool", PoolList, body=NewPool, example=EXAMPLE, problems=(409,), beyond=BEYOND)
 async def add(request: web.Request, body: NewPool) -> web.Response:
     """Adds a pool, and returns all pools."""
@@ -79,7 +80,7 @@ async def add(request: web.Request, body: NewPool) -> web.Response:
     return answer(request, await _change(request, pool.name, write))
 
 
-@routes.post("/pools/{name}")
+@routes.post("/pools/{name}", Policy(ADMIN))
 @operation(
     "setPool",
     PoolList,
@@ -103,7 +104,7 @@ async def change(request: web.Request, body: PoolChange) -> web.Response:
     return answer(request, await _change(request, request.match_info["name"], write))
 
 
-@routes.post("/pools/{name}/{verb:pause|resume}")
+@routes.post("/pools/{name}/{verb:pause|resume}", Policy(ADMIN))
 @operation(
     "{verb}Pool",
     PoolList,
@@ -127,7 +128,7 @@ async def pause_or_resume(request: web.Request, body: Nothing) -> web.Response:
     return answer(request, await _change(request, request.match_info["name"], write))
 
 
-@routes.delete("/pools/{name}")
+@routes.delete("/pools/{name}", Policy(ADMIN))
 @operation("removePool", PoolList, body=Nothing, query=(FORCE,), path=NAME, problems=(404, 409))
 async def remove(request: web.Request, body: Nothing) -> web.Response:
     """Removes a pool once its nodes have finished their jobs and were released. Returns all pools."""

@@ -18,15 +18,16 @@ from p2p.api.routes.jobs.processes import Running, told_by
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem, problem_of
 from p2p.api.server.operation import FRESHNESS, fresh, operation, string
+from p2p.api.server.policy import VIEWER, Policy, Routes
 from p2p.features.services.readiness import readiness
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 NAME = {"name": ("name of a service", {"type": "string", "minLength": 1})}
 USER = string("user", "the service's owner; by default the caller")
 
 
-@routes.get("/services/{name}")
+@routes.get("/services/{name}", Policy(VIEWER))
 @operation("getService", fresh(JobRecord), query=(USER, *FRESHNESS), path=NAME, problems=(404,))
 async def service(request: web.Request) -> web.Response:
     """Returns the unfinished service with this name. Each user has their own names."""

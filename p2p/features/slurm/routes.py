@@ -20,10 +20,11 @@ from p2p.api.routes.jobs.logs import JOB, find_one, id_in_path
 from p2p.api.server import ownership
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import operation
+from p2p.api.server.policy import LOCAL, MEMBER, Policy, Routes
 from p2p.api.server.relay import elsewhere, relay
 from p2p.features.slurm.in_job import control
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 
 class Signal(StrictModel):
@@ -37,7 +38,7 @@ class Signal(StrictModel):
     )
 
 
-@routes.post("/jobs/{id}/signal")
+@routes.post("/jobs/{id}/signal", Policy(MEMBER, LOCAL))
 @operation("signalJob", Signalled, body=Signal, example={"signal": 10}, path=JOB, problems=(404, 409, 503, 504))
 async def send(request: web.Request, body: Signal) -> web.StreamResponse:
     """Sends a signal to a running job from ``sbatch``. Responds with 409 for any other job. The request is not

@@ -19,7 +19,7 @@ import pytest
 
 from coordination.errors import Refused
 from p2p import Client
-from p2p.api.server.permissions import ADMIN, MEMBER, NODE, OPEN, ROLES, VIEWER
+from p2p.api.server.policy import ADMIN, MEMBER, NODE, OPEN, VIEWER
 from p2p.client.warm.channel import Channel
 from tests.cluster.streams import streaming
 from tests.support.certificates import Authority
@@ -27,6 +27,7 @@ from tests.support.cli import DONE, REFUSED, USAGE, Said, begin
 from tests.support.described import Described
 from tests.support.inside import p2pctl
 from tests.support.nodes import NEVER, ClusterProcesses, NodeProcess, wait_until
+from tests.support.route_policies import ROLES
 from tests.support.sources.documents import Page
 
 TOKEN = "a-token-that-only-tests-have"

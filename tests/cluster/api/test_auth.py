@@ -21,7 +21,7 @@ from aiohttp import web
 
 from p2p.access.cluster_token import ClusterToken
 from p2p.api.server.errors import problem_of
-from p2p.api.server.permissions import MEMBER
+from p2p.api.server.policy import MEMBER
 from p2p.api.server.security import Gate
 from p2p.api.server.socket_owner import socket_owner
 from tests.support.nodes import NodeProcess, wait_until

@@ -15,9 +15,10 @@ from p2p.api.responses.audit import AuditPage
 from p2p.api.server.bodies import check_query, read_model
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import FRESHNESS, fresh, integer, number, operation, string
+from p2p.api.server.policy import ADMIN, LOCAL, NODE, Policy, Routes
 from p2p.loops import audit_log
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 LAST = 1 << 60
 USER = string("user", "only this user's writes")
@@ -31,7 +32,7 @@ class Delivery(BaseModel):
     records: list[AuditRecord] = Field(max_length=audit_log.MAX_BATCH)
 
 
-@routes.get("/audit")
+@routes.get("/audit", Policy(ADMIN))
 @operation(
     "listAudit",
     fresh(AuditPage),
@@ -66,7 +67,7 @@ def _entry(record: AuditRecord) -> dict[str, Any]:
     return {"at": fields.pop("at_ms") / 1000, **fields}
 
 
-@routes.post("/peer/audit")
+@routes.post("/peer/audit", Policy(NODE, LOCAL))
 async def deliver(request: web.Request) -> web.Response:
     """Stores the audit records of another node."""
     check_query(request)

@@ -10,11 +10,12 @@ from coordination.http import authority
 from p2p.api.server.context import context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import TEXT, DeclaredAnswer, operation
+from p2p.api.server.policy import OPEN, Policy, Routes
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 
-@routes.get(authority.PATH)
+@routes.get(authority.PATH, Policy(OPEN))
 @operation("getCa", DeclaredAnswer(media=TEXT, about="one or more certificates in PEM format"), problems=(404,))
 async def ca(request: web.Request) -> web.Response:
     """Returns the certificates of the CAs that this node trusts. Needs no token. Compare a certificate's SHA-256

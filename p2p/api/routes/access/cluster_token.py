@@ -16,11 +16,12 @@ from p2p.api.server.bodies import check_query, read_model
 from p2p.api.server.context import answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import operation
+from p2p.api.server.policy import ADMIN, LOCAL, NODE, Policy, Routes
 from p2p.api.server.removed_nodes import certificate_of
 from p2p.cluster import lock_out
 from p2p.cluster.refused_nodes import ASKER, NEEDS_NEW
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 LONGEST_GRACE_SECONDS = 30 * 86_400
 EXAMPLE = {"token": "replace-this-with-64-random-hex-digits"}
@@ -46,7 +47,7 @@ class Delivery(NewClusterToken):
     serial: int
 
 
-@routes.post("/admin/token/prepare")
+@routes.post("/admin/token/prepare", Policy(ADMIN, awaits_deposed=True))
 @operation("prepareClusterToken", PreparedToken, body=NewClusterToken, example=EXAMPLE, problems=(409,), beyond=PREFIX)
 async def prepare(request: web.Request, body: NewClusterToken) -> web.Response:
     """Makes every running node accept a new cluster token in addition to the current one. Idempotent."""
@@ -55,14 +56,14 @@ async def prepare(request: web.Request, body: NewClusterToken) -> web.Response:
     return answer(request, await _rotation(request).prepare(body.token))
 
 
-@routes.post("/admin/token/activate")
+@routes.post("/admin/token/activate", Policy(ADMIN, awaits_deposed=True))
 @operation("activateClusterToken", ActivatedToken, body=Activation, example=EXAMPLE, problems=(409,))
 async def activate(request: web.Request, body: Activation) -> web.Response:
     """Makes a prepared token the cluster token. All earlier ones expire after the grace time. Idempotent."""
     return answer(request, await _rotation(request).activate(body.token, body.grace_seconds))
 
 
-@routes.post(token_delivery.SEND_PATH)
+@routes.post(token_delivery.SEND_PATH, Policy(NODE, LOCAL))
 async def receive(request: web.Request) -> web.Response:
     """Stores a new cluster token, or passes it on to the outbound-only node that it is for."""
     check_query(request)
@@ -75,7 +76,7 @@ async def receive(request: web.Request) -> web.Response:
     return answer(request, {})
 
 
-@routes.post(token_delivery.FETCH_PATH)
+@routes.post(token_delivery.FETCH_PATH, Policy(NODE, LOCAL))
 async def fetch(request: web.Request) -> web.Response:
     """Returns the cluster token to a member that missed its rotation. It needs a certificate and an earlier token."""
     check_query(request)

@@ -29,10 +29,11 @@ from p2p.api.server.bad_tokens import BadTokens
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import TEXT, DeclaredAnswer, Header, fresh, operation
+from p2p.api.server.policy import ADMIN, OPEN, Policy, Routes
 from p2p.api.server.security import bearer_token
 
 log = logging.getLogger(__name__)
-routes = web.RouteTableDef()
+routes = Routes()
 
 NODE = {"node": ("the invited node's id", {"type": "string", "minLength": 1})}
 TOKEN = Header(name="P2P-Join-Token", about="the join token", schema={"type": "string"})
@@ -59,7 +60,7 @@ def prepare(app: web.Application) -> None:
     app[BAD_TOKENS], app[SCRIPT] = BadTokens(), Path(join_script.__file__).read_bytes()
 
 
-@routes.get("/invites")
+@routes.get("/invites", Policy(ADMIN))
 @operation("listInvites", fresh(InviteList))
 async def listing(request: web.Request) -> web.Response:
     """Lists the invites for new machines."""
@@ -70,7 +71,7 @@ async def listing(request: web.Request) -> web.Response:
     return answer(request, body, as_of=as_of)
 
 
-@routes.post("/invites")
+@routes.post("/invites", Policy(ADMIN))
 @operation("addInvite", {201: IssuedInvite}, body=NewInvite, example=EXAMPLE, problems=(409,))
 async def add(request: web.Request, body: NewInvite) -> web.Response:
     """Creates an invite, and returns its join token. It replaces the node's earlier invite. The cluster needs TLS."""
@@ -92,21 +93,21 @@ async def add(request: web.Request, body: NewInvite) -> web.Response:
     return answer(request, issued, status=201, headers=NO_STORE)
 
 
-@routes.delete("/invites/{node}")
+@routes.delete("/invites/{node}", Policy(ADMIN))
 @operation("revokeInvite", InviteRecord, body=Nothing, path=NODE, problems=(404, 409))
 async def revoke(request: web.Request, body: Nothing) -> web.Response:
     """Revokes a node's unused invite."""
     return answer(request, await _invites(context(request)).revoke(request.match_info["node"]))
 
 
-@routes.get("/join.py")
+@routes.get("/join.py", Policy(OPEN))
 @operation("getJoinScript", DeclaredAnswer(media=TEXT, about="a Python script"))
 async def script(request: web.Request) -> web.Response:
     """Returns the script with which a machine joins. Needs no token. Check its SHA-256 before you run it."""
     return web.Response(body=request.app[SCRIPT], content_type="text/plain")
 
 
-@routes.get("/join")
+@routes.get("/join", Policy(OPEN))  # it checks a join token itself
 @operation("getJoinPlan", JoinPlan, headers=(TOKEN,), problems=(401, 429))
 async def plan(request: web.Request) -> web.Response:
     """Returns the installation options of an invite. The invite stays open."""
@@ -116,7 +117,7 @@ async def plan(request: web.Request) -> web.Response:
     return answer(request, body, headers=NO_STORE)
 
 
-@routes.get("/join/release")
+@routes.get("/join/release", Policy(OPEN))  # it checks a join token itself
 @operation("getJoinRelease", DeclaredAnswer(media=BYTES, about="a wheel"), headers=(TOKEN,), problems=(401, 404, 429))
 async def release(request: web.Request) -> web.StreamResponse:
     """Downloads the release of an invite. The invite stays open."""
@@ -130,7 +131,7 @@ async def release(request: web.Request) -> web.StreamResponse:
         raise Problem(404, f"no live node has the release of this invite; {advice}") from None
 
 
-@routes.post("/join")
+@routes.post("/join", Policy(OPEN, audit="response"))  # it checks a join token itself
 @operation("join", JoinCredentials, body=Nothing, headers=(TOKEN,), problems=(401, 409))
 async def join(request: web.Request, body: Nothing) -> web.Response:
     """Uses an invite up, and returns the node's credentials. A removed node is readmitted with its new certificate."""

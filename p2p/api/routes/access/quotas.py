@@ -18,8 +18,9 @@ from p2p.api.responses.quotas import QuotaList
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import fresh, operation
+from p2p.api.server.policy import ADMIN, VIEWER, Policy, Routes
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 USER = {"user": (f"the user's name, or `{DEFAULT}` for the default", {"type": "string", "minLength": 1})}
 MOST = 1_000_000_000
@@ -40,7 +41,7 @@ class NewQuota(StrictModel):
     )
 
 
-@routes.get("/quotas")
+@routes.get("/quotas", Policy(VIEWER))
 @operation("listQuotas", fresh(QuotaList))
 async def listing(request: web.Request) -> web.Response:
     """Lists quotas with each user's current usage."""
@@ -48,7 +49,7 @@ async def listing(request: web.Request) -> web.Response:
     return answer(request, {**_report(request), "as_of": as_of}, as_of=as_of)
 
 
-@routes.post("/quotas")
+@routes.post("/quotas", Policy(ADMIN))
 @operation(
     "setQuota",
     QuotaList,
@@ -72,7 +73,7 @@ async def put(request: web.Request, body: NewQuota) -> web.Response:
     return answer(request, report)
 
 
-@routes.delete("/quotas/{user:.+}")
+@routes.delete("/quotas/{user:.+}", Policy(ADMIN))
 @operation("clearQuota", QuotaList, body=Nothing, path=USER, problems=(404, 409))
 async def clear(request: web.Request, body: Nothing) -> web.Response:
     """Deletes a user's quota, so that the default applies, or deletes the default. Returns all quotas."""

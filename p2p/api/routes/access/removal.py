@@ -18,9 +18,10 @@ from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import operation
+from p2p.api.server.policy import ADMIN, VIEWER, Policy, Routes
 from p2p.cluster.lock_out import KIND
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 NODE = {"id": ("the node's id", {"type": "string", "minLength": 1})}
 OLDER_VOTERS = "the node is not locked out until every voter is upgraded"
@@ -32,7 +33,7 @@ class ReadmitBody(StrictModel):
     new_certificate: bool = Field(False, description="free only the node's id, and keep its certificate locked out")
 
 
-@routes.post("/nodes/{id}/remove")
+@routes.post("/nodes/{id}/remove", Policy(ADMIN))
 @operation("removeNode", NodeRemoved, body=Nothing, path=NODE, problems=(404, 409))
 async def remove(request: web.Request, body: Nothing) -> web.Response:
     """Removes a node and locks it out, even if it is running. It hands nothing over. Idempotent."""
@@ -50,7 +51,7 @@ async def remove(request: web.Request, body: Nothing) -> web.Response:
     return answer(request, {"node": node, "lock_out": lock_out})
 
 
-@routes.post("/nodes/{id}/readmit")
+@routes.post("/nodes/{id}/readmit", Policy(ADMIN))
 @operation("readmitNode", NodeReadmitted, body=ReadmitBody, path=NODE, problems=(404, 409))
 async def readmit(request: web.Request, body: ReadmitBody) -> web.Response:
     """Lets a removed node join again, and cancels its drain for removal."""
@@ -68,7 +69,7 @@ async def let_back_in(node_context: Context, node: str, *, new_certificate: bool
     return await removals(node_context).readmit(node, new_certificate=new_certificate) or is_drained
 
 
-@routes.get("/admin/removed-nodes")
+@routes.get("/admin/removed-nodes", Policy(VIEWER, awaits_deposed=True))
 @operation("listRemovedNodes", RemovedNodes)
 async def removed(request: web.Request) -> web.Response:
     """Lists the nodes that are locked out."""

@@ -14,8 +14,9 @@ from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.bodies import read_object, validate
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import flag, fresh, operation, string
+from p2p.api.server.policy import MEMBER, Policy, Routes
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 NAME = {"name": ("the secret's name", {"type": "string", "pattern": f"^{secret_names.NAME.pattern}$"})}
 SHARED = flag("shared", "the shared secret of this name, which every member's jobs may use; only for admins")
@@ -29,7 +30,7 @@ class SecretValue(StrictModel):
     value: str = Field(min_length=1, repr=False, description="text of at most 64 KiB, stored exactly as given")
 
 
-@routes.get("/secrets")
+@routes.get("/secrets", Policy(MEMBER))
 @operation("listSecrets", fresh(SecretList))
 async def listing(request: web.Request) -> web.Response:
     """Lists the caller's secrets and the shared ones, without values. An admin sees those of all users."""
@@ -39,7 +40,7 @@ async def listing(request: web.Request) -> web.Response:
     return answer(request, {"secrets": visible, "as_of": as_of}, as_of=as_of)
 
 
-@routes.post("/secrets/{name}")
+@routes.post("/secrets/{name}", Policy(MEMBER))
 @operation(
     "setSecret",
     SecretRecord,
@@ -64,7 +65,7 @@ async def put(request: web.Request) -> web.Response:
     return answer(request, await context(request).secrets.put(owner, name, validate(SecretValue, body).value))
 
 
-@routes.delete("/secrets/{name}")
+@routes.delete("/secrets/{name}", Policy(MEMBER))
 @operation(
     "deleteSecret", DeletedSecret, body=Nothing, query=(SHARED, USER), path=NAME, problems=(404, 409), beyond=ONE_OWNER
 )

@@ -18,10 +18,11 @@ from p2p.api.responses.users import IssuedToken, RemovedUser, RevokedTokens, Rol
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import fresh, operation
+from p2p.api.server.policy import ADMIN, LOCAL, VIEWER, Policy, Routes
 from p2p.api.server.security import bearer_token
 from p2p.features.notifications import destinations
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 NAME = {"name": ("the user's name", {"type": "string", "minLength": 1})}
 TOKEN_ID = {"id": ("the token's public id", {"type": "string", "minLength": 1})}
@@ -58,7 +59,7 @@ def prepare(app: web.Application, node_context: Context) -> None:
     app[USERS] = users.Users(node_context.access)
 
 
-@routes.get("/whoami")
+@routes.get("/whoami", Policy(VIEWER, LOCAL))
 @operation("whoami", WhoAmI)
 async def whoami(request: web.Request) -> web.Response:
     """Returns the caller's name and role, and when the token expires."""
@@ -70,7 +71,7 @@ async def whoami(request: web.Request) -> web.Response:
     )
 
 
-@routes.get("/users")
+@routes.get("/users", Policy(ADMIN))
 @operation("listUsers", fresh(UserList))
 async def listing(request: web.Request) -> web.Response:
     """Lists users with their roles and the ids of their tokens."""
@@ -78,7 +79,7 @@ async def listing(request: web.Request) -> web.Response:
     return answer(request, {"users": await request.app[USERS].listing(), "as_of": as_of}, as_of=as_of)
 
 
-@routes.post("/users")
+@routes.post("/users", Policy(ADMIN))
 @operation("addUser", {201: IssuedToken}, body=NewUser, example={"name": "ann", "role": "member"}, problems=(409,))
 async def add(request: web.Request, body: NewUser) -> web.Response:
     """Creates a user, and returns the user's first token. The cluster must have a token."""
@@ -89,14 +90,14 @@ async def add(request: web.Request, body: NewUser) -> web.Response:
     return answer(request, issued | login, status=201, headers=NO_STORE)
 
 
-@routes.post("/users/{name}")
+@routes.post("/users/{name}", Policy(ADMIN))
 @operation("setUser", UserRecord, body=NewRole, example={"role": "viewer"}, path=NAME, problems=(404, 409))
 async def set_role(request: web.Request, body: NewRole) -> web.Response:
     """Changes a user's role. The change applies to all of the user's tokens."""
     return answer(request, await request.app[USERS].set_role(request.match_info["name"], body.role))
 
 
-@routes.delete("/users/{name}")
+@routes.delete("/users/{name}", Policy(ADMIN))
 @operation("removeUser", RemovedUser, body=Nothing, path=NAME, problems=(404, 409))
 async def remove(request: web.Request, body: Nothing) -> web.Response:
     """Deletes a user with all of the user's tokens, secrets and e-mail address. The user's jobs, files and schedules
@@ -109,7 +110,7 @@ async def remove(request: web.Request, body: Nothing) -> web.Response:
     return answer(request, {"user": name, "revoked": revoked, "schedules": schedules})
 
 
-@routes.post("/users/{name}/tokens")
+@routes.post("/users/{name}/tokens", Policy(ADMIN))
 @operation("issueToken", {201: IssuedToken}, body=NewToken, path=NAME, problems=(404, 409))
 async def issue(request: web.Request, body: NewToken) -> web.Response:
     """Issues another token to a user. The user's other tokens stay valid."""
@@ -118,14 +119,14 @@ async def issue(request: web.Request, body: NewToken) -> web.Response:
     return answer(request, issued | login, status=201, headers=NO_STORE)
 
 
-@routes.delete("/users/{name}/tokens")
+@routes.delete("/users/{name}/tokens", Policy(ADMIN))
 @operation("revokeTokens", RevokedTokens, body=Nothing, path=NAME, problems=(404, 409))
 async def revoke_all(request: web.Request, body: Nothing) -> web.Response:
     """Revokes all of a user's tokens."""
     return await _revoke(request, None)
 
 
-@routes.delete("/users/{name}/tokens/{id}")
+@routes.delete("/users/{name}/tokens/{id}", Policy(ADMIN))
 @operation("revokeToken", RevokedTokens, body=Nothing, path=NAME | TOKEN_ID, problems=(404, 409))
 async def revoke(request: web.Request, body: Nothing) -> web.Response:
     """Revokes one token."""

@@ -16,8 +16,9 @@ from coordination.responses import says
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.gather import ASK_SECONDS, gather
 from p2p.api.server.operation import flag, operation, string
+from p2p.api.server.policy import LOCAL, MEMBER, Policy, Routes
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 PATH = string("path", "absolute path of the directory", default="/")
 THIS_NODE_ONLY = flag("here", "1: only look on this node")
@@ -30,7 +31,7 @@ class Directory(TypedDict):
     exists: Annotated[bool | None, says("true if a live node has it, false if none has it, null if that is unknown")]
 
 
-@routes.get("/directory")
+@routes.get("/directory", Policy(MEMBER, LOCAL))
 @operation("findDirectory", Directory, query=(PATH, THIS_NODE_ONLY))
 async def directory(request: web.Request) -> web.Response:
     """Reports whether any node that runs jobs has this directory."""

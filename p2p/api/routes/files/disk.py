@@ -10,15 +10,16 @@ from p2p.api.responses.node import Cleaned
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import flag, operation, string
+from p2p.api.server.policy import ADMIN, LOCAL, Policy, Routes
 from p2p.api.server.relay import elsewhere, relay
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 OF_NODE = string("node", "the node to clean; by default this node")
 CACHES = flag("caches", "1: delete all caches that are not in use, even if enough of the disk is free")
 
 
-@routes.post("/clean")
+@routes.post("/clean", Policy(ADMIN, LOCAL))
 @operation("cleanNode", Cleaned, query=(OF_NODE, CACHES), body=Nothing, problems=(404, 502))
 async def clean(request: web.Request, body: Nothing) -> web.StreamResponse:
     """Deletes unused caches and then finished jobs' directories, until a tenth of the node's disk is free. The oldest

@@ -23,12 +23,13 @@ from p2p.api.server.bodies import check_query
 from p2p.api.server.context import context
 from p2p.api.server.errors import Problem
 from p2p.api.server.file_body import Piece, send
+from p2p.api.server.policy import LOCAL, MEMBER, Policy, Routes
 from p2p.api.server.relay import NO_HEADERS
 from p2p.filestore.backup.archive import Archive
 from p2p.filestore.store import Missing, Store
 from p2p.transfer.tree import Entry, Tree, shown
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 _NOT_PLAIN = re.compile(r"[^ !#$&-\[\]-~]")  # also quotes, backslashes and %, which clients treat differently
 
@@ -41,7 +42,7 @@ class Span(NamedTuple):
     is_part: bool
 
 
-@routes.get(r"/trees/{root}/files/{path:[\s\S]+}")  # a name may contain newlines
+@routes.get(r"/trees/{root}/files/{path:[\s\S]+}", Policy(MEMBER, LOCAL, held=True))  # a name may contain newlines
 async def one_file(request: web.Request) -> web.StreamResponse:
     """Downloads one file of a tree."""
     check_query(request)

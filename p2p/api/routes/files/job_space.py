@@ -29,10 +29,11 @@ from p2p.api.server.bodies import check_query, read_raw
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.gather import AT_ONCE, gather
 from p2p.api.server.operation import FRESHNESS, Header, fresh, integer, operation
+from p2p.api.server.policy import LOCAL, MEMBER, NODE, VIEWER, Policy, Routes
 from p2p.cluster.releases import voters_below
 from p2p.worker.job_folders import delete_attempts
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 LIMIT = integer("limit", "maximum number of rows in each list", least=1, most=1_000, default=20)
 USER = Header(
@@ -61,7 +62,7 @@ class _ToFree(StrictModel):
     roots: list[Root]
 
 
-@routes.get("/file-usage")
+@routes.get("/file-usage", Policy(VIEWER, extra_seconds=10.0))  # it queries every node
 @operation("fileUsage", fresh(FileUsage), query=(LIMIT, *FRESHNESS))
 async def usage(request: web.Request) -> web.Response:
     """Returns file storage usage by job, user, name and node."""
@@ -75,7 +76,7 @@ async def usage(request: web.Request) -> web.Response:
     return answer(request, {**body, "nodes": nodes, "silent": silent, "as_of": as_of}, as_of=as_of)
 
 
-@routes.get("/peer/usage")
+@routes.get("/peer/usage", Policy(NODE, LOCAL))
 async def usage_of_node(request: web.Request) -> web.Response:
     """Returns this node's file storage usage, and the sizes of its largest trees."""
     check_query(request)
@@ -101,7 +102,7 @@ def _others(node_context: Context) -> list[str]:
     return sorted({str(node) for node in node_context.cluster.names()} - {node_context.settings.node_id})
 
 
-@routes.post("/delete-job-files")
+@routes.post("/delete-job-files", Policy(MEMBER, extra_seconds=30.0))  # it queries every node
 @operation(
     "deleteJobFiles",
     fresh(DeletedJobFiles),
@@ -202,7 +203,7 @@ def _ask_to_free(way: Address, raw: bytes) -> dict[str, Any]:
         return link.post("/trees/free", raw)
 
 
-@routes.post("/trees/free")
+@routes.post("/trees/free", Policy(NODE, LOCAL))
 async def free(request: web.Request) -> web.Response:
     """Deletes the given attempts' folders and unneeded trees. Responds with ``{"bytes", "complete"}``."""
     check_query(request)

@@ -25,12 +25,13 @@ from p2p.api.routes.files.job_space import free_trees
 from p2p.api.routes.files.outputs import holders
 from p2p.api.routes.history import NODE
 from p2p.api.routes.jobs.queue import Nothing
-from p2p.api.server import ownership
+from p2p.api.server import older_releases, ownership
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import FRESHNESS, fresh, integer, operation, string
+from p2p.api.server.policy import LOCAL, MEMBER, VIEWER, Policy, Routes
 from p2p.api.server.relay import elsewhere, relay
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 NAME = {
     "name": ("a name such as models/best, or one version such as models/best@3", {"type": "string", "minLength": 1})
@@ -62,7 +63,7 @@ class NewFiles(StrictModel):
     keep: Whole = Field(0, ge=0, le=1_000_000, description="number of versions to keep; 0: all")
 
 
-@routes.get("/files")
+@routes.get("/files", Policy(VIEWER))
 @operation("listFiles", fresh(FileList), query=(PREFIX, AFTER, LIMIT, *FRESHNESS))
 async def listing(request: web.Request) -> web.Response:
     """Lists names, each with its newest version and the nodes that store it."""
@@ -75,7 +76,7 @@ async def listing(request: web.Request) -> web.Response:
     return answer(request, {"files": await _shown(node_context, found), "as_of": as_of}, as_of=as_of)
 
 
-@routes.get("/files/{name:.+}")
+@routes.get("/files/{name:.+}", Policy(VIEWER))
 @operation("getFiles", fresh(FileVersions), query=FRESHNESS, path=NAME, problems=(404,))
 async def one(request: web.Request) -> web.Response:
     """Lists the versions of a name, newest first."""
@@ -100,7 +101,7 @@ async def _shown(node_context: Context, found: list[Version]) -> list[dict[str, 
     return shown
 
 
-@routes.get("/missing-files")
+@routes.get("/missing-files", Policy(VIEWER))
 @operation("listMissingFiles", fresh(MissingFileList))
 async def missing(request: web.Request) -> web.Response:
     """Lists the outputs, snapshots, logs, inputs and named files that no live node has. They are either lost or on
@@ -122,7 +123,7 @@ def _named(request: web.Request) -> tuple[str, int]:
         raise Refused(404, str(error), field="name") from None
 
 
-@routes.post("/files")
+@routes.post("/files", Policy(MEMBER, check=older_releases.check_files))
 @operation("putFiles", fresh(PutAnswer), body=NewFiles, example=EXAMPLE, problems=(409,))
 async def put(request: web.Request, body: NewFiles) -> web.Response:
     """Registers an uploaded tree as the newest version of a name, unless it already is. A name belongs to the user
@@ -157,7 +158,7 @@ async def _check_there(node_context: Context, root: str) -> None:
         raise Refused(409, "no node has these files; upload and name them with p2pctl files put", field="root")
 
 
-@routes.delete("/files/{name:.+}")
+@routes.delete("/files/{name:.+}", Policy(MEMBER))
 @operation("dropFiles", fresh(DroppedFiles), body=Nothing, path=NAME, problems=(404,))
 async def drop(request: web.Request, body: Nothing) -> web.Response:
     """Deletes a name, or one version of it, and frees the space on all nodes. Content that a job or another name needs
@@ -176,7 +177,7 @@ async def drop(request: web.Request, body: Nothing) -> web.Response:
     return answer(request, result, as_of=node_context.as_of())
 
 
-@routes.get("/nodes/{id}/files")
+@routes.get("/nodes/{id}/files", Policy(VIEWER, LOCAL))
 @operation("nodeFiles", NodeFilesRoom, path=NODE, problems=(404, 502))
 async def room(request: web.Request) -> web.StreamResponse:
     """Returns the disk usage and limit of a node's file store."""

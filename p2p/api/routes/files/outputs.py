@@ -21,11 +21,12 @@ from p2p.api.routes.files.downloads import download, path_in
 from p2p.api.routes.jobs.logs import JOB, find_job, id_in_path
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import DeclaredAnswer, Header, flag, integer, operation
+from p2p.api.server.policy import LOCAL, MEMBER, Policy, Routes
 from p2p.transfer.download import Unavailable
 from p2p.transfer.fetching.results import snapshot_of
 from p2p.transfer.tree import Entry, Tree
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 ATTEMPT = integer(
     "attempt",
@@ -61,7 +62,7 @@ _FILE_HEADERS = (
 )
 
 
-@routes.get("/jobs/{id}/files")
+@routes.get("/jobs/{id}/files", Policy(MEMBER, LOCAL))
 @operation("listJobFiles", JobFiles, query=(ATTEMPT, RANK, SNAPSHOT, AFTER, LIMIT), path=JOB, problems=(404, 409))
 async def listing(request: web.Request) -> web.Response:
     """Lists the attempts that have outputs, and the files of one of them.
@@ -93,7 +94,7 @@ async def listing(request: web.Request) -> web.Response:
     return answer(request, body)
 
 
-@routes.get(r"/jobs/{id}/files/{path:[\s\S]+}")  # a name may contain newlines
+@routes.get(r"/jobs/{id}/files/{path:[\s\S]+}", Policy(MEMBER, LOCAL, held=True))  # a name may contain newlines
 @operation(
     "getJobFile",
     {

@@ -21,10 +21,12 @@ from coordination.http.link import BYTES
 from coordination.jobs import provenance
 from coordination.queue.commands import SNAPSHOTS
 from p2p.api.routes.files import archived
+from p2p.api.server import older_releases
 from p2p.api.server.bodies import check_query, query_int, query_text, read_raw
 from p2p.api.server.context import answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.file_body import Piece, send
+from p2p.api.server.policy import ADMIN, LOCAL, MEMBER, NODE, Policy, Routes
 from p2p.api.server.relay import DIRECT, NO_HEADERS, NOT_HERE, elsewhere, relay
 from p2p.cluster.releases import voters_below
 from p2p.filestore import bundles
@@ -35,7 +37,7 @@ from p2p.system.tasks import in_thread
 from p2p.transfer.parts import BadParts, Part, Parts, ranges
 from p2p.transfer.tree import MAX_BYTES, ROOT, BadTree, Tree, decode
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 MOST_BYTES = 256 << 20
 GROUP_BYTES = 1 << 20  # small parts are verified and written in batches of this size
@@ -63,7 +65,7 @@ def _roots_of(request: web.Request) -> list[str]:
 # -- uploads -----------------------------------------------------------------------------------------------------------
 
 
-@routes.post("/trees")
+@routes.post("/trees", Policy(MEMBER, LOCAL, check=older_releases.check_files, audit="response", accepts_bytes=True))
 async def begin(request: web.Request) -> web.Response:
     """Accepts the listing of a tree (`p2p.transfer.tree`), and responds with the parts that this node lacks."""
     check_query(request)
@@ -94,7 +96,7 @@ async def _read_list(request: web.Request) -> bytes:
     return b"".join(pieces)
 
 
-@routes.post("/trees/{root}/parts")
+@routes.post("/trees/{root}/parts", Policy(MEMBER, LOCAL, audit=None, held=True))
 async def take(request: web.Request) -> web.Response:
     """Accepts the concatenated bytes of ?parts=, and responds with the parts that are still missing."""
     check_query(request, "parts")
@@ -201,7 +203,7 @@ def _parts() -> Iterator[None]:
 # -- replication -------------------------------------------------------------------------------------------------------
 
 
-@routes.post("/trees/{root}/keep")
+@routes.post("/trees/{root}/keep", Policy(MEMBER, LOCAL, audit=None, held=True))
 async def keep(request: web.Request) -> web.Response:
     """Replicates a tree to ?copies= nodes (by default `files.copies`), and reports it to the leader.
 
@@ -231,7 +233,7 @@ async def keep(request: web.Request) -> web.Response:
     return answer(request, {"nodes": nodes, "wanted": copies, "done": done, "refused": refused, "job_fields": fields})
 
 
-@routes.post("/trees/{root}/hold")
+@routes.post("/trees/{root}/hold", Policy(ADMIN, LOCAL, held=True))
 async def hold(request: web.Request) -> web.StreamResponse:
     """Makes this node, or ?node=, fetch a copy from ?source= or any holder. Responds within seconds with ``{"has",
     "left", "took", "why"}``, and the client polls until `has`."""
@@ -241,13 +243,13 @@ async def hold(request: web.Request) -> web.StreamResponse:
     return answer(request, await context(request).files.hold(root_of(request), query_text(request, "source")))
 
 
-@routes.post("/trees/hold")
+@routes.post("/trees/hold", Policy(NODE, LOCAL, held=True))
 async def hold_bundle(request: web.Request) -> web.Response:
     """Makes this node fetch the small trees among ?roots=. The client polls until ``{"has", "done"}`` is done."""
     return answer(request, await context(request).files.hold_bundle(_roots_of(request)))
 
 
-@routes.post("/trees/download")
+@routes.post("/trees/download", Policy(NODE, LOCAL, held=True))
 async def download(request: web.Request) -> web.Response:
     """Makes this node download a URL for a node that cannot. The body is ``[node, key, url]`` in JSON. Responds within
     seconds, and the client polls until the response is not empty (`p2p.worker.agent.inputs.url_helpers`)."""
@@ -263,7 +265,9 @@ async def download(request: web.Request) -> web.Response:
     return answer(request, await errands.poll(node, key, url))
 
 
-@routes.post("/trees/{root}/verify")
+@routes.post(
+    "/trees/{root}/verify", Policy(MEMBER, LOCAL, audit=None, held=True)
+)  # a client reports a corrupt download
 async def verify(request: web.Request) -> web.StreamResponse:
     """Makes this node, or ?node=, verify its copy and fetch corrupt parts again. Responds with ``{"sound"}``, which is
     null until the check has finished."""
@@ -280,14 +284,14 @@ async def verify(request: web.Request) -> web.StreamResponse:
 # -- downloads ---------------------------------------------------------------------------------------------------------
 
 
-@routes.get("/trees")
+@routes.get("/trees", Policy(MEMBER, LOCAL))
 async def bundle(request: web.Request) -> web.Response:
     """Returns this node's small trees among ?roots= as a bundle (`p2p.filestore.bundles`)."""
     files = context(request).files
     return web.Response(body=await files.run(bundles.pack, files.store, _roots_of(request)), content_type=BYTES)
 
 
-@routes.get("/trees/{root}")
+@routes.get("/trees/{root}", Policy(MEMBER, LOCAL))
 async def listing(request: web.Request) -> web.StreamResponse:
     """Returns the listing of a tree in its stored format."""
     check_query(request)
@@ -303,7 +307,7 @@ async def listing(request: web.Request) -> web.StreamResponse:
     return web.Response(body=tree.raw, content_type=BYTES)
 
 
-@routes.get("/trees/{root}/parts")
+@routes.get("/trees/{root}/parts", Policy(MEMBER, LOCAL, held=True))
 async def parts(request: web.Request) -> web.StreamResponse:
     """Returns the concatenated bytes of ?parts=."""
     check_query(request, "parts")
@@ -374,7 +378,7 @@ async def from_elsewhere(
     raise Problem(404, detail, field="root", headers={NOT_HERE: "1"})
 
 
-@routes.post("/trees/{root}/drop")
+@routes.post("/trees/{root}/drop", Policy(ADMIN, LOCAL))
 async def drop(request: web.Request) -> web.Response:
     """Deletes this node's copy unless a name or a job needs it. Responds with ``{"dropped"}``."""
     check_query(request)

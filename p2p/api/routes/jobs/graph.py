@@ -9,11 +9,12 @@ from p2p.api.responses.graph import JobGraph
 from p2p.api.routes.jobs.records import JOB
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import FRESHNESS, fresh, operation
+from p2p.api.server.policy import VIEWER, Policy, Routes
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 
-@routes.get("/jobs/{id}/graph")
+@routes.get("/jobs/{id}/graph", Policy(VIEWER))
 @operation("getJobGraph", fresh(JobGraph), query=FRESHNESS, path=JOB, problems=(404,))
 async def graph(request: web.Request) -> web.Response:
     """Returns the jobs and arrays that dependencies connect to this one, with their states, including finished ones."""

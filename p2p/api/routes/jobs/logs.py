@@ -29,12 +29,13 @@ from p2p.api.server.context import Context, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.leader_lookup import from_leader
 from p2p.api.server.operation import TEXT, DeclaredAnswer, Header, flag, integer, operation, string
+from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
 from p2p.api.server.relay import DIRECT, LIVE, listens, relay
 from p2p.cluster.peer_client import PeerRefused
 from p2p.runner.stream import KeptRange, Stream, gap_notice
 from p2p.transfer.download import Unavailable
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 FOLLOW_SECONDS = 0.2
 START_SECONDS = 10.0  # time allowed for a claimed attempt to create its folder
@@ -149,7 +150,7 @@ class _Log(NamedTuple):
         return {INCOMPLETE: "1"} if self.lost else {}
 
 
-@routes.get("/jobs/{id}/logs")
+@routes.get("/jobs/{id}/logs", Policy(VIEWER, LOCAL, held=True))
 @operation(
     "getLogs",
     {

@@ -26,10 +26,11 @@ from p2p.api.server.bodies import query_int, query_text, read_raw, refuse_others
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import operation
+from p2p.api.server.policy import LOCAL, MEMBER, VIEWER, Policy, Routes
 from p2p.api.server.relay import elsewhere, next_chunk, relay
 from p2p.worker.inspection.ports import Connection, Port, listening
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 PATH = "/ports/{node}/{job}/{attempt}/{port}/{connection}"
 MOST_CONNECTIONS = 500
@@ -41,7 +42,7 @@ _NOT_A_PAGE = {"Content-Type": BYTES, "X-Content-Type-Options": "nosniff"}
 _NAME = re.compile("[0-9a-zA-Z]{16,64}")  # of a connection; knowing it grants write access
 
 
-@routes.get("/jobs/{id}/ports")
+@routes.get("/jobs/{id}/ports", Policy(VIEWER, LOCAL))
 @operation("getPorts", JobPorts, query=(RANK, NODE), path=JOB, problems=(404, 409, 503), beyond=ONE_OF_THEM)
 async def ports(request: web.Request) -> web.Response:
     """Lists the TCP ports on which a running job listens. `p2pctl jobs port-forward` forwards them to your machine."""
@@ -65,7 +66,7 @@ async def local_ports(node_context: Context, job: str, attempt: int) -> list[Por
     return await asyncio.to_thread(listening, pids) if pids else []
 
 
-@routes.get(PATH, allow_head=False)
+@routes.get(PATH, Policy(MEMBER, LOCAL), allow_head=False)
 async def connect(request: web.Request) -> web.StreamResponse:
     """Opens a connection to a job's port, and streams the bytes received from it."""
     refuse_others(request, ())
@@ -115,7 +116,7 @@ async def _chunks(reader: asyncio.StreamReader) -> AsyncIterator[bytes]:
         yield chunk
 
 
-@routes.post(PATH)
+@routes.post(PATH, Policy(MEMBER, LOCAL, audit=None, accepts_bytes=True))
 async def send(request: web.Request) -> web.StreamResponse:
     """Sends bytes on an open connection. After a 503, none were sent."""
     refuse_others(request, ("at", "end"))

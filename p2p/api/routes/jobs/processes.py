@@ -15,12 +15,13 @@ from p2p.api.server import ownership
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import operation
+from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
 from p2p.api.server.relay import ask
 from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
 from p2p.worker.inspection.processes import Process
 from p2p.worker.inspection.summary import says, story
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 ONE_OF_THEM = {"rank": "it is not given together with node"}
 
@@ -35,7 +36,7 @@ class Running(NamedTuple):
     node: str | None
 
 
-@routes.get("/jobs/{id}/processes")
+@routes.get("/jobs/{id}/processes", Policy(VIEWER, LOCAL))
 @operation("getProcesses", JobProcesses, query=(RANK, NODE), path=JOB, problems=(404, 409, 503), beyond=ONE_OF_THEM)
 async def processes(request: web.Request) -> web.Response:
     """Describes what a running job's processes are doing or waiting for. The response has a summary, and each process's

@@ -31,9 +31,10 @@ from p2p.api.responses.queue import (
 from p2p.api.server import owner_filter, ownership
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import CONSISTENCY, FRESHNESS, fresh, integer, number, operation, string
+from p2p.api.server.policy import ADMIN, LOCAL, MEMBER, PAGE, VIEWER, Policy, Routes
 from p2p.api.server.relay import elsewhere, relay
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 OF_NODE = string("node", "the target node; by default this node")
 DAEMON = {"type": ("name of the daemon", {"type": "string", "enum": [str(type) for type in DaemonType]})}
@@ -118,7 +119,7 @@ class Nothing(StrictModel):
     """A body with no fields."""
 
 
-@routes.get("/work_queue_status")
+@routes.get("/work_queue_status", Policy(VIEWER, PAGE))
 @operation("queueStatus", fresh(QueueStatus), query=FRESHNESS)
 async def work_queue_status(request: web.Request) -> web.Response:
     """Returns an overview of the queue: job counts by state and kind, workers, health and alerts."""
@@ -129,7 +130,7 @@ async def work_queue_status(request: web.Request) -> web.Response:
     return answer(request, {**status, "as_of": as_of}, as_of=as_of)
 
 
-@routes.get("/work_assignment_status")
+@routes.get("/work_assignment_status", Policy(VIEWER, PAGE))
 @operation("assignmentStatus", fresh(dict[str, Assignment]), query=FRESHNESS)
 async def work_assignment_status(request: web.Request) -> web.Response:
     """Returns the numbers of assigned, completed and failed jobs, keyed by worker."""
@@ -137,7 +138,7 @@ async def work_assignment_status(request: web.Request) -> web.Response:
     return answer(request, await context(request).operations.assignment_status(), as_of=as_of)
 
 
-@routes.get("/work_queue/history")
+@routes.get("/work_queue/history", Policy(VIEWER, PAGE))
 @operation("queueHistory", fresh(QueueHistory), query=(LAST_MINUTES, *FRESHNESS))
 async def history(request: web.Request) -> web.Response:
     """Returns per-minute figures: jobs submitted and finished, queue depth, waiting and running times."""
@@ -146,7 +147,7 @@ async def history(request: web.Request) -> web.Response:
     return answer(request, {**history_body, "as_of": as_of}, as_of=as_of)
 
 
-@routes.get("/work_queue/stuck")
+@routes.get("/work_queue/stuck", Policy(VIEWER))
 @operation("stuckJobs", fresh(StuckJobs), query=(THRESHOLD, *FRESHNESS))
 async def stuck(request: web.Request) -> web.Response:
     """Lists stuck jobs."""
@@ -155,7 +156,7 @@ async def stuck(request: web.Request) -> web.Response:
     return answer(request, {**found, "as_of": as_of}, as_of=as_of)
 
 
-@routes.get("/work_queue/failures")
+@routes.get("/work_queue/failures", Policy(VIEWER))
 @operation("recentFailures", fresh(FailureList), query=(LIMIT, *FRESHNESS))
 async def failures(request: web.Request) -> web.Response:
     """Lists the most recently failed jobs with their errors."""
@@ -164,7 +165,7 @@ async def failures(request: web.Request) -> web.Response:
     return answer(request, {**found, "as_of": as_of}, as_of=as_of)
 
 
-@routes.get("/work_queue/failed_attempts")
+@routes.get("/work_queue/failed_attempts", Policy(VIEWER))
 @operation("failedAttempts", fresh(FailedAttempts), query=(FAILED_ON, HOURS, LIMIT, *FRESHNESS))
 async def failed_attempts(request: web.Request) -> web.Response:
     """Lists failed attempts by node, including those of jobs that succeeded later."""
@@ -175,7 +176,7 @@ async def failed_attempts(request: web.Request) -> web.Response:
     return answer(request, {**found, "as_of": as_of}, as_of=as_of)
 
 
-@routes.get("/work_queue/reasons")
+@routes.get("/work_queue/reasons", Policy(VIEWER, PAGE))
 @operation("queueReasons", fresh(Reasons), query=(LAST_MINUTES, *FRESHNESS))
 async def reasons(request: web.Request) -> web.Response:
     """Groups recently failed jobs and pending jobs by reason."""
@@ -184,7 +185,7 @@ async def reasons(request: web.Request) -> web.Response:
     return answer(request, {**found, "as_of": as_of}, as_of=as_of)
 
 
-@routes.post("/work_queue/clear")
+@routes.post("/work_queue/clear", Policy(MEMBER))
 @operation("clearQueue", Cleared, body=ClearBody, problems=(409,), beyond=OF_ONE_USER)
 async def clear(request: web.Request, body: ClearBody) -> web.Response:
     """Cancels all jobs that have not started, or with `include_running` all unfinished jobs. A member cancels only
@@ -192,14 +193,14 @@ async def clear(request: web.Request, body: ClearBody) -> web.Response:
     return answer(request, await context(request).operations.clear(body.include_running, body.owner) | body.implied)
 
 
-@routes.post("/work_queue/purge_failed")
+@routes.post("/work_queue/purge_failed", Policy(ADMIN))
 @operation("purgeFailed", Purged, body=PurgeBody)
 async def purge_failed(request: web.Request, body: PurgeBody) -> web.Response:
     """Deletes jobs that failed more than `max_age_hours` ago."""
     return answer(request, await context(request).operations.purge_failed(body.max_age_hours))
 
 
-@routes.post("/work_queue/retry_failed")
+@routes.post("/work_queue/retry_failed", Policy(MEMBER))
 @operation("retryFailed", Retried, body=RetryBody, beyond={**PRINTED, **OF_ONE_USER, "kind": "the kind exists"})
 async def retry_failed(request: web.Request, body: RetryBody) -> web.Response:
     """Retries the matching failed jobs, newest first. A member retries only their own."""
@@ -208,35 +209,35 @@ async def retry_failed(request: web.Request, body: RetryBody) -> web.Response:
     return answer(request, retried | body.implied)
 
 
-@routes.post("/work_queue/clear_inactive_workers")
+@routes.post("/work_queue/clear_inactive_workers", Policy(ADMIN))
 @operation("clearInactiveWorkers", Cleared, body=InactiveBody)
 async def clear_inactive_workers(request: web.Request, body: InactiveBody) -> web.Response:
     """Removes workers that have sent no heartbeat for `threshold_seconds`, and requeues their jobs."""
     return answer(request, await context(request).operations.clear_inactive_workers(body.threshold_seconds))
 
 
-@routes.post("/work_queue/release_stuck")
+@routes.post("/work_queue/release_stuck", Policy(ADMIN))
 @operation("releaseStuck", Released, body=StuckBody)
 async def release_stuck(request: web.Request, body: StuckBody) -> web.Response:
     """Returns stuck jobs to the queue, without counting the attempt."""
     return answer(request, await context(request).operations.release_stuck(body.threshold_seconds))
 
 
-@routes.get("/populator")
+@routes.get("/populator", Policy(VIEWER))
 @operation("populatorHealth", fresh(PopulatorHealth), query=(CONSISTENCY,))
 async def populator(request: web.Request) -> web.Response:
     """Returns the populator's health and its target for each kind."""
     return answer(request, await context(request).operations.populator(), as_of=context(request).as_of())
 
 
-@routes.post("/populator/populate")
+@routes.post("/populator/populate", Policy(ADMIN))
 @operation("populate", Added, body=PopulateBody)
 async def populate(request: web.Request, body: PopulateBody) -> web.Response:
     """Runs the populator immediately."""
     return answer(request, await context(request).operations.populate(body.force))
 
 
-@routes.get("/daemons")
+@routes.get("/daemons", Policy(VIEWER, LOCAL))
 @operation("listDaemons", fresh(dict[str, DaemonRecord]), query=(OF_NODE,), problems=(404, 502))
 async def daemons(request: web.Request) -> web.StreamResponse:
     """Lists a node's daemons (background loops) with their states."""
@@ -245,7 +246,7 @@ async def daemons(request: web.Request) -> web.StreamResponse:
     return answer(request, await context(request).operations.daemons(), as_of=context(request).as_of())
 
 
-@routes.post("/daemons/{type}/{verb:restart|start|stop}")
+@routes.post("/daemons/{type}/{verb:restart|start|stop}", Policy(ADMIN, LOCAL))
 @operation(
     "{verb}Daemon",
     DaemonDone,

@@ -36,7 +36,7 @@ from p2p.api.responses.jobs import (
     Submitted,
     SubmittedBatch,
 )
-from p2p.api.server import owner_filter, ownership
+from p2p.api.server import older_releases, owner_filter, ownership
 from p2p.api.server.bodies import (
     SMALL_BYTES,
     decode,
@@ -63,8 +63,9 @@ from p2p.api.server.operation import (
     operation,
     string,
 )
+from p2p.api.server.policy import MEMBER, VIEWER, Policy, Routes
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 MAX_TEXT, MOST_IDS = 200, 300
 JOB = {"id": ("id of a job, an array, or an array member (<array>.<index>)", {"type": "string", "minLength": 1})}
@@ -123,7 +124,7 @@ class Batch(StrictModel):
     jobs: list[JobSpec] = Field(min_length=1, max_length=MAX_BATCH_JOBS, description="the jobs, in order")
 
 
-@routes.post("/jobs")
+@routes.post("/jobs", Policy(MEMBER, keyed=True, check=older_releases.check_jobs, audit="response"))
 @operation(
     "submit",
     {
@@ -222,7 +223,7 @@ def _filters(request: web.Request) -> dict[str, str]:
     return wanted
 
 
-@routes.get("/jobs")
+@routes.get("/jobs", Policy(VIEWER))
 @operation(
     "listJobs",
     fresh(JobPage),
@@ -310,7 +311,7 @@ def _ids(text: str | None) -> list[str] | None:
     return ids
 
 
-@routes.get("/job_list")
+@routes.get("/job_list", Policy(VIEWER))
 @operation(
     "listForPeople",
     fresh(JobList),
@@ -331,7 +332,7 @@ async def people_list(request: web.Request) -> web.Response:
     return answer(request, {**page, "as_of": as_of}, as_of=as_of)
 
 
-@routes.get("/job_ids")
+@routes.get("/job_ids", Policy(VIEWER))
 @operation(
     "listJobIds",
     fresh(KnownIds),
@@ -350,7 +351,7 @@ async def ids(request: web.Request) -> web.Response:
     return answer(request, {**found, "as_of": as_of}, as_of=as_of)
 
 
-@routes.get("/job_names")
+@routes.get("/job_names", Policy(VIEWER))
 @operation(
     "listJobNames",
     fresh(NamedJobs),
@@ -370,7 +371,7 @@ async def names(request: web.Request) -> web.Response:
     return answer(request, {**found, "as_of": as_of}, as_of=as_of)
 
 
-@routes.get("/jobs/{id}")
+@routes.get("/jobs/{id}", Policy(VIEWER))
 @operation(
     "getJob",
     fresh(JobRecord | ArrayRecord | MemberToCome),
@@ -394,7 +395,7 @@ async def record(request: web.Request) -> web.Response:
     return answer(request, {**job, "as_of": as_of}, as_of=as_of)
 
 
-@routes.post("/jobs/{id}/{verb:cancel|release|retry|rerun}")
+@routes.post("/jobs/{id}/{verb:cancel|release|retry|rerun}", Policy(MEMBER, keyed=True))
 @operation(
     "{verb}Job",
     fresh(JobRecord | ArrayRecord | MemberToCome, "the updated job", KEY_RETURNED),

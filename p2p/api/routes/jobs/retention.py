@@ -13,8 +13,9 @@ from p2p.api.responses.jobs import MarkedJobs
 from p2p.api.server import ownership
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import operation
+from p2p.api.server.policy import MEMBER, Policy, Routes
 
-routes = web.RouteTableDef()
+routes = Routes()
 MOST_IDS = 1_000
 EXAMPLE = {"ids": ["1m85kfb2b77y6kh4qe0b0"]}
 
@@ -35,7 +36,7 @@ class KeepBody(StrictModel):
     pinned: StrictBool = Field(default=True, description="false removes the pins")
 
 
-@routes.post("/retention/keep")
+@routes.post("/retention/keep", Policy(MEMBER))
 @operation("keepJobs", MarkedJobs, body=KeepBody, example=EXAMPLE, problems=(409,))
 async def keep(request: web.Request, body: KeepBody) -> web.Response:
     """Pins jobs or arrays, so that their records, files and logs are never deleted automatically."""
@@ -44,7 +45,7 @@ async def keep(request: web.Request, body: KeepBody) -> web.Response:
     return answer(request, _marked(body.ids, found))
 
 
-@routes.post("/retention/fetched")
+@routes.post("/retention/fetched", Policy(MEMBER))
 @operation("recordFetch", MarkedJobs, body=FetchedBody, example=EXAMPLE, problems=(409,))
 async def fetched(request: web.Request, body: FetchedBody) -> web.Response:
     """Records that the results of jobs were fetched. They are then deleted first, and without a warning. A member's

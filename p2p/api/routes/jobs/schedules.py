@@ -16,8 +16,9 @@ from p2p.api.server import ownership
 from p2p.api.server.bodies import read_object
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import FRESHNESS, Link, fresh, operation
+from p2p.api.server.policy import MEMBER, VIEWER, Policy, Routes
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 NAME = {"name": ("the schedule's name", {"type": "string", "minLength": 1})}
 
@@ -28,7 +29,7 @@ class NamedSchedule(Schedule):
     name: ShortWord = Field(description="name of the schedule; an existing one is replaced")
 
 
-@routes.get("/schedules")
+@routes.get("/schedules", Policy(VIEWER))
 @operation("listSchedules", fresh(ScheduleList), query=FRESHNESS)
 async def listing(request: web.Request) -> web.Response:
     """Lists schedules by name, with their next and last runs."""
@@ -36,7 +37,7 @@ async def listing(request: web.Request) -> web.Response:
     return answer(request, {**await context(request).operations.schedules(), "as_of": as_of}, as_of=as_of)
 
 
-@routes.get("/schedules/{name}")
+@routes.get("/schedules/{name}", Policy(VIEWER))
 @operation("getSchedule", fresh(ScheduleRecord), query=FRESHNESS, path=NAME, problems=(404,))
 async def one(request: web.Request) -> web.Response:
     """Returns one schedule."""
@@ -45,7 +46,7 @@ async def one(request: web.Request) -> web.Response:
     return answer(request, {**schedule, "as_of": as_of}, as_of=as_of)
 
 
-@routes.post("/schedules")
+@routes.post("/schedules", Policy(MEMBER))
 @operation(
     "putSchedule",
     fresh(ScheduleRecord),
@@ -78,7 +79,7 @@ async def put(request: web.Request) -> web.Response:
     return answer(request, schedule, as_of=context(request).as_of())
 
 
-@routes.post("/schedules/{name}/{verb:pause|resume}")
+@routes.post("/schedules/{name}/{verb:pause|resume}", Policy(MEMBER))
 @operation(
     "{verb}Schedule",
     fresh(ScheduleRecord),
@@ -98,7 +99,7 @@ async def switch(request: web.Request, body: Nothing) -> web.Response:
     return answer(request, schedule, as_of=context(request).as_of())
 
 
-@routes.delete("/schedules/{name}")
+@routes.delete("/schedules/{name}", Policy(MEMBER))
 @operation("dropSchedule", Dropped, body=Nothing, path=NAME, problems=(404, 409))
 async def drop(request: web.Request, body: Nothing) -> web.Response:
     """Deletes a schedule, but not the jobs that it submitted. Responds with 404 for an unknown schedule, and 409 for

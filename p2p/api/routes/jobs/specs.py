@@ -15,13 +15,14 @@ from p2p.api.responses.specs import SpecOfJob
 from p2p.api.routes.jobs.records import JOB
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import FRESHNESS, flag, fresh, operation
+from p2p.api.server.policy import VIEWER, Policy, Routes
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 UNMASKED = flag("unmasked", "1: include credentials and a batch script, if the caller is the job's owner")
 
 
-@routes.get("/jobs/{id}/spec")
+@routes.get("/jobs/{id}/spec", Policy(VIEWER))
 @operation("getJobSpec", fresh(SpecOfJob), query=(UNMASKED, *FRESHNESS), path=JOB, problems=(404,))
 async def spec(request: web.Request) -> web.Response:
     """Returns the body that submits a job again, with the same code and input versions. Values are masked as in the

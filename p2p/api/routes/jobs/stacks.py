@@ -21,14 +21,15 @@ from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import operation
+from p2p.api.server.policy import LOCAL, MEMBER, VIEWER, Policy, Routes
 from p2p.worker.inspection import python_stack
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 MOST_ATTEMPTS = 5  # number of recent attempts to search for a saved stack
 
 
-@routes.post("/jobs/{id}/stack")
+@routes.post("/jobs/{id}/stack", Policy(MEMBER, LOCAL))
 @operation("takeStack", Stack, body=Nothing, query=(RANK, NODE), path=JOB, problems=(404, 409, 503), beyond=ONE_OF_THEM)
 async def take(request: web.Request, body: Nothing) -> web.Response:
     """Takes stack traces of a running job's Python processes, and saves them with the attempt. The processes keep
@@ -40,7 +41,7 @@ async def take(request: web.Request, body: Nothing) -> web.Response:
     return answer(request, await _ask(context(request), running, "on request"))
 
 
-@routes.get("/jobs/{id}/stack")
+@routes.get("/jobs/{id}/stack", Policy(VIEWER, LOCAL))
 @operation("getStack", Stack, query=(ATTEMPT, RANK), path=JOB, problems=(404, 409, 503))
 async def kept(request: web.Request) -> web.Response:
     """Returns a job's saved stack traces. They are also taken before a job is terminated for its time limit or for

@@ -23,9 +23,10 @@ from p2p.api.server.bodies import read_object, validate
 from p2p.api.server.context import answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import Link, operation
+from p2p.api.server.policy import NODE, Policy, Routes
 from p2p.worker.allocations import MAX_CHECKPOINT_BYTES, MAX_PROGRESS_BYTES, MAX_RESULT_BYTES
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 MAX_ITEMS = 10_000
 JobId = Annotated[Text, Field(min_length=1, max_length=64)]
@@ -208,7 +209,7 @@ def _ms(seconds: float | None) -> int:
     return round(seconds * 1000) if seconds is not None else 0
 
 
-@routes.post("/worker/claim")
+@routes.post("/worker/claim", Policy(NODE, extra_seconds=60.0, held=True, lenient_json=True))  # a long poll
 @operation(
     "claim",
     Claimed,
@@ -235,7 +236,7 @@ def _shown_notices(notices: list[Notice]) -> list[dict[str, Any]]:
     return [{"id": notice.job, "attempt": notice.attempt, "reason": notice.reason} for notice in notices]
 
 
-@routes.post("/worker/heartbeat")
+@routes.post("/worker/heartbeat", Policy(NODE, lenient_json=True))
 @operation(
     "heartbeat",
     Heard,
@@ -281,7 +282,7 @@ async def heartbeat(request: web.Request, body: HeartbeatBody) -> web.Response:
     return answer(request, response)
 
 
-@routes.post("/worker/complete")
+@routes.post("/worker/complete", Policy(NODE, lenient_json=True))
 @operation(
     "complete",
     Finished | FinishedMany,
@@ -296,7 +297,7 @@ async def complete(request: web.Request) -> web.Response:
     return await _finish(request, CompleteBody, Completions)
 
 
-@routes.post("/worker/fail")
+@routes.post("/worker/fail", Policy(NODE, lenient_json=True))
 @operation(
     "fail",
     Finished | FinishedMany,

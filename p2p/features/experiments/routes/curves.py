@@ -22,6 +22,7 @@ from p2p.api.server.bodies import ids_in
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import FRESHNESS, fresh, operation, string
+from p2p.api.server.policy import VIEWER, Policy, Routes
 from p2p.api.server.relay import ask
 from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
 from p2p.features.experiments.curve_responses import Curves
@@ -30,7 +31,7 @@ from p2p.worker.reports import progress_log
 from p2p.worker.reports.progress_log import Reported
 from p2p.worker.reports.report_file import TOO_MANY, Window
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 MOST_JOBS = 100
 MOST_ATTEMPTS = 10  # per job; the newest are used
@@ -44,7 +45,7 @@ NAME = string("name", "only this metric, such as train.loss")
 OVER = string("over", "the x axis: `time` or another metric; by default the reported step")
 
 
-@routes.get("/curves")
+@routes.get("/curves", Policy(VIEWER))
 @operation(
     "getCurves",
     fresh(Curves),

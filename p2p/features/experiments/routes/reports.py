@@ -12,18 +12,19 @@ from p2p.api.routes.jobs.logs import JOB, find_one, id_in_path
 from p2p.api.routes.jobs.stored_logs import COPY_FROM
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import integer, number, operation
+from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
 from p2p.features.experiments.curve_responses import Reports
 from p2p.features.experiments.routes.curves import attempts_of, reported
 from p2p.worker.reports.progress_log import Reported
 from p2p.worker.reports.report_file import Window
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 AFTER = number("after", "only reports after this time, such as the `at` of the last one received", most=LATEST)
 LIMIT = integer("limit", "maximum number of reports", least=1, most=10_000, default=1_000)
 
 
-@routes.get("/jobs/{id}/reports")
+@routes.get("/jobs/{id}/reports", Policy(VIEWER, LOCAL))
 @operation("getReports", Reports, query=(AFTER, LIMIT), path=JOB, problems=(404, 409))
 async def reports(request: web.Request) -> web.Response:
     """Lists the metrics that a job's attempts reported in `progress.json` or `reports.jsonl`, oldest first."""

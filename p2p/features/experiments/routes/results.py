@@ -23,9 +23,10 @@ from coordination.wording import count
 from p2p.api.server.bodies import ids_in
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import FRESHNESS, flag, fresh, integer, operation, string
+from p2p.api.server.policy import VIEWER, Policy, Routes
 from p2p.features.experiments.result_responses import Results
 
-routes = web.RouteTableDef()
+routes = Routes()
 
 MOST_RUNS = MAX_MEMBERS
 JOBS = replace(
@@ -45,7 +46,7 @@ LIMIT = integer("limit", "maximum number of runs; by default all", least=0, most
 OFFSET = integer("offset", "number of runs to skip", least=0, most=MOST_RUNS, default=0)
 
 
-@routes.get("/results")
+@routes.get("/results", Policy(VIEWER))
 @operation(
     "getResults",
     fresh(Results),

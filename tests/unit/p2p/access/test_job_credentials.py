@@ -12,7 +12,7 @@ from aiohttp.test_utils import make_mocked_request
 from p2p.access.cluster_token import ClusterToken
 from p2p.access.job_credentials import KEY_FILE, JobCredentials, load_key
 from p2p.api.server.errors import Problem
-from p2p.api.server.permissions import MEMBER
+from p2p.api.server.policy import MEMBER
 from p2p.api.server.security import Gate
 
 JOB = {"id": "a.b/ü", "attempt": 2, "token": 71, "user": "ann"}

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from p2p.api import dashboard
-from p2p.api.server.forward import LOCAL, where
+from p2p.api.server.policy import LOCAL, policy_of
 from tests.support.nodes import ROOT
 
 FOLDER = ROOT / "p2p/api/dashboard"
@@ -56,8 +56,8 @@ def test_served_scripts_lose_comments_but_keep_line_numbers() -> None:
 
 
 def test_static_files_are_served_locally() -> None:
-    for path in ("/dashboard", "/dashboard/app.js"):
-        assert where(path, "GET") == LOCAL
+    places = {route.path: policy_of(route).place for route in dashboard.routes}
+    assert places == {"/dashboard": LOCAL, "/dashboard/{asset}": LOCAL}
 
 
 def test_the_page_has_no_inline_script_or_style() -> None:

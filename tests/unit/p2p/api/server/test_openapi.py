@@ -13,9 +13,10 @@ import jsonschema_rs
 import pytest
 
 from p2p.api.app import routes
-from p2p.api.server.openapi import AUTH, INTERNAL, Declared, declared, describe, public
+from p2p.api.server.openapi import AUTH, Declared, declared, describe
 from p2p.api.server.operation import operation_of
 from p2p.features.on_node import ROUTES
+from tests.support.route_policies import INTERNAL
 
 KINDS = ["command", "training"]
 
@@ -43,9 +44,8 @@ def references(schema: Any) -> Iterator[str]:
 
 
 def test_every_public_route_is_declared() -> None:
-    lacking = [
-        f"{route.method} {route.path}" for route in public(routes(ROUTES)) if operation_of(route.handler) is None
-    ]
+    public = [route for route in routes(ROUTES) if not route.path.startswith(INTERNAL)]
+    lacking = [f"{route.method} {route.path}" for route in public if operation_of(route.handler) is None]
     assert not lacking, f"these have no @operation under their route: {lacking}"
 
 

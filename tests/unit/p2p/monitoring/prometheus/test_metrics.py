@@ -16,9 +16,6 @@ from prometheus_client.parser import text_string_to_metric_families as parse
 
 from coordination.events import Event
 from coordination.events import EventType as E
-from p2p.api.app import routes
-from p2p.api.server import traffic as api_traffic
-from p2p.features.on_node import ROUTES
 from p2p.monitoring.prometheus import exposition
 from p2p.monitoring.prometheus.catalogue import CATALOGUE, FAMILIES, MAX_KINDS, OTHER, REASONS
 from p2p.monitoring.prometheus.exposition import Exposition
@@ -315,8 +312,3 @@ async def test_request_received_while_the_loop_was_blocked_is_known_to_be_old(mo
     finally:
         lag.stop()
         server.close()
-
-
-def test_long_lived_routes_exist() -> None:
-    there = {re.sub(r":[^{}]+}", "}", route.path) for route in routes(ROUTES)}
-    assert there >= api_traffic.HELD

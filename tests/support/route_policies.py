@@ -1,0 +1,39 @@
+"""The reviewed table of routes and their policies, which is `route_policies.txt`.
+
+After you add or change a route, run ``python -m tests.support.route_policies``, and review the table's diff.
+"""
+
+import dataclasses
+from pathlib import Path
+
+from aiohttp import web
+
+from p2p.api.app import routes
+from p2p.api.server.policy import Permission, policy_of
+from p2p.features.on_node import ROUTES
+
+TABLE = Path(__file__).with_suffix(".txt")
+ROLES = {f"{row[0]} {row[1]}": Permission[row[2]] for row in map(str.split, TABLE.read_text().splitlines())}
+INTERNAL = ("/enter/", "/peer/", "/ports/", "/trees")  # only nodes and p2pctl use these, so OpenAPI omits them
+
+
+def declared_table() -> str:
+    """One line for each route: method, path, role, place, and the options that differ from their defaults."""
+    router = web.UrlDispatcher()
+    router.add_routes(routes(ROUTES))
+    lines = []
+    for route in sorted(router.routes(), key=lambda route: (route.resource.canonical, route.method)):
+        policy = policy_of(route)
+        options = [
+            f"{field.name}={getattr(value, '__name__', value)}"
+            for field in dataclasses.fields(policy)
+            if field.kw_only and (value := getattr(policy, field.name)) != field.default
+        ]
+        if route.method != "HEAD":
+            start = f"{route.method:6} {route.resource.canonical:52} {policy.role.name:6} {policy.place.name:6}"
+            lines.append(" ".join([start, *options]).rstrip() + "\n")
+    return "".join(lines)
+
+
+if __name__ == "__main__":
+    TABLE.write_text(declared_table())
