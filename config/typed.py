@@ -130,8 +130,8 @@ def _read_again(problem: Any, where: Place) -> Any:
 def _numbers(word: str, name: str) -> Iterator[float]:
     """The possible meanings of a word as a number, the likeliest first; none if it is not a number, or beyond 64
     bits."""
-    ways: list[Callable[[str], float]] = [_decimal, _of_any_base, _fraction, _unit_of(name)]
-    for read_as in [*ways, _clock] if name.endswith("_seconds") else ways:
+    parsers: list[Callable[[str], float]] = [_decimal, _of_any_base, _fraction, _unit_of(name)]
+    for read_as in [*parsers, _clock] if name.endswith("_seconds") else parsers:
         try:
             found = read_as(word)
         except (ValueError, OverflowError):

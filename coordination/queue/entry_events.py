@@ -22,16 +22,16 @@ class EntryEvents:
     """Collects events until `take` is called at the end of the entry."""
 
     def __init__(self) -> None:
-        self._told: list[tuple[EventType, dict[str, Any], list[str]]] = []
+        self._recorded: list[tuple[EventType, dict[str, Any], list[str]]] = []
         self._pack, self._pack_any = msgpack.Packer().pack, msgpack.Packer(unicode_errors="surrogatepass").pack
 
     def tell(self, type: EventType, job: str, kind: str, **fields: Any) -> None:
         """Adds an event for one job."""
-        self._told.append((type, {"job": job, "kind": kind, **fields}, []))
+        self._recorded.append((type, {"job": job, "kind": kind, **fields}, []))
 
     def tell_all(self, type: EventType, jobs: list[str], fields: dict[str, Any]) -> None:
         """Adds the same event for each of these jobs."""
-        self._told.append((type, {"job": jobs[0], **fields}, jobs[1:]))
+        self._recorded.append((type, {"job": jobs[0], **fields}, jobs[1:]))
 
     def tell_each(self, type: EventType, names: Sequence[str], rows: Iterable[tuple[Any, ...]]) -> None:
         """Adds an event for each row of (job, values of the named fields). None values are omitted. Consecutive jobs
@@ -42,11 +42,11 @@ class EntryEvents:
 
     def take(self, now_ms: int, entry: int, digest: int) -> tuple[list[Event], int]:
         """The events since the last call, and the digest with them added."""
-        told, self._told = self._told, []
-        if not told:
+        recorded, self._recorded = self._recorded, []
+        if not recorded:
             return [], digest
-        events = [Event(type, now_ms, fields, entry, also or ()) for type, fields, also in told]
+        events = [Event(type, now_ms, fields, entry, also or ()) for type, fields, also in recorded]
         try:
-            return events, crc32(self._pack(told), digest)
+            return events, crc32(self._pack(recorded), digest)
         except UnicodeEncodeError:  # a lone surrogate; the other packer accepts it, but is twice as slow
-            return events, crc32(self._pack_any(told), digest)
+            return events, crc32(self._pack_any(recorded), digest)

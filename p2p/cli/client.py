@@ -155,7 +155,7 @@ class Client:
         with cli_errors(path), self.connection.stream(path, silence=silence) as response:
             yield response
 
-    def way(self) -> Address:
+    def address(self) -> Address:
         """The cluster as a source or destination of files."""
         return self.connection.address()
 

@@ -68,7 +68,7 @@ def relay(
 ) -> None:
     """Connect to the target, and copy data until either side closes. `on_open` receives a function with which another
     thread can abort the connection. Raises CliError if the target cannot be reached, and has read nothing then."""
-    path, link = target.path(secrets.token_hex(16)), Link(client.way())
+    path, link = target.path(secrets.token_hex(16)), Link(client.address())
     with (
         suppress(*NETWORK_ERRORS),  # one side closed the connection
         client.stream(path) as answer,

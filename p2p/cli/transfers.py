@@ -68,7 +68,7 @@ def sending(client: Client) -> Iterator[Sender]:
 
     def address() -> Address:
         client.check_listens()
-        return client.way()
+        return client.address()
 
     with errors():
         yield Sender(address=address, info=_report, warn=_report, meter=partial(counting, quiet=client.quiet))
@@ -94,7 +94,7 @@ def fetch_all(
     """Downloads trees concurrently, and calls `came` for each on this thread, in the order of `wanted`. A node may be
     unreachable for `patience` seconds. Ctrl-C stops the downloads, and the next call resumes them. When a download
     fails, its thread calls `is_superseded` with its position in `wanted`."""
-    way = _Way(client.way())
+    source = _Source(client.address())
     todo: queue.SimpleQueue[int] = queue.SimpleQueue()
     ended: queue.SimpleQueue[tuple[int, Landed | CliError | BaseException]] = queue.SimpleQueue()
     for number in range(len(wanted)):
@@ -105,7 +105,7 @@ def fetch_all(
             while True:
                 number = todo.get_nowait()
                 try:
-                    ended.put((number, _fetch(way, wanted[number], bar, patience, partial(is_superseded, number))))
+                    ended.put((number, _fetch(source, wanted[number], bar, patience, partial(is_superseded, number))))
                 except Stopped:
                     raise
                 except BaseException as error:
@@ -132,7 +132,7 @@ def fetch_all(
                 if len(wanted) > 1:
                     bar.say(f"{number + 1:,} of {len(wanted):,}")
         except BaseException:
-            way.stop()
+            source.stop()
             until = time.monotonic() + FINISH_SECONDS
             for thread in filter(threading.Thread.is_alive, threads):
                 thread.join(max(until - time.monotonic(), 0))
@@ -140,7 +140,7 @@ def fetch_all(
 
 
 def _fetch(
-    way: _Way, wanted: Wanted, bar: Bytes, patience: float, is_superseded: Callable[[], bool]
+    source: _Source, wanted: Wanted, bar: Bytes, patience: float, is_superseded: Callable[[], bool]
 ) -> Landed | CliError:
     """Retries for `patience` seconds while the node does not respond."""
 
@@ -156,9 +156,9 @@ def _fetch(
     while True:
         try:
             with errors():
-                return land(way.address, wanted, begin)
+                return land(source.address, wanted, begin)
         except Unreachable as error:
-            way.check()
+            source.check()
             if is_superseded():
                 return Superseded(f"{wanted.into}: the job replaced its snapshot during the download")
             if reports_loss(str(error)):
@@ -173,7 +173,7 @@ def _fetch(
             return CliError(f"{error.filename or wanted.into}: {error.strerror or error}")
 
 
-class _Way:
+class _Source:
     """The address of a node, whose connections can all be closed together."""
 
     def __init__(self, address: Address) -> None:

@@ -20,15 +20,15 @@ def report(value: float | None = None, step: int | None = None, **numbers: float
     if not folder:
         return
     given = {"step": step, "value": value, **numbers}
-    told = {name: number for name, number in given.items() if number is not None}
+    reported = {name: number for name, number in given.items() if number is not None}
     file, progress = Path(folder, "reports.jsonl"), Path(folder, "progress.json")
-    line = json.dumps({**told, "at": time.time()}, default=float) + "\n"
+    line = json.dumps({**reported, "at": time.time()}, default=float) + "\n"
     if file.exists() and file.stat().st_size > MOST_BYTES:
         _thin_out(file)
     with file.open("a") as lines:
         lines.write(line)
     draft = progress.with_suffix(".new")
-    draft.write_text(json.dumps(told, default=float))
+    draft.write_text(json.dumps(reported, default=float))
     draft.replace(progress)
 
 

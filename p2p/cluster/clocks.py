@@ -39,8 +39,10 @@ class Clocks:
         oldest = self._monotonic() - OLD_SECONDS
         self._ahead = {node: readings for node, readings in self._ahead.items() if readings[-1][0] >= oldest}
         # Network delay makes a clock seem behind, so the highest reading is the most accurate.
-        told = {node: max(by for _, by in readings) for node, readings in self._ahead.items() if len(readings) == KEPT}
-        ahead = told | {self._me: 0.0}
+        measured = {
+            node: max(by for _, by in readings) for node, readings in self._ahead.items() if len(readings) == KEPT
+        }
+        ahead = measured | {self._me: 0.0}
         if len(ahead) < min(members, 3):
             return {}
         middle = 0.0 if len(ahead) == 2 else sorted(ahead.values())[len(ahead) // 2]

@@ -36,17 +36,17 @@ class BulkCopies:
         self._left_out: dict[str, float] = {}  # until when
         self._tasks: dict[str, asyncio.Task[None]] = {}
 
-    def plan(self, takers: Mapping[str, str]) -> None:
-        """Replaces the copies that have not started. `takers` maps roots to nodes, the most urgent first."""
+    def plan(self, targets: Mapping[str, str]) -> None:
+        """Replaces the copies that have not started. `targets` maps roots to nodes, the most urgent first."""
         now = time.monotonic()
         self._left_out = {root: until for root, until in self._left_out.items() if until > now}
         sending = set[str]().union(*self._sending.values())
-        roots = [root for root in takers if root not in self._left_out and root not in sending]
+        roots = [root for root in targets if root not in self._left_out and root not in sending]
         if len(roots) + len(sending) < LEAST_COPIES:
             roots = []
         self._waiting, self._planned = {}, sending.union(roots)
         for root in roots:
-            self._waiting.setdefault(takers[root], deque()).append(root)
+            self._waiting.setdefault(targets[root], deque()).append(root)
         for node in self._waiting.keys() - self._tasks.keys():
             self._tasks[node] = asyncio.create_task(self._send(node), name=f"bundles-{node}")
 

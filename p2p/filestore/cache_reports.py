@@ -24,16 +24,16 @@ class CacheReports:
         self._store, self._leader, self._node = store, leader, node
         self._lock = asyncio.Lock()
         self._reported: dict[str, Listing] = {}
-        self._told: int | None = None  # the leader that has `_reported`
+        self._reported_to: int | None = None  # the leader that has `_reported`
         self._state: tuple[int, int] | None = None  # of the cache at that time
 
     async def send(self) -> None:
         """Sends what the leader lacks. After a failure, the next call sends everything."""
         async with self._lock:
             leader, state = self._leader.leaders_seen, (self._store.cached.changes, self._store.losses)
-            if (leader, state) == (self._told, self._state):
+            if (leader, state) == (self._reported_to, self._state):
                 return
-            listings, whole, self._told = self._listings(), leader != self._told, None
+            listings, whole, self._reported_to = self._listings(), leader != self._reported_to, None
             try:
                 if not await self._report(listings, {} if whole else self._reported, whole=whole):
                     return
@@ -42,7 +42,7 @@ class CacheReports:
             except Refused as error:
                 if error.status != 404:  # an older leader does not know this call
                     return
-            self._reported, self._told, self._state = listings, leader, state
+            self._reported, self._reported_to, self._state = listings, leader, state
 
     def _listings(self) -> dict[str, Listing]:
         return {

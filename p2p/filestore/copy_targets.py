@@ -15,7 +15,7 @@ ESTABLISHED_SECONDS = 3600.0
 ESTABLISHED, NEW, SPOT, POOL = range(4)
 
 
-class Taker(NamedTuple):
+class CopyTarget(NamedTuple):
     """A node that may hold copies. `risk` is from `ESTABLISHED` to `POOL`. `shortage`: see `space.shortage`."""
 
     risk: int
@@ -38,7 +38,7 @@ def transience(risk: int) -> int:
     return max(risk - NEW, 0)
 
 
-def preference(taker: Taker, holders: Iterable[Taker]) -> tuple[int, int, int]:
-    """A sort key, the best first. The taker's risk matters only as far as it is lower than that of every holder."""
-    risk = min([taker.risk, *(holder.risk for holder in holders)])
-    return transience(risk), taker.shortage, risk
+def preference(target: CopyTarget, holders: Iterable[CopyTarget]) -> tuple[int, int, int]:
+    """A sort key, the best first. The target's risk matters only as far as it is lower than that of every holder."""
+    risk = min([target.risk, *(holder.risk for holder in holders)])
+    return transience(risk), target.shortage, risk

@@ -34,10 +34,10 @@ from p2p.filestore.backup.archive import Archive
 from p2p.filestore.bulk_copies import BundleFetches
 from p2p.filestore.cache_limits import CacheLimits
 from p2p.filestore.cache_reports import CacheReports
-from p2p.filestore.copy_targets import Taker, preference
+from p2p.filestore.copy_targets import CopyTarget, preference
 from p2p.filestore.fetches import Fetch, Fetches
 from p2p.filestore.old_trees import OldTrees
-from p2p.filestore.peer_addresses import Ways
+from p2p.filestore.peer_addresses import PeerAddresses
 from p2p.filestore.store import Missing, Store
 from p2p.system.tasks import cancel_all, spawn
 from p2p.transfer.download import Pace, Unavailable, fetch_tree
@@ -113,7 +113,7 @@ class NodeFiles:
     ) -> None:
         """`here` is this node's local HOST:PORT."""
         self.store, self.leader, self.settings = store, leader, settings
-        self._node, self.ways = node, Ways(cluster, node=node, here=here, token=token, tls=tls)
+        self._node, self.peers = node, PeerAddresses(cluster, node=node, here=here, token=token, tls=tls)
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="files")
         self._ask_threads = ThreadPoolExecutor(ASK_THREADS, thread_name_prefix="files-ask")
         self._asking = Links()  # requests to other nodes that are in progress
@@ -181,7 +181,7 @@ class NodeFiles:
     # -- locating trees ------------------------------------------------------------------------------------------------
 
     def others(self) -> list[str]:
-        return self.ways.others()
+        return self.peers.others()
 
     async def holders(self, root: str) -> list[str]:
         """The nodes that have a tree according to the leader, or all other nodes if it knows none or is absent."""
@@ -226,7 +226,7 @@ class NodeFiles:
 
     def addresses(self, nodes: Iterable[str]) -> list[Address]:
         """The addresses of these nodes, except this one and unreachable ones."""
-        return self.ways.to(nodes)
+        return self.peers.to(nodes)
 
     # -- downloading ---------------------------------------------------------------------------------------------------
 
@@ -239,11 +239,11 @@ class NodeFiles:
     async def _sources(self, fetch: Fetch) -> Sequence[Address]:
         """The sources for one try of a fetch. The archive is one only if no node is known to have the tree."""
         known = await self._known_holders(fetch.root)
-        ways = self.addresses([*(known or self.others()), *fetch.hints])
-        return ways if known and ways else ways + self.ways_to_archive()
+        addresses = self.addresses([*(known or self.others()), *fetch.hints])
+        return addresses if known and addresses else addresses + self.archive_addresses()
 
-    def ways_to_archive(self) -> list[Address]:
-        return [self.ways.own()] if self.archive is not None else []
+    def archive_addresses(self) -> list[Address]:
+        return [self.peers.own()] if self.archive is not None else []
 
     async def archived(self, roots: Sequence[str]) -> set[str]:
         """Those of these trees that this node may evict because the archive has them."""
@@ -264,9 +264,9 @@ class NodeFiles:
             return known.tree
         with suppress(Missing):
             return await self.run(self.listed, root)
-        ways = self.addresses(await self.possible_holders(root)) + self.ways_to_archive()
+        addresses = self.addresses(await self.possible_holders(root)) + self.archive_addresses()
         async with self._explained(root):
-            return self._remember(await self.run(fetch_tree, root, ways)).tree
+            return self._remember(await self.run(fetch_tree, root, addresses)).tree
 
     async def is_on_a_node(self, root: str) -> bool:
         """Asks the live nodes for a tree, since the leader learns of a new one only a moment after it is stored."""
@@ -357,12 +357,14 @@ class NodeFiles:
             holders = await self.leader.holders(list(roots))
         for node in {node for nodes in holders.values() for node in nodes}:
             wanted = [root for root, nodes in holders.items() if node in nodes and not self.store.has(root)]
-            if wanted and (ways := self.addresses([node])):
-                await asyncio.get_running_loop().run_in_executor(self._ask_threads, self._fetch_bundle, wanted, ways[0])
+            if wanted and (addresses := self.addresses([node])):
+                await asyncio.get_running_loop().run_in_executor(
+                    self._ask_threads, self._fetch_bundle, wanted, addresses[0]
+                )
                 self.on_change()
 
-    def _fetch_bundle(self, roots: Sequence[str], way: Address) -> None:
-        with suppress(LinkBroken, LinkRefused), self._asking.to(way) as link:
+    def _fetch_bundle(self, roots: Sequence[str], address: Address) -> None:
+        with suppress(LinkBroken, LinkRefused), self._asking.to(address) as link:
             bundle = bundles.download(link, roots)
             bundles.unpack(self.store, bundle, roots, self.make_room)
             self._pace.spend(len(bundle), self._asking)
@@ -384,7 +386,7 @@ class NodeFiles:
 
     async def replicate(self, root: str, copies: int = 0, near: Collection[str] = ()) -> Copies:
         """As `spread`, with the reasons for missing copies. A copy on a leaving node is listed but does not count."""
-        risks = self.ways.staying()
+        risks = self.peers.staying()
         wanted = len(risks) if copies < 0 else min(copies or self.settings.copies, len(risks))
         has = {self._node} if self.store.has(root) else set()
         candidates = [node for node in risks if node != self._node]
@@ -394,8 +396,8 @@ class NodeFiles:
         random.shuffle(candidates)
         refusals: list[str] = []
         while (lacking := wanted - len(has & risks.keys())) > 0 and candidates:
-            holders = [Taker(risks[node]) for node in has if node in risks]
-            ranks = {node: preference(Taker(risks[node], self._shortage(node)), holders) for node in candidates}
+            holders = [CopyTarget(risks[node]) for node in has if node in risks]
+            ranks = {node: preference(CopyTarget(risks[node], self._shortage(node)), holders) for node in candidates}
             candidates.sort(key=lambda node: (ranks[node][:2], node not in near, ranks[node]))
             asked, candidates = candidates[:lacking], candidates[lacking:]
             taken = await asyncio.gather(*(self.give(root, node) for node in asked))
@@ -423,8 +425,8 @@ class NodeFiles:
 
     async def ask(self, node: str, path: str, body: bytes = b"") -> dict[str, Any]:
         """As `_post`. Gives up when the node is declared dead, which is sooner than its connection times out."""
-        if ways := self.addresses([node]):
-            answer = asyncio.get_running_loop().run_in_executor(self._ask_threads, self._post, ways, path, body)
+        if addresses := self.addresses([node]):
+            answer = asyncio.get_running_loop().run_in_executor(self._ask_threads, self._post, addresses, path, body)
             try:
                 while self.addresses([node]):
                     await asyncio.wait([answer], timeout=1.0)
@@ -434,13 +436,13 @@ class NodeFiles:
                 answer.cancel()
         raise LinkBroken(f"{node} cannot be reached")
 
-    def _post(self, ways: Sequence[Address], path: str, body: bytes) -> dict[str, Any]:
+    def _post(self, addresses: Sequence[Address], path: str, body: bytes) -> dict[str, Any]:
         """Posts to the first address that works. Raises the last one's LinkBroken or LinkRefused."""
-        for way in ways:
+        for address in addresses:
             try:
-                with self._asking.to(way) as link:
+                with self._asking.to(address) as link:
                     return link.post(path, body)
             except (LinkBroken, LinkRefused):
-                if way is ways[-1]:
+                if address is addresses[-1]:
                     raise
         raise LinkBroken("there is no route to the node")

@@ -56,9 +56,9 @@ class OldTrees:
         for root in set(roots) - needed:
             known = [*nodes, *await self._files.holders(root)]
             await self.drop(root)
-            for way in self._files.addresses(known):
+            for address in self._files.addresses(known):
                 with suppress(LinkBroken, LinkRefused):
-                    await self._files.run(_ask_to_drop, way, root)
+                    await self._files.run(_ask_to_drop, address, root)
         return needed
 
     async def drop(self, root: str) -> bool:
@@ -106,8 +106,8 @@ class OldTrees:
         return max(before - after, 0), complete
 
 
-def _ask_to_drop(way: Address, root: str) -> None:
-    link = Link(way)
+def _ask_to_drop(address: Address, root: str) -> None:
+    link = Link(address)
     try:
         link.post(f"/trees/{root}/drop")
     finally:

@@ -19,7 +19,7 @@ from p2p.filestore.copy_targets import is_leaving, risk_of
 from p2p.system.ids import NodeId
 
 
-class Ways:
+class PeerAddresses:
     """`here` is this node's local HOST:PORT."""
 
     def __init__(
@@ -40,7 +40,7 @@ class Ways:
         return [str(member.node) for member in alive if member.node != self._node and level_of(member) >= FILES]
 
     def staying(self) -> dict[str, int]:
-        """This node and the `others`, without those that are leaving, each with its risk (`takers.risk_of`)."""
+        """This node and the `others`, without those that are leaving, each with its risk (`risk_of`)."""
         nodes, now = {self._node, *self.others()}, time.time()
         members = (member for member in self._cluster.members() if member.node in nodes and not is_leaving(member))
         return {str(member.node): risk_of(member, now) for member in members}
@@ -52,7 +52,7 @@ class Ways:
     def to(self, nodes: Iterable[str]) -> list[Address]:
         """The addresses of those of these nodes that are not dead, except this one, grouped by node."""
         here = {str(member.node) for member in self._cluster.members() if member.state.here} - {self._node}
-        return [way for node in dict.fromkeys(nodes) if node in here for way in self._to(node)]
+        return [one for node in dict.fromkeys(nodes) if node in here for one in self._to(node)]
 
     def own(self) -> Address:
         """This node's client-facing address, which relays to other nodes and falls back to the archive."""
@@ -67,5 +67,5 @@ class Ways:
         return [self._address(node, anchor, f"/peer/tunnel/{quote(node, safe='')}") for anchor in anchors]
 
     def _address(self, node: str, host_and_port: str, prefix: str = "") -> Address:
-        way = address(node, host_and_port, token=None, tls=self._tls, prefix=prefix)
-        return replace(way, headers=self._headers)
+        plain = address(node, host_and_port, token=None, tls=self._tls, prefix=prefix)
+        return replace(plain, headers=self._headers)

@@ -33,7 +33,7 @@ INTERVAL_SECONDS = 2.0
 ASK_SECONDS = 3.0  # the leader holds the request for 2 s if there is nothing new
 GATHER_SECONDS = 0.02  # events within this time are batched into the next response
 CERTAIN_SECONDS = 10.0  # how long the no_leader alert waits for its cause to be known
-PAUSE_TOLD_SECONDS = 5.0  # how long the alert about a freeze stays active
+PAUSE_ALERT_SECONDS = 5.0  # how long the alert about a freeze stays active
 FILE = "alerts.json"
 HEARD_KEY = "heard_ms"  # a separate row with the time of the newest leader event received
 
@@ -55,7 +55,7 @@ class AlertWatchLoop(Loop):
         leaderless: Callable[[], bool],
         now_ms: Callable[[], int],
         no_leader_text: Callable[[], str],
-        told: Counter[str],
+        stats: Counter[str],
         long_pause: Callable[[], tuple[float, float]],
     ) -> None:
         super().__init__(INTERVAL_SECONDS)
@@ -67,7 +67,7 @@ class AlertWatchLoop(Loop):
         self._no_leader_seconds, self._no_leader_text = settings.alerts.no_leader_seconds, no_leader_text
         self._leaderless_since: float | None = None
         self._saved = (alerts.changes, leader_events.newest_ms)
-        self.stats = told
+        self.stats = stats
         self._long_pause = long_pause  # the duration of this process's last freeze, and the seconds since
 
     async def turn(self) -> None:
@@ -95,7 +95,7 @@ class AlertWatchLoop(Loop):
         """Reports that this node was frozen, which may explain a change of leader."""
         seconds, ago = self._long_pause()
         breaches = {}
-        if ago < PAUSE_TOLD_SECONDS:
+        if ago < PAUSE_ALERT_SECONDS:
             breaches[STOOD_STILL.name] = (
                 f"{self._node} was frozen for {seconds:.0f} s and has resumed: its process was stopped, or its "
                 "machine was suspended or out of memory or CPU time. For details: dmesg -T | tail"

@@ -198,7 +198,7 @@ class ArchiveLoop(Loop):
         saver, root = Saver(self._archive, links), copy.files.tree.root
         saver.save(FolderSource(copy.files), root)
         trees = named_trees(self._archive, root)
-        results = saver.save_all(NodeSource(self._files.ways.own(), links), trees, self._archive.roots())
+        results = saver.save_all(NodeSource(self._files.peers.own(), links), trees, self._archive.roots())
         missing = {root: why for root, why in results if why}
         self.stats["uploaded_bytes"] += saver.uploaded_bytes
         return trees, missing

@@ -22,7 +22,7 @@ from coordination.leader.files.lost import AWAY, LOST, UNKNOWN, Absence
 from coordination.scheduling.space import shortage
 from p2p.cluster.membership.member import Member, State
 from p2p.filestore.bulk_copies import BulkCopies
-from p2p.filestore.copy_targets import SPOT, Taker, is_leaving, preference, risk_of, transience
+from p2p.filestore.copy_targets import SPOT, CopyTarget, is_leaving, preference, risk_of, transience
 from p2p.filestore.node_files import NodeFiles
 from p2p.loops.base import Loop
 from p2p.system.ids import NodeId
@@ -52,7 +52,7 @@ class Nodes(NamedTuple):
     """The members, grouped by how their copies count."""
 
     counted: Mapping[str, int]  # with their risk; includes nodes that went away recently and may be restarting
-    takers: Set[str]
+    targets: Set[str]
     unheard: Set[str]  # expected nodes that have not reported to this leader, and so may have any tree
     away: Set[str]
     given_up: Set[str]  # away for so long that their files are lost
@@ -68,8 +68,8 @@ class _Survey:
     unclaimed_since: dict[str, float] = field(default_factory=dict)
     short: set[str] = field(default_factory=set)
     trees: int = 0
-    takers: dict[str, str] = field(default_factory=dict)  # for bundles, by root
-    best_takers: dict[frozenset[str], list[str]] = field(default_factory=dict)  # by the nodes that have a tree
+    targets: dict[str, str] = field(default_factory=dict)  # for bundles, by root
+    best_targets: dict[frozenset[str], list[str]] = field(default_factory=dict)  # by the nodes that have a tree
 
 
 class FileCopiesLoop(Loop):
@@ -131,7 +131,7 @@ class FileCopiesLoop(Loop):
         now = self._monotonic()
         # A node may have rejected a copy because it was restarting, so it is retried as soon as it returns.
         self._refused = {
-            copy: until for copy, until in self._refused.items() if until > now and copy[1] in self._nodes.takers
+            copy: until for copy, until in self._refused.items() if until > now and copy[1] in self._nodes.targets
         }
         for (root, node), task in self._under_way.items():
             if node in self._nodes.away or node not in self._nodes.counted or not self._has_source(root):
@@ -184,7 +184,7 @@ class FileCopiesLoop(Loop):
             if len(page) < PAGE:
                 break
         survey.backlog.sort()
-        self._bulk.plan({root: survey.takers[root] for _, root, _ in survey.backlog if root in survey.takers})
+        self._bulk.plan({root: survey.targets[root] for _, root, _ in survey.backlog if root in survey.targets})
         self._bundled = {entry[1]: entry for entry in survey.backlog if entry[1] in self._bulk}
         self._backlog = deque(entry for entry in survey.backlog if entry[1] not in self._bundled)
         self._unclaimed_since = survey.unclaimed_since
@@ -210,11 +210,11 @@ class FileCopiesLoop(Loop):
         if self._lacking(has, copies) > 0:
             survey.short.add(root)
             survey.backlog.append((len(has), root, copies))
-            if (key := frozenset(has)) not in survey.best_takers:
-                survey.best_takers[key] = self._best_takers(has, self._nodes.takers - has)
-            if takers := survey.best_takers[key]:
-                survey.takers[root] = takers[int(root[:8], 16) % len(takers)]
-        elif self._more_lasting(self._nodes.takers, has):
+            if (key := frozenset(has)) not in survey.best_targets:
+                survey.best_targets[key] = self._best_targets(has, self._nodes.targets - has)
+            if targets := survey.best_targets[key]:
+                survey.targets[root] = targets[int(root[:8], 16) % len(targets)]
+        elif self._more_lasting(self._nodes.targets, has):
             survey.backlog.append((len(has), root, copies))
 
     def _absence(self, root: str, survey: _Survey) -> Absence:
@@ -241,7 +241,7 @@ class FileCopiesLoop(Loop):
         return {node for node in self._holders.ever_had(root) if node in self._nodes.counted}
 
     def _lacking(self, has: Set[str], copies: int) -> int:
-        possible = len(self._nodes.takers) + len(has - self._nodes.takers)
+        possible = len(self._nodes.targets) + len(has - self._nodes.targets)
         return (possible if copies < 0 else min(copies or self._files.settings.copies, possible)) - len(has)
 
     def _more_lasting(self, candidates: Set[str], has: Set[str]) -> set[str]:
@@ -264,7 +264,7 @@ class FileCopiesLoop(Loop):
         """Returns False if the tree must be checked again when a copy finishes."""
         has = self._counted(root)
         coming = {node for other, node in self._under_way if other == root}
-        candidates = {node for node in self._nodes.takers - has - coming if (root, node) not in self._refused}
+        candidates = {node for node in self._nodes.targets - has - coming if (root, node) not in self._refused}
         lacking = self._lacking(has, copies)
         if lacking <= 0 and (lasting := self._more_lasting(candidates, has)):
             lacking, candidates = 1, lasting
@@ -282,14 +282,16 @@ class FileCopiesLoop(Loop):
     def _best(self, candidates: Set[str], has: Set[str]) -> str | None:
         """None if the best candidates are busy. Waiting for them is better than a copy that must be moved later."""
         load = Counter(node for _, node in self._under_way)
-        best = min(self._best_takers(has, candidates), key=lambda node: (load[node], self._holders.count(node), node))
+        best = min(self._best_targets(has, candidates), key=lambda node: (load[node], self._holders.count(node), node))
         return best if load[best] < MOST_PER_NODE else None
 
-    def _best_takers(self, has: Set[str], candidates: Set[str]) -> list[str]:
+    def _best_targets(self, has: Set[str], candidates: Set[str]) -> list[str]:
         """The equally good destinations for a tree that is on the nodes `has`."""
         risks, free_bytes = self._nodes.counted, self._holders.free_bytes
-        holders = [Taker(risks[node]) for node in has if node in risks]
-        ranks = {node: preference(Taker(risks[node], shortage(free_bytes.get(node))), holders) for node in candidates}
+        holders = [CopyTarget(risks[node]) for node in has if node in risks]
+        ranks = {
+            node: preference(CopyTarget(risks[node], shortage(free_bytes.get(node))), holders) for node in candidates
+        }
         best = min(ranks.values(), default=None)
         return [node for node, rank in ranks.items() if rank == best]
 

@@ -22,7 +22,7 @@ class FileReportLoop(Loop):
         self._files, self._leadership, self._node = files, leadership, node
         self._life, self._number = secrets.token_hex(8), 0
         self._reported: frozenset[str] = frozenset()
-        self._told: tuple[object, ...] | None = None  # the leader that received the last report
+        self._reported_to: tuple[object, ...] | None = None  # the leader that received the last report
         self._shortage = 0  # as last reported
         files.on_change = self.poke
 
@@ -33,15 +33,15 @@ class FileReportLoop(Loop):
             return
         await self._files.cache_reports.send()
         roots = frozenset(held.root for held in self._files.store.held())
-        whole = self._told != (leader.term, leader.node)
+        whole = self._reported_to != (leader.term, leader.node)
         is_same = shortage(free_bytes) == self._shortage and self._files.lacking_bytes is None
         if roots == self._reported and not whole and is_same:
             return
         gained, lost = (roots, frozenset[str]()) if whole else (roots - self._reported, self._reported - roots)
-        self._told = None
+        self._reported_to = None
         if await self._report(list(gained), list(lost), free_bytes, whole=whole):
             self._shortage = shortage(free_bytes)
-            self._told, self._reported = (leader.term, leader.node), roots
+            self._reported_to, self._reported = (leader.term, leader.node), roots
         else:
             self.poke()  # the leader missed a report, so send everything now
 

@@ -40,7 +40,7 @@ class JobReaperLoop(Loop):
     name = "JobReaperLoop"
 
     def __init__(self, dispatcher: Dispatcher, config: JobReaperConfig | None = None) -> None:
-        self.last_look: Callable[[Lease], Awaitable[None]] | None = None  # makes the node record where it hangs
+        self.record_stacks: Callable[[Lease], Awaitable[None]] | None = None  # makes the node record where it hangs
         self.config = config or JobReaperConfig()
         super().__init__(self.config.interval_seconds)
         self._dispatcher = dispatcher
@@ -78,10 +78,10 @@ class JobReaperLoop(Loop):
 
     async def _look(self, silent: list[Verdict]) -> None:
         """Requests a final inspection of these attempts from their nodes, waiting at most `LOOK_SECONDS`."""
-        if self.last_look is None:
+        if self.record_stacks is None:
             return
         members = [lease for verdict in silent for lease in self._dispatcher.leases.members(verdict.lease.job)]
-        looks = [asyncio.ensure_future(self.last_look(lease)) for lease in members[:MOST_LOOKS]]
+        looks = [asyncio.ensure_future(self.record_stacks(lease)) for lease in members[:MOST_LOOKS]]
         _, late = await asyncio.wait(looks, timeout=LOOK_SECONDS)
         for look in late:
             look.cancel()

@@ -30,7 +30,7 @@ async def follow_rotations(node: NodeParts) -> None:
         return
 
     def use() -> None:
-        for part in (node.peers, node.cluster.gossip, node.cluster.links, node.cluster.tunnel, node.files.ways):
+        for part in (node.peers, node.cluster.gossip, node.cluster.links, node.cluster.tunnel, node.files.peers):
             part.use_token(token.current)
 
     def follow() -> None:

@@ -152,7 +152,7 @@ def _add_alert_watch(node: NodeParts, repair: RepairLines) -> None:
         leaderless=node.status.leaderless,
         now_ms=node.clock.now_ms,
         no_leader_text=no_leader_text(node.cluster, repair),
-        told=node.notifier.stats,
+        stats=node.notifier.stats,
         long_pause=lambda: node.metrics.lag.long_pause(),  # noqa: PLW0108 - the metrics are created later
     )
     node.add_daemon(DaemonType.ALERT_WATCH, watch)

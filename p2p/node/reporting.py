@@ -23,7 +23,7 @@ async def start_events_and_alerts(node: NodeParts) -> None:
     node.notifier = AlertNotifier(
         settings.alerts,
         settings.node_id,
-        on_told=node.alerts.mark_notified,
+        on_settled=node.alerts.mark_notified,
         standing=node.alerts.standing,
         smtp=settings.smtp,
     )

@@ -96,7 +96,7 @@ async def serve_http(node: NodeParts, listener: socket.socket, features: Sequenc
         context.archive_status = archive.status
     reaper = node.loops[JobReaperLoop.name]
     assert isinstance(reaper, JobReaperLoop)
-    reaper.last_look = lambda lease: stacks.take_last(context, lease.job, lease.attempt, lease.worker)
+    reaper.record_stacks = lambda lease: stacks.take_last(context, lease.job, lease.attempt, lease.worker)
     probes = node.loops[ServiceProbesLoop.name]
     assert isinstance(probes, ServiceProbesLoop)
     probes.probe = lambda lease: services.probe(context, lease)

@@ -58,14 +58,14 @@ _Begun = tuple[_Prepared, int | Exception | None, float, int]
 
 
 class Starts:
-    """The queue of attempts to start. `prepare` is called with each attempt just before its start. `told(urgent)` is
-    called when `take` has outcomes; they are not urgent while other starts are queued. With `threads=0`, the event loop
-    starts the processes."""
+    """The queue of attempts to start. `prepare` is called with each attempt just before its start.
+    `on_outcomes(urgent)` is called when `take` has outcomes; they are not urgent while other starts are queued. With
+    `threads=0`, the event loop starts the processes."""
 
     def __init__(
-        self, *, prepare: Callable[[Attempt], None], told: Callable[[bool], None], threads: int = THREADS
+        self, *, prepare: Callable[[Attempt], None], on_outcomes: Callable[[bool], None], threads: int = THREADS
     ) -> None:
-        self._prepare, self._told, self._threads = prepare, told, threads
+        self._prepare, self._on_outcomes, self._threads = prepare, on_outcomes, threads
         self._loop = asyncio.get_running_loop()
         self._null_fd = os.open("/dev/null", os.O_RDWR | os.O_CLOEXEC)
         self._waiting: deque[Attempt] = deque()
@@ -120,12 +120,12 @@ class Starts:
             else:
                 self._begin(prepared)
         if self._stopped or (self._begun and not self._threads):
-            self._loop.call_soon(self._on_told, True)
+            self._loop.call_soon(self._announce, True)
 
-    def _on_told(self, urgent: bool) -> None:
+    def _announce(self, urgent: bool) -> None:
         if self._prepared.qsize() <= FEW:
             self._prepare_some()
-        self._told(urgent)
+        self._on_outcomes(urgent)
 
     def _begin_all(self) -> None:
         while True:
@@ -134,7 +134,7 @@ class Starts:
             # A memory cgroup has yet to be entered.
             urgent = self._prepared.empty() or prepared.attempt.group is not None or self._runs_low()
             if urgent or prepared.refills:
-                self._loop.call_soon_threadsafe(self._on_told, urgent)
+                self._loop.call_soon_threadsafe(self._announce, urgent)
 
     def _runs_low(self) -> bool:
         return len(self._begun) >= LOW and len(self._waiting) + self._prepared.qsize() <= LOW

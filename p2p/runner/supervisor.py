@@ -63,7 +63,7 @@ class ProcessSupervisor:
         # The kernel lists children per thread, and strays under the main thread. Without such lists, strays cannot be
         # distinguished from concurrent starts, so no threads are used.
         threads = THREADS if processes.lists_children() else 0
-        self._starts = Starts(prepare=self._prepare, told=self._reap_soon, threads=threads)
+        self._starts = Starts(prepare=self._prepare, on_outcomes=self._reap_soon, threads=threads)
         self._changed = changed
         self._log = log
         self.boot_id = processes.boot_id()

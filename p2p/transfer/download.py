@@ -76,7 +76,7 @@ def fetch_tree(root: str, sources: Sequence[Address], links: Links | None = None
                 return decode(raw)
             said.append(f"{source.node}: its list is damaged")
         except (LinkBroken, LinkRefused, BadTree) as error:
-            said.append(_told(source, error))
+            said.append(_failure_text(source, error))
             if isinstance(error, LinkRefused) and error.status in (401, 403):
                 denials.append(error)
     if denials and len(denials) == len(sources):
@@ -117,8 +117,8 @@ class Download:
     def run(self, sources: Sequence[Address]) -> None:
         """Returns when nothing is missing. Raises Unavailable, Stopped, or OSError for the local disk."""
         by_node: dict[str, list[Address]] = {}
-        for way in sources:
-            by_node.setdefault(way.node, []).append(way)
+        for address in sources:
+            by_node.setdefault(address.node, []).append(address)
         while missing := self._arrival.missing():
             self._missing, self._left, self._sources = set(missing), deque(missing), deque(by_node.values())
             threads = min(len(by_node), MOST_SOURCES)
@@ -140,9 +140,9 @@ class Download:
             with self._changed:
                 if not self._sources or not self._missing:
                     return
-                ways = self._sources.popleft()
-            for way in ways:
-                problem = self._fetch_from(way, buffer)
+                addresses = self._sources.popleft()
+            for address in addresses:
+                problem = self._fetch_from(address, buffer)
                 if not problem:
                     return
                 with self._changed:
@@ -164,7 +164,7 @@ class Download:
                     failures = failures + 1 if len(batch.parts) == before else 1
                     self._give_back(link)
                     if failures == TRIES or (isinstance(error, LinkRefused) and error.status < 500):
-                        return _told(source, error)
+                        return _failure_text(source, error)
                     with self._changed:
                         self._changed.wait_for(self._is_over, PAUSE_SECONDS * 2**failures)
                 finally:
@@ -259,5 +259,5 @@ class Download:
             pass  # reported again with the next corrupt part
 
 
-def _told(source: Address, error: Exception) -> str:
+def _failure_text(source: Address, error: Exception) -> str:
     return str(error) if isinstance(error, LinkBroken) else f"{source.node}: {error}"

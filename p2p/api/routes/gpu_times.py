@@ -15,14 +15,14 @@ from p2p.api.server.context import Context, answer, context
 from p2p.api.server.gather import gather
 from p2p.api.server.operation import integer, operation, string
 from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
-from p2p.worker.gpu import bars as gpu_bars
+from p2p.worker.gpu import bars
 from p2p.worker.gpu.record import KEPT_HOURS, Piece
 
 routes = Routes()
 
 HOURS = integer("hours", "length of the period, in hours before now", least=1, most=KEPT_HOURS, default=24)
 DAYS = integer("days", "length of the period, in days before now", least=1, most=KEPT_HOURS // 24, default=7)
-BY = string("by", "field to sum the hours by", gpu_bars.BY, default="group")
+BY = string("by", "field to sum the hours by", bars.BY, default="group")
 
 
 @routes.get("/gpus/timeline", Policy(VIEWER, LOCAL))
@@ -31,7 +31,7 @@ async def timeline(request: web.Request) -> web.Response:
     """Returns a timeline of each GPU's jobs and idle periods."""
     node_context, hours, until = context(request), HOURS.of(request), time.time()
     since = until - 3_600 * hours
-    own = await _own(node_context, since, lambda pieces: gpu_bars.bars(pieces, _ms(since), _ms(until)))
+    own = await _own(node_context, since, lambda pieces: bars.bars(pieces, _ms(since), _ms(until)))
     parts, unreachable = {node_context.settings.node_id: own}, []
     if not THIS_NODE_ONLY.of(request):
         others, gone = nodes_with_gpus(node_context)
@@ -49,15 +49,15 @@ async def hours(request: web.Request) -> web.Response:
     """Returns allocated and busy GPU hours by group, kind or user."""
     node_context, by, days, until = context(request), BY.of(request), DAYS.of(request), time.time()
     since = until - 86_400 * days
-    parts = [await _own(node_context, since, lambda pieces: gpu_bars.hours(pieces, by, _ms(since)))]
+    parts = [await _own(node_context, since, lambda pieces: bars.hours(pieces, by, _ms(since)))]
     unreachable: list[str] = []
     if not THIS_NODE_ONLY.of(request):
         others, gone = nodes_with_gpus(node_context)
         path = f"/gpus/hours?by={by}&days={days}&here=1"
-        found, silent = await gather(node_context, [*others], path, lambda _, body: gpu_bars.together([body]))
+        found, silent = await gather(node_context, [*others], path, lambda _, body: bars.together([body]))
         parts += found.values()
         unreachable = sorted([*silent, *gone])
-    total = gpu_bars.together(parts)
+    total = bars.together(parts)
     return answer(request, {"since": since, "until": until, "by": by, **total, "unreachable": unreachable})
 
 

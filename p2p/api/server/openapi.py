@@ -319,8 +319,8 @@ def _answer(op: Operation, answer: DeclaredAnswer, medias: tuple[str, ...], shap
 
 def _link_name(link: Link) -> str:
     """Names a link. The name includes the parameters, because several links may lead to the same operation."""
-    ways = (way.rpartition("#/")[2].replace("/", "_") for way in link.parameters.values())
-    return f"{link.to}By_{'_and_'.join(ways)}"
+    names = (source.rpartition("#/")[2].replace("/", "_") for source in link.parameters.values())
+    return f"{link.to}By_{'_and_'.join(names)}"
 
 
 def _headers(headers: Iterable[Header]) -> dict[str, Any]:

@@ -93,7 +93,7 @@ def backup(
                 raise Usage(f"{archive.name} is the cluster's archive, which the leader writes", "see p2pctl status")
             return Answer({"dest": archive.name}, [plain(f"cluster {copy['cluster']} now owns {archive.name}")])
         saver = Saver(archive, links, verify=verify, on_bytes=bar.add)
-        copy, trees, missing = _save(client, archive, saver, NodeSource(client.way(), links), copy)
+        copy, trees, missing = _save(client, archive, saver, NodeSource(client.address(), links), copy)
         number = None
         if not is_archive:
             manifest = Manifest(copy["cluster"], copy["applied"], copy["taken_at"], copy["root"], sorted(missing))

@@ -289,7 +289,7 @@ class _Fetching:
                 is_superseded=lambda number: self._is_superseded(found[number]),
             )
         with suppress(CliError):  # an older node, or no permission; the outputs then count as never fetched
-            for body in request_bodies(complete, self._client.way):
+            for body in request_bodies(complete, self._client.address):
                 self._client.post("/retention/fetched", body)
         return superseded
 
@@ -319,7 +319,7 @@ class _Fetching:
 
     def _mention_checkpoints(self) -> None:
         for job, roots in list(self._with_checkpoints.items())[:MOST_COMPARED]:
-            if not all(is_among(*pair, self._client.way) for pair in roots):
+            if not all(is_among(*pair, self._client.address) for pair in roots):
                 attempt = "" if self._choice.attempt is None else f" --attempt {self._choice.attempt}"
                 say(f"{job} also has files in $P2P_CHECKPOINT_DIR: p2pctl fetch --checkpoints{attempt} {job}")
                 return

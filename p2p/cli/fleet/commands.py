@@ -23,8 +23,7 @@ import typer
 
 from coordination import removal
 from p2p.cli.call import Answer, Call, command
-from p2p.cli.fleet import invites as fleet_invites
-from p2p.cli.fleet import output as access
+from p2p.cli.fleet import invites, output
 from p2p.cli.output import cluster as show
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
@@ -177,8 +176,8 @@ def up(
     if not result["changed"] and not result["notes"]:
         lines.append("nothing to do: every host is up to date")
     lines += result["notes"]
-    warnings = [*show.fault_tolerance(result), *access.tls_warning(inventory, result)]
-    steps = [*access.login(result["login"]), *access.next_steps(inventory, result)]
+    warnings = [*show.fault_tolerance(result), *output.tls_warning(inventory, result)]
+    steps = [*output.login(result["login"]), *output.next_steps(inventory, result)]
     return Answer(result, [*lines, _table(result), *warnings, *steps])
 
 
@@ -190,7 +189,7 @@ def status(hosts: Hosts) -> Answer:
     failed = [row for row in result["nodes"] if row["ssh"] != "ok"]
     reasons = [*(row["ssh"] for row in failed), *dict.fromkeys(f"  {row['hint']}" for row in failed if row["hint"])]
     leads = f"{result['leader']} leads" if result["leader"] else "the nodes do not agree on a leader"
-    warnings = [*show.fault_tolerance(result), *access.tls_warning(hosts.inventory, result)]
+    warnings = [*show.fault_tolerance(result), *output.tls_warning(hosts.inventory, result)]
     if any(row.get("token_rotated") for row in result["nodes"]):
         warnings.append("the token was rotated; to update the token files here and on the hosts: p2pctl fleet up")
     return Answer(result, [_table(result), *reasons, leads, *warnings], 0 if well else 1)
@@ -291,7 +290,7 @@ def remove(
     warnings = [f"warning: stopped by --force: {line}" for line in result["unsafe"]]
     # Nodes that were stopped by force may have had the only copy of a file, which is not known yet.
     losses = removal.loss_lines(None if result["unsafe"] and not result["lost"] else result["lost"])
-    lines = [out, *warnings, *losses, *access.removal(result), *access.user_files(known, result, erase=erase)]
+    lines = [out, *warnings, *losses, *output.removal(result), *output.user_files(known, result, erase=erase)]
     remains = result["not_erased"] or any(one["command"] or one["linked"] for one in result["files"].values())
     return Answer(result, [*lines, f"now take out of {known.path}: {where}", voters], 1 if erase and remains else 0)
 
@@ -347,9 +346,9 @@ def tunnel(
     hosts.run(lambda fleet: Tunnel(fleet).run(port), quiet=True)
 
 
-command(app, "invite")(fleet_invites.invite)
-app.add_typer(fleet_invites.app, name="invites")
-command(app, "leave", remote=False)(fleet_invites.leave)
+command(app, "invite")(invites.invite)
+app.add_typer(invites.app, name="invites")
+command(app, "leave", remote=False)(invites.leave)
 
 
 class _Progress:

@@ -31,7 +31,7 @@ def ask(client: Client, record: JsonObject) -> list[JsonObject]:
     calls = [partial(_ask, client, f"{path}?rank={one['rank']}", str(one["worker"])) for one in members]
     found = at_once(calls, time.monotonic() + ASK_SECONDS)
     answers = zip(members, found, strict=True)
-    return [{"rank": one["rank"], **(told or _nothing(one["worker"]))} for one, told in answers]
+    return [{"rank": one["rank"], **(response or _nothing(one["worker"]))} for one, response in answers]
 
 
 def _ask(client: Client, path: str, node: str) -> JsonObject:

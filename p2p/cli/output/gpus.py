@@ -87,10 +87,10 @@ def _rows(gpus: list[JsonObject], now: float) -> list[list[str]]:
         ]
         for job in gpu["jobs"]
     ]
-    told = [("unhealthy", gpu["why"])] if gpu["why"] else []
-    told += [("not a job", _stranger(one)) for one in _strangers(gpu)]
-    told = told or ([] if rows else [(gpu["state"], NOTHING)])
-    return rows + [[*place, NOTHING, *figures, NOTHING, what, story, NOTHING, gpu["model"]] for what, story in told]
+    notes = [("unhealthy", gpu["why"])] if gpu["why"] else []
+    notes += [("not a job", _stranger(one)) for one in _strangers(gpu)]
+    notes = notes or ([] if rows else [(gpu["state"], NOTHING)])
+    return rows + [[*place, NOTHING, *figures, NOTHING, what, story, NOTHING, gpu["model"]] for what, story in notes]
 
 
 def _strangers(gpu: JsonObject) -> list[JsonObject]:

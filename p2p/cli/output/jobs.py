@@ -134,10 +134,14 @@ def _held(record: JsonObject) -> str:
 
 def far(record: JsonObject) -> str:
     """``step 1635 of 4000, 12 min left``. Empty if the job reports no progress."""
-    told = record.get("how_far")
-    if not told:
+    progress = record.get("how_far")
+    if not progress:
         return ""
-    return f"{told['says']}, {time_left(told['seconds_left'])}" if told.get("seconds_left") else str(told["says"])
+    return (
+        f"{progress['says']}, {time_left(progress['seconds_left'])}"
+        if progress.get("seconds_left")
+        else str(progress["says"])
+    )
 
 
 def fits_nowhere(record: JsonObject) -> bool:

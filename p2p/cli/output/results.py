@@ -10,7 +10,7 @@ from coordination.jobs.experiments.objective import Objective
 from coordination.jobs.experiments.result_rows import unfinished
 from coordination.wording import figure, plain, span
 from p2p.cli.output.terminal import GAP, NOTHING, Table
-from p2p.cli.output.widths import both_ends, told_apart, width
+from p2p.cli.output.widths import both_ends, shorten_distinctly, width
 
 Json = Mapping[str, Any]
 PIPE_COLUMNS = 100
@@ -143,7 +143,7 @@ def _shortened(texts: list[str]) -> list[str]:
     if together.isascii() and together.isprintable() and max(map(len, texts), default=0) <= WIDEST_CELL:
         return texts
     distinct = {text: plain(text) for text in set(texts)}
-    short = told_apart([text for text in distinct.values() if width(text) > WIDEST_CELL], WIDEST_CELL)
+    short = shorten_distinctly([text for text in distinct.values() if width(text) > WIDEST_CELL], WIDEST_CELL)
     return [short.get(distinct[text], distinct[text]) for text in texts]
 
 

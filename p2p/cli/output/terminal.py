@@ -20,7 +20,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any, TextIO
 
 from coordination.wording import plain as plain
-from p2p.cli.output.widths import beginning, told_apart
+from p2p.cli.output.widths import beginning, shorten_distinctly
 from p2p.cli.output.widths import width as _width
 from p2p.system.portable import is_broken_pipe
 
@@ -184,7 +184,7 @@ def aligned(
         if not coloured and "".join(texts.values()).isascii() and max(map(len, texts.values())) <= width:
             return [texts[cell].ljust(full) for cell in column]  # the usual case, and much faster
         name, *cells = column
-        short = told_apart({texts[cell] for cell in cells}, width) if name in NAMES and room is not None else {}
+        short = shorten_distinctly({texts[cell] for cell in cells}, width) if name in NAMES and room is not None else {}
 
         def padded(cell: str, *, is_head: bool = False) -> str:
             text = cell if _width(cell) <= width else short.get(cell) or beginning(cell, width)

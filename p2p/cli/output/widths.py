@@ -46,7 +46,7 @@ def both_ends(text: str, room: int) -> str:
     return begin + MORE + end
 
 
-def told_apart(names: Iterable[str], room: int) -> dict[str, str]:
+def shorten_distinctly(names: Iterable[str], room: int) -> dict[str, str]:
     """Shorten each name to at most `room` columns, keeping the names distinct if possible."""
     shown = {name: both_ends(name, room) for name in names}
     alike = defaultdict(list)

@@ -70,7 +70,7 @@ class Destination:
                 self._bring_in_place(left, changed)
         if final := final_result(record, left, Selection()):
             with suppress(CliError):  # the outputs then count as never fetched
-                for body in request_bodies([final], self._client.way):
+                for body in request_bodies([final], self._client.address):
                     self._client.post("/retention/fetched", body)
 
     def _bring_in_place(self, left: Left, changed: Mapping[str, Entry]) -> None:
@@ -161,7 +161,7 @@ class Destination:
 
     def _entries(self, root: str) -> dict[str, Entry]:
         with transfers.errors():
-            return {os.fsdecode(entry.path): entry for entry in fetch_tree(root, [self._client.way()]).entries}
+            return {os.fsdecode(entry.path): entry for entry in fetch_tree(root, [self._client.address()]).entries}
 
 
 def shown(folder: Path) -> str:

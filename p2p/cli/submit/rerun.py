@@ -165,7 +165,7 @@ def _function_arguments(client: Client, earlier: Spec, body: JsonObject) -> Iter
     from p2p.transfer.download import fetch_tree
 
     with transfers.errors():
-        tree = fetch_tree(earlier.input_roots[path], [client.way()])
+        tree = fetch_tree(earlier.input_roots[path], [client.address()])
     name = inputs[path] = CALLS + new_key()[-16:].lower()
     client.post_once(
         "/files", {"name": name, "root": tree.root, "size": tree.size, "files": tree.files, "kind": "calls"}

@@ -57,7 +57,7 @@ class Share:
 
 def nodes_of(client: Client, named: Collection[str]) -> dict[str, str]:
     """The states of the named nodes, or of all that have not left. Raises Usage for an unknown node."""
-    states = {node: str(told["state"]) for node, told in client.get("/nodes")["nodes"].items()}
+    states = {node: str(response["state"]) for node, response in client.get("/nodes")["nodes"].items()}
     if unknown := set(named) - states.keys():
         raise Usage(f"--nodes: there is no node {min(unknown)!r}", f"there are {', '.join(sorted(states))}")
     return {node: state for node, state in sorted(states.items()) if node in named or (not named and state != "left")}
@@ -151,20 +151,20 @@ def _take(client: Client, model: Model, node: str, share: Share, bar: Bar) -> st
     """Make a node download a model. Return the error, or ""."""
     began, all_of_it = time.monotonic(), 0
 
-    def taken(told: JsonObject) -> bool:
+    def taken(response: JsonObject) -> bool:
         nonlocal all_of_it
-        all_of_it = max(all_of_it, told["took"] + told["left"])
-        bar.say(f"{model.label} to {node}: {size_of(told['left'])} remaining")
-        return bool(told["has"] or told["why"])
+        all_of_it = max(all_of_it, response["took"] + response["left"])
+        bar.say(f"{model.label} to {node}: {size_of(response['left'])} remaining")
+        return bool(response["has"] or response["why"])
 
     try:
-        told = _until(client, f"/trees/{model.root}/hold?node={quote(node, safe='')}", taken)
+        response = _until(client, f"/trees/{model.root}/hold?node={quote(node, safe='')}", taken)
     except CliError as error:
         return error.sentence
     finally:
         share.seconds += time.monotonic() - began
         share.took += all_of_it
-    return "" if told["has"] else str(told["why"])
+    return "" if response["has"] else str(response["why"])
 
 
 def _until(client: Client, path: str, is_done: Callable[[JsonObject], bool]) -> JsonObject:
@@ -201,7 +201,7 @@ def _read(client: Client, model: Model, node: str, share: Share, bar: Bar) -> st
     """Make a node check and repair its copy. Return the error, or ""."""
     try:
         path = f"/trees/{model.root}/verify?node={quote(node, safe='')}"
-        sound = _until(client, path, lambda told: told["sound"] is not None)["sound"]
+        sound = _until(client, path, lambda response: response["sound"] is not None)["sound"]
     except CliError as error:
         return error.sentence
     return "" if sound else _take(client, model, node, share, bar)

@@ -17,7 +17,7 @@ from rich.text import Text
 from p2p.cli.output.arrays import CELLS, MARKS, Members
 from p2p.cli.output.cluster import span
 from p2p.cli.output.terminal import is_terminal
-from p2p.cli.output.widths import told_apart
+from p2p.cli.output.widths import shorten_distinctly
 from p2p.cli.owner_options import names_others
 from p2p.cli.top.fetch import WHICH, State
 from p2p.cli.top.picture import UNHEARD, JobRow, NodeRow, Picture
@@ -273,7 +273,7 @@ def _cells(column: Column, size: int, rows: Sequence[Any]) -> list[Text]:
     """The cells of a column, each exactly `size` wide."""
     cells = [column.cell(row, size) for row in rows]
     if column.names and any(cell.cell_len > size for cell in cells):
-        short = told_apart({cell.plain for cell in cells}, size)
+        short = shorten_distinctly({cell.plain for cell in cells}, size)
         cells = [Text(short[cell.plain], cell.style) for cell in cells]
     return [_fit(cell, size, right=column.right) for cell in cells]
 

@@ -223,7 +223,7 @@ class Gossip:
     def stats(self) -> Counter[str]:
         return self._running().stats
 
-    def told(self) -> tuple[int, Counter[str], HistogramSnapshot]:
+    def metrics(self) -> tuple[int, Counter[str], HistogramSnapshot]:
         """The metrics: (health, stats, round trips of probes), all zero before the start and kept after the stop."""
         core = self._core
         if core is None:

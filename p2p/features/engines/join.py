@@ -17,8 +17,8 @@ END_SECONDS = 10.0  # how long to wait for the queue to stop this member after r
 def join(member: Member, cluster: Cluster) -> int:
     """Returns the exit code. It is 0 once the driver has exited, because the driver's own code reports its outcome."""
     connection, welcome = knock(member)
-    told: list[int] = []
-    signal.signal(signal.SIGTERM, lambda number, _: told.append(number))  # the driver may need it to save its work
+    signals: list[int] = []
+    signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))  # the driver may need it to save its work
     try:
         paths = driver_paths.redirected(member, welcome.get("paths"), cluster.environment(welcome))
         with connection, paths as environment, Processes() as processes:
@@ -32,14 +32,14 @@ def join(member: Member, cluster: Cluster) -> int:
                 return 0
     finally:
         cluster.clean_up()
-    _wait_for_the_end(told)
+    _wait_for_the_end(signals)
     print("p2p-engine: rank 0 is gone", file=sys.stderr)
     return 1
 
 
-def _wait_for_the_end(told: list[int]) -> None:
+def _wait_for_the_end(signals: list[int]) -> None:
     """Waits for the queue to stop this member. The job's record names the first member that fails, which should be rank
     0."""
     signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTERM])
-    if not told:
+    if not signals:
         signal.sigtimedwait([signal.SIGTERM], END_SECONDS)

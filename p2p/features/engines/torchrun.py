@@ -28,5 +28,5 @@ def command(member: Member, driver: Driver, per_node: int) -> list[str]:
 def environment(member: Member, per_node: int) -> dict[str, str]:
     """Defaults for its processes: share the job's cores and, on a single node, communicate over loopback. For a gang,
     the node has already chosen the interface."""
-    told = {"OMP_NUM_THREADS": str(max(member.cpus // per_node, 1))}
-    return told | ({"GLOO_SOCKET_IFNAME": "lo", "NCCL_SOCKET_IFNAME": "lo"} if member.size == 1 else {})
+    threads = {"OMP_NUM_THREADS": str(max(member.cpus // per_node, 1))}
+    return threads | ({"GLOO_SOCKET_IFNAME": "lo", "NCCL_SOCKET_IFNAME": "lo"} if member.size == 1 else {})

@@ -94,8 +94,10 @@ class Pythons:
         except OSError:
             return None
         if (key := (path, status.st_ino, status.st_mtime_ns)) not in self._described:
-            told = _query([path, "-I", "-S", "-c", _DESCRIBE], env, user)
-            self._described[key] = Python(told[0], told[1], ".".join(map(str, told[2]))) if told else None
+            described = _query([path, "-I", "-S", "-c", _DESCRIBE], env, user)
+            self._described[key] = (
+                Python(described[0], described[1], ".".join(map(str, described[2]))) if described else None
+            )
         return self._described[key]
 
 

@@ -1,7 +1,8 @@
 """Gives a job the result of its environment's build or of its setup, and activates it. Blocks.
 
 The environments in a result are overlays of the node's one copy if the host and the job allow that. Otherwise they are
-private copies, which pass from job to job (`input_copies`). Either way, a job's writes reach no other job.
+private copies, which pass from job to job (`p2p.worker.agent.inputs.copies`). Either way, a job's writes reach no
+other job.
 """
 
 from __future__ import annotations

@@ -111,9 +111,9 @@ def _of_job(client: Client, id: str, member: int | None, port: int | None) -> tu
 
     def now() -> Target:
         """A new attempt may listen on a different port."""
-        told = client.get(path)
-        is_same = any(one["port"] == found.port for one in told["ports"])
-        return _target(told, found.port if is_same else port)
+        response = client.get(path)
+        is_same = any(one["port"] == found.port for one in response["ports"])
+        return _target(response, found.port if is_same else port)
 
     return found, now
 
@@ -167,15 +167,15 @@ def _ports(text: str | None) -> tuple[int | None, int | None]:
     return (int(ours) if colon else None), int(theirs)
 
 
-def _target(told: JsonObject, port: int | None) -> Target:
+def _target(response: JsonObject, port: int | None) -> Target:
     """Raises NotYet if the job has no such port, and Usage if it has several and none is named."""
-    ports = {one["port"]: one["command"] for one in told["ports"]}
+    ports = {one["port"]: one["command"] for one in response["ports"]}
     known = ", ".join(f"{number} ({command})" for number, command in ports.items())
     if port is None and len(ports) > 1:
-        sentence = f"job {told['job']} listens on several ports: {known}"
-        raise Usage(sentence, f"name one: p2pctl jobs port-forward {told['job']} {min(ports)}")
+        sentence = f"job {response['job']} listens on several ports: {known}"
+        raise Usage(sentence, f"name one: p2pctl jobs port-forward {response['job']} {min(ports)}")
     wanted: int | None = port or next(iter(ports), None)
     if wanted is None or wanted not in ports:
         what = f"port {port}{f', but on {known}' if ports else ''}" if port else "any port"
-        raise NotYet(f"job {told['job']} does not listen on {what}")
-    return Target(told["node"], told["job"], told["attempt"], wanted)
+        raise NotYet(f"job {response['job']} does not listen on {what}")
+    return Target(response["node"], response["job"], response["attempt"], wanted)

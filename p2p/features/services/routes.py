@@ -14,7 +14,7 @@ from coordination.jobs.values.services import Probe, Readiness
 from coordination.leader.leases import Lease
 from p2p.api.responses.jobs import JobRecord
 from p2p.api.routes.jobs.ports import local_ports
-from p2p.api.routes.jobs.processes import Running, told_by
+from p2p.api.routes.jobs.processes import Running, ask_its_node
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem, problem_of
 from p2p.api.server.operation import FRESHNESS, fresh, operation, string
@@ -51,7 +51,7 @@ async def probe(node_context: Context, lease: Lease) -> Readiness:
         if lease.worker == node_context.settings.node_id:
             return await probe_here(node_context, lease.job, lease.attempt, lease.probe)
         query = urlencode({name: value for name, value in lease.probe._asdict().items() if value is not None})
-        found = await told_by(node_context, Running(lease.job, lease.attempt, lease.worker), "ready", f"?{query}")
+        found = await ask_its_node(node_context, Running(lease.job, lease.attempt, lease.worker), "ready", f"?{query}")
         return Readiness(found["port"], found["problem"])
     except (CoordinationError, Problem) as error:
         return Readiness(problem=problem_of(error).detail)

@@ -98,7 +98,7 @@ def add_gossip(parts: Parts, page: Renderer) -> None:
     gossip = parts.node.cluster.gossip
     states = Counter(str(member.state) for member in parts.node.cluster.members())
     page.add_all("p2p_members", ((state, states[state]) for state in STATES))
-    health, stats, trips = gossip.told()
+    health, stats, trips = gossip.metrics()
     page.add("p2p_gossip_health_score", health)
     for name in ("probes", "probe_failures", "suspicions", "deaths", "refutations", "malformed"):
         page.add(f"p2p_gossip_{name}_total", stats[name])

@@ -88,8 +88,8 @@ class Keeper:
                 outcome = self._engine_failed(client.returncode, output.fileno())
         if outcome.get("failure") and plan.prints_failure:
             sys.stderr.write(f"{outcome['failure']}\n")
-        told = {name: outcome[name] for name in ("failure", "usage", "out_of_memory", "cut_short") if name in outcome}
-        self._note(**told, removed=client.returncode == 0)
+        noted = {name: outcome[name] for name in ("failure", "usage", "out_of_memory", "cut_short") if name in outcome}
+        self._note(**noted, removed=client.returncode == 0)
         return int(outcome["code"])
 
     def _start_client(self, output: int) -> subprocess.Popen[bytes]:

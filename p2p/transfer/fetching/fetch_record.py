@@ -22,10 +22,10 @@ class FinalResult(NamedTuple):
     left: Left
     other: Left | None
 
-    def part(self, way: Callable[[], Address]) -> str:
+    def part(self, address: Callable[[], Address]) -> str:
         """What a complete download of `left` covers: "all", "outputs" or "checkpoints"."""
         have = {part.rank: part.root for part in self.left.parts}
-        if self.other is None or all(is_among(part.root, have.get(part.rank), way) for part in self.other.parts):
+        if self.other is None or all(is_among(part.root, have.get(part.rank), address) for part in self.other.parts):
             return "all"
         return "checkpoints" if self.left.checkpoints else "outputs"
 
@@ -38,21 +38,21 @@ def final_result(record: JsonObject, left: Left, selection: Selection) -> FinalR
     return FinalResult(left, left_by(record, left.into, Choice(left.attempt, checkpoints=not left.checkpoints)))
 
 
-def request_bodies(results: Iterable[FinalResult], way: Callable[[], Address]) -> Iterator[JsonObject]:
+def request_bodies(results: Iterable[FinalResult], address: Callable[[], Address]) -> Iterator[JsonObject]:
     """The requests to ``/retention/fetched`` that record these downloads."""
     by_part: dict[str, list[str]] = {}
     for result in results:
-        by_part.setdefault(result.part(way), []).append(result.left.job)
+        by_part.setdefault(result.part(address), []).append(result.left.job)
     for part, ids in by_part.items():
         for batch in record_batches(ids):
             yield {"ids": batch, "part": part}
 
 
-def is_among(root: str, other: str | None, way: Callable[[], Address]) -> bool:
+def is_among(root: str, other: str | None, address: Callable[[], Address]) -> bool:
     """Whether the tree `other` has the content of every file of the tree `root`. False if that cannot be read."""
     if root == other:
         return True
     with suppress(Unavailable):
-        have = {entry.content for entry in fetch_tree(other, [way()]).entries} if other else set()
-        return all(entry.content in have for entry in fetch_tree(root, [way()]).entries if entry.size)
+        have = {entry.content for entry in fetch_tree(other, [address()]).entries} if other else set()
+        return all(entry.content in have for entry in fetch_tree(root, [address()]).entries if entry.size)
     return False

@@ -70,14 +70,14 @@ def _no_progress(size: int) -> Callable[[int], None]:
     return lambda done: None
 
 
-def land(way: Address, wanted: Wanted, begin: Begin = _no_progress) -> Landed:
+def land(address: Address, wanted: Wanted, begin: Begin = _no_progress) -> Landed:
     """Raises Unavailable and OSError."""
-    by_root = {root: fetch_tree(root, [way]) for root in set(wanted.roots.values())}
+    by_root = {root: fetch_tree(root, [address]) for root in set(wanted.roots.values())}
     trees = {rank: by_root[root] for rank, root in wanted.roots.items()}
     is_single_file = any(tree.is_single_file for tree in trees.values())
     if is_single_file and wanted.name and wanted.into.is_dir():
         wanted = wanted._replace(into=wanted.into / wanted.name)
-    landing = _Landing(way, wanted, trees, begin)
+    landing = _Landing(address, wanted, trees, begin)
     if not os.path.lexists(wanted.into):
         return landing.create()
     if is_single_file:
@@ -89,8 +89,8 @@ def land(way: Address, wanted: Wanted, begin: Begin = _no_progress) -> Landed:
 
 
 class _Landing:
-    def __init__(self, way: Address, wanted: Wanted, trees: Mapping[int, Tree], begin: Begin) -> None:
-        self._way, self._wanted, self._trees, self._begin = way, wanted, trees, begin
+    def __init__(self, address: Address, wanted: Wanted, trees: Mapping[int, Tree], begin: Begin) -> None:
+        self._address, self._wanted, self._trees, self._begin = address, wanted, trees, begin
         members = {rank: [*filter(self._is_selected, tree.entries)] for rank, tree in trees.items()}
         self._log = FetchLog(wanted.into, wanted.owner)
         local, self._warnings = local_names.adapt(members, self._log.written)
@@ -168,7 +168,7 @@ class _Landing:
         needed = self._originals(paths)
         staging = Staging(scratch, (placed.entry for placed in needed), keeps_modes=self._wanted.keeps_modes)
         for rank in sorted({placed.rank for placed in needed}):
-            staging.download(self._trees[rank], self._way, local, self._begin)
+            staging.download(self._trees[rank], self._address, local, self._begin)
         return staging
 
     def _originals(self, paths: list[bytes]) -> list[Placed]:

@@ -58,7 +58,7 @@ class Staging:
     def complete(self, arrivals: Mapping[Incoming, Collection[str]], losses: int) -> bool:
         return True
 
-    def download(self, tree: Tree, way: Address, local: Chunks, begin: Begin) -> None:
+    def download(self, tree: Tree, address: Address, local: Chunks, begin: Begin) -> None:
         """`begin` is called with the number of bytes to download, and returns a callback for the progress. Raises
         Unavailable and OSError."""
         arrival = Incoming(self, tree, self._folder, in_place=True)
@@ -70,7 +70,7 @@ class Staging:
                 with suppress(OSError, BadPart), path.open("rb") as file:
                     arrival.write(number, read_fully(file.fileno(), part.length, offset))
         if missing := arrival.missing_bytes:
-            Download(arrival, done=begin(missing)).run([way])
+            Download(arrival, done=begin(missing)).run([address])
         self._downloaded.update(arrival.sizes)
 
     def take(self, entry: Entry) -> Path:

@@ -20,8 +20,8 @@ def activity_of(
     """`gpu_use` is in percent. If it is None (unknown), a job with GPUs counts as busy."""
     busy = bool(job.gpus) and (gpu_use is None or gpu_use >= IDLE_BELOW)
     if sample is None:
-        told = job.held_progress or _preparation(job)
-        return ActivityReport(job.id, job.attempt, busy=busy or job.moves_files, progress=told)
+        reported = job.held_progress or _preparation(job)
+        return ActivityReport(job.id, job.attempt, busy=busy or job.moves_files, progress=reported)
     cpu_seconds = sample.cpu_seconds
     if job.gpus:
         if job.cpu_work is None:

@@ -146,7 +146,7 @@ class JobFiles:
     async def _await_upgrade(self, job: LocalJob) -> None:
         """Waits until every voter can record files. Until then a leader would store the result without them. The files
         stay in the attempt's folder, and the runner keeps the result."""
-        while voters := self._files.ways.voters_without_files():
+        while voters := self._files.peers.voters_without_files():
             if job.held_progress is None:
                 log.warning("the result of job %s waits for an upgrade of %s", job.id, ", ".join(voters))
             job.held_progress = held_progress(voters)

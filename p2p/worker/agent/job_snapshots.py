@@ -71,7 +71,7 @@ class _Attempt:
     copying: asyncio.Task[None] | None = None
     due_at: float = -math.inf
     offered_at: float = -math.inf
-    told_at: float = math.inf  # when it was signalled to stop
+    signalled_at: float = math.inf  # when it was signalled to stop
     copy_problem: str = ""
     results: set[str] = field(default_factory=set)  # trees that its result is about to publish
 
@@ -247,7 +247,7 @@ class JobSnapshots:
         async def look(job: LocalJob) -> None:
             if await self._files.run(self.has_files, job) and not job.ended:
                 attempt = await self._attempt(job)
-                attempt.told_at = min(attempt.told_at, time.monotonic())
+                attempt.signalled_at = min(attempt.signalled_at, time.monotonic())
                 await self._files.run(attempt.watcher.before_stop)
 
         if looks := [self._spawn(look(job), job) for job in jobs if job.started_ms is not None]:
@@ -303,11 +303,11 @@ class JobSnapshots:
 
 def _graceful_from(attempt: _Attempt, report: AttemptReport, ended_at: float) -> float:
     """See `End.graceful_from`. The runner enforces timeouts without notifying this class."""
-    description, told_at = attempt.job.description, attempt.told_at
+    description, signalled_at = attempt.job.description, attempt.signalled_at
     if report.reason == "timeout" and report.started_ms is not None:
-        told_at = _monotonic(report.started_ms) + (description.get("timeout_seconds") or math.inf)
-    is_graceful = report.signal != SIGKILL and ended_at < told_at + description.get("grace_seconds", 30.0)
-    return told_at if is_graceful else math.inf
+        signalled_at = _monotonic(report.started_ms) + (description.get("timeout_seconds") or math.inf)
+    is_graceful = report.signal != SIGKILL and ended_at < signalled_at + description.get("grace_seconds", 30.0)
+    return signalled_at if is_graceful else math.inf
 
 
 def _monotonic(unix_ms: int) -> float:

@@ -13,7 +13,7 @@ from p2p.worker.gpu.record import HOUR_MS, Piece
 CELLS = 240
 BY = ("group", "kind", "user")
 _HOURS = ("allocated_hours", "busy_hours", "measured_hours")
-_TOLD = ("name", "kind", "group", "user")
+_LABELS = ("name", "kind", "group", "user")
 
 
 def bars(pieces: Iterable[Piece], since_ms: int, now_ms: int) -> list[dict[str, Any]]:
@@ -44,11 +44,19 @@ def _there(spans: list[list[float]], began: float, ended: float, cell: float) ->
 
 def _bar(piece: Piece, since_ms: int) -> dict[str, Any]:
     began, ended = max(piece.began, since_ms) / 1000, piece.ended / 1000
-    told = {name: getattr(piece, name) or None for name in _TOLD}
+    labels = {name: getattr(piece, name) or None for name in _LABELS}
     job = piece.job if piece.jobs == 1 else None
     part = _part(piece, since_ms)
     figures = {"held": piece.held * part, "busy_for": piece.busy * part, "measured": piece.measured * part}
-    return {"job": job, "attempt": piece.attempt, "jobs": piece.jobs, **told, "began": began, "ended": ended, **figures}
+    return {
+        "job": job,
+        "attempt": piece.attempt,
+        "jobs": piece.jobs,
+        **labels,
+        "began": began,
+        "ended": ended,
+        **figures,
+    }
 
 
 def _part(piece: Piece, since_ms: int) -> float:
@@ -66,7 +74,7 @@ def _add(found: list[dict[str, Any]], bar: dict[str, Any], cell: float) -> None:
     if last is not None and bar["ended"] - last["began"] <= cell:
         _unite(last, bar, jobs=bar["jobs"])
         last["job"] = None
-        last |= {name: None for name in _TOLD if last[name] != bar[name]}
+        last |= {name: None for name in _LABELS if last[name] != bar[name]}
     else:
         found.append(bar)
 

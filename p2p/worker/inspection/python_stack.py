@@ -35,10 +35,10 @@ async def stacks(pids: Sequence[int]) -> str:
     program = _program()
     if program is None:
         return "py-spy is not installed beside this node: pip install py-spy"
-    told = await asyncio.gather(*(_stack(program, pid) for pid in pids[:MOST_PROCESSES]))
-    if any(word in text for text in told for word in _DENIED):
+    stacks = await asyncio.gather(*(_stack(program, pid) for pid in pids[:MOST_PROCESSES]))
+    if any(word in text for text in stacks for word in _DENIED):
         return may_not_look()
-    return "\n".join(text for text in told if text)[:MOST_BYTES] or NO_PYTHON
+    return "\n".join(text for text in stacks if text)[:MOST_BYTES] or NO_PYTHON
 
 
 def _program() -> str | None:

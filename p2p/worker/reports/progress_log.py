@@ -127,8 +127,8 @@ def _samples(file: Path) -> list[Sample]:
     samples: list[Sample] = []
     for line in raw.splitlines():
         with suppress(ValueError, TypeError):  # a partial line after a crash
-            at_ms, told = json.loads(line)
-            at, numbers = at_ms / 1000, numbers_of(told)
+            at_ms, reported = json.loads(line)
+            at, numbers = at_ms / 1000, numbers_of(reported)
             if samples and at <= samples[-1].at:
                 if numbers == samples[-1].numbers:
                     continue  # a restarted node reads the same file again

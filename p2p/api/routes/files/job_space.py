@@ -180,9 +180,9 @@ async def _free_everywhere(node_context: Context, wanted: _ToFree) -> dict[str, 
         if node == own:
             return await _free_here(node_context, wanted)
         async with room:
-            for way in files.addresses([node] if node in alive else []):
+            for address in files.addresses([node] if node in alive else []):
                 try:
-                    return await asyncio.to_thread(_ask_to_free, way, raw)
+                    return await asyncio.to_thread(_ask_to_free, address, raw)
                 except (LinkBroken, LinkRefused):
                     continue
         return {"bytes": 0, "complete": False}
@@ -198,8 +198,8 @@ async def _free_everywhere(node_context: Context, wanted: _ToFree) -> dict[str, 
 _FREEING: set[asyncio.Task[dict[str, Any]]] = set()  # the event loop keeps only weak references
 
 
-def _ask_to_free(way: Address, raw: bytes) -> dict[str, Any]:
-    with closing(Link(way)) as link:
+def _ask_to_free(address: Address, raw: bytes) -> dict[str, Any]:
+    with closing(Link(address)) as link:
         return link.post("/trees/free", raw)
 
 

@@ -21,7 +21,7 @@ from coordination.errors import Refused
 from coordination.http.link import BYTES
 from p2p.api.responses.processes import JobPorts
 from p2p.api.routes.jobs.logs import JOB, JOB_ID, NODE, RANK
-from p2p.api.routes.jobs.processes import ONE_OF_THEM, check_job_owner, running_attempt, told_by
+from p2p.api.routes.jobs.processes import ONE_OF_THEM, ask_its_node, check_job_owner, running_attempt
 from p2p.api.server.bodies import query_int, query_text, read_raw, refuse_others
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
@@ -51,14 +51,14 @@ async def ports(request: web.Request) -> web.Response:
         raise Refused(409, f"job {running.job} does not run now", field="id")
     if running.node == node_context.settings.node_id:
         return answer(request, await ports_here(node_context, running.job, running.attempt))
-    return answer(request, await told_by(node_context, running, "ports"))
+    return answer(request, await ask_its_node(node_context, running, "ports"))
 
 
 async def ports_here(node_context: Context, job: str, attempt: int) -> dict[str, Any]:
     """Returns the ports of a local attempt. Raises Refused (503) if they cannot be read in time."""
     found = await local_ports(node_context, job, attempt)
-    told = [{"port": one.port, "pid": one.pid, "command": one.command} for one in found]
-    return {"job": job, "attempt": attempt, "node": node_context.settings.node_id, "ports": told}
+    rows = [{"port": one.port, "pid": one.pid, "command": one.command} for one in found]
+    return {"job": job, "attempt": attempt, "node": node_context.settings.node_id, "ports": rows}
 
 
 async def local_ports(node_context: Context, job: str, attempt: int) -> list[Port]:

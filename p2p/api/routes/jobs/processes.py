@@ -46,7 +46,7 @@ async def processes(request: web.Request) -> web.Response:
         return answer(request, _nothing(running))
     if running.node == node_context.settings.node_id:
         return answer(request, await look(node_context, running.job, running.attempt))
-    return answer(request, await told_by(node_context, running, "processes"))
+    return answer(request, await ask_its_node(node_context, running, "processes"))
 
 
 async def running_attempt(request: web.Request, what: str) -> Running:
@@ -69,7 +69,7 @@ async def check_job_owner(request: web.Request, job_id: str) -> None:
         ownership.check_owner(f"job {job['id']}", job.get("user"), field="id")
 
 
-async def told_by(node_context: Context, running: Running, what: str, query: str = "") -> Any:
+async def ask_its_node(node_context: Context, running: Running, what: str, query: str = "") -> Any:
     """Queries the attempt's node. Raises Refused (404) and Problem (503)."""
     assert running.node is not None
     path = f"/peer/{what}/{quote(running.job, safe='')}/{running.attempt}{query}"

@@ -16,7 +16,7 @@ from coordination.errors import Refused
 from p2p.api.responses.processes import Stack
 from p2p.api.routes.jobs import stored_logs
 from p2p.api.routes.jobs.logs import ATTEMPT, JOB, JOB_ID, NODE, RANK, attempt_worker, find_one, id_in_path
-from p2p.api.routes.jobs.processes import ONE_OF_THEM, Running, check_job_owner, running_attempt, told_by
+from p2p.api.routes.jobs.processes import ONE_OF_THEM, Running, ask_its_node, check_job_owner, running_attempt
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
@@ -75,7 +75,7 @@ async def _stored_stack(node_context: Context, job: str, attempt: int, node: str
 async def _ask(node_context: Context, running: Running, why: str = "") -> Any:
     if running.node == node_context.settings.node_id:
         return await stack_here(node_context, running.job, running.attempt, why)
-    return await told_by(node_context, running, "stack", f"?{urlencode({'take': why})}" if why else "")
+    return await ask_its_node(node_context, running, "stack", f"?{urlencode({'take': why})}" if why else "")
 
 
 async def stack_here(node_context: Context, job: str, attempt: int, why: str = "") -> dict[str, Any]:

@@ -96,7 +96,7 @@ async def open_copy(node_context: Context, job: str, copy: StoredLog) -> StoredA
     sources = files.addresses(sorted([*nodes, *files.others()], key=lambda node: node == copy.worker))
 
     def opened() -> StoredAttempt:
-        reader = TreeReader(copy.root, files.store, sources + files.ways_to_archive())
+        reader = TreeReader(copy.root, files.store, sources + files.archive_addresses())
         return StoredAttempt(reader.tree, job, copy.attempt, reader.content)
 
     return await reading(opened)

@@ -29,14 +29,14 @@ class FileChange(NamedTuple):
     lines: list[str]
 
 
-def compare(way: Address, old_root: str, new_root: str) -> Iterator[FileChange]:
+def compare(address: Address, old_root: str, new_root: str) -> Iterator[FileChange]:
     """Raises Unavailable, LinkBroken and LinkRefused."""
     old, new = (
-        {entry.path: entry for entry in fetch_tree(root, [way]).entries if not stat.S_ISDIR(entry.mode)}
+        {entry.path: entry for entry in fetch_tree(root, [address]).entries if not stat.S_ISDIR(entry.mode)}
         for root in (old_root, new_root)
     )
     compared = 0
-    with closing(Link(way)) as link:
+    with closing(Link(address)) as link:
         for path in sorted(path for path in old.keys() | new.keys() if old.get(path) != new.get(path)):
             before, after, name = old.get(path), new.get(path), os.fsdecode(path)
             change = "added" if before is None else "removed" if after is None else "changed"

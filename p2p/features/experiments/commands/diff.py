@@ -107,7 +107,7 @@ def _code(client: Client, first: Spec, second: Spec) -> tuple[list[code_diff.Fil
         return [], [f"the code differs, but cannot be compared; {reason}" for reason in gone]
     try:
         with transfers.errors():
-            return list(code_diff.compare(client.way(), old, new)), []
+            return list(code_diff.compare(client.address(), old, new)), []
     except CliError as error:
         return [], [f"the code differs, but cannot be compared: {error.sentence}"]
 

@@ -152,13 +152,13 @@ async def _from_node(node_context: Context, job: str, attempt: int, node: str, w
     try:
         path = f"/peer/progress/{quote(job, safe='')}/{attempt}"
         try:
-            told = await ask(node_context, node, f"{path}?{_query(wanted)}", seconds=ASK_SECONDS)
+            response = await ask(node_context, node, f"{path}?{_query(wanted)}", seconds=ASK_SECONDS)
         except PeerRefused as error:
             if error.status != 422:
                 raise
-            told = await ask(node_context, node, path, seconds=ASK_SECONDS)  # an earlier release takes no query
-        samples = [Sample(at, numbers) for at, numbers in told["samples"]]
-        return Reported(samples, told["last"], tuple(told.get("gaps", ())))
+            response = await ask(node_context, node, path, seconds=ASK_SECONDS)  # an earlier release takes no query
+        samples = [Sample(at, numbers) for at, numbers in response["samples"]]
+        return Reported(samples, response["last"], tuple(response.get("gaps", ())))
     except PeerRefused:
         return "it is not kept any more"
     except (PeerUnreachable, Refused):

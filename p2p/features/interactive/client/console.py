@@ -83,18 +83,18 @@ class _Console:
         return code
 
     async def _attach(self) -> int:
-        is_told = False
+        has_warned = False
         while True:
             try:
                 async with connect(self._client, self._job, protocol.COMMAND) as connection:
-                    if is_told:
+                    if has_warned:
                         self._say("reconnected")
                     request = {"op": "attach", "offset": self._offset}
                     if (code := await self._converse(connection, request, REATTACH_SILENCE)) is not None:
                         return code
                     lost = " Your last input may not have arrived." if self._untaken else ""
                     self._say(f"the connection was lost; reconnecting (Ctrl-C gives up, and the job continues).{lost}")
-                    is_told = True
+                    has_warned = True
             except CliError as error:
                 if not (self._has_started and is_temporary(error)):
                     raise

@@ -143,8 +143,8 @@ def lifetime(record: JsonObject) -> str:
 
 def left_running(record: JsonObject, command: str) -> str:
     id = record["id"]
-    ways = f"To return: p2pctl jobs {command} {id}. To stop it: p2pctl cancel {id}"
-    return f"{id} keeps running and {lifetime(record)}. {ways}"
+    hints = f"To return: p2pctl jobs {command} {id}. To stop it: p2pctl cancel {id}"
+    return f"{id} keeps running and {lifetime(record)}. {hints}"
 
 
 def attach(client: Client, id: str, *, is_new: bool) -> int:

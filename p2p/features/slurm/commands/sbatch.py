@@ -233,14 +233,14 @@ def _without_meaning(given: Sequence[Given], source: Source) -> list[str]:
 def _answer(call: Call, client: Client, job: Options, response: dict[str, Any]) -> Answer:
     number = number_of(response)
     data = {**response, "number": int(number)}
-    told = number if job.text("parsable") is not None else f"Submitted batch job {number}"
-    lines = [] if job.has("quiet") and not job.has("parsable") else [told]
+    line = number if job.text("parsable") is not None else f"Submitted batch job {number}"
+    lines = [] if job.has("quiet") and not job.has("parsable") else [line]
     if not job.has("wait"):
         return Answer(data, lines)
     from p2p.cli.jobs.logs import until_over
 
     if lines and not call.as_json:
-        terminal.out(told)
+        terminal.out(line)
     answer = until_over(client, [response["id"]])
     code = (answer.code and job.has("array") and _highest_code(client, response["id"])) or answer.code
     return Answer({**data, **answer.data, "exit_code": code}, (), code)

@@ -27,7 +27,7 @@ FLUSH_SECONDS = 2.0
 
 
 class AlertNotifier:
-    """`on_told(name, since, severity)` is called once every channel has settled the notice of a raised alert.
+    """`on_settled(name, since, severity)` is called once every channel has settled the notice of a raised alert.
     `standing` returns the active alerts, for reminders."""
 
     def __init__(
@@ -35,13 +35,13 @@ class AlertNotifier:
         settings: AlertSettings,
         node: str,
         *,
-        on_told: Callable[[str, float, str], None] = lambda name, since, severity: None,
+        on_settled: Callable[[str, float, str], None] = lambda name, since, severity: None,
         standing: Callable[[], Iterable[dict[str, Any]]] = lambda: (),
         pause_seconds: float = FIRST_PAUSE_SECONDS,
         smtp: SmtpSettings | None = None,
     ) -> None:
         self._settings, self._node = settings, node
-        self._on_told, self._standing = on_told, standing
+        self._on_settled, self._standing = on_settled, standing
         self.stats: Counter[str] = Counter()
         self._channels = [
             Channel(
@@ -123,7 +123,7 @@ class AlertNotifier:
 
     def _delivered(self, notice: Notice) -> None:
         if notice.state != "cleared":
-            self._on_told(notice.alert, notice.since, notice.severity)
+            self._on_settled(notice.alert, notice.since, notice.severity)
 
     async def _repeat(self, seconds: float) -> None:
         while True:

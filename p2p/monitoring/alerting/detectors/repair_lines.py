@@ -15,9 +15,9 @@ from p2p.startup.start_line import FLEET_UP
 
 
 class _Known(NamedTuple):
-    """A node's process. `told` is the hash of the resources that this was read from."""
+    """A node's process. `caps_hash` is the hash of the resources that this was read from."""
 
-    told: Any
+    caps_hash: Any
     pid: int
     start: str
 
@@ -39,15 +39,17 @@ class RepairLines:
         self._known = {node: known for node, known in self._known.items() if node in names}
         self._hosts = {str(m.node): m.address.rpartition(":")[0] for m in members if m.address is not None}
         for member in members:
-            told, node = member.meta.get("caps"), str(member.node)
+            caps_hash, node = member.meta.get("caps"), str(member.node)
             known = self._known.get(node)
-            if told is None or (known is not None and (member.state is not State.ALIVE or known.told == told)):
+            if caps_hash is None or (
+                known is not None and (member.state is not State.ALIVE or known.caps_hash == caps_hash)
+            ):
                 continue
             found = self._capabilities_of(node)
             if found is not None:
                 pid, start = found.get("pid"), found.get("start")
                 self._known[node] = _Known(
-                    told, pid if type(pid) is int else 0, start if isinstance(start, str) else ""
+                    caps_hash, pid if type(pid) is int else 0, start if isinstance(start, str) else ""
                 )
 
     def start(self, node: str) -> str:

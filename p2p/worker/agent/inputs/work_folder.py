@@ -33,8 +33,7 @@ from p2p.transfer.sending.omitted import STEP_OUTPUT
 from p2p.transfer.tree import Tree
 from p2p.worker import input_notes, overlays, sources
 from p2p.worker.agent import mount_rules
-from p2p.worker.agent.inputs import copies as input_copies
-from p2p.worker.agent.inputs import source_trees
+from p2p.worker.agent.inputs import copies, source_trees
 from p2p.worker.agent.inputs.copies import InputCopies, disk_bytes
 from p2p.worker.agent.inputs.input_paths import PathBlocked, make_parents, remove_conflicts
 from p2p.worker.agent.inputs.remote import RemoteInputs
@@ -117,7 +116,7 @@ class WorkFolders:
 
     def _has_large(self, inputs: Mapping[str, str]) -> bool:
         roots = set(inputs.values())
-        return any(held.size >= input_copies.LARGE_BYTES for held in self._files.store.held() if held.root in roots)
+        return any(held.size >= copies.LARGE_BYTES for held in self._files.store.held() if held.root in roots)
 
     def _lay_out(self, job: LocalJob, root: str | None) -> None:
         store, work = self._files.store, job.work
@@ -184,7 +183,7 @@ class WorkFolders:
         if replaced := [repr(f"{path}/{below}" if below else path) for below in conflicts]:
             notes.warnings.append(f"{path!r} replaced {job_warnings.first_of(replaced)} in the job's directory")
         mode, obstacle = mount_rules.mode_of(job), ""
-        large = disk_bytes(tree) >= input_copies.LARGE_BYTES
+        large = disk_bytes(tree) >= copies.LARGE_BYTES
         if mode == "overlay" or (mode == "auto" and large and not self.copies.can_clone(tree, job.folder)):
             obstacle = mount_rules.obstacle_to_input(job, path, tree, mode) or self._mount(job, tree, target)
             if not obstacle:
@@ -196,7 +195,7 @@ class WorkFolders:
         except NoRoom as error:
             why = f". It is not mounted because {obstacle}" if obstacle else ""
             raise NotPrepared(f"there is not enough disk space for the input {path!r}: {error}{why}") from None
-        if obstacle and (mode == "overlay" or written >= input_copies.LARGE_BYTES):
+        if obstacle and (mode == "overlay" or written >= copies.LARGE_BYTES):
             notes.warnings.append(f"{path!r} was copied ({written / 1e9:.1f} GB), not mounted, because {obstacle}")
             log.warning("job %s: the input %s", job.id, notes.warnings[-1])
 

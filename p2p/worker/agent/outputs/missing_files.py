@@ -55,7 +55,7 @@ _PATHS = (
 )
 _NO_MODULE = re.compile(r"No module named '?([\w.]+)")
 _NO_NAME = re.compile(r"cannot import name '(\w+)' from (?:partially initialized module )?'([\w.]+)'")
-_SETUP_DIRECTORY = re.compile(r".*/[0-9a-f]{32}/work(?=/)")  # see `job_setup`
+_SETUP_DIRECTORY = re.compile(r".*/[0-9a-f]{32}/work(?=/)")  # see `p2p.features.environments.worker`
 # What common libraries report when they read the text "version https://git-lfs…" in place of their format.
 _READ_A_POINTER = re.compile(
     r"git.lfs|invalid load key, 'v'|Unsupported operand 118|header ?too ?large|contains pickled|BadZipFile|"

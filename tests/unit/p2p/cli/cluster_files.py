@@ -34,7 +34,7 @@ class FakeNode(ThreadingHTTPServer):
         self.url = f"http://127.0.0.1:{self.server_port}"
 
     @property
-    def way(self) -> Address:
+    def address(self) -> Address:
         return address("fake", f"127.0.0.1:{self.server_port}", token=None, tls=None)
 
     def add(self, files: Files) -> dict[str, Any]:

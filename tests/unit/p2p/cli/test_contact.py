@@ -6,8 +6,8 @@ import pytest
 
 from p2p.cli import follow
 from p2p.cli.client import Client
-from p2p.cli.commands import nodes as orders_nodes
-from p2p.cli.jobs import logs as orders_output
+from p2p.cli.commands import nodes
+from p2p.cli.jobs import logs
 from p2p.system.errors import Failed, Unreachable
 from tests.support.ports import free_port
 from tests.support.servers.scripted_node import reply, scripted
@@ -65,9 +65,9 @@ def test_an_election_is_waited_out() -> None:
 
 
 def test_waiting_for_a_gang_shows_the_output_of_all_members() -> None:
-    sources = orders_output.sinks_of({"id": "x", "nodes": 2})
+    sources = logs.sinks_of({"id": "x", "nodes": 2})
     assert {source.rank for source in sources} == {0, 1}
-    assert {source.rank for source in orders_output.sinks_of({"id": "x"})} == {None}
+    assert {source.rank for source in logs.sinks_of({"id": "x"})} == {None}
 
 
 class BusyQueueClient(Client):
@@ -90,9 +90,9 @@ def test_waiting_for_a_job_prints_once_why_it_has_not_started(
 ) -> None:
     monkeypatch.setattr(follow, "WAIT_NOTICE_SECONDS", 0.0)
     if how == "alone":
-        orders_output.until_over(BusyQueueClient(), ["x"])
+        logs.until_over(BusyQueueClient(), ["x"])
     else:
-        orders_output.show_to_the_end(BusyQueueClient(), "x")
+        logs.show_to_the_end(BusyQueueClient(), "x")
     lines = capfd.readouterr().err.splitlines()
     assert lines[:2] == [
         "p2pctl: x is pending: needs 4 GPUs; first in line for 0 s",
@@ -114,4 +114,4 @@ def test_drain_wait_fails_if_the_node_is_unreachable(monkeypatch: pytest.MonkeyP
     monkeypatch.setattr(follow, "PATIENCE_SECONDS", 0.5)
     gone = Client(f"http://127.0.0.1:{free_port()}", None)
     with pytest.raises(Unreachable, match="no node responds"):
-        orders_nodes._until_drained(gone, "n1", {"draining": True}, None)
+        nodes._until_drained(gone, "n1", {"draining": True}, None)

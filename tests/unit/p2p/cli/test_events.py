@@ -12,7 +12,7 @@ import pytest
 
 from coordination.http.events import messages
 from p2p.cli.client import Client
-from p2p.cli.commands import events as orders_events
+from p2p.cli.commands import events
 from p2p.cli.main import main
 from p2p.cli.output import event_lines
 
@@ -64,10 +64,10 @@ def stopping(*answers: bytes, drop: bytes = b"") -> Iterator[tuple[str, list[str
 
 @pytest.fixture(autouse=True)
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(orders_events, "READ_SECONDS", 0.3)
-    monkeypatch.setattr(orders_events, "REMEMBERED_SECONDS", 0.5)
-    monkeypatch.setattr(orders_events, "PING_SECONDS", 0.3)
-    monkeypatch.setattr(orders_events, "AGAIN_SECONDS", 0.01)
+    monkeypatch.setattr(events, "READ_SECONDS", 0.3)
+    monkeypatch.setattr(events, "REMEMBERED_SECONDS", 0.5)
+    monkeypatch.setattr(events, "PING_SECONDS", 0.3)
+    monkeypatch.setattr(events, "AGAIN_SECONDS", 0.01)
 
 
 @pytest.mark.parametrize("drop", [b"", b"x"], ids=["nothing", "drops"])

@@ -12,7 +12,7 @@ from urllib.parse import parse_qsl, urlsplit
 import pytest
 
 from p2p import Client
-from p2p.cli.fetch import command as orders_fetch
+from p2p.cli.fetch import command as fetch_command
 from p2p.transfer.fetching.job_changes import JobChanges
 from tests.support.cli import Said
 from tests.support.inside import p2pctl
@@ -23,8 +23,8 @@ JOB = "1mas20mzvzwg3hnt3bxa5"
 
 @pytest.fixture
 def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeNode]:
-    monkeypatch.setattr(orders_fetch, "LOOK_SECONDS", 0.0)
-    monkeypatch.setattr(orders_fetch, "IDLE_FACTOR", 0)
+    monkeypatch.setattr(fetch_command, "LOOK_SECONDS", 0.0)
+    monkeypatch.setattr(fetch_command, "IDLE_FACTOR", 0)
     with fake_node() as made:
         yield made
 

@@ -11,7 +11,7 @@ import pytest
 
 from coordination.errors import Refused
 from coordination.leader.files.holders import FileHolders, FilesReport
-from p2p.loops import file_report as file_loops
+from p2p.loops import file_report
 from p2p.loops.file_report import FileReportLoop
 
 A, B, C, D = "a", "b", "c", "d"
@@ -65,7 +65,7 @@ async def test_leader_learns_a_nodes_files_despite_lost_reports() -> None:
 
 
 async def test_report_in_several_parts_counts_only_when_complete(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(file_loops, "MOST_AT_ONCE", 1)
+    monkeypatch.setattr(file_report, "MOST_AT_ONCE", 1)
     node, seen = Node(), []
     report = node.holders.report
 

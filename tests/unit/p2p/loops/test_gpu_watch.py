@@ -19,7 +19,7 @@ from coordination.alerts import AlertBook
 from coordination.events import EventBus
 from coordination.leader.dispatcher import WorkerCapacity
 from coordination.scheduling.fit import Offer
-from p2p.loops import gpu_watch as gpu_loops
+from p2p.loops import gpu_watch
 from p2p.loops.gpu_watch import GpuWatchLoop
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.runner.protocol import ActivitySample, AttemptReport
@@ -184,8 +184,8 @@ class Processes:
 
 @pytest.fixture
 def processes(monkeypatch: pytest.MonkeyPatch) -> Iterator[Processes]:
-    monkeypatch.setattr(gpu_loops, "RUNNER_SECONDS", 0.05)
-    monkeypatch.setattr(gpu_loops, "GRACE_SECONDS", 0.2)
+    monkeypatch.setattr(gpu_watch, "RUNNER_SECONDS", 0.05)
+    monkeypatch.setattr(gpu_watch, "GRACE_SECONDS", 0.2)
     made = Processes()
     yield made
     for process in made.all:

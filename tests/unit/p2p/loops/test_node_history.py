@@ -10,7 +10,7 @@ from typing import Any
 import psutil
 import pytest
 
-from p2p.loops import node_history as history_loops
+from p2p.loops import node_history
 from p2p.loops.node_history import NodeHistoryLoop
 from p2p.worker import cgroups
 from p2p.worker.gpu.devices import Gpu, Reading
@@ -113,7 +113,7 @@ async def test_sampling_runs_off_the_event_loop(tmp_path: Path, monkeypatch: pyt
 async def test_cgroup_memory_limit_overrides_the_machines_memory(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(history_loops.cgroups, "memory", lambda: cgroups.Memory(512 << 20, 100 << 20))
+    monkeypatch.setattr(node_history.cgroups, "memory", lambda: cgroups.Memory(512 << 20, 100 << 20))
     loop, history = loop_of(tmp_path)
     await loop.turn()
     assert history.newest is not None

@@ -77,7 +77,7 @@ async def test_inactive_attempt_is_inspected_before_it_is_reaped(monkeypatch: py
         if lease.job == "unreachable":
             await asyncio.Event().wait()
 
-    loop.last_look = look
+    loop.record_stacks = look
     await loop.run_once()
     assert looked == [("silent", []), ("unreachable", []), ("wakes", [])]
     assert dispatcher.expired == ["silent", "unreachable"]

@@ -149,7 +149,7 @@ async def test_each_start_has_an_outcome(node, monkeypatch, threads, changes_dir
     if not changes_directory:
         monkeypatch.setattr(posix_spawn, "_add_chdir", None)
     told = asyncio.Event()
-    starts = Starts(prepare=lambda attempt: None, told=lambda urgent: told.set(), threads=threads)
+    starts = Starts(prepare=lambda attempt: None, on_outcomes=lambda urgent: told.set(), threads=threads)
     specs = [node.spec(f"job{number}", "pwd; exit 3", cwd="/usr") for number in range(200)]
     specs[7] = node.spec("job7", "/no/such/program")
     specs[8] = node.spec("job8", "/bin/true", cwd="/no/such/folder")
@@ -175,7 +175,7 @@ async def test_exit_is_attributed_to_the_newest_process_with_the_pid(node, monke
     """On a busy node, the kernel can reuse a pid within seconds."""
     pids = iter([501, 502, 503])
     monkeypatch.setattr(posix_spawn.Process, "begin", lambda process, program: next(pids))
-    starts = Starts(prepare=lambda attempt: None, told=lambda urgent: None, threads=0)
+    starts = Starts(prepare=lambda attempt: None, on_outcomes=lambda urgent: None, threads=0)
     usage = resource.getrusage(resource.RUSAGE_SELF)
 
     def start(name: str) -> None:

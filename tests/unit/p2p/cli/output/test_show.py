@@ -7,9 +7,8 @@ from typing import Any
 import pytest
 
 from coordination.wording import size_of
-from p2p.cli.commands import cluster_requests as orders
-from p2p.cli.commands import files as orders_files
-from p2p.cli.jobs import command as orders_jobs
+from p2p.cli.commands import cluster_requests, files
+from p2p.cli.jobs import command as job_commands
 from p2p.cli.output import cluster as show
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import queue as show_queue
@@ -98,8 +97,8 @@ def test_running_job_shows_that_its_node_is_dead() -> None:
         def get(self, path: str) -> dict[str, Any]:
             return {"nodes": {"n1": {"state": "dead", "last_seen_age": 300.0}, "n2": {"state": "alive"}}}
 
-    assert orders_jobs._node_trouble(Here(), job()).startswith("n1 is dead for 5 min: ")  # type: ignore[arg-type]
-    assert orders_jobs._node_trouble(Here(), job(worker="n2")) == ""  # type: ignore[arg-type]
+    assert job_commands._node_trouble(Here(), job()).startswith("n1 is dead for 5 min: ")  # type: ignore[arg-type]
+    assert job_commands._node_trouble(Here(), job(worker="n2")) == ""  # type: ignore[arg-type]
 
 
 def test_unseen_learner_is_not_shown_as_a_voter() -> None:
@@ -107,7 +106,7 @@ def test_unseen_learner_is_not_shown_as_a_voter() -> None:
         def get(self, path: str) -> dict[str, Any]:
             return {"node_id": "n1", "term": 1, "voters": ["n2"], "learners": ["n3"], "alerts": []}
 
-    told: Any = orders.status(Here())  # type: ignore[arg-type]
+    told: Any = cluster_requests.status(Here())  # type: ignore[arg-type]
     assert {row["node"]: row["role"] for row in told["nodes"]} == {"n2": "voter", "n3": "learner"}
 
 
@@ -121,11 +120,11 @@ def test_unseen_learner_is_not_shown_as_a_voter() -> None:
     ],
 )
 def test_a_voter_is_cut_off_when_it_reaches_less_than_a_majority(missing: list[str] | None, said: str) -> None:
-    assert orders.cut_off({"voters": ["n1", "n2", "n3"], "unreached_voters": missing}) == said
+    assert cluster_requests.cut_off({"voters": ["n1", "n2", "n3"], "unreached_voters": missing}) == said
 
 
 def test_a_node_that_does_not_vote_is_not_called_cut_off() -> None:
-    assert orders.cut_off({"voters": [], "unreached_voters": None}) == ""
+    assert cluster_requests.cut_off({"voters": [], "unreached_voters": None}) == ""
 
 
 def test_status_reports_missing_queue_data() -> None:
@@ -224,5 +223,5 @@ def test_job_shows_that_an_interrupted_attempt_does_not_count() -> None:
 
 @pytest.mark.parametrize("rows", [[], [{"kind": "outputs", "id": "j", "message": "lost"}]])
 def test_files_missing_fails_while_the_list_is_incomplete(rows: list[dict[str, str]]) -> None:
-    assert orders_files.missing_answer({"missing": rows, "complete": False}).code == 1
-    assert orders_files.missing_answer({"missing": rows, "complete": True}).code == 0
+    assert files.missing_answer({"missing": rows, "complete": False}).code == 1
+    assert files.missing_answer({"missing": rows, "complete": True}).code == 0

@@ -64,7 +64,7 @@ def test_shortened_names_keep_their_distinguishing_suffix() -> None:
 def test_no_two_names_read_the_same_however_narrow(room: int) -> None:
     names = [f"gpu-box-eu-west-{n}{side}" for n in range(1, 200) for side in "ab"]
     names += [f"a100-{n}.cluster.example" for n in range(1, 200)]
-    shown = widths.told_apart(names, room)
+    shown = widths.shorten_distinctly(names, room)
     assert len(set(shown.values())) == len(names)
     assert max(map(len, shown.values())) <= room
     if room < 20:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from p2p.cli.commands import cluster_requests as orders
+from p2p.cli.commands import cluster_requests
 from p2p.cli.output import cluster as show
 from p2p.cli.output import terminal
 
@@ -48,4 +48,4 @@ def test_status_shows_the_leaders_fault_tolerance_warning(tolerance: dict[str, A
         "/admin/voters": {"fault_tolerance": tolerance} if tolerance else {},
         "/alerts": {"alerts": []},
     }
-    assert ("cannot survive yet" in show.status(orders.status(pages))) == bool(tolerance)  # type: ignore[arg-type]
+    assert ("cannot survive yet" in show.status(cluster_requests.status(pages))) == bool(tolerance)  # type: ignore[arg-type]

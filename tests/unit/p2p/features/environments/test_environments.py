@@ -11,7 +11,7 @@ from p2p.features.environments import host, installers, uv_run
 from p2p.features.environments.host import Python
 from p2p.features.environments.worker import SetupFailed
 from p2p.worker import overlays
-from p2p.worker.agent.inputs import copies as input_copies
+from p2p.worker.agent.inputs import copies
 from tests.support.platforms.programs import from_conda, needs
 from tests.support.servers.package_index import Index, make_source_package, make_wheel
 
@@ -52,7 +52,7 @@ async def test_included_requirements_file_belongs_to_the_definition(node):
 async def test_job_can_patch_its_environment_without_changing_it_for_others(node, mode, monkeypatch, tmp_path):
     if mode == "overlay" and (problem := overlays.probe(tmp_path / "index", tmp_path / "probe")):
         pytest.skip(problem)
-    monkeypatch.setattr(input_copies, "REUSED_BYTES", 0)
+    monkeypatch.setattr(copies, "REUSED_BYTES", 0)
     node.project["requirements.txt"] = "tiny"
     job, show = {**REQUIREMENTS, "env": {"P2P_INPUT_MODE": mode}}, "python -c 'import tiny; print(tiny.NAME)'"
     patch = 'for file in .venv/lib/*/site-packages/tiny.py; do echo "NAME = 2" >> $file; done; uv pip install -q other'

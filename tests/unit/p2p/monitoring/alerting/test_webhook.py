@@ -29,12 +29,12 @@ async def notifying(
     receiver: Receiver,
     *,
     pause: float = PAUSE,
-    on_told: Callable[[str, float, str], None] = lambda *told: None,
+    on_settled: Callable[[str, float, str], None] = lambda *told: None,
     **settings: object,
 ) -> AsyncIterator[tuple[EventBus, AlertNotifier]]:
     """Yield an event bus and a subscribed notifier that sends to `receiver`."""
     chosen = AlertSettings.model_validate({"webhooks": [receiver.url], "timeout_seconds": 0.3, **settings})
-    notifier, bus = AlertNotifier(chosen, "n1", on_told=on_told, pause_seconds=pause), EventBus()
+    notifier, bus = AlertNotifier(chosen, "n1", on_settled=on_settled, pause_seconds=pause), EventBus()
     await notifier.start()
     bus.subscribe(notifier.on_events)
     try:
@@ -126,7 +126,7 @@ async def test_notices_delayed_by_an_outage_are_sent_afterwards_if_still_current
     told: list[str] = []
     async with (
         Receiver() as receiver,
-        notifying(receiver, give_up_seconds=0.1, on_told=lambda name, *_: told.append(name)) as (bus, notifier),
+        notifying(receiver, give_up_seconds=0.1, on_settled=lambda name, *_: told.append(name)) as (bus, notifier),
     ):
         now = time.time()
         bus.publish([raised("before", at=now)])
@@ -155,7 +155,7 @@ async def test_former_leader_drops_cluster_alerts_delayed_by_an_outage() -> None
     told: list[str] = []
     async with (
         Receiver(then=500) as receiver,
-        notifying(receiver, give_up_seconds=0.1, on_told=lambda name, *_: told.append(name)) as (bus, notifier),
+        notifying(receiver, give_up_seconds=0.1, on_settled=lambda name, *_: told.append(name)) as (bus, notifier),
     ):
         now = time.time()
         bus.publish(
@@ -207,7 +207,7 @@ async def test_alerts_below_min_severity_are_not_sent() -> None:
     told: list[str] = []
     async with (
         Receiver() as receiver,
-        notifying(receiver, min_severity="critical", on_told=lambda name, *_: told.append(name)) as (bus, _),
+        notifying(receiver, min_severity="critical", on_settled=lambda name, *_: told.append(name)) as (bus, _),
     ):
         now = time.time()
         bus.publish([raised("a", at=now), cleared("a", at=now, since=now), raised("b", severity="critical", at=now)])
@@ -240,7 +240,7 @@ async def test_pending_notices_are_sent_at_shutdown() -> None:
 async def test_notices_undelivered_at_shutdown_are_left_for_the_next_start() -> None:
     told: list[str] = []
     async with Receiver(then=503) as receiver:
-        async with notifying(receiver, on_told=lambda name, *_: told.append(name)) as (bus, _):
+        async with notifying(receiver, on_settled=lambda name, *_: told.append(name)) as (bus, _):
             bus.publish([raised("a", at=time.time())])
             await receiver.until(lambda: len(receiver.bodies) >= 1)
         assert told == []

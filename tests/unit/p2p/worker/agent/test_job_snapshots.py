@@ -35,7 +35,7 @@ class Node:
 
     def __init__(self, folder):
         self.store, self.settings = Store(folder / "files"), SimpleNamespace(copies=2)
-        self.old = self.ways = self.leader = self
+        self.old = self.peers = self.leader = self
         self.away, self.takes, self.older_voters, self.refusal = set(), ["n2"], [], None
         self.copied, self.discarded, self.entries, self.checkpoints = [], set(), [], []
         self.allocations = Allocations("n1", Offer(node="n1", cpus=64), folder / "jobs", "http://127.0.0.1:1", 64)

@@ -21,7 +21,7 @@ from coordination.scheduling.fit import Offer
 from p2p.filestore.tree_cache import TreeCache
 from p2p.transfer.sending.scan import scan
 from p2p.worker import input_notes, overlays
-from p2p.worker.agent.inputs import copies as input_copies
+from p2p.worker.agent.inputs import copies
 from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
 from p2p.worker.allocations import Allocations, LocalJob
 from p2p.worker.job_folders import INPUT_COPIES
@@ -92,8 +92,8 @@ class Node:
 async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[Node]:
     """Every input counts as large, and the disk as empty enough."""
     for name in ("REUSED_BYTES", "LARGE_BYTES", "FREE_SHARE", "RESERVE_BYTES"):
-        monkeypatch.setattr(input_copies, name, 1 if name == "LARGE_BYTES" else 0)
-    monkeypatch.setattr(input_copies.InputCopies, "_detects_writes", True)
+        monkeypatch.setattr(copies, name, 1 if name == "LARGE_BYTES" else 0)
+    monkeypatch.setattr(copies.InputCopies, "_detects_writes", True)
     node = Node(tmp_path)
     yield node
     node.files.stop()
@@ -221,7 +221,7 @@ async def test_input_is_never_written_through_a_link(node: Node, mode: str, tmp_
 
 @pytest.mark.usefixtures("overlay")
 async def test_large_input_is_mounted_and_small_one_is_copied(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(input_copies, "LARGE_BYTES", 2 * input_copies.BLOCK_BYTES)
+    monkeypatch.setattr(copies, "LARGE_BYTES", 2 * copies.BLOCK_BYTES)
     copied = count_copies(node, monkeypatch)
     job = await node.job("auto", "cat data/b.bin small/f", {"data": node.data, "small": node.put({"f": b"!"})})
     assert (node.run(job), copied) == ("weights!", [b"f"])
@@ -352,12 +352,12 @@ def test_probe_agrees_with_tmpfs_about_writes_through_mmap() -> None:
     script += "os.utime(f.fileno(), (0, 0)); m = mmap.mmap(f.fileno(), 1); m[0]; m[0] = 1; m.close(); "
     script += "print(os.fstat(f.fileno()).st_mtime != 0)"
     seen = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout.strip()
-    assert str(input_copies.InputCopies(store, Path("/dev/shm"), set)._detects_writes) == seen
+    assert str(copies.InputCopies(store, Path("/dev/shm"), set)._detects_writes) == seen
 
 
 async def test_copy_is_not_reused_after_a_reboot(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     (await node.job("copy")).ended = True
-    monkeypatch.setattr(input_copies, "_boot", lambda: "another")
+    monkeypatch.setattr(copies, "_boot", lambda: "another")
     copied = count_copies(node, monkeypatch)
     await node.job("copy")
     assert len(copied) == len(DATA)
@@ -381,7 +381,7 @@ async def test_parked_copy_is_deleted(node: Node, reason: str) -> None:
 
 
 async def test_copy_that_does_not_fit_fails_before_it_is_written(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(input_copies, "RESERVE_BYTES", 1 << 62)
+    monkeypatch.setattr(copies, "RESERVE_BYTES", 1 << 62)
     copied = count_copies(node, monkeypatch)
     with pytest.raises(NotPrepared, match="not enough disk space for the input 'data'"):
         await node.job("copy")
@@ -390,5 +390,5 @@ async def test_copy_that_does_not_fit_fails_before_it_is_written(node: Node, mon
 
 async def test_cancelled_job_stops_its_copy(node: Node, tmp_path: Path) -> None:
     (stop := threading.Event()).set()
-    with pytest.raises(input_copies.Stopped):
+    with pytest.raises(copies.Stopped):
         node.work.copies.place(node.files.store.tree(node.data), tmp_path / "target", "job.1", stop)

@@ -16,8 +16,7 @@ from p2p.filestore.tree_cache import TreeCache
 from p2p.transfer.content import digest_of
 from p2p.transfer.download import Unavailable
 from p2p.transfer.sending.scan import scan
-from p2p.worker.agent.inputs import remote as remote_inputs
-from p2p.worker.agent.inputs import url_scope
+from p2p.worker.agent.inputs import remote, url_scope
 from p2p.worker.agent.inputs.remote import RemoteInputs
 from p2p.worker.agent.inputs.url_download import DownloadFailed
 from tests.unit.p2p.filestore.on_threads import CacheLeader, FilesOnThreads
@@ -56,7 +55,7 @@ class World:
 @pytest.fixture
 async def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[World]:
     world = World(tmp_path)
-    monkeypatch.setattr(remote_inputs, "download", world.download)
+    monkeypatch.setattr(remote, "download", world.download)
     yield world
     for files in world.files.values():
         await files.errands.stop()
@@ -69,7 +68,7 @@ async def test_server_is_asked_once_for_all_nodes(world):
 
 
 async def test_node_without_a_copy_revalidates_that_of_another(world, monkeypatch):
-    monkeypatch.setattr(remote_inputs, "FRESH_SECONDS", 0.0)
+    monkeypatch.setattr(remote, "FRESH_SECONDS", 0.0)
     assert [await world.read("n1"), await world.read("n2")] == ["first", "first"]
     world.content = "second"
     assert [await world.read("n2"), await world.read("n1")] == ["second", "second"]
@@ -78,7 +77,7 @@ async def test_node_without_a_copy_revalidates_that_of_another(world, monkeypatc
 
 
 async def test_offline_node_has_another_node_download_and_revalidate(world, monkeypatch):
-    monkeypatch.setattr(remote_inputs, "FRESH_SECONDS", 0.0)
+    monkeypatch.setattr(remote, "FRESH_SECONDS", 0.0)
     world.offline = {"n1", "n2"}
     assert await world.read("n1") == "first"
     world.content = "second"
