@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from hashlib import blake2b
-from typing import Any
 
 
-def environment_tag(job: Mapping[str, Any]) -> str:
+def environment_tag(
+    working_dir: str | None, command: Sequence[str] | None, environment: str | None, setup: str | None, user: str | None
+) -> str:
     """The tag of a job's environment or setup, or "" without one. The leader does not read the job's files, so the tag
     stands for the environment that a node last used for this user and this definition."""
-    if not job.get("working_dir") or not (runs_uv(job.get("command")) or job.get("environment") or job.get("setup")):
+    if not working_dir or not (runs_uv(command) or environment or setup):
         return ""
-    return _tag("environment", job.get("user"), job.get("environment"), job.get("setup"))
+    return _tag("environment", user, environment, setup)
 
 
 def runs_uv(command: Sequence[str] | None) -> bool:

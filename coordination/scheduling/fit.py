@@ -423,7 +423,7 @@ def closest(node: Node, free: Sequence[int], wanted: int) -> tuple[int, ...]:
 # -- offers, in the worker's accounting --------------------------------------------------------------------------------
 
 
-def take(offer: Offer, shape: Shape, gpus: Sequence[str]) -> Offer:
+def take(offer: Offer, shape: Mapping[str, Any], gpus: Sequence[str]) -> Offer:
     """What is left of an offer once this shape is placed on these GPUs."""
     taken = set(gpus)
     left = tuple(

@@ -12,10 +12,10 @@ import hmac
 import json
 import logging
 import secrets
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from config.access import JOB_TOKEN_PREFIX
 from p2p.access.private_file import write_private
@@ -33,20 +33,16 @@ class Claim(NamedTuple):
     fence: int
     user: str | None
 
-    @classmethod
-    def of(cls, description: Mapping[str, Any]) -> Claim:
-        return cls(description["id"], description["attempt"], description.get("token", 0), description.get("user"))
-
 
 class JobCredentials:
-    """`running` returns the description of an attempt that runs on this node, or None. It raises Refused (503) while
+    """`running` returns the claim of an attempt that runs on this node, or None. It raises Refused (503) while
     the node does not know its attempts yet."""
 
-    def __init__(self, key: bytes, running: Callable[[str, int], Mapping[str, Any] | None]) -> None:
+    def __init__(self, key: bytes, running: Callable[[str, int], Claim | None]) -> None:
         self._key, self._running = key, running
 
-    def issue(self, description: Mapping[str, Any]) -> str:
-        return self._signed(_encoded(json.dumps(Claim.of(description), separators=(",", ":")).encode()))
+    def issue(self, claim: Claim) -> str:
+        return self._signed(_encoded(json.dumps(claim, separators=(",", ":")).encode()))
 
     def verify(self, credential: str) -> Claim | None:
         """The claim of a valid credential, or None."""
@@ -54,8 +50,7 @@ class JobCredentials:
         if not credential.isascii() or not hmac.compare_digest(credential, self._signed(body)):
             return None
         claim = Claim(*json.loads(base64.urlsafe_b64decode(body + "==")))
-        description = self._running(claim.job, claim.attempt)
-        return claim if description is not None and Claim.of(description) == claim else None
+        return claim if self._running(claim.job, claim.attempt) == claim else None
 
     def _signed(self, body: str) -> str:
         return f"{JOB_TOKEN_PREFIX}{body}.{_encoded(hmac.digest(self._key, body.encode(), 'sha256'))}"

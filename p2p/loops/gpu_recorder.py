@@ -82,7 +82,7 @@ class GpuRecorderLoop(Loop):
         owner, granted = ownership(grants), {grant.key: grant for grant in grants}
         places = {gpu.uuid: place if gpu.index is None else gpu.index for place, gpu in enumerate(reading.gpus)}
         for job in jobs:
-            labels = {name: str(job.description.get(name) or "") for name in ("name", "kind", "group", "user")}
+            spec, name = job.spec, (job.spec.name or "")[:NAME_CHARS]
             end = min(job.ended_ms or now, now)
             for gpu in job.gpus:
                 held = (job.id, job.attempt, gpu)
@@ -95,8 +95,8 @@ class GpuRecorderLoop(Loop):
                 watched = grant is not None and end - since <= WATCHED_MS
                 use = utilization(grant._replace(gpus=(gpu,)), reading, owner) if grant and watched else None
                 piece = Piece(
-                    0, gpu, job.id, job.attempt, places.get(gpu, 0), labels["name"][:NAME_CHARS], labels["kind"],
-                    labels["group"], labels["user"], since, end, 0, 0, 0,
+                    0, gpu, job.id, job.attempt, places.get(gpu, 0), name, spec.kind or "",
+                    spec.group or "", spec.user or "", since, end, 0, 0, 0,
                 )  # fmt: skip
                 yield from by_hour(piece, share=float(job.shape["gpu_share"]), use=use)
 

@@ -43,6 +43,7 @@ from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.agent.outputs import unprotected_files
 from p2p.worker.agent.resume_reports import ResumeReports
 from p2p.worker.allocations import Allocations, Key, LocalJob, write_input_files
+from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.resume_check.checks import ResumeChecks
 
 log = logging.getLogger(__name__)
@@ -151,7 +152,7 @@ class WorkerPullLoop(Loop):
 
     def _longest_grace_seconds(self) -> float:
         running = (job for job in self.allocations.jobs.values() if not job.ended)
-        return float(max((job.description.get("grace_seconds", 30.0) for job in running), default=0.0))
+        return float(max((job.spec.grace_seconds for job in running), default=0.0))
 
     async def flush_logs(self) -> None:
         """Returns when all output written so far is stored. The caller sets the timeout."""
@@ -288,11 +289,12 @@ class WorkerPullLoop(Loop):
         self._synced = True
         self._on_report([])  # an outdated runner may have become idle meanwhile
 
-    async def _describe(self, keys: list[Key]) -> dict[Key, dict[str, Any]]:
+    async def _describe(self, keys: list[Key]) -> dict[Key, ClaimedSpec]:
         """The queue's records of attempts that were claimed before this start."""
         if not keys:
             return {}
-        return await self._until_answered(lambda: self._dispatcher.describe(keys))
+        records = await self._until_answered(lambda: self._dispatcher.describe(keys))
+        return {key: ClaimedSpec(record) for key, record in records.items()}
 
     async def _until_answered(self, ask: Callable[[], Awaitable[T]]) -> T:
         """Retries a call until the leader responds. Jobs keep running meanwhile."""
@@ -418,8 +420,8 @@ class WorkerPullLoop(Loop):
         if not jobs:
             return
         for job in jobs:
-            if job.gang is not None:
-                job.gang_interface = await asyncio.to_thread(gang_interface.variables, job.gang)
+            if job.spec.gang is not None:
+                job.gang_interface = await asyncio.to_thread(gang_interface.variables, job.spec.gang)
         for port in self.allocations.gang_ports():
             self._ports.give(port)
         with_input = list(filter(_has_input, jobs))
@@ -454,8 +456,7 @@ class WorkerPullLoop(Loop):
                 if self._files is not None and has_files(job) and self._files.cancel(job.key):
                     self._end_unstarted(job, notice.reason, "it was stopped before it started")
                     continue
-                grace = job.description.get("grace_seconds", 30.0)
-                grace = min(grace, max(self._kill_jobs_at - time.monotonic(), 0.0))
+                grace = min(job.spec.grace_seconds, max(self._kill_jobs_at - time.monotonic(), 0.0))
                 await self.runner.stop(job.id, job.attempt, reason=notice.reason, grace_seconds=grace)
 
     # -- while jobs run ----------------------------------------------------------------------------------------
@@ -566,5 +567,4 @@ class WorkerPullLoop(Loop):
 
 def _has_input(job: LocalJob) -> bool:
     """Whether files must be written before the job can start."""
-    get = job.description.get
-    return get("checkpoint") is not None or get("stdin") is not None or get("slurm") is not None
+    return job.spec.checkpoint is not None or job.spec.stdin is not None or job.spec.slurm is not None

@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any
 
 from coordination.daemon_types import DaemonType
 from coordination.errors import Refused
 from coordination.queue.commands import KEEPING, METRICS
 from coordination.scheduling.fit import POOL_LABEL
-from p2p.access.job_credentials import JobCredentials, load_key
+from p2p.access.job_credentials import Claim, JobCredentials, load_key
 from p2p.cluster.releases import voters_below
 from p2p.features.environments import installers
 from p2p.filestore import job_storage
@@ -53,12 +52,12 @@ async def start_gpu_sampler(node: NodeParts) -> None:
 
 
 async def start_job_credentials(node: NodeParts) -> None:
-    def running(job: str, attempt: int) -> dict[str, Any] | None:
+    def running(job: str, attempt: int) -> Claim | None:
         worker = node.info.worker()
         if worker is None or not worker.restored:
             raise Refused(503, "this node has just started, and does not know its jobs yet; nothing was done")
         local = worker.allocations.jobs.get((job, attempt))
-        return None if local is None or local.ended else local.description
+        return None if local is None or local.ended else local.claim
 
     if node.settings.worker and node.token.current is not None:
         node.job_credentials = JobCredentials(await asyncio.to_thread(load_key, node.settings.data_dir), running)

@@ -6,7 +6,7 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from p2p.reference import alerts, events, http_api, job_file, keywords, settings
+from p2p.reference import alerts, events, http_api, job_file, keywords, settings, stored_fields
 
 FOLDER = Path("docs/reference")
 PAGES: dict[str, Callable[[], str]] = {
@@ -19,7 +19,7 @@ PAGES: dict[str, Callable[[], str]] = {
 
 def main(arguments: list[str]) -> int:
     files = {FOLDER / name: page() for name, page in PAGES.items()}
-    files |= {keywords.FILE: keywords.stub(), job_file.FILE: job_file.text()}
+    files |= {keywords.FILE: keywords.stub(), stored_fields.FILE: stored_fields.stub(), job_file.FILE: job_file.text()}
     stale = [file for file, text in files.items() if not file.exists() or file.read_text(encoding="utf-8") != text]
     for file in stale:
         if "--check" in arguments:

@@ -13,7 +13,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 from config import secret_names, submitter
 from config.settings import WorkerSettings
@@ -23,7 +23,8 @@ from coordination.jobs.values import resume_arguments
 from coordination.jobs.values import slurm as slurm_spec
 from coordination.leader.job_secrets import SecretValues
 from coordination.reads import trace
-from coordination.scheduling.fit import Offer, Shape, take, with_defaults
+from coordination.scheduling.fit import Offer, take, with_defaults
+from p2p.access.job_credentials import Claim
 from p2p.features.containers import launch
 from p2p.features.containers.images import Images
 from p2p.features.experiments import trackers as experiment_trackers
@@ -37,6 +38,7 @@ from p2p.worker import folder_paths, job_environment, overlays, sources, thread_
 from p2p.worker.gpu.accounting import CpuWork, GpuGrant, ownership
 from p2p.worker.gpu.devices import Gpu, Reading, free_mb, unattributed_mb
 from p2p.worker.job_folders import JobFolders
+from p2p.worker.job_spec import ClaimedSpec, Gang, Shape
 
 log = logging.getLogger(__name__)
 
@@ -55,11 +57,11 @@ NO_MASK = Mask()
 
 @dataclass(slots=True, kw_only=True)
 class LocalJob:
-    """One attempt on this node. `description` is what the leader sent with the claim."""
+    """One attempt on this node."""
 
     id: str
     attempt: int
-    description: dict[str, Any]
+    spec: ClaimedSpec
     directory: str  # a string, because building a Path costs a tenth of the node's work for a short job
     user: JobUser | None = None  # that it runs as, unless that is the node's; its files are accessed as this user
     given_ms: int | None = None  # when it got its GPUs; None if it was adopted after a restart
@@ -79,7 +81,7 @@ class LocalJob:
     snapshot_problem: str = ""  # why its newest files are in no snapshot
     unprotected_warning: str = ""  # about large files in its working directory that no snapshot covers
     reported_checkpoint_problem: str = ""  # the one that the leader knows
-    has_folder: bool = True  # False if it was given none and created none
+    has_folder: bool = True  # False if it was given none (`spec.folder`) and its process created none
     prepared: bool = False  # its files are in its folder
     mounts: list[overlays.Mount] = field(default_factory=list)  # of its inputs, made when its process starts
     view: folder_paths.View | None = None  # the earlier paths of its folder, if its restored files name any
@@ -109,14 +111,10 @@ class LocalJob:
     key: Key = field(init=False)
     shape: Shape = field(init=False)
     gpus: tuple[str, ...] = field(init=False)
-    gang: dict[str, Any] | None = field(init=False)
-    gets_folder: bool = field(init=False)  # if False, its process may still create one, which is then used as usual
 
     def __post_init__(self) -> None:
-        self.description = sources.as_inputs(self.description)
-        get = self.description.get
-        self.key, self.gpus, self.gang = (self.id, self.attempt), tuple(get("gpus", ())), get("gang")
-        self.shape, self.gets_folder = with_defaults(get("requires", {})), bool(get("folder", True))
+        self.key, self.gpus = (self.id, self.attempt), tuple(self.spec.gpus)
+        self.shape = cast("Shape", with_defaults(self.spec.requires))
 
     @property
     def folder(self) -> Path:
@@ -141,17 +139,22 @@ class LocalJob:
     @property
     def cwd(self) -> Path:
         """The directory in which the job's process starts. Its `output_paths` are relative to it."""
-        return Path(self.chosen_cwd() or (self.directory if self.gets_folder else self.home or job_environment.home()))
+        return Path(self.chosen_cwd() or (self.directory if self.spec.folder else self.home or job_environment.home()))
 
     def chosen_cwd(self) -> str | None:
         """`cwd` as text, or None if no field of the job determines it."""
-        get = self.description.get
-        cwd = job_environment.folder(get("cwd"), self.home)
-        if get("working_dir"):
+        spec = self.spec
+        cwd = job_environment.folder(spec.cwd, self.home)
+        if spec.working_dir:
             return str(self.work / (cwd or ""))
-        if cwd is None and (get("inputs") or get("from") or get("output_paths")):
+        if cwd is None and (spec.inputs or spec.sources or spec.output_paths):
             return str(self.work)
         return cwd
+
+    @property
+    def claim(self) -> Claim:
+        """What its credential states."""
+        return Claim(self.id, self.attempt, self.spec.token, self.spec.user)
 
     @property
     def outputs_folder(self) -> Path:
@@ -169,12 +172,12 @@ class LocalJob:
     @property
     def rank(self) -> int:
         """The rank among the members of a gang; 0 for any other job."""
-        return int((self.gang or self.description).get("rank", 0))
+        return self.spec.gang["rank"] if self.spec.gang else self.spec.rank
 
     @property
     def nodes(self) -> int:
         """The number of members of a gang; 1 for any other job."""
-        return len((self.gang or self.description).get("members") or ()) or 1
+        return len(self.spec.gang["members"] if self.spec.gang else self.spec.members) or 1
 
 
 class Allocations:
@@ -204,7 +207,7 @@ class Allocations:
         self.disk_full = False  # as last measured
         self.tls_ca: str | None = None  # the certificate authority that a job must trust to talk to this node
         self.traces = False  # whether jobs get the trace context in their environment
-        self.credential: Callable[[Mapping[str, Any]], str] | None = None  # issues P2P_TOKEN for a description
+        self.credential: Callable[[Claim], str] | None = None  # issues P2P_TOKEN
         self._user = user
         self.images = Images(container_engine, (commands or folder).parent, runner_folder, user)
         self._environment = job_environment.environment(os.environ, commands)
@@ -269,7 +272,7 @@ class Allocations:
 
     def gang_ports(self) -> set[int]:
         """The ports of gangs whose first member runs here."""
-        return {job.gang["master_port"] for job in self.jobs.values() if job.gang and job.gang["rank"] == 0}
+        return {gang["master_port"] for job in self.jobs.values() if (gang := job.spec.gang) and gang["rank"] == 0}
 
     def measure_disk(self) -> int:
         """Measures the free MiB under the job folders. Blocks."""
@@ -296,10 +299,12 @@ class Allocations:
     def directory_of(self, job: str, attempt: int) -> str:
         return f"{self.folder}/{_folder_name(job, attempt)}"
 
-    def add(self, description: dict[str, Any]) -> LocalJob:
-        job_id, attempt = description["id"], description["attempt"]
+    def add(self, claimed: Mapping[str, Any]) -> LocalJob:
+        return self._add(claimed["id"], claimed["attempt"], ClaimedSpec(claimed))
+
+    def _add(self, job_id: str, attempt: int, spec: ClaimedSpec) -> LocalJob:
         directory = self.directory_of(job_id, attempt)
-        job = LocalJob(id=job_id, attempt=attempt, description=description, directory=directory, user=self._user)
+        job = LocalJob(id=job_id, attempt=attempt, spec=spec, directory=directory, user=self._user)
         job.given_ms = time.time_ns() // 1_000_000
         reading = self.read_gpus() if job.gpus else None
         if reading is not None:
@@ -307,16 +312,17 @@ class Allocations:
         self.jobs[job.key] = job
         return job
 
-    def adopt(self, job_id: str, attempt: int, description: dict[str, Any] | None) -> LocalJob:
+    def adopt(self, job_id: str, attempt: int, spec: ClaimedSpec | None) -> LocalJob:
         """Registers an attempt from before the node's restart. One that the queue no longer knows uses no resources,
         and its result is reported but rejected."""
-        for member in description.get("members", ()) if description is not None else ():
-            if member["worker"] == self.node:  # each member of a gang has its own GPUs and rank
-                description = {**(description or {}), "gpus": member["gpus"], "rank": member["rank"]}
         known = self.jobs.get((job_id, attempt))
         if known is not None:
             return known
-        job = self.add(description or {"id": job_id, "attempt": attempt, "requires": {"cpus": 0}})
+        spec = spec or ClaimedSpec({"requires": {"cpus": 0}})
+        for member in spec.members:
+            if member["worker"] == self.node:  # each member of a gang has its own GPUs and rank
+                spec.gpus, spec.rank = member["gpus"], member["rank"]
+        job = self._add(job_id, attempt, spec)
         job.gpu_unattributed_mb = {}  # unattributed memory may be its own by now
         job.given_ms = None
         if job.user is not None and _is_roots(job.directory):  # it was started before the setting was made
@@ -324,14 +330,14 @@ class Allocations:
         return job
 
     def start_spec(self, job: LocalJob, settings: WorkerSettings) -> StartSpec:
-        description = job.description
+        spec = job.spec
         folder = job.directory
         cwd = job.chosen_cwd()
-        if cwd is None and not job.gets_folder:
+        if cwd is None and not job.spec.folder:
             cwd = self._home
-        has_stdin = description.get("stdin") is not None
-        limit_mb = memory_limit_mb(job.shape, settings, is_batch=description.get("slurm") is not None)
-        argv, container = job.command or description["command"], ""
+        has_stdin = spec.stdin is not None
+        limit_mb = memory_limit_mb(job.shape, settings, is_batch=spec.slurm is not None)
+        argv, container = job.command or spec.command, ""
         env: Mapping[str, str]
         env = given = self.environment_of(job, cwd or folder)
         if job.resume_arguments:
@@ -339,7 +345,7 @@ class Allocations:
         view = job.view if job.view is not None and job.view.is_mounted else None
         if view is not None:
             argv, cwd = [*map(view.shown, argv)], view.shown(cwd or folder)
-        if "image" in description:
+        if spec.image:
             argv, env, container = launch.job_command(
                 job,
                 argv,
@@ -365,78 +371,78 @@ class Allocations:
             env=env,
             directory=folder,
             cwd=cwd,
-            timeout_seconds=description.get("timeout_seconds"),
-            grace_seconds=description.get("grace_seconds", 30.0),
+            timeout_seconds=spec.timeout_seconds,
+            grace_seconds=spec.grace_seconds,
             log_cap_bytes=settings.log_cap_mb << 20,
             memory_limit_mb=limit_mb,
             memory_kill=settings.memory_policy == "kill",
             memory_group=settings.memory_cgroup,
-            signal_group=description.get("signal") == "group",
+            signal_group=spec.signal == "group",
             folders=(OUTPUTS, CHECKPOINTS),
-            bare=not job.gets_folder,
+            bare=not job.spec.folder,
             secrets=() if job.secrets is None else tuple(job.secrets.values.values()),
             container=container,
         )
 
     def environment_of(self, job: LocalJob, cwd: str) -> Environment:
         shared = self._environment
-        if job.description.get("image"):
-            shared = launch.base_environment(shared, job.user, job.work if job.description.get("setup") else None)
+        if job.spec.image:
+            shared = launch.base_environment(shared, job.user, job.work if job.spec.setup else None)
         own = self._own_environment(job, cwd, shared)
         return Environment(shared, own if job.view is None else job.view.variables(own, shared))
 
     def _own_environment(self, job: LocalJob, cwd: str, shared: Mapping[str, str]) -> dict[str, str]:
         """The variables that extend or override the `shared` environment."""
-        description, folder = job.description, job.directory
-        defaults = experiment_trackers.variables(description) | job.gang_interface
+        spec, folder = job.spec, job.directory
+        defaults = experiment_trackers.variables(job) | job.gang_interface
         env = {
             **{name: value for name, value in defaults.items() if name not in shared},
             # Lightning would not start a process for each GPU if it found LOCAL_RANK.
-            **({"LOCAL_RANK": "0", "LOCAL_WORLD_SIZE": "1"} if job.gang and len(job.gpus) <= 1 else {}),
-            **thread_limits.variables(description),
-            **job_environment.given_variables(description.get("env", {}), job.home),
-            **self._gpu_environment(job.gpus, by_index=description.get("cuda_devices") == "index"),
-            **_gang_environment(job.gang),
+            **({"LOCAL_RANK": "0", "LOCAL_WORLD_SIZE": "1"} if job.spec.gang and len(job.gpus) <= 1 else {}),
+            **thread_limits.variables(spec),
+            **job_environment.given_variables(spec.env, job.home),
+            **self._gpu_environment(job.gpus, by_index=spec.cuda_devices == "index"),
+            **_gang_environment(job.spec.gang),
             "PWD": cwd,
             "P2P_JOB_ID": job.id,
-            "P2P_JOB_GROUP": description.get("group", "default"),
+            "P2P_JOB_GROUP": spec.group or "default",
             "P2P_ATTEMPT": str(job.attempt),
-            "P2P_FENCE_TOKEN": str(description.get("token", 0)),
+            "P2P_FENCE_TOKEN": str(spec.token),
             "P2P_NODE_ID": self.node,
             "P2P_CPUS": f"{job.shape['cpus']:g}",
-            "P2P_GRACE_SECONDS": f"{description.get('grace_seconds', 30.0):g}",
+            "P2P_GRACE_SECONDS": f"{spec.grace_seconds:g}",
             "P2P_JOB_DIR": folder,
             "P2P_OUTPUT_DIR": f"{folder}/{OUTPUTS}",
             "P2P_CHECKPOINT_DIR": f"{folder}/{CHECKPOINTS}",
             "P2P_URL": self.url,
         }
         if job.secrets is not None:
-            names = ",".join(map("=".join, description["secrets"].items()))
+            names = ",".join(map("=".join, spec.secrets.items()))
             env |= {**job.secrets.values, secret_names.VARIABLE: names}
-        if description.get("number"):  # older leaders do not send it
-            env["P2P_JOB_NUMBER"] = str(description["number"])
-        if description.get("name"):
-            env["P2P_JOB_NAME"] = description["name"]
-        if description.get("user"):
-            env[submitter.VARIABLE] = description["user"]  # the owner of jobs that this one submits
+        if spec.number:
+            env["P2P_JOB_NUMBER"] = str(spec.number)
+        if spec.name:
+            env["P2P_JOB_NAME"] = spec.name
+        if spec.user:
+            env[submitter.VARIABLE] = spec.user  # the owner of jobs that this one submits
         if job.shape["memory_mb"]:
             env["P2P_MEMORY_MB"] = str(job.shape["memory_mb"])
         env |= job.variables
-        if description.get("setup"):
-            env |= job_environment.venv_variables(description["setup"], job.work, {**shared, **env})
-        if description.get("git"):
-            env |= provenance.variables(description["git"])
-        if description.get("inputs") or description.get("from"):
+        if spec.setup:
+            env |= job_environment.venv_variables(spec.setup, job.work, {**shared, **env})
+        if spec.git:
+            env |= provenance.variables(spec.git)
+        if spec.inputs or spec.sources:
             env["P2P_INPUT_DIR"] = str(job.work)
-        if description.get("from"):
-            env |= sources.variables(description["from"])
+        if spec.sources:
+            env |= sources.variables(spec.sources)
         if self.credential is not None:
-            env["P2P_TOKEN"] = self.credential(description)
+            env["P2P_TOKEN"] = self.credential(job.claim)
         if self.tls_ca is not None:
             env["P2P_TLS_CA"] = self.tls_ca
         if self.traces:
-            env[trace.VARIABLE] = trace.for_process(job.id, job.attempt, description.get("env", {}))
-        for name, value in (description.get("array") or {}).items():  # id, number, index, size
+            env[trace.VARIABLE] = trace.for_process(job.id, job.attempt, spec.env)
+        for name, value in (spec.array or {}).items():  # id, number, index, size
             env[f"P2P_ARRAY_{name.upper()}"] = str(value)
         return env
 
@@ -497,7 +503,7 @@ def _folder_name(job: str, attempt: int) -> str:
     return f"{job}.{attempt}"
 
 
-def _gang_environment(gang: Mapping[str, Any] | None) -> dict[str, str]:
+def _gang_environment(gang: Gang | None) -> dict[str, str]:
     """The rendezvous variables of torchrun and similar programs. There is one process per node."""
     if gang is None:
         return {}
@@ -518,13 +524,13 @@ def write_input_files(jobs: list[LocalJob]) -> None:
     """Writes each job's stdin, batch script and previous checkpoint into its folder. Errors are only logged, because
     the runner writes there next and reports the cause. Blocks."""
     for job in jobs:
-        description = job.description
-        if description.get("stdin") is not None:
-            _write_input(job, job_environment.STDIN_FILE, description["stdin"])
-        if description.get("slurm") is not None:
-            _write_input(job, slurm_spec.FILE, json.dumps(description["slurm"]), mode=0o600)
-        if description.get("checkpoint") is not None:
-            _write_input(job, CHECKPOINT_FILE, json.dumps(description["checkpoint"]))
+        spec = job.spec
+        if spec.stdin is not None:
+            _write_input(job, job_environment.STDIN_FILE, spec.stdin)
+        if spec.slurm is not None:
+            _write_input(job, slurm_spec.FILE, json.dumps(spec.slurm), mode=0o600)
+        if spec.checkpoint is not None:
+            _write_input(job, CHECKPOINT_FILE, json.dumps(spec.checkpoint))
 
 
 def _write_input(job: LocalJob, name: str, text: str, mode: int = 0o666) -> None:

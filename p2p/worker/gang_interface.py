@@ -8,18 +8,19 @@ from __future__ import annotations
 
 import re
 import socket
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from ipaddress import ip_address
 from pathlib import Path
-from typing import Any
 
 import psutil
+
+from p2p.worker.job_spec import Gang
 
 NCCL_FILES = ("~/.nccl.conf", "/etc/nccl.conf")  # the environment would override a choice made in these
 _NCCL_CHOICE = re.compile(rb"^\s*NCCL_SOCKET_IFNAME\s*=", re.MULTILINE)
 
 
-def variables(gang: Mapping[str, Any]) -> dict[str, str]:
+def variables(gang: Gang) -> dict[str, str]:
     """Return the variables that name the interface to Gloo and NCCL, or none if no member has a route. Blocks."""
     name = interface_towards(gang.get("addresses") or [gang["master_addr"]])  # older leaders send only the latter
     if name is None:

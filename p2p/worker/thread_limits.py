@@ -5,8 +5,7 @@ Without them each library starts a thread for every core of the machine, in ever
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from p2p.worker.job_spec import ClaimedSpec
 
 OPENMP = "OMP_NUM_THREADS"
 NAMES = (
@@ -20,13 +19,13 @@ NAMES = (
 ENGINE = "p2p-engine"
 
 
-def variables(description: Mapping[str, Any]) -> dict[str, str]:
+def variables(spec: ClaimedSpec) -> dict[str, str]:
     """Empty unless the job has asked for a number of CPUs. The job's own variables must override the result."""
-    cpus = description.get("requires", {}).get("cpus")
-    if cpus is None or description.get("slurm") is not None:  # Slurm sets none of them
+    cpus = spec.requires.get("cpus")
+    if cpus is None or spec.slurm is not None:  # Slurm sets none of them
         return {}
-    if OPENMP in description.get("env", ()):  # the other libraries follow it unless their own variable is set
+    if OPENMP in spec.env:  # the other libraries follow it unless their own variable is set
         return {}
-    if ENGINE in description.get("command", ())[:1]:  # Dask, Ray and torchrun divide the CPUs among their processes
+    if ENGINE in spec.command[:1]:  # Dask, Ray and torchrun divide the CPUs among their processes
         return {}
     return dict.fromkeys(NAMES, str(max(int(cpus), 1)))

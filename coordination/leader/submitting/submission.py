@@ -271,7 +271,8 @@ class Submission:
     def _with_tags(self, lane: str, values: Mapping[str, Any]) -> str:
         """The lane that prefers nodes which have the job's environment and URL inputs."""
         urls = (name for name in values["inputs"].values() if "://" in name)
-        tags = sorted(filter(None, {environment_tag(values), *map(url_tag, urls)}))
+        tag = environment_tag(*(values[name] for name in ("working_dir", "command", "environment", "setup", "user")))
+        tags = sorted(filter(None, {tag, *map(url_tag, urls)}))
         if tags and (lane, *tags) not in self._tagged and len(self._tagged) < MOST_TAGGED:
             self._tagged[lane, *tags] = beside_files(lane, tags)
         return self._tagged.get((lane, *tags), lane)

@@ -122,11 +122,11 @@ class Images:
         return ""
 
     async def _provide(self, job: Job) -> None:
-        reference, runtime = job.description["image"], self.runtime
+        reference, runtime = job.spec.image or "", self.runtime
         if runtime is None:
             raise PullFailed(f"its image {reference} cannot be pulled: this node has no container engine")
         login = _login(job)
-        owner = (job.description.get("array") or {}).get("id") or f"{job.id}/{job.attempt}"
+        owner = job.spec.array["id"] if job.spec.array else f"{job.id}/{job.attempt}"
         key = f"{reference} {owner}"
         pulled = self._remembered.get(key) if job.attempt == 1 else None  # it may have been deleted from the engine
         if pulled is None:
@@ -138,7 +138,7 @@ class Images:
                 shown.cancel()
                 job.preparing = ""
             self._remembered = dict([*self._remembered.items(), (key, pulled)][-MOST_REMEMBERED:])
-        paths = [job.chosen_cwd() or job.directory, *(job.description.get("links") or {}).values()]
+        paths = [job.chosen_cwd() or job.directory, *job.spec.links.values()]
         outside = [path for path in paths if not Path(path).is_relative_to(job.directory)]
         shared = await asyncio.to_thread(launch.shared_paths, outside, job.user)
         job.image, job.image_warning = Image(pulled.id, pulled.source, runtime, shared), pulled.warning
@@ -246,7 +246,7 @@ class _Client:
 
 
 def _login(job: Job) -> tuple[str, str] | None:
-    given = {**job.description.get("env", {}), **(job.secrets.values if job.secrets else {})}
+    given = {**job.spec.env, **(job.secrets.values if job.secrets else {})}
     return (given[images.USERNAME], given[images.PASSWORD]) if images.PASSWORD in given else None
 
 

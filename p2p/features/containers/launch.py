@@ -22,6 +22,7 @@ from p2p.runner.containers.keeper import Plan
 from p2p.startup import import_path
 from p2p.system.job_user import JobUser, acting
 from p2p.worker.folder_paths import View
+from p2p.worker.job_spec import ClaimedSpec
 
 LEFTOVER_SECONDS = 5.0  # as in the runner
 # The runner enforces a job's memory limit. The engine's limit is this much higher, and catches what polling misses.
@@ -58,7 +59,7 @@ class Job(Protocol):
 
     id: str
     attempt: int
-    description: dict[str, Any]
+    spec: ClaimedSpec
     directory: str
     user: JobUser | None
     gpus: tuple[str, ...]
@@ -76,7 +77,7 @@ def job_command(
     job: Job, command: Sequence[str], env: Mapping[str, str], cwd: str, *, own: Sequence[str], stdin: str, limit_mb: int
 ) -> Launch:
     """The attempt's main process. `own` are the folders that the runner creates."""
-    grace, group = job.description.get("grace_seconds", 30.0), job.description.get("signal") == "group"
+    grace, group = job.spec.grace_seconds, job.spec.signal == "group"
     more = {"own": own, "stdin": stdin, "signal_group": group, "leftover_seconds": min(grace, LEFTOVER_SECONDS)}
     return _launch(job, command, env, cwd, more, memory_mb=limit_mb and limit_mb + MEMORY_MARGIN_MB)
 

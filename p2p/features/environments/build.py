@@ -80,7 +80,7 @@ class Build:
         padding = "_" * max(width - len(os.fsencode(folder / "work")) - 1, 1)
         self.job = replace(job, directory=str(folder / padding), mounts=[], variables={}, command=None)
         self._work, self._user = self.job.work, job.user
-        self._links: Mapping[str, str] = job.description.get("links") or {}
+        self._links = job.spec.links
         self._own_caches = False
 
     async def run(
@@ -132,7 +132,7 @@ class Build:
         return env | caches | {"P2P_BUILD_DIR": self.job.directory}
 
     async def _run_script(self, env: Mapping[str, str], memory_mb: int, *, has_inputs: bool) -> None:
-        recipe, seconds = self._recipe, self.job.description.get("timeout_seconds")
+        recipe, seconds = self._recipe, self.job.spec.timeout_seconds
         script = (
             recipe.script
             if recipe.tool is Tool.SHELL
@@ -172,7 +172,7 @@ class Build:
             env=env,
             cwd=cwd,
             log=self._log,
-            seconds=job.description.get("timeout_seconds"),
+            seconds=job.spec.timeout_seconds,
             secrets=[] if job.secrets is None else list(job.secrets.values.values()),
             memory_mb=memory_mb and memory_mb + TRACER_MB,
         )

@@ -81,7 +81,7 @@ class EnvironmentPlacer:
         return True
 
     def _activate(self, job: LocalJob, prepared: Prepared) -> None:
-        env, given = self._allocations.environment_of(job, str(job.work)), job.description.get("env", ())
+        env, given = self._allocations.environment_of(job, str(job.work)), job.spec.env
         job.variables = activation.for_job(prepared.result.manifest.variables, str(job.work), env, given)
         job.command = prepared.command
         if job.mounts and "UV_LINK_MODE" not in env:  # uv warns when it cannot link from its cache into an overlay
@@ -102,7 +102,7 @@ class EnvironmentPlacer:
 
 def _overlaps(job: LocalJob, tops: list[str]) -> bool:
     """Whether the node has to read or write in one of these directories, which it cannot through an overlay."""
-    start = job.description.get("cwd") or "."
-    outputs = (os.path.normpath(f"{start}/{path}") for path in job.description.get("output_paths") or ())
-    paths = [*(job.description.get("inputs") or ()), *outputs]
+    start = job.spec.cwd or "."
+    outputs = (os.path.normpath(f"{start}/{path}") for path in job.spec.output_paths)
+    paths = [*job.spec.inputs, *outputs]
     return any(f"{top}/".startswith(f"{path}/") or path.startswith(f"{top}/") for top in tops for path in paths)

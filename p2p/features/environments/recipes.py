@@ -9,7 +9,6 @@ import shlex
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
-from typing import Any
 
 from coordination.jobs.features import programs
 from coordination.jobs.values.environment_files import Format, format_of
@@ -18,6 +17,7 @@ from p2p.features.environments.activation import AFTER, BEFORE, PREVIOUS, WORK
 from p2p.features.environments.project import Project
 from p2p.features.environments.uv_run import inside
 from p2p.worker.job_environment import VENV
+from p2p.worker.job_spec import ClaimedSpec
 
 # Installers look for these files, so a new one must change the key although no earlier build has read it.
 _UV_FILES = ("pyproject.toml", "uv.lock", "uv.toml", ".python-version", ".python-versions", "setup.py", "setup.cfg")
@@ -74,27 +74,27 @@ class Recipe:
     is_optional: bool = False  # if it fails, the job's own command is run instead
 
 
-def may_have_one(job: Mapping[str, Any]) -> bool:
+def may_have_one(job: ClaimedSpec) -> bool:
     """Whether a job may need a recipe. Does not block."""
-    return bool(job.get("working_dir") and (job.get("environment") or job.get("setup") or "uv" in job["command"]))
+    return bool(job.working_dir and (job.environment or job.setup or "uv" in job.command))
 
 
-def of_environment(job: Mapping[str, Any], project: Project) -> Recipe | None:
+def of_environment(job: ClaimedSpec, project: Project) -> Recipe | None:
     """Blocks. Raises NoRecipe."""
-    path = job.get("environment")
+    path = job.environment
     if path is None:
-        return None if job.get("setup") or job.get("image") else _of_uv_run(job, project)
+        return None if job.setup or job.image else _of_uv_run(job, project)
     if not project.has(path):
-        path = inside(job.get("cwd") or "", path)
+        path = inside(job.cwd or "", path)
     if not project.has(path):
         raise NoRecipe(
-            f"its environment file {job['environment']!r} is not in the uploaded working directory; give a path "
+            f"its environment file {job.environment!r} is not in the uploaded working directory; give a path "
             "relative to that directory, and check that the file is not ignored"
         )
     return _of_file(path, job, project)
 
 
-def _of_file(path: str, job: Mapping[str, Any], project: Project) -> Recipe:
+def _of_file(path: str, job: ClaimedSpec, project: Project) -> Recipe:
     kind, folder, file = format_of(path), posixpath.dirname(path), shlex.quote(f"./{path}")
     base = Recipe(label=f"environment {path}", tool=Tool.UV, script="", defined_by=[os.fsencode(path)])
     for_uv = [*base.defined_by, *project.named(_UV_FILES)]
@@ -112,14 +112,14 @@ def _of_file(path: str, job: Mapping[str, Any], project: Project) -> Recipe:
         return replace(base, tool=Tool.CONDA, script=script, defined_by=project.named(_PIXI_FILES))
     recipe = replace(base, script=_ACTIVATE.format("uv run --"), cwd=folder, defined_by=for_uv)
     run = _of_uv_run(job, project)
-    return replace(run, is_optional=False) if run and run.defined_by and not job.get("setup") else recipe
+    return replace(run, is_optional=False) if run and run.defined_by and not job.setup else recipe
 
 
-def _of_uv_run(job: Mapping[str, Any], project: Project) -> Recipe | None:
+def _of_uv_run(job: ClaimedSpec, project: Project) -> Recipe | None:
     """The recipe for a command that starts with ``uv run``, if its environment depends only on the job's folder."""
-    at = programs(job["command"])[-1]
-    run, cwd = uv_run.parse(job["command"][at:]), inside(job.get("cwd") or "", "")
-    if run is None or any(name in job.get("env", ()) for name in _OWN_PLACE):
+    at = programs(job.command)[-1]
+    run, cwd = uv_run.parse(job.command[at:]), inside(job.cwd or "", "")
+    if run is None or any(name in job.env for name in _OWN_PLACE):
         return None
     if run.script is not None and not project.has(script := inside(run.folder(cwd), run.script)):
         return None  # a URL, or a file of an input: it may have dependencies of its own
@@ -127,7 +127,7 @@ def _of_uv_run(job: Mapping[str, Any], project: Project) -> Recipe | None:
         return _of_script(run, script, metadata, project) if at == 0 and not run.for_sync else None
     path = _project_file(project, inside(run.folder(cwd), run.values.get("--project", "")))
     text = project.text(path or "")
-    if path is None or _HOST_PATH.search(text) or any(link in text for link in job.get("links") or ()):
+    if path is None or _HOST_PATH.search(text) or any(link in text for link in job.links):
         return None
     return Recipe(
         label=f"environment {path}",
@@ -135,7 +135,7 @@ def _of_uv_run(job: Mapping[str, Any], project: Project) -> Recipe | None:
         script=shlex.join(["uv", "run", *run.for_sync, "--", "true"]),
         cwd=cwd,
         defined_by=project.named(_UV_FILES),
-        command=[*job["command"][:at], "uv", "run", "--no-sync", *run.for_run, "--", *run.program],
+        command=[*job.command[:at], "uv", "run", "--no-sync", *run.for_run, "--", *run.program],
         is_optional=True,
     )
 
@@ -169,10 +169,10 @@ def _venv_variables() -> dict[str, str]:
     return {"VIRTUAL_ENV": f"{WORK}/{VENV}", "PATH": f"{WORK}/{VENV}/bin{os.pathsep}{PREVIOUS}"}
 
 
-def of_setup(job: Mapping[str, Any], project: Project, *, needs_venv: bool) -> Recipe:
+def of_setup(job: ClaimedSpec, project: Project, *, needs_venv: bool) -> Recipe:
     """Blocks. Raises NoRecipe."""
-    line, listed = job["setup"], list[bytes]()
-    for pattern in job.get("setup_depends") or ():
+    line, listed = job.setup or "", list[bytes]()
+    for pattern in job.setup_depends:
         if not (found := project.matching(pattern)):
             raise NoRecipe(f"setup_depends: {pattern!r} matches no uploaded file and no input")
         listed += found

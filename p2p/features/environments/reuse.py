@@ -34,10 +34,10 @@ class Reuse:
 
     def __init__(self, job: LocalJob, recipe: Recipe, project: Project, base: str, pythons: Sequence[Python]) -> None:
         self._project, self._pythons, self._width = project, pythons, len(os.fsencode(job.work))
-        get, names = job.description.get, list(map(os.fsdecode, recipe.defined_by))
-        values = {name: text for name, text in get("env", {}).items() if name not in (TRACE_VARIABLE, INPUT_MODE)}
+        spec, names = job.spec, list(map(os.fsdecode, recipe.defined_by))
+        values = {name: text for name, text in spec.env.items() if name not in (TRACE_VARIABLE, INPUT_MODE)}
         if job.secrets is not None:
-            values |= {name: f"secret {secret} {job.secrets.version}" for name, secret in get("secrets", {}).items()}
+            values |= {name: f"secret {secret} {job.secrets.version}" for name, secret in spec.secrets.items()}
         self.variables = digest(sorted(values.items()))
         self._is_exact = False
         if recipe.tool is Tool.UV:
@@ -49,8 +49,8 @@ class Reuse:
         self.key = digest(
             result.VERSION,
             (recipe.script, recipe.cwd, recipe.outline, project.digest_of(Reads(recipe.defined_by)), base),
-            (sorted(values.items()), sorted((get("links") or {}).items())),
-            (get("user"), job.user.uid if job.user is not None and recipe.tool is Tool.SHELL else None),
+            (sorted(values.items()), sorted(spec.links.items())),
+            (spec.user, job.user.uid if job.user is not None and recipe.tool is Tool.SHELL else None),
             job.image and job.image.id,
             (host.system(), by_gpu and host.cuda_driver(), jobs if _NEEDS_QUOTES.search(jobs) else ""),
         )

@@ -95,11 +95,11 @@ class JobSetup:
     async def prepare(self, job: LocalJob, inputs: Mapping[str, str]) -> Prepared | None:
         """Returns what to install in the job's directory, if anything. Its tree and `inputs` must be in the store.
         Raises SetupFailed, with the output in the job's stderr."""
-        if not recipes.may_have_one(job.description):
+        if not recipes.may_have_one(job.spec):
             return None
         try:
             prepared = await self._prepare_environment(job)
-            if job.description.get("setup"):
+            if job.spec.setup:
                 prepared = await self._obtain(await self._files.run(self._order_setup, job, inputs, prepared))
         except NoRecipe as error:
             raise SetupFailed(str(error)) from None
@@ -124,19 +124,23 @@ class JobSetup:
                 return None  # uv reports the problem itself, with its usual exit code
             raise
 
+    def _project(self, job: LocalJob, inputs: Mapping[str, str]) -> Project:
+        assert job.spec.working_dir is not None, "see `may_have_one`"
+        return Project(self._files.store, job.spec.working_dir, inputs)
+
     def _order_environment(self, job: LocalJob) -> _Order | None:
-        project = Project(self._files.store, job.description["working_dir"], {})
-        recipe = recipes.of_environment(job.description, project)
+        project = self._project(job, {})
+        recipe = recipes.of_environment(job.spec, project)
         if recipe is None:
             return None
         pythons = self._site.pythons.available(self._site.environment(job), job.user) if recipe.tool is Tool.UV else []
         return _Order(job, recipe, project, Reuse(job, recipe, project, "", pythons), {}, None)
 
     def _order_setup(self, job: LocalJob, inputs: Mapping[str, str], base: Prepared | None) -> _Order:
-        project = Project(self._files.store, job.description["working_dir"], inputs)
+        project = self._project(job, inputs)
         is_active = self._site.environment(job).get("VIRTUAL_ENV") == str(job.work / VENV)
         needs_venv = is_active and base is None and job.image is None
-        recipe = recipes.of_setup(job.description, project, needs_venv=needs_venv)
+        recipe = recipes.of_setup(job.spec, project, needs_venv=needs_venv)
         if base is not None:
             recipe = replace(recipe, variables=base.result.manifest.variables)
         upon = "" if base is None else f"{base.result.tree.root} {base.python}"
@@ -173,13 +177,14 @@ class JobSetup:
         def on_wait(what: str) -> None:
             run.doing = f"{what} ({order.recipe.label})"
 
-        is_shared, tag = order.recipe.tool is not Tool.SHELL, environment_tag(order.job.description)
+        spec, is_shared = order.job.spec, order.recipe.tool is not Tool.SHELL
+        tag = environment_tag(spec.working_dir, spec.command, spec.environment, spec.setup, spec.user)
         wanted = Wanted(order.reuse.key, order.recipe.label, is_shared, order.reuse.accepts, tag, on_wait)
         try:
             cached = await self._cache.get(wanted, partial(self._make, order, run))
         except BuildFailed as error:
             output = await self._files.run(logs.tail, str(run.folder), LOG)
-            line = f": {order.job.description['setup'][:MOST_SHOWN]}" if order.recipe.tool is Tool.SHELL else ""
+            line = f": {spec.setup[:MOST_SHOWN]}" if spec.setup and order.recipe.tool is Tool.SHELL else ""
             run.failure = f"its {order.recipe.label} {error}{line} (the full output is in stderr)\n{output}".strip()
             run.failed_at, self._failures[order.reuse.identity] = time.monotonic(), run
             raise SetupFailed(run.failure) from None

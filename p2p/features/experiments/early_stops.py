@@ -57,7 +57,7 @@ class EarlyStops:
 
     def watch(self, job: LocalJob) -> None:
         """Call this when an attempt has started, or has been adopted."""
-        if text := job.description.get("stop_early"):
+        if text := job.spec.stop_early:
             rule = halving.parse(text)
             read = self._metrics.follow(job, rule.objective.metric)
             self._watched[job.key] = _Watched(job, rule, read, answered=-1 if job.attempt > 1 else 0)
@@ -91,7 +91,7 @@ class EarlyStops:
     def _may_stop(self, loser: _Watched) -> bool:
         """Most programs save a checkpoint right after they report, and SIGTERM would truncate it. Blocks."""
         if loser.stop_by is None:
-            loser.stop_by = time.monotonic() + loser.job.description.get("grace_seconds", 30.0)
+            loser.stop_by = time.monotonic() + loser.job.spec.grace_seconds
         return time.monotonic() >= loser.stop_by or not self._is_saving(loser.job)
 
 

@@ -19,7 +19,7 @@ from p2p.features.experiments.metrics.collector import MOST_FILES
 from p2p.features.experiments.metrics.file_sources import is_metric_file
 from p2p.system.job_user import acting
 from p2p.transfer.content import read_fully
-from p2p.worker.agent.outputs.changes import changes, has_work_folder
+from p2p.worker.agent.outputs.changes import changes
 from p2p.worker.allocations import LocalJob
 from p2p.worker.reports.report_file import opened
 from p2p.worker.snapshots.places import DECLARED, Place, Places, list_place
@@ -59,7 +59,7 @@ def inherited(job: LocalJob) -> tuple[history.History | None, dict[str, bytes], 
 def find(job: LocalJob) -> list[str]:
     """The paths of the files, oldest first."""
     places = Places(job).all
-    if not has_work_folder(job) and job.cwd in (job.folder, job.work):
+    if not job.spec.has_work_folder and job.cwd in (job.folder, job.work):
         places.append(Place(DECLARED, job.cwd, is_project=True))
     with acting(job.user):
         undeclared = (os.fsencode(job.work) + b"/" + change.path for change in changes(job))
@@ -75,9 +75,9 @@ def _oldest_first(versions: Mapping[bytes, Version]) -> list[str]:
 def in_shared_directory(job: LocalJob) -> str | None:
     """The warning for a job that runs in a directory of the host, if logs have appeared there since it started. They
     may belong to other jobs, so they are not read."""
-    if job.description.get("working_dir") or not job.description.get("cwd") or job.started_ms is None:
+    if job.spec.working_dir or not job.spec.cwd or job.started_ms is None:
         return None
-    declared = {path.partition("/")[0] for path in job.description.get("output_paths") or ()}
+    declared = {path.partition("/")[0] for path in job.spec.output_paths}
     for name, pattern in DEFAULT_FOLDERS.items():
         if declared & {name, "."}:
             continue
@@ -86,7 +86,7 @@ def in_shared_directory(job: LocalJob) -> str | None:
             if folder.stat().st_mtime_ns >= job.started_ms * 1_000_000 and any(folder.glob(pattern)):
                 return (
                     f"the files in {name}/ are not read, because other jobs may write to the same directory. Submit "
-                    f"with {'--outputs ' + name if job.description.get('slurm') else '--working-dir .'} to read them"
+                    f"with {'--outputs ' + name if job.spec.slurm else '--working-dir .'} to read them"
                 )
     return None
 

@@ -29,7 +29,6 @@ from p2p.features.experiments.metrics.file_sources import is_metric_file
 from p2p.features.experiments.metrics.patterns import Matcher
 from p2p.features.experiments.metrics.series import Point
 from p2p.worker.agent.dispatcher_client import LeaderDispatcher
-from p2p.worker.agent.outputs import changes
 from p2p.worker.allocations import CHECKPOINT_FILE, CHECKPOINTS, OUTPUTS, Allocations, Key, LocalJob
 from p2p.worker.job_environment import STDIN_FILE
 from p2p.worker.reports import progress_log, report_file
@@ -137,7 +136,7 @@ class MetricWatch:
             cpu_before, age = time.thread_time(), time.time() - job.started_ms / 1000
             _search(job, attempt.collector)
             affordable = (time.thread_time() - cpu_before) * len(self._attempts) / SEARCH_CPU_SHARE
-            is_urgent = job.description.get("stop_early") and not any(attempt.collector.counts().values())
+            is_urgent = job.spec.stop_early and not any(attempt.collector.counts().values())
             attempt.search_at = time.monotonic() + (
                 affordable / 20 if is_urgent else max(min(age / 4, SEARCH_SECONDS), affordable)
             )
@@ -160,7 +159,7 @@ class MetricWatch:
                 pause = (time.monotonic() - started) * (1 / BUSY_SHARE - 1) if is_behind else interval_seconds
                 if changed:
                     await self._send_changed(changed)
-                if self._matcher.is_running and not any(job.description.get("metrics") for job in jobs.values()):
+                if self._matcher.is_running and not any(job.spec.metrics for job in jobs.values()):
                     await asyncio.to_thread(self._matcher.close)
         finally:
             if self._matcher.is_running:
@@ -221,13 +220,13 @@ class MetricWatch:
 
     def may_have_any(self, job: LocalJob, *, has_outputs: bool) -> bool:
         """Whether a finished attempt needs `finish`. For most short jobs this is the only cost of metrics. Blocks."""
-        if has_outputs or job.key in self._attempts or job.description.get("metrics"):
+        if has_outputs or job.key in self._attempts or job.spec.metrics:
             return True
         try:
             names = os.listdir(job.directory)  # noqa: PTH208 - once per job: a Path costs more
         except OSError:
             return False
-        if job.description.get("cwd") or changes.has_work_folder(job):
+        if job.spec.cwd or job.spec.has_work_folder:
             return not _REPORTS.isdisjoint(names)
         return not _USUAL.issuperset(names)  # the job ran in this folder
 
@@ -263,9 +262,9 @@ class MetricWatch:
 
 def _search(job: LocalJob, collector: Collector) -> None:
     collector.add_files(paths := metric_files.find(job))
-    if not paths and not job.description.get("metrics") and (warning := metric_files.in_shared_directory(job)):
+    if not paths and not job.spec.metrics and (warning := metric_files.in_shared_directory(job)):
         collector.warn(warning)
 
 
 def _is_read(job: LocalJob) -> bool:
-    return job.started_ms is not None and not job.ended and job.gets_folder and not job.rank
+    return job.started_ms is not None and not job.ended and job.spec.folder and not job.rank

@@ -7,21 +7,22 @@ docs/how-to/experiments.md.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Any
+from typing import TYPE_CHECKING
 
 from config import json_text
+
+if TYPE_CHECKING:
+    from p2p.worker.allocations import LocalJob
 
 WANDB_NAME_BYTES = 128  # the server rejects a longer run name, and the program fails
 
 
-def variables(description: Mapping[str, Any]) -> dict[str, str]:
+def variables(job: LocalJob) -> dict[str, str]:
     """Defaults for an attempt. The job's and the node's own variables must override them."""
-    job, name, gang = description["id"], description.get("name"), description.get("gang")
-    array = (description.get("array") or {}).get("id")
+    name, gang, array = job.spec.name, job.spec.gang, job.spec.array and job.spec.array["id"]
     tags = {
-        "p2p.job": job,
-        "p2p.attempt": str(description["attempt"]),
+        "p2p.job": job.id,
+        "p2p.attempt": str(job.attempt),
         **({"p2p.name": name} if name else {}),
         **({"p2p.array": array} if array else {}),
         **({"p2p.rank": str(gang["rank"])} if gang else {}),
@@ -31,5 +32,5 @@ def variables(description: Mapping[str, Any]) -> dict[str, str]:
     if name and len(name.encode()) <= WANDB_NAME_BYTES:
         found["WANDB_NAME"] = name
     if array or gang:
-        found["WANDB_RUN_GROUP"] = array or job  # an id, since two sweeps may have the same name
+        found["WANDB_RUN_GROUP"] = array or job.id  # an id, since two sweeps may have the same name
     return found

@@ -38,7 +38,7 @@ async def enter(runner: RunnerClient, job: LocalJob, module: str) -> socket.sock
         listener.setblocking(False)
         try:
             async with asyncio.timeout(START_SECONDS):
-                if job.description.get("image"):
+                if job.spec.image:
                     problem = await in_thread(_start_in_container, job, module, name)
                 else:
                     problem = await runner.enter(job.key, await in_thread(_command, job, module, name))

@@ -91,7 +91,7 @@ class IdleWatch:
 
     def watch(self, job: LocalJob) -> None:
         """Call this when an attempt has started, or has been adopted."""
-        if (limit := job.description.get("idle_seconds")) and not job.rank:
+        if (limit := job.spec.idle_seconds) and not job.rank:
             self._watched[job.key] = job, IdleClock(limit, time.monotonic())
             self._added.set()
 
@@ -118,7 +118,7 @@ class IdleWatch:
 
 def error_of(job: LocalJob) -> str:
     """The error of an attempt that was stopped with the reason `IDLE`."""
-    return f"it was stopped because it was idle for {span(job.description.get('idle_seconds') or 0)} (--idle-timeout)"
+    return f"it was stopped because it was idle for {span(job.spec.idle_seconds or 0)} (--idle-timeout)"
 
 
 def _input_stamp(job: LocalJob) -> int:

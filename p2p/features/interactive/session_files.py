@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 from p2p.system.job_user import acting
-from p2p.worker.agent.outputs.changes import has_work_folder, start_folder
+from p2p.worker.agent.outputs.changes import start_folder
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.allocations import LocalJob
 from p2p.worker.snapshots.places import DECLARED, Listing, Place, Places, Stamp, list_place
@@ -20,7 +20,7 @@ from p2p.worker.snapshots.writers import JobWriters
 
 def is_session(job: LocalJob) -> bool:
     """Whether a person works in the job's private working directory."""
-    return bool(job.description.get("interactive")) and has_work_folder(job) and job.cwd.is_relative_to(job.work)
+    return bool(job.spec.interactive) and job.spec.has_work_folder and job.cwd.is_relative_to(job.work)
 
 
 class SessionPlaces(Places):

@@ -60,11 +60,13 @@ def unknown_rows(gpus: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def _holding(job: LocalJob) -> dict[str, Any]:
-    description = job.description
     return {
         "id": job.id,
         "attempt": job.attempt,
-        **{name: description.get(name) for name in ("name", "kind", "group", "user")},
+        "name": job.spec.name,
+        "kind": job.spec.kind,
+        "group": job.spec.group,
+        "user": job.spec.user,
         "share": job.shape["gpu_share"],
         "since": job.since_ms / 1000 if job.since_ms else None,
     }

@@ -87,7 +87,7 @@ class ResultOutbox:
 
     def add(self, report: AttemptReport) -> None:
         job = self._allocations.jobs.get(report.key)
-        if job is not None and job.description.get("service") and not job.rank and ran_to_end(report):
+        if job is not None and job.spec.service and not job.rank and ran_to_end(report):
             report = report._replace(reason=SERVICE_EXITED, error="exit code 0")  # the next attempt needs its state
         self._reports[report.key] = report
         self.added.set()
@@ -132,7 +132,7 @@ class ResultOutbox:
         if self._resumes is not None:
             self._resumes.update(job for _, job in ended)
         for _, job in ended:
-            job.has_folder = job.gets_folder or os.access(job.directory, os.F_OK)
+            job.has_folder = job.spec.folder or os.access(job.directory, os.F_OK)
             if job.has_folder and job.mask:
                 mask_report_files(job)
         with_folder = [(job, report) for report, job in ended if job.has_folder]
@@ -253,7 +253,7 @@ def result_of(
         error = f"it finished with {report.reason}"
     if not ok and report.reason == "exit" and _has_merged_output(job):
         error = ": ".join(filter(None, [error, tail(job.directory, "stdout")]))
-    if not ok and report.reason == "exit" and not job.gets_folder:
+    if not ok and report.reason == "exit" and not job.spec.folder:
         error = f"{error}; submit it with a folder to see what it prints"
     if report.reason == "timeout" and python_stack.kept(job.folder):
         error = f"{error}; for its stack trace: p2pctl logs ID --stack"
@@ -268,7 +268,7 @@ def result_of(
         cause = "cuda_oom"
     if not ok and cause in ("exit", "spawn_failed", SETUP_FAILED):
         warnings += missing_files.explain(job, report.error or "") + same_path.explain(job, report.error or "")
-    if job.description.get("inputs"):
+    if job.spec.inputs:
         with acting(job.user):
             warnings += input_notes.warnings(job.folder, None if ok else report.error)
     error = job_warnings.joined(
@@ -311,4 +311,4 @@ def _ran_out_of_gpu_memory(job: LocalJob, error: str) -> bool:
 
 def _has_merged_output(job: LocalJob) -> bool:
     """Whether this is a batch script whose stderr goes to its stdout (see `p2p.features.slurm.in_job.script`)."""
-    return job.description.get("slurm") is not None and not read_end(job.folder / "stderr", 1)
+    return job.spec.slurm is not None and not read_end(job.folder / "stderr", 1)

@@ -99,7 +99,7 @@ class Checkpoints:
 
 
 def _inherited(job: LocalJob) -> bytes | None:
-    left = job.description.get("checkpoint")
+    left = job.spec.checkpoint
     return None if left is None else json.dumps(left, separators=(",", ":")).encode()
 
 

@@ -129,5 +129,5 @@ class Heartbeats:
     async def _stop_strict(self) -> None:
         """Stops jobs with ``fence: strict`` before their lease could pass to another worker."""
         if self._dispatcher.mono_ms() - self._renewed_at >= self._lease_seconds * 1000 * STRICT_SHARE:
-            strict = [job for job in self._allocations.jobs.values() if job.description.get("fence") == "strict"]
+            strict = [job for job in self._allocations.jobs.values() if job.spec.fence == "strict"]
             await self._stop([Notice(job.id, job.attempt, "lease_lost") for job in strict])

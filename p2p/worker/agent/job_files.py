@@ -29,7 +29,7 @@ from p2p.transfer.download import Unavailable
 from p2p.transfer.sending import outside_links
 from p2p.transfer.tree import BadTree
 from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
-from p2p.worker.agent.job_snapshots import RESTORED, STOPPED_FOR, JobSnapshots
+from p2p.worker.agent.job_snapshots import STOPPED_FOR, JobSnapshots
 from p2p.worker.agent.outputs.job_outputs import outputs_of
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles, output_flag
 from p2p.worker.allocations import Key, LocalJob
@@ -38,8 +38,6 @@ from p2p.worker.snapshots.watcher import Final
 
 log = logging.getLogger(__name__)
 
-_IN_FOLDER = ("working_dir", "inputs", "from", *RESTORED)
-_PREPARED = (*_IN_FOLDER, "secrets", "image")
 AGAIN_SECONDS = 5.0  # between retries to store outputs on a full disk
 TRIES_WITHOUT_ROOM = 7
 UPGRADE_CHECK_SECONDS = 0.5
@@ -82,11 +80,11 @@ class JobFiles:
     async def _prepare(self, job: LocalJob, ready: Callable[[LocalJob, str], Awaitable[None]]) -> None:
         problem = ""
         try:
-            if job.description.get("secrets"):  # first, because the job's setup needs them
+            if job.spec.secrets:  # first, because the job's setup needs them
                 problem = await self.fetch_secrets(job)
-            if not problem and "image" in job.description:
+            if not problem and job.spec.image:
                 problem = await self.pull_image(job)
-            if not problem and any(map(job.description.get, _IN_FOLDER)):
+            if not problem and (job.spec.has_work_folder or job.spec.may_be_restored):
                 await self._make_folder(job)
             job.prepared = not problem
         except SetupFailed as error:
@@ -103,10 +101,10 @@ class JobFiles:
 
     async def _make_folder(self, job: LocalJob) -> None:
         await self.work.make(job)
-        if job.description.get("links"):  # after the inputs, so that none is written through a link
+        if job.spec.links:  # after the inputs, so that none is written through a link
             await self._files.run(_create_links, job)
         await self.snapshots.restore(job)
-        if job.description.get("resume_with"):
+        if job.spec.resume_with:
             await self.record_resume(job)
         await self._files.run(self.undeclared.mark_start, job)
 
@@ -211,9 +209,9 @@ class JobFiles:
 
 
 def _create_links(job: LocalJob) -> None:
-    may_exist = bool(job.description.get("setup"))  # which may have put something else in a link's place
+    may_exist = bool(job.spec.setup)  # which may have put something else in a link's place
     with acting(job.user):
-        outside_links.create(job.work, job.description["links"], may_exist=may_exist)
+        outside_links.create(job.work, job.spec.links, may_exist=may_exist)
 
 
 def _too_few_copies(copies: Copies) -> str:
@@ -225,7 +223,8 @@ def _too_few_copies(copies: Copies) -> str:
 
 def has_files(job: LocalJob) -> bool:
     """Whether its folder must be prepared, or its secrets fetched, before it starts."""
-    return not job.prepared and any(map(job.description.get, _PREPARED))
+    spec = job.spec
+    return not job.prepared and bool(spec.has_work_folder or spec.may_be_restored or spec.secrets or spec.image)
 
 
 def completed(report: AttemptReport) -> bool:
@@ -239,7 +238,7 @@ def ran_to_end(report: AttemptReport) -> bool:
 def _is_worth_reading(job: LocalJob, report: AttemptReport) -> bool:
     """The directory of an attempt that never started may be half restored. After a power cut it lacks the last writes,
     so its declared outputs are worth less than their snapshot."""
-    is_protected = bool((job.description.get("output_paths") or is_session(job)) and job.description.get("snapshot"))
+    is_protected = bool((job.spec.output_paths or is_session(job)) and job.spec.snapshot)
     return report.started_ms is not None and not (report.reason == "machine_restarted" and is_protected)
 
 

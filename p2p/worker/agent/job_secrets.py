@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import os
 import stat
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Any
 
@@ -21,6 +21,7 @@ from p2p.system.job_user import acting
 from p2p.transfer.content import read_fully
 from p2p.worker.agent.dispatcher_client import LeaderDispatcher
 from p2p.worker.allocations import CHECKPOINT_FILE, NO_MASK, Key, LocalJob
+from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.reports import progress_log, report_file
 
 log = logging.getLogger(__name__)
@@ -47,13 +48,13 @@ class JobSecrets:
         job.secrets, job.mask = found, Mask(found.values.values())
         return ""
 
-    async def recall(self, key: Key, description: Mapping[str, Any] | None) -> Mask:
-        """The mask of an attempt that was started before this node's restart. The leader has no `description` of a
+    async def recall(self, key: Key, spec: ClaimedSpec | None) -> Mask:
+        """The mask of an attempt that was started before this node's restart. The leader has no `spec` of a
         superseded attempt. Raises RunnerError."""
-        if description is not None and not description.get("secrets"):
+        if spec is not None and not spec.secrets:
             return NO_MASK
         mask = Mask(await self._runner.secrets(key))
-        if not mask and description is not None:  # the runner was restarted too
+        if not mask and spec is not None:  # the runner was restarted too
             with suppress(Refused, OutcomeUnknown):
                 mask = Mask((await self._dispatcher.secrets_of(*key, self._node)).values.values())
         return mask

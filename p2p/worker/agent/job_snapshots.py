@@ -54,7 +54,6 @@ AGAIN_SECONDS = 1.0
 STOP_SECONDS = 1.0  # the longest that checking a job's files may delay its stop
 GANG_OFFERS_PER_SECOND = 50  # of all members together
 GANG_OVERDUE_SECONDS = 120.0
-RESTORED = ("output_paths", "snapshots", "checkpoints")  # a job with one of these fields needs `restore`
 NO_ANSWER = (Refused, OutcomeUnknown, Overloaded)
 PREDATES_SNAPSHOTS = (404, 409)  # the status from an older leader, and from one that has an older voter
 # The job has not failed, and may continue elsewhere. A released attempt finishes as "cancelled" or "stale".
@@ -97,9 +96,7 @@ class JobSnapshots:
         if job.key not in self._attempts:
             borrowed = await self._files.run(snapshot_restore.read_borrowed, job) if job.nodes > 1 else {}
             places = SessionPlaces(job, self.undeclared) if is_session(job) else Places(job)
-            writers = (SessionWriters if job.description.get("interactive") else JobWriters)(
-                lambda: self._processes(job)
-            )
+            writers = (SessionWriters if job.spec.interactive else JobWriters)(lambda: self._processes(job))
             started = time.monotonic() if job.started_ms is None else _monotonic(job.started_ms)
             activity = Activity(places, writers, started=started, borrowed=borrowed)
             capture = Capture(places, self._files.store, lambda size: self._files.make_room(size))  # noqa: PLW0108 - it is set later
@@ -128,7 +125,7 @@ class JobSnapshots:
 
     async def restore(self, job: LocalJob) -> None:
         """Raises OSError and Unavailable."""
-        if any(map(job.description.get, RESTORED)):
+        if job.spec.may_be_restored:
             others = [other for other in self._running if other.id != job.id and not other.ended]
             initial = await self._files.run(resuming.initial_files, job) if resuming.may_resume(job) else None
             contents = await snapshot_restore.restore(self._files, job, others)
@@ -169,7 +166,7 @@ class JobSnapshots:
 
     def has_files(self, job: LocalJob) -> bool:
         """Whether a job has something to keep. A member of a gang must also report having nothing. Blocks."""
-        if job.key in self._attempts or job.nodes > 1 or job.description.get("output_paths") or is_session(job):
+        if job.key in self._attempts or job.nodes > 1 or job.spec.output_paths or is_session(job):
             return True
         return _has_entries(f"{job.directory}/{OUTPUTS}") or _has_entries(f"{job.directory}/{CHECKPOINTS}")
 
@@ -303,10 +300,10 @@ class JobSnapshots:
 
 def _graceful_from(attempt: _Attempt, report: AttemptReport, ended_at: float) -> float:
     """See `End.graceful_from`. The runner enforces timeouts without notifying this class."""
-    description, signalled_at = attempt.job.description, attempt.signalled_at
+    spec, signalled_at = attempt.job.spec, attempt.signalled_at
     if report.reason == "timeout" and report.started_ms is not None:
-        signalled_at = _monotonic(report.started_ms) + (description.get("timeout_seconds") or math.inf)
-    is_graceful = report.signal != SIGKILL and ended_at < signalled_at + description.get("grace_seconds", 30.0)
+        signalled_at = _monotonic(report.started_ms) + (spec.timeout_seconds or math.inf)
+    is_graceful = report.signal != SIGKILL and ended_at < signalled_at + spec.grace_seconds
     return signalled_at if is_graceful else math.inf
 
 

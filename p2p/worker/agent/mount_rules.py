@@ -13,7 +13,7 @@ MOUNTS = "mounts"  # in an attempt's folder: the scratch directories of its over
 
 
 def mode_of(job: LocalJob) -> str:
-    return str(job.description.get("env", {}).get(INPUT_MODE, "auto"))
+    return job.spec.env.get(INPUT_MODE, "auto")
 
 
 def next_scratch(job: LocalJob) -> Path:
@@ -24,16 +24,16 @@ def obstacle_in_job(job: LocalJob, mode: str) -> str:
     """Why this job cannot have overlays on any host, or ""."""
     if job.user is not None:
         return f"jobs on this node run as the user {job.user.name}"
-    if job.description.get("image"):
+    if job.spec.image:
         return "the job runs in a container"
-    if mode == "auto" and (program := overlays.incompatible_program(job.description["command"])):
+    if mode == "auto" and (program := overlays.incompatible_program(job.spec.command)):
         return f"the command uses {program}"
     return ""
 
 
 def obstacle_to_input(job: LocalJob, path: str, tree: Tree, mode: str) -> str:
     """Why this job's input cannot be an overlay on any host, or ""."""
-    for other in job.description["inputs"]:
+    for other in job.spec.inputs:
         if other != path and (path.startswith(f"{other}/") or _holds(tree, path, other)):
             return f"it overlaps the input {other!r}"
     return obstacle_in_job(job, mode)

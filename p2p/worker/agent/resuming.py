@@ -23,14 +23,13 @@ from p2p.worker.snapshots.resume_choice import SavedFiles, choose
 
 
 def may_resume(job: LocalJob) -> bool:
-    get = job.description.get
-    return bool(get("resume_with") and (get("snapshots") or get("checkpoints")))
+    return bool(job.spec.resume_with and (job.spec.snapshots or job.spec.checkpoints))
 
 
 def initial_files(job: LocalJob) -> dict[bytes, bytes]:
     """The contents, as in an `Entry`, of the files that the job's upload, setup and sources have put into its outputs.
     Call it before the snapshot is restored. Blocks."""
-    if not (job.description.get("working_dir") or job.description.get("from")):
+    if not (job.spec.working_dir or job.spec.sources):
         return {}
     places, found = Places(job), {}
     private = list(filter(places.is_private, places.declared))
@@ -50,9 +49,8 @@ def _content(path: bytes, *, is_file: bool) -> bytes:
 
 def set_arguments(job: LocalJob, contents: Contents, initial: Mapping[bytes, bytes]) -> None:
     """Sets `job.resume_arguments`, or else adds a warning to `job.saved_problem`. Blocks."""
-    get = job.description.get
     saved = _saved_files(job, contents, initial)
-    job.resume_arguments, lacks = choose(get("resume_with", ()), get("output_paths") or (), get("cwd"), saved)
+    job.resume_arguments, lacks = choose(job.spec.resume_with, job.spec.output_paths, job.spec.cwd, saved)
     if lacks and not job.rank:
         warning = f"{job_warnings.NOT_RESUMED_WITH}the restored snapshot has {lacks}"
         job.saved_problem = job_warnings.joined([job.saved_problem, warning]) or ""

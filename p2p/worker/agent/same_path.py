@@ -63,7 +63,7 @@ def arrange(job: LocalJob, contents: Contents, *, is_alone: bool) -> str:
 
 def explain(job: LocalJob, error: str) -> list[str]:
     """The warnings for an attempt that has failed with `error`."""
-    if job.description.get("image") or not overlays.may_have_caused(error):
+    if job.spec.image or not overlays.may_have_caused(error):
         return []
     if (path := folder_paths.read(job.folder)[0]) == str(job.folder):
         return []
@@ -76,7 +76,7 @@ def _named_paths(job: LocalJob, contents: Contents) -> dict[str, str]:
     paths = folder_paths.valid(map(os.fsencode, [*contents.own_paths, *contents.other_paths]))
     names = {path: os.fsencode(Path(path).name) for path in paths if Path(path).name != job.folder.name}
     found = mentions.find(Places(job), contents, set(names.values()), roles.is_result) if names else {}
-    checkpoint = json.dumps(job.description.get("checkpoint")).encode()
+    checkpoint = json.dumps(job.spec.checkpoint).encode()
     files = {name: CHECKPOINT_FILE for name in names.values() if name in checkpoint}
     files |= {name: user_path(file) for name, file in found.items()}
     return {path: files[name] for path, name in names.items() if name in files}
@@ -91,11 +91,9 @@ def _obstacle(job: LocalJob, view: View) -> str:
         return next((f"its container shares {top} with the host" for top in shared), "")
     if (mode := mount_rules.mode_of(job)) == "copy":
         return f"the job has {INPUT_MODE}=copy"
-    if mode == "auto" and job.description.get("interactive"):
+    if mode == "auto" and job.spec.interactive:
         return "a mount could break sudo and ssh in an interactive job"
-    if mode == "auto" and (
-        program := overlays.incompatible_program([*job.description["command"], *_script_lines(job)])
-    ):
+    if mode == "auto" and (program := overlays.incompatible_program([*job.spec.command, *_script_lines(job)])):
         return f"the command uses {program}"
     problem = overlays.probe_view(view, job.user)
     return problem and f"the host does not allow a mount there ({problem})"
@@ -103,10 +101,10 @@ def _obstacle(job: LocalJob, view: View) -> str:
 
 def _script_lines(job: LocalJob) -> Iterator[str]:
     """The lines of the job's batch script and of the shell scripts in its command, without comments."""
-    words = " ".join(job.description["command"]).split()
+    words = " ".join(job.spec.command).split()
     with acting(job.user):
         scripts = [read_end(job.cwd / word, SCRIPT_BYTES) for word in words if word.endswith((".sh", ".bash"))]
-    for script in (*scripts, (job.description.get("slurm") or {}).get("script", "")):
+    for script in (*scripts, job.spec.slurm.get("script", "") if job.spec.slurm else ""):
         yield from (line.partition("#")[0] for line in script.splitlines())
 
 

@@ -38,8 +38,8 @@ class SnapshotCopies:
         self._newest: Snapshot | None = None  # the next capture reuses its files
         self._recorded = 0
         self._nodes: list[str] = []  # that have the newest copy
-        self._made = {saved["root"] for saved in job.description.get("checkpoints") or ()}
-        for snapshot in job.description.get("snapshots") or ():
+        self._made = {saved["root"] for saved in job.spec.checkpoints}
+        for snapshot in job.spec.snapshots:
             self._made.update(root for one in snapshot["members"] if one["rank"] == job.rank for root in one["trees"])
         self.waits_since = math.inf  # when the oldest snapshot that is not recorded was taken
 

@@ -35,9 +35,9 @@ class _Source(NamedTuple):
 
 
 def _sources(job: LocalJob) -> Iterator[_Source]:
-    for snapshot in job.description.get("snapshots") or ():
+    for snapshot in job.spec.snapshots:
         yield _Source({member["rank"]: member["root"] for member in snapshot["members"]})
-    for saved in job.description.get("checkpoints") or ():
+    for saved in job.spec.checkpoints:
         yield _Source({0: saved["root"]}, is_checkpoint=True)
 
 

@@ -63,5 +63,5 @@ class FinalStacks:
 
 
 def _seconds_left(job: LocalJob) -> float | None:
-    limit = job.description.get("timeout_seconds")
+    limit = job.spec.timeout_seconds
     return None if not limit or job.started_ms is None or job.ended else job.started_ms / 1000 + limit - time.time()

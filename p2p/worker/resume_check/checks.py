@@ -64,8 +64,7 @@ class ResumeChecks:
     def start(self, job: LocalJob, contents: Contents, store: Store) -> None:
         """Call this after the node's last read of the restored files, and before `Watcher.start_from`. An interactive
         job is not checked, because a person decides what it reads. Nor is one that resumes from ``checkpoint.json``."""
-        get = job.description.get
-        if job.attempt == 1 or not contents.entries or get("interactive") or get("checkpoint") is not None:
+        if job.attempt == 1 or not contents.entries or job.spec.interactive or job.spec.checkpoint is not None:
             return
         places, uploaded = Places(job), _uploaded(job, store)
         listing = places.list()
@@ -81,11 +80,11 @@ class ResumeChecks:
             check.is_loaded, check.files = True, RestoredFiles(places, self._events, listing.keys())
             check.files.observe(checkpoints, captured)
             versions = check.files.versions
-            snapshots = job.description.get("snapshots") or [{}]
+            restored_from = job.spec.snapshots[0]["attempt"] if job.spec.snapshots else 0
             paths = [one.path for one in versions]
             has_checkpoint = roles.has_checkpoint(paths, is_training=_is_training(job, contents))
             option = _option(job, paths) if has_checkpoint else ""
-            check.details = Details(snapshots[0].get("attempt", 0), option, has_checkpoint=has_checkpoint)
+            check.details = Details(restored_from, option, has_checkpoint=has_checkpoint)
             job.has_read_restored = False if versions else None
             _write(job, [check.details, job.has_read_restored, 0.0, list(listing), versions])
             if not versions:
@@ -160,7 +159,7 @@ def _may_be_restored(job: LocalJob) -> bool:
 def _uploaded(job: LocalJob, store: Store) -> set[tuple[bytes, bytes]]:
     """The name and content of each file of the working directory. With ``--output .`` they are restored too."""
     with suppress(Missing):
-        if root := job.description.get("working_dir"):
+        if root := job.spec.working_dir:
             with store.using(root) as tree:
                 return {(entry.path.rpartition(b"/")[2], entry.content) for entry in tree.entries}
     return set()
@@ -175,7 +174,7 @@ def _checkpoints(job: LocalJob, contents: Contents, listing: Listing, uploaded: 
             continue
         if roles.may_be_checkpoint(path) and not is_metric_file(os.fsdecode(name)):
             found[path] = stamp
-    if job.description.get("service") and roles.WEIGHTS not in map(roles.likelihood, found):
+    if job.spec.service and roles.WEIGHTS not in map(roles.likelihood, found):
         return {}  # a server rewrites its status files at every start
     return found
 
@@ -185,16 +184,16 @@ def _is_training(job: LocalJob, contents: Contents) -> bool:
     with suppress(ValueError):
         if any(len(metric.points) > 1 for metric in history.unpacked(contents.history).values()):
             return True
-    return bool(job.description.get("resume_with"))
+    return bool(job.spec.resume_with)
 
 
 def _option(job: LocalJob, newest_first: list[bytes]) -> str:
     """The path must suit all members of an array, so the folders that are named after one become patterns."""
     declared = [path for path in newest_first if path.startswith(DECLARED + b"/")]
     path = roles.for_option(declared).partition(b"/")[2].decode(errors="backslashreplace") if declared else ""
-    if not (array := job.description.get("array")):
+    if not (array := job.spec.array):
         return path
-    values = [*map(param_text, (job.description.get("params") or {}).values()), str(array["index"])]
+    values = [*map(param_text, job.spec.params.values()), str(array["index"])]
     *folders, name = path.split("/")
     return "/".join([*("*" if any(value and value in one for value in values) else one for one in folders), name])
 

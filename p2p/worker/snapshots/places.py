@@ -65,9 +65,8 @@ class Place(NamedTuple):
 class Places:
     def __init__(self, job: LocalJob) -> None:
         self.folder, self.user = job.folder, job.user
-        given = (path for field in ("inputs", "links") for path in job.description.get(field) or ())
-        others = [job.folder.parent, *(job.work / path for path in given)]
-        paths = outermost(job.description.get("output_paths") or ())  # a placeholder may have nested them
+        others = [job.folder.parent, *(job.work / path for path in (*job.spec.inputs, *job.spec.links))]
+        paths = outermost(job.spec.output_paths)  # a placeholder may have nested them
         self.declared = [_declared(job.cwd, path, others) for path in paths]
         self.all = [Place(OUTPUTS, job.outputs_folder), Place(CHECKPOINTS, job.checkpoints_folder), *self.declared]
 

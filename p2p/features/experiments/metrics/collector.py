@@ -52,13 +52,13 @@ class Collector:
         self._job, self.has_history = job, history is not None
         self._best, self._replaced_best = best or {}, ""
         self._restored = {path: Restored(sums) for path, sums in (restored or {}).items()}
-        patterns = job.description.get("metrics") or {}
+        patterns = job.spec.metrics
         self._patterns = _patterns_of(job, matcher) if patterns else None
         self._pattern_step = step_name(patterns)
         # By path. A source that has failed stays as None, so that it is not added again.
         self._sources: dict[str, Source | None] = {OUTPUT: self._patterns, REPORTS: OwnReports(job.directory)}
         self._metrics = {name: Metric(name, Patterns.kind) for name in map(job.mask.text, patterns)}
-        if text := job.description.get("stop_early"):  # it always has a place, and every report up to the last rung
+        if text := job.spec.stop_early:  # it always has a place, and every report up to the last rung
             name = halving.parse(text).objective.metric
             self._metrics.setdefault(name, Metric(name)).own = Series(head=halving.MOST_REPORTS)
         for name, saved in (history or {}).items():
@@ -148,10 +148,10 @@ class Collector:
     @property
     def _start(self) -> Start:
         job = self._job
-        has_checkpoint = any(map(job.description.get, ("checkpoint", "checkpoints", "snapshots")))
+        has_checkpoint = bool(job.spec.checkpoint or job.spec.checkpoints or job.spec.snapshots)
         repeats_files = any(one.skipped for one in self._restored.values())  # then their values are only in the history
         replaced = job.replaced_unread and not repeats_files
-        has_read = job.description.get("checkpoint") is not None or job.has_read_restored
+        has_read = job.spec.checkpoint is not None or job.has_read_restored
         return Start(
             job.attempt > 1,
             self.has_history,
@@ -247,9 +247,8 @@ class Collector:
 def _patterns_of(job: LocalJob, matcher: Matcher) -> Patterns:
     def main_process() -> int | None:
         """The processes of a container do not descend from the job's."""
-        return None if job.ended or job.description.get("image") else job.pid
+        return None if job.ended or job.spec.image else job.pid
 
-    get = job.description.get
     return Patterns(
-        job.directory, get("metrics", {}), matcher, main_process=main_process, are_masked=bool(get("secrets"))
+        job.directory, job.spec.metrics, matcher, main_process=main_process, are_masked=bool(job.spec.secrets)
     )

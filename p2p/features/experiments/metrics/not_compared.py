@@ -17,7 +17,7 @@ MOST_NAMED = 20
 
 def while_running(job: LocalJob, collector: Collector) -> list[str]:
     """Most programs report other metrics long before their first validation, so at first only a similar name counts."""
-    if not (text := job.description.get("stop_early")):
+    if not (text := job.spec.stop_early):
         return []
     metric, names = halving.parse(text).objective.metric, collector.extents()
     is_late = time.time() - (job.started_ms or 0) / 1000 > PATIENCE_SECONDS
@@ -26,7 +26,7 @@ def while_running(job: LocalJob, collector: Collector) -> list[str]:
 
 def at_end(job: LocalJob, collector: Collector) -> list[str]:
     """For an attempt that ran to its end. A later attempt may have had only a few reports left to make."""
-    if not (text := job.description.get("stop_early")):
+    if not (text := job.spec.stop_early):
         return []
     rule = halving.parse(text)
     metric = rule.objective.metric

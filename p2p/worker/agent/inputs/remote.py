@@ -10,11 +10,11 @@ import json
 import logging
 import os
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from coordination.jobs.locality import url_tag
 from p2p.filestore.node_files import NodeFiles
@@ -27,6 +27,7 @@ from p2p.worker.agent.inputs import url_scope
 from p2p.worker.agent.inputs.url_download import DownloadFailed, download
 from p2p.worker.agent.inputs.url_helpers import Errands, Helpers
 from p2p.worker.allocations import LocalJob
+from p2p.worker.job_spec import Input
 
 log = logging.getLogger(__name__)
 
@@ -92,11 +93,11 @@ class RemoteInputs:
         arriving = [remote.root for remote in list(self._remotes.values())]
         return arriving + [root for job, root in self._given if not job.ended]
 
-    async def brought(self, job: LocalJob) -> dict[str, Mapping[str, Any]]:
+    async def brought(self, job: LocalJob) -> dict[str, Input]:
         """Fetches the URL inputs, and returns all inputs with the roots of their trees. Raises Unavailable."""
         return {
             path: {**one, "root": await self._root_for(job, one["url"])} if "url" in one else one
-            for path, one in (job.description.get("inputs") or {}).items()
+            for path, one in job.spec.inputs.items()
         }
 
     def _remote(self, url: str) -> _Remote:

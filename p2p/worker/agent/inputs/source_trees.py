@@ -5,24 +5,24 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from contextlib import ExitStack
-from typing import Any
 
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Store
 from p2p.transfer.download import Unavailable
 from p2p.transfer.fetching.layout import Layout, Placed, lay_out, parents
 from p2p.transfer.tree import BadTree, Tree, shown, tree_of
+from p2p.worker.job_spec import Input
 
 AT_ONCE = 8  # downloads
 
 
-async def root_of(files: NodeFiles, source: Mapping[str, Any]) -> str:
+async def root_of(files: NodeFiles, source: Input) -> str:
     """The root of a bound source's tree. If that combines several trees, they are downloaded and it is added to this
     node's store. Raises Unavailable."""
     trees, rank_folders = source["trees"], source.get("rank_folders", False)
     roots = list({root for ranks in trees.values() for root in ranks.values()})
     if "" in trees and len(roots) == 1 and not rank_folders:
-        return str(roots[0])
+        return roots[0]
     for at in range(0, len(roots), AT_ONCE):
         for result in await asyncio.gather(*map(files.ensure, roots[at : at + AT_ONCE]), return_exceptions=True):
             if result is not None:

@@ -31,7 +31,7 @@ from p2p.system.job_user import acting
 from p2p.transfer.durable import delete
 from p2p.transfer.sending.omitted import STEP_OUTPUT
 from p2p.transfer.tree import Tree
-from p2p.worker import input_notes, overlays, sources
+from p2p.worker import input_notes, overlays
 from p2p.worker.agent import mount_rules
 from p2p.worker.agent.inputs import copies, source_trees
 from p2p.worker.agent.inputs.copies import InputCopies, disk_bytes
@@ -76,7 +76,7 @@ class WorkFolders:
 
     async def make(self, job: LocalJob) -> None:
         """Builds `job.work` if the job has a working directory or inputs, and sets `job.mounts`."""
-        root = job.description.get("working_dir")
+        root = job.spec.working_dir
         if job.user is not None:
             _check_urls(job)
         brought = await self._remote.brought(job)
@@ -86,7 +86,7 @@ class WorkFolders:
         }
         in_place = {
             one.get("member", one["job"]): await source_trees.root_of(self._files, one)
-            for one in sources.in_place(job.description)
+            for one in job.spec.in_place_sources
         }
         if root is None and not inputs and not in_place:
             return
@@ -98,7 +98,7 @@ class WorkFolders:
                 await self._files.run(self._lay_out, job, root)
                 if (prepared := await self._setup.prepare(job, inputs)) is not None:
                     await self._files.run(self._install, job, prepared, stop)
-                if STEP_OUTPUT in (job.description.get("not_sent") or ()):
+                if STEP_OUTPUT in job.spec.not_sent:
                     await self._files.run(_make_output_folders, job)
                 if in_place:
                     async with self._large if self._has_large(in_place) else nullcontext():
@@ -148,7 +148,7 @@ class WorkFolders:
             with ExitStack() as using:
                 trees = {id: using.enter_context(self._files.store.using(root)) for id, root in roots.items()}
                 # A shell for a finished job gets that job's outputs last, on top of the files that it started with.
-                if not job.description.get("interactive") and (problem := source_trees.collision(trees)):
+                if not job.spec.interactive and (problem := source_trees.collision(trees)):
                     raise NotPrepared(problem)
                 with acting(job.user):
                     target = make_parents(job.work, os.fsdecode(start_folder(job)) + "/.")
@@ -222,7 +222,7 @@ class WorkFolders:
         """The trees that running jobs have mounted, also since before this node's start. Blocks."""
         roots = self._setup.roots_in_use()
         for job in self._running():
-            if job.user is None and (job.description.get("inputs") or job.description.get("working_dir")):
+            if job.user is None and (job.spec.inputs or job.spec.working_dir):
                 roots.update(input_notes.read(job.folder).mounted.values())
         return roots
 
@@ -241,14 +241,14 @@ class WorkFolders:
 def _make_output_folders(job: LocalJob) -> None:
     """Creates the directories that were left out of the upload with the declared outputs in them."""
     with acting(job.user):
-        for pattern in job.description["not_sent"][STEP_OUTPUT]:
+        for pattern in job.spec.not_sent[STEP_OUTPUT]:
             with suppress(PathBlocked):  # the job's setup has put something else there
                 make_parents(job.work, pattern)
 
 
 def _check_urls(job: LocalJob) -> None:
     """The node downloads URLs with its own permissions, so it must not be asked for its own files."""
-    for one in (job.description.get("inputs") or {}).values():
+    for one in job.spec.inputs.values():
         if "url" in one and not is_remote(one["url"]):
             raise NotPrepared(
                 f"{shown(one['url'])}: a node with work.job_user fetches only from HTTP servers and cloud storage; "

@@ -43,18 +43,14 @@ class Change(NamedTuple):
     is_link: bool
 
 
-def has_work_folder(job: LocalJob) -> bool:
-    return any(map(job.description.get, ("working_dir", "inputs", "from")))
-
-
 def start_folder(job: LocalJob) -> bytes:
     """The directory where the job starts, relative to the top of its working directory. Empty for the top."""
-    cwd = job.description.get("cwd") if job.description.get("working_dir") else None
+    cwd = job.spec.cwd if job.spec.working_dir else None
     return _normal(os.fsencode(cwd or ""))
 
 
 def record_start(job: LocalJob) -> None:
-    if not has_work_folder(job):
+    if not job.spec.has_work_folder:
         return
     found = {path: _version(status) for path, status in _walk(job)}
     manifest = job.folder / MANIFEST
@@ -71,7 +67,7 @@ def record_start(job: LocalJob) -> None:
 
 def changes(job: LocalJob) -> Iterator[Change]:
     """The files and symbolic links that differ from the manifest, without core dumps."""
-    if not has_work_folder(job) or job.started_ms is None:
+    if not job.spec.has_work_folder or job.started_ms is None:
         return
     before = _read_manifest(job.folder / MANIFEST)
     for path, status in _walk(job):
@@ -86,11 +82,11 @@ def changes(job: LocalJob) -> Iterator[Change]:
 def strays(job: LocalJob) -> Iterator[Change]:
     """The files that a job wrote into its inputs or into directories beside its working directory, relative to the
     attempt's folder. Writes to a mounted input are in the overlay's scratch directory."""
-    if not has_work_folder(job) or job.started_ms is None:
+    if not job.spec.has_work_folder or job.started_ms is None:
         return
     own = (job.work, job.outputs_folder, job.checkpoints_folder, job.folder / JUPYTER)
     beside = [path for path in job.folder.glob("*") if path not in own]
-    for top in [*beside, *(job.work / path for path in job.description.get("inputs") or ())]:
+    for top in [*beside, *(job.work / path for path in job.spec.inputs)]:
         for place, _, names in os.walk(os.fsencode(top)) if not os.path.islink(top) else ():  # noqa: PTH114
             for path in (place + b"/" + name for name in names):
                 status = _status(path)
@@ -144,7 +140,7 @@ def _status(path: bytes) -> os.stat_result | None:
 
 def _excluded(job: LocalJob) -> set[bytes]:
     """The paths of inputs and of declared outputs."""
-    inputs, declared = job.description.get("inputs") or (), job.description.get("output_paths") or ()
+    inputs, declared = job.spec.inputs, job.spec.output_paths
     start = start_folder(job) or b"."
     return {_normal(os.fsencode(path)) for path in inputs} | {_normal(start + b"/" + os.fsencode(p)) for p in declared}
 

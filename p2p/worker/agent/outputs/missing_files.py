@@ -10,10 +10,9 @@ from __future__ import annotations
 import os
 import re
 import threading
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 from coordination.job_warnings import BROKEN_LINK, LFS_POINTER, MOST_NAMED, NOT_SENT
 from p2p.system.job_user import acting
@@ -30,6 +29,7 @@ from p2p.transfer.sending.omitted import (
 )
 from p2p.worker import folder_paths
 from p2p.worker.allocations import LocalJob, read_end
+from p2p.worker.job_spec import ClaimedSpec
 
 TAIL_BYTES, TAIL_LINES = 16_384, 40  # of each stream
 MAX_LINE_CHARS = 2_000
@@ -66,7 +66,7 @@ _READ_A_POINTER = re.compile(
 
 def explain(job: LocalJob, error: str) -> list[str]:
     """The warnings for an attempt that has failed with `error`. Blocks for at most `MAX_SECONDS`."""
-    if not (job.description.get("not_sent") or job.description.get("links")):
+    if not (job.spec.not_sent or job.spec.links):
         return []
     warnings: list[str] = []
 
@@ -75,7 +75,7 @@ def explain(job: LocalJob, error: str) -> list[str]:
         with suppress(OSError, ValueError), acting(job.user):
             seen_at = folder_paths.read(job.folder)[0]
             texts = [text.replace(f"{seen_at}/", f"{job.folder}/") for text in (error, *streams)]
-            warnings.extend(Failure(job.description, job.work, texts).warnings())
+            warnings.extend(Failure(job.spec, job.work, texts).warnings())
 
     # A link may lead to a network file system that hangs, which must not hold up the results of other jobs.
     thread = threading.Thread(target=look, name="missing-files", daemon=True)
@@ -85,16 +85,15 @@ def explain(job: LocalJob, error: str) -> list[str]:
 
 
 class Failure:
-    """A failed attempt of the job `description`, which ran in `work` and printed `texts`."""
+    """A failed attempt of the job `spec`, which ran in `work` and printed `texts`."""
 
-    def __init__(self, description: Mapping[str, Any], work: Path, texts: Sequence[str]) -> None:
-        self._job, self._work = description, work
+    def __init__(self, spec: ClaimedSpec, work: Path, texts: Sequence[str]) -> None:
+        self._spec, self._work = spec, work
         self._real_work = os.path.realpath(work)
         tails = [_COLORS.sub("", text).strip().splitlines()[-TAIL_LINES:][::-1] for text in texts]
         self._lines = list(dict.fromkeys(line[:MAX_LINE_CHARS] for tail in tails for line in tail))  # the last first
-        by_rule: Mapping[str, Sequence[str]] = description.get("not_sent") or {}
-        self._pointers = by_rule.get(LFS, ())
-        self._rules = {pattern: rule for rule, patterns in by_rule.items() if rule != LFS for pattern in patterns}
+        self._pointers = spec.not_sent.get(LFS, ())
+        self._rules = {pattern: rule for rule, patterns in spec.not_sent.items() if rule != LFS for pattern in patterns}
 
     def warnings(self) -> Iterator[str]:
         missing: dict[str, str] = {}  # the first thing that the job missed, by pattern
@@ -132,7 +131,7 @@ class Failure:
         path = self._inside(text)
         if path is None and text.startswith("../"):  # the job may have changed to a subdirectory
             path = self._inside(text.rpartition("../")[2])
-        if path is None or any(covers(input_path, path) for input_path in self._job.get("inputs") or ()):
+        if path is None or any(covers(input_path, path) for input_path in self._spec.inputs):
             return
         exists = (self._work / path).exists()
         pattern = None if exists else self._pattern_for(path) or self._pattern_by_name(text)
@@ -147,7 +146,7 @@ class Failure:
         """The path relative to the top of the working directory, with links resolved; None if it is not inside."""
         if setup := _SETUP_DIRECTORY.match(text):
             text = f"{self._work}{text[setup.end() :]}"
-        path = os.path.realpath(self._work / (self._job.get("cwd") or "") / text)
+        path = os.path.realpath(self._work / (self._spec.cwd or "") / text)
         return path[len(self._real_work) + 1 :] if path.startswith(f"{self._real_work}/") else None
 
     def _pattern_for(self, path: str) -> str | None:
@@ -189,7 +188,7 @@ class Failure:
         ]
 
     def _broken_links(self) -> list[str]:
-        links: Mapping[str, str] = self._job.get("links") or {}
+        links = self._spec.links
         return [f"{_quoted(path)} -> {_quoted(target)}" for path, target in links.items() if _is_absent(target)]
 
 

@@ -113,7 +113,7 @@ class UndeclaredFiles:
         """The warning for a running attempt that has written large files outside its snapshots, or ""."""
         with acting(job.user):
             base, found = _relative(job, list(changes(job)))
-        if job.description.get("interactive"):  # see `session_files`
+        if job.spec.interactive:  # see `session_files`
             _, found = _within(found, self.limit_bytes)
         if not _matters(found):
             return ""
@@ -138,7 +138,7 @@ class UndeclaredFiles:
 def may_fall_back(job: LocalJob) -> bool:
     """Whether files that the job did not declare can become its outputs. The outputs of a training loop's job become
     the state of the loop, which a stray log file must not replace."""
-    group, user = job.description.get("group") or "", job.description.get("user") or ""
+    group, user = job.spec.group or "", job.spec.user or ""
     return not (group.startswith("loops/") and user.startswith("loop "))
 
 
@@ -197,7 +197,7 @@ def _flags(job: LocalJob, base: Path, found: Sequence[Change]) -> str:
 
 def output_flag(job: LocalJob) -> str:
     """The option that declares an output. For sbatch, ``--output`` would overwrite that file with the log."""
-    return "--outputs" if job.description.get("slurm") else "--output"
+    return "--outputs" if job.spec.slurm else "--output"
 
 
 def _summary(found: Sequence[Change]) -> str:

@@ -6,7 +6,6 @@ import asyncio
 import time
 from collections.abc import Iterable
 
-from p2p.worker.agent.outputs.changes import has_work_folder
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.allocations import Allocations, LocalJob
 
@@ -18,7 +17,7 @@ async def watch(undeclared: UndeclaredFiles, allocations: Allocations) -> None:
     pause = CHECK_SECONDS
     while True:
         await asyncio.sleep(pause)
-        jobs = list(filter(has_work_folder, allocations.jobs.values()))
+        jobs = [job for job in allocations.jobs.values() if job.spec.has_work_folder]
         pause = await asyncio.to_thread(check, undeclared, jobs) if jobs else CHECK_SECONDS
 
 

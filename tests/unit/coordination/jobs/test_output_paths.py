@@ -17,6 +17,7 @@ from coordination.leader.rounds import WorkerCapacity
 from coordination.leader.submitting.submission import Submission
 from coordination.scheduling.fit import Offer
 from p2p.worker.allocations import LocalJob
+from p2p.worker.job_spec import ClaimedSpec
 from tests.unit.coordination.jobs.test_features import ROOT, Leader
 from tests.unit.coordination.leader.test_new_leader import leading
 
@@ -144,4 +145,4 @@ def test_published_trees_in_a_record_do_not_need_snapshots() -> None:
     ],
 )
 def test_the_start_directory_of_a_job(description: dict[str, Any], expected: str) -> None:
-    assert LocalJob(id="a", attempt=1, description=description, directory="/jobs/a.1").cwd == Path(expected)
+    assert LocalJob(id="a", attempt=1, spec=ClaimedSpec(description), directory="/jobs/a.1").cwd == Path(expected)

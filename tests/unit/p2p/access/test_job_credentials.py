@@ -10,17 +10,17 @@ import pytest
 from aiohttp.test_utils import make_mocked_request
 
 from p2p.access.cluster_token import ClusterToken
-from p2p.access.job_credentials import KEY_FILE, JobCredentials, load_key
+from p2p.access.job_credentials import KEY_FILE, Claim, JobCredentials, load_key
 from p2p.api.server.errors import Problem
 from p2p.api.server.policy import MEMBER
 from p2p.api.server.security import Gate
 
-JOB = {"id": "a.b/ü", "attempt": 2, "token": 71, "user": "ann"}
+JOB = Claim("a.b/ü", attempt=2, fence=71, user="ann")
 KEY = bytes(32)
 
 
-def node_running(description: dict | None, key: bytes = KEY) -> JobCredentials:
-    return JobCredentials(key, lambda job, attempt: description)
+def node_running(claim: Claim | None, key: bytes = KEY) -> JobCredentials:
+    return JobCredentials(key, lambda job, attempt: claim)
 
 
 def test_credential_names_its_attempt_and_submitter() -> None:
@@ -29,7 +29,7 @@ def test_credential_names_its_attempt_and_submitter() -> None:
 
 @pytest.mark.parametrize(
     "node",
-    [node_running(None), node_running(JOB | {"token": 90}), node_running(JOB, b"x" * 32)],
+    [node_running(None), node_running(JOB._replace(fence=90)), node_running(JOB, b"x" * 32)],
     ids=["finished", "another job with the same id", "another node"],
 )
 def test_credential_is_invalid_elsewhere(node: JobCredentials) -> None:

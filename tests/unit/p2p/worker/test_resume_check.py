@@ -16,6 +16,7 @@ import pytest
 from p2p.transfer.tree import Entry
 from p2p.worker.agent.resume_reports import ResumeReports
 from p2p.worker.allocations import LocalJob
+from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.resume_check import checks, restored, roles
 from p2p.worker.resume_check.checks import ResumeChecks
 from p2p.worker.resume_check.first_access import FirstAccess
@@ -30,7 +31,7 @@ class Attempt:
 
     def __init__(self, folder, *paths, uploaded=(), **description):
         description |= {"output_paths": ["out"], "working_dir": "tree", "snapshots": [{"attempt": 1}]}
-        self.job = LocalJob(id="a", attempt=2, description=description, directory=str(folder))
+        self.job = LocalJob(id="a", attempt=2, spec=ClaimedSpec(description), directory=str(folder))
         self.out, self.checks, contents = self.job.work / "out", ResumeChecks(), Contents()
         for n, path in enumerate(paths, 1):
             if not (self.out / path).exists():

@@ -18,7 +18,14 @@ def test_sweep_fills_the_nodes_with_most_of_its_files_first_and_then_the_others(
     body = {"command": ["uv", "run", "x.py"], "working_dir": ROOT, "inputs": {"data": URL}}
     need, holders, candidates = need_of(one(**body).requires), FileHolders(), Candidates(RoomScoring())
     candidates.has_files = holders.is_on
-    for name, tags in {"a": (), "b": (url_tag(URL),), "c": (url_tag(URL), environment_tag(body))}.items():
+    for name, tags in {
+        "a": (),
+        "b": (url_tag(URL),),
+        "c": (
+            url_tag(URL),
+            environment_tag(*map(body.get, ("working_dir", "command", "environment", "setup", "user"))),
+        ),
+    }.items():
         holders.cached.report(CacheReport(name, True, (Listing("id", tags),), ()))
         candidates.put(Node.of(Offer(node=name, cpus=2)))
         candidates.set_open(name, True)

@@ -93,7 +93,7 @@ async def test_setup_depends_on_an_input_that_is_one_mounted_file(node, tmp_path
         scanned = scan(tmp_path / text)
         node.files.store.add(scanned.tree, scanned.files, link=False)
         job = node.job("cat made", setup="cat words > made", env={"P2P_INPUT_MODE": "overlay"})
-        job.description["inputs"] = {"words": {"root": scanned.tree.root}}
+        job.spec.inputs = {"words": {"root": scanned.tree.root}}
         assert (await node.start(job)).stdout == text
 
 

@@ -15,6 +15,7 @@ from p2p.features.experiments.early_stops import EarlyStops, rungs_of
 from p2p.features.experiments.metric_watch import MetricWatch
 from p2p.features.experiments.metrics.series import Point
 from p2p.worker.allocations import LocalJob
+from p2p.worker.job_spec import ClaimedSpec
 
 NAN = math.nan
 
@@ -69,7 +70,7 @@ class Worker:
 
     def start(self, id, *values, attempt=1, name="val"):
         (self.folder / id).mkdir()
-        job = LocalJob(id=id, attempt=attempt, description={"stop_early": "val"}, directory=str(self.folder / id))
+        job = LocalJob(id=id, attempt=attempt, spec=ClaimedSpec({"stop_early": "val"}), directory=str(self.folder / id))
         job.started_ms = round(time.time() * 1000)
         self.report(job, *values, name=name)
         self.stops.watch(job)
@@ -111,8 +112,8 @@ async def test_trend_covers_the_reports_up_to_the_rung(worker):
 
 async def test_save_in_progress_delays_the_stop_for_at_most_the_grace_period(worker):
     worker.losers, worker.saving = {"a", "b"}, {"a", "b"}
-    worker.start("a", 9, 8).description["grace_seconds"] = 3_600
-    worker.start("b", 9, 8).description["grace_seconds"] = 0
+    worker.start("a", 9, 8).spec.grace_seconds = 3_600
+    worker.start("b", 9, 8).spec.grace_seconds = 0
     await worker.stops.poll()
     assert worker.stopped == {"b"}
     worker.saving = set()

@@ -11,7 +11,8 @@ import pytest
 from config.settings import WorkerSettings
 from coordination.scheduling.fit import Offer
 from p2p.features.experiments.trackers import variables
-from p2p.worker.allocations import Allocations
+from p2p.worker.allocations import Allocations, LocalJob
+from p2p.worker.job_spec import ClaimedSpec
 
 GANG = {"rank": 1, "members": ["a", "b"], "master_addr": "a", "master_port": 20_000}
 ARRAY = {"id": "1m85", "index": 7, "size": 9}
@@ -29,7 +30,7 @@ ARRAY = {"id": "1m85", "index": 7, "size": 9}
     ids=["a bare job", "a name is text", "a name too long for W&B", "of an array", "of a gang"],
 )
 def test_runs_are_named_tagged_and_grouped(more: dict[str, Any], found: dict[str, str], tags: dict[str, str]) -> None:
-    told = variables({"id": "1m85.7", "attempt": 2, **more})
+    told = variables(LocalJob(id="1m85.7", attempt=2, spec=ClaimedSpec(more), directory=""))
     assert json.loads(told.pop("MLFLOW_RUN_CONTEXT")) == {"p2p.job": "1m85.7", "p2p.attempt": "2", **tags}
     assert told == found
 

@@ -14,6 +14,7 @@ from coordination.queue.commands import Began
 from coordination.scheduling.fit import Offer
 from p2p.worker.agent.checkpoints import BATCH_BYTES, INTERVAL_SECONDS, Checkpoints
 from p2p.worker.allocations import MAX_CHECKPOINT_BYTES, Allocations, LocalJob
+from p2p.worker.job_spec import ClaimedSpec
 
 
 class Node:
@@ -119,7 +120,7 @@ def test_only_rank_0_of_a_gang_sends_checkpoints(node: Node) -> None:
     for rank in range(2):
         save(node.run(f"g{rank}", gang={"rank": rank}), str(rank))
     described = {"id": "old", "attempt": 1, "requires": {}, "members": [{"worker": "n1", "rank": 1, "gpus": []}]}
-    old = node.place.adopt("old", 1, described)
+    old = node.place.adopt("old", 1, ClaimedSpec(described))
     old.started_ms = 5
     old.folder.mkdir()
     save(old, "1")

@@ -14,6 +14,7 @@ from p2p.worker.gpu import bars as gpu_bars
 from p2p.worker.gpu import record as gpu_record
 from p2p.worker.gpu.devices import Gpu, Reading
 from p2p.worker.gpu.record import HOUR_MS, GpuRecord, Piece
+from p2p.worker.job_spec import ClaimedSpec
 
 NOON = 1_800_000_000_000 // HOUR_MS * HOUR_MS
 MINUTE = 60_000
@@ -99,7 +100,7 @@ async def test_jobs_bar_continues_across_a_node_restart(node: RecordingNode) -> 
     node.now += 90 * MINUTE  # the node is killed and stays down
     node.restart()
     described = {"id": "a", "attempt": 1, "gpus": ["G1"], "group": "g", "user": "zoë", "requires": {}}
-    node.jobs.adopt("a", 1, described).started_ms = NOON
+    node.jobs.adopt("a", 1, ClaimedSpec(described)).started_ms = NOON
     await node.run(10)
     [bar] = node.bars()
     assert (bar["began"], bar["ended"], bar["hours"]) == (NOON / 1000, node.now / 1000, 2.0)

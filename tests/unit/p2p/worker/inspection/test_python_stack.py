@@ -19,6 +19,7 @@ from p2p.worker.agent.attempt_results import result_of
 from p2p.worker.allocations import LocalJob
 from p2p.worker.inspection import final_stacks, python_stack
 from p2p.worker.inspection.final_stacks import FinalStacks
+from p2p.worker.job_spec import ClaimedSpec
 from tests.support.patience import HUNG
 
 
@@ -99,7 +100,9 @@ async def test_stack_is_saved_before_the_time_limit_and_named_in_the_error(
         folder = tmp_path / name
         folder.mkdir()
         description = {"timeout_seconds": limit}
-        return LocalJob(id=name, attempt=1, description=description, directory=str(folder), started_ms=round(now * 1e3))
+        return LocalJob(
+            id=name, attempt=1, spec=ClaimedSpec(description), directory=str(folder), started_ms=round(now * 1e3)
+        )
 
     jobs = {one.key: one for one in (job("soon", 3.0), job("later", 1_000.0), job("free", None))}
     allocations: Any = SimpleNamespace(jobs=jobs, node="n1", smallest_gpu_mb=lambda job: 0)

@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from coordination.queue.tables.snapshots import FAILED
 from p2p.filestore.store import Store
 from p2p.worker.allocations import LocalJob
+from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.snapshots.activity import Activity, End
 from p2p.worker.snapshots.capture import Capture
 from p2p.worker.snapshots.places import Places
@@ -33,7 +34,9 @@ class Attempt:
 
     def __init__(self, folder, number=1, store=None, **description):
         description = {"output_paths": ["out"], **description}
-        self.job = LocalJob(id="a", attempt=number, description=description, directory=str(folder / f"a.{number}"))
+        self.job = LocalJob(
+            id="a", attempt=number, spec=ClaimedSpec(description), directory=str(folder / f"a.{number}")
+        )
         for path in (self.job.work, self.job.outputs_folder, self.job.checkpoints_folder):
             path.mkdir(parents=True)
         self.folder, self.out, self.store = folder, self.job.cwd / "out", store or Store(folder / "store")
@@ -121,7 +124,7 @@ class Attempt:
 
     def next_attempt(self, taken=None):
         """Return a new attempt restored from a snapshot, by default the newest."""
-        attempt = Attempt(self.folder, len(list(self.folder.glob("a.*"))) + 1, self.store, **self.job.description)
+        attempt = Attempt(self.folder, len(list(self.folder.glob("a.*"))) + 1, self.store, **vars(self.job.spec))
         attempt.restore(taken or self.snapshots[-1])
         return attempt
 

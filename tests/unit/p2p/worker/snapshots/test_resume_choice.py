@@ -10,6 +10,7 @@ from coordination.jobs.values.resume_arguments import appended
 from p2p.transfer.tree import Entry
 from p2p.worker.agent import resuming
 from p2p.worker.allocations import LocalJob
+from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.resume_choice import SavedFiles, choose
 
@@ -91,7 +92,7 @@ def test_members_of_a_gang_agree_although_their_times_differ():
 
 def test_file_that_is_older_than_the_job_does_not_count_in_a_directory_of_the_host(tmp_path):
     description = {"cwd": str(tmp_path), "output_paths": ["out"], "resume_with": ["out/*"]}
-    job = LocalJob(id="000000010" + "a" * 12, attempt=2, description=description, directory=str(tmp_path / "job"))
+    job = LocalJob(id="000000010" + "a" * 12, attempt=2, spec=ClaimedSpec(description), directory=str(tmp_path / "job"))
     resuming.set_arguments(job, Contents(newest={b"declared/out/trial.pt": 31_000_000}), {})
     assert (job.resume_arguments, job.saved_problem) == ([], "")
     resuming.set_arguments(job, Contents(newest={b"declared/out/own.pt": 33_000_000}), {})

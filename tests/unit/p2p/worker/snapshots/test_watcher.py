@@ -264,7 +264,7 @@ def test_a_restore_leaves_an_input_inside_an_output_alone(tmp_path):
     job = Attempt(tmp_path, inputs={"out/data/images": {}})
     job.write("data/images/a.png", b"input")
     saved(job, model=b"weights")
-    after = Attempt(tmp_path, 2, job.store, **job.job.description)
+    after = Attempt(tmp_path, 2, job.store, **vars(job.job.spec))
     after.write("data/images/a.png", b"input")
     after.restore(job.snapshots[-1])
     assert read(after.out) == {"data/images/a.png": b"input", "model.pt": b"weights"}

@@ -20,6 +20,7 @@ from p2p.filestore.tree_cache import TreeCache
 from p2p.transfer.download import Unavailable
 from p2p.worker.agent.inputs import remote as remote_inputs
 from p2p.worker.agent.inputs.remote import RemoteInputs
+from p2p.worker.job_spec import ClaimedSpec
 from tests.support.patience import HUNG
 from tests.unit.p2p.filestore.on_threads import FilesOnThreads
 
@@ -85,7 +86,7 @@ async def files(tmp_path: Path) -> AsyncIterator[FilesOnThreads]:
 
 
 def job_with(url: str) -> Any:
-    return SimpleNamespace(description={"inputs": {"data": {"url": url}}}, preparing="", ended=False)
+    return SimpleNamespace(spec=ClaimedSpec({"inputs": {"data": {"url": url}}}), preparing="", ended=False)
 
 
 async def bring(files: FilesOnThreads, url: str) -> dict[str, bytes]:
@@ -100,7 +101,7 @@ async def test_a_file_is_fetched_once_and_again_when_it_has_changed(
 ) -> None:
     remote, url = RemoteInputs(files, TreeCache(files)), f"{server.url}/data.csv?signature=secret"
     jobs = [job_with(with_credentials(url, "ann:s3cret")) for _ in range(10)]
-    url, bringing = jobs[0].description["inputs"]["data"]["url"], asyncio.gather(*map(remote.brought, jobs))
+    url, bringing = jobs[0].spec.inputs["data"]["url"], asyncio.gather(*map(remote.brought, jobs))
     await asyncio.sleep(0)
     assert {job.preparing for job in jobs} == {f"downloading {server.url}/data.csv"}
     found = await bringing

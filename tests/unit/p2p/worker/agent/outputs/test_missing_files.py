@@ -14,6 +14,7 @@ from coordination.queue.commands import AttemptDone
 from p2p.worker.agent.outputs import missing_files
 from p2p.worker.agent.outputs.missing_files import Failure
 from p2p.worker.allocations import LocalJob
+from p2p.worker.job_spec import ClaimedSpec
 
 NOT_SENT = {
     ".gitignore:1:data/": ["data/"],
@@ -39,7 +40,9 @@ def work(tmp_path: Path) -> Path:
 
 
 def explained(work: Path, output: str, **fields: Any) -> list[str]:
-    return list(Failure({"not_sent": NOT_SENT, **fields}, work, [output.replace("WORK", str(work))]).warnings())
+    return list(
+        Failure(ClaimedSpec({"not_sent": NOT_SENT, **fields}), work, [output.replace("WORK", str(work))]).warnings()
+    )
 
 
 @pytest.mark.parametrize(
@@ -137,7 +140,7 @@ def test_file_system_that_hangs_does_not_hold_up_the_result(work: Path, monkeypa
     released = threading.Event()
     monkeypatch.setattr(missing_files, "_is_absent", lambda path: released.wait())
     monkeypatch.setattr(missing_files, "MAX_SECONDS", 0.01)
-    job = LocalJob(id="id", attempt=1, description={"links": {"a": "/mnt"}}, directory=str(work.parent))
+    job = LocalJob(id="id", attempt=1, spec=ClaimedSpec({"links": {"a": "/mnt"}}), directory=str(work.parent))
     try:
         assert missing_files.explain(job, "") == []
     finally:

@@ -19,6 +19,7 @@ from p2p.worker.agent.outputs import unprotected_files
 from p2p.worker.agent.outputs.changes import MANIFEST
 from p2p.worker.agent.outputs.undeclared import KEEP_SCRIPT, LARGE_BYTES, UndeclaredFiles
 from p2p.worker.allocations import LocalJob
+from p2p.worker.job_spec import ClaimedSpec
 
 POLICY = UndeclaredFiles(node="n1", host="box", limit_bytes=1_000)
 
@@ -33,7 +34,7 @@ def write(folder: Path, *paths: str, size: int = 1) -> None:
 def started(folder: Path, *paths: str, **description: Any) -> LocalJob:
     """A running job whose working directory had these files at its start."""
     description = {"working_dir": "0" * 64} | description
-    job = LocalJob(id="a", attempt=1, description=description, directory=str(folder / "the job's folder"))
+    job = LocalJob(id="a", attempt=1, spec=ClaimedSpec(description), directory=str(folder / "the job's folder"))
     write(job.work, "train.py", *paths)
     POLICY.mark_start(job)
     job.started_ms = time.time_ns() // 1_000_000

@@ -1,0 +1,132 @@
+"""A job as its worker sees it. The fields that are declared in `JobSpec` come from `SentFields`."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from types import MappingProxyType
+from typing import Any, NotRequired, TypedDict
+
+from coordination.jobs.stored import SentFields
+from coordination.jobs.values.sources import is_in_place
+
+
+class Requires(TypedDict, total=False):
+    """The resources that the job has asked for. `LocalJob.shape` adds the defaults."""
+
+    cpus: float
+
+
+class Shape(TypedDict):
+    cpus: float
+    memory_mb: int
+    disk_mb: int
+    gpu_memory_mb: int
+    gpu_share: float
+
+
+class ArrayPlace(TypedDict):
+    id: str
+    number: NotRequired[int]
+    index: int
+    size: int
+
+
+class Gang(TypedDict):
+    rank: int
+    members: list[str]  # nodes, by rank
+    addresses: NotRequired[list[str]]  # likewise; older leaders do not send them
+    master_addr: str
+    master_port: int
+    key: NotRequired[str]
+
+
+class Member(TypedDict):
+    rank: int
+    worker: str
+    gpus: list[str]
+
+
+class Input(TypedDict, total=False):
+    """An input has a `root` or a `url`. The other keys are those of a source of `from` that the leader has bound."""
+
+    root: str
+    url: str
+    job: str
+    trees: dict[str, dict[str, str]]  # roots, by subfolder and rank
+    rank_folders: bool
+    best: str  # this and the rest: the best member of an array
+    member: str
+    params: dict[str, str | bool | int | float]
+    score: float
+
+
+class SavedTree(TypedDict):
+    root: str
+
+
+class SnapshotMember(TypedDict):
+    rank: int
+    root: str  # the tree to restore
+    trees: list[str]
+
+
+class Snapshot(TypedDict):
+    attempt: int
+    members: list[SnapshotMember]
+
+
+class BatchScript(TypedDict, total=False):
+    """The other options of a Slurm job are only passed on to its program."""
+
+    script: str
+
+
+class ClaimedSpec(SentFields):
+    """What the leader sends with a claim (`for_worker`), or for an adopted attempt (`Dispatcher.describe`).
+
+    A key that is null or missing has its default: leaders omit defaults, and older ones lack the newer fields. Nothing
+    is validated or copied, because this is on the path of every short job.
+    """
+
+    number: int = 0  # older leaders do not send it
+    token: int = 0
+    kind: str | None = None
+    group: str | None = None
+    command: Sequence[str] = ()
+    requires: Requires = Requires()
+    gpus: Sequence[str] = ()  # uuids
+    timeout_seconds: float | None = None
+    array: ArrayPlace | None = None
+    slurm: BatchScript | None = None
+    sources: Mapping[str, Input] = MappingProxyType({})  # the field `from`
+    inputs: Mapping[str, Input] = MappingProxyType({})  # with the sources, except those at ``.``
+    checkpoint: object = None  # the ``checkpoint.json`` of an earlier attempt
+    checkpoints: Sequence[SavedTree] = ()  # from nodes that predate snapshots; newest first
+    # Only with a claim:
+    gang: Gang | None = None
+    snapshots: Sequence[Snapshot] = ()  # newest first
+    # Only for an adopted attempt:
+    members: Sequence[Member] = ()  # of a gang
+    rank: int = 0
+    snapshot: object = None  # the newest one, as in the job's record
+
+    def __init__(self, sent: Mapping[str, Any]) -> None:
+        self.__dict__ = {key: value for key, value in sent.items() if value is not None}
+        if sources := sent.get("from"):
+            self.sources = sources
+            self.inputs = {**self.inputs, **{path: one for path, one in sources.items() if not is_in_place(path)}}
+
+    @property
+    def in_place_sources(self) -> list[Input]:
+        """The sources at ``.``, whose files become part of the job's working directory."""
+        return [one for path, one in self.sources.items() if is_in_place(path)]
+
+    @property
+    def has_work_folder(self) -> bool:
+        """Whether the job gets files in a private working directory."""
+        return bool(self.working_dir or self.inputs or self.sources)
+
+    @property
+    def may_be_restored(self) -> bool:
+        """Whether the job has declared outputs, or files of an earlier attempt."""
+        return bool(self.output_paths or self.snapshots or self.checkpoints)
