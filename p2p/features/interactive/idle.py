@@ -19,13 +19,13 @@ from coordination.causes import IDLE
 from coordination.leader.leases import Notice
 from coordination.wording import span
 from p2p.features.interactive.in_job.entry import INPUT_FILE
-from p2p.features.interactive.in_job.job_files import IDLE_WARNING
 from p2p.runner.client import ActivitySample
 from p2p.runner.linux.posix_spawn import LOG_FLAGS
 from p2p.system.job_user import acting
 from p2p.system.tasks import wait_for_event
 from p2p.worker.agent.activity import gpu_use_of
 from p2p.worker.allocations import Allocations, Key, LocalJob
+from p2p.worker.folder_layout import IDLE_WARNING
 from p2p.worker.gpu.devices import IDLE_BELOW
 
 log = logging.getLogger(__name__)

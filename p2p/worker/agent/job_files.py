@@ -19,7 +19,6 @@ from coordination.leader.older_voters import held_progress
 from coordination.queue.commands import SETUP_FAILED, UNSPENT
 from coordination.queue.tables.files import Outputs
 from p2p.features.environments.worker import SetupFailed
-from p2p.features.interactive.session_files import is_session
 from p2p.filestore.node_files import Copies, NodeFiles
 from p2p.filestore.store import BadPart, Missing
 from p2p.runner.client import AttemptReport
@@ -31,6 +30,7 @@ from p2p.transfer.tree import BadTree
 from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
 from p2p.worker.agent.job_snapshots import STOPPED_FOR, JobSnapshots
 from p2p.worker.agent.outputs.job_outputs import outputs_of
+from p2p.worker.agent.outputs.session_files import is_session
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles, output_flag
 from p2p.worker.allocations import Key, LocalJob
 from p2p.worker.snapshots.capture import Changed

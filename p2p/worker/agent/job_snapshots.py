@@ -23,7 +23,6 @@ from coordination.leader.snapshot_warnings import NOT_KEPT, NOT_TAKEN
 from coordination.queue.commands import UNSPENT, Began
 from coordination.queue.tables.snapshots import COMPLETED, FAILED, STOPPED
 from p2p.features.experiments import metric_files
-from p2p.features.interactive.session_files import SessionPlaces, SessionWriters, is_session
 from p2p.filestore.node_files import NodeFiles
 from p2p.raft.driver import Overloaded
 from p2p.runner.client import AttemptReport
@@ -32,6 +31,7 @@ from p2p.system.tasks import cancel_all
 from p2p.transfer.download import Unavailable
 from p2p.transfer.durable import delete
 from p2p.worker.agent import resuming, same_path, snapshot_restore
+from p2p.worker.agent.outputs.session_files import SessionPlaces, SessionWriters, is_session
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.agent.snapshot_copies import SnapshotCopies
 from p2p.worker.allocations import CHECKPOINTS, OUTPUTS, Key, LocalJob

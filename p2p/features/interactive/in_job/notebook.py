@@ -19,11 +19,11 @@ from pathlib import Path
 from typing import Any
 
 from p2p.features.interactive.in_job import entry, terminals
-from p2p.features.interactive.in_job.job_files import JUPYTER
 from p2p.features.interactive.in_job.jupyter_setup import NoJupyter, server_command
 from p2p.features.interactive.in_job.process import shell_code
 from p2p.runner.linux.processes import initial_environment
 from p2p.system.tasks import cancel_all, in_thread
+from p2p.worker.folder_layout import JUPYTER
 from p2p.worker.steps import pipes, processes
 
 HOST = "127.0.0.1"

@@ -86,7 +86,7 @@ class FirstNode:
 
     async def _gather(self, script: Script) -> None:
         """Waits until all nodes have joined, or the job is stopped."""
-        from p2p.worker.steps import gang
+        from p2p.features.slurm.in_job import gang
 
         def remind() -> None:
             ids = os.environ["P2P_GANG_NODES"].split(",")

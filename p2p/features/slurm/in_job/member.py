@@ -59,7 +59,7 @@ def describe(env: dict[str, str], first_home: str) -> Message:
 async def follow(batch: Batch, member: Member, stopping: asyncio.Event) -> int:
     """Runs tasks for the first node until it closes the connection. A failure of the job is the first node's to report:
     if this process failed with it, a job whose first node has died would not be retried."""
-    from p2p.worker.steps import gang
+    from p2p.features.slurm.in_job import gang
 
     link: asyncio.StreamWriter | None = None
 

@@ -10,9 +10,9 @@ import os
 
 from coordination import job_warnings
 from coordination.queue.tables.files import Outputs
-from p2p.features.interactive.session_files import is_session
 from p2p.filestore.store import Store
 from p2p.transfer.tree import BadTree, tree_of
+from p2p.worker.agent.outputs.session_files import is_session
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles, may_fall_back
 from p2p.worker.allocations import LocalJob
 from p2p.worker.snapshots.capture import merged
