@@ -6,34 +6,35 @@ from enum import StrEnum
 
 
 class DaemonType(StrEnum):
-    """A background loop by name; the value is what ``/daemons/{type}`` and the logs use."""
+    """A background loop by name; the value is what ``/daemons/{type}`` and the logs use. A node starts
+    and lists its loops in this order, and stops them in reverse."""
 
     QUEUE_POPULATOR = "queue_populator"
     JOB_REAPER = "job_reaper"
-    WORKER_PULL = "worker_pull"
     QUEUE_MAINTENANCE = "queue_maintenance"
+    SERVICE_PROBES = "service_probes"
     SCHEDULER = "scheduler"
     HEALTH_MONITOR = "health_monitor"
-    GPU_WATCH = "gpu_watch"
-    GPU_RECORDER = "gpu_recorder"
-    PROCESS_WATCH = "process_watch"
     NODE_HISTORY = "node_history"
     ALERT_WATCH = "alert_watch"
-    TLS_WATCH = "tls_watch"
-    SPOT_NOTICES = "spot_notices"
+    JOB_NOTIFICATIONS = "job_notifications"
     FILE_REPORT = "file_report"
     FILE_KEEPER = "file_keeper"
     FILE_COPIES = "file_copies"
     FILE_ALERTS = "file_alerts"
-    ARCHIVE = "archive"
-    DEPARTURE = "departure"
-    ACCESS_SYNC = "access_sync"
-    AUDIT_LOG = "audit_log"
-    LOCK_OUT = "lock_out"
-    JOB_NOTIFICATIONS = "job_notifications"
-    SERVICE_PROBES = "service_probes"
     POOLS = "pools"
+    AUDIT_LOG = "audit_log"
+    ACCESS_SYNC = "access_sync"
+    LOCK_OUT = "lock_out"
+    DEPARTURE = "departure"
+    SPOT_NOTICES = "spot_notices"
+    ARCHIVE = "archive"
     TOKEN_WATCH = "token_watch"  # noqa: S105 - a name
+    TLS_WATCH = "tls_watch"
+    WORKER_PULL = "worker_pull"
+    GPU_RECORDER = "gpu_recorder"
+    PROCESS_WATCH = "process_watch"
+    GPU_WATCH = "gpu_watch"
 
 
 class DaemonState(StrEnum):

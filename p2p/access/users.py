@@ -18,6 +18,7 @@ from p2p.access.records import AccessRecords, Change, Record
 
 USER, TOKEN = "user", "token"
 REMOVED = "removed_user"  # tells a removed user's jobs from those that the cluster token submitted under any name
+EMAIL = "email"  # the address for a user's notifications
 PREFIX = "p2p_"
 NAME = r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}"
 RESERVED = frozenset({"populator"})  # the `user` of jobs that the cluster itself submits

@@ -11,9 +11,6 @@ from coordination.operations import Operations
 from coordination.unified_queue_populator import Populator
 from p2p.access.removal import Removals
 from p2p.access.rotation import Rotation
-from p2p.features.notifications import destinations
-from p2p.features.notifications.loop import JobNotificationsLoop
-from p2p.features.services.loop import ServiceProbesLoop
 from p2p.filestore.backup.archive import Archive
 from p2p.loops.access_sync import AccessSyncLoop
 from p2p.loops.alert_watch import AlertWatchLoop
@@ -53,7 +50,6 @@ def build(node: NodeParts) -> None:
     history = NodeHistoryLoop(node.history, settings.data_dir, running_jobs=info.running_jobs, gpus=info.gpu_reading)
     node.add_daemon(DaemonType.NODE_HISTORY, history)
     _add_alert_watch(node, repair)
-    _add_job_notifications(node)
     _add_file_loops(node)
     node.audit = AuditLogLoop(node.dispatcher, node.leadership, node.peers)
     node.add_daemon(DaemonType.AUDIT_LOG, node.audit)
@@ -119,7 +115,6 @@ def _add_queue_loops(node: NodeParts) -> None:
     node.add_daemon(DaemonType.QUEUE_POPULATOR, QueuePopulatorLoop(populator, settings.populator.interval_seconds))
     node.add_daemon(DaemonType.JOB_REAPER, JobReaperLoop(dispatcher, reaper))
     node.add_daemon(DaemonType.QUEUE_MAINTENANCE, QueueMaintenanceLoop(dispatcher, settings.queue))
-    node.add_daemon(DaemonType.SERVICE_PROBES, ServiceProbesLoop(dispatcher))
     node.add_daemon(DaemonType.SCHEDULER, SchedulerLoop(scheduler, dispatcher.kinds.schedules))
 
 
@@ -156,16 +151,6 @@ def _add_alert_watch(node: NodeParts, repair: RepairLines) -> None:
         long_pause=lambda: node.metrics.lag.long_pause(),  # noqa: PLW0108 - the metrics are created later
     )
     node.add_daemon(DaemonType.ALERT_WATCH, watch)
-
-
-def _add_job_notifications(node: NodeParts) -> None:
-    routes = destinations.Destinations(node.settings, lambda user: node.access.get(destinations.KIND, user))
-    loop = JobNotificationsLoop(node.dispatcher, routes, node.settings.node_id)
-    node.dispatcher.describe_notify, node.state.on_notification = routes.describe, loop.on_added
-    node.leadership_change.on_leading = loop.poke
-    node.access.subscribe(loop.poke)  # a user may have added an address
-    node.on_stop.append(routes.close)
-    node.add_daemon(DaemonType.JOB_NOTIFICATIONS, loop)
 
 
 def _add_token_watch(node: NodeParts) -> None:

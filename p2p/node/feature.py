@@ -23,7 +23,7 @@ class NodeFeature:
     metrics: Mapping[str, Part] = field(default_factory=dict)
     # Adds its loops. The queue and the file store are open, and the node has not joined its cluster yet.
     register: Callable[[NodeParts], None] = lambda node: None
-    # Gives its handlers what they need, before the first request.
+    # Stores its handlers' state on the app before the first request, and adds loops that need the API's `Context`.
     serve: Callable[[NodeParts, Context, web.Application], None] = lambda node, context, app: None
     # Adds its hooks around an attempt, on a node that runs jobs.
     register_worker: Callable[[NodeParts, WorkerPullLoop], None] = lambda node, worker: None

@@ -99,6 +99,7 @@ class NodeParts:
         self.leadership = LeaderTracker()
         self.leader_events = LeaderEvents(settings.node_id, self.alerts)
         self.loops: dict[str, Loop] = {}
+        self._loop_of: dict[DaemonType, Loop] = {}
         self.supervisor = Supervisor(self.clock, self.bus)
         self.info = NodeInfo(self.alerts, self.loops)
         self.history = UsageHistory()
@@ -110,8 +111,13 @@ class NodeParts:
         return self.settings.url_here(self.port)
 
     def add_daemon(self, type: DaemonType, loop: Loop) -> None:
-        self.loops[loop.name] = loop
+        """Keeps the loops in the order of `DaemonType`, whichever step or feature adds them."""
+        self._loop_of[type] = loop
         self.supervisor.add(type, loop.run)
+        in_order = [one for one in DaemonType if one in self._loop_of]
+        self.supervisor.daemons = {one: self.supervisor.daemons[one] for one in in_order}
+        self.loops.clear()  # other parts hold this dictionary
+        self.loops.update((self._loop_of[one].name, self._loop_of[one]) for one in in_order)
 
     def leader_client(self) -> DispatcherClient:
         """Returns a client for the leader's dispatcher, whether that is local or remote."""

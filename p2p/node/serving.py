@@ -7,7 +7,6 @@ import math
 import shutil
 import socket
 from collections.abc import Sequence
-from functools import partial
 from typing import Any
 
 from coordination import live
@@ -16,10 +15,6 @@ from p2p.api import app as api
 from p2p.api.routes.jobs import stacks
 from p2p.api.server.context import Context
 from p2p.api.server.listener import listen
-from p2p.features.interactive import entrance
-from p2p.features.interactive import routes as enter
-from p2p.features.services import routes as services
-from p2p.features.services.loop import ServiceProbesLoop
 from p2p.loops.archive import ArchiveLoop
 from p2p.loops.job_reaper import JobReaperLoop
 from p2p.loops.process_watch import JobView, ProcessWatchLoop
@@ -44,13 +39,6 @@ async def serve_http(node: NodeParts, listener: socket.socket, features: Sequenc
 
     async def take_stack(job: str, attempt: int, why: str) -> str | None:
         return await loop.final_stacks.take((job, attempt), why) if (loop := watch()) else None
-
-    async def enter_attempt(job: str, attempt: int, module: str) -> socket.socket:
-        loop = node.info.worker()
-        found = loop.allocations.jobs.get((job, attempt)) if loop is not None else None
-        if loop is None or found is None or found.ended:  # the queue will know soon, or this node has just restarted
-            raise Refused(503, f"job {job} does not run on {node.settings.node_id} now", field="id")
-        return await entrance.enter(loop.runner, found, module)
 
     await worker.start_job_credentials(node)
     metrics = Exposition(node.metrics, *(feature.metrics for feature in features))
@@ -84,22 +72,17 @@ async def serve_http(node: NodeParts, listener: socket.socket, features: Sequenc
         attempt_runs=node.status.attempt_runs,
         attempt_processes=processes,
         attempt_pids=pids,
-        enter_attempt=enter_attempt,
         job_credentials=node.job_credentials,
         take_stack=take_stack,
         make_room=lambda all_caches: _clean(node, all_caches=all_caches),
         shut_down=node.shutdown.request,
         seconds_in_socket=node.metrics.lag.seconds_in_socket,
     )
-    node.cluster.tunnel.on_connect = partial(enter.serve_tunnel, context)
     if isinstance(archive := node.loops.get(ArchiveLoop.name), ArchiveLoop):
         context.archive_status = archive.status
     reaper = node.loops[JobReaperLoop.name]
     assert isinstance(reaper, JobReaperLoop)
     reaper.record_stacks = lambda lease: stacks.take_last(context, lease.job, lease.attempt, lease.worker)
-    probes = node.loops[ServiceProbesLoop.name]
-    assert isinstance(probes, ServiceProbesLoop)
-    probes.probe = lambda lease: services.probe(context, lease)
     app = api.build(context, [table for feature in features for table in feature.routes])
     for feature in features:
         feature.serve(node, context, app)

@@ -9,9 +9,9 @@ from typing_extensions import TypedDict
 from coordination.jobs.compound_fields import GitState
 from coordination.jobs.fields import STORED_DEFAULTS
 from coordination.jobs.states import JobState
+from coordination.reads.notifications import JobNotification
 from coordination.responses import AsOf, At, says
 from p2p.api.responses import with_job_fields
-from p2p.features.notifications.responses import JobNotification
 
 
 class Submitted(TypedDict):

@@ -1,21 +1,20 @@
-"""``/peer/*``: requests between nodes. Bodies are msgpack; like all requests they need the cluster's token."""
+"""``/peer/*``: requests between nodes. Bodies are msgpack; like all requests they need the cluster's token.
+
+A feature declares its own ``/peer`` routes beside its other routes.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from typing import cast
 
 from aiohttp import web
 
-from config.units import LATEST
-from coordination.jobs.values.services import READY_PATH, Probe
 from coordination.leader.leader_events import HeardUpTo
 from p2p.api.routes.jobs import stored_logs
-from p2p.api.routes.jobs.logs import JOB_ID
 from p2p.api.routes.jobs.ports import ports_here
 from p2p.api.routes.jobs.processes import look
 from p2p.api.routes.jobs.stacks import stack_here
-from p2p.api.server.bodies import check_query, query_int, query_number, read_object, read_raw
+from p2p.api.server.bodies import check_query, query_int, read_object, read_raw
 from p2p.api.server.context import answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.policy import LOCAL, NODE, Policy, Routes
@@ -23,13 +22,8 @@ from p2p.api.server.relay import relay
 from p2p.cluster.membership.member import MalformedMessage, MembershipError
 from p2p.cluster.peer_client import PACKED
 from p2p.cluster.refused_nodes import MOST
-from p2p.features.experiments.routes.curves import reported_here
-from p2p.features.services.routes import probe_here
-from p2p.features.slurm.in_job.control import Target
-from p2p.features.slurm.routes import signal_here
 from p2p.raft.journal import snapshot
 from p2p.worker.agent import dispatcher_client
-from p2p.worker.reports.report_file import Window
 
 routes = Routes()
 
@@ -146,22 +140,6 @@ async def capabilities(request: web.Request) -> web.Response:
     return answer(request, found)
 
 
-@routes.get("/peer/progress/{job}/{attempt:[0-9]{1,9}}", Policy(NODE, LOCAL))
-async def progress(request: web.Request) -> web.Response:
-    """Returns the progress samples of a local attempt (`p2p.worker.reports.progress_log`). These are the first
-    ?limit= samples ?after= a time, or with ?thinned=1 enough for a chart."""
-    check_query(request, "after", "limit", "thinned")
-    after, limit = query_number(request, "after", most=LATEST), query_int(request, "limit", least=1, most=1 << 30)
-    wanted = None if "thinned" in request.query else Window.of(after, limit)
-    job, attempt = request.match_info["job"], int(request.match_info["attempt"])
-    if not JOB_ID.fullmatch(job):
-        raise Problem(404, f"there is no job {job[:80]!r}", field="job")  # the id is used as a folder name
-    found = await reported_here(context(request), job, attempt, wanted)
-    if found is None:
-        raise Problem(404, f"attempt {attempt} of job {job} is not kept any more", field="attempt")
-    return answer(request, found._asdict())
-
-
 @routes.get("/peer/logs/{job}/{attempt:[0-9]{1,9}}", Policy(NODE, LOCAL))
 async def logs(request: web.Request) -> web.Response:
     """Lists the stored copies of an attempt's logs, from this node's copy of the queue."""
@@ -186,34 +164,12 @@ async def ports(request: web.Request) -> web.Response:
     return answer(request, await ports_here(context(request), job, attempt))
 
 
-@routes.get("/peer/ready/{job}/{attempt:[0-9]{1,9}}", Policy(NODE, LOCAL))
-async def ready(request: web.Request) -> web.Response:
-    """Probes a local attempt of a service, on ?port= and with ?path=."""
-    check_query(request, "port", "path")
-    job, attempt, path = request.match_info["job"], int(request.match_info["attempt"]), request.query.get("path")
-    if path is not None and not READY_PATH.fullmatch(path):
-        raise Problem(400, "is not the path of a URL", field="path")
-    probe = Probe(query_int(request, "port", least=1, most=65_535), path)
-    return answer(request, (await probe_here(context(request), job, attempt, probe))._asdict())
-
-
 @routes.get("/peer/stack/{job}/{attempt:[0-9]{1,9}}", Policy(NODE, LOCAL))
 async def stack(request: web.Request) -> web.Response:
     """Returns the saved stack traces of a local attempt, or takes new ones for the reason ?take=."""
     check_query(request, "take")
     job, attempt = request.match_info["job"], int(request.match_info["attempt"])
     return answer(request, await stack_here(context(request), job, attempt, request.query.get("take", "")))
-
-
-@routes.post(
-    "/peer/signal/{job}/{attempt:[0-9]{1,9}}/{number:[0-9]{1,2}}/{target:steps|script|all}", Policy(NODE, LOCAL)
-)
-async def signal(request: web.Request) -> web.Response:
-    """Sends a signal to a local attempt of a Slurm batch job."""
-    check_query(request)
-    job, attempt, number = request.match_info["job"], request.match_info["attempt"], request.match_info["number"]
-    target = cast(Target, request.match_info["target"])
-    return answer(request, await signal_here(context(request), job, int(attempt), int(number), target))
 
 
 @routes.post("/peer/wish", Policy(NODE, LOCAL))

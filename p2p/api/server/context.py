@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import socket
 import time
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
@@ -42,7 +41,6 @@ from p2p.raft.driver import View
 from p2p.system.histograms import Traffic
 from p2p.worker.gpu.record import GpuRecord
 from p2p.worker.inspection.ports import Connection
-from p2p.worker.reports.report_file import ReportFiles
 from p2p.worker.usage_history import UsageHistory
 
 MIN_INDEX_SECONDS = 2.0
@@ -87,15 +85,11 @@ class Context:
     applied_index: Callable[[], int]
     gpu_record: GpuRecord | None = None
     job_credentials: JobCredentials | None = None  # on a worker with a token
-    # (job, attempt, module): a connection to a new process in a local attempt. Raises Refused.
-    enter_attempt: Callable[[str, int, str], Awaitable[socket.socket]]
-    entries: int = 0  # such connections that are open
     archive_status: Callable[[], dict[str, Any]] = dict  # empty without an archive
     gpus: Callable[[], list[dict[str, Any]]] = list  # this node's GPUs with their jobs
     started_at: float = field(default_factory=time.time)
     stopping: asyncio.Event = field(default_factory=asyncio.Event)
     traffic: Traffic = field(default_factory=Traffic)
-    report_files: ReportFiles = field(default_factory=ReportFiles)
     port_connections: dict[str, Connection] = field(default_factory=dict)  # by name (`p2p.api.routes.jobs.ports`)
 
     def alone(self) -> bool:

@@ -11,9 +11,12 @@ import os
 import secrets
 import socket
 import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from coordination.errors import Refused
+from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.runner.client import RunnerClient
 from p2p.runner.containers.channel import Channel, address, entrance_address
 from p2p.runner.protocol import RunnerError
@@ -25,6 +28,34 @@ from p2p.worker.allocations import LocalJob
 
 LAUNCHER = Path(__file__).with_name("entry_launcher.py")
 START_SECONDS = 60.0
+MOST_ENTRIES = 200  # connections to the jobs of one node; each is a process
+
+
+class Entries:
+    """The connections into the jobs of one node. `worker` returns None while the node runs no jobs."""
+
+    def __init__(self, node: str, worker: Callable[[], WorkerPullLoop | None]) -> None:
+        self._node, self._worker, self._open = node, worker, 0
+
+    @contextmanager
+    def counted(self) -> Iterator[None]:
+        """Counts a connection during the block. Raises Refused (409)."""
+        if self._open >= MOST_ENTRIES:
+            detail = f"the job's node has reached its limit of {MOST_ENTRIES} connections into jobs"
+            raise Refused(409, detail, field="id")
+        self._open += 1
+        try:
+            yield
+        finally:
+            self._open -= 1
+
+    async def enter(self, job: str, attempt: int, module: str) -> socket.socket:
+        """Connects to a new process in a local attempt. Raises Refused."""
+        loop = self._worker()
+        found = loop.allocations.jobs.get((job, attempt)) if loop is not None else None
+        if loop is None or found is None or found.ended:  # the queue will know soon, or this node has just restarted
+            raise Refused(503, f"job {job} does not run on {self._node} now", field="id")
+        return await enter(loop.runner, found, module)
 
 
 async def enter(runner: RunnerClient, job: LocalJob, module: str) -> socket.socket:

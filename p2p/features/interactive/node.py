@@ -2,7 +2,20 @@
 
 from __future__ import annotations
 
-from p2p.features.interactive import routes
-from p2p.node.feature import NodeFeature
+from functools import partial
 
-FEATURE = NodeFeature(routes=[routes.routes])
+from aiohttp import web
+
+from p2p.api.server.context import Context
+from p2p.features.interactive import routes
+from p2p.features.interactive.entrance import Entries
+from p2p.node.feature import NodeFeature
+from p2p.node.parts import NodeParts
+
+
+def _serve(node: NodeParts, context: Context, app: web.Application) -> None:
+    app[routes.ENTRIES] = Entries(node.settings.node_id, node.info.worker)
+    node.cluster.tunnel.on_connect = partial(routes.serve_tunnel, app)
+
+
+FEATURE = NodeFeature(routes=[routes.routes], serve=_serve)

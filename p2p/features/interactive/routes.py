@@ -25,11 +25,12 @@ from p2p.api.routes.jobs.logs import JOB, JOB_ID, RANK, attempt_worker, find_one
 from p2p.api.routes.jobs.processes import check_job_owner
 from p2p.api.server import audit, byte_streams, ownership
 from p2p.api.server.byte_streams import BROKEN, ByteStream, OverSocket, OverTunnel, OverWebSocket
-from p2p.api.server.context import Context, answer, context
+from p2p.api.server.context import CONTEXT, Context, answer, context
 from p2p.api.server.operation import operation
 from p2p.api.server.policy import LOCAL, MEMBER, Policy, Routes
 from p2p.api.server.relay import BEGIN_SECONDS, DIRECT
 from p2p.cluster.transport.streams import Stream, TunnelError
+from p2p.features.interactive.entrance import Entries
 from p2p.features.interactive.protocol import PROGRAMS
 from p2p.features.interactive.responses import Entrance
 from p2p.system import tls
@@ -38,7 +39,7 @@ from p2p.system.ids import NodeId
 routes = Routes()
 
 PATH = "/enter/{node}/{job}/{attempt}/{program}"
-MOST_ENTRIES = 200  # connections to the jobs of one node; each is a process
+ENTRIES = web.AppKey("entries", Entries)
 _TARGET = re.compile(rf"/enter/[^/]+/(?P<job>{JOB_ID.pattern})/(?P<attempt>[0-9]{{1,9}})/(?P<program>[a-z]+)")
 _ACCEPTED = b"{}\n"
 
@@ -77,7 +78,7 @@ async def enter(request: web.Request) -> web.StreamResponse:
             await audit.record_entry(node_context, job, f"node={node} attempt={attempt} program={program}")
         await response.prepare(request)
         if is_here:
-            await _serve_here(node_context, client, path)
+            await _serve_here(request.app, client, path)
         else:
             onward = onward or await _relayed(node_context, node, path)
             await byte_streams.splice(client, onward, node_context.stopping)
@@ -98,23 +99,17 @@ def _parse(path: str) -> tuple[str, int, str]:
     return found["job"], int(found["attempt"]), PROGRAMS[found["program"]]
 
 
-async def _serve_here(node_context: Context, client: ByteStream, path: str) -> None:
+async def _serve_here(app: web.Application, client: ByteStream, path: str) -> None:
     """Raises Refused."""
-    if node_context.entries >= MOST_ENTRIES:
-        raise Refused(409, f"the job's node has reached its limit of {MOST_ENTRIES} connections into jobs", field="id")
-    node_context.entries += 1
-    try:
-        with await node_context.enter_attempt(*_parse(path)) as connection, suppress(*BROKEN):
-            await client.write(_ACCEPTED)
-            await byte_streams.splice(client, OverSocket(connection), node_context.stopping)
-    finally:
-        node_context.entries -= 1
+    with app[ENTRIES].counted(), await app[ENTRIES].enter(*_parse(path)) as connection, suppress(*BROKEN):
+        await client.write(_ACCEPTED)
+        await byte_streams.splice(client, OverSocket(connection), app[CONTEXT].stopping)
 
 
-async def serve_tunnel(node_context: Context, path: str, stream: Stream) -> None:
+async def serve_tunnel(app: web.Application, path: str, stream: Stream) -> None:
     """Serves a connection that an anchor relays to this outbound-only node."""
     try:
-        await _serve_here(node_context, OverTunnel(stream), path)
+        await _serve_here(app, OverTunnel(stream), path)
     except Refused as error:
         await _refuse(OverTunnel(stream), error)
 

@@ -16,7 +16,6 @@ from p2p.monitoring.alerting.delivery.channel import Sink
 from p2p.monitoring.alerting.delivery.mail import Mail
 from p2p.monitoring.alerting.delivery.notifier import command_sinks, webhook_sinks
 
-KIND = "email"  # the access records with the users' addresses
 EMAIL, WEBHOOKS, COMMAND = "email", "webhooks", "command"
 SET_ADDRESS = "set one with p2pctl jobs notify --email ADDRESS"
 
@@ -43,7 +42,7 @@ class Routes(NamedTuple):
 
 
 class Destinations:
-    """`stored` returns a user's access record of `KIND`."""
+    """`stored` returns a user's access record of the kind `p2p.access.users.EMAIL`."""
 
     def __init__(self, settings: Settings, stored: Callable[[str], Mapping[str, Any] | None]) -> None:
         alerts = self._alerts = settings.alerts

@@ -1,33 +1,13 @@
-"""The notifications of jobs, and where they are sent."""
+"""The response of ``/notifications``."""
 
 from __future__ import annotations
 
-from typing import Annotated, Literal, NotRequired
+from typing import Annotated, NotRequired
 
 from typing_extensions import TypedDict
 
-from coordination.responses import AsOf, At, says
-
-DeliveryState = Literal["pending", "sent", "failed"]
-
-
-class Delivery(TypedDict):
-    """The delivery of a notification to one destination."""
-
-    to: Annotated[str, says("the destination, or `-` if the notification has none")]
-    state: DeliveryState
-    error: Annotated[str | None, says("why the last try failed")]
-
-
-class JobNotification(TypedDict):
-    """A message about a job or an array."""
-
-    job: str
-    event: Literal["begin", "end", "fail", "warning"]
-    at: At
-    message: str
-    state: Annotated[DeliveryState, says("pending while any delivery is retried; failed if any has failed")]
-    deliveries: list[Delivery]
+from coordination.reads.notifications import JobNotification
+from coordination.responses import AsOf, says
 
 
 class UserNotifications(TypedDict):

@@ -14,12 +14,13 @@ from coordination.errors import InvalidInput, Refused
 from coordination.jobs.field_types import StrictModel, Text
 from coordination.operations import check_text
 from coordination.reads.notifications import shown
+from p2p.access import users
 from p2p.access.records import Change
 from p2p.api.server import ownership
 from p2p.api.server.context import answer, context
 from p2p.api.server.operation import FRESHNESS, fresh, integer, operation, string
 from p2p.api.server.policy import MEMBER, VIEWER, Policy, Routes
-from p2p.features.notifications.destinations import KIND, Destinations
+from p2p.features.notifications.destinations import Destinations
 from p2p.features.notifications.responses import UserNotifications
 
 routes = Routes()
@@ -67,7 +68,7 @@ async def set_address(request: web.Request, body: NewAddress) -> web.Response:
         raise InvalidInput("user", "is required, because the caller has no name")
     if body.email is not None and (rejection := _destinations(request).rejection(body.email)):
         raise InvalidInput("email", rejection)
-    await context(request).access.change(Change(KIND, user, {"address": body.email} if body.email else None))
+    await context(request).access.change(Change(users.EMAIL, user, {"address": body.email} if body.email else None))
     return answer(request, await _report(request, user, USUAL_LIMIT))
 
 
@@ -80,7 +81,7 @@ def _user(named: str | None) -> str | None:
 
 
 def _destinations(request: web.Request) -> Destinations:
-    return Destinations(context(request).settings, lambda user: context(request).access.get(KIND, user))
+    return Destinations(context(request).settings, lambda user: context(request).access.get(users.EMAIL, user))
 
 
 async def _report(request: web.Request, user: str | None, limit: int) -> dict[str, Any]:
@@ -88,7 +89,7 @@ async def _report(request: web.Request, user: str | None, limit: int) -> dict[st
     newest = await node_context.dispatcher.ask(lambda reader: reader.notifications.of_user(user or "", limit))
     return {
         "user": user,
-        "email": (node_context.access.get(KIND, user or "") or {}).get("address"),
+        "email": (node_context.access.get(users.EMAIL, user or "") or {}).get("address"),
         "destinations": [one.sink.name for one in routes.destinations],
         "problems": routes.problems,
         "notifications": [shown(one) for one in newest],

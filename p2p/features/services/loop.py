@@ -19,10 +19,9 @@ class ServiceProbesLoop(Loop):
 
     name = "ServiceProbesLoop"
 
-    def __init__(self, dispatcher: Dispatcher) -> None:
+    def __init__(self, dispatcher: Dispatcher, probe: Callable[[Lease], Awaitable[Readiness]]) -> None:
         super().__init__(NOT_READY_SECONDS)
-        self.probe: Callable[[Lease], Awaitable[Readiness]] | None = None  # set when the API is served
-        self._dispatcher = dispatcher
+        self._dispatcher, self._probe = dispatcher, probe
         self._tasks: dict[int, asyncio.Task[None]] = {}  # by the identity of the lease, which the task keeps alive
 
     async def run(self) -> None:
@@ -38,12 +37,11 @@ class ServiceProbesLoop(Loop):
             if task.done():
                 task.result()  # raises what stopped it
         await cancel_all([self._tasks.pop(key) for key in self._tasks.keys() - running.keys()])
-        for key in running.keys() - self._tasks.keys() if self.probe is not None else ():
+        for key in running.keys() - self._tasks.keys():
             self._tasks[key] = asyncio.create_task(self._watch(running[key]))
 
     async def _watch(self, lease: Lease) -> None:
-        assert self.probe is not None
         while True:
-            lease.readiness = await self.probe(lease)
+            lease.readiness = await self._probe(lease)
             self.stats["probes"] += 1
             await asyncio.sleep(READY_SECONDS if lease.readiness.port else NOT_READY_SECONDS)

@@ -15,10 +15,11 @@ from coordination.leader.leases import Lease
 from p2p.api.responses.jobs import JobRecord
 from p2p.api.routes.jobs.ports import local_ports
 from p2p.api.routes.jobs.processes import Running, ask_its_node
+from p2p.api.server.bodies import check_query, query_int
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem, problem_of
 from p2p.api.server.operation import FRESHNESS, fresh, operation, string
-from p2p.api.server.policy import VIEWER, Policy, Routes
+from p2p.api.server.policy import LOCAL, NODE, VIEWER, Policy, Routes
 from p2p.features.services.readiness import readiness
 
 routes = Routes()
@@ -55,6 +56,17 @@ async def probe(node_context: Context, lease: Lease) -> Readiness:
         return Readiness(found["port"], found["problem"])
     except (CoordinationError, Problem) as error:
         return Readiness(problem=problem_of(error).detail)
+
+
+@routes.get("/peer/ready/{job}/{attempt:[0-9]{1,9}}", Policy(NODE, LOCAL))
+async def probe_for_leader(request: web.Request) -> web.Response:
+    """Probes a local attempt of a service, on ?port= and with ?path=."""
+    check_query(request, "port", "path")
+    job, attempt, path = request.match_info["job"], int(request.match_info["attempt"]), request.query.get("path")
+    if path is not None and not services.READY_PATH.fullmatch(path):
+        raise Problem(400, "is not the path of a URL", field="path")
+    wanted = Probe(query_int(request, "port", least=1, most=65_535), path)
+    return answer(request, (await probe_here(context(request), job, attempt, wanted))._asdict())
 
 
 async def probe_here(node_context: Context, job: str, attempt: int, wanted: Probe) -> Readiness:

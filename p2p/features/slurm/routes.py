@@ -7,7 +7,7 @@ runtime.
 from __future__ import annotations
 
 import asyncio
-from typing import Annotated, Any
+from typing import Annotated, Any, cast
 from urllib.parse import quote
 
 from aiohttp import web
@@ -18,9 +18,10 @@ from coordination.jobs.field_types import StrictModel, Whole
 from p2p.api.responses.processes import Signalled
 from p2p.api.routes.jobs.logs import JOB, find_one, id_in_path
 from p2p.api.server import ownership
+from p2p.api.server.bodies import check_query
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import operation
-from p2p.api.server.policy import LOCAL, MEMBER, Policy, Routes
+from p2p.api.server.policy import LOCAL, MEMBER, NODE, Policy, Routes
 from p2p.api.server.relay import elsewhere, relay
 from p2p.features.slurm.in_job import control
 
@@ -52,10 +53,21 @@ async def send(request: web.Request, body: Signal) -> web.StreamResponse:
         raise Refused(409, f"job {id} is not a batch job from sbatch, so it can only be cancelled", field="id")
     if (node := elsewhere(request, job["worker"], field="id")) is not None:
         return await relay(request, node, f"/peer/signal/{quote(id, safe='')}/{attempt}/{body.signal}/{body.target}")
-    return answer(request, await signal_here(context(request), id, attempt, body.signal, body.target))
+    return answer(request, await _signal_here(context(request), id, attempt, body.signal, body.target))
 
 
-async def signal_here(
+@routes.post(
+    "/peer/signal/{job}/{attempt:[0-9]{1,9}}/{number:[0-9]{1,2}}/{target:steps|script|all}", Policy(NODE, LOCAL)
+)
+async def send_for_peer(request: web.Request) -> web.Response:
+    """Sends a signal to a local attempt of a Slurm batch job."""
+    check_query(request)
+    job, attempt, number = request.match_info["job"], request.match_info["attempt"], request.match_info["number"]
+    target = cast(control.Target, request.match_info["target"])
+    return answer(request, await _signal_here(context(request), job, int(attempt), int(number), target))
+
+
+async def _signal_here(
     node_context: Context, job: str, attempt: int, number: int, target: control.Target
 ) -> dict[str, Any]:
     """Sends the signal to a local attempt. Raises Refused (409)."""

@@ -20,7 +20,6 @@ from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import fresh, operation
 from p2p.api.server.policy import ADMIN, LOCAL, VIEWER, Policy, Routes
 from p2p.api.server.security import bearer_token
-from p2p.features.notifications import destinations
 
 routes = Routes()
 
@@ -106,7 +105,7 @@ async def remove(request: web.Request, body: Nothing) -> web.Response:
     rows = (await context(request).operations.schedules())["schedules"]
     schedules = [row["name"] for row in rows if row["schedule"]["job"].get("user") == name and row["next_due_at"]]
     secrets = await context(request).secrets.deletions_for(name)
-    revoked = await request.app[USERS].remove(name, *secrets, Change(destinations.KIND, name, None))
+    revoked = await request.app[USERS].remove(name, *secrets, Change(users.EMAIL, name, None))
     return answer(request, {"user": name, "revoked": revoked, "schedules": schedules})
 
 

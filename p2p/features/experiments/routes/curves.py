@@ -14,22 +14,23 @@ from urllib.parse import quote, urlencode
 
 from aiohttp import web
 
+from config.units import LATEST
 from coordination.errors import InvalidInput, Refused
 from coordination.reads.experiments.curves import Chart, Curve, Sample, has_too_many, laid_over, of_job, thinned
 from p2p.api.routes.jobs import stored_logs
-from p2p.api.routes.jobs.logs import attempt_worker
-from p2p.api.server.bodies import ids_in
+from p2p.api.routes.jobs.logs import JOB_ID, attempt_worker
+from p2p.api.server.bodies import check_query, ids_in, query_int, query_number
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import FRESHNESS, fresh, operation, string
-from p2p.api.server.policy import VIEWER, Policy, Routes
+from p2p.api.server.policy import LOCAL, NODE, VIEWER, Policy, Routes
 from p2p.api.server.relay import ask
 from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
 from p2p.features.experiments.curve_responses import Curves
 from p2p.worker.log_trees import CURVES
 from p2p.worker.reports import progress_log
 from p2p.worker.reports.progress_log import Reported
-from p2p.worker.reports.report_file import TOO_MANY, Window
+from p2p.worker.reports.report_file import TOO_MANY, ReportFiles, Window
 
 routes = Routes()
 
@@ -43,6 +44,7 @@ JOBS = replace(
 )
 NAME = string("name", "only this metric, such as train.loss")
 OVER = string("over", "the x axis: `time` or another metric; by default the reported step")
+REPORT_FILES = web.AppKey("report_files", ReportFiles)
 
 
 @routes.get("/curves", Policy(VIEWER))
@@ -61,7 +63,7 @@ async def curves(request: web.Request) -> web.Response:
     as_of = await node_context.read_point(request)
     jobs = await _jobs(node_context, JOBS.of(request) or "")
     wanted = [(job, attempt, node) for job in jobs for attempt, node in attempts_of(job)]
-    found = await asyncio.gather(*(reported(node_context, job["id"], attempt, node) for job, attempt, node in wanted))
+    found = await asyncio.gather(*(reported(request, job["id"], attempt, node) for job, attempt, node in wanted))
     missing: list[dict[str, Any]] = []
     warnings = [f"{job['id']}, result.json: {TOO_MANY}" for job in jobs if has_too_many(job.get("result"))]
     by_job: dict[str, list[Reported]] = {job["id"]: [] for job in jobs}
@@ -80,6 +82,22 @@ async def curves(request: web.Request) -> web.Response:
         "as_of": as_of,
     }
     return answer(request, body, as_of=as_of)
+
+
+@routes.get("/peer/progress/{job}/{attempt:[0-9]{1,9}}", Policy(NODE, LOCAL))
+async def progress(request: web.Request) -> web.Response:
+    """Returns the progress samples of a local attempt (`p2p.worker.reports.progress_log`). These are the first
+    ?limit= samples ?after= a time, or with ?thinned=1 enough for a chart."""
+    check_query(request, "after", "limit", "thinned")
+    after, limit = query_number(request, "after", most=LATEST), query_int(request, "limit", least=1, most=1 << 30)
+    wanted = None if "thinned" in request.query else Window.of(after, limit)
+    job, attempt = request.match_info["job"], int(request.match_info["attempt"])
+    if not JOB_ID.fullmatch(job):
+        raise Problem(404, f"there is no job {job[:80]!r}", field="job")  # the id is used as a folder name
+    found = await _reported_here(request, job, attempt, wanted)
+    if found is None:
+        raise Problem(404, f"attempt {attempt} of job {job} is not kept any more", field="attempt")
+    return answer(request, found._asdict())
 
 
 async def _jobs(node_context: Context, text: str) -> list[dict[str, Any]]:
@@ -116,21 +134,23 @@ def attempts_of(job: dict[str, Any]) -> list[tuple[int, str]]:
 
 
 async def reported(
-    node_context: Context, job: str, attempt: int, node: str, wanted: Window | None = None
+    request: web.Request, job: str, attempt: int, node: str, wanted: Window | None = None
 ) -> Reported | str:
     """Returns an attempt's reports, or why they are unavailable. Without a window, the samples may be thinned for a
     chart. A node of an earlier release always returns all samples."""
+    node_context = context(request)
     is_away = node != node_context.settings.node_id and stored_logs.is_away(node_context, node)
     problems = {}
     for source in (_from_copy, _from_node) if is_away else (_from_node, _from_copy):
-        found = await source(node_context, job, attempt, node, wanted)
+        found = await source(request, job, attempt, node, wanted)
         if isinstance(found, Reported):
             return found
         problems[source] = found
     return f"{problems[_from_node]}, and {problems[_from_copy]}"
 
 
-async def _from_copy(node_context: Context, job: str, attempt: int, node: str, wanted: Window | None) -> Reported | str:
+async def _from_copy(request: web.Request, job: str, attempt: int, node: str, wanted: Window | None) -> Reported | str:
+    node_context = context(request)
     try:
         copy = await stored_logs.find(node_context, job, attempt, node)
         if copy is None:
@@ -144,9 +164,10 @@ async def _from_copy(node_context: Context, job: str, attempt: int, node: str, w
     return found if copy.final else found._replace(gaps=(*found.gaps, stored_logs.reach(copy)))
 
 
-async def _from_node(node_context: Context, job: str, attempt: int, node: str, wanted: Window | None) -> Reported | str:
+async def _from_node(request: web.Request, job: str, attempt: int, node: str, wanted: Window | None) -> Reported | str:
+    node_context = context(request)
     if node == node_context.settings.node_id:
-        return await reported_here(node_context, job, attempt, wanted) or "it is not kept any more"
+        return await _reported_here(request, job, attempt, wanted) or "it is not kept any more"
     if not node_context.cluster.knows(node):
         return "the node has gone"
     try:
@@ -165,13 +186,14 @@ async def _from_node(node_context: Context, job: str, attempt: int, node: str, w
         return "the node is unreachable"
 
 
-async def reported_here(node_context: Context, job: str, attempt: int, wanted: Window | None) -> Reported | None:
+async def _reported_here(request: web.Request, job: str, attempt: int, wanted: Window | None) -> Reported | None:
     """Returns the reports of a local attempt, or None if its folder is gone or has less than the stored copy."""
+    node_context = context(request)
     is_over = node_context.attempt_runs(job, attempt) is False
     if is_over and await stored_logs.longer_copy(node_context, job, attempt, CURVES):
         return None
     folder = node_context.attempt_folder(job, attempt)
-    return await asyncio.to_thread(progress_log.read, folder, node_context.report_files, wanted)
+    return await asyncio.to_thread(progress_log.read, folder, request.app[REPORT_FILES], wanted)
 
 
 def _query(wanted: Window | None) -> str:

@@ -33,7 +33,7 @@ async def reports(request: web.Request) -> web.Response:
     attempts = attempts_of(job)
     limit = LIMIT.of(request)
     wanted = Window.of(AFTER.of(request), limit + 1)  # one more shows whether there are more
-    found = await asyncio.gather(*(reported(node_context, id, attempt, node, wanted) for attempt, node in attempts))
+    found = await asyncio.gather(*(reported(request, id, attempt, node, wanted) for attempt, node in attempts))
     rows: list[dict[str, Any]] = []
     missing: list[dict[str, Any]] = []
     warnings: list[str] = []

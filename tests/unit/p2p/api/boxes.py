@@ -13,7 +13,7 @@ from concurrent.futures import Future
 from contextlib import asynccontextmanager
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, NamedTuple, NoReturn
+from typing import Any, NamedTuple
 
 import aiohttp
 from aiohttp import web
@@ -45,6 +45,9 @@ from p2p.cluster.clocks import Clocks
 from p2p.cluster.leader_tracker import NOBODY, Leader, LeaderTracker
 from p2p.cluster.membership.member import State
 from p2p.cluster.peer_client import PeerClient
+from p2p.features.experiments.routes.curves import REPORT_FILES
+from p2p.features.interactive.entrance import Entries
+from p2p.features.interactive.routes import ENTRIES
 from p2p.features.on_node import ROUTES
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Store
@@ -53,6 +56,7 @@ from p2p.loops.process_watch import JobView
 from p2p.raft.effects import Config
 from p2p.system.ids import DiskId, NodeId, Term, voter_id
 from p2p.worker.inspection import python_stack
+from p2p.worker.reports.report_file import ReportFiles
 from p2p.worker.usage_history import UsageHistory
 from tests.support.patience import HUNG
 
@@ -207,7 +211,6 @@ class Box:
         access = AccessRecords(folder, self.dispatcher, self.leadership, self.peers, lambda: "cluster")
         secrets = self.dispatcher.secrets = Secrets(access, DataKeys(cluster_token, lambda: folder / "secrets.key"))
         self.context = Context(
-            enter_attempt=_not_running,
             files=self.files,
             audit=AuditLogLoop(self.dispatcher, self.leadership, self.peers),
             token=cluster_token,
@@ -287,6 +290,7 @@ class Box:
     async def start(self) -> None:
         await self.peers.start()
         app = api.build(self.context, ROUTES)
+        app[ENTRIES], app[REPORT_FILES] = Entries(self.name, lambda: None), ReportFiles()
 
         @web.middleware
         async def watch(request: web.Request, handler: Any) -> Any:
@@ -448,7 +452,3 @@ async def boxes(folder: Path, names: str = "a b c", *, token: str | None = None)
 
 
 __all__ = ["NOBODY", "TOKEN", "Answer", "Box", "Boxes", "boxes", "done", "failed"]
-
-
-async def _not_running(job: str, attempt: int, module: str) -> NoReturn:
-    raise Refused(503, f"job {job} does not run here")
