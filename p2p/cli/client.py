@@ -4,13 +4,16 @@ user at a terminal."""
 from __future__ import annotations
 
 import http.client
+import socket
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from dataclasses import replace
 from functools import cache
 from typing import Any
 
+from config.access import JOB_TOKEN_PREFIX
 from coordination.errors import CoordinationError, InvalidInput, NodeUnreachable, OutcomeUnknown, Refused
 from coordination.http.connection import Connection, NotANode, Policy, new_key
 from coordination.http.endpoint import UNTRUSTED
@@ -239,3 +242,20 @@ def _where_to_look(path: str) -> str:
     if path.startswith("/users"):
         return "p2pctl cluster users"
     return f"p2pctl {path.split('/')[1]}" if path.startswith(("/nodes", "/files")) else "p2pctl jobs, p2pctl jobs stats"
+
+
+def add_other_nodes(client: Client) -> None:
+    """Find more nodes to fail over to, for commands that run for hours.
+
+    The addresses that the nodes advertise are used only if the client reaches its node at one of them. Behind a
+    tunnel or a proxy they may belong to unrelated machines, which must not be sent the token."""
+    if (client.connection.target.token or "").startswith(JOB_TOKEN_PREFIX):
+        return  # only the job's own node accepts it
+    with suppress(CliError, InvalidInput, OSError):
+        alive = [node["address"] for node in client.get("/nodes")["nodes"].values() if node["state"] == "alive"]
+        current, known, target = client.connection.node, client.connection.nodes, client.connection.target
+        others = [target.at(f"{current.scheme}://{address}") for address in alive if address]
+        advertised = [other.nodes[0] for other in others if other.token == target.token]
+        aliases = {current, replace(current, host=socket.gethostbyname(current.host))}
+        if aliases.intersection(advertised):
+            known.extend([node for node in advertised if node not in aliases and node not in known])

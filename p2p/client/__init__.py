@@ -4,8 +4,7 @@
 - `futures`: `Job` and `Map`, the futures that it returns.
 - `executor`: a `concurrent.futures.Executor` that runs calls on `warm` workers, or else as jobs (`call_jobs`).
   `pool_call` is its future.
-- `calls`: serializes function calls and their outcomes. `run_calls` runs the calls in the job, with the
-  Python that `interpreter` chooses.
+- `calls`: serializes function calls and their outcomes. `run_calls` runs the calls in the job.
 - `watcher`: waits for many jobs concurrently.
 - `folder`: uploads the working directory. `pinned_folder`: keeps the version that jobs get. `folder_watch` detects
   changes, `own_writes` records the program's own, and `folder_revision` decides which ones are sent.

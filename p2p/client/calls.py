@@ -12,6 +12,7 @@ import json
 import marshal
 import os
 import pickle
+import posixpath
 import sys
 import zlib
 from collections.abc import Callable, Mapping, Sequence
@@ -30,6 +31,8 @@ LARGE_BYTES = 64 << 10  # an argument of this size gets its own file
 ROUNDS = 4  # short calls are spread over this many jobs per core
 MOST_CHARS = 190_000  # of a job's standard input
 MOST_TOGETHER = 2_000_000  # characters of standard input of all members of an array
+# Only the node knows whether a setup creates an environment. `p2p-call` appends the script to run as $2.
+_AFTER_SETUP = 'if [ -x "$0" ]; then exec "$0" "$2"; else exec {otherwise}; fi'
 
 
 class Failed(Exception):
@@ -197,3 +200,16 @@ def value_of(outcome: Mapping[str, Any], *, as_pool: bool = False) -> Any:
     if "raised" in outcome:
         raise (value if raw else Failed(outcome["raised"])) from RemoteTraceback(outcome["traceback"])
     return value
+
+
+def python_command(job: Mapping[str, Any], cwd: str) -> list[str]:
+    """The Python that runs the calls of a job with these fields, unless the program names one with
+    ``Client(python=...)``. The job starts in the subdirectory `cwd` of its working directory."""
+    if job.get("environment"):
+        return ["python"]  # the node activates the environment
+    if job.get("setup"):
+        own = posixpath.join(*[".."] * len([*filter(None, cwd.split("/"))]), ".venv/bin/python")
+        if job.get("image"):
+            return ["sh", "-c", _AFTER_SETUP.format(otherwise='"$1" "$2"'), own, "python"]
+        return ["sh", "-c", _AFTER_SETUP.format(otherwise='p2p-call "$1"'), own, sys.executable]
+    return ["python" if job.get("image") else sys.executable]

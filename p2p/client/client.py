@@ -34,16 +34,14 @@ from coordination.http.logs import LogStream
 from coordination.http.target import resolve
 from coordination.jobs import exposure
 from coordination.jobs.experiments import result_rows
-from p2p.client.calls import ROUNDS, Function, PackedCall, dumps, import_paths, packed, split
+from p2p.client.calls import ROUNDS, Function, PackedCall, dumps, import_paths, packed, python_command, split
 from p2p.client.executor import Executor
 from p2p.client.fetching import fetch
 from p2p.client.fields import Fields, body_of
 from p2p.client.folder import send_files
-from p2p.client.futures import Job, Map, Record, Runs
-from p2p.client.interpreter import python_command
+from p2p.client.futures import Job, Map, Record, Runs, with_progress
 from p2p.client.pinned_folder import ExecutorFolder, PinnedFolder
 from p2p.client.pool_call import Options, call_of
-from p2p.client.progress import shown
 from p2p.client.run_calls import FOLDER, RAISED
 from p2p.client.watcher import Watcher
 from p2p.transfer.fetching.job_changes import members_of
@@ -460,7 +458,7 @@ class Client:
 
     def showing(self, waited: Sequence[futures.Future[Any]], each: Iterable[Any] | None = None) -> Iterator[Any]:
         """Yields `each`, or else the futures, with a progress bar if that is enabled."""
-        return shown(waited if each is None else each, waited, self._progress)
+        return with_progress(waited if each is None else each, waited, self._progress)
 
 
 def _tell_joblib() -> None:

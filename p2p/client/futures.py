@@ -10,7 +10,8 @@ callbacks after releasing it.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Generator, Iterator, Sequence
+import sys
+from collections.abc import Callable, Generator, Iterable, Iterator, Sequence
 from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from functools import partial
@@ -25,6 +26,7 @@ from p2p.client.run_calls import NOT_KEPT
 
 T = TypeVar("T")
 Record = dict[str, Any]
+FEWEST_FOR_PROGRESS = 2
 
 
 class JobFailed(Failed):
@@ -255,3 +257,23 @@ def _outcomes(record: Record, client: JobClient, count: int | None = None) -> li
     if count not in (None, len(outcomes)):
         raise Failed(f"job {record['id']} has {len(outcomes)} outcomes for {count} calls")
     return outcomes
+
+
+def with_progress(each: Iterable[Any], waited: Sequence[Future[Any]], wanted: bool | None) -> Iterator[Any]:
+    """Yields `each` and shows how many of `waited` are done. If `wanted` is None, only notebooks show the bar."""
+    if len(waited) < FEWEST_FOR_PROGRESS or not (_in_notebook() if wanted is None else wanted):
+        yield from each
+        return
+    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
+
+    columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
+    with Progress(*columns) as progress:
+        task = progress.add_task("calls", total=len(waited))
+        for future in waited:
+            future.add_done_callback(lambda _: progress.advance(task))
+        yield from each
+
+
+def _in_notebook() -> bool:
+    shell = sys.modules.get("IPython")
+    return shell is not None and type(shell.get_ipython()).__name__ == "ZMQInteractiveShell"

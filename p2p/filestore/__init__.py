@@ -3,9 +3,9 @@
 - `store` keeps this node's trees on disk. `keeper` decides which may be deleted, and verifies the others.
 - `unpack` writes a tree to a job's directory, and `shared_folder` to one that jobs read through overlays.
 - `node_files` gets trees from other nodes and sends them copies. Transfers run on their own threads, so they and the
-  event loop never wait for each other.
+  event loop never wait for each other. `copy_targets` chooses who gets a copy, and `peer_addresses` reaches them.
 - `tree_cache` keeps environments and URL inputs, and shares them between nodes. `cache_limits` bounds the caches.
-- `archive` and `bucket` are the layout and the storage of backups. `remote_fetch` downloads inputs that are URLs.
+- `remote_fetch` downloads inputs that are URLs. `backup` saves and restores a cluster.
 
 The leader knows which node has which tree (`coordination.leader.files.holders`). Named versions and job results are
 small entries in the queue's state (`coordination.queue.tables.files`); file content never goes through the journal.

@@ -29,7 +29,6 @@ from itertools import chain
 
 from config.settings import FileSettings
 from coordination.errors import OutcomeUnknown, Refused
-from p2p.filestore.sizes import size_text
 from p2p.filestore.snapshot_space import SnapshotSpace
 from p2p.filestore.store import Held, Store
 from p2p.transfer.download import Pace
@@ -287,3 +286,7 @@ class Keeper:
             self._place.write_text(id)
             yield last  # yield last, since the generator may not be resumed for a long time
         self._place.unlink(missing_ok=True)
+
+
+def size_text(size: int) -> str:
+    return f"{size / 1e9:,.1f} GB" if size >= 1e9 else f"{size / 1e6:.1f} MB" if size >= 1e5 else f"{size:,} bytes"

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import getpass
 import os
+import re
 import sys
-from collections.abc import Sequence
+import unicodedata
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, Any
@@ -19,7 +21,7 @@ from config.contexts import Context
 from coordination.errors import InvalidInput
 from coordination.http import authority
 from coordination.http.endpoint import Endpoint
-from p2p.cli.access import pasted, verify_login
+from p2p.cli.access import verify_login
 from p2p.cli.access.contexts import warn_of_variables
 from p2p.cli.call import Answer, Call, a_context, command, usage_errors
 from p2p.cli.output import terminal
@@ -29,11 +31,16 @@ from p2p.system.errors import Usage
 app = typer.Typer()
 USER_TOKEN = "p2p_"  # noqa: S105 - only the prefix
 MAX_TOKEN_CHARS = 4096
+_ODD_SPACE = re.compile(r"[^\S ]+")  # a shell does not split words at a no-break space
+_OPTION = re.compile("^[-\u2010-\u2015\u2212]+(?=[a-z])")
+_LONG_DASH, _HYPHEN = re.compile("[\u2013\u2014]"), re.compile("[\u2010\u2011\u2212]")
+_CURLY_QUOTES = "\u2018\u2019\u201c\u201d\u201e\u00ab\u00bb"
+_AROUND = "\"'`<>()*.,;!"
 
 
 class _Pasted(typer.core.TyperCommand):
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        return super().parse_args(ctx, pasted.repaired(args, verbatim=("--ca", "--token-file")))
+        return super().parse_args(ctx, _repaired(args, verbatim=("--ca", "--token-file")))
 
 
 @command(app, "login", cls=_Pasted)
@@ -73,7 +80,7 @@ def login(
     CA are stored in ~/.config/p2p, where p2pctl and the Python client find them. `p2pctl cluster users add` prints a
     complete login command. On a machine with other users, omit --token and paste the token at the prompt.
     """
-    token_file, name = call.token_file, pasted.bare(name or call.context or "")
+    token_file, name = call.token_file, _bare(name or call.context or "")
     if (token is not None) + (token_file is not None) + keep_token > 1:
         raise Usage("give only one of --token, --token-file and --keep-token")
     with usage_errors():
@@ -120,7 +127,7 @@ def logout(
 
 def _parts(values: Sequence[str]) -> list[str]:
     """The items of comma-separated lists."""
-    return [part for value in values for item in value.split(",") if (part := pasted.bare(item))] or [""] * bool(values)
+    return [part for value in values for item in value.split(",") if (part := _bare(item))] or [""] * bool(values)
 
 
 def _urls(addresses: Sequence[str], *, tls: bool) -> list[str]:
@@ -171,8 +178,8 @@ def _token(given: str | None) -> str | None:
             typed = getpass.getpass("Token: ") if terminal.is_terminal(sys.stdin) else sys.stdin.read(MAX_TOKEN_CHARS)
         except EOFError:
             typed = ""
-        given = " ".join(pasted.repaired([typed]))
-    return (pasted.bare(given) if pasted.bare(given).startswith(USER_TOKEN) else given.strip()) or None
+        given = " ".join(_repaired([typed]))
+    return (_bare(given) if _bare(given).startswith(USER_TOKEN) else given.strip()) or None
 
 
 def _context_to_renew(name: str) -> Context:
@@ -189,3 +196,25 @@ def _default_name(urls: Sequence[str]) -> str:
         if not set(_addresses(urls)) & set(_addresses(contexts.load(name).urls)):
             return contexts.name_from(first.address)
     return name
+
+
+def _repaired(words: Sequence[str], *, verbatim: Collection[str] = ()) -> list[str]:
+    """Undo the changes that a chat, an email or a word processor made to the spaces, dashes and quotes of a command
+    line. The values of the options in `verbatim`, which are file names, are kept."""
+    result: list[str] = []
+    for word in words:
+        if (result and result[-1] in verbatim) or ("=" in word and word.partition("=")[0] in verbatim):
+            result.append(word)
+            continue
+        visible = "".join(char for char in word if unicodedata.category(char) != "Cf" and char not in _CURLY_QUOTES)
+        result += [_with_hyphens(part) for part in _ODD_SPACE.split(visible) if part or not word]
+    return result
+
+
+def _bare(value: str) -> str:
+    """A value without the markup and punctuation of the sentence around it."""
+    return value.strip().strip(_AROUND)
+
+
+def _with_hyphens(word: str) -> str:
+    return word if word.isascii() else _HYPHEN.sub("-", _LONG_DASH.sub("--", _OPTION.sub("--", word)))

@@ -1,1 +1,1 @@
-"""The commands of ``p2pctl``: their flags, help and requests. `p2p.cli.app` has the table of all commands."""
+"""The commands for nodes, files, schedules and the cluster. `p2p.cli.app` has the table of all commands."""

@@ -6,8 +6,8 @@ import json
 import sys
 import time
 from collections import deque
-from collections.abc import Iterator
-from typing import Annotated
+from collections.abc import Iterable, Iterator
+from typing import Annotated, Any
 
 import typer
 
@@ -15,20 +15,21 @@ from coordination.errors import CoordinationError
 from coordination.http.connection import is_transient
 from coordination.http.endpoint import NETWORK_ERRORS
 from coordination.http.events import Event, EventStream
-from p2p.cli.call import Call, command
+from p2p.cli.call import Call, JsonObject, command
 from p2p.cli.client import READ_SECONDS, Client, cli_error, cli_errors
 from p2p.cli.complete import a_job
 from p2p.cli.follow import Contact
 from p2p.cli.ids import full_id
 from p2p.cli.jobs.logs import say
-from p2p.cli.output import event_lines, terminal
 from p2p.cli.output import queue as show_queue
+from p2p.cli.output import terminal
 from p2p.system.errors import Unreachable, Usage
 
 app = typer.Typer()
 REMEMBERED_SECONDS = 20.0  # the time limit for reading a node's history
 PING_SECONDS = 40.0  # a node sends something at least every 15 s
 AGAIN_SECONDS = 0.3
+OF_A_MEMBER = ("job", "attempt", "worker", "exit_code", "ran_ms", "started_ms", "waited_ms")
 
 
 @command(app, "events")
@@ -72,7 +73,7 @@ def events(
     first, broken = _history(client, stream)
     plain = call.as_json or follow or type or job or after is not None
     if terminal.is_terminal(sys.stdout) and not plain:
-        terminal.show(event_lines.apart((one.body for one in first if wanted(one)), last))
+        terminal.show(by_category((one.body for one in first if wanted(one)), last))
         if broken is not None:
             raise broken
         return
@@ -101,7 +102,7 @@ class EventFilter:
 
     def __call__(self, event: Event) -> bool:
         body = event.body
-        if self._of is not None and event_lines.is_of_jobs(body) != (self._of == "jobs"):
+        if self._of is not None and is_of_jobs(body) != (self._of == "jobs"):
             return False
         return (not self._types or body.get("event") in self._types) and self._job in (None, body.get("job"))
 
@@ -143,3 +144,36 @@ def _new_events(client: Client, stream: EventStream) -> Iterator[Event]:
             pass
         contact.answered()
         time.sleep(AGAIN_SECONDS)
+
+
+def is_of_jobs(body: JsonObject) -> bool:
+    return str(body.get("event", "")).startswith("WORK_")
+
+
+def by_category(events: Iterable[JsonObject], most: int) -> Iterator[str]:
+    """At most `most` lines per category, newest last. Node events come last, where the many events of jobs do not
+    push them off the screen."""
+    found = list(events)
+    for title, of_jobs in (("jobs", True), ("nodes, leaders, alerts", False)):
+        rows = _once(body for body in found if is_of_jobs(body) == of_jobs)
+        if rows and most:
+            yield f"{title}:"
+            yield from (f"  {line}" for line in rows[-most:])
+
+
+def _once(events: Iterable[JsonObject]) -> list[str]:
+    """One line per event. An array's events of the same type are merged at the position of the newest."""
+    rows: dict[Any, tuple[int, JsonObject]] = {}
+    for number, body in enumerate(events):
+        array, _, index = str(body.get("job", "")).rpartition(".")
+        key = (body.get("event"), array) if array and index.isdigit() else number
+        times = rows.pop(key, (0, {}))[0] + 1
+        rows[key] = (times, body)
+    return [show_queue.event(None, body) if times == 1 else _of_many(times, body) for times, body in rows.values()]
+
+
+def _of_many(times: int, body: JsonObject) -> str:
+    """Format merged events, without the fields that differ between members."""
+    array = str(body["job"]).rpartition(".")[0]
+    shared = {name: value for name, value in body.items() if name not in OF_A_MEMBER}
+    return show_queue.event(None, {"array": array, **shared, "event": f"{body['event']} x{times}"})

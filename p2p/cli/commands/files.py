@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from pathlib import Path
 from typing import Annotated
@@ -9,11 +10,11 @@ from urllib.parse import quote, urlencode
 
 import typer
 
+from coordination.jobs.values.file_names import split_version
 from coordination.wording import files_of, size_of
 from p2p.cli import transfers
 from p2p.cli.call import Answer, Call, JsonObject, command, listing
 from p2p.cli.client import Client
-from p2p.cli.commands.file_names import new_name, read_name
 from p2p.cli.commands.space import WHEN_FREED, freed_lines, usage
 from p2p.cli.complete import a_file
 from p2p.cli.jobs.logs import say
@@ -33,6 +34,8 @@ Name = Annotated[
         autocompletion=a_file,
     ),
 ]
+NEWEST = ("latest", "newest")
+_WINDOWS = re.compile(r"[A-Za-z]:[\\/]|.*\\")
 
 
 @listing(app)
@@ -223,3 +226,29 @@ def drop(call: Call, name: Name) -> Answer:
         subject = "1 version still takes" if needed == 1 else f"{needed} versions still take"
         lines.append(f"{subject} space, because a job or another name needs the content; see p2pctl files usage")
     return Answer(response, lines)
+
+
+def read_name(text: str) -> tuple[str, int, bool]:
+    """Parse a name as users type it: with extra slashes, ``@v3`` or ``@latest``. Return (name, version or 0, whether
+    ``@latest`` or ``@newest`` was given). Raises Usage."""
+    name, at, version = text.partition("@")
+    if _WINDOWS.match(name):
+        raise Usage(f"NAME: {text!r} is a Windows path", "use a cluster-wide name, such as data/images")
+    if name.startswith(("/", "~")) or ".." in name.split("/"):
+        raise Usage(f"NAME: {text!r} is a local path", "use a cluster-wide name, such as data/images")
+    name = "/".join(step for step in name.split("/") if step not in ("", "."))
+    wants_newest = version.lower() in NEWEST
+    try:
+        return *split_version(name if wants_newest else name + at + version), wants_newest
+    except ValueError as error:
+        raise Usage(f"NAME: {error}", "list the names with p2pctl files") from None
+
+
+def new_name(text: str) -> str:
+    """Parse the name for an upload, which must not have a version. Raises Usage."""
+    name, version, wants_newest = read_name(text)
+    if version or wants_newest:
+        raise Usage(
+            f"NAME: {text!r} has a version, but versions are assigned automatically", f"p2pctl files put PATH {name}"
+        )
+    return name

@@ -16,9 +16,8 @@ import typer
 from coordination.jobs import outcome
 from p2p.cli import transfers
 from p2p.cli.call import Answer, Call, JsonObject, command
-from p2p.cli.client import Client
+from p2p.cli.client import Client, add_other_nodes
 from p2p.cli.complete import a_job
-from p2p.cli.failover import add_other_nodes
 from p2p.cli.fetch import best_run
 from p2p.cli.fetch.report import FetchReport
 from p2p.cli.follow import BRIEF_SECONDS, PATIENCE_SECONDS, Contact, get_with_retries

@@ -19,9 +19,8 @@ from coordination.http.connection import new_key
 from coordination.jobs import outcome
 from p2p.cli import follow, local_node, short_help
 from p2p.cli.call import Answer, Call, JsonObject, command
-from p2p.cli.client import Client
+from p2p.cli.client import Client, add_other_nodes
 from p2p.cli.complete import a_job
-from p2p.cli.failover import add_other_nodes
 from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import array_number_of
 from p2p.cli.jobs.logs import Interrupted, say, time_of

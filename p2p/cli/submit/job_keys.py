@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import difflib
 import functools
+import re
+import shlex
 import time
 from collections.abc import Container, Mapping
 from dataclasses import dataclass, field
@@ -20,7 +22,6 @@ from coordination.jobs.field_types import StrictModel, as_written
 from coordination.jobs.job import JobSpec
 from coordination.jobs.validation import first_problem
 from p2p.cli.submit import submission
-from p2p.cli.submit.command_line import arguments_of
 from p2p.cli.submit.flag_fields import FIELDS, REPEATABLE, field_of
 from p2p.system.errors import Usage
 
@@ -31,6 +32,11 @@ MODIFIERS: dict[str, type] = {"cluster": str, "torchrun": bool, "nproc-per-node"
 NEGATED = {"no-folder": "folder", "not-preemptible": "preemptible"}
 OF_COMMAND = ("file", "wait", "within", "yes", "idempotency-key")  # flags that describe no job
 _FIELD_NAMES = frozenset(JobSpec.model_fields)
+_SHELL = re.compile(
+    r"[|&;<>()$`*?\[~]|^\w+=|(?:^|\s)#|^(?:cd|exec|exit|export|set|source|ulimit|umask|unset|eval|[.!:])(?:\s|$)"
+)
+_TOKEN = re.compile(r"""'[^']*'|"(?:\\.|[^"\\])*"|\\.|(?<!\S)#[^\n]*""", re.DOTALL)
+_PROCESSED = re.compile("\u00a0|(?:^|[\\s=])[\u201c\u201d\u201e\u2018\u2019]")  # by a word processor or a web page
 
 
 class BadKey(Exception):
@@ -186,3 +192,22 @@ def _under_engine(command: list[str], modifiers: Body) -> list[str]:
     except Usage as error:
         key, _, sentence = error.sentence.partition(": ") if error.sentence.startswith("--") else ("command", "", "")
         raise BadKey(key.lstrip("-"), sentence or error.sentence) from None
+
+
+def arguments_of(text: str) -> list[str]:
+    """The words of a command that is given as one string, or a shell that runs it if it has shell syntax. Several lines
+    are a script that stops at the first failure. Raises ValueError."""
+    text = _TOKEN.sub(lambda token: "" if token[0] == "\\\n" else token[0], text).strip(" \t\r\n")
+    if not text:
+        raise ValueError("is empty")
+    unquoted = _TOKEN.sub("_", text)
+    if _PROCESSED.search(unquoted):
+        raise ValueError("has a no-break space or curly quotes; replace them with plain ones")
+    if "\n" in unquoted:
+        return ["sh", "-ec", text]
+    if _SHELL.search(_TOKEN.sub(lambda token: "_" if token[0].startswith("'") else token[0], text)):
+        return ["sh", "-c", text]
+    try:
+        return shlex.split(text)
+    except ValueError as error:
+        raise ValueError(f"is not a valid shell command: {str(error).lower()}") from None

@@ -24,8 +24,7 @@ from config import documents, json_text
 from config.documents import Document, Unreadable
 from p2p.cli.client import Client
 from p2p.cli.submit import job_keys, steps
-from p2p.cli.submit.command_line import arguments_of
-from p2p.cli.submit.job_keys import FREE, BadKey, Settings
+from p2p.cli.submit.job_keys import FREE, BadKey, Settings, arguments_of
 from p2p.cli.submit.job_overrides import Overrides
 from p2p.cli.submit.submission import folder_of, post_jobs, report_reuse
 from p2p.system.errors import CliError, Failed, Usage

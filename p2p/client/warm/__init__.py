@@ -4,10 +4,10 @@
 
 In the program:
 
-- `pool` holds the waiting calls, and decides how many workers there are. `contention` notices that other jobs wait.
+- `pool` holds the waiting calls, and decides how many workers there are.
 - `worker` follows one job on a thread. It sends calls to the job, and decides what becomes of them if the job is lost.
 - `channel` is a connection to the job, over the route of ``p2pctl jobs port-forward``. No call enters the journal.
-- `program` packs the modules below into the job, so both ends always have the same version.
+- `worker_job` packs the modules below into the job, so both ends always have the same version.
 
 In the job, where this project need not be installed:
 

@@ -28,7 +28,7 @@ class Backlog:
         self.added = 0  # the number of submissions
         self.is_closed = False  # no further call will be added
         self.is_cancelling = False  # calls that have not started are cancelled
-        self.is_contended = False  # see `contention`
+        self.is_contended = False  # see `pool.is_contended`
         self.has_failed_job = False  # a call has failed its job to get a diagnosis; see `Worker._exit_code`
         self.broken: Callable[[], Exception] | None = None  # makes the error of all calls after a failed initializer
 

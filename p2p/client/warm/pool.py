@@ -8,11 +8,15 @@ it passes the waiting calls on as durable jobs, and tells the busy workers to fi
 from __future__ import annotations
 
 import logging
+import re
 import threading
 import time
+from collections.abc import Collection
 from typing import Any
+from urllib.parse import quote
 
-from coordination.http.connection import is_transient
+from coordination.errors import CoordinationError
+from coordination.http.connection import Connection, is_transient
 from p2p.client.call_jobs import CallJobs
 from p2p.client.calls import PackedCall
 from p2p.client.fields import Fields
@@ -21,7 +25,6 @@ from p2p.client.pool_call import Options, PoolCall
 from p2p.client.protocol import JobClient
 from p2p.client.warm import wire
 from p2p.client.warm.backlog import Backlog
-from p2p.client.warm.contention import is_contended
 from p2p.client.warm.worker import Worker
 from p2p.client.warm.worker_job import Unsupported
 
@@ -35,6 +38,10 @@ WARN_SECONDS = 10.0
 CONTENTION_SECONDS = 2.0
 PAUSE_SECONDS = 10.0  # after a worker has failed to start
 JOIN_SECONDS = 30.0
+MOST_REASONS = 5  # that `is_contended` examines
+# See `coordination.scheduling.pending_reasons`. A job that fits on no node, or is over its quota, has another reason.
+_WAITS = "waits for resources"
+_NOT_ONLY_GPUS = re.compile(r"needs [^;]*(cores?|of memory|of disk)\b")
 
 
 class Pool(Backlog):
@@ -245,3 +252,23 @@ class Pool(Backlog):
         for call in calls:
             call.job = failed.job.id if failed.job is not None else ""
             call.fail(error)
+
+
+def is_contended(
+    connection: Connection, worker: dict[str, Any], nodes: Collection[str], queued: Collection[str]
+) -> bool:
+    """Whether a job of at least the priority of `worker`, which is a job record, could use what the workers on `nodes`
+    hold. `queued` are the pool's own pending jobs."""
+    try:
+        reasons = connection.get("/work_queue/reasons?minutes=1")["pending"]
+        for reason in [one for one in reasons if one["why"].startswith(_WAITS)][:MOST_REASONS]:
+            if reason["next"] in queued:
+                if reason["jobs"] > len(queued):  # other jobs have the same requirements
+                    return True
+            elif worker["requires"].get("gpus") or _NOT_ONLY_GPUS.search(reason["why"]):
+                job = connection.get(f"/jobs/{quote(reason['next'], safe='')}")
+                if job["priority"] >= worker["priority"] and job["requires"].get("node") in (None, *nodes):
+                    return True
+    except CoordinationError:
+        pass  # the pool asks again soon
+    return False

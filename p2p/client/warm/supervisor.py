@@ -74,7 +74,7 @@ class _Child:
 
 
 class Supervisor:
-    """See `p2p.client.warm.program` for the `settings`."""
+    """See `p2p.client.warm.worker_job.worker_call` for the `settings`."""
 
     def __init__(self, settings: dict[str, Any]) -> None:
         self._settings = settings

@@ -3,9 +3,14 @@
 from __future__ import annotations
 
 import json
+import os
+import re
+import signal
+import subprocess
+import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Annotated, Any
@@ -22,7 +27,6 @@ from p2p.cli.complete import a_job
 from p2p.cli.ids import find_service, full_id, service_path
 from p2p.cli.output import terminal
 from p2p.cli.port_forward import HERE, Target, listen, serve
-from p2p.features.services import forward_command
 from p2p.features.services.forward import ServiceForward
 from p2p.system.errors import CliError, Failed, Usage
 
@@ -30,6 +34,9 @@ app = typer.Typer()
 PORTS = range(1, 1 << 16)
 LOOK_SECONDS = 0.5
 NOT_YET = (409, 503)  # the job has not started, or its node is unavailable
+PLACEHOLDER = re.compile(r"(?<![$%])\{url\}")  # ${url} belongs to a shell, and %{url} to curl
+VARIABLE = "P2P_FORWARD_URL"
+PASSED_ON = ("SIGTERM", "SIGHUP", "SIGINT", "SIGQUIT", "SIGUSR1", "SIGUSR2")
 
 
 class NotYet(CliError):
@@ -92,7 +99,7 @@ def port_forward(
         url = f"http://{HERE}:{listener.getsockname()[1]}"
         if words:
             threading.Thread(target=forward, args=(listener,), daemon=True).start()
-            raise typer.Exit(forward_command.run(words, url))
+            raise typer.Exit(_run_command(words, url))
         with listener:
             if call.as_json:
                 terminal.out(json.dumps({"url": url, **found._asdict()}))
@@ -179,3 +186,41 @@ def _target(response: JsonObject, port: int | None) -> Target:
         what = f"port {port}{f', but on {known}' if ports else ''}" if port else "any port"
         raise NotYet(f"job {response['job']} does not listen on {what}")
     return Target(response["node"], response["job"], response["attempt"], wanted)
+
+
+class NotStarted(CliError):
+    """The exit code is that of a shell."""
+
+    code = 127
+
+
+def _run_command(command: Sequence[str], url: str) -> int:
+    """Runs the command after ``--``. Returns its exit code, or 128 + N after signal N. Raises NotStarted."""
+    # A terminal sends the signals of its keys to the command too.
+    from_keys = ("SIGINT", "SIGQUIT") if any(map(os.isatty, (0, 1, 2))) or sys.platform == "win32" else ()
+    process: subprocess.Popen[bytes] | None = None
+    early: list[int] = []  # signals that arrive while the command is being started
+
+    def pass_on(number: int, _: object) -> None:
+        if process is None:
+            early.append(number)
+        elif signal.Signals(number).name not in from_keys:
+            process.send_signal(number)
+
+    for name in PASSED_ON:
+        if hasattr(signal, name):
+            signal.signal(getattr(signal, name), pass_on)
+    try:
+        process = subprocess.Popen(filled(command, url), env={**os.environ, VARIABLE: url})
+    except OSError as error:
+        raise NotStarted(f"cannot start {command[0]}: {error.strerror}") from None
+    for number in early:
+        process.send_signal(number)
+    code = process.wait()
+    return code if code >= 0 else 128 - code
+
+
+def filled(command: Sequence[str], url: str) -> list[str]:
+    """Replaces `PLACEHOLDER`, up to a nested ``port-forward``, which replaces it with its own address."""
+    end = command.index("port-forward") if "port-forward" in command else len(command)
+    return [*(PLACEHOLDER.sub(url, word) for word in command[:end]), *command[end:]]

@@ -1,1 +1,6 @@
-"""Sends a local folder to the cluster. `sender` runs the steps: `choose`, `scan` and `upload`."""
+"""Sends a local folder to the cluster.
+
+`sender` runs the steps: `choose` selects the files, `scan` hashes them (with the cache `remembered`), and `upload`
+transfers them. For a job's `working_dir`, `omitted` and `not_sent` report what is left out, and `outside_links` handles
+the links that a tree cannot contain.
+"""

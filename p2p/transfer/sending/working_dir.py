@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import os
 import posixpath
+import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
@@ -12,11 +13,15 @@ from pathlib import Path
 from typing import Any
 
 from coordination.job_warnings import MOST_NAMED, first_of
-from p2p.transfer.sending import credentials, git_state, outside_links, step_outputs
-from p2p.transfer.sending.choose import OWN, choose, folders_above
+from coordination.jobs.values.output_paths import contains, outermost
+from p2p.transfer.sending import credentials, git, git_state, outside_links
+from p2p.transfer.sending.choose import OWN, Chosen, choose, folders_above
 from p2p.transfer.sending.not_sent import NotSent
 from p2p.transfer.sending.omitted import CREDENTIAL, STEP_OUTPUT, Omitted, as_line
 from p2p.transfer.tree import BadTree, Tree, shown
+
+_PLACEHOLDERS = frozenset({".gitkeep", ".keep", ".gitignore"})  # files that only keep a directory in git
+_WORD = re.compile(r"""[^\s"'=<>|;&(),]+""")
 
 
 class WorkingDir:
@@ -47,7 +52,7 @@ class WorkingDir:
         """Removes the declared outputs of the jobs that run in this directory. The node creates their directories, so
         the tree is the same before and after they are fetched."""
         chosen = self.chosen
-        for output, paths in step_outputs.find(self.top, chosen, steps).items():
+        for output, paths in _step_outputs(self.top, chosen, steps).items():
             for path in paths:
                 del chosen.sizes[path]
             chosen.omitted.insert(0, Omitted(output, STEP_OUTPUT, [output], 1))
@@ -137,3 +142,54 @@ class WorkingDir:
 
 def _named(paths: list[bytes]) -> str:
     return first_of([shown(path) for path in paths])
+
+
+def _step_outputs(top: Path, chosen: Chosen, steps: Sequence[Mapping[str, Any]]) -> dict[str, list[bytes]]:
+    """Local copies of the declared outputs of a job file's steps, which must not count as a change of its code.
+
+    Returns the chosen paths by the output that they belong to. The name of a directory ends with a slash. A path that
+    may be input is never among them.
+    """
+    starts = {_in_folder(step, ".") for step in steps}
+    declared = {_in_folder(step, path) for step in steps for path in step.get("outputs", ())}
+    outputs = outermost(sorted(path for path in declared if not any(contains(path, start) for start in starts)))
+    present = [path for path in outputs if (top / path).exists() and not (top / path).is_symlink()]
+    if not present or (tracked := _tracked(top)) is None:
+        return {}
+    # A step without sources can only have got the files that its command names from the upload.
+    texts = [(step, text) for step in steps if not step.get("from") for text in step.get("command") or ()]
+    named = {_in_folder(step, word) for step, text in texts for word in _WORD.findall(text)}
+    kept = chosen.included | chosen.included_by_folder | set(map(os.fsencode, chosen.links))
+    paths = {os.fsdecode(path): path for path in chosen.sizes if path not in kept}
+    found = {}
+    for output in present:
+        if any(contains(output, path) for path in tracked):
+            continue
+        inputs = [path for path in named if path.startswith(f"{output}/")]
+        own = [
+            raw
+            for path, raw in paths.items()
+            if path == output
+            or (contains(output, path) and _is_result(top, path) and not any(contains(one, path) for one in inputs))
+        ]
+        if own:
+            found[output + "/" * (top / output).is_dir()] = own
+    return found
+
+
+def _in_folder(step: Mapping[str, Any], path: str) -> str:
+    return posixpath.normpath(posixpath.join(step.get("cwd") or ".", path))
+
+
+def _is_result(top: Path, path: str) -> bool:
+    """A program may expect to find an empty directory."""
+    return posixpath.basename(path) not in _PLACEHOLDERS and not (top / path).is_dir()
+
+
+def _tracked(top: Path) -> list[str] | None:
+    """The files that git tracks, without placeholders. None if git fails."""
+    try:
+        paths = git.output(top, ["ls-files", "-z"]).split("\0")[:-1] if git.checkout_of(top) else []
+    except git.GitFails:
+        return None
+    return [path for path in paths if posixpath.basename(path) not in _PLACEHOLDERS]

@@ -17,8 +17,8 @@ import pytest
 
 from coordination.errors import InvalidInput
 from p2p import Client
+from p2p.client.calls import python_command
 from p2p.client.futures import JobFailed
-from p2p.client.interpreter import python_command
 from p2p.client.warm import channel, pool, wire, worker, worker_job
 from tests.cluster.client.test_executor import NOWHERE, blocked_until, run_script
 from tests.support.arithmetic import divided

@@ -14,7 +14,7 @@ import pytest
 
 from coordination.errors import Refused
 from p2p import Client
-from p2p.features.services.forward_command import filled
+from p2p.features.services.commands import filled
 from tests.support.cli import REFUSED, USAGE, begin, p2pctl
 from tests.support.inside import p2pctl as inside
 from tests.support.nodes import NodeProcess, node_offering, wait_until

@@ -11,8 +11,7 @@ from contextlib import ExitStack, aclosing, contextmanager, suppress
 from typing import NamedTuple
 
 from coordination.wording import plain
-from p2p.cli.client import PAUSE_SECONDS, Client
-from p2p.cli.failover import add_other_nodes
+from p2p.cli.client import PAUSE_SECONDS, Client, add_other_nodes
 from p2p.features.interactive import protocol
 from p2p.features.interactive.client import keyboard
 from p2p.features.interactive.client.connection import Connection, connect, is_temporary

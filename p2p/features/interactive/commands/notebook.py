@@ -17,9 +17,8 @@ import typer
 from coordination.jobs import outcome
 from p2p.cli import follow, port_forward
 from p2p.cli.call import Call, JsonObject, command
-from p2p.cli.client import Client
+from p2p.cli.client import Client, add_other_nodes
 from p2p.cli.complete import a_job
-from p2p.cli.failover import add_other_nodes
 from p2p.cli.ids import full_id
 from p2p.cli.jobs.logs import Interrupted, say
 from p2p.cli.output import terminal

@@ -10,10 +10,12 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any
 
+from config.email_address import is_address
 from config.units import mib
+from coordination.jobs.values import notify
 from coordination.jobs.values.indexes import parse
 from coordination.jobs.values.slurm import array_variables
-from p2p.features.slurm.commands import exports, mail
+from p2p.features.slurm.commands import exports
 from p2p.features.slurm.commands.layout import MEMORY_OPTIONS, Layout, Machines, layout_of
 from p2p.features.slurm.commands.options import Given, Options
 from p2p.features.slurm.in_job import lists, values
@@ -33,6 +35,7 @@ _VARIABLES = {
     "wckey": "WCKEY",
 }  # fmt: skip
 _SWITCHES = ("kill-on-bad-exit", "label", "overcommit", "unbuffered")
+_MAIL_EVENTS = {"BEGIN": ("begin",), "END": ("end",), "FAIL": ("fail",), "ALL": notify.EVENTS}
 
 
 @dataclass(slots=True)
@@ -57,7 +60,7 @@ def request_of(job: Options, name: str, now: datetime, machines: Machines) -> Re
     request.flags["name"] = request.variables["SLURM_JOB_NAME"] = job.text("job-name") or name
     request.flags["output"] = [_output_path(one, path, request.flags["name"]) for one, path in job.outputs()]
     request.flags["resume-with"] = [words] if (words := job.text("resume-with")) else None
-    request.flags["notify"] = mail.notify_of(job, request.notes)
+    request.flags["notify"] = _notify(job, request.notes)
     request.flags["secret"] = [word for one in job.given for word in one.secrets]
     for option, variable in _VARIABLES.items():
         if value := job.text(option) or ("1" if option in _SWITCHES and job.has(option) else ""):
@@ -192,3 +195,29 @@ def _add_step_defaults(request: Request, job: Options) -> None:
     names = [word.partition("=")[0] for word in exports.words_of(job.text("export"))]
     if names != ["ALL"]:
         request.variables["SLURM_EXPORT_ENV"] = ",".join(names)  # without values, because job records show it
+
+
+def _notify(job: Options, notes: list[str]) -> list[str]:
+    """The field `notify`, from ``--mail-type`` and ``--mail-user``. Scripts often have placeholders in these options,
+    so a value that cannot be used adds a warning to `notes`, and is never an error."""
+    # As in Slurm, repeated --mail-type options add up.
+    types: list[str] = []
+    for given in job.given:
+        words = _words(given.values.get("mail-type", "").upper())
+        types = [] if "NONE" in words else types + words
+    if unsent := [word for word in dict.fromkeys(types) if word not in _MAIL_EVENTS]:
+        notes.append(f"--mail-type: {', '.join(unsent)} is not sent; the supported types are BEGIN, END, FAIL and ALL")
+    events = [event for event in notify.EVENTS if any(event in _MAIL_EVENTS.get(word, ()) for word in types)]
+    if not events:
+        return []
+    users = list(dict.fromkeys(_words(job.text("mail-user") or "")))
+    addresses = [user for user in users if is_address(user)][: notify.MAX_ADDRESSES]
+    if unused := [user for user in users if user not in addresses]:
+        why = f"only {notify.MAX_ADDRESSES} addresses are used" if is_address(unused[0]) else "it is not an address"
+        instead = "" if addresses else "; your own address is used (p2pctl jobs notify)"
+        notes.append(f"--mail-user: {unused[0][:80]!r} is ignored, because {why}{instead}")
+    return events + addresses
+
+
+def _words(text: str) -> list[str]:
+    return [word.strip() for word in text.split(",") if word.strip()]

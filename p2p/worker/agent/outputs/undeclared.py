@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from coordination.job_warnings import FILES_NOT_KEPT, MOST_NAMED, SOME_OUTPUTS_DROPPED, first_of
-from p2p.filestore.sizes import size_text
+from p2p.filestore.keeper import size_text
 from p2p.system.job_user import acting, as_node
 from p2p.transfer.sending.scan import Scanned, scan
 from p2p.transfer.tree import MAX_ENTRIES, shown

@@ -16,8 +16,8 @@ from coordination.http import target
 from coordination.http.target import LOCAL_URL, Target, UnencryptedTokenWarning, resolve
 from p2p import Client
 from p2p.api.server.tls_listener import ANSWER as TLS_NODE
-from p2p.cli import failover
 from p2p.cli.client import Client as CliClient
+from p2p.cli.client import add_other_nodes
 from p2p.cli.main import main
 from tests.support.certificates import Authority
 from tests.support.ports import free_port
@@ -94,7 +94,7 @@ def test_stored_token_goes_to_an_advertised_address_only_if_the_ca_verifies_it(c
     client = CliClient(resolve())
     nodes = {port: {"state": "alive", "address": f"127.0.0.1:{port}"} for port in (1, 2)}
     monkeypatch.setattr(client, "get", lambda path: {"nodes": nodes})
-    failover.add_other_nodes(client)
+    add_other_nodes(client)
     assert client.connection.another().urls == ([A, B] if with_ca else ["http://127.0.0.1:1"])
 
 

@@ -14,7 +14,6 @@ from coordination.http.events import messages
 from p2p.cli.client import Client
 from p2p.cli.commands import events
 from p2p.cli.main import main
-from p2p.cli.output import event_lines
 
 HEAD = b"HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\n\r\n"
 REFUSAL = b'HTTP/1.1 401 Unauthorized\r\nContent-Length: 15\r\n\r\n{"detail": "x"}'
@@ -132,7 +131,7 @@ def test_jobs_that_fail_push_no_dead_node_off_the_screen() -> None:
         for n in range(900)
     ]
     alone = {"event": "WORK_FAILED", "at": 3.0, "job": "b", "error": "exit code 1"}
-    lines = list(event_lines.apart([*dead, *members, alone], 20))
+    lines = list(events.by_category([*dead, *members, alone], 20))
     assert [line.split(" ", 3)[-1] if line[0] == " " else line for line in lines] == [
         "jobs:",
         "WORK_FAILED x900 array=a kind=k error=boom",
@@ -141,5 +140,5 @@ def test_jobs_that_fail_push_no_dead_node_off_the_screen() -> None:
         "NODE_DEAD node=n2",
         "NODE_DEAD node=n3",
     ]
-    assert len(list(event_lines.apart(dead, 1))) == 2
-    assert list(event_lines.apart([], 5)) == []
+    assert len(list(events.by_category(dead, 1))) == 2
+    assert list(events.by_category([], 5)) == []

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from p2p.cli.commands.file_names import new_name, read_name
+from p2p.cli.commands.files import new_name, read_name
 from p2p.cli.fetch.command import _sorted_out
 from p2p.system.errors import Failed, Usage
 

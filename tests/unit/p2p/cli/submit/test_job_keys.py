@@ -11,7 +11,7 @@ import pytest
 
 from p2p.cli.submit import command as submit
 from p2p.cli.submit import job_keys, jobs_file, project_file
-from p2p.cli.submit.command_line import arguments_of
+from p2p.cli.submit.job_keys import arguments_of
 from p2p.cli.submit.job_overrides import Overrides
 from p2p.system.errors import Usage
 
