@@ -9,16 +9,15 @@ from hashlib import sha256
 from typing import Any
 
 from coordination.job_warnings import first_of
+from coordination.jobs.declaration import Affects
+from coordination.jobs.fields import DECLARED, STORED
 
+_AFFECTS = {key: DECLARED[name].affects for key, name in STORED.items()}
 # The keys of a spec that say how a job is placed and stopped.
-SETTINGS = (
-    "grace_seconds", "lost_after_seconds", "own_limit", "fence", "signal", "preemptible", "cuda_devices", "one_cpu",
-)  # fmt: skip
+SETTINGS = (*(key for key, what in _AFFECTS.items() if what is Affects.RUN), "own_limit", "one_cpu")
 # The keys of a spec that do not affect a job's outputs. Any other key counts, so a new field never gives stale results.
-NOT_IN_KEY = frozenset({
-    "name", "git", "rerun_of", "template", "not_sent", "notify", "publish", "publisher", "awaits", "indirect",
-    *SETTINGS,
-})  # fmt: skip
+NOT_IN_KEY = {key for key, what in _AFFECTS.items() if what is Affects.NOTHING}
+NOT_IN_KEY |= {*SETTINGS, "template", "publisher", "awaits", "indirect"}
 PREFIX = "cache:"  # of the unique key of a job with `cache`
 TRACE_VARIABLE = "TRACEPARENT"  # differs in each request
 _KEY = re.compile(rf"({PREFIX}[0-9a-f]{{40}})(?:/\w+)?")

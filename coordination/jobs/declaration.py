@@ -23,6 +23,14 @@ class Route(Enum):
     WORKER_ALWAYS = auto()  # the worker also receives the default
 
 
+class Affects(Enum):
+    """What the value of a field changes, for jobs with `cache` (`coordination.jobs.cache_keys`)."""
+
+    RESULT = auto()  # it is part of the cache key
+    RUN = auto()  # how the job is placed and stopped; members of a reused array that run again take the new value
+    NOTHING = auto()
+
+
 @dataclass(frozen=True)
 class Feature:
     """A capability that older releases lack. A job that needs it is placed only on nodes that advertise it."""
@@ -45,6 +53,11 @@ class Declaration:
     stored_as: str | None = None  # its name in the spec, if that differs
     checked: str = ""  # for the API description: the checks that the JSON schema cannot express
     per_request: bool = False  # the meaning depends on the time or the batch, so `similar_jobs` must not reuse it later
+    needs: tuple[str, str] | None = None  # a field without which this one is rejected, and the message (see `rules`)
+    affects: Affects = Affects.RESULT
+    in_array: bool = False  # the record of an array shows it; the records of its members show all fields
+    in_shell: bool = False  # a shell that reopens a finished job keeps it
+    is_keyword: bool = True  # false if `p2p.Client` sets it itself, or has no use for it
 
 
 def job_field(description: str, default: Any = None, **keywords: Any) -> Any:

@@ -26,6 +26,7 @@ STORED = {field.stored_as or name: name for name, field in DECLARED.items() if f
 STORED_DEFAULTS = {key: DEFAULTS[name] for key, name in STORED.items()}
 SENT = [key for key, name in STORED.items() if DECLARED[name].route is not Route.RECORD]
 ALWAYS_SENT = {key: DEFAULTS[name] for key, name in STORED.items() if DECLARED[name].route is Route.WORKER_ALWAYS}
+IN_ARRAY = [key for key, name in STORED.items() if DECLARED[name].in_array]
 
 
 def to_store(values: Mapping[str, Any]) -> dict[str, Any]:

@@ -25,7 +25,7 @@ from config.submitter import MAX_CHARS as MAX_USER_CHARS
 from config.units import LATEST, listed
 from coordination.jobs import rules
 from coordination.jobs.compound_fields import GitState, SlurmBatch, SourceField, SourcePath
-from coordination.jobs.declaration import Feature, Route, job_field
+from coordination.jobs.declaration import Affects, Feature, Route, job_field
 from coordination.jobs.experiments import metric_patterns
 from coordination.jobs.field_types import (
     AS_WRITTEN,
@@ -98,9 +98,16 @@ class JobSpec(StrictModel):
         "command",
         route=Route.QUEUE,
         checked="the kind exists",
+        in_shell=True,
+        is_keyword=False,
     )
     command: Annotated[list[Argument], BeforeValidator(argument_list), Field(min_length=1, max_length=1000)] | None = (
-        job_field("the program and its arguments; by default the kind's", checked="it is given if the kind has none")
+        job_field(
+            "the program and its arguments; by default the kind's",
+            checked="it is given if the kind has none",
+            in_array=True,
+            is_keyword=False,
+        )
     )
     params: dict[ShortWord, Scalar] = job_field(
         "values for `{name}` in the command",
@@ -108,6 +115,8 @@ class JobSpec(StrictModel):
         max_length=100,
         route=Route.WORKER_ALWAYS,
         checked="the command of the kind uses them; whole numbers have at most 64 bits",
+        in_array=True,
+        is_keyword=False,
     )
     requires: Requires | None = job_field(
         "resources that the job needs on each node",
@@ -115,11 +124,13 @@ class JobSpec(StrictModel):
         kind_default=Requires(),
         checked="gpu_share is for one GPU only; gpu_model is a valid pattern; not_labels does not forbid what labels "
         "requires; sizes are valid",
+        in_shell=True,
+        is_keyword=False,
     )
     priority: Annotated[Whole, Field(ge=0, le=100)] | None = job_field(
-        "jobs with a higher priority start first", route=Route.QUEUE, kind_default=50
+        "jobs with a higher priority start first", route=Route.QUEUE, kind_default=50, in_shell=True
     )
-    group: ShortWord = job_field("fair-share group of the job", "default", route=Route.QUEUE)
+    group: ShortWord = job_field("fair-share group of the job", "default", route=Route.QUEUE, in_shell=True)
     timeout_seconds: Annotated[Seconds, Field(gt=0, le=30 * 86_400)] | None = job_field(
         "time limit of one attempt, in seconds or as `2h30m` or `1-12:00:00`", route=Route.QUEUE, checked=_VALID_TIME
     )
@@ -178,6 +189,8 @@ class JobSpec(StrictModel):
         json_schema_extra={"propertyNames": {"pattern": ENV_NAME.pattern}},
         route=Route.WORKER_ALWAYS,
         checked="it has no variable that the node sets itself",
+        in_array=True,
+        in_shell=True,
     )
     secrets: Annotated[dict[str, SecretName], BeforeValidator(secrets_by_variable)] = job_field(
         "names of secrets (`p2pctl jobs secrets`), by the environment variable that gets the value; "
@@ -189,6 +202,7 @@ class JobSpec(StrictModel):
         feature=Feature("secrets", "secrets", level=10, when=bool, runner_field="secrets"),
         per_request=True,
         checked="each secret exists, for the job's user or shared; no variable is in `env` or is set by the node",
+        in_shell=True,
     )
     cwd: Annotated[Text, Field(min_length=1, max_length=4096)] | None = job_field(
         "where the job starts: an absolute path, ~/… in the home of the node's user, or with `working_dir` a path "
@@ -196,23 +210,28 @@ class JobSpec(StrictModel):
         route=Route.WORKER_ALWAYS,
         feature=Feature("home_cwd", "~ in cwd", level=6, when=lambda path: path.startswith("~"), all_voters=False),
         checked="it begins with / or ~/; with `working_dir` it is a path inside that folder",
+        in_shell=True,
+        is_keyword=False,
     )
     grace_seconds: Annotated[Seconds, Field(ge=0, le=3600)] | None = job_field(
         "time between SIGTERM and SIGKILL to all processes of the job",
         route=Route.WORKER_ALWAYS,
         kind_default=30.0,
         checked=_VALID_TIME,
+        affects=Affects.RUN,
     )
     lost_after_seconds: Annotated[Seconds, Field(gt=0, le=86_400)] | None = job_field(
         "how long the job's node may be silent before another attempt starts; at least one lease; by default a tenth "
         "of the attempt's run time, at most ten minutes, and for a `service` one lease",
         route=Route.RECORD,
         checked=_VALID_TIME,
+        affects=Affects.RUN,
     )
     fence: Literal["attempt", "strict"] = job_field(
         "behaviour of a disconnected node; strict: kill the job before its lease expires; attempt: keep it running",
         "attempt",
         route=Route.WORKER_ALWAYS,
+        affects=Affects.RUN,
     )
     # The first release always signals the whole process group, which is acceptable for both values.
     signal: Literal["main", "group"] = job_field(
@@ -220,31 +239,47 @@ class JobSpec(StrictModel):
         "after a quarter of the grace period; group: all processes together",
         "main",
         route=Route.WORKER_ALWAYS,
+        affects=Affects.RUN,
     )
     cuda_devices: Literal["uuid", "index"] = job_field(
         "how CUDA_VISIBLE_DEVICES names the job's GPUs; index is for programs that expect numbers",
         "uuid",
         route=Route.WORKER_ALWAYS,
         feature=Feature("gpu_indexes", "cuda_devices: index", level=6),
+        affects=Affects.RUN,
+        in_shell=True,
     )
-    working_dir: Root | None = job_field("the root of an uploaded tree; the job runs in a copy of it", feature=_FILES)
+    working_dir: Root | None = job_field(
+        "the root of an uploaded tree; the job runs in a copy of it",
+        feature=_FILES,
+        in_array=True,
+        in_shell=True,
+        is_keyword=False,
+    )
     image: Annotated[str, Field(max_length=500), AfterValidator(images.checked)] | None = job_field(
         "a container image to run the command in, such as `python:3.12`; the node needs Docker, Podman or Apptainer",
         feature=Feature("images", "container images", level=13, runner_field="container"),
         checked="it is a valid reference; the job has a folder, and neither `environment` nor `slurm`; "
         f"`{images.PASSWORD}` is a secret, and comes with `{images.USERNAME}`",
+        in_array=True,
+        in_shell=True,
     )
     environment: InputPath | None = job_field(
         "a file in `working_dir` that defines the job's packages: a requirements file, `environment.yml`, "
         "`pyproject.toml`, `uv.lock` or `pixi.toml`; the environment is built once per cluster and activated",
         feature=_ENVIRONMENTS,
         checked="there is a `working_dir`; the file's name shows its format",
+        in_array=True,
+        in_shell=True,
     )
     setup: Annotated[Argument, Field(min_length=1)] | None = job_field(
         "a shell command that prepares `working_dir`; it runs once on each node, and again when a file that it read "
         "has changed",
         feature=_FILES,
         checked="there is a `working_dir`",
+        needs=("working_dir", "prepares a working_dir, and there is none"),
+        in_array=True,
+        in_shell=True,
     )
     setup_depends: Annotated[list[DependencyPattern], BeforeValidator(one_or_many)] = job_field(
         "the files, directories and inputs that `setup` may read, as paths or patterns; by default the node finds out",
@@ -253,6 +288,9 @@ class JobSpec(StrictModel):
         json_schema_extra={"x-or": [{"type": "string"}]},
         feature=replace(_ENVIRONMENTS, when=bool),
         checked="there is a `setup`; each is inside `working_dir`",
+        needs=("setup", "lists the files that a setup reads, and there is no setup"),
+        in_array=True,
+        in_shell=True,
     )
     links: dict[InputPath, LinkTarget] = job_field(
         "symbolic links to create in `working_dir`: absolute targets on the node, by path; `p2pctl` and `Client` set "
@@ -262,6 +300,10 @@ class JobSpec(StrictModel):
         feature=Feature("links", "links that lead out of a working directory", level=8, when=bool),
         checked="there is a `working_dir`; each path is inside it, overlaps no other link or input, and holds no "
         "output",
+        needs=("working_dir", "describes a working_dir, and there is none"),
+        in_array=True,
+        in_shell=True,
+        is_keyword=False,
     )
     # This needs no feature, because clients omit it while a voter does not know it.
     not_sent: Annotated[dict[Text, list[Text]], AfterValidator(short_path_lists)] = job_field(
@@ -270,14 +312,26 @@ class JobSpec(StrictModel):
         dict,
         max_length=100,
         checked="there is a `working_dir`; it has at most 4,000 characters",
+        needs=("working_dir", "describes a working_dir, and there is none"),
+        affects=Affects.NOTHING,
+        in_shell=True,
+        is_keyword=False,
     )
     # This and `rerun_of` need no feature, because clients omit them if the leader does not know them.
     git: GitState | None = job_field(
         "the checkout that the job was submitted from, which it gets as `P2P_GIT_` variables; `p2pctl` and `Client` "
-        "set it"
+        "set it",
+        affects=Affects.NOTHING,
+        in_array=True,
+        in_shell=True,
+        is_keyword=False,
     )
     rerun_of: ShortWord | None = job_field(
-        "id of the job that this one was derived from; `p2pctl rerun` sets it", route=Route.RECORD
+        "id of the job that this one was derived from; `p2pctl rerun` sets it",
+        route=Route.RECORD,
+        affects=Affects.NOTHING,
+        in_array=True,
+        is_keyword=False,
     )
     inputs: Annotated[dict[InputPath, InputName], BeforeValidator(inputs_by_path)] = job_field(
         "files to place in the job's folder, by path: a name, `name@3` for that version, or a URL; a list puts each at "
@@ -287,6 +341,8 @@ class JobSpec(StrictModel):
         json_schema_extra={"x-or": [{"type": "array", "items": {"type": "string"}}, {"type": "string"}]},
         feature=_FILES,
         checked="the named files exist",
+        in_array=True,
+        in_shell=True,
     )
     # `from` is a keyword of Python. An alias would have to be named wherever a job is dumped or its fields are listed.
     __annotations__["from"] = Annotated[dict[SourcePath, SourceField], BeforeValidator(by_path)]
@@ -302,6 +358,7 @@ class JobSpec(StrictModel):
         checked="these jobs exist; `best` is for arrays; an array without it has at most 1,000 members; no path is "
         "also that of an input, or of a declared output of its source; `.` is not for a whole array or a `cwd` on the "
         "node",
+        in_shell=True,
     )
     publish: _Published | None = job_field(
         "a file name; when the job completes, its outputs become the newest version of that name",
@@ -309,6 +366,7 @@ class JobSpec(StrictModel):
         feature=Feature("publish_outputs", "publishing outputs", level=12),
         per_request=True,
         checked="the name does not belong to another user; the job is neither an array nor a gang",
+        affects=Affects.NOTHING,
     )
     outputs: Annotated[list[OutputPath], BeforeValidator(one_or_many)] = job_field(
         "files and directories to keep, relative to where the job runs; they are replicated while it runs and restored "
@@ -320,6 +378,7 @@ class JobSpec(StrictModel):
         feature=Feature("snapshots", "declared outputs and snapshots", level=8, when=_has_paths),
         checked="each is a relative path without `..`, `~`, patterns or variables, and is not inside an input; in an "
         "array with an absolute `cwd`, each has `{array_index}`",
+        in_array=True,
     )
     resume_with: Annotated[list[Argument], BeforeValidator(resume_arguments.split)] = job_field(
         "arguments to append to the command if the attempt's restored snapshot has the paths in them; a pattern gives "
@@ -330,6 +389,7 @@ class JobSpec(StrictModel):
         feature=Feature("resume_with", "arguments for resuming", level=17, when=bool),
         checked="the job has a folder, and is not `interactive`; a path is in a declared output; a shell script reads "
         "its arguments",
+        in_array=True,
     )
     metrics: Annotated[
         dict[str, Annotated[Text, Field(max_length=metric_patterns.LONGEST_PATTERN)]],
@@ -348,11 +408,14 @@ class JobSpec(StrictModel):
         "text for the job's standard input, which is otherwise empty",
         route=Route.WORKER_ALWAYS,
         feature=Feature("stdin", "standard input", level=6),
+        is_keyword=False,
     )
     slurm: SlurmBatch | None = job_field(
         "a Slurm batch script, which the command `p2p-batch` runs; `p2pctl slurm sbatch` sets it",
         feature=Feature("slurm", "Slurm batch scripts", level=11),
         checked="its environment has no variable that the node sets itself",
+        in_array=True,
+        is_keyword=False,
     )
     # The first release always creates a folder, which does no harm.
     folder: bool = job_field(
@@ -362,7 +425,7 @@ class JobSpec(StrictModel):
         checked="it is true with `working_dir`, `inputs`, `outputs`, `metrics`, `stdin` or `slurm`",
     )
     preemptible: bool | None = job_field(
-        "whether more urgent jobs may preempt the job", route=Route.RECORD, kind_default=True
+        "whether more urgent jobs may preempt the job", route=Route.RECORD, kind_default=True, affects=Affects.RUN
     )
     no_retry_exit_codes: ExitCodes | None = job_field(
         'exit codes, or ranges such as "64-78", that fail the job without a retry; a code or range that starts above '
@@ -384,6 +447,7 @@ class JobSpec(StrictModel):
         "means 1-10",
         route=Route.QUEUE,
         checked="it is a list of indexes, with at most 100,000 members and 512 MiB in all",
+        is_keyword=False,
     )
     grid: GridField | None = job_field(
         "creates an array with one job for each combination of these values, such as `{lr: [1e-3, 1e-2]}`, or for "
@@ -398,15 +462,21 @@ class JobSpec(StrictModel):
         route=Route.QUEUE,
         feature=_GRIDS,
         checked="there is a `grid` with at least this many combinations",
+        needs=("grid", "are drawn from a grid, and there is none"),
     )
     seed: Annotated[Whole, Field(ge=0, le=10**15)] | None = job_field(
         "seed for `samples`; by default a random one, which the array's record shows",
         route=Route.QUEUE,
         feature=_GRIDS,
         checked="there are `samples`",
+        needs=("samples", "is the seed for `samples`, and there are none; it is not passed to the program"),
     )
     at_once: Annotated[Whole, Field(ge=1, le=MAX_MEMBERS)] | None = job_field(
-        "maximum number of concurrent runs of `grid`", route=Route.QUEUE, feature=_GRIDS, checked="there is a `grid`"
+        "maximum number of concurrent runs of `grid`",
+        route=Route.QUEUE,
+        feature=_GRIDS,
+        checked="there is a `grid`",
+        needs=("grid", "limits a grid, and there is none; an array takes its limit as in 1-100%5"),
     )
     notify: Annotated[list[str], BeforeValidator(listed), AfterValidator(normalize_notify)] = job_field(
         "events that send a notification: `begin`, `end` (any result) and `fail` (the final failure); e-mail addresses "
@@ -418,21 +488,27 @@ class JobSpec(StrictModel):
         feature=Feature("notify", "notifications", level=12, when=bool),
         per_request=True,
         checked="each is an event or an e-mail address; with an address there is an event; at most 5 are addresses",
+        affects=Affects.NOTHING,
+        in_array=True,
     )
     name: Annotated[str, Field(min_length=1, max_length=200), AfterValidator(printable)] | None = job_field(
         "a name, which `p2pctl` accepts in place of the id; it need not be unique, except that of a `service`",
         route=Route.WORKER_ALWAYS,
         checked="it has printable characters only",
+        affects=Affects.NOTHING,
+        in_array=True,
     )
     user: Annotated[str, Field(min_length=1, max_length=MAX_USER_CHARS), AfterValidator(printable)] | None = job_field(
         "the owner; with a user's token always that user, and otherwise by default the P2P-User header",
         route=Route.WORKER_ALWAYS,
+        in_array=True,
     )
     stop_early: Annotated[Text, Field(max_length=300), AfterValidator(halving_rule)] | None = job_field(
         "the metric by which poor members of an array or a grid are stopped early: `val` if lower is better, or "
         "`acc:max`; options may follow, as in `val,after=5,factor=2`",
         feature=Feature("stop_early", "early stopping", level=12),
         checked="it names one metric and valid options; the job is an array or a grid, with one node and a folder",
+        in_array=True,
     )
     service: bool = job_field(
         "whether the job is restarted whenever it exits, and is reached by its `name`",
@@ -446,12 +522,14 @@ class JobSpec(StrictModel):
         "the TCP port on which a `service` takes requests; by default the only one on which it listens",
         feature=_SERVICES,
         checked="the job is a `service`",
+        needs=("service", "only a service (--service) can have one"),
     )
     ready_path: _ReadyPath | None = job_field(
         "the HTTP path of a readiness probe, such as `/health`; the `service` is ready while a GET returns a status "
         "from 200 to 399; by default it is ready while it listens",
         feature=_SERVICES,
         checked="the job is a `service`",
+        needs=("service", "only a service (--service) can have one"),
     )
     interactive: bool = job_field(
         "whether a person works in the job, as in a shell or a notebook; it never runs a second time, is by default "
@@ -459,11 +537,15 @@ class JobSpec(StrictModel):
         False,
         feature=_INTERACTIVE,
         checked="it has a folder, at most one attempt, and no `array`, `grid` or `cache`",
+        is_keyword=False,
     )
     idle_seconds: Annotated[Seconds, Field(ge=0, le=30 * 86_400)] | None = job_field(
         "how long an `interactive` job may be idle before it is stopped; by default one hour; 0: no limit",
         feature=_INTERACTIVE,
         checked=f"the job is `interactive`; {_VALID_TIME}",
+        needs=("interactive", "only an interactive job (--interactive) is stopped when it is idle"),
+        in_shell=True,
+        is_keyword=False,
     )
 
     @property

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from functools import cache
 from typing import TYPE_CHECKING, Any
 
+from coordination.jobs.declaration import declarations
 from coordination.jobs.grids import Grid
 from coordination.jobs.limits import ENV_NAME, INPUT_MODE, RESERVED_ENV
 from coordination.jobs.values import environment_files, images, output_paths, services
@@ -61,13 +63,8 @@ def _check_cache(job: JobSpec) -> None:
 
 
 def _check_grid(job: JobSpec) -> None:
-    if job.seed is not None and job.samples is None:
-        raise ValueError("seed: is the seed for `samples`, and there are none; it is not passed to the program")
+    _check_needs(job, "samples", "grid")
     if job.grid is None:
-        if job.samples is not None:
-            raise ValueError("samples: are drawn from a grid, and there is none")
-        if job.at_once is not None:
-            raise ValueError("at_once: limits a grid, and there is none; an array takes its limit as in 1-100%5")
         return
     if job.array is not None or job.slurm is not None:
         raise ValueError("grid: cannot be combined with `array` or `slurm`; `at_once` limits its concurrent runs")
@@ -97,10 +94,7 @@ def _check_folders(job: JobSpec) -> None:
             raise ValueError("cwd: with working_dir it is a path inside that folder")
     elif job.cwd is not None and not job.cwd.startswith(("/", "~/")) and job.cwd != "~":
         raise ValueError("cwd: must be an absolute path, or begin with ~/, the home of its node's user")
-    if job.setup is not None and job.working_dir is None:
-        raise ValueError("setup: prepares a working_dir, and there is none")
-    if (job.links or job.not_sent) and job.working_dir is None:
-        raise ValueError(f"{'links' if job.links else 'not_sent'}: describes a working_dir, and there is none")
+    _check_needs(job, "working_dir")
     if not job.folder and (job.working_dir or job.inputs or job.stdin is not None):
         raise ValueError("folder: working_dir, inputs and stdin are put into the job's folder, so they need one")
     if not job.folder and job.slurm is not None:
@@ -125,8 +119,7 @@ def _check_environment(job: JobSpec) -> None:
         if job.working_dir is None:
             raise ValueError("environment: names a file in a working_dir, and there is none")
         environment_files.format_of(job.environment)
-    if job.setup_depends and job.setup is None:
-        raise ValueError("setup_depends: lists the files that a setup reads, and there is no setup")
+    _check_needs(job, "setup")
 
 
 def _check_image(job: JobSpec) -> None:
@@ -157,9 +150,8 @@ def _check_stop_early(job: JobSpec) -> None:
 
 
 def _check_service(job: JobSpec) -> None:
+    _check_needs(job, "service")
     if not job.service:
-        if job.port is not None or job.ready_path is not None:
-            raise ValueError(f"{'port' if job.port else 'ready_path'}: only a service (--service) can have one")
         return
     if job.name is None:
         raise ValueError("name: a service needs a name (--name), by which it is reached")
@@ -179,9 +171,8 @@ def _check_service(job: JobSpec) -> None:
 
 
 def _check_interactive(job: JobSpec) -> None:
+    _check_needs(job, "interactive")
     if not job.interactive:
-        if job.idle_seconds is not None:
-            raise ValueError("idle_seconds: only an interactive job (--interactive) is stopped when it is idle")
         return
     _reject_for(
         job,
@@ -192,6 +183,24 @@ def _check_interactive(job: JobSpec) -> None:
         cache=(job.cache, "its result depends on what the user does"),
         resume_with=(job.resume_with, "it never runs a second time"),
     )
+
+
+def _check_needs(job: JobSpec, *needed: str) -> None:
+    """Rejects the fields that are declared to need one of these, unless that one is set too."""
+    values = vars(job)
+    for name, default, other, message in _needing(type(job), needed):
+        if values[name] != default and not values[other]:
+            raise ValueError(f"{name}: {message}")
+
+
+@cache
+def _needing(model: type[JobSpec], needed: tuple[str, ...]) -> list[tuple[str, Any, str, str]]:
+    return [
+        (name, model.model_fields[name].get_default(call_default_factory=True), *field.needs)
+        for other in needed
+        for name, field in declarations(model).items()
+        if field.needs and field.needs[0] == other
+    ]
 
 
 def _reject_for(job: JobSpec, what: str, **conflicts: tuple[Any, str]) -> None:

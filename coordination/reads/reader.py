@@ -23,7 +23,7 @@ import msgpack
 from coordination import job_warnings
 from coordination.causes import STOPPED_EARLY_REASON
 from coordination.jobs import grids
-from coordination.jobs.fields import with_defaults
+from coordination.jobs.fields import IN_ARRAY, with_defaults
 from coordination.jobs.lane import shown_hints, shown_requires
 from coordination.jobs.values.indexes import parse
 from coordination.queue.arrays import STATES, standing
@@ -62,13 +62,6 @@ SEARCH_SECONDS = 0.05  # time limit of a text search, because other queries wait
 T = TypeVar("T")
 # The (term, index) of the newest applied entry in each query result that a task has received.
 ENTRIES_READ: ContextVar[list[tuple[int, int]] | None] = ContextVar("seen", default=None)
-# The summary of an array shows these fields of its spec. The records of its members show all of them.
-_IN_ARRAY_RECORDS = (
-    "notify",
-    "name", "user", "command", "params", "env", "working_dir", "setup", "links", "inputs", "output_paths", "slurm",
-    "git", "rerun_of", "environment", "setup_depends", "image",
-    "stop_early", "resume_with",
-)  # fmt: skip
 _BEHIND_ALL = "\x7f"  # sorts behind all characters of ids
 _AS_STORED = re.compile(r"[!#-\[\]-~]+")  # characters that JSON does not escape
 # The SQL prefilter of a text search, a hundred times cheaper per row than building a record. It never drops a match,
@@ -766,7 +759,7 @@ def _array_record(row: tuple[Any, ...]) -> dict[str, Any]:
         "to_come": to_come,
         "at_once": parse(indexes).at_once or None,
         "priority": job.priority,
-        **with_defaults(carried, _IN_ARRAY_RECORDS),
+        **with_defaults(carried, IN_ARRAY),
         **{key: carried[key] for key in grids.KEYS if key in carried},
         "requires": shown_requires(job.requires),
         "depends_on": carried.get("depends_on", []),

@@ -15,20 +15,14 @@ if TYPE_CHECKING:
 else:
     Fields = dict
 
-# The client sets these fields itself, or has no use for them.
-NOT_KEYWORDS = {
-    "kind", "command", "params", "requires", "array", "cwd", "stdin", "working_dir", "links", "not_sent", "slurm",
-    "git", "rerun_of", "interactive", "idle_seconds",
-}  # fmt: skip
-
 
 @cache
 def keywords() -> dict[str, bool]:
     """Maps each keyword to whether it belongs in ``requires``."""
-    from coordination.jobs.job import JobSpec  # pydantic is slow to import
+    from coordination.jobs.fields import DECLARED  # pydantic is slow to import
     from coordination.jobs.requirements import Requires
 
-    own = ["from_" if name == "from" else name for name in JobSpec.model_fields if name not in NOT_KEYWORDS]
+    own = ["from_" if name == "from" else name for name, field in DECLARED.items() if field.is_keyword]
     return dict.fromkeys(Requires.model_fields, True) | dict.fromkeys(own, False)
 
 

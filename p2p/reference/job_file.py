@@ -69,7 +69,7 @@ def flags() -> dict[str, tuple[Any, str]]:
     """The type and help of each flag of ``submit`` that describes a job, by its name without dashes."""
     found: dict[str, tuple[Any, str]] = {}
     for hint in get_type_hints(submit, include_extras=True).values():
-        for option in getattr(hint, "__metadata__", ()):
+        for option in getattr(hint, "__metadata__", ())[:1]:
             kind = next((one for one in get_args(hint.__origin__) if one is not type(None)), hint.__origin__)
             if isinstance(option.default, str):  # in an annotation, typer keeps the option's name there
                 found |= {name.removeprefix("--"): (kind, option.help) for name in option.default.split("/")}

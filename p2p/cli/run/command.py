@@ -252,7 +252,7 @@ def _register() -> None:
     call, *options = inspect.signature(submitting.submit, eval_str=True).parameters.values()
     for at, option in enumerate(options):
         if option.name in _OTHER_HELP:
-            kind, declared = get_args(option.annotation)
+            kind, declared, *_ = get_args(option.annotation)
             changed = copy.copy(declared)
             changed.help = _OTHER_HELP[option.name]
             options[at] = option.replace(annotation=Annotated[kind, changed])

@@ -32,6 +32,7 @@ app = typer.Typer()
 NEEDS, LIFE, PLACE = "Resources and placement", "Scheduling and retries", "Environment and files"
 GRID, SERVICE = "Grids", "Services and interactive jobs"
 SIZE = "such as 16G or 500M; MiB without a unit"
+SHELL = "shell"  # marks the options that ``shell`` and ``notebook`` have too
 
 NOT_FIELDS = {  # the parameters of `submit` that set no field
     "call", "command", "wait", "within", "file", "yes", "no_cwd", "cluster", "torchrun", "nproc_per_node",
@@ -81,7 +82,9 @@ def submit(
             "--array", metavar="RANGE", help="Array indexes: 1-100, 1-100:2 or 1,5,9-20. Add %5 to run 5 at a time."
         ),
     ] = None,
-    name: Annotated[str | None, typer.Option("--name", metavar="TEXT", help="Name of the job or service.")] = None,
+    name: Annotated[
+        str | None, typer.Option("--name", metavar="TEXT", help="Name of the job or service."), SHELL
+    ] = None,
     kind: Annotated[
         str | None,
         typer.Option(
@@ -126,37 +129,46 @@ def submit(
         ),
     ] = None,
     cpus: Annotated[
-        float | None, _flag("cpus", "N", "Number of CPU cores, which may be a fraction (default: 1).", NEEDS)
+        float | None, _flag("cpus", "N", "Number of CPU cores, which may be a fraction (default: 1).", NEEDS), SHELL
     ] = None,
-    memory: Annotated[str | None, _flag("memory", "SIZE", f"Memory to reserve and enforce, {SIZE}.", NEEDS)] = None,
-    disk: Annotated[str | None, _flag("disk", "SIZE", f"Free disk space required, {SIZE}.", NEEDS)] = None,
-    gpus: Annotated[int | None, _flag("gpus", "N", "Number of GPUs per node (default: 0).", NEEDS)] = None,
+    memory: Annotated[
+        str | None, _flag("memory", "SIZE", f"Memory to reserve and enforce, {SIZE}.", NEEDS), SHELL
+    ] = None,
+    disk: Annotated[str | None, _flag("disk", "SIZE", f"Free disk space required, {SIZE}.", NEEDS), SHELL] = None,
+    gpus: Annotated[int | None, _flag("gpus", "N", "Number of GPUs per node (default: 0).", NEEDS), SHELL] = None,
     gpu_memory: Annotated[
-        str | None, _flag("gpu-memory", "SIZE", f"Free memory required on each GPU, {SIZE}.", NEEDS)
+        str | None, _flag("gpu-memory", "SIZE", f"Free memory required on each GPU, {SIZE}.", NEEDS), SHELL
     ] = None,
     gpu_model: Annotated[
-        str | None, _flag("gpu-model", "PATTERN", "GPU model, such as a100, RTX-4090, A100-80GB or A100|H100.", NEEDS)
+        str | None,
+        _flag("gpu-model", "PATTERN", "GPU model, such as a100, RTX-4090, A100-80GB or A100|H100.", NEEDS),
+        SHELL,
     ] = None,
     gpu_share: Annotated[
-        float | None, _flag("gpu-share", "PART", "Fraction of one GPU, such as 0.5. Requires --gpus 1.", NEEDS)
+        float | None, _flag("gpu-share", "PART", "Fraction of one GPU, such as 0.5. Requires --gpus 1.", NEEDS), SHELL
     ] = None,
     min_compute_capability: Annotated[
-        str | None, _flag("min-compute-capability", "X.Y", "Minimum CUDA compute capability, such as 8.0.", NEEDS)
+        str | None,
+        _flag("min-compute-capability", "X.Y", "Minimum CUDA compute capability, such as 8.0.", NEEDS),
+        SHELL,
     ] = None,
     label: Annotated[
-        list[str] | None, _flag("label", "NAME=VALUE", "Label that the node must have. Repeatable.", NEEDS)
+        list[str] | None, _flag("label", "NAME=VALUE", "Label that the node must have. Repeatable.", NEEDS), SHELL
     ] = None,
     not_label: Annotated[
-        list[str] | None, _flag("not-label", "NAME=VALUE", "Label that the node must not have. Repeatable.", NEEDS)
+        list[str] | None,
+        _flag("not-label", "NAME=VALUE", "Label that the node must not have. Repeatable.", NEEDS),
+        SHELL,
     ] = None,
     not_node: Annotated[
-        list[str] | None, _flag("not-node", "NODE", "Node that must not run the job. Repeatable.", NEEDS)
+        list[str] | None, _flag("not-node", "NODE", "Node that must not run the job. Repeatable.", NEEDS), SHELL
     ] = None,
     anti_affinity: Annotated[
         str | None,
         _flag("anti-affinity", "WORD", "Tag that keeps jobs apart: a node runs at most one job with it.", NEEDS),
+        SHELL,
     ] = None,
-    node: Annotated[str | None, _flag("node", "NODE", "Run only on this node.", NEEDS, a_node)] = None,
+    node: Annotated[str | None, _flag("node", "NODE", "Run only on this node.", NEEDS, a_node), SHELL] = None,
     nodes: Annotated[
         int | None, _flag("nodes", "N", "Number of nodes that start the job together (default: 1).", NEEDS)
     ] = None,
@@ -171,11 +183,12 @@ def submit(
         int | None, _flag("nproc-per-node", "N", "Processes per node for --torchrun (default: one per GPU).", PLACE)
     ] = None,
     priority: Annotated[
-        int | None, _flag("priority", "N", "Priority from 0 to 100; higher starts first (default: 50).", LIFE)
+        int | None, _flag("priority", "N", "Priority from 0 to 100; higher starts first (default: 50).", LIFE), SHELL
     ] = None,
     group: Annotated[
         str | None,
         _flag("group", "GROUP", "Fair-share group. The cluster is shared fairly between groups.", LIFE, a_group),
+        SHELL,
     ] = None,
     time_limit: Annotated[
         str | None,
@@ -185,9 +198,10 @@ def submit(
             "Time limit per attempt: 90, 5m, 1h30m or 1-12:00:00. A bare number is seconds, not minutes as in sbatch.",
             LIFE,
         ),
+        SHELL,
     ] = None,
     grace: Annotated[
-        str | None, _flag("grace", "TIME", "Time between SIGTERM and SIGKILL (default: 30s).", LIFE)
+        str | None, _flag("grace", "TIME", "Time between SIGTERM and SIGKILL (default: 30s).", LIFE), SHELL
     ] = None,
     lost_after: Annotated[
         str | None,
@@ -198,6 +212,7 @@ def submit(
             "(default: a tenth of the run time, up to 10m; one lease for a service).",
             LIFE,
         ),
+        SHELL,
     ] = None,
     max_attempts: Annotated[
         int | None, _flag("max-attempts", "N", "Maximum number of attempts (default: 3).", LIFE)
@@ -211,7 +226,9 @@ def submit(
         _flag("no-retry-on", "CODES", "Exit codes that fail the job without a retry, such as 2,64-78.", LIFE),
     ] = None,
     cuda_devices: Annotated[
-        str | None, _flag("cuda-devices", "HOW", "Format of CUDA_VISIBLE_DEVICES: uuid (default) or index.", PLACE)
+        str | None,
+        _flag("cuda-devices", "HOW", "Format of CUDA_VISIBLE_DEVICES: uuid (default) or index.", PLACE),
+        SHELL,
     ] = None,
     depends_on: Annotated[
         list[str] | None,
@@ -232,6 +249,7 @@ def submit(
             "the list replaces your own (see `p2pctl jobs notify`).",
             LIFE,
         ),
+        SHELL,
     ] = None,
     not_before: Annotated[
         str | None, _flag("not-before", "WHEN", "Earliest start: +2h, 2026-01-31T08:00 (local) or Unix seconds.", LIFE)
@@ -250,6 +268,7 @@ def submit(
     preemptible: Annotated[
         bool | None,
         _switch("--preemptible/--not-preemptible", "Whether higher-priority jobs may preempt this job.", LIFE),
+        SHELL,
     ] = None,
     fence: Annotated[
         str | None,
@@ -268,6 +287,7 @@ def submit(
     env: Annotated[
         list[str] | None,
         _flag("env", "NAME[=VALUE]", "Environment variable. NAME alone copies your value. Repeatable.", PLACE),
+        SHELL,
     ] = None,
     secret: Annotated[
         list[str] | None,
@@ -277,24 +297,29 @@ def submit(
             "Secret (see `p2pctl jobs secrets`) to pass in the environment and mask in the logs. Repeatable.",
             PLACE,
         ),
+        SHELL,
     ] = None,
     cwd: Annotated[
-        str | None, _flag("cwd", "DIR", "Directory in which the job starts (default: the current directory).", PLACE)
+        str | None,
+        _flag("cwd", "DIR", "Directory in which the job starts (default: the current directory).", PLACE),
+        SHELL,
     ] = None,
-    no_cwd: Annotated[bool, _switch("--no-cwd", "Start in the job's own folder on its node.", PLACE)] = False,
+    no_cwd: Annotated[bool, _switch("--no-cwd", "Start in the job's own folder on its node.", PLACE), SHELL] = False,
     no_folder: Annotated[
         bool, _switch("--no-folder", "Skip the job's folder and logs, to run many short commands faster.", PLACE)
     ] = False,
     working_dir: Annotated[
         str | None,
         _flag("working-dir", "DIR", "Directory to upload. Each job starts in its own copy.", PLACE),
+        SHELL,
     ] = None,
-    yes: Annotated[bool, _switch("--yes", "Upload more than 1 GiB without confirmation.", PLACE)] = False,
+    yes: Annotated[bool, _switch("--yes", "Upload more than 1 GiB without confirmation.", PLACE), SHELL] = False,
     image: Annotated[
         str | None,
         _flag(
             "image", "REF", "Container image to run in, such as python:3.12. Uses Docker, Podman or Apptainer.", PLACE
         ),
+        SHELL,
     ] = None,
     environment: Annotated[
         str | None,
@@ -305,9 +330,12 @@ def submit(
             "or pixi.toml. The environment is built once per cluster.",
             PLACE,
         ),
+        SHELL,
     ] = None,
     setup: Annotated[
-        str | None, _flag("setup", "LINE", "Shell command that prepares --working-dir, run once per node.", PLACE)
+        str | None,
+        _flag("setup", "LINE", "Shell command that prepares --working-dir, run once per node.", PLACE),
+        SHELL,
     ] = None,
     setup_depends: Annotated[
         list[str] | None,
@@ -317,6 +345,7 @@ def submit(
             "File, directory, input or pattern that --setup may read; repeatable. Default: the node finds out.",
             PLACE,
         ),
+        SHELL,
     ] = None,
     input: Annotated[
         list[str] | None,
@@ -327,6 +356,7 @@ def submit(
             PLACE,
             a_file,
         ),
+        SHELL,
     ] = None,
     from_: Annotated[
         list[str] | None,
@@ -338,6 +368,7 @@ def submit(
             PLACE,
             a_job,
         ),
+        SHELL,
     ] = None,
     best: Annotated[
         str | None,
@@ -348,6 +379,7 @@ def submit(
             "METRIC:last and METRIC:last:max compare the last values.",
             PLACE,
         ),
+        SHELL,
     ] = None,
     publish: Annotated[
         str | None,
@@ -362,6 +394,7 @@ def submit(
             "before a retry, and downloaded by `p2pctl fetch`. Repeatable.",
             PLACE,
         ),
+        SHELL,
     ] = None,
     resume_with: Annotated[
         list[str] | None,
@@ -408,6 +441,7 @@ def submit(
         _flag(
             "idle-timeout", "TIME", "Idle time after which an interactive job stops; 0: never (default: 1h).", SERVICE
         ),
+        SHELL,
     ] = None,
     within: Annotated[
         str | None,

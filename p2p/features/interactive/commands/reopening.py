@@ -8,23 +8,23 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from coordination.jobs.features import programs
+from coordination.jobs.fields import DECLARED
 from coordination.jobs.grids import param_text
 from coordination.jobs.values.slurm import NOWHERE, RUN_ARGUMENTS
 from coordination.jobs.values.sources import IN_PLACE
 from p2p.features.environments import uv_run
 
 Body = dict[str, Any]
-KEPT = (
-    "kind", "group", "priority", "requires", "env", "secrets", "cuda_devices", "cwd", "working_dir", "links",
-    "not_sent", "git", "image", "environment", "setup", "setup_depends", "inputs", "from", "idle_seconds",
-)  # fmt: skip
 _NO_FILES = {"output": NOWHERE, "error": "", "input": NOWHERE, "signal": 0, "time_limit": 0, "start_by": 0}
 
 
 def shell_body(earlier: Body, record: Body) -> Body:
     """Without the command. The job's last outputs are placed over its code. The shell has no time limit, and only a
     Slurm job keeps more than one node."""
-    body: dict[str, Any] = {name: earlier[name] for name in KEPT if name in earlier} | {"interactive": True}
+    body: dict[str, Any] = {
+        name: earlier[name] for name, field in DECLARED.items() if field.in_shell and name in earlier
+    }
+    body["interactive"] = True
     values = {**earlier.get("params", {}), **record["params"], "array_index": (record["array"] or {}).get("index")}
     for name in body.keys() & {"env", "cwd", "inputs", "from"} if record["array"] or record["params"] else ():
         body[name] = _filled(body[name], values)

@@ -7,7 +7,7 @@ import inspect
 import tempfile
 import time
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, get_args
 
 from coordination.http.connection import new_key
 from coordination.jobs import outcome
@@ -24,21 +24,16 @@ from p2p.system.errors import CliError, Failed, Usage
 from p2p.transfer.sending import git_state
 
 PROGRAM = "p2p-interactive"  # see `p2p.features.interactive.in_job.main`
-OPTIONS = (  # those of ``submit`` that apply to an interactive job
-    "name", "cpus", "memory", "disk", "gpus", "gpu_memory", "gpu_model", "gpu_share", "min_compute_capability", "label",
-    "not_label", "not_node", "anti_affinity", "node", "priority", "group", "time_limit", "grace", "lost_after",
-    "notify", "preemptible", "cuda_devices", "env", "secret", "cwd", "no_cwd", "working_dir", "yes", "image",
-    "environment", "setup", "setup_depends", "input", "from_", "best", "output", "idle_timeout",
-)  # fmt: skip
 EXPLAIN_SECONDS = 1.0  # before the reason for a wait is shown
 FINISHED_MEANWHILE = 409
 _SUBMIT = inspect.signature(submitting.submit, eval_str=True).parameters
+OPTIONS = [one for one in _SUBMIT.values() if submitting.SHELL in get_args(one.annotation)]
 
 
 def with_submit_options(function: Callable[..., Any]) -> Callable[..., Any]:
     """Replaces the parameter ``**options`` of a command with `OPTIONS`."""
     *own, _ = inspect.signature(function, eval_str=True).parameters.values()
-    function.__signature__ = inspect.Signature([*own, *(_SUBMIT[name] for name in OPTIONS)])  # type: ignore[attr-defined]
+    function.__signature__ = inspect.Signature([*own, *OPTIONS])  # type: ignore[attr-defined]
     return function
 
 
