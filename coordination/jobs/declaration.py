@@ -58,6 +58,9 @@ class Declaration:
     in_array: bool = False  # the record of an array shows it; the records of its members show all fields
     in_shell: bool = False  # a shell that reopens a finished job keeps it
     is_keyword: bool = True  # false if `p2p.Client` sets it itself, or has no use for it
+    about_job: str = ""  # these three describe the field in the API's JobRecord, ArrayRow and ClaimedJob
+    about_array: str = ""
+    about_claim: str = ""
 
 
 def job_field(description: str, default: Any = None, **keywords: Any) -> Any:

@@ -88,6 +88,8 @@ _SERVICES = Feature("services", "services", level=14)
 # A terminal is attached through the runner. The releases whose runner can do that also know `container`.
 _INTERACTIVE = Feature("interactive", "interactive jobs", level=14, runner_field="container")
 _VALID_TIME = "a time with a unit is valid, and not too long"
+_SETUP = "shell command that prepares `working_dir`, once per node"
+_SUBMITTER = "the submitter: a login name, `populator`, `schedule NAME` or `loop NAME`"
 
 
 class JobSpec(StrictModel):
@@ -191,6 +193,7 @@ class JobSpec(StrictModel):
         checked="it has no variable that the node sets itself",
         in_array=True,
         in_shell=True,
+        about_job="environment variables; values that look like secrets by their name are shown as ***",
     )
     secrets: Annotated[dict[str, SecretName], BeforeValidator(secrets_by_variable)] = job_field(
         "names of secrets (`p2pctl jobs secrets`), by the environment variable that gets the value; "
@@ -226,6 +229,7 @@ class JobSpec(StrictModel):
         route=Route.RECORD,
         checked=_VALID_TIME,
         affects=Affects.RUN,
+        about_job="null: derived from the run time",
     )
     fence: Literal["attempt", "strict"] = job_field(
         "behaviour of a disconnected node; strict: kill the job before its lease expires; attempt: keep it running",
@@ -255,6 +259,9 @@ class JobSpec(StrictModel):
         in_array=True,
         in_shell=True,
         is_keyword=False,
+        about_job="root of the uploaded tree; the job runs in a copy of it",
+        about_array="root of the uploaded tree; each member runs in a copy of it",
+        about_claim="root of the uploaded tree; the job runs in a copy of it",
     )
     image: Annotated[str, Field(max_length=500), AfterValidator(images.checked)] | None = job_field(
         "a container image to run the command in, such as `python:3.12`; the node needs Docker, Podman or Apptainer",
@@ -263,6 +270,7 @@ class JobSpec(StrictModel):
         f"`{images.PASSWORD}` is a secret, and comes with `{images.USERNAME}`",
         in_array=True,
         in_shell=True,
+        about_array="container image of each member",
     )
     environment: InputPath | None = job_field(
         "a file in `working_dir` that defines the job's packages: a requirements file, `environment.yml`, "
@@ -271,6 +279,7 @@ class JobSpec(StrictModel):
         checked="there is a `working_dir`; the file's name shows its format",
         in_array=True,
         in_shell=True,
+        about_array="file in `working_dir` that defines the packages",
     )
     setup: Annotated[Argument, Field(min_length=1)] | None = job_field(
         "a shell command that prepares `working_dir`; it runs once on each node, and again when a file that it read "
@@ -280,6 +289,8 @@ class JobSpec(StrictModel):
         needs=("working_dir", "prepares a working_dir, and there is none"),
         in_array=True,
         in_shell=True,
+        about_job=_SETUP,
+        about_array=_SETUP,
     )
     setup_depends: Annotated[list[DependencyPattern], BeforeValidator(one_or_many)] = job_field(
         "the files, directories and inputs that `setup` may read, as paths or patterns; by default the node finds out",
@@ -291,6 +302,7 @@ class JobSpec(StrictModel):
         needs=("setup", "lists the files that a setup reads, and there is no setup"),
         in_array=True,
         in_shell=True,
+        about_array="files that `setup` depends on, besides those that it opens",
     )
     links: dict[InputPath, LinkTarget] = job_field(
         "symbolic links to create in `working_dir`: absolute targets on the node, by path; `p2pctl` and `Client` set "
@@ -304,6 +316,9 @@ class JobSpec(StrictModel):
         in_array=True,
         in_shell=True,
         is_keyword=False,
+        about_job="symbolic links in its working directory: targets on the node, by path",
+        about_array="symbolic links in each working directory: targets on the node, by path",
+        about_claim="symbolic links to create in `working_dir`: targets by path",
     )
     # This needs no feature, because clients omit it while a voter does not know it.
     not_sent: Annotated[dict[Text, list[Text]], AfterValidator(short_path_lists)] = job_field(
@@ -316,6 +331,8 @@ class JobSpec(StrictModel):
         affects=Affects.NOTHING,
         in_shell=True,
         is_keyword=False,
+        about_job="paths that were left out of its working directory, by rule",
+        about_claim="paths that were left out of `working_dir`, by rule",
     )
     # This and `rerun_of` need no feature, because clients omit them if the leader does not know them.
     git: GitState | None = job_field(
@@ -325,6 +342,7 @@ class JobSpec(StrictModel):
         in_array=True,
         in_shell=True,
         is_keyword=False,
+        about_array="the checkout that the array was submitted from",
     )
     rerun_of: ShortWord | None = job_field(
         "id of the job that this one was derived from; `p2pctl rerun` sets it",
@@ -332,6 +350,7 @@ class JobSpec(StrictModel):
         affects=Affects.NOTHING,
         in_array=True,
         is_keyword=False,
+        about_array="the job that the array was derived from",
     )
     inputs: Annotated[dict[InputPath, InputName], BeforeValidator(inputs_by_path)] = job_field(
         "files to place in the job's folder, by path: a name, `name@3` for that version, or a URL; a list puts each at "
@@ -379,6 +398,9 @@ class JobSpec(StrictModel):
         checked="each is a relative path without `..`, `~`, patterns or variables, and is not inside an input; in an "
         "array with an absolute `cwd`, each has `{array_index}`",
         in_array=True,
+        about_job="the submitted `outputs`: paths relative to where the job runs",
+        about_array="the submitted `outputs`: paths relative to where each job runs",
+        about_claim="files and directories to keep, relative to where it runs",
     )
     resume_with: Annotated[list[Argument], BeforeValidator(resume_arguments.split)] = job_field(
         "arguments to append to the command if the attempt's restored snapshot has the paths in them; a pattern gives "
@@ -423,6 +445,7 @@ class JobSpec(StrictModel):
         "`cwd` it starts in the home of the node's user",
         True,
         checked="it is true with `working_dir`, `inputs`, `outputs`, `metrics`, `stdin` or `slurm`",
+        about_claim="false if the job needs no folder and no logs",
     )
     preemptible: bool | None = job_field(
         "whether more urgent jobs may preempt the job", route=Route.RECORD, kind_default=True, affects=Affects.RUN
@@ -502,6 +525,8 @@ class JobSpec(StrictModel):
         "the owner; with a user's token always that user, and otherwise by default the P2P-User header",
         route=Route.WORKER_ALWAYS,
         in_array=True,
+        about_job=_SUBMITTER,
+        about_array=_SUBMITTER,
     )
     stop_early: Annotated[Text, Field(max_length=300), AfterValidator(halving_rule)] | None = job_field(
         "the metric by which poor members of an array or a grid are stopped early: `val` if lower is better, or "

@@ -1,10 +1,11 @@
 # Generated from `JobSpec` by `python -m p2p.reference`. Do not edit.
+# ruff: noqa: I001
 from collections.abc import Mapping, Sequence
-from typing import Any, Literal
-
-from typing_extensions import TypedDict
-
 from coordination.jobs.compound_fields import GitState
+from typing import Any
+from typing import Literal
+from typing import NotRequired
+from typing_extensions import TypedDict
 
 CONVERTED: tuple[str, ...]
 TYPES: dict[str, Any]
@@ -40,8 +41,45 @@ class SentFields:
     interactive: bool
     idle_seconds: float | None
 
-class StoredFields(TypedDict):
+class SpecFields(TypedDict, total=False):
     params: dict[str, str | bool | int | float]
+    cache: bool
+    nodes: int
+    env: dict[str, str]
+    secrets: dict[str, str]
+    cwd: str
+    grace_seconds: float
+    lost_after_seconds: float
+    fence: Literal["attempt", "strict"]
+    signal: Literal["main", "group"]
+    cuda_devices: Literal["uuid", "index"]
+    working_dir: str
+    image: str
+    environment: str
+    setup: str
+    setup_depends: list[str]
+    links: dict[str, str]
+    not_sent: dict[str, list[str]]
+    git: GitState
+    rerun_of: str
+    publish: str
+    output_paths: list[str]
+    resume_with: list[str]
+    metrics: dict[str, str]
+    stdin: str
+    folder: bool
+    preemptible: bool
+    notify: list[str]
+    name: str
+    user: str
+    stop_early: str
+    service: bool
+    port: int
+    ready_path: str
+    interactive: bool
+    idle_seconds: float
+
+class RecordFields(TypedDict):
     cache: bool
     nodes: int
     env: dict[str, str]
@@ -77,3 +115,50 @@ class StoredFields(TypedDict):
     ready_path: str | None
     interactive: bool
     idle_seconds: float | None
+
+class ArrayFields(TypedDict):
+    env: dict[str, str]
+    working_dir: str | None
+    image: str | None
+    environment: str | None
+    setup: str | None
+    setup_depends: list[str]
+    links: dict[str, str]
+    git: GitState | None
+    rerun_of: str | None
+    output_paths: list[str]
+    resume_with: list[str]
+    notify: list[str]
+    name: str | None
+    user: str | None
+    stop_early: str | None
+
+class ClaimedFields(TypedDict):
+    env: dict[str, str]
+    secrets: NotRequired[dict[str, str]]
+    cwd: str | None
+    grace_seconds: float
+    fence: Literal["attempt", "strict"]
+    signal: Literal["main", "group"]
+    cuda_devices: Literal["uuid", "index"]
+    working_dir: NotRequired[str]
+    image: NotRequired[str]
+    environment: NotRequired[str]
+    setup: NotRequired[str]
+    setup_depends: NotRequired[list[str]]
+    links: NotRequired[dict[str, str]]
+    not_sent: NotRequired[dict[str, list[str]]]
+    git: NotRequired[GitState]
+    output_paths: NotRequired[list[str]]
+    resume_with: NotRequired[list[str]]
+    metrics: NotRequired[dict[str, str]]
+    stdin: str | None
+    folder: NotRequired[bool]
+    name: str | None
+    user: str | None
+    stop_early: NotRequired[str]
+    service: NotRequired[bool]
+    port: NotRequired[int]
+    ready_path: NotRequired[str]
+    interactive: NotRequired[bool]
+    idle_seconds: NotRequired[float]

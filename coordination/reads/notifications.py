@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Literal
-
-from typing_extensions import TypedDict
+from typing import Any
 
 from coordination.jobs import outcome
 from coordination.jobs.values import notify
@@ -12,33 +10,10 @@ from coordination.queue.commands import ResumeCheck
 from coordination.queue.tables.notifications import Notification
 from coordination.reads import resume_warnings
 from coordination.reads.masking import masked_text
-from coordination.responses import At, says
 from coordination.wording import plain, span
 
 MOST_OF_JOB = 10  # notifications in a job's record
 MAX_REASON_CHARS = 600
-
-
-DeliveryState = Literal["pending", "sent", "failed"]
-
-
-class Delivery(TypedDict):
-    """The delivery of a notification to one destination."""
-
-    to: Annotated[str, says("the destination, or `-` if the notification has none")]
-    state: DeliveryState
-    error: Annotated[str | None, says("why the last try failed")]
-
-
-class JobNotification(TypedDict):
-    """A message about a job or an array."""
-
-    job: str
-    event: Literal["begin", "end", "fail", "warning"]
-    at: At
-    message: str
-    state: Annotated[DeliveryState, says("pending while any delivery is retried; failed if any has failed")]
-    deliveries: list[Delivery]
 
 
 def subject(one: Notification) -> str:

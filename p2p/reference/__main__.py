@@ -19,7 +19,8 @@ PAGES: dict[str, Callable[[], str]] = {
 
 def main(arguments: list[str]) -> int:
     files = {FOLDER / name: page() for name, page in PAGES.items()}
-    files |= {keywords.FILE: keywords.stub(), stored_fields.FILE: stored_fields.stub(), job_file.FILE: job_file.text()}
+    files |= {keywords.FILE: keywords.stub(), job_file.FILE: job_file.text()}
+    files |= {stored_fields.FILE: stored_fields.stub(), stored_fields.RECORD_FILE: stored_fields.record_stub()}
     stale = [file for file, text in files.items() if not file.exists() or file.read_text(encoding="utf-8") != text]
     for file in stale:
         if "--check" in arguments:

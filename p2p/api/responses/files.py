@@ -6,8 +6,8 @@ from typing import Annotated, Literal, NotRequired
 
 from typing_extensions import TypedDict
 
+from coordination.jobs.records import FileTree, LeftFiles, MissingTree
 from coordination.responses import AsOf, At, says
-from p2p.api.responses.jobs import FileTree, LeftFiles, MissingTree
 
 
 class FileVersion(TypedDict):

@@ -6,9 +6,9 @@ from typing import Annotated, Literal, NotRequired
 
 from typing_extensions import TypedDict
 
+from coordination.jobs.records import StateCounts
 from coordination.jobs.states import JobState
 from coordination.responses import AsOf, says
-from p2p.api.responses.jobs import StateCounts
 
 
 class GraphStep(TypedDict):

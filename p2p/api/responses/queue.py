@@ -7,9 +7,9 @@ from typing import Annotated, Any, Literal, NotRequired
 from typing_extensions import TypedDict
 
 from coordination.daemon_types import DaemonState
+from coordination.jobs.records import StateCounts
 from coordination.jobs.states import JobState
 from coordination.responses import AsOf, At, says
-from p2p.api.responses.jobs import StateCounts
 
 
 class ActiveWorker(TypedDict):

@@ -6,16 +6,14 @@ from typing import Annotated, Any, Literal, NotRequired
 
 from typing_extensions import TypedDict
 
-from coordination.jobs.fields import ALWAYS_SENT, SENT
+from coordination.jobs.records import ArrayPlace, Input, ReceivedSource, SavedTree
+from coordination.jobs.stored import ClaimedFields
 from coordination.responses import says
-from p2p.api.responses import with_job_fields
-from p2p.api.responses.jobs import ArrayPlace, Input, SavedTree
+
+_Sources = TypedDict("_Sources", {"from": NotRequired[dict[str, ReceivedSource]]})
 
 
-@with_job_fields(SENT, defaults=ALWAYS_SENT)
-class ClaimedJob(TypedDict):
-    """A job to run."""
-
+class _Claim(TypedDict):
     id: str
     number: int
     attempt: int
@@ -31,12 +29,11 @@ class ClaimedJob(TypedDict):
     checkpoint: Any
     checkpoints: NotRequired[Annotated[list[SavedTree], says("saved checkpoint files, newest first")]]
     array: ArrayPlace | None
-    folder: NotRequired[Annotated[bool, says("false if the job needs no folder and no logs")]]
-    working_dir: NotRequired[Annotated[str, says("root of the uploaded tree; the job runs in a copy of it")]]
-    links: NotRequired[Annotated[dict[str, str], says("symbolic links to create in `working_dir`: targets by path")]]
-    not_sent: NotRequired[Annotated[dict[str, list[str]], says("paths that were left out of `working_dir`, by rule")]]
     inputs: NotRequired[dict[str, Input]]
-    output_paths: NotRequired[Annotated[list[str], says("files and directories to keep, relative to where it runs")]]
+
+
+class ClaimedJob(_Claim, ClaimedFields, _Sources):
+    """A job to run."""
 
 
 class Order(TypedDict):

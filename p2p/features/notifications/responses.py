@@ -6,7 +6,7 @@ from typing import Annotated, NotRequired
 
 from typing_extensions import TypedDict
 
-from coordination.reads.notifications import JobNotification
+from coordination.jobs.records import JobNotification
 from coordination.responses import AsOf, says
 
 

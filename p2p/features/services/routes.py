@@ -9,10 +9,10 @@ from aiohttp import web
 from coordination.access.callers import CALLER
 from coordination.errors import CoordinationError, Refused
 from coordination.jobs.names import shortened_list
+from coordination.jobs.records import JobRecord
 from coordination.jobs.values import services
 from coordination.jobs.values.services import Probe, Readiness
 from coordination.leader.leases import Lease
-from p2p.api.responses.jobs import JobRecord
 from p2p.api.routes.jobs.ports import local_ports
 from p2p.api.routes.jobs.processes import Running, ask_its_node
 from p2p.api.server.bodies import check_query, query_int

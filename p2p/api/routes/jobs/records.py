@@ -15,17 +15,7 @@ from coordination.jobs.field_types import StrictModel, Text
 from coordination.jobs.fields import CHECKED
 from coordination.jobs.job import JobSpec
 from coordination.jobs.limits import MAX_BATCH_JOBS
-from coordination.jobs.states import JobState
-from coordination.operations import check_text
-from coordination.reads import trace
-from coordination.reads.ended_jobs import MARK, mark_of
-from coordination.reads.ended_jobs import STATES as ENDED_STATES
-from coordination.reads.job_list import CURSOR as CURSOR_PATTERN
-from coordination.reads.job_list import FIRST, place_of
-from coordination.reads.job_names import NameSearch
-from coordination.reads.reader import MAX_PAGE
-from coordination.responses import AsOf
-from p2p.api.responses.jobs import (
+from coordination.jobs.records import (
     ArrayRecord,
     JobList,
     JobPage,
@@ -36,6 +26,16 @@ from p2p.api.responses.jobs import (
     Submitted,
     SubmittedBatch,
 )
+from coordination.jobs.states import JobState
+from coordination.operations import check_text
+from coordination.reads import trace
+from coordination.reads.ended_jobs import MARK, mark_of
+from coordination.reads.ended_jobs import STATES as ENDED_STATES
+from coordination.reads.job_list import CURSOR as CURSOR_PATTERN
+from coordination.reads.job_list import FIRST, place_of
+from coordination.reads.job_names import NameSearch
+from coordination.reads.reader import MAX_PAGE
+from coordination.responses import AsOf
 from p2p.api.server import older_releases, owner_filter, ownership
 from p2p.api.server.bodies import (
     SMALL_BYTES,

@@ -6,6 +6,7 @@ from p2p.worker.job_spec import ClaimedSpec
 
 def test_type_stub_of_the_stored_fields_is_up_to_date():
     assert stored_fields.FILE.read_text(encoding="utf-8") == stored_fields.stub(), "run: python -m p2p.reference"
+    assert stored_fields.RECORD_FILE.read_text(encoding="utf-8") == stored_fields.record_stub()
 
 
 def test_missing_and_null_keys_have_their_defaults():

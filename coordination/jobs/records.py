@@ -1,0 +1,495 @@
+"""The types of the records of jobs and arrays, as the reader builds them and the API returns them.
+
+The fields that are declared in `JobSpec` come from `stored`. A client reads records of any kind and release, so it
+uses the looser type of `received`.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Literal, NotRequired, final
+
+from pydantic import GetPydanticSchema
+from typing_extensions import TypedDict
+
+from coordination.jobs.states import JobState
+from coordination.jobs.stored import ArrayFields, RecordFields
+from coordination.responses import AsOf, At, says
+
+State = Annotated[str, GetPydanticSchema(lambda _, schema_of: schema_of(JobState))]  # the value of a `JobState`
+DeliveryState = Literal["pending", "sent", "failed"]
+
+
+class Submitted(TypedDict):
+    """The response to the submission of one job."""
+
+    id: str
+    number: Annotated[int | None, says("number of the job or array; null if its record has been deleted since")]
+    created: Annotated[bool, says("false if a job with this unique_key or Idempotency-Key already existed")]
+    count: NotRequired[Annotated[int, says("number of members, for an array")]]
+    cached: NotRequired[Annotated[bool, says("only with `cache`: whether `id` is that of an earlier job")]]
+    notify_channels: NotRequired[
+        Annotated[list[str], says("with `notify`: which of email, webhooks and command apply")]
+    ]
+    warnings: NotRequired[Annotated[list[str], says("problems that did not prevent the submission")]]
+
+
+class SubmittedBatch(TypedDict):
+    """The response to a batch of jobs, all of which were accepted."""
+
+    ids: Annotated[list[str], says("in the order of submission")]
+    created: list[bool]
+    counts: NotRequired[Annotated[list[int | None], says("number of members of each array, if the batch has arrays")]]
+    cached: NotRequired[Annotated[list[bool], says("if any job has `cache`: whether each id is of an earlier job")]]
+    notify_channels: NotRequired[
+        Annotated[list[str], says("with `notify`: which of email, webhooks and command apply")]
+    ]
+    warnings: NotRequired[Annotated[list[str], says("problems that did not prevent the submission")]]
+
+
+class ArrayPlace(TypedDict):
+    """The position of a job in its array."""
+
+    id: str
+    number: Annotated[int, says("number of the array")]
+    index: int
+    size: int
+
+
+class Transition(TypedDict):
+    """One change of a job's state."""
+
+    at: At
+    state: State
+    attempt: int
+    worker: str | None
+    reason: Annotated[str | None, says("a machine-readable reason, or the one that a user gave")]
+    says: NotRequired[Annotated[str | None, says("human-readable form of `reason`")]]
+
+
+class Member(TypedDict):
+    """One process of a gang."""
+
+    rank: int
+    worker: str
+    gpus: list[str]
+    state: Annotated[str, says("claimed, running, or its final state")]
+    started_at: At | None
+
+
+class Rung(TypedDict):
+    """A point at which early stopping compared a job with the other members of its array."""
+
+    reports: Annotated[int, says("number of reports of the metric")]
+    value: Annotated[float | None, says("the job's best value until then; null if that report was not finite")]
+    passed: bool
+
+
+class Input(TypedDict):
+    """Input files that are placed in a job's folder."""
+
+    name: NotRequired[str]
+    version: NotRequired[Annotated[int, says("0 until the jobs in `published_by` have finished")]]
+    published_by: NotRequired[Annotated[list[str], says("the dependencies that publish this name")]]
+    root: NotRequired[Annotated[str, says("digest of the file listing")]]
+    url: NotRequired[str]
+
+
+class ReceivedSource(TypedDict):
+    """A job or an array whose outputs a job receives. The keys after `best` are added when it has finished."""
+
+    job: str
+    best: NotRequired[Annotated[str, says("the metric that chooses one member of the array")]]
+    member: NotRequired[Annotated[str, says("id of the best member")]]
+    params: NotRequired[Annotated[dict[str, Any], says("params of the best member")]]
+    score: NotRequired[Annotated[float, says("the value by which it was chosen")]]
+    note: NotRequired[Annotated[str, says("which member is the best by its last value, if that is another")]]
+    trees: NotRequired[
+        Annotated[dict[str, dict[str, str]], says("roots of the outputs, by subfolder (or the empty string) and rank")]
+    ]
+    rank_folders: NotRequired[Annotated[bool, says("whether each rank's files are also below `rank-N`")]]
+    warning: NotRequired[Annotated[str, says("why members were left out, and doubts about the best one")]]
+
+
+# `from` is a keyword, so it cannot be declared in a class.
+PipelineFields = TypedDict(
+    "PipelineFields",
+    {
+        "unfinished_dependencies": int,
+        "from": Annotated[dict[str, ReceivedSource], says("the jobs whose outputs it receives, by path")],
+        "awaits": NotRequired[Annotated[list[str], says("the jobs whose files it has not been given yet")]],
+    },
+)
+
+
+class LeftFiles(TypedDict):
+    """The outputs of an attempt."""
+
+    attempt: int
+    rank: Annotated[int, says("rank of the gang member; otherwise 0")]
+    root: Annotated[str, says("digest of the file listing")]
+    size: Annotated[int, says("bytes")]
+    files: int
+    ok: Annotated[bool, says("whether the attempt completed")]
+
+
+class FileTree(TypedDict):
+    """A tree of files."""
+
+    root: Annotated[str, says("digest of the file listing")]
+    size: Annotated[int, says("bytes")]
+    files: int
+
+
+class SavedTree(FileTree):
+    """A checkpoint that consists of files, such as model weights."""
+
+    name: str
+
+
+class SavedFiles(SavedTree):
+    """A checkpoint that consists of files. It is restored for the next attempt."""
+
+    attempt: Annotated[int, says("the attempt that saved the checkpoint")]
+    at: At
+
+
+class FilesDeleted(TypedDict):
+    """When and why the outputs, snapshots and checkpoints of a job were deleted."""
+
+    at: At
+    reason: str
+    logs: Annotated[bool, says("whether its logs were deleted too")]
+    inputs: Annotated[bool, says("whether its working directory and inputs were deleted too, which prevents a retry")]
+
+
+class SnapshotMember(TypedDict):
+    """The files of one process in a snapshot. A tree that would be empty is null."""
+
+    rank: Annotated[int, says("0 unless the job is a gang")]
+    outputs: Annotated[FileTree | None, says("$P2P_OUTPUT_DIR and the declared outputs")]
+    checkpoints: Annotated[FileTree | None, says("$P2P_CHECKPOINT_DIR")]
+
+
+class JobSnapshot(TypedDict):
+    """The files of a job at a moment when no save was in progress."""
+
+    attempt: int
+    at: At
+    final: Annotated[bool, says("whether it was taken after the process had exited")]
+    size: Annotated[int, says("bytes")]
+    files: int
+    members: list[SnapshotMember]
+
+
+class DroppedSnapshot(TypedDict):
+    """An earlier attempt whose last snapshot is no longer kept."""
+
+    attempt: int
+    reason: str
+
+
+class HowFar(TypedDict):
+    """A job's progress, derived from its own reports."""
+
+    share: Annotated[float, says("0 to 1")]
+    says: Annotated[str, says("human-readable progress, such as `step 1635 of 4000`")]
+    seconds_left: Annotated[float | None, says("estimated remaining time at the current rate; null if unknown")]
+
+
+class MissingTree(TypedDict):
+    """Needed files that no live node has."""
+
+    kind: Annotated[Literal["outputs", "snapshot", "logs", "inputs", "name", "schedule"], says("role of the files")]
+    id: Annotated[str, says("the job, array or schedule that they belong to, or name@version")]
+    root: str
+    state: Annotated[
+        Literal["lost", "away", "unknown"],
+        says("away: their nodes may be restarting; unknown: the leader has not heard from every node"),
+    ]
+    nodes: Annotated[list[str], says("the nodes that had them, as far as the leader knows")]
+    message: Annotated[str, says("such as: lost with node n2")]
+
+
+class Delivery(TypedDict):
+    """The delivery of a notification to one destination."""
+
+    to: Annotated[str, says("the destination, or `-` if the notification has none")]
+    state: DeliveryState
+    error: Annotated[str | None, says("why the last try failed")]
+
+
+class JobNotification(TypedDict):
+    """A message about a job or an array."""
+
+    job: str
+    event: Literal["begin", "end", "fail", "warning"]
+    at: At
+    message: str
+    state: Annotated[DeliveryState, says("pending while any delivery is retried; failed if any has failed")]
+    deliveries: list[Delivery]
+
+
+class SavedFields(TypedDict):
+    snapshot: Annotated[
+        JobSnapshot | None, says("the newest snapshot; a completed job keeps one only for its checkpoints")
+    ]
+    earlier_snapshots: NotRequired[
+        Annotated[
+            list[JobSnapshot], says("only if there are any: the last snapshots of earlier attempts, newest first")
+        ]
+    ]
+    dropped_snapshots: NotRequired[Annotated[list[DroppedSnapshot], says("only if there are any; newest first")]]
+    checkpoints: Annotated[list[SavedFiles], says("checkpoints in $P2P_CHECKPOINT_DIR, newest first")]
+
+
+class RetentionFields(TypedDict):
+    pinned: NotRequired[Annotated[bool, says("only if it or its array is pinned against automatic deletion")]]
+    fetched_at: NotRequired[Annotated[At, says("only if its final result was fetched")]]
+    files_expire_at: NotRequired[Annotated[At, says("the earliest deletion of unfetched outputs, if planned")]]
+
+
+class JobFields(RecordFields):
+    """What the record of a job shows of its spec."""
+
+    command: list[str]
+    params: dict[str, Any]
+    inputs: Annotated[dict[str, Input], says("input files, by path in the job's folder")]
+    slurm: Annotated[dict[str, Any] | None, says("the submitted `slurm`, without `script` and `environment`")]
+
+
+class _QueuedJob(TypedDict):
+    id: str
+    number: Annotated[int, says("sequence number, in order of submission")]
+    kind: str
+    state: State
+    priority: int
+    group: str
+    requires: Annotated[dict[str, Any], says("requirements as submitted, without defaults")]
+    placement_hints: Annotated[
+        dict[str, Any], says("soft requirements added after failures: nodes to avoid, more GPU memory")
+    ]
+    worker: Annotated[str | None, says("the assigned node; for a gang, the node of rank 0")]
+    attempt: Annotated[int, says("number of the newest attempt; 0 if the job was never placed")]
+    failed_attempts: Annotated[int, says("for a service, only those since it last ran for a minute")]
+    max_attempts: Annotated[int, says("0 for a service, which has no limit")]
+    retry_backoff_seconds: float
+    timeout_seconds: Annotated[float | None, says("null: no limit")]
+    array: ArrayPlace | None
+    no_retry_exit_codes: list[str]
+    token: Annotated[int, says("fencing token for external storage; increases with every claim in the cluster")]
+    gpus: Annotated[list[str], says("uuids")]
+    resumed_with: NotRequired[
+        Annotated[list[str], says("the arguments that `resume_with` added to the newest attempt, if it was restored")]
+    ]
+    published: NotRequired[Annotated[int, says("the version of the name `publish` that holds its outputs")]]
+    outputs: Annotated[list[LeftFiles], says("outputs of each attempt, newest first")]
+    files_expire_after_jobs: NotRequired[
+        Annotated[int, says("only with unfetched results: `queue.keep_finished`, if that is set")]
+    ]
+    files_deleted: NotRequired[Annotated[FilesDeleted, says("only if its files were deleted")]]
+    depends_on: list[str]
+    unique_key: str | None
+    not_before: At | None
+    created_at: At
+    claimed_at: At | None
+    started_at: At | None
+    finished_at: At | None
+    reason: Annotated[str | None, says("reason for the current state, if any")]
+    stopped_early: Annotated[bool, says("whether `stop_early` cut this completed job short; `reason` says why")]
+    rungs: NotRequired[Annotated[list[Rung], says("only with `stop_early`: the comparisons so far")]]
+    error: Annotated[str | None, says("error of the newest failed attempt, including the text of the warnings")]
+    warnings: Annotated[
+        list[str],
+        says(
+            "results that were dropped or changed, such as an invalid result.json, and a running job's "
+            "`progress.checkpoint_error`"
+        ),
+    ]
+    exit_code: int | None
+    result: Annotated[Any, says("content of the job's result.json")]
+    checkpoint: Annotated[Any, says("content of the job's checkpoint.json, which the next attempt receives")]
+    why_pending: NotRequired[Annotated[str, says("why a waiting or pending job has not started")]]
+    progress: NotRequired[Annotated[Any, says("content of progress.json, while the job is in progress")]]
+    how_far: NotRequired[
+        Annotated[HowFar | None, says("estimate while the job is in progress; null if its reports allow none")]
+    ]
+    last_sign_of_life_seconds: NotRequired[Annotated[float, says("time since the last activity of a job in progress")]]
+    ready: NotRequired[Annotated[bool, says("only for a service, from the leader: whether it takes connections")]]
+    ready_port: NotRequired[Annotated[int | None, says("with `ready`: the port to which connections go")]]
+    why_not_ready: NotRequired[Annotated[str | None, says("with `ready`: the result of a failed probe, or its state")]]
+    members: NotRequired[Annotated[list[Member], says("for a gang, the members of its newest attempt")]]
+    missing_files: NotRequired[Annotated[list[MissingTree], says("files that no live node has; omitted in lists")]]
+    notifications: NotRequired[Annotated[list[JobNotification], says("the 10 newest, if any; omitted in lists")]]
+    history: NotRequired[Annotated[list[Transition], says("state changes, oldest first; omitted in lists")]]
+    as_of: NotRequired[AsOf]
+
+
+@final
+class JobRecord(_QueuedJob, JobFields, PipelineFields, SavedFields, RetentionFields):
+    """A job with all its details."""
+
+
+class LeftByMembers(TypedDict):
+    """The total outputs of an array's completed members."""
+
+    jobs: Annotated[int, says("number of members with outputs")]
+    files: int
+    size: Annotated[int, says("bytes")]
+
+
+class StateCounts(TypedDict):
+    """The number of jobs in each state."""
+
+    waiting: int
+    pending: int
+    claimed: int
+    running: int
+    completed: int
+    failed: int
+    cancelled: int
+
+
+class MemberFields(ArrayFields):
+    """What the record of an array shows of its members' spec."""
+
+    command: list[str]
+    params: dict[str, Any]
+    inputs: Annotated[dict[str, Input], says("input files, by path in each member's folder")]
+    slurm: Annotated[dict[str, Any] | None, says("the submitted `slurm`, without `script` and `environment`")]
+
+
+class _QueuedArray(TypedDict):
+    id: str
+    number: Annotated[int, says("number of the array; its members have the following numbers")]
+    kind: str
+    group: str
+    state: State
+    array: Annotated[str, says("the indexes, as submitted")]
+    samples: NotRequired[Annotated[int, says("number of runs that were drawn from its grid")]]
+    seed: NotRequired[Annotated[int, says("seed of the samples, as submitted or as chosen by the leader")]]
+    count: int
+    counts: StateCounts
+    made: Annotated[int, says("number of members whose records exist")]
+    to_come: int
+    at_once: Annotated[int | None, says("maximum number of concurrent members; null: no limit")]
+    priority: int
+    requires: dict[str, Any]
+    depends_on: list[str]
+    unique_key: str | None
+    max_attempts: int
+    timeout_seconds: float | None
+    created_at: At
+    finished_at: At | None
+    reason: str | None
+    stopped_early_count: NotRequired[Annotated[int, says("only with `stop_early`: completed members that it stopped")]]
+    seconds_left: Annotated[
+        float | None,
+        says("estimated remaining time, from the run times of other members; null if unknown"),
+    ]
+    why_pending: NotRequired[
+        Annotated[str, says("why the next member waits: in lists if none is running, else for a quota or with pools")]
+    ]
+    as_of: NotRequired[AsOf]
+
+
+class ArrayRow(_QueuedArray, MemberFields, PipelineFields):
+    """An array in a list, in place of its members."""
+
+
+@final
+class ArrayRecord(ArrayRow):
+    """An array. Each member is a separate job with the id `<id>.<index>`."""
+
+    grid: NotRequired[
+        Annotated[dict[str, list[str] | str] | list[dict[str, str]], says("the submitted `grid`, with values as text")]
+    ]
+    left: LeftByMembers
+    notifications: NotRequired[Annotated[list[JobNotification], says("the 10 newest, if any; omitted in lists")]]
+    pinned: NotRequired[Annotated[bool, says("only if the array is pinned against automatic deletion")]]
+    files_deleted: NotRequired[Annotated[FilesDeleted, says("only if its files were deleted")]]
+    missing_files: NotRequired[Annotated[list[MissingTree], says("only if its inputs are missing")]]
+    warnings: Annotated[list[str], says("warnings of the first three completed and running members, and their number")]
+
+
+@final
+class MemberToCome(TypedDict):
+    """A member of an array that has no record yet."""
+
+    id: str
+    number: int
+    name: str | None
+    kind: str
+    group: str
+    state: State
+    array: ArrayPlace
+    reason: str | None
+    attempt: int
+    worker: None
+    finished_at: At | None
+    as_of: NotRequired[AsOf]
+
+
+Found = JobRecord | ArrayRecord | MemberToCome  # what an id may name
+
+
+class JobPage(TypedDict):
+    """A page of jobs, newest first."""
+
+    jobs: list[JobRecord]
+    cursor: Annotated[
+        str | None,
+        says("`cursor` for the next page, or null on the last; earlier pages may be empty"),
+    ]
+    as_of: AsOf
+
+
+class JobList(TypedDict):
+    """A list of jobs for display, in which an array is one row."""
+
+    jobs: Annotated[
+        list[JobRecord | ArrayRow],
+        says("running, then waiting, then finished jobs, newest first; only arrays have `counts`"),
+    ]
+    cursor: Annotated[
+        str | None,
+        says("`cursor` for the next page, or null on the last; earlier pages may be empty"),
+    ]
+    as_of: AsOf
+
+
+class KnownId(TypedDict):
+    """A job or an array in a list of ids."""
+
+    id: str
+    number: int
+    name: str | None
+    kind: str
+    state: State
+
+
+class KnownIds(TypedDict):
+    """The jobs and arrays whose ids start with a prefix."""
+
+    ids: Annotated[list[KnownId], says("newest first; an array is listed without its members")]
+    more: Annotated[bool, says("whether more ids match")]
+    as_of: AsOf
+
+
+class NamedJob(TypedDict):
+    """A job or an array that was found by its name."""
+
+    id: str
+    number: int
+    name: str | None
+    user: str | None
+    state: State
+    array: Annotated[str | None, says("the indexes of an array; null for a job")]
+    created_at: Annotated[float, says("unix seconds")]
+
+
+class NamedJobs(TypedDict):
+    """The result of a search by name."""
+
+    jobs: Annotated[list[NamedJob], says("newest first; an array is listed without its members")]
+    complete: Annotated[bool, says("false if the search stopped at its limit, so that older jobs may match too")]
+    as_of: AsOf
