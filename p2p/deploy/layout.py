@@ -13,9 +13,10 @@ from p2p.deploy.certificates import Authority
 from p2p.deploy.inventory import HostPlan, Inventory
 from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.service import Machine
+from p2p.startup import respawn
 
 LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1", None: "127.0.0.1"}  # noqa: S104 - where a node listens, seen from inside
-_KEEPER = Path(__file__).with_name("respawn.py").read_bytes()
+_KEEPER = Path(respawn.__file__).read_bytes()
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

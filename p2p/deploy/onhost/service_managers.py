@@ -1,4 +1,4 @@
-"""The service managers that keep the node running: systemd, or `p2p.deploy.respawn` without it."""
+"""The service managers that keep the node running: systemd, or `p2p.startup.respawn` without it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def manager_of(host: LocalHost) -> Systemd | Nohup:
 
 
 class Nohup:
-    """The service manager of a host without systemd: `respawn.py`, in a session of its own."""
+    """The service manager of a host without systemd: ``keeper.py``, in a session of its own."""
 
     def __init__(self, host: LocalHost) -> None:
         self._host = host

@@ -383,7 +383,7 @@ def test_runner_survives_a_full_log_disk() -> None:
 
 
 def test_respawn_survives_a_full_log_disk() -> None:
-    respawn._say(Path("/dev/full"), "the node died")
+    respawn.Supervisor("test", [], respawn.Rule(), Path("/dev/full"), None).say("the node died")
 
 
 def test_the_lock_is_taken_on_a_full_disk(tmp_path: Path) -> None:

@@ -20,26 +20,26 @@ from p2p.deploy.onhost import node_client
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.processes import lock_holder, runner_pid, send_signal
 from p2p.deploy.onhost.protocol import JsonObject, OrderError
-from p2p.deploy.respawn import CLUSTER_LOST, LOG_BYTES, STEADY_SECONDS
 from p2p.features.pools.machine import node_files, release_cache
 from p2p.features.pools.machine.install import PLAN, STOP_SIGNALS
 from p2p.runner.linux import processes
-from p2p.startup.respawn import FATAL
+from p2p.startup.respawn import CLUSTER_LOST, Rule, Supervisor, rotate
 
-MAX_CRASHES = 5  # in a row, each within STEADY_SECONDS of its start
+RULE = Rule(pause_seconds=lambda exits: exits - 1, max_exits=5)
 POLL_SECONDS, CHORE_SECONDS = 0.1, 600.0
 READY_SECONDS, RUNNER_SECONDS, KILL_SECONDS, ON_LOST_SECONDS = 180.0, 10.0, 10.0, 600.0
 SHOWN_LINES = 20
 
 
-class Supervisor:
+class MachineSupervisor(Supervisor):
     """`log` is the file of the standard streams in the background. It is kept if the node fails."""
 
     def __init__(self, host: LocalHost, on_lost: str | None, log: Path | None) -> None:
-        self._host, self._on_lost, self._log = host, on_lost, log
+        command = [sys.executable, "-I", "-m", "scripts.p2p_orchestrator", "--config", "config/cluster.yaml"]
+        super().__init__("supervisor", command, RULE, None, host.dir)
+        self._host, self._on_lost, self._output = host, on_lost, log
         self._environment = host.current.resolve()
         self._node: subprocess.Popen[bytes] | None = None
-        self._stopping = False
 
     def run(self) -> int:
         for number in STOP_SIGNALS:
@@ -49,42 +49,24 @@ class Supervisor:
         processes.adopt_orphans()
         try:
             (self._host.dir / "pid").write_text(f"{os.getpid()}\n")
-            code = self._keep_running()
+            code = self.keep_running()
         finally:
             self._stop_jobs()
             _delete(self._host.dir)
         if code == CLUSTER_LOST and self._on_lost:
             self._run_on_lost(self._on_lost)
-        if code == 0 and self._log is not None:
-            self._log.unlink(missing_ok=True)
+        if code == 0 and self._output is not None:
+            self._output.unlink(missing_ok=True)
         return code
 
     def _on_signal(self, number: int, _: object) -> None:
-        self._stopping = True
+        self.stopping = True
         if self._node is not None and self._node.returncode is None:
             send_signal(self._node.pid, signal.SIGINT if number == signal.SIGINT else signal.SIGTERM)
 
-    def _keep_running(self) -> int:
-        crashes = 0
-        while not self._stopping:
-            began, code = time.monotonic(), self._run_node()
-            if code >= 0 and code != FATAL:
-                return code
-            crashes = 1 if time.monotonic() - began > STEADY_SECONDS else crashes + 1
-            if self._stopping:
-                break
-            how = f"was killed by signal {-code}" if code < 0 else f"exited with code {code}"
-            if crashes >= MAX_CRASHES:
-                _say(f"the node {how}; giving up after {crashes} crashes in a row")
-                return code if code > 0 else 128 - code
-            _say(f"the node {how}; restarting it")
-            time.sleep(crashes - 1)
-        return 0
-
-    def _run_node(self) -> int:
-        command = [sys.executable, "-I", "-m", "scripts.p2p_orchestrator", "--config", "config/cluster.yaml"]
-        self._node = node = subprocess.Popen(command, stdin=subprocess.DEVNULL, cwd=self._host.dir)
-        if self._stopping:  # the signal came just before
+    def wait_for(self, node: subprocess.Popen[bytes]) -> int:
+        self._node = node
+        if self.stopping:  # the signal came just before
             node.terminate()
         chores_at = time.monotonic()
         while node.returncode is None:
@@ -93,7 +75,8 @@ class Supervisor:
             if time.monotonic() - chores_at > CHORE_SECONDS:
                 chores_at = time.monotonic()
                 release_cache.mark_used(self._environment)
-                self._bound_log()
+                if self._output is not None:
+                    rotate(self._output, self._host.logs / "p2p.log", 1)
         return node.returncode
 
     def _reap(self) -> bool:
@@ -116,14 +99,14 @@ class Supervisor:
         until = time.monotonic() + KILL_SECONDS
         while self._reap():
             if time.monotonic() > until:
-                _say(f"these processes do not exit after SIGKILL: {processes.children()}")
+                self.say(f"these processes do not exit after SIGKILL: {processes.children()}")
                 return
             for pid in processes.children():
                 processes.signal_child(pid, signal.SIGKILL)
             time.sleep(POLL_SECONDS / 5)
 
     def _run_on_lost(self, command: str) -> None:
-        _say("the cluster is lost; running the pool's on_lost command")
+        self.say("the cluster is lost; running the pool's on_lost command")
         env = {**os.environ, "P2P_MACHINE": self._host.node_id}
         try:
             done = subprocess.run(
@@ -133,13 +116,7 @@ class Supervisor:
         except subprocess.TimeoutExpired:
             problem = f"took longer than {ON_LOST_SECONDS:g} s"
         if problem:
-            _say(f"on_lost {problem}, so this machine may still be running; release it at its provider")
-
-    def _bound_log(self) -> None:
-        with contextlib.suppress(OSError):
-            if self._log is not None and self._log.stat().st_size > LOG_BYTES:
-                shutil.copyfile(self._log, self._host.logs / "p2p.log.1")
-                os.truncate(self._log, 0)
+            self.say(f"on_lost {problem}, so this machine may still be running; release it at its provider")
 
 
 def main(folder: Path) -> int:
@@ -154,7 +131,7 @@ def main(folder: Path) -> int:
         return 2
     with reservation:
         if plan["options"]["foreground"]:
-            return Supervisor(host, plan["on_lost"], None).run()
+            return MachineSupervisor(host, plan["on_lost"], None).run()
         return _in_background(host, plan)
 
 
@@ -166,7 +143,7 @@ def _in_background(host: LocalHost, plan: JsonObject) -> int:
         os.setsid()
         for stream, target in enumerate((os.open(os.devnull, os.O_RDONLY), output, output)):
             os.dup2(target, stream)
-        return Supervisor(host, plan["on_lost"], log).run()
+        return MachineSupervisor(host, plan["on_lost"], log).run()
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
     if problem := _wait_until_joined(host, child):
@@ -204,13 +181,8 @@ def _delete(folder: Path) -> None:
                     path.chmod(0o700)
     shutil.rmtree(folder, ignore_errors=True)
     if folder.exists():
-        _say(f"some files in {folder} cannot be deleted")
-
-
-def _say(text: str) -> None:
-    with contextlib.suppress(OSError):  # the disk may be full
-        sys.stderr.write(f"{time.strftime('%Y-%m-%d %H:%M:%S')} supervisor: {text}\n")
-        sys.stderr.flush()
+        with contextlib.suppress(OSError):  # the disk may be full
+            sys.stderr.write(f"warning: some files in {folder} cannot be deleted\n")
 
 
 if __name__ == "__main__":

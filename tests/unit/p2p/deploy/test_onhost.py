@@ -23,11 +23,12 @@ import pytest
 
 from p2p.access import job_credentials
 from p2p.cluster.cluster import WISH
-from p2p.deploy import onhost_archive, respawn
+from p2p.deploy import onhost_archive
 from p2p.deploy.onhost import erasure, inspection, installation, lifecycle, node_client, processes, service_managers
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.protocol import OrderError
 from p2p.deploy.service import UNIT_FILE
+from p2p.startup import respawn
 from tests.support.certificates import Authority
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
@@ -352,7 +353,7 @@ class Keeper:
         self.process = self.another()
 
     def another(self) -> subprocess.Popen[bytes]:
-        return subprocess.Popen([sys.executable, "-I", str(KEEPER), str(self.folder)], start_new_session=True)
+        return subprocess.Popen([sys.executable, "-I", "-S", str(KEEPER), str(self.folder)], start_new_session=True)
 
     def starts(self) -> list[int]:
         file = self.folder / "starts"
@@ -416,14 +417,13 @@ def test_keeper_survives_sighup_and_exits_when_not_wanted(kept: type[Keeper]) ->
 
 def test_node_log_is_rotated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(respawn, "LOG_BYTES", 10)
-    one = respawn.Respawner(tmp_path)
     (tmp_path / "logs").mkdir()
     log = tmp_path / "logs/p2p.log"
     with log.open("ab") as node:  # opened in append mode, as the node does
         for number in range(8):
             node.write(f"line {number} of the node\n".encode())
             node.flush()
-            one._bound_log()
+            respawn.rotate(log, log, respawn.KEPT_LOGS)
         node.write(b"end\n")
     assert log.read_bytes() == b"end\n"
     kept_logs = sorted(path.name for path in (tmp_path / "logs").iterdir())
