@@ -2,7 +2,7 @@
 
     new_hosts.py ── destinations.py, advertising.py, inventory_text.py     adds the hosts of ``up HOST…``
     orders.py ── inventory.py     the hosts in hosts.yaml
-       │    ├─── package.py       this project as a wheel
+       │    ├─── package.py       the release to install ── wheels.py (a wheel of the running code)
        │    ├─── credentials.py   chooses the CA and whether to use TLS ── token_file.py (chooses the token)
        │    └─── certificates.py  the cluster's CA and certificate renewal
        ├── login.py               the user's context ── addresses.py (where this machine reaches the nodes)
@@ -13,7 +13,6 @@
     host.py ── remote.py ══ SSH ══> onhost/ ── p2p.startup.respawn (restarts the node without systemd)
        └── layout.py              the files that a host should have
     invite.py ══ the cluster's API ══> join.py ── onhost/     a machine that joins without SSH
-    pool_machine/ ── onhost/                                  a machine of a pool, which runs its join command
 
 - A host needs only sshd and Python 3.11, which `up` can install. `onhost` is sent with each command and exchanges JSON
   on stdin and stdout.
@@ -22,5 +21,5 @@
   on its own. The lock against concurrent commands is released with the connection.
 - `up` compares hashes and changes only what differs, so it is idempotent and can be repeated after an interruption.
 
-No node imports this package, and ``p2pctl`` does so only where it is needed, because asyncssh is slow to load.
+A node imports only `wheels`, and ``p2pctl`` imports the rest only where it is needed, because asyncssh is slow to load.
 """

@@ -4,7 +4,8 @@ A release is named by version and content hash, such as ``0.1.0-1f2e3d4c5b``, so
 requirement is named by its version alone, and each host fetches it. That needs a private index, so no message suggests
 it.
 
-The wheel is built from a copy of the shipped files, so that ``config/hosts.yaml`` and tokens are never uploaded.
+A checkout may be of any release, so its own build backend makes its wheel. The backend gets a copy of the shipped
+files, so that ``config/hosts.yaml`` and tokens are never uploaded.
 """
 
 from __future__ import annotations
@@ -18,18 +19,13 @@ import sys
 import tempfile
 import tomllib
 import zipfile
-from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from p2p.deploy.repack import repack
+from p2p.deploy import wheels
 from p2p.system.errors import Failed, Usage
 
-ROOT = Path(__file__).resolve().parents[2]
 NAME = "p2p-orchestrator"
-FOLDERS = ("p2p", "coordination", "config", "scripts", "examples")
-FILES = ("pyproject.toml", "README.md", "app.py")
-SHIPPED_CONFIG = re.compile(r"^(.*\.py|jobs\.yaml|.*\.example\.yaml|systemd/.*|monitoring/.*)$")
 BUILD_SECONDS = 300.0
 _PACKAGE_HINT = "give the path of a wheel or a checkout, or omit --package to install the running version"
 _EXACT = re.compile(rf"^{NAME}\s*==\s*([A-Za-z0-9][A-Za-z0-9.+!_-]*)$", re.IGNORECASE)
@@ -60,7 +56,7 @@ class Package:
 def find(named: str | None) -> Package:
     """The package that ``--package`` names, or the one that is running. Raises Usage, Failed."""
     if named is None:
-        return of_tree(ROOT) if (ROOT / "pyproject.toml").exists() else of_installation(ROOT.parent)
+        return of_tree(wheels.ROOT) if wheels.is_checkout() else _of_installation()
     exact = _EXACT.fullmatch(named.strip())
     if exact:
         return Package(release=exact[1], version=exact[1], requirement=f"{NAME}=={exact[1]}")
@@ -81,15 +77,17 @@ def of_tree(root: Path) -> Package:
     except (OSError, KeyError, tomllib.TOMLDecodeError) as error:
         raise Usage(f"--package: {root}/pyproject.toml: {error}") from None
     digest = hashlib.sha256()
-    for name in sources(root):
+    for name in wheels.sources(root):
         digest.update(f"{name}\0".encode() + hashlib.sha256((root / name).read_bytes()).digest())
     return Package(release=f"{version}-{digest.hexdigest()[:10]}", version=version, root=root)
 
 
-def of_installation(site_packages: Path) -> Package:
+def _of_installation() -> Package:
     """The installed distribution, as a wheel. Its release name is that of the wheel it was installed from."""
     try:
-        return of_wheel(repack(site_packages, _temporary_folder()))
+        wheel = wheels.running()
+        (file := _temporary_folder() / wheel.file_name).write_bytes(wheel.content)
+        return of_wheel(file)
     except OSError as error:
         raise Failed(
             f"cannot build a wheel from the installed p2pctl: {error}",
@@ -112,20 +110,6 @@ def of_wheel(path: Path) -> Package:
     return Package(release=f"{named[1]}-{digest.hexdigest()[:10]}", version=named[1], file=path)
 
 
-def sources(root: Path) -> Iterator[str]:
-    """The files of the release, relative to `root`, in order."""
-    yield from (name for name in FILES if (root / name).exists())
-    for folder in FOLDERS:
-        for path in sorted((root / folder).rglob("*")):
-            inside = path.relative_to(root / folder)
-            if not path.is_file() or "__pycache__" in inside.parts or path.suffix == ".pyc":
-                continue
-            if path.is_relative_to(root / "examples/spirals"):
-                continue  # the README's results land there, and must not make a new release
-            if folder != "config" or SHIPPED_CONFIG.fullmatch(inside.as_posix()):
-                yield path.relative_to(root).as_posix()
-
-
 def wheelhouse(folder: Path) -> list[Path]:
     found = sorted(folder.glob("*.whl")) if folder.is_dir() else []
     if not found:
@@ -146,7 +130,7 @@ def _build(root: Path) -> Path:
     """Builds the wheel in a temporary folder. Needs no network if this Python has the build system."""
     folder = _temporary_folder()
     tree = folder / "tree"
-    for name in sources(root):
+    for name in wheels.sources(root):
         (tree / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy2(root / name, tree / name)
     try:

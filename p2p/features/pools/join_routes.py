@@ -25,7 +25,8 @@ from p2p.api.routes.access.users import NO_STORE
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.operation import DeclaredAnswer, operation, string
 from p2p.api.server.policy import OPEN, Policy, Routes
-from p2p.features.pools import joining, node_certificate, node_options, release
+from p2p.deploy import wheels
+from p2p.features.pools import joining, node_certificate, node_options
 from p2p.features.pools.join_responses import PoolJoinPlan
 from p2p.features.pools.store import PoolStore, Stored
 
@@ -72,7 +73,7 @@ async def pool_release(request: web.Request) -> web.Response:
     wheel = request.app[WHEEL]
     async with wheel.building:
         try:
-            wheel.content = wheel.content or await asyncio.to_thread(release.wheel)
+            wheel.content = wheel.content or await asyncio.to_thread(_build_wheel)
         except OSError as error:
             raise Refused(409, f"the leader cannot read its own release: {error}") from None
     return web.Response(body=wheel.content, content_type=BYTES)
@@ -96,6 +97,12 @@ async def join(request: web.Request, body: PoolJoin) -> web.Response:
         else:
             return answer(request, plan, headers=NO_STORE)
     raise Refused(503, f"the record of {body.name} keeps changing; nothing was done")
+
+
+def _build_wheel() -> bytes:
+    """A pool outlives upgrades, so its machines get the leader's release, not one that was uploaded with the pool."""
+    node_options.distribution()  # refuses a checkout that is not installed
+    return wheels.running().content
 
 
 def _with_key(request: web.Request, key: str) -> str:

@@ -1,7 +1,7 @@
 """The join token of a pool's machine, the command that makes the machine a node, and the node's settings.
 
 The command downloads `p2p.access.join_script` and checks its digest. That script verifies the cluster's CA, downloads
-the leader's release (`p2p.features.pools.release`) and runs its `p2p.features.pools.machine`.
+the leader's release (`p2p.deploy.wheels`) and runs its `p2p.features.pools.machine`.
 """
 
 from __future__ import annotations

@@ -5,16 +5,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Mapping
 from dataclasses import replace
+from importlib import metadata
 from typing import Annotated, Any
 
 from pydantic import BeforeValidator, Field
 
 from config import settings, typed
 from config.access import SettingsError
-from coordination.errors import InvalidInput
+from coordination.errors import InvalidInput, Refused
 from coordination.jobs.field_types import StrictModel, Text
 from coordination.pools.records import Pool
-from p2p.features.pools import node_certificate, release
+from p2p.features.pools import node_certificate
 from p2p.features.pools.node_certificate import Leader
 from p2p.worker.resources import ResourcesFile
 
@@ -88,5 +89,16 @@ def _check_files(pool: Pool, options: NodeOptions) -> None:
         typed.fit(ResourcesFile, options.resources)
     except typed.InvalidField as error:
         raise InvalidInput("node.resources", str(error)) from None
-    for extra in sorted(set(options.extras) - (known := release.extras())):
+    for extra in sorted(set(options.extras) - (known := set(distribution().metadata.get_all("Provides-Extra") or ()))):
         raise InvalidInput("node.extras", f"there is no extra {extra!r}; choose from {', '.join(sorted(known))}")
+
+
+def distribution() -> metadata.Distribution:
+    """The installed project, whose release the machines get. Blocks. Raises Refused (409)."""
+    try:
+        return metadata.distribution("p2p-orchestrator")
+    except metadata.PackageNotFoundError:
+        raise Refused(
+            409, "the leader runs from a checkout that is not installed, so it has no release for a pool's machines; "
+            "run `pip install -e .` in that checkout",
+        ) from None  # fmt: skip

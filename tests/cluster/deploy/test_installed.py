@@ -10,11 +10,12 @@ import sys
 import sysconfig
 import zipfile
 from collections.abc import Iterator
+from io import BytesIO
 from pathlib import Path
 
 import pytest
 
-from p2p.deploy import package
+from p2p.deploy import package, wheels
 from p2p.startup.code_digest import code_digest
 from tests.support.cli import environment
 from tests.support.nodes import ROOT, wait_until
@@ -119,7 +120,7 @@ def test_wheel_has_all_source_files_in_its_own_package(ours: Path) -> None:
     folder = "p2porchestrator/"
     found = {name.removeprefix(folder) for name in files if name.startswith(folder)}
     assert {name for name in files if not name.startswith(folder)} == {"p2p_orchestrator.pth", "hydra_plugins/p2p.py"}
-    wanted = set(package.sources(ROOT)) - {"pyproject.toml", "README.md"}
+    wanted = set(wheels.sources(ROOT)) - {"pyproject.toml", "README.md"}
     for_a_checkout = {name for name in wanted if name.startswith("scripts/") and not name.endswith(".py")}
     assert found == wanted - for_a_checkout - {"p2p/installed.py", "p2p/installed.pth"} | {"__init__.py"}
 
@@ -191,3 +192,17 @@ def test_jobs_cannot_install_into_the_environment_of_their_node(
     assert place.files() == before
     place.run(*submit, "--", "sh", "-c", f"env -u P2P_NODE_PREFIX uv pip {install}")
     assert place.files() == before | modules
+
+
+def test_wheel_of_the_running_code_has_the_files_of_the_built_wheel_and_rebuilds_itself_when_installed(ours, tmp_path):
+    def contents(wheel):
+        with zipfile.ZipFile(wheel) as archive:
+            return {name: archive.read(name) for name in archive.namelist() if ".dist-info/" not in name}
+
+    wheel = wheels.running().content
+    assert contents(BytesIO(wheel)) == contents(ours)
+    zipfile.ZipFile(BytesIO(wheel)).extractall(tmp_path)
+    paths = [str(tmp_path / "p2porchestrator"), str(tmp_path)]
+    program = f"import sys; sys.path[:0] = {paths}; from p2p.deploy import wheels as w; "
+    program += f"assert str(w.ROOT) == {paths[0]!r}; sys.stdout.buffer.write(w.running().content)"
+    assert subprocess.run([sys.executable, "-I", "-c", program], capture_output=True, check=True).stdout == wheel

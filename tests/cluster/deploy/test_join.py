@@ -19,8 +19,7 @@ import pytest
 import yaml
 
 from p2p.access import join_script
-from p2p.deploy import certificates, inventory, package
-from p2p.features.pools import release
+from p2p.deploy import certificates, inventory, wheels
 from tests.support.cli import DONE, REFUSED, Said
 from tests.support.described import Described
 from tests.support.inside import p2pctl
@@ -87,9 +86,9 @@ def home(tmp_path: Path) -> Iterator[Path]:
 
 @pytest.fixture(scope="module")
 def wheel(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The wheel that pools use, which takes no build. test_pool_nodes.py compares it with a built one."""
-    file = tmp_path_factory.mktemp("wheel") / f"p2p_orchestrator-{package.find(None).version}-py3-none-any.whl"
-    file.write_bytes(release.wheel())
+    """A wheel that takes no build backend. test_installed.py compares it with a built one."""
+    built = wheels.running()
+    (file := tmp_path_factory.mktemp("wheel") / built.file_name).write_bytes(built.content)
     return file
 
 

@@ -17,7 +17,7 @@ import psutil
 import pytest
 
 from coordination.removal import is_removed
-from p2p.deploy import inventory, package
+from p2p.deploy import inventory, package, wheels
 from p2p.deploy.certificates import DAY, authority_of, names_of
 from tests.support.long_job import LongJob
 from tests.support.nodes import ROOT, UNKNOWN, wait_until
@@ -100,7 +100,7 @@ class Writer:
 def release(tmp_path_factory: pytest.TempPathFactory) -> str:
     """A copy of this checkout with version 0.1.1, which exits immediately if BROKEN is set."""
     folder = tmp_path_factory.mktemp("release")
-    for name in package.sources(ROOT):
+    for name in wheels.sources(ROOT):
         (folder / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / name, folder / name)
     project = folder / "pyproject.toml"

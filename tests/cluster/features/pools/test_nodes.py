@@ -5,17 +5,12 @@ import shlex
 import signal
 import socket
 import ssl
-import subprocess
-import sys
-import zipfile
 from contextlib import suppress
-from io import BytesIO
 
 import psutil
 import pytest
 
-from p2p.deploy import certificates, inventory, package
-from p2p.features.pools import release
+from p2p.deploy import certificates, inventory
 from p2p.features.pools.joining import MAX_COMMAND_CHARS
 from tests.support.described import Described
 from tests.support.nodes import NodeProcess, wait_until
@@ -181,17 +176,3 @@ def test_documented_options_are_accepted(tmp_path, cache):
         }.items():
             rejected = pool.p2pctl("pools", "set", "rented", "--node-option", option)
             assert rejected.code and message in rejected.err, rejected.err
-
-
-def test_release_has_the_files_of_the_built_wheel_and_rebuilds_itself_when_installed(tmp_path):
-    def contents(wheel):
-        with zipfile.ZipFile(wheel) as archive:
-            return {name: archive.read(name) for name in archive.namelist() if ".dist-info/" not in name}
-
-    wheel = release.wheel()
-    assert contents(BytesIO(wheel)) == contents(package.find(None).wheel())
-    zipfile.ZipFile(BytesIO(wheel)).extractall(tmp_path)
-    paths = [str(tmp_path / "p2porchestrator"), str(tmp_path)]
-    program = f"import sys; sys.path[:0] = {paths}; from p2p.features.pools import release as r; "
-    program += f"assert str(r.ROOT) == {paths[0]!r}; sys.stdout.buffer.write(r.wheel())"
-    assert subprocess.run([sys.executable, "-I", "-c", program], capture_output=True, check=True).stdout == wheel

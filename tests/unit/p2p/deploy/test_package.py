@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from p2p.deploy import package
+from p2p.deploy import package, wheels
 from p2p.system.errors import Failed, Usage
 
 
@@ -37,13 +37,22 @@ def test_a_release_is_named_by_its_content(tree: Path) -> None:
     assert package.of_tree(tree).release != first.release
 
 
-def test_private_config_files_are_not_packaged(tree: Path) -> None:
+@pytest.mark.parametrize("is_first_release", [False, True])
+def test_private_config_files_are_not_packaged(tree: Path, is_first_release: bool) -> None:
+    if not is_first_release:
+        (tree / "pyproject.toml").write_bytes((wheels.ROOT / "pyproject.toml").read_bytes())
     before = package.of_tree(tree).release
     (tree / "config/tls").mkdir()
     for name in ("hosts.yaml", "cluster.yaml", "token", "resources.yaml", "tls/ca.key", "tls/ca.pem"):
         (tree / "config" / name).write_text("mine\n")
     assert package.of_tree(tree).release == before
-    assert "config/jobs.yaml" in set(package.sources(tree)) and "config/token" not in set(package.sources(tree))
+    assert "config/jobs.yaml" in set(wheels.sources(tree)) and "config/token" not in set(wheels.sources(tree))
+
+
+def test_shipped_files_are_those_that_the_checkout_lists(tree: Path) -> None:
+    with (tree / "pyproject.toml").open("a") as project:
+        project.write('[tool.hatch.build.targets.wheel]\nonly-include = ["config"]\nexclude = ["*.yaml"]\n')
+    assert list(wheels.sources(tree)) == ["pyproject.toml", "config/__init__.py"]
 
 
 def test_wheel_release_name_depends_on_content_not_timestamps(tmp_path: Path) -> None:
@@ -106,7 +115,7 @@ def site_packages(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     for name, text in files.items():
         (site / name).parent.mkdir(parents=True, exist_ok=True)
         (site / name).write_text(text)
-    monkeypatch.setattr(package, "ROOT", site / "p2porchestrator")
+    monkeypatch.setattr(wheels, "ROOT", site / "p2porchestrator")
     return site
 
 
