@@ -9,7 +9,8 @@ from pathlib import Path
 from aiohttp import web
 
 from p2p.api.app import routes
-from p2p.api.server.policy import Permission, policy_of
+from p2p.api.server.operation import operation_of
+from p2p.api.server.policy import Permission, policy_of, tag_of
 from p2p.features.on_node import ROUTES
 
 TABLE = Path(__file__).with_suffix(".txt")
@@ -18,7 +19,7 @@ INTERNAL = ("/enter/", "/peer/", "/ports/", "/trees")  # only nodes and p2pctl u
 
 
 def declared_table() -> str:
-    """One line for each route: method, path, role, place, and the options that differ from their defaults."""
+    """One line for each route: method, path, role, place, OpenAPI tag (- if it is internal), and other options."""
     router = web.UrlDispatcher()
     router.add_routes(routes(ROUTES))
     lines = []
@@ -31,7 +32,8 @@ def declared_table() -> str:
         ]
         if route.method != "HEAD":
             start = f"{route.method:6} {route.resource.canonical:52} {policy.role.name:6} {policy.place.name:6}"
-            lines.append(" ".join([start, *options]).rstrip() + "\n")
+            tag = tag_of(route) if operation_of(route.handler) else "-"
+            lines.append(" ".join([start, f"{tag:13}", *options]).rstrip() + "\n")
     return "".join(lines)
 
 

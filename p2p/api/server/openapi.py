@@ -36,7 +36,7 @@ from p2p.api.server.operation import (
     first_sentence,
     operation_of,
 )
-from p2p.api.server.policy import LOCAL, OPEN, VIEWER, Policy, policy_of
+from p2p.api.server.policy import LOCAL, OPEN, VIEWER, Policy, policy_of, tag_of
 from p2p.api.server.security import SAFE_METHODS
 
 VERB = re.compile(r"\{verb:([a-z|]+)\}")
@@ -112,10 +112,7 @@ class Declared(NamedTuple):
     description: str
     operation: Operation
     policy: Policy
-
-    @property
-    def tag(self) -> str:
-        return self.module.rpartition(".")[2]
+    tag: str
 
     @property
     def writes(self) -> bool:
@@ -139,7 +136,9 @@ def declared(routes: Iterable[web.RouteDef]) -> Iterator[Declared]:
         for verb in verbs[1].split("|") if verbs else [""]:
             path, id = PATTERN.sub(r"{\1}", VERB.sub(verb, route.path)), found.id.replace("{verb}", verb)
             summary = found.verbs.get(verb) or first_sentence(text)
-            yield Declared(route.method, path, id, route.handler.__module__, summary, text, found, policy_of(route))
+            yield Declared(
+                route.method, path, id, route.handler.__module__, summary, text, found, policy_of(route), tag_of(route)
+            )
 
 
 def json_body(handler: Any) -> Any:
@@ -169,8 +168,8 @@ def describe(
             "description": f"{INFO}\n**Authentication**: {AUTH[secured]}\n",
         },
         "tags": [
-            {"name": module.rpartition(".")[2], "description": _about(module)}
-            for module in dict.fromkeys(declaration.module for declaration in operations)
+            {"name": tag, "description": _about(module)}
+            for tag, module in dict.fromkeys((declaration.tag, declaration.module) for declaration in operations)
         ],
         "paths": paths,
         "components": {

@@ -65,16 +65,25 @@ class Policy:
 
 
 UNKNOWN = Policy(VIEWER, LOCAL)  # any user may learn that a path or method does not exist
-_POLICY = "policy"
+_POLICY, _TAG = "policy", "tag"
 
 
 class Routes(list[web.RouteDef]):
-    """The routes of a module. Its methods are decorators, like those of aiohttp's `RouteTableDef`."""
+    """The routes of a module. Its methods are decorators, like those of aiohttp's `RouteTableDef`.
+
+    `tag` groups them in OpenAPI, and is the module's name by default. Client generators name a package after it, so a
+    module that is renamed must keep its tag.
+    """
+
+    def __init__(self, *, tag: str = "") -> None:
+        super().__init__()
+        self._tag = tag
 
     def route(self, method: str, path: str, policy: Policy, **options: Any) -> Callable[[Handler], Handler]:
         def add(handler: Handler) -> Handler:
             assert not hasattr(handler, _POLICY), "a handler serves one route"
             setattr(handler, _POLICY, policy)
+            setattr(handler, _TAG, self._tag or handler.__module__.rpartition(".")[2])
             self.append(web.RouteDef(method, path, handler, options))
             return handler
 
@@ -96,6 +105,10 @@ def policy_of(route: web.RouteDef | web.AbstractRoute) -> Policy:
     if not isinstance(policy, Policy):
         raise TypeError(f"{route} has no role; declare it with Routes and a Policy")
     return policy
+
+
+def tag_of(route: web.RouteDef | web.AbstractRoute) -> str:
+    return str(getattr(route.handler, _TAG))
 
 
 def policy_for(request: web.Request) -> Policy:

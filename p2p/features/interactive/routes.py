@@ -36,7 +36,7 @@ from p2p.features.interactive.responses import Entrance
 from p2p.system import tls
 from p2p.system.ids import NodeId
 
-routes = Routes()
+routes = Routes(tag="enter")
 
 PATH = "/enter/{node}/{job}/{attempt}/{program}"
 ENTRIES = web.AppKey("entries", Entries)

@@ -23,7 +23,7 @@ from p2p.api.server.policy import MEMBER, VIEWER, Policy, Routes
 from p2p.features.notifications.destinations import Destinations
 from p2p.features.notifications.responses import UserNotifications
 
-routes = Routes()
+routes = Routes(tag="notifications")
 
 USUAL_LIMIT = 20
 USER = string("user", "the user; by default the caller; another user's needs the role admin")

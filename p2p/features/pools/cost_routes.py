@@ -24,7 +24,7 @@ from p2p.features.pools import allocations
 from p2p.features.pools.cost_responses import CostReport
 from p2p.features.pools.store import MACHINE, MOST_PAST, PAST_MACHINE, machine_from
 
-routes = Routes()
+routes = Routes(tag="costs")
 
 BY = string("by", "field to sum the costs by; the members of an array count as one job", tuple(KEYS), default="pool")
 DAYS = integer("days", "length of the period, in days before now", least=1, most=30, default=7)

@@ -30,7 +30,7 @@ from p2p.features.pools import joining, node_certificate, node_options
 from p2p.features.pools.join_responses import PoolJoinPlan
 from p2p.features.pools.store import PoolStore, Stored
 
-routes = Routes()
+routes = Routes(tag="pool_join")
 
 NAME = string("name", "the name of the machine", default="")
 EXAMPLE = {"name": "slurm-1f2e3d4c-1", "key": "0123456789abcdef0123456789abcdef"}

@@ -24,7 +24,7 @@ from p2p.features.pools.responses import PoolList
 from p2p.features.pools.settings import NewPool, PoolChange
 from p2p.features.pools.store import Stored
 
-routes = Routes()
+routes = Routes(tag="pools")
 
 LOOP = web.AppKey("pools", PoolsLoop)
 MOST_POOLS, MOST_TRIES = 100, 5

@@ -22,7 +22,7 @@ from p2p.api.server.operation import FRESHNESS, fresh, operation, string
 from p2p.api.server.policy import LOCAL, NODE, VIEWER, Policy, Routes
 from p2p.features.services.readiness import readiness
 
-routes = Routes()
+routes = Routes(tag="services")
 
 NAME = {"name": ("name of a service", {"type": "string", "minLength": 1})}
 USER = string("user", "the service's owner; by default the caller")

@@ -25,7 +25,7 @@ from p2p.api.server.policy import LOCAL, MEMBER, NODE, Policy, Routes
 from p2p.api.server.relay import elsewhere, relay
 from p2p.features.slurm.in_job import control
 
-routes = Routes()
+routes = Routes(tag="signals")
 
 
 class Signal(StrictModel):

@@ -31,7 +31,7 @@ from p2p.api.server.operation import FRESHNESS, fresh, integer, operation, strin
 from p2p.api.server.policy import LOCAL, MEMBER, VIEWER, Policy, Routes
 from p2p.api.server.relay import elsewhere, relay
 
-routes = Routes()
+routes = Routes(tag="files")
 
 NAME = {
     "name": ("a name such as models/best, or one version such as models/best@3", {"type": "string", "minLength": 1})

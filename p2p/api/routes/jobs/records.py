@@ -65,7 +65,7 @@ from p2p.api.server.operation import (
 )
 from p2p.api.server.policy import MEMBER, VIEWER, Policy, Routes
 
-routes = Routes()
+routes = Routes(tag="jobs")
 
 MAX_TEXT, MOST_IDS = 200, 300
 JOB = {"id": ("id of a job, an array, or an array member (<array>.<index>)", {"type": "string", "minLength": 1})}
