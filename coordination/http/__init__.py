@@ -3,7 +3,7 @@
 - `endpoint`: one node's URL, TLS settings and token header, and a single request to it.
 - `connection`: requests to a cluster, with failover, retries and idempotency keys.
 - `events` and `logs`: the two streams, resumed after a lost connection.
-- `link`: bulk transfer of files.
+- `link`: bulk transfer of files. `ports`: connections to the ports of jobs.
 
 Errors are those of `coordination.errors`. One rule governs them: once a write may have reached a node, the only error
 raised is `OutcomeUnknown`, unless the queue itself reports the outcome.

@@ -16,7 +16,7 @@ from p2p.access.cluster_token import ClusterToken, digest
 from p2p.access.records import AccessRecords, Record
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import Member
-from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
+from p2p.cluster.peer_client import NO_ROUTE, PeerRefused, PeerUnreachable
 from p2p.cluster.transport.streams import TunnelError
 from p2p.system.ids import NodeId
 from p2p.system.tls import POOL_SUBJECT, certificate_id
@@ -56,13 +56,14 @@ async def receive(token: ClusterToken, access: AccessRecords, cluster: Cluster, 
 
 async def pass_on(cluster: Cluster, body: Mapping[str, Any], *, through_anchors: bool) -> None:
     """Sends the request to the node that it names, which may be outbound-only. Raises Refused."""
-    node, why = NodeId(body["node"]), "no route to it is known"
-    address, anchors = cluster.route_to(node)
-    if address is None and node not in cluster.lock_out.nodes and cluster.tunnel.reaches(node):
-        return await _through_tunnel(cluster, node, body)
-    for target in ([address] if address is not None else anchors) if through_anchors else ():
+    node, why = NodeId(body["node"]), NO_ROUTE
+    for address, _ in cluster.routes_to(node, open_tunnel=True):
+        if address is None:
+            return await _through_tunnel(cluster, node, body)
+        if not through_anchors:
+            break
         try:
-            await cluster.peers.call("POST", target, SEND_PATH, body, seconds=REQUEST_SECONDS)
+            await cluster.peers.call("POST", address, SEND_PATH, body, seconds=REQUEST_SECONDS)
             return None
         except PeerRefused as error:
             why = error.detail

@@ -1,37 +1,22 @@
-"""Forwards local connections to a port of a job. See `p2p.api.routes.jobs.ports`."""
+"""Forwards local connections to a port of a job."""
 
 from __future__ import annotations
 
-import secrets
 import select
 import socket
 import sys
 import threading
 from collections.abc import Callable
 from contextlib import suppress
-from typing import NamedTuple
-from urllib.parse import quote
 
 from coordination.http.endpoint import NETWORK_ERRORS, abort
-from coordination.http.link import NOT_NOW, Link, LinkBroken, LinkRefused
+from coordination.http.link import LinkBroken, LinkRefused
+from coordination.http.ports import JobPort, PortLink
 from p2p.cli.client import Client
 from p2p.system.errors import CliError, Usage
 
 HERE = "127.0.0.1"
 CHUNK_BYTES = 64 << 10
-PASSING = (502, NOT_NOW, 504)  # a relaying node is down, or the job is not reading
-
-
-class Target(NamedTuple):
-    """A port of an attempt on a node."""
-
-    node: str
-    job: str
-    attempt: int
-    port: int
-
-    def path(self, connection: str) -> str:
-        return f"/ports/{quote(self.node, safe='')}/{self.job}/{self.attempt}/{self.port}/{connection}"
 
 
 def listen(port: int | None, preferred: int) -> socket.socket:
@@ -44,14 +29,14 @@ def listen(port: int | None, preferred: int) -> socket.socket:
         return socket.create_server((HERE, 0))
 
 
-def serve(client: Client, listener: socket.socket, find: Callable[[], Target], say: Callable[[str], None]) -> None:
+def serve(client: Client, listener: socket.socket, find: Callable[[], JobPort], say: Callable[[str], None]) -> None:
     """Forward each connection to the job's current location, which `find` returns. Never returns."""
     while True:
         ours, _ = listener.accept()
         threading.Thread(target=carry, args=(client, ours, find, say), daemon=True).start()
 
 
-def carry(client: Client, ours: socket.socket, find: Callable[[], Target], say: Callable[[str], None]) -> None:
+def carry(client: Client, ours: socket.socket, find: Callable[[], JobPort], say: Callable[[str], None]) -> None:
     """Forward one connection until either side closes it."""
     with ours:
         try:
@@ -63,15 +48,15 @@ def carry(client: Client, ours: socket.socket, find: Callable[[], Target], say: 
 def relay(
     client: Client,
     ours: socket.socket,
-    target: Target,
+    target: JobPort,
     on_open: Callable[[Callable[[], None]], None] = lambda abort: None,
 ) -> None:
     """Connect to the target, and copy data until either side closes. `on_open` receives a function with which another
     thread can abort the connection. Raises CliError if the target cannot be reached, and has read nothing then."""
-    path, link = target.path(secrets.token_hex(16)), Link(client.address())
+    link = PortLink(client.address(), target)
     with (
         suppress(*NETWORK_ERRORS),  # one side closed the connection
-        client.stream(path) as answer,
+        client.stream(link.path) as answer,
         socket.fromfd(answer.fileno(), socket.AF_INET, socket.SOCK_STREAM) as theirs,
     ):
 
@@ -81,7 +66,7 @@ def relay(
             abort(theirs)
 
         on_open(abort_both)
-        threading.Thread(target=_send, args=(link, ours, path), daemon=True).start()
+        threading.Thread(target=_send, args=(link, ours), daemon=True).start()
         while chunk := answer.read1(CHUNK_BYTES):
             ours.sendall(chunk)
         ours.shutdown(socket.SHUT_WR)
@@ -96,14 +81,12 @@ def has_hung_up(ours: socket.socket) -> bool:
     return bool(poll.poll(0))
 
 
-def _send(link: Link, ours: socket.socket, path: str) -> None:
+def _send(link: PortLink, ours: socket.socket) -> None:
     """Send local data to the job until the end of the stream."""
-    sent = 0
     try:
         while chunk := ours.recv(CHUNK_BYTES):
-            link.post_again(f"{path}?at={sent}", chunk, passing=PASSING, lasting=NOT_NOW)
-            sent += len(chunk)
-        link.post_again(f"{path}?at={sent}&end=1", passing=PASSING, lasting=NOT_NOW)
+            link.send(chunk, retry=True)
+        link.send(b"", retry=True)
     except (OSError, LinkBroken, LinkRefused):
         with suppress(OSError):
             ours.shutdown(socket.SHUT_RDWR)  # data was lost, so the stream cannot continue

@@ -35,7 +35,7 @@ from p2p.cluster.leader_tracker import Leader, LeaderTracker
 from p2p.cluster.membership.events import Conflict, Joined
 from p2p.cluster.membership.hint import LeaderHint
 from p2p.cluster.membership.member import Member, MembershipError, State
-from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
+from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable, Route, routes
 from p2p.cluster.refused_nodes import RefusedNodes
 from p2p.cluster.snapshot_download import SnapshotDownloader
 from p2p.cluster.state_durations import StateDurations
@@ -417,13 +417,15 @@ class Cluster:
         """The members to which a node holds a tunnel."""
         return () if node in self.lock_out.nodes else self._member(node).via
 
-    def route_to(self, node: NodeId) -> tuple[str | None, tuple[str, ...]]:
-        """The node's address or None, and the addresses of its other anchors. Raises Refused (404)."""
-        member = self._member(node)
+    def routes_to(self, node: str, *, open_tunnel: bool = False) -> list[Route]:
+        """The routes to a node, in the order to try them. They include its tunnel to this node if it announces one, or
+        with `open_tunnel` if one is open now. Raises Refused (404)."""
+        member, me = self._member(node), node_of(self.me)
         if node in self.lock_out.nodes:
-            return None, ()
-        anchors = [self.address_of(anchor) for anchor in member.via if anchor != node_of(self.me)]
-        return member.address, tuple(address for address in anchors if address is not None)
+            return []
+        anchors = (self.address_of(anchor) for anchor in member.via if anchor != me)
+        has_tunnel = self.tunnel.reaches(member.node) if open_tunnel else me in member.via
+        return routes(node, member.address, filter(None, anchors), has_tunnel=has_tunnel)
 
     def capabilities_of(self, node: str) -> dict[str, Any] | None:
         if node == node_of(self.me):

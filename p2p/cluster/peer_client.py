@@ -6,8 +6,9 @@ import asyncio
 import json
 import ssl
 import time
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Callable, Iterable, Mapping
+from typing import Any, NamedTuple
+from urllib.parse import quote
 
 import aiohttp
 import msgpack
@@ -23,6 +24,24 @@ KEPT_CONNECTIONS = 64
 RELAY_CONNECTIONS = 1_024
 # No connection; no response in time; a broken connection; an error response.
 FAILURES = ("unreachable", "timeout", "broken", "refused")
+NO_ROUTE = "no route to it is known"
+
+
+class Route(NamedTuple):
+    """Where to send a request for a node. `address` is that of the node or of an anchor, or None for the tunnel that
+    the node holds to this one. An anchor forwards a request whose path starts with `prefix`, which is empty
+    for the node's own address."""
+
+    address: str | None
+    prefix: str = ""
+
+
+def routes(node: str, address: str | None, anchors: Iterable[str], *, has_tunnel: bool) -> list[Route]:
+    """In the order to try them: the node's own address, or else its tunnel to this node and then its other anchors."""
+    if address is not None:
+        return [Route(address)]
+    prefix = f"/peer/tunnel/{quote(node, safe='')}"
+    return [Route(anchor, prefix) for anchor in ([None, *anchors] if has_tunnel else anchors)]
 
 
 class PeerUnreachable(Exception):

@@ -6,7 +6,6 @@ import ssl
 import time
 from collections.abc import Iterable
 from dataclasses import replace
-from urllib.parse import quote
 
 from coordination.http.endpoint import bearer
 from coordination.http.link import DIRECT, Address, address
@@ -16,7 +15,6 @@ from p2p.cluster.membership.member import State
 from p2p.cluster.refused_nodes import ASKER
 from p2p.cluster.releases import level_of, voters_below
 from p2p.filestore.copy_targets import is_leaving, risk_of
-from p2p.system.ids import NodeId
 
 
 class PeerAddresses:
@@ -59,12 +57,9 @@ class PeerAddresses:
         return replace(self._address(self._node, self._here), headers=self._own_headers)
 
     def _to(self, node: str) -> list[Address]:
-        direct, anchors = self._cluster.route_to(NodeId(node))
-        if direct is not None:
-            return [self._address(node, direct)]
-        if self._node in self._cluster.anchors_of(node):
-            anchors = (self._here, *anchors)
-        return [self._address(node, anchor, f"/peer/tunnel/{quote(node, safe='')}") for anchor in anchors]
+        routes = self._cluster.routes_to(node)
+        # A transfer runs on a thread, so it reaches the tunnel to this node through this node's own API.
+        return [self._address(node, route.address or self._here, route.prefix) for route in routes]
 
     def _address(self, node: str, host_and_port: str, prefix: str = "") -> Address:
         plain = address(node, host_and_port, token=None, tls=self._tls, prefix=prefix)

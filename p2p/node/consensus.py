@@ -194,7 +194,7 @@ def _host_of(node: NodeParts, name: str) -> str:
     """Returns the host at which other machines reach the named node, or 127.0.0.1 if it is unknown."""
     address = node.cluster.address if name == node.settings.node_id else None
     if address is None and node.cluster.knows(name):
-        address = node.cluster.route_to(NodeId(name))[0]
+        address = node.cluster.address_of(NodeId(name))
     if address:
         return address.rpartition(":")[0].strip("[]")
     capacity = node.dispatcher.capacities.get(name)  # an outbound-only node may still be reached by its neighbours

@@ -11,7 +11,6 @@ import time
 from collections.abc import AsyncIterator, Mapping
 from types import MappingProxyType
 from typing import Any
-from urllib.parse import quote
 
 import aiohttp
 from aiohttp import web
@@ -21,7 +20,7 @@ from coordination.http.link import BYTES
 from p2p.api.server.context import Context, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import JSON
-from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
+from p2p.cluster.peer_client import NO_ROUTE, PeerRefused, PeerUnreachable, Route
 from p2p.cluster.transport.streams import NoTunnel, TunnelError
 from p2p.system import tls
 from p2p.system.ids import NodeId
@@ -77,12 +76,13 @@ async def relay(
         return await _through_tunnel(request, node, f"{path}?{query}" if query else path, direct, body, added)
     deadline = time.monotonic() + TUNNEL_SECONDS
     while True:
-        address, anchors = node_context.cluster.route_to(NodeId(node))
-        response, reason = await _try_all_routes(request, node, path, address, anchors, direct, body, added)
+        routes = node_context.cluster.routes_to(node)
+        response, reason = await _try_all_routes(request, node, path, routes, direct, body, added)
         if response is not None:
             return response
+        is_direct = any(not route.prefix for route in routes)
         # A tunnel that broke, or is moving to other anchors, recovers quickly.
-        has_tunnel = address is None and node_context.cluster.anchors_of(node)
+        has_tunnel = not is_direct and node_context.cluster.anchors_of(node)
         if not has_tunnel or time.monotonic() > deadline or not listens(node_context, request):
             if request.method in _READ_METHODS:
                 raise Problem(503, f"node {node[:80]} is unreachable: {reason}", field="node")
@@ -93,58 +93,47 @@ async def relay(
 async def ask(node_context: Context, node: str, path: str, *, seconds: float) -> Any:
     """Returns the decoded response of `node` to ``GET path``, which must be small. Raises PeerUnreachable, PeerRefused
     or Refused (404)."""
-    address, anchors = node_context.cluster.route_to(NodeId(node))
-    failure: Exception = PeerUnreachable(node, "no route to it is known", sent=False)
+    failure: Exception = PeerUnreachable(node, NO_ROUTE, sent=False)
     deadline = time.monotonic() + seconds
-    if address is None and node_context.settings.node_id in node_context.cluster.anchors_of(node):
+    for address, prefix in node_context.cluster.routes_to(node):
         try:
-            async with await node_context.cluster.tunnel.open(
-                NodeId(node), "GET", path, headers=[(DIRECT, "1")], timeout=seconds
-            ) as response:
-                async with asyncio.timeout(seconds):
-                    raw = await response.read()
-                if response.status != 200:
-                    raise PeerRefused(response.status, "refused")
-                return json.loads(raw)
-        except (TunnelError, TimeoutError, ValueError) as error:
-            failure = PeerUnreachable(node, tls.describe_error(error), sent=True)
-    prefix = "" if address is not None else f"/peer/tunnel/{quote(node, safe='')}"
-    for target in [address] if address is not None else anchors:
-        remaining = deadline - time.monotonic()
-        if remaining <= 0:
-            break
-        try:
-            return await node_context.peers.call(
-                "GET", target, f"{prefix}{path}", seconds=remaining, headers={DIRECT: "1"}
-            )
+            if address is None:
+                return await _ask_through_tunnel(node_context, node, path, seconds)
+            if (left := deadline - time.monotonic()) > 0:
+                return await node_context.peers.call("GET", address, prefix + path, seconds=left, headers={DIRECT: "1"})
         except PeerUnreachable as error:
             failure = error
     raise failure
 
 
+async def _ask_through_tunnel(node_context: Context, node: str, path: str, seconds: float) -> Any:
+    opening = node_context.cluster.tunnel.open(NodeId(node), "GET", path, headers=[(DIRECT, "1")], timeout=seconds)
+    try:
+        async with await opening as response, asyncio.timeout(seconds):
+            raw = await response.read()
+        if response.status != 200:
+            raise PeerRefused(response.status, "refused")
+        return json.loads(raw)
+    except (TunnelError, TimeoutError, ValueError) as error:
+        raise PeerUnreachable(node, tls.describe_error(error), sent=True) from None
+
+
 async def _try_all_routes(
-    request: web.Request,
-    node: str,
-    path: str,
-    address: str | None,
-    anchors: tuple[str, ...],
-    direct: str,
-    body: bytes,
-    added: Mapping[str, str],
+    request: web.Request, node: str, path: str, routes: list[Route], direct: str, body: bytes, added: Mapping[str, str]
 ) -> tuple[web.StreamResponse | None, str]:
     """Tries each route to the node once. Returns the response, or None and the reason for the failure."""
-    node_context, reason = context(request), "no route to it is known"
-    if address is None and node_context.settings.node_id in node_context.cluster.anchors_of(node):
+    peers, reason = context(request).peers, NO_ROUTE
+    for address, prefix in routes:
+        if address is None:
+            try:
+                return await _through_tunnel(request, node, path, direct, body, added), ""
+            except Problem as problem:
+                if NO_TUNNEL not in problem.headers:
+                    raise
+                reason = problem.detail
+                continue
         try:
-            return await _through_tunnel(request, node, path, direct, body, added), ""
-        except Problem as problem:
-            if NO_TUNNEL not in problem.headers:
-                raise
-            reason = problem.detail
-    prefix = "" if address is not None else f"/peer/tunnel/{node}"
-    for target in [address] if address is not None else anchors:
-        try:
-            response = await _send_request(request, node_context.peers.url(target, f"{prefix}{path}"), direct, body)
+            response = await _send_request(request, peers.url(address, prefix + path), direct, body)
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
             reason = "timed out" if isinstance(error, TimeoutError) else tls.describe_error(error)  # omits the URL
             continue
@@ -154,7 +143,7 @@ async def _try_all_routes(
                     request, response.status, dict(response.headers), response.content.iter_any(), added
                 )
                 return relayed, ""
-            reason = f"{target} holds no tunnel to it now"
+            reason = f"{address} holds no tunnel to it now"
     return None, reason
 
 

@@ -1,21 +1,19 @@
-"""A connection to a worker's port, through any node. See `p2p.api.routes.jobs.ports` for the route and `wire` for the
-data.
+"""A connection to a worker's port, through any node. `wire` defines the data.
 
 The nodes provide TLS, check that the caller owns the job, and relay to nodes that accept no connections.
 """
 
 from __future__ import annotations
 
-import secrets
 import threading
 from contextlib import ExitStack
 from http import HTTPStatus
 from typing import Any
-from urllib.parse import quote
 
 from coordination.http.connection import Connection
 from coordination.http.endpoint import NETWORK_ERRORS
-from coordination.http.link import Link, LinkBroken, LinkRefused
+from coordination.http.link import LinkBroken, LinkRefused
+from coordination.http.ports import JobPort, PortLink
 from p2p.client.warm import wire
 
 CHUNK_BYTES = 512 << 10
@@ -35,13 +33,11 @@ class Channel:
 
     def __init__(self, connection: Connection, ports: dict[str, Any], port: int, secret: bytes) -> None:
         """`ports` is the response to ``GET /jobs/ID/ports``."""
-        attempt = f"{quote(ports['node'], safe='')}/{ports['job']}/{ports['attempt']}"
-        self._path = f"/ports/{attempt}/{port}/{secrets.token_hex(16)}"
-        self._link, self._sending, self._sent = Link(connection.address()), threading.Lock(), 0
-        self._decoder = wire.Decoder()
+        self._link = PortLink(connection.address(), JobPort(ports["node"], ports["job"], ports["attempt"], port))
+        self._sending, self._decoder = threading.Lock(), wire.Decoder()
         with ExitStack() as stack:
             stack.callback(self._link.close)
-            self._stream = stack.enter_context(connection.stream(self._path, silence=SILENCE_SECONDS))
+            self._stream = stack.enter_context(connection.stream(self._link.path, silence=SILENCE_SECONDS))
             self._authenticate(secret)
             self._stack = stack.pop_all()
 
@@ -70,9 +66,7 @@ class Channel:
         with self._sending:
             try:
                 for start in range(0, len(data), CHUNK_BYTES):
-                    chunk = data[start : start + CHUNK_BYTES]
-                    self._link.post(f"{self._path}?at={self._sent}", chunk)
-                    self._sent += len(chunk)
+                    self._link.send(data[start : start + CHUNK_BYTES], retry=False)
             except LinkRefused as error:
                 raise (NotSent if error.status == HTTPStatus.NOT_FOUND else Broken)(str(error)) from None
             except LinkBroken as error:

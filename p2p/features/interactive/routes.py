@@ -29,6 +29,7 @@ from p2p.api.server.context import CONTEXT, Context, answer, context
 from p2p.api.server.operation import operation
 from p2p.api.server.policy import LOCAL, MEMBER, Policy, Routes
 from p2p.api.server.relay import BEGIN_SECONDS, DIRECT
+from p2p.cluster.peer_client import NO_ROUTE
 from p2p.cluster.transport.streams import Stream, TunnelError
 from p2p.features.interactive.entrance import Entries
 from p2p.features.interactive.protocol import PROGRAMS
@@ -120,21 +121,20 @@ async def _refuse(client: ByteStream, error: Refused) -> None:
 
 
 async def _relayed(node_context: Context, node: str, path: str) -> ByteStream:
-    """Tries each route to the node once. Raises Refused (404, 503)."""
-    cluster, peers, reason = node_context.cluster, node_context.peers, "no route to it is known"
-    address, anchors = cluster.route_to(NodeId(node))
-    if address is None and cluster.tunnel.reaches(NodeId(node)):
-        return await _through_tunnel(node_context, node, path)
-    for target in [address] if address is not None else anchors:
+    """Tries each route to the node once. An anchor finds the node in `path`. Raises Refused (404, 503)."""
+    peers, reason = node_context.peers, NO_ROUTE
+    for address, prefix in node_context.cluster.routes_to(node, open_tunnel=True):
+        if address is None:
+            return await _through_tunnel(node_context, node, path)
         try:
             async with asyncio.timeout(BEGIN_SECONDS):
                 return OverWebSocket(
-                    await peers.relay_session.ws_connect(peers.url(target, path), headers={DIRECT: "1"})
+                    await peers.relay_session.ws_connect(peers.url(address, path), headers={DIRECT: "1"})
                 )
         except aiohttp.WSServerHandshakeError as error:
             if error.status == 404:
-                raise _too_old(node if address else f"{node}, or the node that relays for it,") from None
-            reason = f"{target} responded with HTTP {error.status}"
+                raise _too_old(f"{node}, or the node that relays for it," if prefix else node) from None
+            reason = f"{address} responded with HTTP {error.status}"
         except (TimeoutError, aiohttp.ClientError, OSError) as error:
             reason = "timed out" if isinstance(error, TimeoutError) else tls.describe_error(error)
     raise Refused(503, f"the job's node {node[:80]} is unreachable: {reason}", field="node")

@@ -20,13 +20,14 @@ import typer
 import typer.core
 
 from coordination.errors import Refused, not_owner
+from coordination.http.ports import JobPort
 from p2p.cli.access.verify_login import whoami
 from p2p.cli.call import Call, JsonObject, command
 from p2p.cli.client import Client, cli_error
 from p2p.cli.complete import a_job
 from p2p.cli.ids import find_service, full_id, service_path
 from p2p.cli.output import terminal
-from p2p.cli.port_forward import HERE, Target, listen, serve
+from p2p.cli.port_forward import HERE, listen, serve
 from p2p.features.services.forward import ServiceForward
 from p2p.system.errors import CliError, Failed, Usage
 
@@ -110,13 +111,13 @@ def port_forward(
         raise KeyboardInterrupt  # the command has not run
 
 
-def _of_job(client: Client, id: str, member: int | None, port: int | None) -> tuple[Target, Callable[[], Target]]:
+def _of_job(client: Client, id: str, member: int | None, port: int | None) -> tuple[JobPort, Callable[[], JobPort]]:
     """Waits until the job listens. Returns the target, and a function that finds the current one."""
     _check_owner(client, id)
     path = f"/jobs/{quote(id, safe='')}/ports{f'?rank={member}' if member is not None else ''}"
     found = _when_it_listens(client, id, path, port)
 
-    def now() -> Target:
+    def now() -> JobPort:
         """A new attempt may listen on a different port."""
         response = client.get(path)
         is_same = any(one["port"] == found.port for one in response["ports"])
@@ -147,7 +148,7 @@ def _check_owner(client: Client, id: str) -> None:
         raise cli_error(not_owner(f"job {id}", owner, field="id"))
 
 
-def _when_it_listens(client: Client, id: str, path: str, port: int | None) -> Target:
+def _when_it_listens(client: Client, id: str, path: str, port: int | None) -> JobPort:
     """Raises CliError, also if the job has finished."""
     is_said = False
     while True:
@@ -174,7 +175,7 @@ def _ports(text: str | None) -> tuple[int | None, int | None]:
     return (int(ours) if colon else None), int(theirs)
 
 
-def _target(response: JsonObject, port: int | None) -> Target:
+def _target(response: JsonObject, port: int | None) -> JobPort:
     """Raises NotYet if the job has no such port, and Usage if it has several and none is named."""
     ports = {one["port"]: one["command"] for one in response["ports"]}
     known = ", ".join(f"{number} ({command})" for number, command in ports.items())
@@ -185,7 +186,7 @@ def _target(response: JsonObject, port: int | None) -> Target:
     if wanted is None or wanted not in ports:
         what = f"port {port}{f', but on {known}' if ports else ''}" if port else "any port"
         raise NotYet(f"job {response['job']} does not listen on {what}")
-    return Target(response["node"], response["job"], response["attempt"], wanted)
+    return JobPort(response["node"], response["job"], response["attempt"], wanted)
 
 
 class NotStarted(CliError):

@@ -7,10 +7,11 @@ import threading
 import time
 from collections.abc import Callable
 
+from coordination.http.ports import JobPort
 from p2p.cli.call import JsonObject
 from p2p.cli.client import Client
 from p2p.cli.output.jobs import why_not_ready
-from p2p.cli.port_forward import Target, has_hung_up, relay
+from p2p.cli.port_forward import has_hung_up, relay
 from p2p.system.errors import CliError, Failed
 
 FRESH_SECONDS = 1.0  # how long the service's record is reused
@@ -27,12 +28,12 @@ class ServiceForward:
         self._client, self._path, self._port, self._say = client, path, port, say
         self._lock = threading.Lock()
         self._read_at = float("-inf")
-        self._target: Target | None = None  # while it is ready
+        self._target: JobPort | None = None  # while it is ready
         self._running: tuple[str, int] | None = None  # job and attempt, also while it is not ready
         self._problem = ""
-        self._open: dict[socket.socket, tuple[Target, Callable[[], None]]] = {}  # each with a function that aborts it
+        self._open: dict[socket.socket, tuple[JobPort, Callable[[], None]]] = {}  # each with a function that aborts it
 
-    def when_ready(self) -> Target:
+    def when_ready(self) -> JobPort:
         """Waits until the service is ready. Raises CliError if it does not exist any more."""
         while (target := self._look(must_exist=True)) is None:
             time.sleep(AGAIN_SECONDS)
@@ -57,7 +58,7 @@ class ServiceForward:
                     return
             self._say(f"p2pctl: closed a connection that waited {WAIT_SECONDS:g} s for the service")
 
-    def _relay(self, ours: socket.socket, target: Target) -> bool:
+    def _relay(self, ours: socket.socket, target: JobPort) -> bool:
         """Returns False if the connection should be tried again."""
         try:
             relay(self._client, ours, target, lambda abort: self._open.__setitem__(ours, (target, abort)))
@@ -79,7 +80,7 @@ class ServiceForward:
                     if (target.job, target.attempt) != self._running:
                         abort()
 
-    def _look(self, *, must_exist: bool = False) -> Target | None:
+    def _look(self, *, must_exist: bool = False) -> JobPort | None:
         """Where the service is ready. While the cluster does not respond, that is where it was last."""
         with self._lock:
             if time.monotonic() - self._read_at >= FRESH_SECONDS:
@@ -97,7 +98,9 @@ class ServiceForward:
     def _note(self, record: JsonObject) -> None:
         self._running = (record["id"], record["attempt"]) if record["state"] == "running" else None
         if record.get("ready"):
-            self._target = Target(record["worker"], record["id"], record["attempt"], self._port or record["ready_port"])
+            self._target = JobPort(
+                record["worker"], record["id"], record["attempt"], self._port or record["ready_port"]
+            )
         else:
             self._target = None
             self._report(f"the service {record['name']} is not ready: {why_not_ready(record)}", record["state"])

@@ -1,6 +1,6 @@
 """``/jobs/{id}/ports``: access to the TCP ports of a running job, through any node.
 
-``/ports/NODE/JOB/ATTEMPT/PORT/CONNECTION`` is one TCP connection for `p2p.cli.port_forward`, named by the client. A GET
+``/ports/NODE/JOB/ATTEMPT/PORT/CONNECTION`` is one TCP connection for `coordination.http.ports`, which names it. A GET
 opens it and streams the job's bytes. Each POST sends its body, and ``?end=1`` sends EOF. ``?at=`` is the number of
 bytes sent before, which makes a POST safe to retry. Both are relayed like other requests, also to outbound-only nodes.
 

@@ -14,6 +14,7 @@ from typing import Annotated, Any
 
 import typer
 
+from coordination.http.ports import JobPort
 from coordination.jobs import outcome
 from p2p.cli import follow, port_forward
 from p2p.cli.call import Call, JsonObject, command
@@ -72,7 +73,7 @@ def notebook(
             raise (sessions.cancelled(client, id) if job is None else _left(record)) from None
         try:
             if address is not None:
-                target = port_forward.Target(record["worker"], id, record["attempt"], address["port"])
+                target = JobPort(record["worker"], id, record["attempt"], address["port"])
                 serving = (client, listener, lambda: target, lambda problem: None)  # the browser shows the problem
                 threading.Thread(target=_serve, args=serving, daemon=True).start()
                 _announce(record, listener.getsockname()[1], address["token"], as_json=call.as_json)

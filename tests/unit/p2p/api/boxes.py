@@ -44,7 +44,7 @@ from p2p.api.server.listener import listen
 from p2p.cluster.clocks import Clocks
 from p2p.cluster.leader_tracker import NOBODY, Leader, LeaderTracker
 from p2p.cluster.membership.member import State
-from p2p.cluster.peer_client import PeerClient
+from p2p.cluster.peer_client import PeerClient, Route, routes
 from p2p.features.experiments.routes.curves import REPORT_FILES
 from p2p.features.interactive.entrance import Entries
 from p2p.features.interactive.routes import ENTRIES
@@ -98,8 +98,8 @@ class Queue:
 class FakeCluster:
     """A stub of `p2p.cluster.cluster`."""
 
-    def __init__(self) -> None:
-        self.copy, self.age = True, 0.01
+    def __init__(self, name: str) -> None:
+        self.name, self.copy, self.age = name, True, 0.01
         self.others: list[tuple[NodeId, str]] = []
         self.ways: dict[str, tuple[str | None, tuple[str, ...]]] = {}
         self.anchors: dict[str, tuple[str, ...]] = {}
@@ -120,8 +120,8 @@ class FakeCluster:
     def knows(self, node: str | None) -> bool:
         return node in self.ways
 
-    def route_to(self, node: NodeId) -> tuple[str | None, tuple[str, ...]]:
-        return self.ways[node]
+    def routes_to(self, node: str) -> list[Route]:
+        return routes(node, *self.ways[node], has_tunnel=self.name in self.anchors_of(node))
 
     def anchors_of(self, node: str) -> tuple[str, ...]:
         return self.anchors.get(node, ())
@@ -162,7 +162,12 @@ class Box:
         self, name: str, queue: Queue, folder: Path, *, voters: str = "a b c", token: str | None = None
     ) -> None:
         self.name, self.queue, self.folder = name, queue, folder
-        self.clock, self.bus, self.leadership, self.cluster = SystemClock(), EventBus(), LeaderTracker(), FakeCluster()
+        self.clock, self.bus, self.leadership, self.cluster = (
+            SystemClock(),
+            EventBus(),
+            LeaderTracker(),
+            FakeCluster(name),
+        )
         self.faults: deque[Journal] = deque()
         self.asked: list[tuple[str, str]] = []  # (method, path with query) of each request
         self.answered = 0  # number of handlers that have returned

@@ -12,6 +12,7 @@ from config.settings import FileSettings
 from coordination.errors import Refused
 from coordination.queue.commands import LEVEL
 from p2p.cluster.membership.member import State
+from p2p.cluster.peer_client import Route, routes
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Missing, Store
 from p2p.transfer.sending.scan import scan
@@ -27,13 +28,9 @@ class Cluster(Gossip):
     def put(self, node: str, state: State = State.ALIVE, **meta: bool) -> None:
         super().put(node, state, entries=LEVEL, **meta)
 
-    def route_to(self, node: str) -> tuple[str | None, tuple[str, ...]]:
-        if node != "hidden":
-            return f"{node}:1", ()
-        return None, tuple(f"{anchor}:1" for anchor in self.hidden if anchor != "n1")
-
-    def anchors_of(self, node: str) -> Sequence[str]:
-        return self.hidden if node == "hidden" else ()
+    def routes_to(self, node: str) -> list[Route]:
+        anchors = [f"{anchor}:1" for anchor in self.hidden if anchor != "n1"]
+        return routes(node, None if node == "hidden" else f"{node}:1", anchors, has_tunnel="n1" in self.hidden)
 
 
 class Leader:

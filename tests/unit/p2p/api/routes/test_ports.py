@@ -9,8 +9,9 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+from coordination.http.ports import JobPort
 from p2p.cli.client import Client
-from p2p.cli.port_forward import Target, carry
+from p2p.cli.port_forward import carry
 from tests.unit.p2p.api.boxes import Boxes
 from tests.unit.p2p.api.routes.test_processes import led, running  # noqa: F401
 
@@ -18,7 +19,7 @@ NAME = "a" * 20
 
 
 @asynccontextmanager
-async def served(led: Boxes) -> AsyncIterator[Target]:  # noqa: F811
+async def served(led: Boxes) -> AsyncIterator[JobPort]:  # noqa: F811
     """A job on `b` whose only process is this one. After EOF, it sends back its input reversed."""
 
     async def reverse(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -28,7 +29,7 @@ async def served(led: Boxes) -> AsyncIterator[Target]:  # noqa: F811
     job = await running(led, on="b")
     led.b.running.add((job, 1))
     async with await asyncio.start_server(reverse, "127.0.0.1", 0) as server:
-        yield Target("b", job, 1, server.sockets[0].getsockname()[1])
+        yield JobPort("b", job, 1, server.sockets[0].getsockname()[1])
 
 
 async def test_bytes_go_both_ways_through_another_node(led: Boxes) -> None:  # noqa: F811
