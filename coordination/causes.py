@@ -1,14 +1,24 @@
-"""Descriptions of the causes that end an attempt. A job's `reason` has the keys unchanged, for programs."""
+"""Descriptions of the causes that end an attempt. A job's `reason` has the keys unchanged, for programs.
+
+The keys and markers are a stored format. They are in journal entries, in the queue's tables and in the digest that
+voters compare, so they never change. The descriptions are added when a reason is displayed, and may be reworded.
+"""
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 RETRY = "retry: "  # before the cause, if another attempt follows
+RELEASED = "released: "  # before the cause, if the attempt does not count
+FINAL = "is not retried"  # after the cause, if not even a service is restarted
 STOPPED_EARLY = "stopped_early"  # the cause of an attempt that was stopped by `stop_early`, and completes its job
 STOPPED_EARLY_REASON = "stopped early"  # the start of that job's reason
 SERVICE_EXITED = "service_exited"  # the cause of a service's attempt that exited with code 0
 IDLE = "idle"  # the cause with which an unused interactive job is stopped
+_BROKEN_DEPENDENCY = re.compile(r"dependency (\S+) (failed|cancelled)$")
+
+NOT_RETRIED = "is not retried"  # the description of `FINAL`
 CAUSES = {
     "exit": "its process failed",
     SERVICE_EXITED: "its process exited with code 0",
@@ -38,6 +48,29 @@ CAUSES = {
 }
 
 
+def marked_final(cause: str) -> str:
+    return cause if is_marked_final(cause) else f"{cause} {FINAL}"
+
+
+def is_marked_final(cause: str) -> bool:
+    return cause.endswith(FINAL)
+
+
+def unconfirmed_claim(worker: str) -> str:
+    """The marker of a claim whose lease lapsed. The queue finds it in the history when the worker returns."""
+    return f"worker {worker} stopped renewing its lease before it reported a start; the job may have started there"
+
+
+def broken_dependency(id: str, state: str) -> str:
+    """The reason of a job that is cancelled because of its dependency."""
+    return f"dependency {id} {state}"
+
+
+def broken_dependency_in(reason: str) -> str | None:
+    """The id of the failed or cancelled job in a `broken_dependency`."""
+    return found[1] if (found := _BROKEN_DEPENDENCY.match(reason)) else None
+
+
 def was_lost(job: dict[str, Any], attempt: int) -> bool:
     """Whether a job's record shows that this attempt was lost with its machine and did not resume."""
     for row in reversed(job.get("history", ())):
@@ -53,5 +86,7 @@ def was_lost(job: dict[str, Any], attempt: int) -> bool:
 def in_words(reason: str) -> str:
     """Describes a reason from a job's history. A reason that a user gave is returned unchanged."""
     cause, colon, more = reason.removeprefix(RETRY).partition(": ")
+    if is_marked_final(more):
+        more = more.removesuffix(FINAL) + NOT_RETRIED
     words = CAUSES.get(cause, cause) + colon + more
     return f"{words}, will retry" if reason.startswith(RETRY) else words

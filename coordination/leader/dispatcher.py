@@ -19,7 +19,7 @@ from functools import partial
 from itertools import product
 from typing import Any, NamedTuple, Protocol, TypeVar, cast
 
-from coordination.causes import STOPPED_EARLY
+from coordination.causes import STOPPED_EARLY, is_marked_final
 from coordination.clock import Clock
 from coordination.errors import InvalidInput, OutcomeUnknown, Refused
 from coordination.events import Event, EventBus
@@ -48,7 +48,6 @@ from coordination.pools import waiting
 from coordination.queue import commands as c
 from coordination.queue.commands import Command
 from coordination.queue.parts import is_blind
-from coordination.queue.restarts import NOT_RETRIED
 from coordination.queue.state_machine import ChangedLanes, GivenUp, QueueState
 from coordination.queue.tables.files import Outputs, Saved
 from coordination.reads.files.names import Version
@@ -1077,7 +1076,7 @@ def _may_be_the_nodes_fault(cause: str, lease: Lease | None) -> bool:
     in a crash loop would outweigh all other jobs, and a shell exits with the code of its last command."""
     if lease is not None and (lease.probe is not None or lease.interactive):
         return False
-    return cause.partition(":")[0] in NODES_FAULT and not cause.endswith(NOT_RETRIED)
+    return cause.partition(":")[0] in NODES_FAULT and not is_marked_final(cause)
 
 
 def _check_trees(items: Iterable[c.Began | c.AttemptDone]) -> None:

@@ -7,9 +7,9 @@ from collections.abc import Iterable, Mapping
 from typing import Any, NamedTuple, Protocol
 
 from coordination.job_warnings import first_of
-from coordination.jobs.values import services
 from coordination.jobs.values.output_paths import is_on_host
 from coordination.leader.rounds import PlacementRounds
+from coordination.queue import traits
 from coordination.queue.commands import NewJob
 from coordination.reads.reader import QueueReader
 from coordination.scheduling.wall_time import ENDS_SLACK_MS
@@ -51,7 +51,7 @@ def warnings(jobs: Iterable[NewJob], exits: Exits, reader: QueueReader) -> list[
     """A warning for each new service that does not get the files of the one that it replaces."""
     found = []
     for job in jobs:
-        if job.max_attempts == services.UNLIMITED and job.unique_key is not None:
+        if traits.is_service(job.max_attempts) and job.unique_key is not None:
             spec = json.loads(job.spec)
             earlier = [record for id in reader.ended_services(job.unique_key) if (record := reader.job(id))]
             if old := _left_behind(spec, earlier, exits):

@@ -7,10 +7,10 @@ then with the same idempotency key.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from coordination.causes import broken_dependency_in
 from coordination.errors import InvalidInput, OutcomeUnknown, Refused
 from coordination.jobs.training_loops import TrainingLoop
 from coordination.leader.dispatcher import Dispatcher
@@ -31,7 +31,6 @@ from coordination.reads.reader import QueueReader
 KEPT_VERSIONS = 5
 REPORTED_SECONDS = 60.0  # by this time in a term, the nodes have reported their files
 _ENDED = {"failed": "failed", "cancelled": "been cancelled"}
-_DEPENDENCY = re.compile(r"dependency (\S+) (failed|cancelled)$")  # matches the queue's reason for a cancellation
 
 
 class _Waits(Exception):
@@ -172,8 +171,8 @@ class LoopKeeper:
 def culprit(reader: QueueReader, record: Mapping[str, Any]) -> tuple[Mapping[str, Any], bool]:
     """The job or array whose failure cancelled this job (or the job itself), and whether that dependency has since been
     retried."""
-    while found := _DEPENDENCY.match(record["reason"] or ""):
-        above = reader.job(found[1], history=False) or reader.array(found[1])
+    while id := broken_dependency_in(record["reason"] or ""):
+        above = reader.job(id, history=False) or reader.array(id)
         if above is None or above["state"] not in _ENDED:
             return record, above is not None
         members, _ = reader.jobs(filters={"state": "failed"}, limit=1, before=None, array=above["id"])

@@ -30,6 +30,7 @@ from coordination.scheduling.fit import Need
 
 T = TypeVar("T")
 
+# Markers in a mark's reason. They are stored, and leaders of other releases read them, so they never change.
 LEAVING = "its machine is being taken away"  # a drain that ends when the node comes back
 CORDONED_BEFORE = f"{LEAVING}; cordoned before that: "
 BY_ITSELF = "by itself: "  # prefix of the reason of an automatic cordon

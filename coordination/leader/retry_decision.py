@@ -26,7 +26,6 @@ from coordination.jobs.field_types import is_exit_code_of
 from coordination.leader.leases import LeaseTable
 from coordination.leader.rounds import PlacementRounds
 from coordination.queue import commands as c
-from coordination.queue.restarts import NOT_RETRIED
 from coordination.reads.error_groups import last_line
 from coordination.reads.reader import QueueReader
 from coordination.reads.tries import TriedJob
@@ -102,7 +101,7 @@ def decide(done: c.AttemptDone, job: TriedJob, fitting: FittingNodes, *, ran_ms:
     features = need_of(job.requires).features
     if is_exit_code_of(_of_signals(job.no_retry), code):
         if "services" in features:  # the queue ignores `retryable` for a service
-            done = done._replace(cause=f"{done.cause}: code {code} {NOT_RETRIED}")
+            done = done._replace(cause=f"{done.cause}: code {code}", is_final=True)
         return _final(done, f"{code} is one of no_retry_exit_codes")
     if "services" in features or "interactive" in features:
         return done

@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+from coordination import causes
 from coordination.jobs.features import FEATURES
 from coordination.queue.rows import rows_as
 
@@ -131,6 +132,7 @@ class AttemptDone(NamedTuple):
     outputs: bytes | None = None  # JSON: the tree of its outputs; see `file_table.Outputs`
     saved: bytes | None = None  # as in `Began`
     metrics: bytes | None = None  # JSON: see `metric_summary.packed`
+    is_final: bool = False  # not even a service is restarted. Encoded in `cause`, so it stays the last field
 
 
 class Began(NamedTuple):
@@ -713,6 +715,7 @@ _DEFAULTS: dict[str, list[tuple[str, Any]]] = {  # command or item -> its fields
         for _, kind in _ITEMS.values()
     },
 }
+_DEFAULTS["AttemptDone"].remove(("is_final", False))  # see `_with_marker`
 
 
 def encode(command: Command, level: int = LEVEL) -> bytes:
@@ -722,8 +725,25 @@ def encode(command: Command, level: int = LEVEL) -> bytes:
     values = [getattr(command, field) for field, _ in defaults]
     if name in _ITEMS:
         at, kind = _ITEMS[name]
+        if kind is AttemptDone:
+            values[at] = [(_with_marker(item) if item.is_final else item)[:-1] for item in values[at]]
         values[at] = _all_shortened(values[at], kind.__name__, level)
     return bytes(msgpack.packb((COMMANDS_VERSION, name, *_shortened(values, name, level))))
+
+
+def _with_marker(item: AttemptDone) -> AttemptDone:
+    """Voters of all releases read `is_final` from a marker in the cause, so the field needs no level."""
+    return item._replace(cause=causes.marked_final(item.cause))
+
+
+def _results(rows: Sequence[Any]) -> tuple[AttemptDone, ...]:
+    """Decodes the items of `Finish`. A cause keeps its marker, because the queue stores it. Raises TypeError."""
+    if max(map(len, rows), default=0) > len(_DEFAULTS["AttemptDone"]):
+        raise TypeError("a result has too many fields")
+    return tuple(
+        item._replace(is_final=True) if not item.ok and causes.is_marked_final(str(item.cause)) else item
+        for item in _items(AttemptDone, rows)
+    )
 
 
 def _all_shortened(items: Sequence[tuple[Any, ...]], name: str, level: int) -> Sequence[Sequence[Any]]:
@@ -760,7 +780,7 @@ def decode(body: bytes) -> Command:
     try:
         if name in _ITEMS:
             at, item = _ITEMS[name]
-            values[at] = _items(item, values[at])
+            values[at] = _results(values[at]) if item is AttemptDone else _items(item, values[at])
         command: Command = kind(*values)
     except (TypeError, IndexError) as error:
         raise UnknownCommand(f"journal entry {name!r} has other fields than this build knows: {error}") from None

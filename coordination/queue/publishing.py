@@ -15,8 +15,6 @@ from coordination.queue import commands as c
 from coordination.queue import specs
 from coordination.queue.tables.files import FileTable, Outputs
 
-# The job's feature, as it appears in the text of its lane. Checking for it saves a query for every other job.
-IN_LANE = '"publish_outputs"'
 CAUSE = "not_published"
 _NEWEST = "SELECT root, kind, tags, copies FROM files WHERE name = ? ORDER BY version DESC LIMIT 1"
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -12,7 +11,6 @@ from coordination.queue.retry import backoff_ms
 
 HEALTHY_MS = 60_000  # an attempt that ran this long resets the backoff
 KEPT_ATTEMPTS = 20  # of a service: the attempts whose outputs, stored logs and metrics are kept
-NOT_RETRIED = "is not retried"  # ends the cause of an attempt whose code is in `no_retry_exit_codes`
 # The causes for which a service is not to blame.
 HOST_LOST = frozenset({"lease_lapsed", "lease_lost", "machine_restarted", "runner_lost", "runner_stopped"})
 RUNS_ONCE = "an interactive job never runs a second time"
@@ -43,8 +41,3 @@ def forget_old_attempts(run: Callable[..., Any], seq: int, attempt: int) -> None
     """Deletes what the attempts of a service have left, except for the newest `KEPT_ATTEMPTS`."""
     for table in ("outputs", "stored_logs", "metrics"):
         run(f"DELETE FROM {table} WHERE seq = ? AND attempt <= ?", (seq, attempt - KEPT_ATTEMPTS))  # noqa: S608
-
-
-def is_interactive(lane: str) -> bool:
-    """Whether the jobs of this lane are interactive. The word may also be the name of a group or label."""
-    return '"interactive"' in lane and "interactive" in json.loads(lane).get("features", ())

@@ -21,8 +21,8 @@ from zlib import crc32
 
 import apsw
 
-from coordination import job_warnings
-from coordination.causes import RETRY, SERVICE_EXITED, STOPPED_EARLY
+from coordination import causes, job_warnings
+from coordination.causes import RELEASED, RETRY, SERVICE_EXITED, STOPPED_EARLY
 from coordination.errors import Refused
 from coordination.events import Event
 from coordination.events import EventType as E
@@ -30,7 +30,7 @@ from coordination.jobs.field_types import is_exit_code_of
 from coordination.jobs.lane import Head
 from coordination.jobs.states import FINISHED, IN_PROGRESS, NOT_STARTED, JobState
 from coordination.jobs.values import services
-from coordination.queue import array_retries, publishing, restarts
+from coordination.queue import array_retries, publishing, restarts, traits
 from coordination.queue import commands as c
 from coordination.queue.arrays import MOST_AT_ONCE, UNFINISHED, Array, ArrayTable
 from coordination.queue.bulk import Bulk, are_alike
@@ -84,8 +84,6 @@ MAX_AVOIDED = 3  # workers that a failed job avoids
 MAX_HINTED_SHAPES = 1_000  # with more shapes than this, failed jobs get no hints, because each shape slows placement
 CLOCK_STEP_MS = 60_000  # a larger step is a clock correction, because nodes with a 30 s skew cannot join
 
-# Only the requirements of a gang contain this text. Checking for it saves a query for every other job.
-GANG = '"nodes":'
 BACK = "its worker was away, and is back with it"
 # The legal transitions and their meanings. A test generates the table in docs/architecture.md from this.
 EDGES: dict[tuple[JobState | None, JobState], str] = {
@@ -164,7 +162,7 @@ class _Row(NamedTuple):
 
     @property
     def is_service(self) -> bool:
-        return self.max_attempts == services.UNLIMITED
+        return traits.is_service(self.max_attempts)
 
 
 class _Hints(NamedTuple):
@@ -696,7 +694,7 @@ class QueueState:
 
     def _check_names(self, jobs: tuple[c.NewJob, ...]) -> Refused | None:
         """A service must not have the name of an unfinished one."""
-        new = [job for job in jobs if job.max_attempts == services.UNLIMITED]
+        new = [job for job in jobs if traits.is_service(job.max_attempts)]
         refusal = services.refusal(jobs, self._holders(new)) if new else None
         return refusal and Refused(refusal[0], refusal[1], field=refusal[2])
 
@@ -748,7 +746,7 @@ class QueueState:
             self._files.need(seq, job.files)
         state, reason, blockers, finished_ms = "pending", None, 0, None
         if broken is not None:
-            state, reason, finished_ms = "cancelled", f"dependency {broken.id} {broken.state}", self.now_ms
+            state, reason, finished_ms = "cancelled", causes.broken_dependency(broken.id, broken.state), self.now_ms
         elif (gated := self.gates.close(seq, job.spec) if job.depends_on else 0) or waits:
             state, reason = "waiting", "waits for dependencies"
             blockers = self._deps.wait(seq, waits) + gated
@@ -822,7 +820,7 @@ class QueueState:
         self._seq += array.size
         broken, waits = self._deps.of(job.depends_on)
         if broken is not None:
-            self._arrays.close(array, cancel=True, reason=f"dependency {broken.id} {broken.state}")
+            self._arrays.close(array, cancel=True, reason=causes.broken_dependency(broken.id, broken.state))
         else:
             array.blockers = self._deps.wait(array.seq, waits) + self.gates.close(array.seq, job.spec)
         return array.size
@@ -953,7 +951,7 @@ class QueueState:
     def _member(self, row: _Row, worker: str) -> tuple[int, str] | None:
         """A worker's (rank, state) in the job's newest attempt, or None if it has no part in it. The rank is -1 for a
         job that is not a gang."""
-        if row.worker is not None and GANG in self._lanes.requires[row.shape]:
+        if row.worker is not None and traits.may_be_gang(self._lanes.requires[row.shape]):
             found = self._run(self._q["member_of"], (row.seq, row.attempt, worker)).fetchone()
             if found is not None:
                 return cast(tuple[int, str], found)
@@ -1000,7 +998,7 @@ class QueueState:
         members were stopped, and for a failed array member, whose result has been counted."""
         if row.state not in (S.PENDING, S.WAITING, S.FAILED) or row.blockers:
             return False
-        released = f"released: {_unconfirmed_error(worker)}" if claims else None
+        released = RELEASED + causes.unconfirmed_claim(worker) if claims else None
         if not self._run(self._q["lost_by"], (row.seq, row.attempt, worker, row.moves - 1, released)).fetchone():
             return False
         if row.state != S.FAILED:
@@ -1074,9 +1072,7 @@ class QueueState:
             and row.worker == item.worker
             and row.state in IN_PROGRESS
             and row.moves < MAX_HISTORY - 1
-            and row.max_attempts != services.UNLIMITED
-            and GANG not in self._lanes.requires[row.shape]
-            and publishing.IN_LANE not in self._lanes.requires[row.shape]
+            and traits.is_ordinary(row.max_attempts, self._lanes.requires[row.shape])
         )
 
     def _finish_attempt(self, row: _Row | None, item: c.AttemptDone, command: c.Finish) -> Refused | None:
@@ -1103,7 +1099,7 @@ class QueueState:
             return None  # a repeated report
         if item.ok and row.is_service and rank <= 0:
             item = restarts.as_failure(item)
-        if item.ok and publishing.IN_LANE in self._lanes.requires[row.shape]:
+        if item.ok and traits.may_publish(self._lanes.requires[row.shape]):
             item = publishing.publish(self._run, self._files, row.seq, item, self.now_ms)
         if not item.ok and item.checkpoint is not None and (rank <= 0 or not command.inherits):
             self._run(self._q["leave_checkpoint"], (item.checkpoint, row.seq))
@@ -1154,6 +1150,7 @@ class QueueState:
                 item.result,
                 worker=item.worker,
                 gpu_memory_mb=item.gpu_memory_mb,
+                is_final=item.is_final,
             )
         return None
 
@@ -1219,12 +1216,14 @@ class QueueState:
         *,
         worker: str,
         gpu_memory_mb: int = 0,
+        is_final: bool = False,
     ) -> None:
         """Counts a failed attempt. The job is retried after its backoff if it has attempts left, and fails otherwise.
-        `worker` is where the attempt failed, which may be any member of a gang."""
+        `worker` is where the attempt failed, which may be any member of a gang. A service ignores `retryable`, and is
+        restarted unless the failure `is_final`."""
         hints = _Hints(*cast(Any, self._run(self._q["job_hints"], (row.seq,)).fetchone()))
         if cause == "exit" and is_exit_code_of(hints.no_retry, exit_code):
-            retryable, cause = False, f"exit: code {exit_code} {restarts.NOT_RETRIED}"
+            retryable, is_final, cause = False, True, causes.marked_final(f"exit: code {exit_code}")
             error = f"{error[: MAX_ERROR_CHARS - 200]} (exit code {exit_code} is one of no_retry_exit_codes)"
         error = error[:MAX_ERROR_CHARS]
         failures = row.failures + 1
@@ -1233,7 +1232,7 @@ class QueueState:
         if cause == "timeout":
             self._tell(E.WORK_TIMEOUT, row.id, row.kind, **fields)
         wait = None
-        if row.is_service and not cause.endswith(restarts.NOT_RETRIED):
+        if row.is_service and not is_final:
             ran_ms = self._ran(row).get("ran_ms", 0)
             failures, wait = restarts.restart_of(row.id, row.backoff_ms, row.failures, cause, ran_ms)
         elif retryable and failures < row.max_attempts:
@@ -1311,7 +1310,7 @@ class QueueState:
                 if ended.state == S.COMPLETED:
                     self._unblock(dependent)
                 else:
-                    self._cancel_unstarted(dependent, f"dependency {ended.id} {ended.state}")
+                    self._cancel_unstarted(dependent, causes.broken_dependency(ended.id, ended.state))
                     todo += self._deps.ends(seq, dependent.id, S.CANCELLED.value)
 
     def _catch_up(self) -> None:
@@ -1340,7 +1339,7 @@ class QueueState:
             array.blockers -= 1
             self._arrays.touch(array)
         else:
-            self._arrays.close(array, cancel=True, reason=f"dependency {ended.id} {ended.state}")
+            self._arrays.close(array, cancel=True, reason=causes.broken_dependency(ended.id, ended.state))
 
     def _unblock(self, row: _Row) -> None:
         blockers = row.blockers - 1
@@ -1390,7 +1389,7 @@ class QueueState:
         for a claim that a dead node probably never received. A job on its last attempt must not start again."""
         worker = item.worker or row.worker or ""
         gpus = _single(self._run("SELECT gpus FROM jobs WHERE seq = ?", (row.seq,))) if item.may_return else None
-        error = _unconfirmed_error(worker) if row.state == S.CLAIMED else _lapse_error(item.cause, worker)
+        error = causes.unconfirmed_claim(worker) if row.state == S.CLAIMED else _lapse_error(item.cause, worker)
         if row.state == S.CLAIMED and (row.is_service or row.failures + 1 < row.max_attempts):
             self._release(row, error)
         else:
@@ -1418,16 +1417,16 @@ class QueueState:
         return released
 
     def _is_interactive(self, row: _Row) -> bool:
-        return restarts.is_interactive(self._lanes.requires[row.shape])
+        return traits.is_interactive(self._lanes.requires[row.shape])
 
     def _release(self, row: _Row, reason: str) -> None:
         """Returns a job to pending without counting its attempt. An interactive job that has started fails instead."""
         if row.state == S.RUNNING and self._is_interactive(row):
-            cause = reason if reason in c.UNSPENT else f"released: {reason}"
+            cause = reason if reason in c.UNSPENT else f"{RELEASED}{reason}"
             error = f"it was stopped ({cause}), and {restarts.RUNS_ONCE}"
             self._attempt_failed(row, error, None, False, cause, None, worker=row.worker or "")
             return
-        self._requeue(row, wait=0, failures=row.failures, error=None, exit_code=None, reason=f"released: {reason}")
+        self._requeue(row, wait=0, failures=row.failures, error=None, exit_code=None, reason=f"{RELEASED}{reason}")
         self._tell(E.WORK_RELEASED, row.id, row.kind, attempt=row.attempt, worker=row.worker, reason=reason)
 
     def _on_cancel(self, index: int, command: c.Cancel) -> Any:
@@ -1670,11 +1669,6 @@ def _needs_by_place(command: c.Submit) -> dict[int, c.Needs]:
 def _canonical(requires: dict[str, Any]) -> str:
     """The identity of a shape, as `Requires.shape` writes it."""
     return json.dumps(requires, sort_keys=True, separators=(",", ":"))
-
-
-def _unconfirmed_error(worker: str) -> str:
-    """The error text of a claim whose lease lapsed. `_was_lost_by` finds it in the history, so it must not change."""
-    return f"worker {worker} stopped renewing its lease before it reported a start; the job may have started there"
 
 
 def _lapse_error(cause: str, worker: str | None) -> str:

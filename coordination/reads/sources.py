@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import msgpack
 
 from coordination.jobs.values import services
-from coordination.queue import gates, publishing
+from coordination.queue import gates, traits
 from coordination.queue.commands import NewJob
 from coordination.queue.specs import AWAITS
 from coordination.reads.numbers import JobNumbers
@@ -69,7 +69,7 @@ class SourceReads:
     def any_publishes(self) -> bool:
         """False if no job in the queue has `publish`."""
         query = "SELECT 1 FROM shapes WHERE instr(requires, ?) LIMIT 1"
-        return bool(self._run(query, (publishing.IN_LANE,)).fetchall())
+        return bool(self._run(query, (traits.PUBLISHES,)).fetchall())
 
     def unfinished_step(self, id: str) -> tuple[str, list[str]]:
         """The name that a job or an array publishes, and its dependencies. Both are empty once it has completed."""

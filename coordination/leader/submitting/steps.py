@@ -15,12 +15,11 @@ from coordination.jobs.experiments.metric_patterns import misspelled
 from coordination.jobs.experiments.objective import Objective, doubted
 from coordination.jobs.job import JobSpec
 from coordination.jobs.validation import join
-from coordination.jobs.values import services
 from coordination.jobs.values.indexes import parse
 from coordination.jobs.values.output_paths import contains
 from coordination.jobs.values.sources import MAX_FOLDERS, is_in_place
 from coordination.leader.iterations import name_of
-from coordination.queue import specs
+from coordination.queue import specs, traits
 from coordination.queue.commands import NewJob
 from coordination.queue.dependencies import no_job, split
 from coordination.reads.reader import QueueReader
@@ -121,7 +120,7 @@ class Steps:
 
     def _is_service(self, reader: QueueReader, job: str) -> bool:
         if (at := self._in_batch(job)) is not None:
-            return self._jobs[at].max_attempts == services.UNLIMITED
+            return traits.is_service(self._jobs[at].max_attempts)
         return reader.sources.is_service(job)
 
     def _check_metric(self, reader: QueueReader, source: Mapping[str, Any], field: str) -> None:

@@ -284,7 +284,7 @@ class DispatcherClient:
     async def finish(self, items: tuple[AttemptDone, ...]) -> list[Refused | None]:
         if self._local.leads:
             return await self._local.finish(items)
-        packed = [_shortened(item, 3) for item in items]
+        packed = [_shortened(item[:-1], 3) for item in items]
         response = await self._call("finish", {"items": packed}, FINISH_SECONDS, "answers")
         return [Refused(no[0], no[1], field=no[2]) if no is not None else None for no in response["answers"]]
 
@@ -311,7 +311,7 @@ class DispatcherClient:
         return response
 
 
-def _shortened(item: Began | AttemptDone, later: int) -> tuple[Any, ...]:
+def _shortened(item: tuple[Any, ...], later: int) -> tuple[Any, ...]:
     """Drops up to `later` unset trailing fields, which older leaders cannot read."""
     length = len(item)
     while length > len(item) - later and item[length - 1] is None:

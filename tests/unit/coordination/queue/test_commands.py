@@ -147,7 +147,7 @@ def test_later_fields_come_last_in_the_order_of_their_levels() -> None:
     for name, later in c.LATER.items():
         kind = kinds[name]
         names = list(kind._fields) if hasattr(kind, "_fields") else [field.name for field in fields(kind)]
-        levels = [later.get(field, 1) for field in names]
+        levels = [later.get(field, 1) for field in names if field != "is_final"]  # it is encoded in `cause`
         assert levels == sorted(levels)
         assert set(later) <= set(names)
         assert max(levels) <= c.LEVEL
