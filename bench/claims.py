@@ -30,7 +30,8 @@ from coordination.clock import SystemClock
 from coordination.events import EventBus
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.lane import LaneKey, lane_text
-from coordination.leader.dispatcher import Dispatcher, WorkerCapacity
+from coordination.leader.dispatcher import Dispatcher
+from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader
@@ -195,8 +196,8 @@ class Bench:
             await self.dispatcher.propose(c.Submit(T0, tuple(batch[at : at + 5_000]), "", ""))
 
     def ask(self, worker: Worker) -> None:
-        self.dispatcher.update_capacity(worker.room())
-        worker.claim = asyncio.ensure_future(self.dispatcher.claim(worker.total.node, wait_seconds=3_600))
+        self.dispatcher.placement.update_capacity(worker.room())
+        worker.claim = asyncio.ensure_future(self.dispatcher.placement.claim(worker.total.node, wait_seconds=3_600))
 
     async def answered(self, worker: Worker, seconds: float) -> bool:
         """Returns whether the worker's claim received jobs. Claims again after any response."""
@@ -229,7 +230,7 @@ class Bench:
         ok, attempt = why == "exit", worker.end(job)["attempt"]
         error, exit_code = (None, 0) if ok else (f"it was {why}", 143)
         done = c.AttemptDone(job, attempt, worker.total.node, ok, None, error, exit_code, True, T0, why)
-        await self.dispatcher.finish((done,))
+        await self.dispatcher.results.finish((done,))
 
     def _watch(self) -> None:
         """Times each decision of the planner."""
@@ -257,7 +258,7 @@ class Bench:
         filled = time.perf_counter() - began
         running = sum(len(worker.jobs) for worker in self.workers.values())
         await self.submit(running)
-        await self.dispatcher.tick()
+        await self.dispatcher.placement.tick()
         await asyncio.sleep(0.5)
         self._watch()
         gc.collect()
@@ -272,7 +273,7 @@ class Bench:
             await asyncio.sleep(0.002)
             if time.monotonic() - ticked >= 1:
                 ticked = time.monotonic()
-                await self.dispatcher.tick()
+                await self.dispatcher.placement.tick()
                 await asyncio.sleep(0.02)
             for other in self.workers.values():
                 if other.claim is not None and other.claim.done():
@@ -281,7 +282,7 @@ class Bench:
             if profile is not None:
                 profile.enable()
             began, cpu = time.perf_counter(), time.process_time()
-            self.dispatcher.update_capacity(worker.room())
+            self.dispatcher.placement.update_capacity(worker.room())
             assert worker.claim is not None
             await asyncio.wait([worker.claim], timeout=ANSWER_SECONDS if not self.rounds else 0.05)
             took = time.perf_counter() - began, time.process_time() - cpu

@@ -26,7 +26,8 @@ import psutil
 
 from bench.harness import node, quantile, report
 from coordination.jobs.kinds import Kinds
-from coordination.leader.submitting.batches import MOST_ENDS, MOST_ITEMS, laid_out
+from coordination.leader.proposals import MOST_ENDS, MOST_ITEMS
+from coordination.leader.submitting.batches import laid_out
 from coordination.leader.submitting.submission import Submission
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState

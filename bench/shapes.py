@@ -28,9 +28,10 @@ from coordination.clock import SystemClock
 from coordination.daemon_manager import Supervisor
 from coordination.events import EventBus
 from coordination.jobs.kinds import Kinds
-from coordination.leader.dispatcher import Dispatcher, WorkerCapacity
+from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.queue_stats import QueueStats
 from coordination.leader.recurring import Scheduler
+from coordination.leader.rounds import WorkerCapacity
 from coordination.operations import Operations
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
@@ -103,13 +104,13 @@ class Bench:
             free = total
             for job in mine.values():
                 free = take(free, with_defaults(job["requires"]), job["gpus"])
-            self.dispatcher.update_capacity(WorkerCapacity(free, total, PLACES - len(mine)))
-            jobs, _ = await self.dispatcher.claim(total.node, wait_seconds=0 if mine else 0.05)
+            self.dispatcher.placement.update_capacity(WorkerCapacity(free, total, PLACES - len(mine)))
+            jobs, _ = await self.dispatcher.placement.claim(total.node, wait_seconds=0 if mine else 0.05)
             mine.update((job["id"], job) for job in jobs)
             if mine and (len(mine) == PLACES or not jobs):
                 job = mine.pop(next(iter(mine)))
                 done = c.AttemptDone(job["id"], job["attempt"], total.node, True, None, None, 0, True, 0, "exit")
-                await self.dispatcher.finish((done,))
+                await self.dispatcher.results.finish((done,))
                 self.left -= 1
                 if self.left % READ_EVERY == 0:
                     self.look.set()
@@ -132,7 +133,7 @@ class Bench:
     async def tick(self) -> None:
         while True:
             await asyncio.sleep(1)
-            await self.dispatcher.tick()
+            await self.dispatcher.placement.tick()
 
     async def run(self, jobs: int, told: Callable[[int], dict[str, Any]], ends: int) -> Cost:
         """Submits the jobs, and runs until `ends` of them have finished."""
@@ -142,7 +143,7 @@ class Bench:
         began, cpu = time.perf_counter(), time.process_time()
         for first in range(0, jobs, BATCH):
             bodies = [{**PLAIN, **told(n)} for n in range(first, min(first + BATCH, jobs))]
-            answer = await self.dispatcher.submit(bodies, batch=True, key="", digest="")
+            answer = await self.dispatcher.submitter.submit(bodies, batch=True, key="", digest="")
             self.ids += answer["ids"]
         self.left = ends
         beside = [asyncio.ensure_future(self.tick()), asyncio.ensure_future(self.read(reads))]

@@ -173,7 +173,7 @@ class Operations:
             "pending": by_state["pending"],
             "in_progress": by_state["claimed"] + by_state["running"],
             "waiting": by_state["waiting"],
-            "array_members_to_come": dispatcher.array_backlog,
+            "array_members_to_come": dispatcher.state.array_backlog,
             "completed_hour": hour["completed"],
             "failed_hour": hour["failed"],
             "active_workers": len(active),
@@ -244,7 +244,7 @@ class Operations:
         if threshold_seconds is None:
             found = await self.stalls.now(int(DEFAULT_STUCK_SECONDS * 1000))
         else:
-            found = self._dispatcher.stuck(int(check_number("threshold_seconds", threshold_seconds) * 1000))
+            found = self._dispatcher.attempts.stuck(int(check_number("threshold_seconds", threshold_seconds) * 1000))
         now_ms = self._dispatcher.steady_ms()
         names = (
             await self._dispatcher.ask(lambda reader: reader.names(verdict.lease.job for verdict in found))
@@ -288,7 +288,7 @@ class Operations:
         next_jobs = await self._dispatcher.ask(lambda reader: reader.next_in_line(SHAPES_LOOKED_AT))
         waiting: dict[str, dict[str, Any]] = {}
         for jobs, record in next_jobs if self._dispatcher.leads else ():
-            why = self._dispatcher.why_pending(record)
+            why = self._dispatcher.waiting.why_pending(record)
             reason = waiting.setdefault(
                 why, {"why": why, "jobs": 0, "next": record["id"], "since": record["created_at"]}
             )
@@ -332,10 +332,10 @@ class Operations:
             raise Refused(404, f"there is no job {id[:80]!r}{hint}", field="id")
         if "counts" in record and _has_in_progress(record):
             record["warnings"] += snapshot_warnings.of_array(self._dispatcher.leases, record["id"])
-        has_pools = bool(self._dispatcher.pool_outlooks)
+        has_pools = any(supply.may_add_nodes for supply in self._dispatcher.hooks.node_supplies)
         if "counts" in record and record["counts"]["pending"] and (has_pools or self._dispatcher.rounds.planner.quotas):
             member = await self._dispatcher.ask(lambda reader: reader.next_member(id))
-            why = "" if member is None else self._dispatcher.why_pending(member)
+            why = "" if member is None else self._dispatcher.waiting.why_pending(member)
             if why.startswith(OVER_QUOTA) or (why and has_pools):
                 record["why_pending"] = why
         return masked(record)
@@ -456,7 +456,7 @@ class Operations:
             step["says"] = in_words(step["reason"]) if step["reason"] else None
         state = record["state"]
         if state == "pending":
-            record["why_pending"] = self._dispatcher.why_pending(record, ahead, known_reasons)
+            record["why_pending"] = self._dispatcher.waiting.why_pending(record, ahead, known_reasons)
         elif state == "waiting":
             record["why_pending"] = _why_waiting(record, self._dispatcher.now_ms())
         lease = self._dispatcher.leases.by_job.get(record["id"])
@@ -494,34 +494,34 @@ class Operations:
         bodies: AsyncIterable[Any] | Iterable[Any] = body if batch else [body]
         answer = cast(
             dict[str, Any],
-            await self._dispatcher.submit(
+            await self._dispatcher.submitter.submit(
                 bodies, batch=batch, key=key, digest=digest, env=env, user=user, check_quota=True, indirect=indirect
             ),
         )
         if batch:
             return answer
         id = answer["ids"][0]
-        result = {"id": id, "number": await self._dispatcher.number_of(id), "created": answer["created"][0]}
+        result = {"id": id, "number": await self._dispatcher.submitter.number_of(id), "created": answer["created"][0]}
         result |= {name: answer[name] for name in ("notify_channels", "warnings") if name in answer}
         if "cached" in answer:
             result["cached"] = answer["cached"][0]
         return {**result, "count": answer["counts"][0]} if "counts" in answer else result
 
     async def cancel(self, id: str, reason: Any = "operator", *, key: str = "") -> dict[str, Any]:
-        await self._dispatcher.cancel([id], CALLER.get().signed(check_text("reason", reason)), key=key)
+        await self._dispatcher.operator.cancel([id], CALLER.get().signed(check_text("reason", reason)), key=key)
         return await self.job(id)
 
     async def release(self, id: str, reason: Any = "operator", *, key: str = "") -> dict[str, Any]:
-        await self._dispatcher.release([id], CALLER.get().signed(check_text("reason", reason)), key=key)
+        await self._dispatcher.operator.release([id], CALLER.get().signed(check_text("reason", reason)), key=key)
         return await self.job(id)
 
     async def retry(self, id: str, *, key: str = "") -> dict[str, Any]:
-        await self._dispatcher.retry(id, key=key)
+        await self._dispatcher.operator.retry(id, key=key)
         return await self.job(id)
 
     async def rerun(self, id: str, *, key: str = "") -> dict[str, Any]:
         """Like `retry`, but also for a job that has completed."""
-        await self._dispatcher.retry(id, key=key, completed=True)
+        await self._dispatcher.operator.retry(id, key=key, completed=True)
         return await self.job(id)
 
     async def retry_failed(
@@ -537,7 +537,7 @@ class Operations:
         """Requeues failed jobs with a fresh set of attempts, newest first. They can be filtered by kind, group, array,
         user, or by having the same error as `error`. Returns ``{"retried": n}``."""
         hours = check_number("max_age_hours", max_age_hours, most=1e6)
-        retried = await self._dispatcher.retry_failed(
+        retried = await self._dispatcher.operator.retry_failed(
             kind=self._dispatcher.kinds.canonical(check_text("kind", kind)) if kind is not None else None,
             group=check_text("group", group) if group is not None else None,
             array=check_text("array", array) if array is not None else None,
@@ -569,7 +569,7 @@ class Operations:
         return {"dropped": name}
 
     async def clear(self, include_running: Any = False, user: Any = None) -> dict[str, Any]:
-        cleared = await self._dispatcher.clear(
+        cleared = await self._dispatcher.operator.clear(
             include_running=check_flag("include_running", include_running),
             user=check_text("user", user) if user is not None else None,
         )
@@ -578,17 +578,17 @@ class Operations:
     async def purge_failed(self, max_age_hours: Any = 24) -> dict[str, Any]:
         hours = check_number("max_age_hours", max_age_hours, most=1e6)
         before = self._dispatcher.now_ms() - int(hours * 3_600_000)
-        purged = await self._dispatcher.purge(("failed",), older_than_ms=int(hours * 3_600_000))
+        purged = await self._dispatcher.operator.purge(("failed",), older_than_ms=int(hours * 3_600_000))
         pinned = await self._dispatcher.ask(lambda reader: reader.retention.pinned_failures(before))
         return {"purged": purged} | ({"pinned": pinned} if pinned else {})
 
     async def clear_inactive_workers(self, threshold_seconds: Any = 300) -> dict[str, Any]:
         seconds = check_number("threshold_seconds", threshold_seconds)
-        return {"cleared": await self._dispatcher.clear_inactive_workers(int(seconds * 1000))}
+        return {"cleared": await self._dispatcher.operator.clear_inactive_workers(int(seconds * 1000))}
 
     async def release_stuck(self, threshold_seconds: Any = DEFAULT_STUCK_SECONDS) -> dict[str, Any]:
         threshold = check_number("threshold_seconds", threshold_seconds)
-        stuck = self._dispatcher.stuck(int(threshold * 1000))
+        stuck = self._dispatcher.attempts.stuck(int(threshold * 1000))
         released: list[str] = []
         if stuck:
             released = await self._dispatcher.release_in_progress([verdict.lease.job for verdict in stuck], "stuck")

@@ -77,7 +77,9 @@ class Populator:
             if not want.jobs:
                 continue
             key = f"populator-{secrets.token_hex(12)}"
-            answer = await self._dispatcher.submit(want.jobs, batch=True, key=key, digest="", user="populator")
+            answer = await self._dispatcher.submitter.submit(
+                want.jobs, batch=True, key=key, digest="", user="populator"
+            )
             added += sum(answer["created"])
             self._added_at[want.kind] = self._dispatcher.mono_ms()
         now = self._dispatcher.now_ms()

@@ -10,17 +10,16 @@ import json
 import time
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
 from coordination import job_warnings
 from coordination.jobs.experiments.objective import Notation, Objective
 from coordination.jobs.limits import MAX_JOB_BYTES
 from coordination.jobs.states import FINISHED
 from coordination.jobs.values.indexes import MAX_ARRAY_BYTES
-from coordination.leader import ended_services
+from coordination.leader.core import LeaderCore
 from coordination.leader.ended_services import Exits
-from coordination.leader.operator_orders import OrderedQueue
-from coordination.leader.submitting.batches import entry_slices
+from coordination.leader.proposals import entry_slices
 from coordination.queue import commands as c
 from coordination.queue import specs
 from coordination.queue.tables import deleted_files
@@ -30,10 +29,6 @@ from coordination.reads.sources import Unbound
 
 JsonObject = dict[str, Any]
 AT_ONCE = 50  # jobs per query
-
-
-class Leader(OrderedQueue, ended_services.Leader, Protocol):
-    """The part of the dispatcher that this module uses."""
 
 
 class NoFiles(Exception):
@@ -53,7 +48,7 @@ def ready(reader: QueueReader) -> list[int]:
     return reader.sources.ready()
 
 
-async def bind_ready(leader: Leader, numbers: Sequence[int]) -> None:
+async def bind_ready(leader: LeaderCore, numbers: Sequence[int]) -> None:
     """Binds these jobs and arrays, or ends those that cannot get their files."""
     for some in entry_slices(tuple(numbers), AT_ONCE):
         commands = await leader.ask(partial(_decide, some, leader.now_ms(), Exits.of(leader)))

@@ -4,26 +4,17 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterable, Mapping
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 from coordination.job_warnings import first_of
 from coordination.jobs.values.output_paths import is_on_host
-from coordination.leader.rounds import PlacementRounds
+from coordination.leader.core import LeaderCore
 from coordination.queue import traits
 from coordination.queue.commands import NewJob
 from coordination.reads.reader import QueueReader
 from coordination.scheduling.wall_time import ENDS_SLACK_MS
 
 JsonObject = Mapping[str, Any]
-
-
-class Leader(Protocol):
-    """The part of the dispatcher that this module uses."""
-
-    rounds: PlacementRounds
-
-    def now_ms(self) -> int: ...
-    def led_for_seconds(self) -> float: ...
 
 
 class Exits(NamedTuple):
@@ -35,7 +26,7 @@ class Exits(NamedTuple):
     led_since: float
 
     @classmethod
-    def of(cls, leader: Leader) -> Exits:
+    def of(cls, leader: LeaderCore) -> Exits:
         now = leader.now_ms() / 1000
         return cls(frozenset(leader.rounds.endings), now, now - leader.led_for_seconds())
 

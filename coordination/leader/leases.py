@@ -25,7 +25,7 @@ class AttemptId(NamedTuple):
 @dataclass(slots=True, kw_only=True)
 class Lease:
     """The leader's record of an attempt in progress. Times are in milliseconds. `*_at` is monotonic, and `*_ms` is unix
-    time that ignores clock steps (see `Dispatcher.steady_ms`)."""
+    time that ignores clock steps (see `LeaderCore.steady_ms`)."""
 
     job: str
     attempt: int
@@ -42,7 +42,7 @@ class Lease:
     notified_at: int | None = None  # when the request was last sent to its worker
     grace_ms: int = 0  # between SIGTERM and SIGKILL: part of the time an attempt may take to end
     seq: int = 0  # the job's number; 0: not known
-    saved: bytes | None = None  # its newest checkpoint that `Dispatcher.keep_some` has journaled, and when
+    saved: bytes | None = None  # its newest checkpoint that `Heartbeats` has journaled, and when
     saved_at: int = 0
     grace_until_ms: int = 0  # not given up before this time, because a new leader grants a full lease
     own_limit: bool = False  # the job may be inactive, usually because it has an explicit time limit
@@ -147,7 +147,7 @@ class LeaseTable:
             self.gangs[lease.job].append(lease)
 
     def started(self, job: str, attempt: int, started_ms: int, now: int) -> None:
-        """Records that the attempt's process started. For gangs, see `Dispatcher.heartbeat`."""
+        """Records that the attempt's process started. For gangs, see `Heartbeats.receive`."""
         lease = self.by_job.get(job)
         if lease is not None and lease.attempt == attempt and not lease.gang:
             lease.started_ms, lease.began_at = started_ms, now

@@ -48,7 +48,7 @@ class LoopKeeper:
         self._awaited: dict[str, str] = {}  # loop -> the last job of the iteration that is under way
         self._reached: dict[str, int] = {}  # group -> iterations, of the loops that are under way
         self.on_ready: Callable[[], None] = lambda: None  # called when an iteration has completed
-        dispatcher.on_completed = self._completed
+        dispatcher.hooks.job_completed.append(self._completed)
 
     def _completed(self, job: str) -> None:
         if job in self._awaited.values():
@@ -68,7 +68,7 @@ class LoopKeeper:
                 self.why[name_of(name)] = f"waits: {waits}"
             except (InvalidInput, Refused, OutcomeUnknown) as error:  # the other loops continue
                 self._pause(name, f"cannot continue: {error}")
-        self._dispatcher.weigh_groups(weights_of(self._reached))
+        self._dispatcher.placement.weigh_groups(weights_of(self._reached))
         return added
 
     def _pause(self, name: str, why: str) -> None:
@@ -135,7 +135,7 @@ class LoopKeeper:
         found, is_mended = await self._dispatcher.ask(lambda reader: culprit(reader, record))
         if is_mended:
             try:
-                await self._dispatcher.retry(found["id"], key="")
+                await self._dispatcher.operator.retry(found["id"], key="")
                 return ""
             except Refused as refused:
                 return f"{found['id']} cannot be retried: {refused}"
@@ -148,7 +148,7 @@ class LoopKeeper:
             keys = keys_of(loop, last.batch)
             left = await self._dispatcher.ask(lambda reader: reader.holders(keys))
             if left:
-                await self._dispatcher.cancel([*left.values()], "its loop started another iteration", key="")
+                await self._dispatcher.operator.cancel([*left.values()], "its loop started another iteration", key="")
         added = await self._submit(name, loop, progress, after=last.id if last is not None else "new")
         self.why[name_of(name)] = progress.in_words(loop)
         self._reached[name_of(name)] = progress.iteration
@@ -158,7 +158,7 @@ class LoopKeeper:
         """`after` is the last job of the previous iteration. It keeps the keys unique even if a restarted loop reaches
         the same iteration and version again."""
         batch = f"{name_of(name)}/{progress.iteration + 1}/{after}"
-        answer = await self._dispatcher.submit(
+        answer = await self._dispatcher.submitter.submit(
             jobs_of(name, loop, batch, progress), batch=True, key=batch, digest="", user=f"loop {name}"
         )
         newest = self._awaited[name] = answer["ids"][-1]

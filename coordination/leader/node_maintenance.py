@@ -13,13 +13,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable, Set
 from datetime import UTC, datetime
-from typing import Any, Protocol, TypeVar
 
-from coordination.clock import Clock
 from coordination.errors import Refused
-from coordination.jobs.kinds import Kinds
+from coordination.leader.core import LeaderCore
 from coordination.leader.files.departures import FOR_REMOVAL, DepartureReports
-from coordination.leader.rounds import PlacementRounds, WorkerCapacity
+from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.reads.error_groups import FailedJob, error_groups
 from coordination.reads.reader import NodeMark, QueueReader
@@ -27,8 +25,6 @@ from coordination.reads.tries import TriedJob
 from coordination.scheduling.blame import MOST_DONE, MOST_LOOKED_AT, Elsewhere, is_the_nodes_fault, lacking
 from coordination.scheduling.failing_nodes import WINDOW_MS, FailingNodes
 from coordination.scheduling.fit import Need
-
-T = TypeVar("T")
 
 # Markers in a mark's reason. They are stored, and leaders of other releases read them, so they never change.
 LEAVING = "its machine is being taken away"  # a drain that ends when the node comes back
@@ -38,40 +34,26 @@ LACKING_MS = 5_000
 FIRST_PAUSE_MS, LONGEST_PAUSE_MS = 900_000, 14_400_000  # duration of an automatic cordon, which doubles each time
 
 
-class MaintenanceQueue(Protocol):
-    """The part of the dispatcher that this module uses."""
-
-    leads: bool
-    rounds: PlacementRounds  # replaced each term
-    kinds: Kinds
-
-    def check_leads(self) -> None: ...
-    async def propose(self, command: c.Command) -> Any: ...
-    async def ask(self, question: Callable[[QueueReader], T]) -> T: ...
-    async def ask_again(self, question: Callable[[QueueReader], T]) -> T: ...
-
-
 class NodeMaintenance:
     """Used only on the event loop."""
 
-    def __init__(self, dispatcher: MaintenanceQueue, clock: Clock) -> None:
-        self._dispatcher, self._clock = dispatcher, clock
+    def __init__(self, leader: LeaderCore, on_trouble: Callable[[str, str], None]) -> None:
+        """`on_trouble` is called with an automatically cordoned node and the reason, also for cordons that a new leader
+        finds. The reason is "" when the cordon is lifted or this node stops being leader."""
+        self._leader, self._clock, self._on_trouble = leader, leader.clock, on_trouble
         self.marks: dict[str, NodeMark] = {}
-        self.departures = DepartureReports(clock)
+        self.departures = DepartureReports(self._clock)
         self._marking = asyncio.Lock()  # each change of a node builds on the one before it
         self._failing, self._black_holes = FailingNodes(), set[str]()
         self.lacking: dict[str, str] = {}  # node -> the program or module that many jobs lack only there, or ""
         self._lacking_due = 0  # monotonic time of the next update of `lacking`
         self._cordoned: dict[str, str] = {}  # automatically cordoned nodes, as last reported
         self._pauses: dict[str, int] = {}  # duration of each node's last automatic cordon, until a job succeeds there
-        # Called with an automatically cordoned node and the reason, also for cordons that a new leader finds. The
-        # reason is "" when the cordon is lifted or this node stops being leader.
-        self.on_trouble: Callable[[str, str], None] = lambda node, why: None
 
     def take(self, marks: Iterable[NodeMark]) -> None:
         """Replaces all marks with those from the queue."""
         self.marks = {mark.node: mark for mark in marks}
-        self._dispatcher.rounds.exclude(_states(self.marks.values()))
+        self._leader.rounds.exclude(_states(self.marks.values()))
         own = [mark for mark in self.marks.values() if _is_own(mark)]
         self._pauses.update((mark.node, _until_ms(mark) - mark.since_ms) for mark in own)
         self._report_trouble({mark.node: mark.reason.removeprefix(BY_ITSELF) for mark in own})
@@ -114,20 +96,18 @@ class NodeMaintenance:
         """Calls `on_trouble` for each automatic cordon that was added or lifted."""
         before, self._cordoned = self._cordoned, cordoned
         for node in sorted(before.keys() - cordoned.keys()):
-            self.on_trouble(node, "")
+            self._on_trouble(node, "")
         for node in sorted(cordoned.keys() - before.keys()):
-            self.on_trouble(node, cordoned[node])
+            self._on_trouble(node, cordoned[node])
 
     async def look(self) -> None:
         """Reloads the marks, because a change that timed out may still have been applied."""
         if self._marking.locked():
             return
         async with self._marking:
-            marks = await self._dispatcher.ask_again(QueueReader.nodes)
+            marks = await self._leader.ask_again(QueueReader.nodes)
             known = {mark.node: mark for mark in marks}
-            if self._dispatcher.leads and (
-                known != self.marks or _states(marks) != self._dispatcher.rounds.unschedulable
-            ):
+            if self._leader.leads and (known != self.marks or _states(marks) != self._leader.rounds.unschedulable):
                 self.take(marks)
 
     # -- changes ----------------------------------------------------------------------------------------------------
@@ -164,19 +144,19 @@ class NodeMaintenance:
     async def _write(self, change: c.MarkNode) -> None:
         """Journals a change. Placement on the node stops as soon as a cordon or drain is proposed, so all earlier
         placements precede it in the journal and are counted once it is applied."""
-        self._dispatcher.check_leads()
+        self._leader.check_leads()
         if change.cordoned or change.draining:
             mark = NodeMark(
                 change.node, change.cordoned, change.draining, change.deadline_ms, change.at_ms, change.reason
             )
-            self._dispatcher.rounds.exclude({**self._dispatcher.rounds.unschedulable, **_states([mark])})
+            self._leader.rounds.exclude({**self._leader.rounds.unschedulable, **_states([mark])})
         try:
-            await self._dispatcher.propose(change)
+            await self._leader.propose(change)
         except Refused:
-            self._dispatcher.rounds.exclude(_states(self.marks.values()))
+            self._leader.rounds.exclude(_states(self.marks.values()))
             raise
-        self.take(await self._dispatcher.ask(lambda reader: reader.nodes()))
-        self._dispatcher.rounds.nudge(change.node)  # the node learns of it from the response to its claim
+        self.take(await self._leader.ask(lambda reader: reader.nodes()))
+        self._leader.rounds.nudge(change.node)  # the node learns of it from the response to its claim
 
     async def leave(self, worker: str, seconds: float) -> None:
         """A worker's machine will be taken away in `seconds`."""
@@ -219,7 +199,7 @@ class NodeMaintenance:
 
     async def _cordon_black_holes(self) -> None:
         """Never cordons more than a third of the nodes, because widespread failures have another cause."""
-        now, capacities = self._clock.mono_ms(), self._dispatcher.rounds.capacities
+        now, capacities = self._clock.mono_ms(), self._leader.rounds.capacities
         self._failing.forget_old(now)
         found = self._failing.black_holes(now)
         holes, self._black_holes = self._black_holes.union(found) - set(self.marks), set()
@@ -234,25 +214,25 @@ class NodeMaintenance:
     async def _look_what_lacks(self, nodes: Set[str], now: int) -> None:
         """Updates `lacking` for these nodes, at most every `LACKING_MS`, because it has to read their jobs."""
         self.lacking = {node: what for node, what in self.lacking.items() if node in nodes}
-        if not nodes or len(self._dispatcher.rounds.capacities) < 2 or now < self._lacking_due:
+        if not nodes or len(self._leader.rounds.capacities) < 2 or now < self._lacking_due:
             return
         self._lacking_due = now + LACKING_MS
         now_ms = self._clock.now_ms()
         for node in sorted(nodes):
             jobs = self._failing.failed_last(node, MOST_LOOKED_AT)
-            tried = await self._dispatcher.ask(lambda reader, jobs=jobs: reader.tried(jobs))  # type: ignore[misc]
+            tried = await self._leader.ask(lambda reader, jobs=jobs: reader.tried(jobs))  # type: ignore[misc]
             self.lacking[node] = lacking(node, tried, now_ms=now_ms)
 
     async def _fault_of(self, node: str) -> str | None:
         """The most common error on the node, or None if the node is not to blame (`coordination.scheduling.blame`)."""
         jobs, now_ms = self._failing.failed_last(node, MOST_LOOKED_AT), self._clock.now_ms()
-        made_of_kinds = {name for name, kind in self._dispatcher.kinds.by_name.items() if kind.command is not None}
+        made_of_kinds = {name for name, kind in self._leader.kinds.by_name.items() if kind.command is not None}
 
         def read(reader: QueueReader) -> tuple[list[TriedJob], Elsewhere]:
             return reader.tried(jobs), Elsewhere(node, reader.done_since(now_ms - WINDOW_MS, MOST_DONE), made_of_kinds)
 
-        tried, elsewhere = await self._dispatcher.ask(read)
-        others = [other for name, other in self._dispatcher.rounds.planner.candidates.nodes.items() if name != node]
+        tried, elsewhere = await self._leader.ask(read)
+        others = [other for name, other in self._leader.rounds.planner.candidates.nodes.items() if name != node]
 
         def fits_another(need: Need) -> bool:
             return any(other.admits(need) is not None for other in others)
@@ -300,6 +280,3 @@ def _is_removed(mark: NodeMark) -> bool:
 
 def _states(marks: Iterable[NodeMark]) -> dict[str, str]:
     return {mark.node: "draining" if mark.draining else "cordoned" for mark in marks}
-
-
-__all__ = ["MaintenanceQueue", "NodeMaintenance"]

@@ -6,85 +6,48 @@ thread processes one. `state_machine` defines the effect on each job, and `coord
 
 from __future__ import annotations
 
-import asyncio
-from collections.abc import Callable
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any
 
 from coordination.access.callers import CALLER
 from coordination.errors import Refused
 from coordination.jobs.states import IN_PROGRESS, NOT_STARTED
-from coordination.leader.files.holders import FileHolders
+from coordination.leader.core import LeaderCore
 from coordination.leader.files.reports import lost_for_retry
-from coordination.leader.leases import LeaseTable
 from coordination.leader.node_maintenance import NodeMaintenance
-from coordination.leader.rounds import PlacementRounds
-from coordination.leader.submitting.batches import entry_slices
+from coordination.leader.waiting_jobs import WaitingJobs
 from coordination.queue import commands as c
 from coordination.queue.keys import AGE_MS
-from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader
-
-T = TypeVar("T")
 
 CLEAR_SLICE = 2_000
 RETRY_SLICE = 500
 
 
-class OrderedQueue(Protocol):
-    """The part of the dispatcher that this module uses."""
-
-    files: FileHolders
-    leases: LeaseTable  # replaced each term, like `rounds`
-    rounds: PlacementRounds
-    maintenance: NodeMaintenance
-    level: Callable[[], int]  # the entry format that all voters read
-
-    def now_ms(self) -> int: ...
-    def mono_ms(self) -> int: ...
-    def last_heard_at(self, worker: str) -> int: ...
-    async def propose(self, command: c.Command) -> Any: ...
-    async def ask(self, question: Callable[[QueueReader], T]) -> T: ...
-    async def wake_due(self) -> int: ...
-
-
 class OperatorOrders:
-    """`forgetting` is held while finished jobs are deleted. The submission of a large batch also holds it, so that its
-    dependencies are not deleted in the meantime."""
-
-    def __init__(self, dispatcher: OrderedQueue, state: QueueState, forgetting: asyncio.Lock) -> None:
-        self._dispatcher, self._state, self._forgetting = dispatcher, state, forgetting
+    def __init__(self, leader: LeaderCore, maintenance: NodeMaintenance, waiting: WaitingJobs) -> None:
+        self._leader, self._maintenance, self._waiting = leader, maintenance, waiting
 
     async def release(self, ids: list[str], reason: str, *, key: str) -> list[str]:
         """Returns these jobs to pending without using up an attempt."""
-        command = c.Release(self._dispatcher.now_ms(), tuple(ids), reason, key)
-        released: list[str] = await self._dispatcher.propose(command)
-        return released
-
-    async def release_in_progress(self, ids: list[str], reason: str) -> list[str]:
-        """Releases the jobs that are in progress, and skips the others."""
-        released = []
-        for some in entry_slices(tuple(ids)):
-            # Earlier versions reject a single invalid id, but skip invalid ids in a longer list.
-            listed = some if self._dispatcher.level() >= c.LATER["Release"]["skip_invalid"] else (*some, some[0])
-            command = c.Release(self._dispatcher.now_ms(), listed, reason, skip_invalid=True)
-            released += await self._dispatcher.propose(command)
+        command = c.Release(self._leader.now_ms(), tuple(ids), reason, key)
+        released: list[str] = await self._leader.propose(command)
         return released
 
     async def cancel(self, ids: list[str], reason: str, *, key: str) -> list[str]:
-        command = c.Cancel(self._dispatcher.now_ms(), tuple(ids), reason, key)
-        cancelled: list[str] = await self._dispatcher.propose(command)
-        if self._state.is_behind:
+        command = c.Cancel(self._leader.now_ms(), tuple(ids), reason, key)
+        cancelled: list[str] = await self._leader.propose(command)
+        if self._leader.state.is_behind:
             # An array's members are cancelled in slices. Do that now instead of waiting for the maintenance loop.
-            await self._dispatcher.wake_due()
+            await self._waiting.wake_due()
         return cancelled
 
     async def retry(self, job_id: str, *, key: str, completed: bool = False) -> None:
         """Without `completed`, a completed job is accepted only if its outputs are lost."""
-        lost, lacks_outputs = await lost_for_retry(self._dispatcher, job_id)
-        rerun = lacks_outputs or (completed and self._dispatcher.level() >= c.KEEPING)
-        command = c.Retry(self._dispatcher.now_ms(), job_id, key, lost=lost, rerun=rerun)
-        await self._dispatcher.propose(command)
+        lost, lacks_outputs = await lost_for_retry(self._leader, job_id)
+        rerun = lacks_outputs or (completed and self._leader.level() >= c.KEEPING)
+        command = c.Retry(self._leader.now_ms(), job_id, key, lost=lost, rerun=rerun)
+        await self._leader.propose(command)
 
     async def retry_failed(
         self,
@@ -99,7 +62,7 @@ class OperatorOrders:
     ) -> int:
         """Retries the jobs that failed within `max_age_ms`, newest first and in slices, and returns their number. Jobs
         with a broken dependency or a taken unique key are skipped."""
-        now = self._dispatcher.now_ms()
+        now = self._leader.now_ms()
         since, total = max(now - max_age_ms, 0), 0
         cursor: tuple[int, int] | None = (now, 1 << 62)
         while cursor is not None and total < limit:
@@ -117,105 +80,100 @@ class OperatorOrders:
                     user=user,
                 )
 
-            ids, cursor = await self._dispatcher.ask(read)
+            ids, cursor = await self._leader.ask(read)
             if ids:
-                command = c.RetryMany(self._dispatcher.now_ms(), tuple(ids[: limit - total]))
-                total += len(await self._dispatcher.propose(command))
+                command = c.RetryMany(self._leader.now_ms(), tuple(ids[: limit - total]))
+                total += len(await self._leader.propose(command))
         return total
 
     async def clear(self, *, include_running: bool, user: str | None = None) -> int:
         """Cancels all jobs that have not started, or all jobs with `include_running`. Later submissions are spared.
         `user` limits this to one user's jobs."""
-        upto = await self._dispatcher.ask(lambda reader: reader.last_seq())
+        upto = await self._leader.ask(lambda reader: reader.last_seq())
         if user is not None:
             return await self._clear_user(user, upto, include_running=include_running)
         total = 0
         while True:
-            command = c.Clear(self._dispatcher.now_ms(), upto, include_running, CLEAR_SLICE, by=CALLER.get().signature)
-            n: int = await self._dispatcher.propose(command)
+            command = c.Clear(self._leader.now_ms(), upto, include_running, CLEAR_SLICE, by=CALLER.get().signature)
+            n: int = await self._leader.propose(command)
             total += n
             if n == 0:
                 return total
 
     async def _clear_user(self, user: str, upto: int, *, include_running: bool) -> int:
         """Closes the user's arrays first, so that they create no members behind the scan."""
-        dispatcher = self._dispatcher
-        if dispatcher.level() < c.TEAMS:
+        leader = self._leader
+        if leader.level() < c.TEAMS:
             raise Refused(409, "one user's jobs can be cleared once every voter is upgraded", field="user")
 
         async def clear(numbers: list[int]) -> int:
             slices = (tuple(numbers[at : at + CLEAR_SLICE]) for at in range(0, len(numbers), CLEAR_SLICE))
             by = CALLER.get().signature
-            commands = (c.Clear(dispatcher.now_ms(), upto, include_running, CLEAR_SLICE, only, by) for only in slices)
-            return sum([await dispatcher.propose(command) for command in commands])
+            commands = (c.Clear(leader.now_ms(), upto, include_running, CLEAR_SLICE, only, by) for only in slices)
+            return sum([await leader.propose(command) for command in commands])
 
-        total = await clear(await dispatcher.ask(lambda reader: reader.by_owner.open_arrays(user, upto)))
+        total = await clear(await leader.ask(lambda reader: reader.by_owner.open_arrays(user, upto)))
         for state in (*NOT_STARTED, *(IN_PROGRESS if include_running else ())):
             after: int | None = 0
             while after is not None:
-                numbers, after = await dispatcher.ask(partial(_owned, user, state.value, after, upto))
+                numbers, after = await leader.ask(partial(_owned, user, state.value, after, upto))
                 total += await clear(numbers)
         return total
 
     async def purge(self, states: tuple[str, ...], *, older_than_ms: int, keep: int = -1) -> int:
         """Deletes jobs in these states that are older than `older_than_ms`, or beyond the newest `keep` (-1: all)."""
-        before = self._dispatcher.now_ms() - older_than_ms
+        before = self._leader.now_ms() - older_than_ms
         total = 0
         while True:
-            now = self._dispatcher.now_ms()
-            async with self._forgetting:
+            now = self._leader.now_ms()
+            async with self._leader.forgetting:
                 command = c.Prune(now, states, before, keep, CLEAR_SLICE, now - AGE_MS)
-                n: int = await self._dispatcher.propose(command)
+                n: int = await self._leader.propose(command)
             total += n
             if n < CLEAR_SLICE:
                 return total
 
     async def clear_inactive_workers(self, threshold_ms: int) -> int:
         """Drops workers that have been silent for `threshold_ms`, and releases their jobs."""
-        dispatcher = self._dispatcher
-        now = dispatcher.mono_ms()
-        records = await dispatcher.ask(lambda reader: reader.workers())
-        known = (
-            {record.worker for record in records} | set(dispatcher.leases.seen_at) | set(dispatcher.rounds.capacities)
-        )
+        leader = self._leader
+        now = leader.mono_ms()
+        records = await leader.ask(lambda reader: reader.workers())
+        known = {record.worker for record in records} | set(leader.leases.seen_at) | set(leader.rounds.capacities)
         # Silence counts from the start of the term at the earliest. Otherwise a new leader would release the jobs of
         # every worker, and they would all run twice.
-        inactive = sorted(worker for worker in known if now - dispatcher.last_heard_at(worker) >= threshold_ms)
+        inactive = sorted(worker for worker in known if now - leader.last_heard_at(worker) >= threshold_ms)
         await self._forget_workers(inactive, f"worker silent for {threshold_ms // 1000} s")
         return len(inactive)
 
     async def _forget_workers(self, workers: list[str], reason: str) -> None:
-        dispatcher = self._dispatcher
+        leader = self._leader
         if workers:
-            await dispatcher.propose(c.ForgetWorkers(dispatcher.now_ms(), tuple(workers), reason))
+            await leader.propose(c.ForgetWorkers(leader.now_ms(), tuple(workers), reason))
         for worker in workers:
-            dispatcher.leases.forget(worker)
-            dispatcher.rounds.forget(worker)
+            leader.leases.forget(worker)
+            leader.rounds.forget(worker)
 
     async def forget_gone(self, nodes: list[str]) -> None:
         """Drops the marks and the worker records of nodes that will not return, once they have no attempts."""
-        dispatcher = self._dispatcher
+        leader = self._leader
         if not nodes:
             return
-        recorded = {record.worker for record in await dispatcher.ask(lambda reader: reader.workers())}
-        nodes = [node for node in nodes if not dispatcher.leases.by_worker.get(node)]
-        known = [node for node in nodes if node in recorded or node in dispatcher.rounds.capacities]
+        recorded = {record.worker for record in await leader.ask(lambda reader: reader.workers())}
+        nodes = [node for node in nodes if not leader.leases.by_worker.get(node)]
+        known = [node for node in nodes if node in recorded or node in leader.rounds.capacities]
         await self._forget_workers(known, "its machine is gone")
         for node in nodes:
-            if node in dispatcher.maintenance.marks:
-                await dispatcher.maintenance.mark(node, cordoned=False, draining=False, reason="")
+            if node in self._maintenance.marks:
+                await self._maintenance.mark(node, cordoned=False, draining=False, reason="")
 
     async def forget_machines(self, threshold_ms: int) -> None:
         """Drops the spot notices of machines that have been gone for `threshold_ms`. A spot instance gets a new name
         each time, so they would accumulate."""
-        now, now_ms = self._dispatcher.mono_ms(), self._dispatcher.now_ms()
-        for mark in self._dispatcher.maintenance.leaving():
-            silent = now - self._dispatcher.last_heard_at(mark.node)
+        now, now_ms = self._leader.mono_ms(), self._leader.now_ms()
+        for mark in self._maintenance.leaving():
+            silent = now - self._leader.last_heard_at(mark.node)
             if min(silent, now_ms - mark.since_ms) >= threshold_ms:
-                await self._dispatcher.maintenance.is_back(mark.node)
-
-
-__all__ = ["OperatorOrders", "OrderedQueue"]
+                await self._maintenance.is_back(mark.node)
 
 
 def _owned(user: str, state: str, after: int, upto: int, reader: QueueReader) -> tuple[list[int], int | None]:

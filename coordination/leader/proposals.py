@@ -7,7 +7,7 @@ which commands to propose. One event loop owns it.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Future
 from contextvars import ContextVar
 from dataclasses import replace
@@ -19,6 +19,9 @@ from coordination.queue import commands as c
 T = TypeVar("T")
 
 PROPOSE_SECONDS = 10.0
+MOST_ITEMS = 500  # per entry, if each is processed separately, because an entry blocks the apply thread
+MOST_ENDS = 250  # results per entry; each may release dependent jobs
+TOGETHER = 2  # large entries per write; the apply thread does nothing else between them
 
 
 class RequestName(NamedTuple):
@@ -40,22 +43,19 @@ class Journal(Protocol):
 
 
 class Proposals:
-    """`level` returns the entry format level that every voter can read. `translate` converts the journal's errors to
-    those of `coordination.errors`."""
+    """`translate` converts the journal's errors to those of `coordination.errors`."""
 
-    def __init__(
-        self, journal: Journal, *, level: Callable[[], int], translate: Callable[[Exception], Exception]
-    ) -> None:
-        self._journal, self._level, self._translate = journal, level, translate
+    def __init__(self, journal: Journal, translate: Callable[[Exception], Exception]) -> None:
+        self._journal, self._translate = journal, translate
         self.under_way: set[Future[Any]] = set()  # entries that are not applied yet
 
-    def send_together(self, commands: Sequence[c.Command]) -> list[Future[Any]]:
+    def send_together(self, commands: Sequence[c.Command], level: int) -> list[Future[Any]]:
         """Proposes commands so that they share one sync of each disk, and returns a future for each, to be passed to
-        `answer`. Raises only if none of them was proposed."""
+        `answer`. `level` is the entry format that every voter reads. Raises only if none of them was proposed."""
         sent: list[Future[Any]] = []
         for number, command in enumerate(commands, 1):
             try:
-                future = self._journal.propose(c.encode(_named(command), self._level()), more=number < len(commands))
+                future = self._journal.propose(c.encode(_named(command), level), more=number < len(commands))
             except Exception as error:
                 if not sent:
                     raise
@@ -94,6 +94,11 @@ class Proposals:
         if isinstance(result, Refused):
             raise result
         return result
+
+
+def entry_slices(items: tuple[T, ...], most: int = MOST_ITEMS) -> Iterator[tuple[T, ...]]:
+    """The items, cut so that each slice goes into one entry."""
+    return (items[at : at + most] for at in range(0, len(items), most))
 
 
 def _named(command: c.Command) -> c.Command:

@@ -63,7 +63,7 @@ class Scheduler:
             older_voters.check_jobs(submission.finish()[0], self._dispatcher.level(), self._dispatcher.voters_below)
             if submission.steps:
                 await self._dispatcher.ask(submission.steps.check)
-            await self._dispatcher.secrets.check({key: join("job", at) for key, at in submission.secrets.items()})
+            await self._dispatcher.secrets().check({key: join("job", at) for key, at in submission.secrets.items()})
         now = self._dispatcher.now_ms()
         text = json.dumps(schedule.model_dump(mode="json", exclude_unset=True))  # a grid needs its keys unsorted
         await self._dispatcher.propose(c.PutSchedule(now, name, text, origin, schedule.due_after(now)))
@@ -96,7 +96,7 @@ class Scheduler:
             self._dispatcher.now_ms(),
             batch=False,
             nodes=self._dispatcher.nodes(),
-            lanes_by_user=self._dispatcher.lanes_by_user,
+            lanes_by_user=self._dispatcher.submitter.lanes_by_user,
             user=f"schedule {name}",
             indirect=True,
             publisher=Publisher(schedule.job.user or "", only_own=schedule.job.user is not None),
@@ -106,7 +106,7 @@ class Scheduler:
 
     async def _job(self, name: str, schedule: Schedule) -> c.NewJob:
         submission = self._submission(name, schedule)
-        ((job,), _) = submission.finish(files=await self._dispatcher.versions_of(submission))
+        ((job,), _) = submission.finish(files=await self._dispatcher.submitter.versions_of(submission))
         if job.unique_key is None and not schedule.overlap:
             job = job._replace(unique_key=f"schedule:{name}")
         return job

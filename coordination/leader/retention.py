@@ -6,7 +6,6 @@ each limit has a cursor behind the jobs that it has spared, and those are examin
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -15,7 +14,7 @@ from itertools import islice
 
 from config.settings import QueueSettings
 from coordination.errors import Refused
-from coordination.leader.operator_orders import OrderedQueue
+from coordination.leader.core import LeaderCore
 from coordination.queue import commands as c
 from coordination.queue.keys import AGE_MS
 from coordination.queue.tables.kept_jobs import FETCHED, FinishedJob
@@ -40,10 +39,8 @@ class _Cursor:
 
 
 class Retention:
-    """`forgetting` is held while jobs are deleted, see `OperatorOrders`."""
-
-    def __init__(self, dispatcher: OrderedQueue, forgetting: asyncio.Lock) -> None:
-        self._dispatcher, self._forgetting = dispatcher, forgetting
+    def __init__(self, leader: LeaderCore) -> None:
+        self._leader = leader
         self._by_age, self._by_count = _Cursor(), _Cursor()
         self._pruned_ms = 0
         self._parts: dict[str, tuple[str, int]] = {}  # job -> the part of its results that was fetched, and when
@@ -52,12 +49,12 @@ class Retention:
 
     async def mark(self, ids: Sequence[str], mark: str) -> list[str]:
         """Returns the ids that exist. Raises Refused (409) while a voter runs an older release."""
-        if self._dispatcher.level() < c.KEEPING:
+        if self._leader.level() < c.KEEPING:
             raise Refused(409, "pins and fetches can be recorded after an upgrade of every voter", field="ids")
         found: list[str] = []
         for at in range(0, len(ids), PAGE):
-            command = c.MarkJobs(self._dispatcher.now_ms(), tuple(ids[at : at + PAGE]), mark)
-            found += await self._dispatcher.propose(command)
+            command = c.MarkJobs(self._leader.now_ms(), tuple(ids[at : at + PAGE]), mark)
+            found += await self._leader.propose(command)
         return found
 
     async def record_part(self, ids: Sequence[str], part: str) -> list[str]:
@@ -65,8 +62,8 @@ class Retention:
 
         A job is marked once both parts were fetched. The first is only kept in memory, so the job remains unfetched if
         the leader changes in between."""
-        jobs = await self._dispatcher.ask(lambda reader: reader.retention.finished(ids))
-        complete, now = [], self._dispatcher.now_ms()
+        jobs = await self._leader.ask(lambda reader: reader.retention.finished(ids))
+        complete, now = [], self._leader.now_ms()
         for job in jobs:
             earlier, at_ms = self._parts.pop(job.id, (part, now))
             if earlier != part and at_ms >= job.finished_ms:
@@ -80,7 +77,7 @@ class Retention:
 
     async def prune(self, policy: QueueSettings) -> int:
         """Applies both limits, and returns how many jobs were deleted."""
-        now = self._dispatcher.now_ms()
+        now = self._leader.now_ms()
         hours, count = policy.keep_finished_hours, policy.keep_finished
         self.count_limit = count
         before = now - (DEFAULT_AGE_MS if hours is None else int(hours * HOUR_MS))
@@ -97,7 +94,7 @@ class Retention:
         )
         stays = has_files if hours is None else lambda job: job.needs_warning(now)
         deleted = await self._sweep(self._by_age, before, NEVER, stays)
-        total = await self._dispatcher.ask(lambda reader: reader.retention.finished_count())
+        total = await self._leader.ask(lambda reader: reader.retention.finished_count())
         excess = total - self._by_count.spared - (DEFAULT_COUNT if count is None else count)
         deleted += await self._sweep(self._by_count, NEVER, excess, has_files if count is None else lambda job: False)
         await self._delete(c.Prune(now, (), before, -1, PAGE, now - AGE_MS))  # empty arrays, old keys and sums
@@ -107,13 +104,13 @@ class Retention:
         """Examines at most `most` of the oldest jobs behind the cursor, and returns how many were deleted."""
         deleted, enough = 0, cursor.spared + MOST_SPARED
         while most > 0 and cursor.spared < enough:
-            jobs = await self._dispatcher.ask(partial(_oldest, cursor.after, before_ms, min(most, PAGE)))
+            jobs = await self._leader.ask(partial(_oldest, cursor.after, before_ms, min(most, PAGE)))
             if not jobs:
                 break
-            if self._dispatcher.level() < c.KEEPING:
+            if self._leader.level() < c.KEEPING:
                 return deleted + await self._sweep_in_upgrade(cursor, jobs, stays)
             only = tuple(job.seq for job in jobs if not job.is_pinned and not stays(job))
-            now, last = self._dispatcher.now_ms(), jobs[-1]
+            now, last = self._leader.now_ms(), jobs[-1]
             command = c.Prune(now, STATES, 0, -1, PAGE, now - AGE_MS, only, last.finished_ms)
             gone = await self._delete(command) if only else 0
             await self._note_unfetched(cursor, [job for job in jobs if not job.is_pinned and not stays(job)])
@@ -130,7 +127,7 @@ class Retention:
         number = next((at for at, job in enumerate(jobs) if job.is_pinned or stays(job)), len(jobs))
         if not number:
             return 0
-        now = self._dispatcher.now_ms()
+        now = self._leader.now_ms()
         gone = await self._delete(c.Prune(now, STATES, jobs[number - 1].finished_ms + 1, -1, number, now - AGE_MS))
         await self._note_unfetched(cursor, jobs[:number])
         return gone
@@ -141,13 +138,13 @@ class Retention:
         if cursor is not self._by_count or not ids:
             return
         # A job stays if it was pinned or retried meanwhile, or if others still wait for it.
-        if gone := await self._dispatcher.ask(lambda reader: reader.retention.absent(ids)):
+        if gone := await self._leader.ask(lambda reader: reader.retention.absent(ids)):
             log.warning("queue.keep_finished has deleted jobs whose results were never fetched: %s", " ".join(gone))
             self.deleted_unfetched += gone
 
     async def _delete(self, command: c.Prune) -> int:
-        async with self._forgetting:
-            return int(await self._dispatcher.propose(command))
+        async with self._leader.forgetting:
+            return int(await self._leader.propose(command))
 
 
 def _oldest(after: tuple[int, int], before_ms: int, limit: int, reader: QueueReader) -> list[FinishedJob]:

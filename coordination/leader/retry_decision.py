@@ -17,21 +17,17 @@ from __future__ import annotations
 import json
 import re
 import signal
-from collections.abc import Callable, Iterable
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import Any, NamedTuple
 
 from coordination import job_warnings
 from coordination.causes import RETRY
 from coordination.jobs.field_types import is_exit_code_of
-from coordination.leader.leases import LeaseTable
-from coordination.leader.rounds import PlacementRounds
+from coordination.leader.core import LeaderCore
 from coordination.queue import commands as c
 from coordination.reads.error_groups import last_line
 from coordination.reads.reader import QueueReader
 from coordination.reads.tries import TriedJob
 from coordination.scheduling.fit import need_of
-
-T = TypeVar("T")
 
 NOT_FOUND = 127  # the exit code that shells and the runner use
 MEMORY = ("memory_limit", "out_of_memory")
@@ -41,17 +37,6 @@ MOST_NAMED = 5  # nodes
 MOST_WORDS = 120  # characters of what was missing
 MOST_ERROR = 7_500  # characters; leaves space to append why the job is not retried
 _IMPORT = re.compile(r"(?:ModuleNotFoundError|ImportError): ")
-
-
-class DispatcherState(Protocol):
-    """The part of the dispatcher that this module uses."""
-
-    leases: LeaseTable
-    rounds: PlacementRounds
-
-    def now_ms(self) -> int: ...
-    async def ask(self, question: Callable[[QueueReader], T]) -> T: ...
-    def knows_all_workers(self, worked: Iterable[str]) -> bool: ...
 
 
 class FittingNodes(NamedTuple):
@@ -136,7 +121,7 @@ def _got_further(saved: bytes | None, received: bytes | None) -> bool:
     return saved is not None and (received is None or json.loads(saved) != json.loads(received))
 
 
-async def decide_retries(dispatcher: DispatcherState, items: tuple[c.AttemptDone, ...]) -> tuple[c.AttemptDone, ...]:
+async def decide_retries(leader: LeaderCore, items: tuple[c.AttemptDone, ...]) -> tuple[c.AttemptDone, ...]:
     """Applies `decide` to these results."""
     failed = [done for done in items if not done.ok and done.retryable]
     ids = {done.id for done in failed if done.cause in MEMORY or signal_code(done) or missing(done)}
@@ -146,22 +131,19 @@ async def decide_retries(dispatcher: DispatcherState, items: tuple[c.AttemptDone
     def read(reader: QueueReader) -> tuple[list[TriedJob], list[Any]]:
         return reader.tried(sorted(ids)), reader.workers()
 
-    jobs, workers = await dispatcher.ask(read)
-    whole = dispatcher.knows_all_workers(row.worker for row in workers)
+    jobs, workers = await leader.ask(read)
+    whole = leader.knows_all_workers(row.worker for row in workers)
     known = {job.id: job for job in jobs}
-    return tuple(_decide(dispatcher, done, known[done.id], whole=whole) if done.id in known else done for done in items)
+    return tuple(_decide(leader, done, known[done.id], whole=whole) if done.id in known else done for done in items)
 
 
-def _decide(dispatcher: DispatcherState, done: c.AttemptDone, job: TriedJob, *, whole: bool) -> c.AttemptDone:
-    ran_ms = dispatcher.now_ms() - done.started_ms if done.started_ms else 0
-    alone = not dispatcher.leases.by_worker.get(done.worker, {}).keys() - {done.id}
-    return decide(done, job, _fitting(dispatcher, job, whole=whole), ran_ms=ran_ms, alone=alone)
+def _decide(leader: LeaderCore, done: c.AttemptDone, job: TriedJob, *, whole: bool) -> c.AttemptDone:
+    ran_ms = leader.now_ms() - done.started_ms if done.started_ms else 0
+    alone = not leader.leases.by_worker.get(done.worker, {}).keys() - {done.id}
+    return decide(done, job, _fitting(leader, job, whole=whole), ran_ms=ran_ms, alone=alone)
 
 
-def _fitting(dispatcher: DispatcherState, job: TriedJob, *, whole: bool) -> FittingNodes:
-    need, nodes = need_of(job.requires), dispatcher.rounds.planner.candidates.nodes
+def _fitting(leader: LeaderCore, job: TriedJob, *, whole: bool) -> FittingNodes:
+    need, nodes = need_of(job.requires), leader.rounds.planner.candidates.nodes
     names = frozenset(name for name, node in nodes.items() if node.admits(need) is not None)
     return FittingNodes(names, need.nodes, whole)
-
-
-__all__ = ["FittingNodes", "decide", "decide_retries", "missing"]

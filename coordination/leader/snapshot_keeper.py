@@ -5,34 +5,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any, NamedTuple, Protocol, TypeVar
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
 
 from coordination.errors import Refused
-from coordination.leader.files.holders import FileHolders
+from coordination.leader.core import LeaderCore
 from coordination.leader.files.reports import all_missing
 from coordination.leader.snapshot_offers import SnapshotOffer, SnapshotOffers
 from coordination.queue import commands as c
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.reads.files.spare_snapshots import Spare
-from coordination.reads.reader import QueueReader
 
-T = TypeVar("T")
 MAX_SUPERSEDED = 50_000  # trees that the leader remembers; a node deletes any others once they are an hour old
 MAX_LISTED = 1_000  # superseded trees, and spare snapshots, in one response
-
-
-class Leader(Protocol):
-    """The part of the dispatcher that this module uses."""
-
-    files: FileHolders
-    level: Callable[[], int]
-
-    def check_leads(self) -> None: ...
-    def now_ms(self) -> int: ...
-    def mono_ms(self) -> int: ...
-    async def propose(self, command: c.Command) -> Any: ...
-    async def ask(self, question: Callable[[QueueReader], T]) -> T: ...
 
 
 class SnapshotReceipt(NamedTuple):
@@ -54,19 +39,19 @@ class OldSnapshots(NamedTuple):
 class SnapshotKeeper:
     """Part of the dispatcher. Workers repeat their offers, so a new leader needs nothing from the previous one."""
 
-    def __init__(self, dispatcher: Leader) -> None:
-        self._dispatcher, self._offers = dispatcher, SnapshotOffers()
+    def __init__(self, leader: LeaderCore) -> None:
+        self._leader, self._offers = leader, SnapshotOffers()
         self._superseded: dict[str, None] = {}  # the oldest first
 
     async def offer(self, offers: Sequence[SnapshotOffer]) -> SnapshotReceipt:
         """Raises Refused: 409 while a voter cannot read snapshots, and 422 for one that no voter could apply."""
-        dispatcher = self._dispatcher
-        dispatcher.check_leads()
-        if dispatcher.level() < c.SNAPSHOTS:
+        leader = self._leader
+        leader.check_leads()
+        if leader.level() < c.SNAPSHOTS:
             raise Refused(409, "snapshots are recorded once every voter is upgraded; nothing was done")
         for offer in offers:
             _check(offer)
-        now, now_ms = dispatcher.mono_ms(), dispatcher.now_ms()
+        now, now_ms = leader.mono_ms(), leader.now_ms()
         chosen = [(offer, members) for offer in offers if (members := self._offers.choose(offer, now))]
         items = tuple(
             c.JobSnapshot(
@@ -79,14 +64,14 @@ class SnapshotKeeper:
             if any(one.packed for one in members)
         )
         if items:
-            self._note_superseded(await dispatcher.propose(c.KeepSnapshots(now_ms, items, by_attempt=True)))
+            self._note_superseded(await leader.propose(c.KeepSnapshots(now_ms, items, by_attempt=True)))
         for offer, members in chosen:
             self._offers.note_recorded(offer, members, now)
-        return SnapshotReceipt([self._offers.recorded_serial(offer) for offer in offers], dispatcher.mono_ms())
+        return SnapshotReceipt([self._offers.recorded_serial(offer) for offer in offers], leader.mono_ms())
 
     async def old_on(self, node: str) -> OldSnapshots:
         """A job with missing files keeps its fallback, which may be the only snapshot that it has left."""
-        leader = self._dispatcher
+        leader = self._leader
         spare = await leader.ask(lambda reader: reader.files.spare_snapshots()) if leader.level() >= c.RESUMING else []
         lacking = {one.owner.id for one in await all_missing(leader)}
         spare = [one for one in spare if one.snapshot.attempt or one.snapshot.id not in lacking]
@@ -97,7 +82,7 @@ class SnapshotKeeper:
 
     async def drop_spare(self, node: str, items: Sequence[c.SpareSnapshot]) -> None:
         """Raises Refused (409) while a voter cannot read the entry."""
-        leader = self._dispatcher
+        leader = self._leader
         if leader.level() < c.RESUMING:
             raise Refused(409, "snapshots are dropped for space once every voter is upgraded; nothing was done")
         command = c.DropSnapshots(leader.now_ms(), tuple(items), f"space was needed on {node}")
@@ -106,7 +91,7 @@ class SnapshotKeeper:
     def _note_superseded(self, roots: Iterable[str]) -> None:
         self._superseded.update(dict.fromkeys(roots))
         if len(self._superseded) > MAX_SUPERSEDED:
-            held = [root for root in self._superseded if self._dispatcher.files.ever_had(root)]
+            held = [root for root in self._superseded if self._leader.files.ever_had(root)]
             self._superseded = dict.fromkeys(held[-MAX_SUPERSEDED // 2 :])
 
 

@@ -24,14 +24,14 @@ class Stalls:
 
     async def now(self, threshold_ms: int) -> list[Verdict]:
         """Longest in progress first."""
-        found = {verdict.lease.job: verdict for verdict in self._dispatcher.stuck(threshold_ms)}
+        found = {verdict.lease.job: verdict for verdict in self._dispatcher.attempts.stuck(threshold_ms)}
         if self._gpu_idle_ms < threshold_ms:
             for verdict in await self._idle(set(found)):
                 found[verdict.lease.job] = verdict
         return sorted(found.values(), key=lambda verdict: (verdict.lease.claimed_ms, verdict.lease.job))
 
     async def _idle(self, known: set[str]) -> list[Verdict]:
-        silent = [v for v in self._dispatcher.stuck(self._gpu_idle_ms) if v.cause == "no_sign_of_life"]
+        silent = [v for v in self._dispatcher.attempts.stuck(self._gpu_idle_ms) if v.cause == "no_sign_of_life"]
         claimants = {v.lease.job: AttemptId(v.lease.job, v.lease.attempt) for v in silent if v.lease.job not in known}
         has_gpus = {claimant: self._has_gpus[claimant] for claimant in claimants.values() if claimant in self._has_gpus}
         for claimant in claimants.values():

@@ -2,7 +2,7 @@
 
 A `Lay`, or a Submit of more than `Submit.at_once` jobs, only stores its parts in the table ``parts``, each as a Submit.
 Every following entry creates the jobs of one part before doing its own work. The batch still appears atomic: its caller
-waits until all jobs exist (`Dispatcher.submit`), and all parts are created before any command that could notice missing
+waits until all jobs exist (`Submitter.submit`), and all parts are created before any command that could notice missing
 jobs (see `is_blind`).
 
 The remaining work depends only on the rows, never on how entries were batched.

@@ -48,7 +48,7 @@ class PendingReasons(NamedTuple):
     absent: Callable[[], Iterable[AbsentNode]]
 
     def why(self, record: Mapping[str, Any], ahead: int | None, cache: dict[str, list[Any]]) -> str:
-        """The reason for one job; see `Dispatcher.why_pending`."""
+        """The reason for one job; see `WaitingJobs.why_pending`."""
         text = shape_of(record, self.late_features.of_job(record))
         need = need_of(text)  # interned, because nodes cache `admits` by identity
         candidates, bound_ms, now = self.planner.candidates, 0, self.now_ms

@@ -98,7 +98,7 @@ def build(context: Context, of_features: Iterable[Routes]) -> web.Application:
         context.stopping.set()
         context.leader_events.wake()
         context.access.wake()
-        context.dispatcher.wake_parked()
+        context.dispatcher.rounds.nudge_all()
 
     app.on_shutdown.insert(0, stop)
     description.prepare(app, all_routes)

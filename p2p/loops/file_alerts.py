@@ -82,6 +82,7 @@ class FileAlertsLoop(Loop):
         self._trees_short_since: dict[str, float] = {}
         self._over_since: float | None = None
         self._unprotected_since: dict[str, float] = {}  # by job
+        dispatcher.hooks.missing_files_changed.append(self.poke)
 
     async def turn(self) -> None:
         await self._look_at_disk()
@@ -89,7 +90,6 @@ class FileAlertsLoop(Loop):
             self.short, self.interval_seconds = None, SOON_SECONDS
             self._short_since, self._trees_short_since, self._unprotected_since = {}, {}, {}
         elif self._knows_holders():
-            self._dispatcher.files.on_missing = self.poke
             has_unprotected = self._look_at_snapshots()
             has_loss = await self._look_at_copies()
             self.interval_seconds = LOSS_SECONDS if has_loss or has_unprotected else INTERVAL_SECONDS

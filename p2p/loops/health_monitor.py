@@ -70,7 +70,7 @@ class HealthMonitorLoop(Loop):
         self._dead_nodes.look(now_ms)
         await self._odd_nodes.look(now_ms, leads=self._dispatcher.leads)
         free_mb = (await asyncio.to_thread(shutil.disk_usage, self._data_dir)).free >> 20
-        self._dispatcher.disk_low = free_mb < self._min_free_disk_mb
+        self._dispatcher.submitter.note_disk(is_low=free_mb < self._min_free_disk_mb)
         low = (
             f"the disk of {self._node} is nearly full: {free_mb} MB are free under {self._data_dir}, and below "
             f"{self._min_free_disk_mb} MB jobs are rejected. p2pctl files usage shows the outputs that use the space, "
@@ -78,7 +78,9 @@ class HealthMonitorLoop(Loop):
             f"p2pctl nodes clean {self._node} deletes the folders of finished jobs, and "
             f"du -shD {self._data_dir}/* shows the rest"
         )
-        self._alerts.reconcile(DISK_LOW.source, {DISK_LOW.name: low} if self._dispatcher.disk_low else {}, now_ms)
+        self._alerts.reconcile(
+            DISK_LOW.source, {DISK_LOW.name: low} if self._dispatcher.submitter.disk_low else {}, now_ms
+        )
 
     async def _look_at_jobs(self, status: dict[str, Any], now_ms: int) -> None:
         """Raises the alerts about individual jobs, and reports stalled ones."""

@@ -64,12 +64,12 @@ class JobReaperLoop(Loop):
         verdicts = self.verdicts()
         batch = verdicts[: self.config.max_jobs_to_reap_per_cycle]
         silent = [verdict for verdict in batch if verdict.cause == "no_sign_of_life"]
-        reaped = await self._dispatcher.expire([verdict for verdict in batch if verdict not in silent])
+        reaped = await self._dispatcher.attempts.expire([verdict for verdict in batch if verdict not in silent])
         if silent:
             await self._look(silent)
             still = {(verdict.lease.job, verdict.lease.attempt) for verdict in self.verdicts()}
             silent = [verdict for verdict in silent if (verdict.lease.job, verdict.lease.attempt) in still]
-            reaped += await self._dispatcher.expire(silent)
+            reaped += await self._dispatcher.attempts.expire(silent)
         self.stats["jobs_reaped"] += reaped
         for verdict in batch:
             self.stats[verdict.cause] += 1

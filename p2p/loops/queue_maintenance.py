@@ -19,26 +19,26 @@ class QueueMaintenanceLoop(Loop):
         super().__init__(IDLE_SECONDS)
         self._dispatcher, self._policy = dispatcher, policy
         self._pruned_at = self._ticked_at = 0
-        dispatcher.on_waiting = self._wake_soon
+        dispatcher.hooks.job_waits.append(self._wake_soon)
 
     def _wake_soon(self) -> None:
         if self.interval_seconds > WAITING_SECONDS:
             self.poke()
 
     async def turn(self) -> None:
-        self.interval_seconds = WAITING_SECONDS if self._dispatcher.anything_waits else IDLE_SECONDS
+        self.interval_seconds = WAITING_SECONDS if self._dispatcher.waiting.anything_waits else IDLE_SECONDS
         if not self._dispatcher.leads:
             return
-        self.stats["jobs_woken"] += await self._dispatcher.wake_due()
+        self.stats["jobs_woken"] += await self._dispatcher.waiting.wake_due()
         now = self._dispatcher.mono_ms()
         if now - self._ticked_at >= TICK_SECONDS * 1000:
             self._ticked_at = now
-            await self._dispatcher.tick()
+            await self._dispatcher.placement.tick()
         if now - self._pruned_at >= PRUNE_SECONDS * 1000:
             self._pruned_at = now
-            self.stats["workers_forgotten"] += await self._dispatcher.clear_inactive_workers(SILENT_WORKER_MS)
-            await self._dispatcher.forget_machines(SILENT_WORKER_MS)
+            self.stats["workers_forgotten"] += await self._dispatcher.operator.clear_inactive_workers(SILENT_WORKER_MS)
+            await self._dispatcher.operator.forget_machines(SILENT_WORKER_MS)
             gone = [node for node, age in self._dispatcher.pool_nodes().items() if age >= GONE_POOL_NODE_SECONDS]
-            await self._dispatcher.forget_gone(gone)
+            await self._dispatcher.operator.forget_gone(gone)
             self.stats["jobs_pruned"] += await self._dispatcher.retention.prune(self._policy)
-            await self._dispatcher.secrets.maintain()
+            await self._dispatcher.secrets().maintain()

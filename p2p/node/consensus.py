@@ -60,13 +60,14 @@ async def open_queue(node: NodeParts) -> None:
     node.access = AccessRecords(
         settings.data_dir, node.dispatcher, node.leadership, node.peers, lambda: node.cluster.cluster or ""
     )
-    node.access.subscribe(lambda: node.dispatcher.set_quotas(node.access.copy.version, node.access.all(quotas.KIND)))
+    node.access.subscribe(
+        lambda: node.dispatcher.placement.set_quotas(node.access.copy.version, node.access.all(quotas.KIND))
+    )
     await asyncio.to_thread(node.access.load)
-    node.dispatcher.secrets = node.secrets = Secrets(node.access, DataKeys(node.token))
+    node.secrets = Secrets(node.access, DataKeys(node.token))
     node.leadership_change = LeadershipChange(
         node.driver, node.dispatcher, node.leadership, node.alerts, node.notifier, node.clock.now_ms
     )
-    node.dispatcher.maintenance.on_trouble = node.leadership_change.on_cordoned
 
 
 async def join_cluster(node: NodeParts) -> None:
@@ -169,7 +170,7 @@ async def _start_reader(node: NodeParts) -> None:
 def _make_dispatcher(node: NodeParts, state: QueueState, kinds: Kinds) -> Dispatcher:
     queue, placement = node.settings.queue, node.settings.placement
     preempt_after_ms = round(placement.preempt_after_seconds * 1000)
-    dispatcher = Dispatcher(
+    return Dispatcher(
         journal=node.driver,
         state=state,
         read=node.read,
@@ -181,13 +182,14 @@ def _make_dispatcher(node: NodeParts, state: QueueState, kinds: Kinds) -> Dispat
         translate=_as_queue_error,
         policy=PlanPolicy(preempt_gap=placement.preempt_gap, preempt_after_ms=preempt_after_ms),
         group_weights=placement.group_weights,
+        address_of=lambda name: _host_of(node, name),
+        members=node.cluster.names,
+        pool_nodes=node.cluster.pool_nodes,
+        level=lambda: node.cluster.least_level(LEVEL),
+        voters_below=lambda level: voters_below(node.cluster, level),
+        secrets=lambda: node.secrets,
+        on_trouble=lambda name, why: node.leadership_change.on_cordoned(name, why),  # noqa: PLW0108 - it is created later
     )
-    dispatcher.address_of = lambda name: _host_of(node, name)
-    dispatcher.members = node.cluster.names
-    dispatcher.pool_nodes = node.cluster.pool_nodes
-    dispatcher.level = lambda: node.cluster.least_level(LEVEL)
-    dispatcher.voters_below = lambda level: voters_below(node.cluster, level)
-    return dispatcher
 
 
 def _host_of(node: NodeParts, name: str) -> str:
@@ -197,7 +199,9 @@ def _host_of(node: NodeParts, name: str) -> str:
         address = node.cluster.address_of(NodeId(name))
     if address:
         return address.rpartition(":")[0].strip("[]")
-    capacity = node.dispatcher.capacities.get(name)  # an outbound-only node may still be reached by its neighbours
+    capacity = node.dispatcher.rounds.capacities.get(
+        name
+    )  # an outbound-only node may still be reached by its neighbours
     return capacity.host if capacity is not None and capacity.host else "127.0.0.1"
 
 

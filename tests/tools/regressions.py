@@ -481,8 +481,8 @@ FAULTS: dict[str, Fault] = {
     ),
     "a healthy job is killed because its node was briefly unreachable": Fault(
         "0efac96",
-        "coordination/leader/dispatcher.py",
-        "if not attempts or (level := self.level()) < 2:",
+        "coordination/leader/attempts.py",
+        "if not attempts or (level := leader.level()) < 2:",
         "if True:",
         "tests/unit/coordination/leader/placing/test_absent_nodes.py::test_job_resumes_if_its_node_returns_in_time",
     ),
@@ -573,8 +573,8 @@ FAULTS: dict[str, Fault] = {
     ),
     "a job that was killed for its own memory limit is retried": Fault(
         "ca10bb6",
-        "coordination/leader/dispatcher.py",
-        "items = await decide_retries(self, items)",
+        "coordination/leader/results.py",
+        "items = await decide_retries(self._leader, items)",
         "pass",
         "tests/unit/coordination/leader/test_retry_decisions.py::test_job_killed_for_its_memory_limit_is_not_retried",
     ),
@@ -754,7 +754,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a new leader restarts a job while its previous attempt is saving": Fault(
         "6001ac4",
-        "coordination/leader/dispatcher.py",
+        "coordination/leader/placement.py",
         "found = sum(map(self._still_ends, given_up))",
         "found = 0",
         "tests/unit/coordination/leader/test_endings.py::test_released_job_restarts_from_its_final_checkpoint",
@@ -776,7 +776,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a batch of thousands of jobs blocks all other writes": Fault(
         "8d0400c",
-        "coordination/leader/dispatcher.py",
+        "coordination/leader/submitting/submitter.py",
         "self._submit_large(command) if len(parts_of(jobs, lists)) > 1",
         "self._submit_large(command) if False",
         "tests/unit/coordination/queue/test_parts.py::test_submit_returns_after_all_jobs_are_created",
@@ -805,7 +805,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "thousands of attempts that finish together block all other writes": Fault(
         "87770d9",
-        "coordination/leader/submitting/batches.py",
+        "coordination/leader/proposals.py",
         "return (items[at : at + most] for at in range(0, len(items), most))",
         "return iter((items,))",
         "tests/unit/coordination/leader/test_new_leader.py::test_large_finish_request_is_split_into_several_entries",
@@ -834,7 +834,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a loosely typed node name resolves only after the node has claimed": Fault(
         "19e2e54",
-        "coordination/leader/dispatcher.py",
+        "coordination/leader/core.py",
         "yield from self.members()",
         "yield from ()",
         "tests/unit/coordination/leader/test_new_leader.py::test_new_leader_resolves_names_of_nodes_that_have_not_claimed_yet",

@@ -39,7 +39,7 @@ class FilesReport(NamedTuple):
 class FileHolders:
     """Trees are identified by their root hash."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_missing: Iterable[Callable[[], None]] = ()) -> None:
         self._newest: dict[str, tuple[str, int]] = {}  # node -> life and number of its newest report
         self._by_root: defaultdict[str, set[str]] = defaultdict(set)  # node ids
         self._by_node: defaultdict[str, set[str]] = defaultdict(set)
@@ -53,7 +53,7 @@ class FileHolders:
         self.surplus: Mapping[str, int] = {}  # required number of copies, for trees that had more
         self.short: Set[str] = frozenset()  # trees that had too few copies
         self.is_surveyed = False
-        self.on_missing: Callable[[], None] = lambda: None  # called when `missing` has changed
+        self._on_missing = on_missing  # called when `missing` has changed
         self.archived: Set[str] = frozenset()  # see `p2p.loops.archive`
         self.awaits_archive = False  # there is an archive, and this leader has not read it yet
 
@@ -113,7 +113,8 @@ class FileHolders:
         is_news = missing != self.missing or not self.is_surveyed
         self.missing, self.short, self.surplus, self.is_surveyed = missing, short, surplus, True
         if is_news:
-            self.on_missing()
+            for hook in self._on_missing:
+                hook()
 
     def absence(self, root: str) -> Absence | None:
         """Why a needed tree cannot be read; None if it can, as far as is known."""

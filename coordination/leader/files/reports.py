@@ -21,8 +21,8 @@ class Leader(Protocol):
     """What the reports need of the dispatcher."""
 
     files: FileHolders
-    level: Callable[[], int]
 
+    def level(self) -> int: ...
     async def ask(self, question: Callable[[QueueReader], T]) -> T: ...
 
 

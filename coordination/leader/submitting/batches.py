@@ -16,14 +16,13 @@ from itertools import islice
 from typing import Protocol, TypeVar
 
 from coordination.jobs.values import services
+from coordination.leader.proposals import MOST_ITEMS
 from coordination.queue import commands as c
 from coordination.queue.dependencies import BROKEN, no_job, seen_as, split, stands_for
 from coordination.queue.parts import Made, cut, made_of, not_made, share_keys, without
 from coordination.reads.reader import QueueReader
 
 T = TypeVar("T")
-MOST_ITEMS = 500  # per entry, if each is processed separately, because an entry blocks the apply thread
-MOST_ENDS = 250  # results per entry; each may release dependent jobs
 MOST_NAMED = 2_000  # approximate number of dependencies per entry
 AGAIN = 10  # a dependency list that was already looked up is this many times cheaper
 LOOKED_UP = 1_000  # per query, because other queries wait
@@ -33,11 +32,6 @@ class AskReader(Protocol):
     """Runs a query on the queue's reader."""
 
     def __call__(self, question: Callable[[QueueReader], T]) -> Awaitable[T]: ...
-
-
-def entry_slices(items: tuple[T, ...], most: int = MOST_ITEMS) -> Iterator[tuple[T, ...]]:
-    """The items, cut so that each slice goes into one entry."""
-    return (items[at : at + most] for at in range(0, len(items), most))
 
 
 def parts_of(jobs: Sequence[c.NewJob], lists: Sequence[c.Needs]) -> list[int]:

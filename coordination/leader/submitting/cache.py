@@ -8,14 +8,14 @@ are looked up in their order, because the key of each includes the ids that its 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any
 
 from coordination.errors import Refused
 from coordination.jobs import cache_keys
 from coordination.jobs.values.indexes import parse
-from coordination.leader.files.holders import FileHolders
+from coordination.leader.core import LeaderCore
 from coordination.leader.files.lost import LOST
 from coordination.leader.submitting import partial_arrays
 from coordination.queue import commands as c
@@ -24,25 +24,15 @@ from coordination.queue.dependencies import renamed, split
 from coordination.reads.cached import Earlier
 from coordination.reads.reader import QueueReader
 
-T = TypeVar("T")
 JsonObject = dict[str, Any]
 MOST_WARNINGS = 10
-
-
-class Leader(Protocol):
-    files: FileHolders
-    level: Callable[[], int]
-
-    async def ask(self, question: Callable[[QueueReader], T]) -> T: ...
-    async def propose(self, command: c.Command) -> Any: ...
-    def now_ms(self) -> int: ...
 
 
 class Reuse:
     """The lookups of one submission. `positions` are those of its jobs with `cache`, and `request` is its
     idempotency key."""
 
-    def __init__(self, leader: Leader, jobs: Sequence[c.NewJob], positions: Collection[int], request: str) -> None:
+    def __init__(self, leader: LeaderCore, jobs: Sequence[c.NewJob], positions: Collection[int], request: str) -> None:
         self._leader, self._jobs, self._positions, self._request = leader, jobs, positions, request
         absences = {root: leader.files.absence(root) for root in leader.files.missing}
         self._lost = {root for root, absence in absences.items() if absence and absence.state == LOST}

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from coordination.job_warnings import first_of
 from coordination.jobs import cache_keys
 from coordination.jobs.values.indexes import parse
-from coordination.leader.submitting.batches import entry_slices
+from coordination.leader.proposals import entry_slices
 from coordination.queue import commands as c
 from coordination.reads.cached import Earlier
 from coordination.reads.reader import QueueReader

@@ -14,7 +14,8 @@ from p2p.node.parts import NodeParts
 def _register(node: NodeParts) -> None:
     destinations = Destinations(node.settings, lambda user: node.access.get(users.EMAIL, user))
     loop = JobNotificationsLoop(node.dispatcher, destinations, node.settings.node_id)
-    node.dispatcher.describe_notify, node.state.on_notification = destinations.describe, loop.on_added
+    node.dispatcher.hooks.describe_notify.append(destinations.describe)
+    node.state.on_notification = loop.on_added
     node.leadership_change.on_leading = loop.poke
     node.access.subscribe(loop.poke)  # a user may have added an address
     node.on_stop.append(destinations.close)

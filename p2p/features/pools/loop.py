@@ -6,6 +6,7 @@ An iteration gathers facts, lets `coordination.pools.decision` decide, commits t
 from __future__ import annotations
 
 import logging
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
@@ -20,7 +21,7 @@ from coordination.pools.facts import Facts
 from coordination.pools.records import Machine, State
 from coordination.pools.template import template
 from coordination.pools.troubles import Troubles
-from coordination.pools.waiting import Outlook
+from coordination.pools.waiting import Outlook, explain
 from p2p.cluster.cluster import Cluster
 from p2p.features.pools import joining, report
 from p2p.features.pools.observer import Observer
@@ -44,6 +45,7 @@ class PoolsLoop(Loop):
         self.store, self._calls = store, calls
         self._dispatcher, self._cluster, self._alerts = dispatcher, cluster, alerts
         calls.on_response = self.poke
+        dispatcher.hooks.node_supplies.append(self)
         self._begin_term()
 
     def _begin_term(self) -> None:
@@ -52,12 +54,19 @@ class PoolsLoop(Loop):
         self._observer = Observer(self._dispatcher, self._cluster)
         self._pruned_ms = 0
         self._calls.keep_only({}, {})
-        self._dispatcher.pool_outlooks = []
+        self._outlooks: list[Outlook] = []
         self.report: dict[str, Any] | None = None  # as of the last iteration; None on a follower
 
     @property
     def label(self) -> str:
         return names.label_of(self._cluster.cluster)
+
+    @property
+    def may_add_nodes(self) -> bool:
+        return bool(self._outlooks)
+
+    def explain(self, reason: str, record: Mapping[str, Any]) -> str:
+        return explain(reason, record, self._outlooks)
 
     def describe(self, stored: Stored) -> dict[str, Any]:
         return report.describe(stored, self._calls, self._observer, self._dispatcher.now_ms())
@@ -166,7 +175,7 @@ class PoolsLoop(Loop):
             coming = [(one, report.provider_message(one, calls)) for one in machines if one.state.is_coming]
             room = limits.headroom(pool, machines, facts.now_ms, calls.list_errors.get(name, ""))
             outlooks.append(Outlook(pool, template(pool), room, coming))
-        self._dispatcher.pool_outlooks = outlooks
+        self._outlooks = outlooks
         obstacles = {name: report.release_obstacle(machine, calls) for name, machine in stored.machines.items()}
         for name in stored.machines:
             if (left := observer.remaining(name)) is not None and left.blocked:

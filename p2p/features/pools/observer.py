@@ -62,7 +62,11 @@ class Observer:
 
     def is_present(self, name: str) -> bool:
         member, dispatcher = self._cluster.gossip.member(NodeId(name)), self._dispatcher
-        return name in dispatcher.capacities and (member is None or member.state.here) and dispatcher.is_present(name)
+        return (
+            name in dispatcher.rounds.capacities
+            and (member is None or member.state.here)
+            and dispatcher.is_present(name)
+        )
 
     def pool_nodes(self) -> list[str]:
         """The running nodes that say that they belong to a pool."""

@@ -80,7 +80,7 @@ def add_disk(parts: Parts, page: Renderer) -> None:
     disk = shutil.disk_usage(parts.node.settings.data_dir)
     page.add("p2p_disk_free_bytes", disk.free)
     page.add("p2p_disk_size_bytes", disk.total)
-    page.add("p2p_disk_low", parts.node.dispatcher.disk_low)
+    page.add("p2p_disk_low", parts.node.dispatcher.submitter.disk_low)
     page.add("p2p_file_store_limit_bytes", parts.node.settings.files.disk_share * disk.total)
 
 

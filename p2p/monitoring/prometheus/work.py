@@ -44,7 +44,7 @@ def add_queue(parts: Parts, reader: QueueReader, page: Renderer) -> None:
 
 def add_attempts(parts: Parts, page: Renderer) -> None:
     """Counters of the queue's events since this process started."""
-    page.add("p2p_array_members_to_come", parts.node.dispatcher.array_backlog)
+    page.add("p2p_array_members_to_come", parts.node.dispatcher.state.array_backlog)
     names = {
         "claimed": "p2p_claims_granted_total",
         "started": "p2p_attempts_started_total",
@@ -71,8 +71,8 @@ def add_attempts(parts: Parts, page: Renderer) -> None:
 def add_dispatcher(parts: Parts, page: Renderer) -> None:
     """The leader's gauges, and this node's counters from the times when it led."""
     dispatcher = parts.node.dispatcher
-    page.add_all("p2p_claims_answered_total", dispatcher.claims.items())
-    page.add("p2p_claimed_jobs_total", dispatcher.jobs_handed_out)
+    page.add_all("p2p_claims_answered_total", dispatcher.placement.claims.items())
+    page.add("p2p_claimed_jobs_total", dispatcher.placement.jobs_handed_out)
     reaper = parts.node.loops.get(JobReaperLoop.name)
     reaped = reaper.stats if reaper is not None else {}
     page.add("p2p_leases_lost_total", reaped.get("lease_lapsed", 0))

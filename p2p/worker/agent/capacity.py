@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from coordination.jobs import features
-from coordination.leader.dispatcher import WorkerCapacity
+from coordination.leader.rounds import WorkerCapacity
 from coordination.scheduling.fit import GpuOffer
 from p2p.worker.agent.dispatcher_client import LeaderDispatcher
 from p2p.worker.agent.gang_ports import GangPorts

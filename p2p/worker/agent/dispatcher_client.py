@@ -14,18 +14,20 @@ from typing import Any, Protocol
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.features import FIRST_RELEASE, SECOND_RELEASE
 from coordination.leader import live_metrics
-from coordination.leader.dispatcher import Beat, Dispatcher, WorkerCapacity
+from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.cached_trees import CacheOffer, CacheReport, Listing, Request, Turn
 from coordination.leader.files.departures import DepartureOrder, Remaining
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.lost import Absence
 from coordination.leader.files.reports import surplus_on
+from coordination.leader.heartbeats import Beat
 from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import ActivityReport, AttemptId, Notice
 from coordination.leader.live_metrics import LiveMetrics
 from coordination.leader.log_keeper import keep_logs
 from coordination.leader.resume_check_keeper import keep_resume_checks
 from coordination.leader.resume_keeper import note_resume
+from coordination.leader.rounds import WorkerCapacity
 from coordination.leader.rung_keeper import reach_rungs
 from coordination.leader.snapshot_keeper import OldSnapshots, SnapshotReceipt
 from coordination.leader.snapshot_offers import Candidate, SnapshotOffer
@@ -94,7 +96,7 @@ class DispatcherClient:
         """Sets the capacity for the next claim, and sends it to a leader where a claim is already waiting."""
         self._capacity = capacity
         if self._local.leads:
-            self._local.update_capacity(capacity)
+            self._local.placement.update_capacity(capacity)
         elif self._claiming and (self._capacity_task is None or self._capacity_task.done()):
             self._capacity_task = asyncio.ensure_future(self._send_capacity())
 
@@ -110,9 +112,9 @@ class DispatcherClient:
     async def claim(self, worker: str, *, wait_seconds: float) -> tuple[list[dict[str, Any]], list[Notice]]:
         if self._local.leads:
             if self._capacity is not None:
-                self._local.update_capacity(self._capacity)
+                self._local.placement.update_capacity(self._capacity)
             self._mark = self.mark  # used from the loss of leadership until the next leader responds
-            return await self._local.claim(worker, wait_seconds=wait_seconds)
+            return await self._local.placement.claim(worker, wait_seconds=wait_seconds)
         assert self._capacity is not None, "a worker must report its capacity before it claims"
         self._claiming = True
         try:
@@ -130,7 +132,7 @@ class DispatcherClient:
         self, worker: str, beats: list[Beat], *, first: bool, whole: bool = False, moving: Collection[AttemptId] = ()
     ) -> tuple[list[AttemptId], list[AttemptId]]:
         if self._local.leads:
-            return await self._local.heartbeat(worker, beats, first=first, whole=whole, moving=moving)
+            return await self._local.heartbeats.receive(worker, beats, first=first, whole=whole, moving=moving)
         packed_beats = [(*beat.activity, beat.started_ms) for beat in beats]
         body = {"worker": worker, "first": first, "whole": whole, "beats": packed_beats, "moving": list(moving)}
         response = await self._call("heartbeat", body, CALL_SECONDS, "stale", "cancelled")
@@ -140,7 +142,7 @@ class DispatcherClient:
     async def keep(self, worker: str, saved: tuple[Began, ...]) -> None:
         """Makes the checkpoints of running attempts durable. An older leader responds with 404."""
         if self._local.leads:
-            await self._local.keep(worker, saved)
+            await self._local.heartbeats.keep_checkpoints(worker, saved)
             return
         await self._call("keep", {"worker": worker, "saved": [_shortened(item, 1) for item in saved]}, FINISH_SECONDS)
 
@@ -189,14 +191,14 @@ class DispatcherClient:
 
     async def describe(self, keys: list[Key]) -> dict[Key, dict[str, Any]]:
         if self._local.leads:
-            return await self._local.describe(keys)
+            return await self._local.attempts.describe(keys)
         response = await self._call("describe", {"keys": keys}, CALL_SECONDS, "jobs")
         return {(job["id"], job["attempt"]): job for job in response["jobs"]}
 
     async def secrets_of(self, job: str, attempt: int, worker: str) -> SecretValues:
         """See `job_secrets.for_worker`."""
         if self._local.leads:
-            return await self._local.secrets_of(job, attempt, worker)
+            return await self._local.attempts.secrets_of(job, attempt, worker)
         body = {"job": job, "attempt": attempt, "worker": worker}
         response = await self._call("secrets", body, FINISH_SECONDS, "values")
         return SecretValues(dict(response["values"]), response["version"])
@@ -204,7 +206,7 @@ class DispatcherClient:
     async def leave(self, worker: str, seconds: float) -> None:
         """Announces that this machine is reclaimed in `seconds`. It gets no new jobs, and the rest are moved."""
         if self._local.leads:
-            await self._local.leave(worker, seconds)
+            await self._local.placement.leave(worker, seconds)
             return
         await self._call("leave", {"worker": worker, "seconds": seconds}, CALL_SECONDS)
 
@@ -219,7 +221,7 @@ class DispatcherClient:
     async def report_files(self, report: FilesReport) -> bool:
         """Returns whether the leader could use it, see `FileHolders.report`."""
         if self._local.leads:
-            return self._local.report_files(report)
+            return await self._local.file_queries.report_files(report)
         # An older leader expects seven fields.
         body = {"report": report[:7], "free_bytes": report.free_bytes, "lacking_bytes": report.lacking_bytes}
         return bool((await self._call("files", body, CALL_SECONDS)).get("taken"))
@@ -227,7 +229,7 @@ class DispatcherClient:
     async def report_cache(self, report: CacheReport) -> bool:
         """Returns whether the leader could use it, see `CachedTrees.report`."""
         if self._local.leads:
-            return self._local.report_cache(report)
+            return await self._local.file_queries.report_cache(report)
         return bool((await self._call("cache", {"report": report}, CALL_SECONDS)).get("taken"))
 
     async def cache_turn(self, request: Request) -> Turn:
@@ -283,7 +285,7 @@ class DispatcherClient:
 
     async def finish(self, items: tuple[AttemptDone, ...]) -> list[Refused | None]:
         if self._local.leads:
-            return await self._local.finish(items)
+            return await self._local.results.finish(items)
         packed = [_shortened(item[:-1], 3) for item in items]
         response = await self._call("finish", {"items": packed}, FINISH_SECONDS, "answers")
         return [Refused(no[0], no[1], field=no[2]) if no is not None else None for no in response["answers"]]
@@ -377,14 +379,14 @@ Handler = Callable[[Dispatcher, dict[str, Any]], Awaitable[dict[str, Any]]]
 
 
 async def _update_capacity(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    dispatcher.update_capacity(capacity_of(body))
+    dispatcher.placement.update_capacity(capacity_of(body))
     return {}
 
 
 async def _claim(dispatcher: Dispatcher, body: dict[str, Any], gone: Callable[[], bool]) -> dict[str, Any]:
-    dispatcher.update_capacity(capacity_of(body))
+    dispatcher.placement.update_capacity(capacity_of(body))
     seconds = min(max(float(body["wait_seconds"]), 0.0), MAX_WAIT_SECONDS)
-    jobs, doomed = await dispatcher.claim(str(body["worker"]), wait_seconds=seconds, gone=gone)
+    jobs, doomed = await dispatcher.placement.claim(str(body["worker"]), wait_seconds=seconds, gone=gone)
     mark = dispatcher.rounds.unschedulable.get(str(body["worker"]), "")
     return {"jobs": jobs, "doomed": [list(item) for item in doomed], "mark": mark}
 
@@ -393,7 +395,9 @@ async def _heartbeat(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, 
     beats = [Beat(ActivityReport(*beat[:-1]), beat[-1]) for beat in body["beats"]]
     first, whole = bool(body["first"]), bool(body.get("whole", False))
     moving = {AttemptId(str(job), int(attempt)) for job, attempt in body.get("moving", ())}
-    stale, cancelled = await dispatcher.heartbeat(str(body["worker"]), beats, first=first, whole=whole, moving=moving)
+    stale, cancelled = await dispatcher.heartbeats.receive(
+        str(body["worker"]), beats, first=first, whole=whole, moving=moving
+    )
     old_form = {"stale": [attempt.job for attempt in stale], "cancelled": [attempt.job for attempt in cancelled]}
     return {**old_form, "attempts": [stale, cancelled]}
 
@@ -412,7 +416,7 @@ def _oldest(beats: list[Beat], ids: list[str]) -> list[tuple[str, int]]:
 
 
 async def _keep(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    await dispatcher.keep(str(body["worker"]), tuple(Began(*item) for item in body["saved"]))
+    await dispatcher.heartbeats.keep_checkpoints(str(body["worker"]), tuple(Began(*item) for item in body["saved"]))
     return {}
 
 
@@ -463,22 +467,22 @@ async def _resume_checks(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[s
 
 
 async def _describe(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    found = await dispatcher.describe([(str(job), int(attempt)) for job, attempt in body["keys"]])
+    found = await dispatcher.attempts.describe([(str(job), int(attempt)) for job, attempt in body["keys"]])
     return {"jobs": list(found.values())}
 
 
 async def _secrets(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    found = await dispatcher.secrets_of(str(body["job"]), int(body["attempt"]), str(body["worker"]))
+    found = await dispatcher.attempts.secrets_of(str(body["job"]), int(body["attempt"]), str(body["worker"]))
     return {"values": list(found.values.items()), "version": found.version}
 
 
 async def _finish(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    answers = await dispatcher.finish(tuple(AttemptDone(*item) for item in body["items"]))
+    answers = await dispatcher.results.finish(tuple(AttemptDone(*item) for item in body["items"]))
     return {"answers": [None if answer is None else [answer.status, answer.detail, answer.field] for answer in answers]}
 
 
 async def _leave(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    await dispatcher.leave(str(body["worker"]), float(body["seconds"]))
+    await dispatcher.placement.leave(str(body["worker"]), float(body["seconds"]))
     return {}
 
 
@@ -503,7 +507,7 @@ async def _files(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]
         report = report._replace(free_bytes=int(body["free_bytes"]))
     if body.get("lacking_bytes") is not None:
         report = report._replace(lacking_bytes=int(body["lacking_bytes"]))
-    return {"taken": dispatcher.report_files(report)}
+    return {"taken": await dispatcher.file_queries.report_files(report)}
 
 
 async def _cache(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
@@ -512,7 +516,11 @@ async def _cache(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]
         Listing(str(id), tuple(map(str, tags)), str(key), str(root), bytes(note))
         for id, tags, key, root, note in changed
     )
-    return {"taken": dispatcher.report_cache(CacheReport(str(node), bool(whole), listings, tuple(map(str, lost))))}
+    return {
+        "taken": await dispatcher.file_queries.report_cache(
+            CacheReport(str(node), bool(whole), listings, tuple(map(str, lost)))
+        )
+    }
 
 
 async def _cache_turn(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.leader.dispatcher import Beat
+from coordination.leader.heartbeats import Beat
 from coordination.leader.leases import AttemptId, Notice
 from p2p.raft.driver import Overloaded
 from p2p.runner.client import ActivitySample

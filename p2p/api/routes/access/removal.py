@@ -86,7 +86,12 @@ def removals(node_context: Context) -> Removals:
 def check_known(node_context: Context, node: str) -> None:
     """Raises Problem (404) unless this is or was a node of the cluster."""
     dispatcher = node_context.dispatcher
-    known = (node_context.nodes(), dispatcher.capacities, dispatcher.maintenance.marks, node_context.access.all(KIND))
+    known = (
+        node_context.nodes(),
+        dispatcher.rounds.capacities,
+        dispatcher.maintenance.marks,
+        node_context.access.all(KIND),
+    )
     if not any(node in names for names in known):
         raise Problem(404, f"there is no node {node[:80]!r}", field="id")
 

@@ -14,8 +14,9 @@ from config import json_text
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs.features import EXTERNAL, SECOND_RELEASE
 from coordination.jobs.field_types import Number, ShortWord, StrictModel, Text, Whole
-from coordination.leader.dispatcher import Beat, WorkerCapacity
+from coordination.leader.heartbeats import Beat
 from coordination.leader.leases import ActivityReport, Notice
+from coordination.leader.rounds import WorkerCapacity
 from coordination.queue.commands import AttemptDone, Began
 from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.api.responses.worker import Claimed, Finished, FinishedMany, Heard
@@ -222,13 +223,13 @@ async def claim(request: web.Request, body: ClaimBody) -> web.Response:
     dispatcher = context(request).dispatcher
     free = replace(body.resources.offer(body.worker), features=frozenset([*body.features, EXTERNAL]) - {"secrets"})
     total = body.capacity.offer(body.worker) if body.capacity else None
-    dispatcher.update_capacity(WorkerCapacity(free, total, body.max_jobs))
+    dispatcher.placement.update_capacity(WorkerCapacity(free, total, body.max_jobs))
     transport = request.transport
 
     def gone() -> bool:
         return transport is None or transport.is_closing() or context(request).stopping.is_set()
 
-    jobs, notices = await dispatcher.claim(body.worker, wait_seconds=body.wait_seconds, gone=gone)
+    jobs, notices = await dispatcher.placement.claim(body.worker, wait_seconds=body.wait_seconds, gone=gone)
     return answer(request, {"jobs": jobs, "cancel": _shown_notices(notices)})
 
 
@@ -267,9 +268,9 @@ async def heartbeat(request: web.Request, body: HeartbeatBody) -> web.Response:
         checkpoint = _json_bytes(f"jobs[{n}].checkpoint", job.checkpoint, MAX_CHECKPOINT_BYTES)
         if checkpoint is not None:
             checkpoints.append(Began(job.id, job.attempt, _ms(job.started_at) or dispatcher.now_ms(), checkpoint))
-    stale, cancelled = await dispatcher.heartbeat(body.worker, heartbeats, first=body.first)
-    dispatcher.end_unlisted(body.worker, heartbeats)
-    await dispatcher.keep_some(body.worker, checkpoints)
+    stale, cancelled = await dispatcher.heartbeats.receive(body.worker, heartbeats, first=body.first)
+    dispatcher.heartbeats.end_unlisted(body.worker, heartbeats)
+    await dispatcher.heartbeats.keep_some_checkpoints(body.worker, checkpoints)
     response: dict[str, Any] = {
         "cancel": [attempt.job for attempt in cancelled],
         "stale": [attempt.job for attempt in stale],
@@ -327,7 +328,7 @@ async def _finish(
     except InvalidInput as error:
         raise InvalidInput(f"items[{len(done)}].{error.field}" if batch else error.field, error.detail) from None
     items = tuple(done)
-    answers = await context(request).dispatcher.finish(items)
+    answers = await context(request).dispatcher.results.finish(items)
     if batch:
         results = [_shown_result(item, refused) for item, refused in zip(items, answers, strict=True)]
         return answer(request, {"results": results})

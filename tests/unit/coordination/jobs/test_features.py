@@ -16,8 +16,8 @@ from coordination.jobs.declaration import Feature, declarations
 from coordination.jobs.features import FEATURES, FIRST_RELEASE, SECOND_RELEASE
 from coordination.jobs.job import JobSpec
 from coordination.jobs.requirements import Requires
-from coordination.leader.dispatcher import WorkerCapacity
 from coordination.leader.job_secrets import NoSecrets, Wanted
+from coordination.leader.rounds import WorkerCapacity
 from coordination.leader.work_alerts import work_alerts
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
@@ -76,12 +76,12 @@ class AcceptsAnySecret(NoSecrets):
 class Leader(LeaderWithWorkers):
     async def post(self, *jobs: dict[str, Any]) -> list[str]:
         bodies = [{"command": ["true"], **job} for job in jobs]
-        return list((await self.dispatcher.submit(bodies, batch=True, key="", digest=""))["ids"])
+        return list((await self.dispatcher.submitter.submit(bodies, batch=True, key="", digest=""))["ids"])
 
     async def claim(self, worker: str, has: frozenset[str]) -> list[str]:
         offer = Offer(node=worker, cpus=8, features=has)
-        self.dispatcher.update_capacity(WorkerCapacity(offer, offer, 8))
-        jobs, _ = await self.dispatcher.claim(worker, wait_seconds=0)
+        self.dispatcher.placement.update_capacity(WorkerCapacity(offer, offer, 8))
+        jobs, _ = await self.dispatcher.placement.claim(worker, wait_seconds=0)
         return [job["id"] for job in jobs]
 
     def record(self, job: str) -> dict[str, Any]:
@@ -90,13 +90,13 @@ class Leader(LeaderWithWorkers):
         return record
 
     def why(self, job: str) -> str:
-        return self.dispatcher.why_pending(self.record(job))
+        return self.dispatcher.waiting.why_pending(self.record(job))
 
     async def add_source(self) -> None:
         """Adds the completed job `source`, which has outputs."""
         self.give("source", "n0")
         outputs = Outputs(ROOT, 1, 1).packed()
-        await self.dispatcher.finish(
+        await self.dispatcher.results.finish(
             (c.AttemptDone("source", 1, "n0", True, None, None, 0, True, 1, "exit", outputs=outputs),)
         )
 
@@ -107,7 +107,7 @@ class Leader(LeaderWithWorkers):
 @pytest.fixture
 async def leader(tmp_path: Path) -> AsyncIterator[Leader]:
     async with leading(Leader(str(tmp_path / "state.db"))) as made:
-        made.dispatcher.secrets = AcceptsAnySecret()
+        made.dispatcher.secrets = AcceptsAnySecret
         yield made
 
 
@@ -139,7 +139,7 @@ async def test_the_members_of_a_grid_run_on_every_release(leader: Leader) -> Non
 async def test_a_job_waits_for_a_worker_with_its_feature(leader: Leader, name: str) -> None:
     await leader.add_source()
     job, plain = await leader.post(EXAMPLES[name], {})
-    await leader.dispatcher.wake_due()
+    await leader.dispatcher.waiting.wake_due()
     job += ".1" * ("array" in EXAMPLES[name])
     others = frozenset(FEATURES) - {name}
     if FEATURES[name].runner_field:  # only a build without the later features needs an upgrade for this one
@@ -208,18 +208,18 @@ async def test_a_result_with_outputs_is_not_recorded_without_them(leader: Leader
     with_files, without = (c.AttemptDone(job, 1, "w", True, None, None, 0, True, 0, "exit") for job in jobs)
     results = (with_files._replace(outputs=Outputs(ROOT, 5, 1).packed()), without)
     with pytest.raises(OutcomeUnknown):
-        await leader.dispatcher.finish(results)
+        await leader.dispatcher.results.finish(results)
     assert [leader.record(job)["state"] for job in jobs] == ["claimed", "completed"]
     assert b"upgrade of n2" in (leader.dispatcher.leases.by_job[jobs[0]].progress or b"")
     leader.dispatcher.level = lambda: c.LEVEL
-    await leader.dispatcher.finish(results)
+    await leader.dispatcher.results.finish(results)
     assert [left["root"] for left in leader.record(jobs[0])["outputs"]] == [ROOT]
 
 
 async def test_a_job_that_completes_on_a_worker_without_outputs_gets_a_warning(leader: Leader) -> None:
     (job,) = await leader.post({})
     await leader.claim("old", FIRST_RELEASE)
-    await leader.dispatcher.finish((c.AttemptDone(job, 1, "old", True, None, None, 0, True, 0, "exit"),))
+    await leader.dispatcher.results.finish((c.AttemptDone(job, 1, "old", True, None, None, 0, True, 0, "exit"),))
     assert leader.record(job)["state"] == "completed"
     assert "old runs an older release, which sets no $P2P_OUTPUT_DIR" in leader.record(job)["error"]
 

@@ -101,9 +101,9 @@ def test_invalid_outputs_are_rejected_with_the_reason(fields: dict[str, Any], me
 async def test_output_paths_reach_the_records_and_the_worker(leader: Leader) -> None:
     (array,) = await leader.post({"outputs": "out/{array_index}", "array": "4"})
     offer = Offer(node="n1", cpus=8, features=frozenset(FEATURES))
-    leader.dispatcher.update_capacity(WorkerCapacity(offer, offer, 8))
-    (claimed,), _ = await leader.dispatcher.claim("n1", wait_seconds=0)
-    (described,) = (await leader.dispatcher.describe([(claimed["id"], 1)])).values()
+    leader.dispatcher.placement.update_capacity(WorkerCapacity(offer, offer, 8))
+    (claimed,), _ = await leader.dispatcher.placement.claim("n1", wait_seconds=0)
+    (described,) = (await leader.dispatcher.attempts.describe([(claimed["id"], 1)])).values()
     assert claimed["output_paths"] == described["output_paths"] == ["out/4"]
     assert leader.record(claimed["id"])["output_paths"] == ["out/4"]
     assert (leader.reader.array(array) or {})["output_paths"] == ["out/{array_index}"]

@@ -379,8 +379,8 @@ def test_schedule_body_is_stored_without_defaults() -> None:
 async def test_idle_queue_is_not_reread_but_a_new_schedule_is_seen(
     leader: LocalLeader, scheduler: Scheduler, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    asked, read = [], leader.dispatcher._read
-    monkeypatch.setattr(leader.dispatcher, "_read", lambda question: asked.append(question) or read(question))
+    asked, read = [], leader.dispatcher.read
+    monkeypatch.setattr(leader.dispatcher, "read", lambda question: asked.append(question) or read(question))
     for _ in range(5):
         assert await scheduler.run_due() == 0
         await leader.dispatcher.maintenance.look()

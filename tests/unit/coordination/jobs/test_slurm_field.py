@@ -13,7 +13,7 @@ from coordination.jobs.compound_fields import SlurmBatch
 from coordination.jobs.features import FEATURES
 from coordination.jobs.job import JobSpec
 from coordination.jobs.values.slurm import Batch
-from coordination.leader.dispatcher import WorkerCapacity
+from coordination.leader.rounds import WorkerCapacity
 from coordination.scheduling.fit import Offer
 from tests.unit.coordination.jobs.test_features import Leader, leader  # noqa: F401 - a fixture
 
@@ -27,8 +27,8 @@ def test_api_and_runtime_agree_on_fields_and_defaults() -> None:
 async def test_worker_gets_the_script_unchanged_and_records_omit_it(leader: Leader) -> None:  # noqa: F811
     (array,) = await leader.post({"slurm": BATCH, "array": "7", "name": "n{array_index}"})
     offer = Offer(node="w", cpus=8, features=frozenset(FEATURES))
-    leader.dispatcher.update_capacity(WorkerCapacity(offer, offer, 8))
-    (job,), _ = await leader.dispatcher.claim("w", wait_seconds=0)
+    leader.dispatcher.placement.update_capacity(WorkerCapacity(offer, offer, 8))
+    (job,), _ = await leader.dispatcher.placement.claim("w", wait_seconds=0)
     assert (job["name"], job["slurm"]) == ("n7", BATCH)
     for record in (leader.record(job["id"]), leader.reader.array(array)):
         assert record is not None

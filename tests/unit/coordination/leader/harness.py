@@ -6,8 +6,9 @@ import asyncio
 from typing import Any
 
 from coordination.jobs.kinds import Kinds
-from coordination.leader.dispatcher import Dispatcher, WorkerCapacity
+from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.leases import Notice
+from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
 from tests.unit.coordination.drive import new_job
@@ -15,16 +16,14 @@ from tests.unit.coordination.leader.test_new_leader import LEASE, LocalLeader
 
 
 class LeaderWithWorkers(LocalLeader):
-    """Numbers jobs in submission order. `reported` collects the leader's reports of troubled nodes."""
+    """Numbers jobs in submission order."""
 
     def __init__(self, path: str) -> None:
         super().__init__(path)
         self.seqs: dict[str, int] = {}
         self.attempts: dict[str, int] = {}
-        self.reported: list[tuple[str, str]] = []
-        self.dispatcher.maintenance.on_trouble = lambda node, why: self.reported.append((node, why))
 
-    def successor(self) -> Dispatcher:
+    def successor(self, **more: Any) -> Dispatcher:
         """Return the dispatcher of another node, on the same queue."""
         return Dispatcher(
             journal=self,
@@ -34,6 +33,7 @@ class LeaderWithWorkers(LocalLeader):
             clock=self.clock,
             bus=self.bus,
             lease_ms=LEASE,
+            **more,
         )
 
     def close(self) -> None:
@@ -45,7 +45,7 @@ class LeaderWithWorkers(LocalLeader):
         """Register these workers with free capacity."""
         for worker in workers:
             offer = Offer(node=worker, cpus=cpus)
-            self.dispatcher.update_capacity(WorkerCapacity(offer, offer, 8))
+            self.dispatcher.placement.update_capacity(WorkerCapacity(offer, offer, 8))
 
     def submit(self, *jobs: str, **changes: Any) -> None:
         """Submit the jobs as one batch, with a timestamp that no other batch has."""
@@ -88,7 +88,7 @@ class LeaderWithWorkers(LocalLeader):
         """Advance the clock, deliver pending events and run the leader's periodic work."""
         self.clock.advance(ms)
         await asyncio.sleep(0)
-        await self.dispatcher.tick()
+        await self.dispatcher.placement.tick()
 
     def notices(self, worker: str) -> list[Notice]:
         return self.dispatcher.leases.take_notices(worker, self.clock.mono)

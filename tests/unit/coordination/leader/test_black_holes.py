@@ -162,9 +162,8 @@ async def test_gang_failure_counts_against_the_node_of_the_failed_member(leader:
 
 async def test_new_leader_raises_the_alert_and_the_old_leader_clears_it(leader: LeaderWithWorkers) -> None:
     await leader.run("bad", *"abcde", ok=False)
-    successor = leader.successor()
     reported: list[tuple[str, str]] = []
-    successor.maintenance.on_trouble = lambda node, why: reported.append((node, why))
+    successor = leader.successor(on_trouble=lambda node, why: reported.append((node, why)))
     leader.dispatcher.end_term()
     await successor.begin_term()
     assert reported == [("bad", WHY)]

@@ -22,7 +22,7 @@ SERVICE = {"command": ["serve"], "service": True, "name": "db", "outputs": "stat
 class Leader(test_pipelines.Leader):
     async def serve(self, **fields: Any) -> tuple[str, list[str]]:
         """The id of a new service, and the warnings of its submission."""
-        response = await self.dispatcher.submit([SERVICE | fields], batch=True, key="", digest="")
+        response = await self.dispatcher.submitter.submit([SERVICE | fields], batch=True, key="", digest="")
         return response["ids"][0], response.get("warnings", [])
 
     async def start(self, job: str) -> None:
@@ -38,12 +38,12 @@ class Leader(test_pipelines.Leader):
 
     async def cancel(self, job: str) -> None:
         self.clock.advance(1)
-        await self.dispatcher.cancel([job], "replaced", key="")
+        await self.dispatcher.operator.cancel([job], "replaced", key="")
 
     async def exit(self, job: str) -> None:
         left = Outputs(root_of("half a save"), 5, 1).packed()
         done = c.AttemptDone(job, 1, "w", False, None, None, 143, True, 1, "cancelled", outputs=left)
-        await self.dispatcher.finish((done,))
+        await self.dispatcher.results.finish((done,))
 
     async def lived(self, **fields: Any) -> str:
         """A service that has saved files and was cancelled."""

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from coordination.leader.dispatcher import Beat
+from coordination.leader.heartbeats import Beat
 from coordination.leader.leases import ActivityReport
 from coordination.leader.rounds import LEAST_HEADS
 from coordination.queue import commands as c
@@ -42,15 +42,15 @@ class Leader(Workers):
 
     async def beat(self, worker: str, *attempts: int) -> None:
         beats = [Beat(ActivityReport("job", attempt), T0) for attempt in attempts]
-        await self.dispatcher.heartbeat(worker, beats, first=False, whole=True)
+        await self.dispatcher.heartbeats.receive(worker, beats, first=False, whole=True)
 
     async def end(self, worker: str, saved: bytes | None = None, *, attempt: int = 1) -> None:
         done = c.AttemptDone("job", attempt, worker, False, None, "boom", 1, True, T0, "exit", checkpoint=saved)
-        await self.dispatcher.finish((done,))
+        await self.dispatcher.results.finish((done,))
 
     async def release(self, which: str) -> None:
         """Release the job from its worker, then start a new term if `which` is the next leader."""
-        await self.dispatcher.release(["job"], "by hand", key="")
+        await self.dispatcher.operator.release(["job"], "by hand", key="")
         if which == "the next leader":
             await self.dispatcher.begin_term()
 
@@ -62,7 +62,7 @@ class Leader(Workers):
         assert record is not None
         assert record["state"] == "pending"
         assert not any(claim.done() for claim in claims.values())
-        assert "still ending on" in self.dispatcher.why_pending(record)
+        assert "still ending on" in self.dispatcher.waiting.why_pending(record)
         return claims
 
 
@@ -97,7 +97,7 @@ async def test_new_leader_also_waits_for_the_old_attempt(leader: Leader) -> None
     claims = await leader.waits("w2", "w3")
     await leader.beat(gang[1])
     await leader.beat(gang[0], 1)
-    await leader.dispatcher.tick()
+    await leader.dispatcher.placement.tick()
     await leader.parked(2)
     await leader.end(gang[0], b"0")
     again = await first_rank(claims)
@@ -112,7 +112,7 @@ async def test_checkpoint_of_the_first_member_counts_after_another_member_is_los
     leader.clock.advance(1)
     verdicts = leader.dispatcher.leases.lapsed(leader.clock.mono)
     assert [verdict.lease.worker for verdict in verdicts] == [dead]
-    await leader.dispatcher.expire(verdicts)
+    await leader.dispatcher.attempts.expire(verdicts)
     claims = await leader.waits("w2", "w3")
     await leader.end(alive, b"0")
     again = await first_rank(claims)
@@ -133,7 +133,9 @@ async def test_released_job_restarts_from_its_final_checkpoint(leader: Leader, w
 async def test_new_leader_does_not_wait_for_an_attempt_reported_as_finished(leader: Leader) -> None:
     leader.submit("job")
     await leader.run("w0")
-    await leader.dispatcher.finish((c.AttemptDone("job", 1, "w0", False, None, "SIGTERM", 143, True, T0, "drained"),))
+    await leader.dispatcher.results.finish(
+        (c.AttemptDone("job", 1, "w0", False, None, "SIGTERM", 143, True, T0, "drained"),)
+    )
     await leader.dispatcher.begin_term()
     assert (await first_rank(leader.start_claims("w1")))["attempt"] == 2
 
@@ -157,10 +159,10 @@ async def test_wait_for_the_old_attempt_is_limited_to_the_grace_period(leader: L
     claims = await leader.waits("w1")
     leader.clock.advance(GRACE - 1)
     await leader.beat("w0", 1)
-    await leader.dispatcher.tick()
+    await leader.dispatcher.placement.tick()
     assert not any(claim.done() for claim in claims.values())
     leader.clock.advance(ENDS_SLACK_MS + 1)
-    await leader.dispatcher.tick()
+    await leader.dispatcher.placement.tick()
     assert (await first_rank(claims))["attempt"] == 2
 
 
@@ -170,13 +172,13 @@ async def test_no_wait_for_a_worker_that_is_not_running_the_attempt(leader: Lead
     await leader.run("w0")
     if how == "it restarted without the job":
         claims = leader.start_claims("w1")
-        await leader.dispatcher.heartbeat("w0", [], first=True)
+        await leader.dispatcher.heartbeats.receive("w0", [], first=True)
     else:
-        await leader.dispatcher.release(["job"], "by hand", key="")
+        await leader.dispatcher.operator.release(["job"], "by hand", key="")
         claims = await leader.waits("w1")
     if how == "it is silent":
         leader.clock.advance(LEASE + 1)
-        await leader.dispatcher.tick()
+        await leader.dispatcher.placement.tick()
     elif how == "it does not list the job":
         await leader.beat("w0")
     assert (await first_rank(claims))["attempt"] == 2

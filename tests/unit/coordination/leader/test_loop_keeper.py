@@ -46,7 +46,7 @@ class Site(LeaderWithWorkers):
 
     def report(self) -> None:
         """Report the files that the node has."""
-        self.dispatcher.report_files(FilesReport("w", "life", 1, tuple(self.roots), whole=True))
+        self.dispatcher.files.report(FilesReport("w", "life", 1, tuple(self.roots), whole=True))
 
     def jobs(self, *states: str) -> list[dict[str, Any]]:
         """Return the jobs in submission order."""
@@ -165,16 +165,16 @@ async def test_submission_with_an_unknown_outcome_is_retried_idempotently(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The submission is applied late, and its first job finishes before the leader checks again."""
-    submit, look = site.dispatcher.submit, site.reader.last_of_loop
+    submit, look = site.dispatcher.submitter.submit, site.reader.last_of_loop
 
     async def without_an_answer(*args: Any, **more: Any) -> Any:
         await submit(*args, **more)
         raise OutcomeUnknown("no answer in time")
 
-    monkeypatch.setattr(site.dispatcher, "submit", without_an_answer)
+    monkeypatch.setattr(site.dispatcher.submitter, "submit", without_an_answer)
     assert await site.keeper.turn() == 0
     assert site.keeper.paused == ["loop x cannot continue: no answer in time"]
-    monkeypatch.setattr(site.dispatcher, "submit", submit)
+    monkeypatch.setattr(site.dispatcher.submitter, "submit", submit)
     site.run_one()
     monkeypatch.setattr(site.reader, "last_of_loop", lambda group: None)
     assert await site.keeper.turn() == 0
@@ -252,7 +252,7 @@ async def test_retrying_the_last_job_resumes_the_loop(site: Site) -> None:
     site.run_one()
     failed = site.run_one(ok=False)
     await site.keeper.turn()
-    await site.dispatcher.retry(failed, key="")
+    await site.dispatcher.operator.retry(failed, key="")
     assert (await site.keeper.turn(), site.keeper.paused) == (0, [])
     site.run_one()
     assert await site.keeper.turn() == 2
@@ -263,7 +263,7 @@ async def test_retrying_the_failed_job_restores_its_dependents(site: Site) -> No
     failed = site.run_one(ok=False)
     assert await site.keeper.turn() == 0
     assert f"{failed} has failed: boom" in site.keeper.paused[0]
-    await site.dispatcher.retry(failed, key="")
+    await site.dispatcher.operator.retry(failed, key="")
     assert (await site.keeper.turn(), site.keeper.paused) == (0, [])
     assert site.commands("pending", "waiting") == ["play", "learn 1"]
     site.run_all()
@@ -280,7 +280,7 @@ async def test_pause_message_names_the_failed_array_member(site: Site) -> None:
     assert failed.endswith(".2")
     assert await site.keeper.turn() == 0
     assert f"{failed} has failed: boom; retry it" in site.keeper.paused[0]
-    await site.dispatcher.retry(failed, key="")
+    await site.dispatcher.operator.retry(failed, key="")
     assert (await site.keeper.turn(), site.keeper.paused) == (0, [])
     site.run_all()
     assert await site.keeper.turn() == 2
@@ -290,7 +290,7 @@ async def test_cancelled_job_pauses_the_loop(site: Site) -> None:
     await site.keeper.turn()
     site.run_one()
     (learn,) = site.jobs("pending")
-    await site.dispatcher.cancel([learn["id"]], "enough", key="")
+    await site.dispatcher.operator.cancel([learn["id"]], "enough", key="")
     assert await site.keeper.turn() == 0
     assert f"{learn['id']} has been cancelled: enough" in site.keeper.paused[0]
 
@@ -313,7 +313,7 @@ async def test_a_loop_that_cannot_be_submitted_stops_no_other(site: Site) -> Non
 async def test_loop_that_is_behind_gets_more_weight(site: Site) -> None:
     site.loops |= {"y": site.loops["x"], "z": site.loops["x"]}
     await site.lead()
-    site.dispatcher._group_weights["loops/z"] = 7.0  # set by the configuration
+    site.dispatcher.placement._group_weights["loops/z"] = 7.0  # set by the configuration
     site.apply(c.PutFiles(site.clock.now, "loops/x", "f" * 64, 5, 1, "data", ("iteration-2",), 0, 0))
     await site.keeper.turn()
     weights = site.dispatcher.rounds.planner.shares.weights

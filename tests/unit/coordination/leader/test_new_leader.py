@@ -52,6 +52,7 @@ class LocalLeader:
         self.state = QueueState(path)
         self.reader = QueueReader(path)
         self.before_reading: Callable[[], None] = lambda: None
+        self.reported: list[tuple[str, str]] = []  # the leader's reports of troubled nodes
         self.dispatcher = Dispatcher(
             journal=self,
             state=self.state,
@@ -60,6 +61,7 @@ class LocalLeader:
             clock=self.clock,
             bus=self.bus,
             lease_ms=LEASE,
+            on_trouble=lambda node, why: self.reported.append((node, why)),
         )
 
     def propose(self, body: bytes, *, more: bool = False) -> Future[Any]:
@@ -141,7 +143,7 @@ async def test_stale_lease_of_a_finished_attempt_is_expired_once_and_dropped(lea
     leader.state.apply_batch([(leader.state.applied_index + 1, 1, c.encode(c.Cancel(T0, ("b",), "why")))])
     leader.clock.advance(LEASE)
     verdicts = [v for v in leader.dispatcher.leases.lapsed(leader.clock.mono) if v.lease is ghost]
-    assert await leader.dispatcher.expire(verdicts) == 0
+    assert await leader.dispatcher.attempts.expire(verdicts) == 0
     assert "b" not in leader.dispatcher.leases.by_job
     assert [notice.job for notice in leader.dispatcher.leases.take_notices("w", leader.clock.mono)] == ["b"]
 
@@ -149,7 +151,7 @@ async def test_stale_lease_of_a_finished_attempt_is_expired_once_and_dropped(lea
 async def test_lapsed_attempts_are_spent_and_their_worker_is_not_ordered_to_kill_them(leader: LocalLeader) -> None:
     await leader.dispatcher.begin_term()
     leader.clock.advance(LEASE)
-    assert await leader.dispatcher.expire(leader.dispatcher.leases.lapsed(leader.clock.mono)) == 2
+    assert await leader.dispatcher.attempts.expire(leader.dispatcher.leases.lapsed(leader.clock.mono)) == 2
     assert leader.dispatcher.leases.by_job == {}
     notices = [notice.job for notice in leader.dispatcher.leases.take_notices("w", leader.clock.mono)]
     assert notices == []  # both processes may be running, and can be resumed when the worker reports again
@@ -163,7 +165,7 @@ async def test_stale_lease_does_not_block_a_returning_worker(leader: LocalLeader
     leader.apply(c.Cancel(T0, ("b",), "operator"))
     del leader.dispatcher.leases.by_worker["w"]["b"]
     assert list(leader.dispatcher.leases.by_worker["w"]) == ["a"]
-    assert await leader.dispatcher.heartbeat("w", [], first=True) == ([], [])
+    assert await leader.dispatcher.heartbeats.receive("w", [], first=True) == ([], [])
 
 
 async def test_wall_clock_step_expires_no_job(leader: LocalLeader) -> None:
@@ -172,43 +174,43 @@ async def test_wall_clock_step_expires_no_job(leader: LocalLeader) -> None:
     leader.clock.now += 3 * 3_600_000  # booted three hours slow, and corrected
     assert leader.dispatcher.leases.overdue(leader.dispatcher.steady_ms(), 3_600_000) == []
     assert leader.dispatcher.leases.never_started(leader.dispatcher.steady_ms(), 3_600_000) == []
-    assert [v.cause for v in leader.dispatcher.stuck(3_600_000)] == []
+    assert [v.cause for v in leader.dispatcher.attempts.stuck(3_600_000)] == []
 
 
 async def test_on_waiting_is_called_when_a_job_starts_waiting_for_its_time(leader: LocalLeader) -> None:
     calls: list[str] = []
-    leader.dispatcher.on_waiting = lambda: calls.append("waits")
-    assert not leader.dispatcher.anything_waits
+    leader.dispatcher.hooks.job_waits.append(lambda: calls.append("waits"))
+    assert not leader.dispatcher.waiting.anything_waits
     await leader.dispatcher.begin_term()
     assert calls.pop() == "waits"  # a new leader must wake jobs that were already waiting
     failed = c.AttemptDone("a", 1, "w", False, None, "boom", 1, True, 0, "exit")
     leader.apply(c.Finish(T0, (failed,)))
     await asyncio.sleep(0)
     assert calls == []  # its backoff is 0: it is pending again
-    assert not leader.dispatcher.anything_waits
+    assert not leader.dispatcher.waiting.anything_waits
     leader.apply(c.Submit(T0, (new_job("d", backoff_ms=5_000, max_attempts=2),), "", ""))
     leader.apply(c.Claim(T0, "w", (c.Pick(4, None),)))
     leader.apply(c.Finish(T0, (failed._replace(id="d"),)))
     await asyncio.sleep(0)
     assert calls == ["waits"]
-    assert leader.dispatcher.anything_waits
+    assert leader.dispatcher.waiting.anything_waits
     leader.apply(c.Submit(T0, (new_job("e"), new_job("f", not_before_ms=T0 + 60_000)), "", ""))
     await asyncio.sleep(0)
     assert calls == ["waits"] * 2
     leader.dispatcher.end_term()
-    assert not leader.dispatcher.anything_waits  # only the leader wakes jobs
+    assert not leader.dispatcher.waiting.anything_waits  # only the leader wakes jobs
 
 
 async def test_large_finish_request_is_split_into_several_entries(
     leader: LocalLeader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One large entry would block all others while it is applied."""
-    monkeypatch.setattr("coordination.leader.dispatcher.MOST_ENDS", 2)
+    monkeypatch.setattr("coordination.leader.results.MOST_ENDS", 2)
     await leader.dispatcher.begin_term()
     leader.apply(c.Claim(T0, "w", (c.Pick(3, None),)))
     ends = [c.AttemptDone(id, 1, "w", True, None, None, 0, True, T0, "exit") for id in ("a", "b", "unknown", "c", "a")]
     before = leader.state.applied_index
-    answers = await leader.dispatcher.finish(tuple(ends))
+    answers = await leader.dispatcher.results.finish(tuple(ends))
     assert [answer and answer.status for answer in answers] == [None, None, 404, None, None]
     assert leader.state.applied_index == before + 3
     assert leader.dispatcher.leases.by_job == {}
@@ -218,5 +220,5 @@ async def test_new_leader_resolves_names_of_nodes_that_have_not_claimed_yet(lead
     leader.dispatcher.members = lambda: ["box-1", "box-2"]
     await leader.dispatcher.begin_term()
     body = {"command": ["true"], "requires": {"node": "BOX-1"}}
-    result = await leader.dispatcher.submit([body], batch=False, key="", digest="")
+    result = await leader.dispatcher.submitter.submit([body], batch=False, key="", digest="")
     assert leader.reader.job(result["ids"][0])["requires"]["node"] == "box-1"  # type: ignore[index]

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.leader.dispatcher import WorkerCapacity
 from coordination.leader.files.departures import FOR_REMOVAL
+from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
 from tests.unit.coordination.drive import T0, new_job
@@ -66,32 +66,32 @@ async def test_only_undrain_ends_a_drain_for_removal(leader: Journal) -> None:
     await maintenance.mark("w", draining=True, reason=f"{FOR_REMOVAL}sold")
     await maintenance.mark("w", cordoned=True, reason="odd noises")
     await maintenance.mark("w", draining=True, reason="fleet down")
-    await leader.dispatcher.leave("w", 10)
-    await leader.dispatcher.heartbeat("w", [], first=True)
+    await leader.dispatcher.placement.leave("w", 10)
+    await leader.dispatcher.heartbeats.receive("w", [], first=True)
     assert maintenance.removal_ms("w")
     await maintenance.mark("w", draining=False, reason="operator")
     assert (maintenance.removal_ms("w"), mark_of(leader)) == (0, (True, False, "fleet down"))
 
 
 async def test_returning_node_clears_its_own_leave_notice(leader: Journal) -> None:
-    await leader.dispatcher.leave("w", 10)
+    await leader.dispatcher.placement.leave("w", 10)
     assert mark_of(leader) == (False, True, "its machine is being taken away")
-    await leader.dispatcher.heartbeat("w", [], first=True)
+    await leader.dispatcher.heartbeats.receive("w", [], first=True)
     assert mark_of(leader) is None
 
 
 async def test_a_node_that_comes_back_does_not_lift_an_operators_cordon(leader: Journal) -> None:
     await leader.dispatcher.maintenance.mark("w", cordoned=True, reason="odd noises")
-    await leader.dispatcher.leave("w", 10)
-    await leader.dispatcher.heartbeat("w", [], first=True)
+    await leader.dispatcher.placement.leave("w", 10)
+    await leader.dispatcher.heartbeats.receive("w", [], first=True)
     assert mark_of(leader) == (True, False, "odd noises")
 
 
 async def test_a_node_that_comes_back_does_not_lift_an_operators_drain(leader: Journal) -> None:
     await leader.dispatcher.maintenance.mark("w", draining=True, deadline_ms=T0 + 3_600_000, reason="a new disk")
-    await leader.dispatcher.leave("w", 10)
+    await leader.dispatcher.placement.leave("w", 10)
     assert leader.dispatcher.maintenance.marks["w"].deadline_ms == T0 + 10_000
-    await leader.dispatcher.heartbeat("w", [], first=True)
+    await leader.dispatcher.heartbeats.receive("w", [], first=True)
     assert mark_of(leader) == (False, True, "a new disk")
 
 
@@ -100,7 +100,7 @@ async def test_mark_applies_even_if_its_response_was_lost(leader: Journal) -> No
     with pytest.raises(OutcomeUnknown):
         await leader.dispatcher.maintenance.mark("w", cordoned=True, reason="odd noises")
     leader.silent = False
-    await leader.dispatcher.tick()
+    await leader.dispatcher.placement.tick()
     assert mark_of(leader) == (True, False, "odd noises")
     assert leader.dispatcher.rounds.unschedulable == {"w": "cordoned"}
 
@@ -123,8 +123,8 @@ async def test_nothing_is_placed_on_a_node_while_its_mark_is_being_committed(lea
 async def test_deposed_leader_rejects_a_parked_claim_instead_of_returning_no_jobs(leader: Journal) -> None:
     """The worker would take a response without a mark to mean that the mark was removed."""
     await leader.dispatcher.maintenance.mark("w", draining=True, reason="a new disk")
-    leader.dispatcher.update_capacity(WorkerCapacity(FREE, FREE, 1))
-    claiming = asyncio.create_task(leader.dispatcher.claim("w", wait_seconds=60))
+    leader.dispatcher.placement.update_capacity(WorkerCapacity(FREE, FREE, 1))
+    claiming = asyncio.create_task(leader.dispatcher.placement.claim("w", wait_seconds=60))
     while not leader.dispatcher.rounds.parked("w"):
         await asyncio.sleep(0)
     leader.dispatcher.end_term()
@@ -133,26 +133,26 @@ async def test_deposed_leader_rejects_a_parked_claim_instead_of_returning_no_job
 
 
 async def test_marks_of_machines_that_never_came_back_are_forgotten_with_them(leader: Journal) -> None:
-    await leader.dispatcher.leave("w", 10)
+    await leader.dispatcher.placement.leave("w", 10)
     await leader.dispatcher.maintenance.mark("kept", cordoned=True, reason="odd noises")
     leader.clock.advance(999)
-    await leader.dispatcher.forget_machines(1_000)
+    await leader.dispatcher.operator.forget_machines(1_000)
     assert mark_of(leader) is not None
     leader.clock.advance(1)
-    await leader.dispatcher.forget_machines(1_000)
+    await leader.dispatcher.operator.forget_machines(1_000)
     assert mark_of(leader) is None
     assert mark_of(leader, "kept") == (True, False, "odd noises")
 
 
 async def test_capacity_of_a_worker_that_never_claimed_is_forgotten(leader: Journal) -> None:
-    leader.dispatcher.update_capacity(WorkerCapacity(FREE, FREE, 1))
+    leader.dispatcher.placement.update_capacity(WorkerCapacity(FREE, FREE, 1))
     leader.clock.advance(1_000)
-    await leader.dispatcher.clear_inactive_workers(1_000)
-    assert leader.dispatcher.capacities == {}
+    await leader.dispatcher.operator.clear_inactive_workers(1_000)
+    assert leader.dispatcher.rounds.capacities == {}
 
 
 async def test_released_pool_node_is_forgotten_with_its_mark(leader: Journal) -> None:
-    leader.dispatcher.update_capacity(WorkerCapacity(FREE, FREE, 1, pool="rented"))
+    leader.dispatcher.placement.update_capacity(WorkerCapacity(FREE, FREE, 1, pool="rented"))
     await leader.dispatcher.maintenance.mark("w", draining=True, reason=f"{FOR_REMOVAL}idle")
-    await leader.dispatcher.forget_gone(["w"])
-    assert (mark_of(leader), leader.dispatcher.capacities) == (None, {})
+    await leader.dispatcher.operator.forget_gone(["w"])
+    assert (mark_of(leader), leader.dispatcher.rounds.capacities) == (None, {})

@@ -9,9 +9,10 @@ from typing import Any
 
 import pytest
 
-from coordination.leader.dispatcher import UNMOVED_SLACK_MS, Beat
+from coordination.leader.heartbeats import Beat
 from coordination.leader.leases import TELL_AGAIN_MS, ActivityReport, Notice
 from coordination.leader.node_maintenance import LEAVING
+from coordination.leader.placement import UNMOVED_SLACK_MS
 from tests.support.patience import HUNG
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
 
@@ -37,7 +38,7 @@ def marks(leader: LeaderWithWorkers) -> dict[str, tuple[int, int, int, str]]:
 
 async def parked(leader: LeaderWithWorkers, worker: str) -> asyncio.Task[Any]:
     """Start a claim and wait until it is parked."""
-    claim = asyncio.create_task(leader.dispatcher.claim(worker, wait_seconds=60))
+    claim = asyncio.create_task(leader.dispatcher.placement.claim(worker, wait_seconds=60))
     async with asyncio.timeout(HUNG):
         while not leader.dispatcher.rounds.parked(worker):
             await asyncio.sleep(0)
@@ -185,17 +186,17 @@ async def test_job_that_ignores_the_drain_is_released_after_its_grace_and_a_minu
 
 async def back(leader: LeaderWithWorkers, worker: str, *attempts: tuple[str, int]) -> None:
     beats = [Beat(ActivityReport(job, attempt), None) for job, attempt in attempts]
-    await leader.dispatcher.heartbeat(worker, beats, first=True)
+    await leader.dispatcher.heartbeats.receive(worker, beats, first=True)
 
 
 async def test_leaving_node_is_drained_at_its_deadline_and_undrained_on_restart(leader: LeaderWithWorkers) -> None:
     leader.give("a", "w")
-    await leader.dispatcher.leave("w", 110)
+    await leader.dispatcher.placement.leave("w", 110)
     assert marks(leader) == {"w": (0, 1, leader.clock.now + 110_000, LEAVING)}
     assert leader.notices("w") == []
     await leader.turn(110_000)
     assert leader.notices("w") == [Notice("a", 1, "drained")]
-    await leader.dispatcher.heartbeat("w", [Beat(ActivityReport("a", 1), None)], first=False)
+    await leader.dispatcher.heartbeats.receive("w", [Beat(ActivityReport("a", 1), None)], first=False)
     assert "w" in marks(leader), "the node is still leaving"
     await back(leader, "w", ("a", 1))
     assert marks(leader) == {}
@@ -203,7 +204,7 @@ async def test_leaving_node_is_drained_at_its_deadline_and_undrained_on_restart(
 
 async def test_leave_without_notice_preempts_jobs_immediately(leader: LeaderWithWorkers) -> None:
     leader.give("a", "w")
-    await leader.dispatcher.leave("w", 0)
+    await leader.dispatcher.placement.leave("w", 0)
     assert leader.notices("w") == [Notice("a", 1, "drained")]
 
 
@@ -211,7 +212,7 @@ async def test_leave_without_notice_preempts_jobs_immediately(leader: LeaderWith
 async def test_a_cordon_outlives_a_leave(leader: LeaderWithWorkers, times: int) -> None:
     await leader.dispatcher.maintenance.mark("w", cordoned=True, reason="loose cable")
     for _ in range(times):
-        await leader.dispatcher.leave("w", 1)
+        await leader.dispatcher.placement.leave("w", 1)
     assert marks(leader)["w"][:2] == (1, 1)
     await back(leader, "w")
     assert marks(leader) == {"w": (1, 0, 0, "loose cable")}
@@ -219,7 +220,7 @@ async def test_a_cordon_outlives_a_leave(leader: LeaderWithWorkers, times: int) 
 
 async def test_an_operators_drain_outlives_a_leave(leader: LeaderWithWorkers) -> None:
     await leader.dispatcher.maintenance.mark("w", draining=True, reason="maintenance")
-    await leader.dispatcher.leave("w", 1)
+    await leader.dispatcher.placement.leave("w", 1)
     await back(leader, "w")
     assert marks(leader)["w"][1::2] == (1, "maintenance")
 

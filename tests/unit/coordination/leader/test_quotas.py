@@ -25,11 +25,13 @@ GPU = {"gpus": 1}
 class Team(Workers):
     def set_quota(self, user: str, **limits: Any) -> None:
         self.apply(c.ChangeAccess(self.clock.now, (c.AccessChange("quota", user, json.dumps(limits), None),)))
-        self.dispatcher.set_quotas(*quota_rules.stored(self.reader))
+        self.dispatcher.placement.set_quotas(*quota_rules.stored(self.reader))
 
     async def send(self, user: str, *jobs: dict[str, Any]) -> list[str]:
         bodies = [{"command": ["true"], **job} for job in jobs]
-        answer = await self.dispatcher.submit(bodies, batch=True, key="", digest="", user=user, check_quota=True)
+        answer = await self.dispatcher.submitter.submit(
+            bodies, batch=True, key="", digest="", user=user, check_quota=True
+        )
         return list(answer["ids"])
 
     def record(self, id: str) -> dict[str, Any]:
@@ -59,11 +61,11 @@ async def test_quota_holds_for_an_immediate_claim_and_under_the_next_leader(team
 
     await team.dispatcher.begin_term()
     await asyncio.gather(claim, return_exceptions=True)
-    team.dispatcher.set_quotas(0, {})  # an outdated copy of the records
+    team.dispatcher.placement.set_quotas(0, {})  # an outdated copy of the records
     claim = team.claim(box("b", gpus=4))
     await team.parked(1)
     why = "waits for quota: the quota of ann is 1 GPU, with 1 in use, and the job needs 1"
-    assert team.dispatcher.why_pending(team.record(second)) == why
+    assert team.dispatcher.waiting.why_pending(team.record(second)) == why
     assert team.dispatcher.rounds.planner.jobs_over_quota() == 1
     team.set_quota("ann", gpus=2)
     assert await team.given(claim) == [second]
@@ -75,7 +77,7 @@ async def test_next_member_of_an_array_starts_when_one_is_cancelled(team: Team) 
     assert await team.given(team.claim(box("a"))) == [f"{array}.1", f"{array}.2"]
     claim = team.claim(box("b"))
     await team.parked(1)
-    await team.dispatcher.cancel([f"{array}.1"], "test", key="")
+    await team.dispatcher.operator.cancel([f"{array}.1"], "test", key="")
     assert await team.given(claim) == [f"{array}.3"]
 
 

@@ -11,8 +11,9 @@ import pytest
 
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs.features import FEATURES
-from coordination.leader.dispatcher import Beat, WorkerCapacity
+from coordination.leader.heartbeats import Beat
 from coordination.leader.leases import ActivityReport, Notice
+from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.queue.restarts import HEALTHY_MS, KEPT_ATTEMPTS
 from coordination.queue.state_machine import MAX_HISTORY
@@ -27,7 +28,7 @@ ALL, DAY = frozenset(FEATURES), 86_400_000
 
 class Restarting(Leader):
     async def start(self, job: str, worker: str = "w") -> None:
-        await self.dispatcher.wake_due()
+        await self.dispatcher.waiting.wake_due()
         assert await self.claim(worker, ALL) == [job]
         await self.beat(job, worker)
 
@@ -38,19 +39,19 @@ class Restarting(Leader):
 
     async def beat(self, job: str, worker: str = "w") -> None:
         beat = Beat(ActivityReport(job, self.record(job)["attempt"]), self.clock.now)
-        await self.dispatcher.heartbeat(worker, [beat], first=False)
+        await self.dispatcher.heartbeats.receive(worker, [beat], first=False)
         await self.turn()
 
     async def exit(self, job: str, code: int, cause: str = "exit", **more: Any) -> dict[str, Any]:
         now = self.record(job)
         done = c.AttemptDone(job, now["attempt"], now["worker"], not code, None, None, code, True, 1, cause)
-        assert await self.dispatcher.finish((done._replace(**more),)) == [None]
+        assert await self.dispatcher.results.finish((done._replace(**more),)) == [None]
         await self.turn()
         return self.record(job)
 
     async def lose_host(self, job: str) -> dict[str, Any]:
         self.clock.advance(LEASE)
-        assert await self.dispatcher.expire(self.dispatcher.leases.lapsed(self.clock.mono)) == 1
+        assert await self.dispatcher.attempts.expire(self.dispatcher.leases.lapsed(self.clock.mono)) == 1
         return self.record(job)
 
     def wait_seconds(self, record: dict[str, Any]) -> float:
@@ -100,11 +101,11 @@ async def test_service_takes_the_node_of_its_failure_only_as_a_last_resort(leade
     job = await leader.started({**SERVICE, "retry_backoff_seconds": 0})
     await leader.exit(job, 1)
     idle = Offer(node="x", cpus=8, features=ALL)
-    leader.dispatcher.update_capacity(WorkerCapacity(Offer(node="x", features=ALL), idle, 8))
+    leader.dispatcher.placement.update_capacity(WorkerCapacity(Offer(node="x", features=ALL), idle, 8))
     await leader.start(job, "w")
     await leader.exit(job, 1)
-    leader.dispatcher.update_capacity(WorkerCapacity(idle, idle, 8))
-    claims = (leader.dispatcher.claim(worker, wait_seconds=0) for worker in ("w", "x"))
+    leader.dispatcher.placement.update_capacity(WorkerCapacity(idle, idle, 8))
+    claims = (leader.dispatcher.placement.claim(worker, wait_seconds=0) for worker in ("w", "x"))
     assert [len(jobs) for jobs, _ in await asyncio.gather(*claims)] == [0, 1]
 
 
@@ -133,25 +134,25 @@ async def test_silence_is_not_a_stall(leader: Restarting, fields: dict[str, Any]
     job = await leader.started(fields)
     leader.clock.advance(DAY)
     await leader.beat(job)
-    assert bool(leader.dispatcher.stuck(3_600_000)) == is_stuck
+    assert bool(leader.dispatcher.attempts.stuck(3_600_000)) == is_stuck
 
 
 @pytest.mark.parametrize("others", [0, 600], ids=["small batch", "large batch"])
 async def test_name_belongs_to_one_unfinished_service_of_a_user(leader: Restarting, others: int) -> None:
     async def submit(key: str = "") -> str:
         bodies = [{"command": ["true"], **job} for job in [SERVICE, *[{}] * others]]
-        return (await leader.dispatcher.submit(bodies, batch=True, key=key, digest=""))["ids"][0]
+        return (await leader.dispatcher.submitter.submit(bodies, batch=True, key=key, digest=""))["ids"][0]
 
     first = await submit("key")
     assert await submit("key") == first
     with pytest.raises(Refused, match=f"the service web already exists as job {first}"):
         await submit()
     await leader.post({**SERVICE, "user": "ann"}, {**SERVICE, "user": "ann", "name": "other"})
-    await leader.dispatcher.cancel([first], "replaced", key="")
+    await leader.dispatcher.operator.cancel([first], "replaced", key="")
     second = await submit()
     assert leader.reader.services_named("web").keys() == {None, "ann"}
     with pytest.raises(Refused, match=f"already exists as job {second}"):
-        await leader.dispatcher.retry(first, key="")
+        await leader.dispatcher.operator.retry(first, key="")
     with pytest.raises(InvalidInput, match="an earlier job of this batch"):
         await leader.post(*[{**SERVICE, "name": "twice"}] * 2)
 
@@ -161,7 +162,7 @@ async def test_interactive_job_never_runs_again(leader: Restarting, cause: str) 
     job = await leader.started(INTERACTIVE)
     assert not leader.record(job)["preemptible"]
     with pytest.raises(Refused, match="never runs a second time"):
-        await leader.dispatcher.release([job], "operator", key="")
+        await leader.dispatcher.operator.release([job], "operator", key="")
     if cause == "lease_lapsed":
         await leader.lose_host(job)
     elif cause.startswith("released"):
@@ -170,7 +171,7 @@ async def test_interactive_job_never_runs_again(leader: Restarting, cause: str) 
         await leader.exit(job, 1, cause)
     assert (leader.record(job)["state"], leader.record(job)["reason"]) == ("failed", cause)
     with pytest.raises(Refused, match="never runs a second time"):
-        await leader.dispatcher.retry(job, key="")
+        await leader.dispatcher.operator.retry(job, key="")
 
 
 async def test_unstarted_interactive_job_and_group_of_that_name_are_released(leader: Restarting) -> None:

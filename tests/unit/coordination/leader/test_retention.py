@@ -117,7 +117,7 @@ async def test_purge_skips_pinned_jobs(leader):
     for id in "ab":
         leader.run(id, ok=False)
     await leader.mark(PIN, "a")
-    assert await leader.dispatcher.purge(("failed",), older_than_ms=0) == 1
+    assert await leader.dispatcher.operator.purge(("failed",), older_than_ms=0) == 1
     assert leader.reader.retention.pinned_failures(leader.clock.now) == 1
 
 

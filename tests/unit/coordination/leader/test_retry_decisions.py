@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from coordination.leader.dispatcher import GATHER_MS
+from coordination.leader.core import GATHER_MS
 from coordination.leader.retry_decision import LONG_MS
 from coordination.queue import commands as c
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
@@ -44,7 +44,7 @@ async def fail(leader: LeaderWithWorkers, job: str, worker: str, **how: Any) -> 
     """Fail one attempt on the worker and return the job's record."""
     leader.give(job, worker)
     done = c.AttemptDone(job, leader.attempts[job], worker, False, None, "boom", 1, True, 0, "exit")
-    assert await leader.dispatcher.finish((done._replace(**how),)) == [None]
+    assert await leader.dispatcher.results.finish((done._replace(**how),)) == [None]
     record = leader.reader.job(job)
     assert record is not None
     return record

@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from coordination.leader.dispatcher import WorkerCapacity
-from coordination.leader.submitting.batches import MOST_ENDS, MOST_ITEMS
+from coordination.leader.proposals import MOST_ENDS, MOST_ITEMS
+from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
 from tests.unit.coordination.leader.placing.test_immediate_claims import Leader, leader
@@ -18,8 +18,8 @@ __all__ = ["leader"]
 async def ends_of(leader: Leader, many: int) -> tuple[c.AttemptDone, ...]:
     await leader.submit(*[{"requires": {"cpus": 0}}] * many)
     offer = Offer(node="w", cpus=1)
-    leader.dispatcher.update_capacity(WorkerCapacity(offer, offer, many))
-    jobs, _ = await leader.dispatcher.claim("w", wait_seconds=0)
+    leader.dispatcher.placement.update_capacity(WorkerCapacity(offer, offer, many))
+    jobs, _ = await leader.dispatcher.placement.claim("w", wait_seconds=0)
     assert len(jobs) == many
     leader.proposed.clear()
     return tuple(c.AttemptDone(job["id"], 1, "w", True, None, None, 0, True, 0, "exit") for job in jobs)
@@ -46,7 +46,7 @@ async def test_each_result_gets_its_own_response(leader: Leader) -> None:
     stale = [3, MOST_ENDS + 3, 2 * MOST_ENDS + 3]
     for at in stale:
         ends[at] = ends[at]._replace(attempt=7)
-    refusals = await leader.dispatcher.finish(tuple(ends))
+    refusals = await leader.dispatcher.results.finish(tuple(ends))
     assert leader.proposed == [("Finish", True), ("Finish", False), ("Finish", False)]
     assert len(refusals) == len(ends)
     assert [at for at, refusal in enumerate(refusals) if refusal is not None] == stale
@@ -56,5 +56,5 @@ async def test_finish_raises_if_the_journal_rejects_the_entries(leader: Leader) 
     ends = await ends_of(leader, 2 * MOST_ENDS)
     leader.refuses = "Finish"
     with pytest.raises(ConnectionError):
-        await leader.dispatcher.finish(ends)
+        await leader.dispatcher.results.finish(ends)
     assert leader.state.unfinished_total == len(ends)

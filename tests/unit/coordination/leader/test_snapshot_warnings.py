@@ -12,7 +12,7 @@ import pytest
 
 from coordination.job_warnings import drops_results
 from coordination.jobs.features import FEATURES
-from coordination.leader.dispatcher import Beat
+from coordination.leader.heartbeats import Beat
 from coordination.leader.leases import ActivityReport
 from coordination.operations import Operations
 from tests.unit.coordination.jobs.test_features import Leader
@@ -30,7 +30,7 @@ async def leader(tmp_path: Path) -> AsyncIterator[Leader]:
 
 async def report(leader: Leader, worker: str, job: str, progress: Any) -> None:
     beat = Beat(ActivityReport(job, 1, progress=json.dumps(progress).encode()), leader.clock.now)
-    await leader.dispatcher.heartbeat(worker, [beat], first=False)
+    await leader.dispatcher.heartbeats.receive(worker, [beat], first=False)
 
 
 async def warnings(leader: Leader, job: str) -> list[str]:

@@ -19,6 +19,7 @@ class FakeDispatcher:
 
     def __init__(self) -> None:
         self.leases, self.now, self.asked = LeaseTable(), 0, list[str]()
+        self.attempts = self
         self.requires: dict[str, dict[str, Any]] = {"gpu": {"gpus": 1}, "cpu": {"cpus": 4}}
         for job in self.requires:
             held = Lease(job=job, attempt=1, worker="w", kind="k", timeout_ms=0, claimed_ms=CLAIMED,
@@ -99,5 +100,5 @@ async def test_threshold_below_the_gpu_threshold_applies_to_all_jobs(
 
 async def test_lapsed_lease_is_not_reported_as_an_idle_gpu(dispatcher: FakeDispatcher, stalls: Stalls) -> None:
     dispatcher.now += 11 * MINUTE
-    assert all(verdict.cause == "lease_lapsed" for verdict in dispatcher.stuck(10 * MINUTE))
+    assert all(verdict.cause == "lease_lapsed" for verdict in dispatcher.attempts.stuck(10 * MINUTE))
     assert await names(stalls) == []

@@ -12,8 +12,9 @@ import pytest
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader import quota_rules
-from coordination.leader.dispatcher import Beat, WorkerCapacity
+from coordination.leader.heartbeats import Beat
 from coordination.leader.leases import ActivityReport, Lease, LeaseTable
+from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader
@@ -39,19 +40,19 @@ async def leader(tmp_path: Path) -> AsyncIterator[LocalLeader]:
 async def test_dispatcher_rejects_requests_outside_its_term(leader: LocalLeader) -> None:
     async def refused() -> None:
         for call in (
-            leader.dispatcher.submit([{"command": ["true"]}], batch=False, key="", digest=""),
-            leader.dispatcher.claim("w", wait_seconds=0),
-            leader.dispatcher.heartbeat("w", [], first=True),
-            leader.dispatcher.describe([("a", 1)]),
-            leader.dispatcher.finish(()),
-            leader.dispatcher.cancel(["a"], "why", key=""),
-            leader.dispatcher.clear(include_running=True),
+            leader.dispatcher.submitter.submit([{"command": ["true"]}], batch=False, key="", digest=""),
+            leader.dispatcher.placement.claim("w", wait_seconds=0),
+            leader.dispatcher.heartbeats.receive("w", [], first=True),
+            leader.dispatcher.attempts.describe([("a", 1)]),
+            leader.dispatcher.results.finish(()),
+            leader.dispatcher.operator.cancel(["a"], "why", key=""),
+            leader.dispatcher.operator.clear(include_running=True),
         ):
             with pytest.raises(Refused) as error:
                 await call
             assert error.value.status == 503
         with pytest.raises(Refused):
-            leader.dispatcher.update_capacity(WorkerCapacity(FREE, FREE, 1))
+            leader.dispatcher.placement.update_capacity(WorkerCapacity(FREE, FREE, 1))
 
     before = leader.state.applied_index
     await refused()
@@ -64,15 +65,15 @@ async def test_dispatcher_rejects_requests_outside_its_term(leader: LocalLeader)
 
 async def test_nothing_of_one_term_is_left_in_the_next(leader: LocalLeader) -> None:
     await leader.dispatcher.begin_term()
-    leader.dispatcher.update_capacity(WorkerCapacity(FREE, FREE, 1))
-    await leader.dispatcher.heartbeat("v", [], first=False)
+    leader.dispatcher.placement.update_capacity(WorkerCapacity(FREE, FREE, 1))
+    await leader.dispatcher.heartbeats.receive("v", [], first=False)
     leader.apply(c.Cancel(T0, ("b",), "why"))
     await asyncio.sleep(0)  # its events have been processed
     assert leader.dispatcher.leases.notices
     leader.dispatcher.rounds.planner.in_flight.add(7)
     leader.dispatcher.end_term()
     leases = leader.dispatcher.leases
-    assert (leader.dispatcher.capacities, leader.dispatcher.rounds.planner.in_flight) == ({}, set())
+    assert (leader.dispatcher.rounds.capacities, leader.dispatcher.rounds.planner.in_flight) == ({}, set())
     assert (leases.by_job, leases.seen_at, dict(leases.notices)) == ({}, {}, {})
     assert leases.lease_ms == LEASE
     leader.apply(c.Finish(T0, (c.AttemptDone("a", 1, "w", True, None, None, 0, True, T0, "exit"),)))
@@ -103,7 +104,7 @@ async def test_event_delayed_from_the_previous_term_is_harmless(leader: LocalLea
 
 async def test_parked_claims_are_rejected_when_the_term_ends(leader: LocalLeader) -> None:
     await leader.dispatcher.begin_term()
-    waiting = [asyncio.create_task(leader.dispatcher.claim(worker, wait_seconds=60)) for worker in ("v", "x")]
+    waiting = [asyncio.create_task(leader.dispatcher.placement.claim(worker, wait_seconds=60)) for worker in ("v", "x")]
     while len(leader.dispatcher.rounds._parked) < 2:
         await asyncio.sleep(0)
     leader.dispatcher.end_term()
@@ -173,7 +174,7 @@ async def test_attempt_that_finishes_during_begin_term_is_expired_once(slow: Slo
     leases = slow.dispatcher.leases
     if "a" in leases.by_job:
         slow.clock.advance(LEASE)
-        assert await slow.dispatcher.expire(leases.lapsed(slow.clock.mono)) == 0
+        assert await slow.dispatcher.attempts.expire(leases.lapsed(slow.clock.mono)) == 0
     assert leases.by_job == {}
 
 
@@ -181,7 +182,7 @@ async def test_proposal_from_a_closed_term_still_reports_its_outcome(slow: SlowL
     await slow.dispatcher.begin_term()
     slow.proposing = Future()
     slow.proposing.set_running_or_notify_cancel()
-    asking = asyncio.create_task(slow.dispatcher.cancel(["a"], "why", key=""))
+    asking = asyncio.create_task(slow.dispatcher.operator.cancel(["a"], "why", key=""))
     await asyncio.sleep(0)
     slow.dispatcher.end_term()
     slow.proposing.set_exception(OutcomeUnknown("deposed"))
@@ -191,10 +192,10 @@ async def test_proposal_from_a_closed_term_still_reports_its_outcome(slow: SlowL
 
 async def test_reservations_of_a_closed_term_are_dropped(slow: SlowLeader) -> None:
     await slow.dispatcher.begin_term()
-    slow.dispatcher.update_capacity(WorkerCapacity(FREE, FREE, 1))
+    slow.dispatcher.placement.update_capacity(WorkerCapacity(FREE, FREE, 1))
     slow.proposing = Future()
     slow.proposing.set_running_or_notify_cancel()
-    asking = asyncio.create_task(slow.dispatcher.claim("w", wait_seconds=0))
+    asking = asyncio.create_task(slow.dispatcher.placement.claim("w", wait_seconds=0))
     proposed = slow.proposed
     while slow.proposed == proposed:
         await asyncio.sleep(0)
@@ -204,8 +205,8 @@ async def test_reservations_of_a_closed_term_are_dropped(slow: SlowLeader) -> No
         await asking
     slow.proposing = None
     await slow.dispatcher.begin_term()
-    slow.dispatcher.update_capacity(WorkerCapacity(FREE, FREE, 5))
-    jobs, _ = await slow.dispatcher.claim("w", wait_seconds=0)
+    slow.dispatcher.placement.update_capacity(WorkerCapacity(FREE, FREE, 5))
+    jobs, _ = await slow.dispatcher.placement.claim("w", wait_seconds=0)
     assert [job["id"] for job in jobs] == ["b", "c"]
 
 
@@ -244,16 +245,16 @@ async def test_undelivered_claim_is_released_early_without_spending_an_attempt(
     await leader.dispatcher.begin_term()
     leader.clock.advance(PATIENCE)
     running = Beat(ActivityReport("a", 1), T0)
-    await leader.dispatcher.heartbeat("w", [running], first=False)  # a partial list
+    await leader.dispatcher.heartbeats.receive("w", [running], first=False)  # a partial list
     assert "b" in leader.dispatcher.leases.by_job
-    assert await leader.dispatcher.heartbeat("w", [running], first=False, whole=True) == ([], [])
+    assert await leader.dispatcher.heartbeats.receive("w", [running], first=False, whole=True) == ([], [])
     await asyncio.sleep(0)
     assert sorted(leader.dispatcher.leases.by_job) == ["a"]
     job = leader.reader.job("b")
     assert job is not None
     assert (job["state"], job["history"][-1]["reason"]) == ("pending", "released: its worker never received it")
     # If the lost response arrives after all, its attempt must be killed.
-    stale, cancelled = await leader.dispatcher.heartbeat(
+    stale, cancelled = await leader.dispatcher.heartbeats.receive(
         "w", [running, Beat(ActivityReport("b", 1), None)], first=False, whole=True
     )
     assert stale + cancelled == [("b", 1)]
@@ -264,7 +265,7 @@ async def test_worker_keeps_the_claims_that_it_lists(leader: LocalLeader) -> Non
     for _ in range(10):
         leader.clock.advance(PATIENCE)
         beats = [Beat(ActivityReport("a", 1), T0), Beat(ActivityReport("b", 1), None)]
-        assert await leader.dispatcher.heartbeat("w", beats, first=False, whole=True) == ([], [])
+        assert await leader.dispatcher.heartbeats.receive("w", beats, first=False, whole=True) == ([], [])
     assert sorted(leader.dispatcher.leases.by_job) == ["a", "b"]
 
 

@@ -56,10 +56,10 @@ async def test_nothing_is_journaled_that_a_voter_of_an_earlier_build_could_not_r
     before = leader.state.applied_index
     leader.dispatcher.level = lambda: 1
     with pytest.raises(Refused):
-        await leader.dispatcher.keep("w", (c.Began("a", 1, 5, b"1"),))
+        await leader.dispatcher.heartbeats.keep_checkpoints("w", (c.Began("a", 1, 5, b"1"),))
     assert leader.state.applied_index == before
     leader.dispatcher.level = lambda: 2
-    await leader.dispatcher.keep("w", (c.Began("a", 1, 5, b"1"),))
+    await leader.dispatcher.heartbeats.keep_checkpoints("w", (c.Began("a", 1, 5, b"1"),))
     assert leader.reader.job("a")["checkpoint"] == 1  # type: ignore[index]
     leader.close()
 
@@ -127,7 +127,9 @@ async def test_a_worker_that_saves_with_every_heartbeat_writes_an_entry_a_minute
     kept = []
     for minute in range(3):
         for step in range(6):
-            await leader.dispatcher.keep_some("w", [c.Began("a", 1, 5, b"%d" % (minute * 10 + step))])
+            await leader.dispatcher.heartbeats.keep_some_checkpoints(
+                "w", [c.Began("a", 1, 5, b"%d" % (minute * 10 + step))]
+            )
             kept.append(leader.reader.job("a")["checkpoint"])  # type: ignore[index]
             await leader.turn(10_000)
     assert kept == [0] * 6 + [10] * 6 + [20] * 6

@@ -260,9 +260,9 @@ async def test_checkpoint_files_are_rejected_until_every_voter_supports_them(tmp
     leader.give("a", "w")
     leader.dispatcher.level = lambda: c.FILES - 1
     with pytest.raises(Refused, match="earlier version"):
-        await leader.dispatcher.keep("w", (c.Began("a", 1, 5, saved=saved(A)),))
+        await leader.dispatcher.heartbeats.keep_checkpoints("w", (c.Began("a", 1, 5, saved=saved(A)),))
     leader.dispatcher.level = lambda: c.FILES
-    await leader.dispatcher.keep("w", (c.Began("a", 1, 5, saved=saved(A)),))
+    await leader.dispatcher.heartbeats.keep_checkpoints("w", (c.Began("a", 1, 5, saved=saved(A)),))
     assert leader.reader.job("a")["checkpoints"][0]["root"] == A  # type: ignore[index]
     leader.close()
 
@@ -280,7 +280,7 @@ async def test_a_description_that_voters_could_not_apply_never_reaches_the_journ
     leader.give("a", "w")
     before = leader.state.applied_index
     with pytest.raises(Refused) as refused:
-        await leader.dispatcher.keep("w", (c.Began("a", 1, 5, saved=packed),))
+        await leader.dispatcher.heartbeats.keep_checkpoints("w", (c.Began("a", 1, 5, saved=packed),))
     assert (refused.value.status, leader.state.applied_index) == (422, before)
     leader.close()
 

@@ -12,9 +12,8 @@ from typing import TypeVar
 import pytest
 
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.leader.dispatcher import TOGETHER
+from coordination.leader.proposals import MOST_ITEMS, TOGETHER
 from coordination.leader.submitting import batches
-from coordination.leader.submitting.batches import MOST_ITEMS
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader
@@ -187,10 +186,10 @@ async def leader(tmp_path: Path) -> AsyncIterator[Counting]:
 
 async def test_submit_returns_after_all_jobs_are_created(leader: Counting) -> None:
     bodies = [{"command": ["true"]}] * (2 * MOST_ITEMS + 50)
-    answer = await leader.dispatcher.submit(bodies, batch=True, key="k", digest="")
+    answer = await leader.dispatcher.submitter.submit(bodies, batch=True, key="k", digest="")
     assert leader.made == [0, MOST_ITEMS, MOST_ITEMS, 50]
     assert leader.reader.job(answer["ids"][-1]) is not None
-    again = await leader.dispatcher.submit(bodies, batch=True, key="k", digest="")
+    again = await leader.dispatcher.submitter.submit(bodies, batch=True, key="k", digest="")
     assert again == {**answer, "created": [False] * len(bodies)}
 
 
@@ -203,9 +202,9 @@ async def test_leader_deposed_between_parts_reports_an_unknown_outcome(leader: C
 
     leader.propose = once  # type: ignore[method-assign,assignment]
     with pytest.raises(OutcomeUnknown):
-        await leader.dispatcher.submit(bodies, batch=True, key="k", digest="")
+        await leader.dispatcher.submitter.submit(bodies, batch=True, key="k", digest="")
     leader.dispatcher.leads, leader.propose = True, propose  # type: ignore[method-assign]
-    answer = await leader.dispatcher.submit(bodies, batch=True, key="k", digest="")
+    answer = await leader.dispatcher.submitter.submit(bodies, batch=True, key="k", digest="")
     assert (leader.state.pending_total, answer["created"]) == (len(bodies), [False] * len(bodies))
 
 
@@ -222,14 +221,14 @@ async def test_submit_does_not_hang_after_a_disk_full_error(leader: Counting) ->
 
     leader.propose = full_once  # type: ignore[method-assign,assignment]
     bodies = [{"command": ["true"]}] * (3 * MOST_ITEMS)
-    answer = await leader.dispatcher.submit(bodies, batch=True, key="", digest="")
+    answer = await leader.dispatcher.submitter.submit(bodies, batch=True, key="", digest="")
     assert leader.reader.job(answer["ids"][-1]) is not None
 
 
 async def test_command_waits_for_the_parts_instead_of_creating_them_all(leader: Counting) -> None:
     jobs = tuple(new_job(id) for id in IDS)
     leader.apply(c.Submit(T0, jobs, "", "", at_once=3))
-    assert await leader.dispatcher.cancel(["j9"], "by hand", key="") == ["j9"]
+    assert await leader.dispatcher.operator.cancel(["j9"], "by hand", key="") == ["j9"]
     assert leader.made == [0, 3, 3, 3, 1, -1]
 
 
@@ -240,7 +239,7 @@ async def test_missing_dependency_is_reported_as_in_a_small_batch(leader: Counti
     for others in (1, MOST_ITEMS):
         bodies = [{"command": ["true"]}] * others + [{"command": ["true"], "depends_on": ["#0", named]}]
         with pytest.raises(Refused) as refused:
-            await leader.dispatcher.submit(bodies, batch=True, key="k", digest="")
+            await leader.dispatcher.submitter.submit(bodies, batch=True, key="k", digest="")
         assert refused.value.field == f"jobs[{others}].depends_on[1]"
         found.append((refused.value.status, refused.value.detail))
     assert found[0] == found[1]
@@ -258,7 +257,7 @@ async def test_unique_key_taken_concurrently_is_checked_again(leader: Counting) 
     leader.propose = taken  # type: ignore[method-assign,assignment]
     bodies: list[dict[str, object]] = [{"command": ["true"]} for _ in range(MOST_ITEMS + 1)]
     bodies[7]["unique_key"] = "u"
-    answer = await leader.dispatcher.submit(bodies, batch=True, key="", digest="")
+    answer = await leader.dispatcher.submitter.submit(bodies, batch=True, key="", digest="")
     assert (answer["ids"][7], answer["created"].index(False)) == ("first", 7)
     assert leader.state.pending_total == MOST_ITEMS + 1
 
@@ -270,11 +269,11 @@ async def test_dependency_is_not_purged_while_its_dependents_are_being_submitted
     leader.clock.advance(1)
 
     def purge() -> None:
-        purges.append(asyncio.create_task(leader.dispatcher.purge(("cancelled",), older_than_ms=0)))
+        purges.append(asyncio.create_task(leader.dispatcher.operator.purge(("cancelled",), older_than_ms=0)))
 
     leader.before_reading = purge
     bodies = [{"command": ["true"], "depends_on": ["a"]}] * (MOST_ITEMS + 1)
-    await leader.dispatcher.submit(bodies, batch=True, key="", digest="")
+    await leader.dispatcher.submitter.submit(bodies, batch=True, key="", digest="")
     leader.before_reading = lambda: None
     assert leader.state.pending_total == 0
     assert sum([await purge for purge in purges]) == 1
@@ -290,7 +289,7 @@ async def test_first_job_with_a_unique_key_wins_unless_it_is_cancelled_immediate
     bodies: list[dict[str, object]] = [{"command": ["true"]} for _ in range(MOST_ITEMS + 101)]
     bodies[0] |= {"unique_key": "u", "depends_on": needs}
     bodies[-1] |= {"unique_key": "u"}
-    answer = await leader.dispatcher.submit(bodies, batch=True, key="", digest="")
+    answer = await leader.dispatcher.submitter.submit(bodies, batch=True, key="", digest="")
     twin = answer["ids"][0] if not needs else answer["ids"][-1]
     assert (answer["created"][-1], answer["ids"][-1]) == (bool(needs), twin)
     assert leader.made == made
@@ -311,5 +310,5 @@ async def test_dependency_retried_concurrently_is_checked_again(leader: Counting
     bodies: list[dict[str, object]] = [{"command": ["true"]} for _ in range(MOST_ITEMS + 1)]
     bodies[0] |= {"unique_key": "u", "depends_on": ["old"]}
     bodies[-1] |= {"unique_key": "u"}
-    answer = await leader.dispatcher.submit(bodies, batch=True, key="", digest="")
+    answer = await leader.dispatcher.submitter.submit(bodies, batch=True, key="", digest="")
     assert (answer["ids"][-1], answer["created"][-1]) == (answer["ids"][0], False)

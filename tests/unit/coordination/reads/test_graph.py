@@ -17,7 +17,7 @@ from tests.unit.coordination.leader.test_new_leader import LocalLeader, leading
 class Leader(LocalLeader):
     async def submit(self, *jobs: dict[str, Any]) -> list[str]:
         bodies = [{"command": ["true"], **job} for job in jobs]
-        return list((await self.dispatcher.submit(bodies, batch=True, key="", digest=""))["ids"])
+        return list((await self.dispatcher.submitter.submit(bodies, batch=True, key="", digest=""))["ids"])
 
     def graph(self, id: str) -> Any:
         return self.reader.graphs.around(id, self.reader.last_seq())
@@ -33,7 +33,7 @@ async def test_finished_pipeline_has_the_same_graph_from_every_step(leader: Lead
     prepare, _, train, report = await leader.submit(
         {}, {"env": {"depends_on": "x"}}, {"array": 2, "from": {"data": "#0"}}, {"depends_on": ["#2:ended", "#0"]}
     )
-    await leader.dispatcher.cancel([prepare], "enough", key="")
+    await leader.dispatcher.operator.cancel([prepare], "enough", key="")
     for id in (prepare, train, f"{train}.1", report):
         graph = leader.graph(id)
         assert [(step["id"], step["state"]) for step in graph["steps"]] == [
@@ -53,7 +53,7 @@ async def test_graph_follows_new_and_deleted_steps(leader: Leader) -> None:
     assert len(leader.graph(first)["steps"]) == 2
     last, array = await leader.submit({"depends_on": [f"{gone}:ended"], "not_before": "+1h"}, {"array": 2})
     (of_member,) = await leader.submit({"depends_on": [f"{array}.2"]})
-    await leader.dispatcher.cancel([gone], "enough", key="")
+    await leader.dispatcher.operator.cancel([gone], "enough", key="")
     leader.apply(c.Prune(now := leader.clock.now_ms(), ("cancelled",), now + 1, -1, 10))
     assert [step["id"] for step in leader.graph(first)["steps"]] == [first]
     assert [step["state"] for step in leader.graph(last)["steps"]] == ["deleted", "waiting"]

@@ -31,6 +31,8 @@ async def test_password_in_an_error_is_not_stored(tmp_path):
     async with leading(Leader(str(tmp_path / "state.db"))) as leader:
         (job,) = await leader.submit({"max_attempts": 1})
         await leader.claim("w")
-        await leader.dispatcher.finish((AttemptDone(job, 1, "w", False, None, f"+ psql {URL}", 2, True, 1, "exit"),))
+        await leader.dispatcher.results.finish(
+            (AttemptDone(job, 1, "w", False, None, f"+ psql {URL}", 2, True, 1, "exit"),)
+        )
         stored = await leader.dispatcher.ask(lambda reader: reader.job(job))
     assert SHOWN in stored["error"] and "hunter2" not in repr(stored)

@@ -16,9 +16,9 @@ from coordination.clock import SystemClock
 from coordination.daemon_manager import Supervisor
 from coordination.errors import InvalidInput
 from coordination.http.connection import Connection
-from coordination.leader.dispatcher import WorkerCapacity
 from coordination.leader.queue_stats import QueueStats
 from coordination.leader.recurring import Scheduler
+from coordination.leader.rounds import WorkerCapacity
 from coordination.live import ROUTES, HttpBackend
 from coordination.operations import Operations
 from coordination.queue import commands as c
@@ -59,8 +59,8 @@ async def test_page_of_equal_jobs_checks_the_nodes_once(
     jobs = [new_job(f"j{n}", requires='{"cpus":8.0}') for n in range(50)] + [new_job("other", requires='{"cpus":9.0}')]
     leader.apply(c.Submit(T0, tuple(jobs), "", ""))
     small = Offer(node="w", cpus=1)
-    leader.dispatcher.update_capacity(WorkerCapacity(small, small, 1))
-    await leader.dispatcher.claim("w", wait_seconds=0)
+    leader.dispatcher.placement.update_capacity(WorkerCapacity(small, small, 1))
+    await leader.dispatcher.placement.claim("w", wait_seconds=0)
     looks = []
     tally = pending_reasons.tally
 
@@ -78,8 +78,8 @@ async def test_page_of_equal_jobs_checks_the_nodes_once(
 async def test_why_pending_does_not_grow_the_node_caches(leader: LocalLeader, operations: Operations) -> None:
     leader.apply(c.Submit(T0, (new_job("j", requires='{"cpus":8.0}'),), "", ""))
     small = Offer(node="w", cpus=1)
-    leader.dispatcher.update_capacity(WorkerCapacity(small, small, 1))
-    await leader.dispatcher.claim("w", wait_seconds=0)
+    leader.dispatcher.placement.update_capacity(WorkerCapacity(small, small, 1))
+    await leader.dispatcher.placement.claim("w", wait_seconds=0)
     await operations.job("j")
     node = leader.dispatcher.rounds.planner.candidates.nodes["w"]
     known = len(node._admitted)
@@ -113,7 +113,7 @@ async def test_password_of_an_input_url_is_shown_only_to_the_worker(
     ):
         assert "https://ann:***@host.example/x" in repr(shown)
         assert "hunter2" not in repr(shown)
-    assert "hunter2" in repr(await leader.dispatcher.describe([("j", 0)]))
+    assert "hunter2" in repr(await leader.dispatcher.attempts.describe([("j", 0)]))
 
 
 @pytest.mark.parametrize("url", ["https://ann:hun/ter2@host.example/x", "http://ann:hun#ter2@h/x", "https:///x"])

@@ -105,7 +105,7 @@ async def test_pinned_jobs_do_not_count_against_their_node(leader: LeaderWithWor
 
 async def test_jobs_that_fit_no_other_node_do_not_count_against_it(leader: LeaderWithWorkers) -> None:
     offer = Offer(node="n1", cpus=4, gpus=(GpuOffer(uuid="g", memory_mb=80_000, memory_free_mb=80_000),))
-    leader.dispatcher.update_capacity(WorkerCapacity(offer, offer, 8))
+    leader.dispatcher.placement.update_capacity(WorkerCapacity(offer, offer, 8))
     for n in range(6):
         leader.submit(f"p{n}", requires='{"cpus":1.0,"gpus":1}')
     await leader.run("n1", *(f"p{n}" for n in range(6)), ok=False)

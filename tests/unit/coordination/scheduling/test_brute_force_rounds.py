@@ -33,7 +33,7 @@ class Cluster(Workers):
 
     def __init__(self, path: str, seed: int) -> None:
         super().__init__(path)
-        self.dispatcher._policy = PlanPolicy(reservations=0, preempt_gap=101)  # no capacity is held back
+        self.dispatcher.placement._policy = PlanPolicy(reservations=0, preempt_gap=101)  # no capacity is held back
         self.dice = random.Random(seed)
         offers = [random_offer(self.dice, name) for name in NAMES]
         # A submitted job needs this feature if it has the field, which the brute force does not model.
@@ -76,17 +76,17 @@ class Cluster(Workers):
             shapes = dice.choices(self.shapes, k=dice.choice([1, 1, 3]))
             bodies = [{"command": ["true"], "requires": shape, "group": dice.choice("ab")} for shape in shapes]
             user = dice.choice(["ann", "bob"])
-            answer = await self.dispatcher.submit(bodies, batch=True, key="", digest="", user=user)
+            answer = await self.dispatcher.submitter.submit(bodies, batch=True, key="", digest="", user=user)
             self.users.update(dict.fromkeys(answer["ids"], user))
             self.pending.update(zip(answer["ids"], shapes, strict=True))
         elif event == "finish" and self.running[name]:
             job = self.running[name].pop(next(iter(self.running[name])))
             done = c.AttemptDone(job["id"], job["attempt"], name, True, None, None, 0, True, 0, "exit")
-            await self.dispatcher.finish((done,))
+            await self.dispatcher.results.finish((done,))
             self.claims.pop(name).cancel()
         elif event == "cancel":
             for job_id in list(self.pending)[:3]:
-                await self.dispatcher.cancel([job_id], "test", key="")
+                await self.dispatcher.operator.cancel([job_id], "test", key="")
                 del self.pending[job_id]
         elif event == "cordon":
             self.cordoned ^= {name}
@@ -94,7 +94,7 @@ class Cluster(Workers):
         elif event == "quota":
             self.quotas = {**self.quotas, dice.choice(["ann", "*"]): brute_force.random_quota(dice)}
             self.quota_changes += 1
-            self.dispatcher.set_quotas(self.quota_changes, self.quotas)
+            self.dispatcher.placement.set_quotas(self.quota_changes, self.quotas)
 
     async def settle(self) -> None:
         """Returns when every worker waits and has received all of its jobs."""

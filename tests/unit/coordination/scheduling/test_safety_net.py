@@ -100,7 +100,7 @@ async def test_slow_placement_raises_an_alert_for_an_hour(tmp_path: Path) -> Non
         await leader.parked(1)
         assert await alerts() == []
         leader.clock.advance(OVERDUE_MS)
-        await dispatcher.tick()
+        await dispatcher.placement.tick()
         assert await leader.given(claim) == ["hidden"]
         (alert,) = await alerts()
         assert (alert["alert"], alert["severity"]) == ("slow_placement", "warning")

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from coordination.leader.dispatcher import WorkerCapacity
 from coordination.leader.files.departures import FOR_REMOVAL
+from coordination.leader.rounds import WorkerCapacity
 from coordination.leader.work_alerts import work_alerts
 from coordination.operations import Operations
 from coordination.queue import commands as c
@@ -37,14 +37,14 @@ async def leader(tmp_path: Path) -> AsyncIterator[LeaderWithWorkers]:
 def why(leader: LeaderWithWorkers, job: str = "a") -> str:
     record = leader.reader.job(job, history=False)
     assert record is not None
-    return leader.dispatcher.why_pending(record, ahead=0)
+    return leader.dispatcher.waiting.why_pending(record, ahead=0)
 
 
 async def wait_for_planner(leader: LeaderWithWorkers) -> None:
     """Waits until the capacity of every worker is known to the planner."""
     await leader.turn()
     async with asyncio.timeout(HUNG):
-        while set(leader.dispatcher.rounds.planner.candidates.nodes) != set(leader.dispatcher.capacities) - set(
+        while set(leader.dispatcher.rounds.planner.candidates.nodes) != set(leader.dispatcher.rounds.capacities) - set(
             leader.dispatcher.maintenance.marks
         ):
             await asyncio.sleep(0)
@@ -107,7 +107,9 @@ async def test_reason_mentions_a_gang_that_cannot_be_preempted(leader: LeaderWit
     await leader.dispatcher.begin_term()
     leader.add_workers("w", "v", cpus=1)
     for worker in ("w", "v"):  # report the remaining capacity
-        leader.dispatcher.update_capacity(WorkerCapacity(Offer(node=worker, cpus=0), Offer(node=worker, cpus=1), 8))
+        leader.dispatcher.placement.update_capacity(
+            WorkerCapacity(Offer(node=worker, cpus=0), Offer(node=worker, cpus=1), 8)
+        )
     await wait_for_planner(leader)
     assert "1 gang of lower priority runs, and gangs are never preempted" in why(leader, "urgent")
     assert "gangs are never preempted" not in why(leader, "calm"), "the priority gap is too small"
@@ -123,7 +125,7 @@ async def test_reason_mentions_a_job_that_is_spared_from_preemption(leader: Lead
     leader.submit("calm", priority=20)
     await leader.turn()
     await leader.dispatcher.begin_term()
-    leader.dispatcher.update_capacity(WorkerCapacity(Offer(node="w", cpus=0), Offer(node="w", cpus=1), 8))
+    leader.dispatcher.placement.update_capacity(WorkerCapacity(Offer(node="w", cpus=0), Offer(node="w", cpus=1), 8))
     await wait_for_planner(leader)
     words = "1 job of lower priority has been preempted 3 times or more, and is exempt for another 10 min"
     assert words in why(leader, "urgent")

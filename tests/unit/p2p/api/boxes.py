@@ -184,7 +184,7 @@ class Box:
             kinds=Kinds({}, {}),
             clock=self.clock,
             bus=self.bus,
-            translate=lambda error: error,
+            secrets=lambda: secrets,
         )
         self.voters = tuple(voter_id(NodeId(voter), DiskId(voter)) for voter in voters.split())
         supervisor = Supervisor(self.clock, self.bus)
@@ -214,7 +214,7 @@ class Box:
         )
         cluster_token = ClusterToken(token)
         access = AccessRecords(folder, self.dispatcher, self.leadership, self.peers, lambda: "cluster")
-        secrets = self.dispatcher.secrets = Secrets(access, DataKeys(cluster_token, lambda: folder / "secrets.key"))
+        secrets = Secrets(access, DataKeys(cluster_token, lambda: folder / "secrets.key"))
         self.context = Context(
             files=self.files,
             audit=AuditLogLoop(self.dispatcher, self.leadership, self.peers),

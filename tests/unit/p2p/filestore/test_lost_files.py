@@ -46,7 +46,7 @@ async def test_lost_outputs_are_reported_until_the_job_is_retried(watch: Watch) 
     severity, message = (await watch.look())["files_lost"]
     assert severity == "critical" and message.startswith("files are lost with node n2 (outputs of train)")
     assert await warnings(watch, "train") == ["its outputs are lost with node n2; to run it again: p2pctl retry train"]
-    await watch.leader.dispatcher.retry("train", key="")
+    await watch.leader.dispatcher.operator.retry("train", key="")
     record = await watch.leader.dispatcher.ask(lambda reader: reader.job("train"))
     assert record is not None and (record["state"], record["outputs"]) == ("pending", [])
     assert await watch.look() == {} and await warnings(watch, "train") == []
@@ -71,14 +71,14 @@ async def test_outputs_on_a_node_that_is_away_are_not_lost(watch: Watch) -> None
     assert await watch.look() == {}
     assert await warnings(watch, "train") == ["its outputs are unavailable: only on node n2, which is away"]
     with pytest.raises(Refused, match="completed"):
-        await watch.leader.dispatcher.retry("train", key="")
+        await watch.leader.dispatcher.operator.retry("train", key="")
 
 
 async def test_completed_job_is_not_retried_while_a_voter_is_older(watch: Watch) -> None:
     survey(watch, LOST, OUTPUT)
     watch.leader.dispatcher.level = lambda: c.KEEPING - 1
     with pytest.raises(Refused, match="upgrade"):
-        await watch.leader.dispatcher.retry("train", key="")
+        await watch.leader.dispatcher.operator.retry("train", key="")
 
 
 async def test_lost_inputs_matter_only_to_jobs_that_would_start(watch: Watch) -> None:
@@ -88,7 +88,7 @@ async def test_lost_inputs_matter_only_to_jobs_that_would_start(watch: Watch) ->
     assert "(working directory or inputs of waiting)" in (await watch.look())["files_lost"][1]
     survey(watch, LOST, INPUT, OUTPUT)
     with pytest.raises(Refused, match="inputs are lost with node n2"):
-        await watch.leader.dispatcher.retry("train", key="")
+        await watch.leader.dispatcher.operator.retry("train", key="")
 
 
 async def test_outputs_that_stay_short_of_copies_are_an_alert(watch: Watch) -> None:

@@ -17,7 +17,7 @@ import pytest
 from config.settings import WorkerSettings
 from coordination.alerts import AlertBook
 from coordination.events import EventBus
-from coordination.leader.dispatcher import WorkerCapacity
+from coordination.leader.rounds import WorkerCapacity
 from coordination.scheduling.fit import Offer
 from p2p.loops import gpu_watch
 from p2p.loops.gpu_watch import GpuWatchLoop

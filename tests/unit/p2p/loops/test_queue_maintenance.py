@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from config.settings import QueueSettings
+from coordination.leader.core import Hooks
 from coordination.leader.job_secrets import NoSecrets
 from p2p.loops.queue_maintenance import IDLE_SECONDS, WAITING_SECONDS, QueueMaintenanceLoop
 
 
 class FakeDispatcher:
     leads, anything_waits = True, False
-    on_waiting: Callable[[], None]
 
     def __init__(self) -> None:
         self.looks = self.ticks = 0
-        self.retention, self.secrets = self, NoSecrets()
+        self.retention = self.waiting = self.placement = self.operator = self
+        self.hooks, self.secrets = Hooks(), NoSecrets
 
     async def wake_due(self) -> int:
         self.looks += 1
@@ -47,18 +46,18 @@ async def test_loop_runs_frequently_only_while_jobs_wait() -> None:
     loop = QueueMaintenanceLoop(dispatcher, QueueSettings())  # type: ignore[arg-type]
     await loop.run_once()
     assert loop.interval_seconds == IDLE_SECONDS
-    dispatcher.on_waiting()
+    dispatcher.hooks.job_waits[0]()
     assert loop._poke.is_set()  # a job that just failed may be due before the next iteration
     loop._poke.clear()
-    dispatcher.anything_waits = True
+    dispatcher.waiting.anything_waits = True
     await loop.run_once()
-    dispatcher.on_waiting()
+    dispatcher.hooks.job_waits[0]()
     assert not loop._poke.is_set()  # the next iteration is soon, so further failures do not wake the loop
     assert loop.interval_seconds == WAITING_SECONDS
     assert dispatcher.ticks == 1, "about one tick per second, whatever the interval"
     assert loop.stats == {"jobs_woken": 6, "workers_forgotten": 1, "jobs_pruned": 2}
     assert dispatcher.forgotten == ["released"]
-    dispatcher.anything_waits = False
+    dispatcher.waiting.anything_waits = False
     await loop.run_once()
     assert loop.interval_seconds == IDLE_SECONDS
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from coordination.leader.dispatcher import Beat
+from coordination.leader.heartbeats import Beat
 from coordination.leader.leases import ActivityReport
 from p2p.loops.job_reaper import JobReaperLoop
 from tests.unit.coordination.leader.harness import LeaderWithWorkers
@@ -50,15 +50,15 @@ async def test_inactive_job_with_a_time_limit_is_not_reaped(
 ) -> None:
     """It may be waiting for a licence or another machine. Only jobs without a limit are reaped for inactivity."""
     body = {"command": ["sleep", "20000"], **limit}
-    (job,) = (await leader.dispatcher.submit([body], batch=False, key="", digest=""))["ids"]
+    (job,) = (await leader.dispatcher.submitter.submit([body], batch=False, key="", digest=""))["ids"]
     leader.add_workers("v")
-    await leader.dispatcher.claim("v", wait_seconds=0)
+    await leader.dispatcher.placement.claim("v", wait_seconds=0)
     silent = [Beat(ActivityReport(job, 1, cpu_seconds=0.0, output_bytes=0), leader.clock.now)]
-    await leader.dispatcher.heartbeat("v", silent, first=False)
+    await leader.dispatcher.heartbeats.receive("v", silent, first=False)
     if then == "another leader":
         await leader.dispatcher.begin_term()
     for _ in range(2):
         leader.clock.advance(3_700_000)
-        await leader.dispatcher.heartbeat("v", silent, first=False)
+        await leader.dispatcher.heartbeats.receive("v", silent, first=False)
     verdicts = JobReaperLoop(leader.dispatcher).verdicts()
     assert [verdict.cause for verdict in verdicts if verdict.lease.job == job] == ["no_sign_of_life"] * reaped

@@ -18,7 +18,7 @@ class FakeDispatcher:
 
     def __init__(self) -> None:
         self.leases = LeaseTable(lease_ms=30_000)
-        self.mono = 1_000_000
+        self.mono, self.attempts = 1_000_000, self
         self.expired: list[str] = []
 
     def mono_ms(self) -> int:

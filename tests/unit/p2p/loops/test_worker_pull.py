@@ -14,8 +14,9 @@ import pytest
 
 from config.settings import WorkerSettings
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.leader.dispatcher import Beat, WorkerCapacity
+from coordination.leader.heartbeats import Beat
 from coordination.leader.leases import AttemptId, Notice
+from coordination.leader.rounds import WorkerCapacity
 from coordination.queue.commands import AttemptDone, Began
 from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.loops import worker_pull

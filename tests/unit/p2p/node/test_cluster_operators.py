@@ -76,7 +76,7 @@ async def test_calls_inside_a_follower_reach_the_leader(led: Boxes, around: Any)
 async def test_follower_gets_leader_only_state_from_the_leader(led: Boxes, around: Any) -> None:
     """A follower has no leases, so its own state would show no stuck jobs and no active workers."""
     around(led.b)
-    await led.a.dispatcher.heartbeat("w", [], first=False)
+    await led.a.dispatcher.heartbeats.receive("w", [], first=False)
     assert led.b.dispatcher.leases.seen_at == {}
     workers = await off_the_loop(get_work_queue().get_active_workers)
     assert [worker["node"] for worker in workers] == ["w"]

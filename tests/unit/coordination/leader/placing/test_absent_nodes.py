@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from coordination.leader.dispatcher import Beat
+from coordination.leader.heartbeats import Beat
 from coordination.leader.leases import MOST_PATIENCE_MS, ActivityReport, AttemptId
 from coordination.queue import commands as c
 from tests.unit.coordination.drive import T0
@@ -42,7 +42,7 @@ async def beat(
     leader: LeaderWithWorkers, job: str, worker: str = "w", attempt: int = 1
 ) -> tuple[list[AttemptId], list[AttemptId]]:
     """Send a heartbeat that lists the job as running since T0."""
-    answer = await leader.dispatcher.heartbeat(
+    answer = await leader.dispatcher.heartbeats.receive(
         worker, [Beat(ActivityReport(job, attempt), T0)], first=False, whole=True
     )
     await leader.turn()
@@ -52,7 +52,7 @@ async def beat(
 async def lose(leader: LeaderWithWorkers, silent: int = LEASE) -> int:
     """Let `silent` ms pass without heartbeats and return the number of attempts that expire."""
     leader.clock.advance(silent)
-    given_up = await leader.dispatcher.expire(leader.dispatcher.leases.lapsed(leader.clock.mono))
+    given_up = await leader.dispatcher.attempts.expire(leader.dispatcher.leases.lapsed(leader.clock.mono))
     await leader.turn()
     return given_up
 
@@ -139,5 +139,5 @@ async def test_leaving_node_gets_no_extra_wait(leader: LeaderWithWorkers) -> Non
     await begin(leader, "a")
     leader.clock.advance(HOUR)
     await beat(leader, "a")
-    await leader.dispatcher.leave("w", 5.0)
+    await leader.dispatcher.placement.leave("w", 5.0)
     assert await lose(leader) == 1

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from coordination.leader.dispatcher import Beat
+from coordination.leader.heartbeats import Beat
 from coordination.leader.leases import ActivityReport
 from coordination.queue import commands as c
 from tests.unit.coordination.drive import T0, Queue, connection, new_job
@@ -41,21 +41,21 @@ def beat(*, attempt: int = 1) -> list[Beat]:
 async def test_undelivered_gang_member_is_detected_after_another_has_started(leader: LocalLeader, then: str) -> None:
     await leader.dispatcher.begin_term()
     await leader.dispatcher.propose(GANG)
-    await leader.dispatcher.heartbeat("w1", beat(), first=False, whole=True)
+    await leader.dispatcher.heartbeats.receive("w1", beat(), first=False, whole=True)
     assert column(leader, "state") == "running"
     if then == "another leader":
         await leader.dispatcher.begin_term()
     leader.clock.advance(LEASE // 2)
-    await leader.dispatcher.heartbeat("w1", beat(), first=False, whole=True)
-    await leader.dispatcher.heartbeat("w0", [], first=False, whole=True)
+    await leader.dispatcher.heartbeats.receive("w1", beat(), first=False, whole=True)
+    await leader.dispatcher.heartbeats.receive("w0", [], first=False, whole=True)
     assert (column(leader, "state"), column(leader, "failed_attempts")) == ("pending", 0)
 
 
 async def test_start_of_every_member_is_recorded_in_the_queue(leader: LocalLeader) -> None:
     await leader.dispatcher.begin_term()
     await leader.dispatcher.propose(GANG)
-    await leader.dispatcher.heartbeat("w1", beat(), first=False)
-    await leader.dispatcher.heartbeat("w0", beat(), first=False)
+    await leader.dispatcher.heartbeats.receive("w1", beat(), first=False)
+    await leader.dispatcher.heartbeats.receive("w0", beat(), first=False)
     assert [member["state"] for member in column(leader, "members")] == ["running", "running"]
 
 
@@ -69,7 +69,7 @@ async def test_stale_gang_leases_are_expired_once_and_dropped(leader: LocalLeade
     leader.dispatcher.leases.of("w0", "g").renewed_at = leader.clock.mono  # type: ignore[union-attr]
     (verdict,) = leader.dispatcher.leases.lapsed(leader.clock.mono)
     assert verdict.lease.worker == "w1"
-    assert await leader.dispatcher.expire([verdict]) == 0
+    assert await leader.dispatcher.attempts.expire([verdict]) == 0
     assert not leader.dispatcher.leases.by_job
     assert not leader.dispatcher.leases.by_worker
 

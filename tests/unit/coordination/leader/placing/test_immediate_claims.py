@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from coordination.errors import Refused
-from coordination.leader.dispatcher import WorkerCapacity
+from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
 from tests.support.patience import HUNG
@@ -48,17 +48,17 @@ class Leader(LocalLeader):
 
     async def submit(self, *bodies: dict[str, Any], key: str = "", digest: str = "") -> list[str]:
         made = [{"command": ["true"], **body} for body in bodies]
-        answer = await self.dispatcher.submit(made, batch=True, key=key, digest=digest)
+        answer = await self.dispatcher.submitter.submit(made, batch=True, key=key, digest=digest)
         return list(answer["ids"])
 
     def claim(self, worker: str, cpus: float = 4) -> asyncio.Task[list[str]]:
         async def given() -> list[str]:
             async with asyncio.timeout(HUNG):
-                jobs, _ = await self.dispatcher.claim(worker, wait_seconds=60)
+                jobs, _ = await self.dispatcher.placement.claim(worker, wait_seconds=60)
             return [job["id"] for job in jobs]
 
         offer = Offer(node=worker, cpus=cpus)
-        self.dispatcher.update_capacity(WorkerCapacity(offer, offer, 8))
+        self.dispatcher.placement.update_capacity(WorkerCapacity(offer, offer, 8))
         return asyncio.ensure_future(given())
 
     async def held(self) -> tuple[asyncio.Task[list[str]], asyncio.Task[list[str]]]:
@@ -237,7 +237,7 @@ async def test_no_worker_ever_gets_a_job_that_was_meant_for_another(leader: Lead
             assert not set(ids) & set(got), "each job is given out once"
             got.update(dict.fromkeys(ids, worker))
             ends = [c.AttemptDone(id, 1, worker, True, None, None, 0, True, 0, "exit") for id in ids]
-            assert await leader.dispatcher.finish(tuple(ends)) == [None] * len(ids)
+            assert await leader.dispatcher.results.finish(tuple(ends)) == [None] * len(ids)
 
     leader.holds = True
     workers = [asyncio.create_task(work(name, cpus)) for name, cpus in (("small", 4), ("large", 16))]

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from coordination.leader.dispatcher import Beat
+from coordination.leader.heartbeats import Beat
 from coordination.leader.leases import ActivityReport, AttemptId
 from coordination.queue import commands as c
 from tests.unit.coordination.drive import T0, new_job
@@ -29,15 +29,15 @@ class Leader(LocalLeader):
 
     async def lapse(self) -> None:
         self.clock.advance(LEASE)
-        assert await self.dispatcher.expire(self.dispatcher.leases.lapsed(self.clock.mono)) == 1
+        assert await self.dispatcher.attempts.expire(self.dispatcher.leases.lapsed(self.clock.mono)) == 1
 
     async def heartbeat(self, *beats: Beat, first: bool = False) -> tuple[list[AttemptId], list[AttemptId]]:
-        return await self.dispatcher.heartbeat("w", list(beats), first=first, whole=True)
+        return await self.dispatcher.heartbeats.receive("w", list(beats), first=first, whole=True)
 
     async def finish(self, cause: str = "exit") -> Any:
         ok = cause == "exit"
         result = c.AttemptDone("job", 1, "w", ok, None, None if ok else cause, 0, True, STARTED, cause)
-        return (await self.dispatcher.finish((result,)))[0]
+        return (await self.dispatcher.results.finish((result,)))[0]
 
     @property
     def job(self) -> dict[str, Any]:
@@ -151,7 +151,7 @@ async def test_attempt_is_not_refunded_if_it_may_have_run(leader: Leader, reason
 async def test_claim_that_a_responsive_worker_never_starts_spends_no_attempt(leader: Leader):
     await leader.claim()
     await leader.heartbeat(NOT_STARTED)
-    await leader.dispatcher.expire(leader.dispatcher.leases.never_started(leader.clock.now, 0))
+    await leader.dispatcher.attempts.expire(leader.dispatcher.leases.never_started(leader.clock.now, 0))
     assert leader.summary == ("pending", 1, 0)
 
 

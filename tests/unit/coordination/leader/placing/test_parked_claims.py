@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from coordination.leader.dispatcher import WorkerCapacity
+from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
 from tests.support.patience import HUNG
@@ -58,23 +58,23 @@ async def slow(tmp_path: Path) -> AsyncIterator[SlowLeader]:
 
 async def claim(slow: SlowLeader) -> Any:
     async with asyncio.timeout(HUNG):
-        jobs, _ = await slow.dispatcher.claim("w1", wait_seconds=60)
+        jobs, _ = await slow.dispatcher.placement.claim("w1", wait_seconds=60)
     return [job["id"] for job in jobs]
 
 
 async def test_capacity_freed_during_a_round_is_used_immediately(slow: SlowLeader) -> None:
     slow.submit("j1")
-    slow.dispatcher.update_capacity(WorkerCapacity(FULL, FREE, 8))
+    slow.dispatcher.placement.update_capacity(WorkerCapacity(FULL, FREE, 8))
     claiming = asyncio.create_task(claim(slow))
     future, question = await slow.next_query()
-    slow.dispatcher.update_capacity(WorkerCapacity(FREE, FREE, 8))
+    slow.dispatcher.placement.update_capacity(WorkerCapacity(FREE, FREE, 8))
     future.set_result(question())  # based on the old capacity, so nothing fits
     await slow.answer_next()
     assert await claiming == ["j1"]
 
 
 async def test_job_submitted_during_a_round_is_seen_immediately(slow: SlowLeader) -> None:
-    slow.dispatcher.update_capacity(WorkerCapacity(FREE, FREE, 8))
+    slow.dispatcher.placement.update_capacity(WorkerCapacity(FREE, FREE, 8))
     claiming = asyncio.create_task(claim(slow))
     future, question = await slow.next_query()
     answer = question()  # before the submit
@@ -86,6 +86,6 @@ async def test_job_submitted_during_a_round_is_seen_immediately(slow: SlowLeader
 
 async def test_claim_of_a_disconnected_worker_takes_nothing(slow: SlowLeader) -> None:
     slow.submit("j1")
-    slow.dispatcher.update_capacity(WorkerCapacity(FREE, FREE, 8))
-    assert await slow.dispatcher.claim("w1", wait_seconds=60, gone=lambda: True) == ([], [])
+    slow.dispatcher.placement.update_capacity(WorkerCapacity(FREE, FREE, 8))
+    assert await slow.dispatcher.placement.claim("w1", wait_seconds=60, gone=lambda: True) == ([], [])
     assert slow.asked == []

@@ -13,8 +13,7 @@ import pytest
 
 from coordination.jobs import features
 from coordination.jobs.lane import LaneKey, lane_text
-from coordination.leader.dispatcher import WorkerCapacity
-from coordination.leader.rounds import MOST_HEADS, master_port
+from coordination.leader.rounds import MOST_HEADS, WorkerCapacity, master_port
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
 from coordination.scheduling.planner import NEVER, SPARED_AFTER, SPARED_MS
@@ -43,8 +42,8 @@ class Workers(LocalLeader):
     def claim(
         self, offer: Offer, *, places: int = 8, wait: float = 60, total: Offer | None = None, **how: Any
     ) -> asyncio.Task[Any]:
-        self.dispatcher.update_capacity(WorkerCapacity(offer, total or offer, places))
-        return asyncio.ensure_future(self.dispatcher.claim(offer.node, wait_seconds=wait, **how))
+        self.dispatcher.placement.update_capacity(WorkerCapacity(offer, total or offer, places))
+        return asyncio.ensure_future(self.dispatcher.placement.claim(offer.node, wait_seconds=wait, **how))
 
     async def given(self, claim: asyncio.Task[Any]) -> list[str]:
         async with asyncio.timeout(HUNG):
@@ -81,7 +80,7 @@ async def test_freed_worker_gets_the_best_job(leader: Workers) -> None:
     full = replace(box("w"), cpus=0.0)
     claim = leader.claim(full)
     await leader.parked(1)
-    leader.dispatcher.update_capacity(WorkerCapacity(replace(full, cpus=1.0), box("w"), 8))
+    leader.dispatcher.placement.update_capacity(WorkerCapacity(replace(full, cpus=1.0), box("w"), 8))
     assert await leader.given(claim) == ["high"]
 
 
@@ -219,7 +218,7 @@ async def test_capacity_is_free_once_both_worker_and_leader_agree(leader: Worker
     await leader.parked(1)
     assert not claim.done()
     done = c.AttemptDone("a", 1, "w", True, None, None, 0, True, T0, "exit")
-    await leader.dispatcher.finish((done,))
+    await leader.dispatcher.results.finish((done,))
     assert await leader.given(claim) == ["b"]
 
 
@@ -263,8 +262,8 @@ async def test_gang_gets_a_port_that_is_free_on_its_first_member(leader: Workers
     free = {"w": (1, 2), "v": (3, 4)}
     for worker, ports in free.items():
         offer = box(worker, cpus=2)
-        leader.dispatcher.update_capacity(WorkerCapacity(offer, offer, 8, ports))
-    claims = [asyncio.ensure_future(leader.dispatcher.claim(worker, wait_seconds=60)) for worker in free]
+        leader.dispatcher.placement.update_capacity(WorkerCapacity(offer, offer, 8, ports))
+    claims = [asyncio.ensure_future(leader.dispatcher.placement.claim(worker, wait_seconds=60)) for worker in free]
     async with asyncio.timeout(HUNG):
         gangs = {job["id"]: job["gang"] for claim in claims for job in (await claim)[0]}
     assert len({gang["master_port"] for gang in gangs.values()}) == 2
@@ -278,15 +277,15 @@ async def test_urgent_job_preempts_another_and_takes_its_place(leader: Workers) 
     waiting = leader.claim(replace(offer, cpus=0.0), total=offer)
     leader.submit("urgent", priority=90)
     await leader.parked(1)
-    await leader.dispatcher.tick()
+    await leader.dispatcher.placement.tick()
     await leader.parked(1)
     leader.clock.advance(5_000)
-    await leader.dispatcher.tick()
+    await leader.dispatcher.placement.tick()
     async with asyncio.timeout(HUNG):
         jobs, notices = await waiting
     assert (jobs, [tuple(notice) for notice in notices]) == ([], [("low", 1, "preempted")])
     gone = c.AttemptDone("low", 1, "w", False, None, "preempted", 143, True, T0, "preempted")
-    await leader.dispatcher.finish((gone,))
+    await leader.dispatcher.results.finish((gone,))
     assert await leader.given(leader.claim(offer)) == ["urgent"]
     job = leader.reader.job("low")
     assert job is not None

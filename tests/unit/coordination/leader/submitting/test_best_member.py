@@ -67,7 +67,7 @@ async def test_step_states_its_choice_and_has_the_warnings_of_the_results(leader
 async def test_name_that_contradicts_the_default_is_accepted_with_a_warning(leader: Leader) -> None:
     jobs = [{"array": 2, "stop_early": "win_rate"}, {"from": {"m": {"job": "#0", "best": "win_rate"}}}]
     bodies = [{"command": ["true"], **job} for job in jobs]
-    found = (await leader.dispatcher.submit(bodies, batch=True, key="", digest=""))["warnings"]
+    found = (await leader.dispatcher.submitter.submit(bodies, batch=True, key="", digest=""))["warnings"]
     assert [one.partition(":")[0] for one in found if "win_rate:max" in one] == [
         "jobs[0].stop_early",
         "jobs[1].from.m.best",
@@ -99,7 +99,7 @@ async def test_ambiguous_objective_is_rejected(leader: Leader, fields: dict[str,
 async def test_name_that_is_close_to_a_pattern_gives_a_warning(leader: Leader, name: str, is_typo: bool) -> None:
     async def warned(*jobs: dict[str, Any]) -> list[str]:
         bodies = [{"command": ["true"], **job} for job in jobs]
-        found = (await leader.dispatcher.submit(bodies, batch=True, key="", digest="")).get("warnings", [])
+        found = (await leader.dispatcher.submitter.submit(bodies, batch=True, key="", digest="")).get("warnings", [])
         return [one.partition(":")[0] for one in found if "did you mean val_loss?" in one]
 
     array = {"array": 2, "metrics": {"val_loss": "loss (.+)"}}

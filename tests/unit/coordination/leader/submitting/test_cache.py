@@ -26,7 +26,9 @@ BEST = {"from": {"model": {"job": "#0", "best": "val"}}}
 
 class Leader(test_pipelines.Leader):
     async def send(self, *steps: dict[str, Any], key: str = "", **more: Any) -> dict[str, Any]:
-        return await self.dispatcher.submit([STEP | one for one in steps], batch=True, key=key, digest="", **more)
+        return await self.dispatcher.submitter.submit(
+            [STEP | one for one in steps], batch=True, key=key, digest="", **more
+        )
 
     async def ran(self, *steps: dict[str, Any]) -> list[str]:
         """Submits the steps, and completes those that are new."""
@@ -43,7 +45,7 @@ class Leader(test_pipelines.Leader):
         stored = self.reader.stored.find(id)
         stored = stored._replace(job=stored.job._replace(depends_on=tuple(self.record(id)["depends_on"])))
         body = body_of(stored, self.dispatcher.kinds) | {"cache": False, "rerun_of": id} | changes
-        response = await self.dispatcher.submit([body], batch=True, key="", digest="")
+        response = await self.dispatcher.submitter.submit([body], batch=True, key="", digest="")
         assert response["created"] == [True]
         return (await self.settled(response["ids"][0]))["id"]
 
@@ -162,7 +164,7 @@ async def test_member_that_keeps_failing_is_left_so_that_the_later_step_is_reuse
 
 async def test_step_that_was_bound_before_a_member_ran_again_is_not_reused(leader: Leader) -> None:
     grid, best = await leader.half_failed(BEST)
-    await leader.dispatcher.retry(f"{grid}.2", key="")
+    await leader.dispatcher.operator.retry(f"{grid}.2", key="")
     leader.complete(f"{grid}.2", val=1)
     leader.complete(best)
     assert (await leader.send(GRID, BEST))["cached"] == [True, False]
@@ -172,7 +174,7 @@ async def test_cancelled_grid_continues_with_the_members_that_it_never_created(l
     step = GRID | {"grid": {"a": [1, 2, 3, 4], "b": [3]}, "at_once": 1}
     (grid,) = (await leader.send(step))["ids"]
     leader.complete(f"{grid}.1")
-    await leader.dispatcher.cancel([grid], "enough", key="")
+    await leader.dispatcher.operator.cancel([grid], "enough", key="")
     assert "2 that never started" in (await leader.send(step | {"at_once": 2, "priority": 9}))["warnings"][0]
     assert (leader.states(grid), leader.state.array_backlog) == (["completed", "pending", "pending"], 1)
     for n in (2, 3, 4):
@@ -242,7 +244,7 @@ async def test_failed_step_runs_again(leader: Leader) -> None:
 async def test_step_runs_again_after_its_dependency_was_retried(leader: Leader) -> None:
     steps = [{}, {"from": "#0:data"}]
     source, _ = await leader.ran(*steps)
-    await leader.dispatcher.retry(source, key="", completed=True)
+    await leader.dispatcher.operator.retry(source, key="", completed=True)
     leader.complete(source)
     assert (await leader.send(*steps))["cached"] == [True, False]
 

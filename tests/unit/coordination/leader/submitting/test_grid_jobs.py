@@ -17,7 +17,7 @@ from tests.unit.coordination.leader.test_new_leader import LocalLeader, leading
 
 class Leader(LocalLeader):
     async def submit(self, **body: Any) -> dict[str, Any]:
-        return dict(await self.dispatcher.submit([body], batch=False, key="", digest=""))
+        return dict(await self.dispatcher.submitter.submit([body], batch=False, key="", digest=""))
 
 
 @pytest.fixture

@@ -42,7 +42,7 @@ def acting_as(name: str, role: Role = Role.MEMBER) -> Iterator[None]:
 class Leader(LeaderWithWorkers):
     async def post(self, *jobs: dict[str, Any]) -> list[str]:
         bodies = [{"command": ["true"], "max_attempts": 1, **job} for job in jobs]
-        return list((await self.dispatcher.submit(bodies, batch=True, key="", digest=""))["ids"])
+        return list((await self.dispatcher.submitter.submit(bodies, batch=True, key="", digest=""))["ids"])
 
     def record(self, job: str) -> dict[str, Any]:
         record = self.reader.job(job) or self.reader.array(job)
@@ -50,7 +50,7 @@ class Leader(LeaderWithWorkers):
         return record
 
     async def settled(self, job: str) -> dict[str, Any]:
-        await self.dispatcher.wake_due()
+        await self.dispatcher.waiting.wake_due()
         return self.record(job)
 
     def complete(
@@ -96,8 +96,8 @@ async def test_retry_gets_the_same_files_although_the_source_has_been_deleted(le
     leader.complete(source)
     first = await leader.settled(job)
     leader.complete(job, ok=False)
-    assert await leader.dispatcher.purge(("completed",), older_than_ms=0) == 1
-    await leader.dispatcher.retry(job, key="")
+    assert await leader.dispatcher.operator.purge(("completed",), older_than_ms=0) == 1
+    await leader.dispatcher.operator.retry(job, key="")
     assert (leader.record(job)["state"], leader.record(job)["from"]) == ("pending", first["from"])
     assert leader.reader.files.needed([root_of(source)])
 
@@ -159,9 +159,9 @@ async def test_members_that_were_stopped_early_without_files_are_left_out(leader
 async def test_cancelled_array_cancels_a_job_that_waits_for_its_best_until_that_is_retried(leader: Leader) -> None:
     source, job = await leader.post({"array": 2}, BEST)
     leader.complete(f"{source}.1", val=1)
-    await leader.dispatcher.cancel([source], "enough", key="")
+    await leader.dispatcher.operator.cancel([source], "enough", key="")
     assert (await leader.settled(job))["reason"] == f"dependency {source} cancelled"
-    await leader.dispatcher.retry(job, key="")
+    await leader.dispatcher.operator.retry(job, key="")
     assert (await leader.settled(job))["from"]["model"]["member"] == f"{source}.1"
 
 
@@ -182,8 +182,8 @@ async def test_source_without_outputs_fails_a_job_and_cancels_an_array(leader: L
     leader.complete(source, files=0)
     assert f"there are no files for 'data': {source} left no outputs" in (await leader.settled(job))["error"]
     assert (leader.record(array)["state"], leader.record(array)["reason"]) == ("cancelled", leader.record(job)["error"])
-    await leader.dispatcher.retry(source, key="", completed=True)
-    await leader.dispatcher.retry(job, key="")
+    await leader.dispatcher.operator.retry(source, key="", completed=True)
+    await leader.dispatcher.operator.retry(job, key="")
     leader.complete(source)
     assert (await leader.settled(job))["state"] == "pending"
 
@@ -202,12 +202,12 @@ async def test_source_is_kept_while_a_job_waits_for_it(leader: Leader, array: in
     done = f"{source}.1" if array else source
     leader.complete(done)
     leader.clock.advance(1_000)
-    assert await leader.dispatcher.purge(("completed",), older_than_ms=0) == 0
+    assert await leader.dispatcher.operator.purge(("completed",), older_than_ms=0) == 0
     assert await leader.dispatcher.retention.prune(QueueSettings(keep_finished=0)) == 0
     assert leader.apply(c.DeleteFiles(leader.clock.now, (done,), "space")).ids == []
     assert leader.reader.sources.first_awaited([slow, done]) == (done, job)
-    await leader.dispatcher.cancel([job], "no", key="")
-    assert await leader.dispatcher.purge(("completed",), older_than_ms=0) == 1
+    await leader.dispatcher.operator.cancel([job], "no", key="")
+    assert await leader.dispatcher.operator.purge(("completed",), older_than_ms=0) == 1
 
 
 async def test_next_leader_binds_a_job_once(leader: Leader, tmp_path: Path) -> None:
@@ -228,7 +228,7 @@ async def test_job_is_held_back_if_its_dependencies_are_looked_up_later(
 ) -> None:
     monkeypatch.setattr(dependencies, "MOST_READ", 1)
     source, *jobs = await leader.post({}, *[{"from": "#0:data"}] * 3)
-    await leader.dispatcher.wake_due()
+    await leader.dispatcher.waiting.wake_due()
     leader.complete(source)
     assert {leader.record(job)["state"] for job in jobs} == {"waiting"}
     assert [(await leader.settled(job))["state"] for job in jobs] == ["pending"] * 3

@@ -32,7 +32,7 @@ async def led(tmp_path: Path) -> AsyncIterator[Boxes]:
 async def left_on_c(led: Boxes, tmp_path: Path) -> str:
     """A job whose first attempt failed and whose second completed, each leaving files."""
     spec = {"command": ["true"], "max_attempts": 2, "retry_backoff_seconds": 0}
-    answer = await led.a.dispatcher.submit([spec], batch=True, key="", digest="")
+    answer = await led.a.dispatcher.submitter.submit([spec], batch=True, key="", digest="")
     job: str = answer["ids"][0]
     for attempt in (1, 2):
         folder = tmp_path / f"out{attempt}"
@@ -46,7 +46,7 @@ async def left_on_c(led: Boxes, tmp_path: Path) -> str:
         left = Outputs(scanned.tree.root, scanned.tree.size, scanned.tree.files).packed()
         await led.a.dispatcher.propose(c.Claim(led.a.clock.now_ms(), "c", (c.Pick(1, None),)))
         end = c.AttemptDone(job, attempt, "c", attempt == 2, None, None, 0, True, 1, "exit", outputs=left)
-        assert await led.a.dispatcher.finish((end,)) == [None]
+        assert await led.a.dispatcher.results.finish((end,)) == [None]
     return job
 
 
@@ -119,7 +119,7 @@ async def test_404_explains_a_missing_file_folder_or_link(led: Boxes, tmp_path: 
         told = await led.b.ask("GET", f"/jobs/{job}/files/{path}")
         assert path.startswith("..") or (told.status, says in told.detail) == (404, True), told
     assert (await led.b.ask("GET", "/jobs/none/files")).status == 404
-    waits = (await led.a.dispatcher.submit([{"command": ["true"]}], batch=True, key="", digest=""))["ids"][0]
+    waits = (await led.a.dispatcher.submitter.submit([{"command": ["true"]}], batch=True, key="", digest=""))["ids"][0]
     nothing = (await led.b.ask("GET", f"/jobs/{waits}/files")).body
     assert (nothing["left"], nothing["attempt"], nothing["files"]) == ([], None, [])
     assert "has left no files" in (await led.b.ask("GET", f"/jobs/{waits}/files/x")).detail
@@ -149,7 +149,7 @@ def tree_on_c(led: Boxes, folder: Path, text: str) -> Outputs:
 async def test_the_snapshot_is_served_until_consistent_outputs_are_published(led: Boxes, tmp_path: Path) -> None:
     dispatcher, now = led.a.dispatcher, led.a.clock.now_ms()
     spec = {"command": ["true"], "outputs": "model", "retry_backoff_seconds": 0}
-    (job,) = (await dispatcher.submit([spec], batch=True, key="", digest=""))["ids"]
+    (job,) = (await dispatcher.submitter.submit([spec], batch=True, key="", digest=""))["ids"]
 
     async def start(attempt: int) -> None:
         await dispatcher.propose(c.Claim(now, "c", (c.Pick(1, None),)))
@@ -162,7 +162,7 @@ async def test_the_snapshot_is_served_until_consistent_outputs_are_published(led
 
     async def fail(attempt: int, outputs: bytes | None) -> None:
         end = c.AttemptDone(job, attempt, "c", False, None, None, 1, True, 1, "exit", outputs=outputs)
-        assert await dispatcher.finish((end,)) == [None]
+        assert await dispatcher.results.finish((end,)) == [None]
 
     async def check(content: str, query: str = "") -> None:
         kind, attempt = content.split()

@@ -24,7 +24,9 @@ async def led(tmp_path: Path) -> AsyncIterator[Boxes]:
 
 
 async def running(led: Boxes, *, on: str) -> str:
-    job: str = (await led.a.dispatcher.submit([{"command": ["true"]}], batch=True, key="", digest=""))["ids"][0]
+    job: str = (await led.a.dispatcher.submitter.submit([{"command": ["true"]}], batch=True, key="", digest=""))["ids"][
+        0
+    ]
     (row,) = led.queue.reader.jobs(filters={}, limit=1, before=None)[0]
     await led.a.dispatcher.propose(c.Claim(led.a.clock.now_ms(), on, (c.Pick(row["number"], None),)))
     now = led.a.clock.now_ms()

@@ -3,7 +3,7 @@
 import pytest
 
 from coordination.errors import Refused
-from coordination.leader.dispatcher import WorkerCapacity
+from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
 from p2p.access import secret_keys
@@ -128,16 +128,16 @@ async def test_values_go_only_to_the_worker_that_holds_the_attempt(led):
     claim = {"worker": "external", "resources": {"cpus": 1}, "features": ["secrets"]}
     assert (await led.a.ask("POST", "/worker/claim", claim, headers=ADMIN)).body["jobs"] == []
     offer = Offer(node="w", cpus=1, features=frozenset({"secrets"}))
-    dispatcher.update_capacity(WorkerCapacity(offer, offer, 1))
-    claimed, _ = await dispatcher.claim("w", wait_seconds=0)
+    dispatcher.placement.update_capacity(WorkerCapacity(offer, offer, 1))
+    claimed, _ = await dispatcher.placement.claim("w", wait_seconds=0)
     assert VALUE not in repr(claimed)
-    assert (await dispatcher.secrets_of(job, 1, "w")).values == {"KEY": VALUE}
+    assert (await dispatcher.attempts.secrets_of(job, 1, "w")).values == {"KEY": VALUE}
     for attempt, worker in ((1, "external"), (2, "w")):
         with pytest.raises(Refused):
-            await dispatcher.secrets_of(job, attempt, worker)
-    await dispatcher.cancel([job], "", key="")
+            await dispatcher.attempts.secrets_of(job, attempt, worker)
+    await dispatcher.operator.cancel([job], "", key="")
     with pytest.raises(Refused):
-        await dispatcher.secrets_of(job, 1, "w")
+        await dispatcher.attempts.secrets_of(job, 1, "w")
 
 
 async def test_member_cannot_submit_a_job_with_the_secret_of_another(led):

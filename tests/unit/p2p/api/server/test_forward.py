@@ -16,7 +16,7 @@ import pytest
 from aiohttp import web
 
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.leader.dispatcher import WorkerCapacity
+from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
 from p2p.api.server import forward
@@ -96,7 +96,7 @@ async def test_unknown_path_or_method_is_rejected_locally(led: Boxes) -> None:
 
 
 async def test_node_marks_are_stored_by_the_leader(led: Boxes) -> None:
-    led.a.context.dispatcher.update_capacity(WorkerCapacity(OFFER, None, 0))
+    led.a.context.dispatcher.placement.update_capacity(WorkerCapacity(OFFER, None, 0))
     answer = await led.b.ask("POST", f"/nodes/{OFFER.node}/drain", {"reason": "it is old"})
     assert (answer.status, answer.body["node"], answer.body["draining"]) == (200, OFFER.node, True)
     assert led.a.dispatcher.maintenance.marks[OFFER.node].reason == "it is old"
@@ -349,7 +349,7 @@ async def test_unknown_outcome_is_504_and_never_503(led: Boxes, at: str) -> None
 @pytest.mark.parametrize("at", ["b", "c"], ids=["asked at a follower", "asked at the next leader"])
 async def test_rejected_retry_leaves_the_first_outcome_unknown(led: Boxes, at: str) -> None:
     led.inject(led.a, led.committed_and_deposed)
-    led.c.dispatcher.disk_low = True
+    led.c.dispatcher.submitter.note_disk(is_low=True)
     asking = asyncio.create_task(getattr(led, at).ask("POST", "/jobs", JOB))
     while led.leader is not None:
         await asyncio.sleep(0.001)
@@ -642,14 +642,14 @@ async def test_a_node_reads_its_own_write_by_its_index(led: Boxes) -> None:
 
 async def test_response_index_is_that_of_the_data_read(led: Boxes) -> None:
     """Otherwise a read from another node with that min_index might see older data."""
-    read, late = led.a.dispatcher._read, [c.encode(c.Submit(1, (new_job("late"),), "", ""))]
+    read, late = led.a.dispatcher.read, [c.encode(c.Submit(1, (new_job("late"),), "", ""))]
 
     def after_another(question: Any) -> Any:
         while late:
             led.queue.commit(late.pop())
         return read(question)
 
-    led.a.dispatcher._read = after_another
+    led.a.dispatcher.read = after_another
     answer = await led.a.ask("GET", "/jobs")
     assert [job["id"] for job in answer.body["jobs"]] == ["late"]
     assert answer.body["as_of"]["index"] == int(answer.headers["x-p2p-index"]) == led.queue.state.applied_index

@@ -36,7 +36,7 @@ async def end(led: Boxes, id: str, result: object = None, *, ok: bool = True) ->
     await dispatcher.propose(c.Claim(led.leader.clock.now_ms(), "w", (c.Pick(number, None),)))
     body = json.dumps(result).encode()
     done = c.AttemptDone(id, 1, "w", ok, body, None if ok else "boom", 0 if ok else 1, False, 1, "exit")
-    assert await dispatcher.finish((done,)) == [None]
+    assert await dispatcher.results.finish((done,)) == [None]
 
 
 async def held(led: Boxes, asked: Box, path: str) -> asyncio.Task[Answer]:

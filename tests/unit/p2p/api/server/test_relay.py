@@ -29,7 +29,7 @@ async def led(tmp_path: Path) -> AsyncIterator[Boxes]:
 
 
 async def job_on_c(led: Boxes, text: str = "hello\n") -> str:
-    answer = await led.a.dispatcher.submit([{"command": ["true"]}], batch=True, key="", digest="")
+    answer = await led.a.dispatcher.submitter.submit([{"command": ["true"]}], batch=True, key="", digest="")
     job: str = answer["ids"][0]
     await led.a.dispatcher.propose(c.Claim(led.a.clock.now_ms(), "c", (c.Pick(1, None),)))
     folder = led.c.folder / f"{job}.1"

@@ -28,7 +28,7 @@ async def led(tmp_path: Path) -> AsyncIterator[Boxes]:
 async def ran(led: Boxes, workers: str, *, result: object = None) -> str:
     """Creates a job with one attempt on each of these nodes, each continuing from the previous step."""
     spec = {"command": ["true"], "max_attempts": 9, "retry_backoff_seconds": 0}
-    job: str = (await led.a.dispatcher.submit([spec], batch=True, key="", digest=""))["ids"][0]
+    job: str = (await led.a.dispatcher.submitter.submit([spec], batch=True, key="", digest=""))["ids"][0]
     (number,) = [
         row["number"] for row in led.queue.reader.jobs(filters={}, limit=100, before=None)[0] if row["id"] == job
     ]
@@ -42,7 +42,7 @@ async def ran(led: Boxes, workers: str, *, result: object = None) -> str:
         ok = attempt == len(workers.split())
         body = json.dumps(result).encode() if ok and result is not None else None
         end = c.AttemptDone(job, attempt, name, ok, body, None, 0 if ok else 1, True, 1, "exit")
-        assert await led.a.dispatcher.finish((end,)) == [None]
+        assert await led.a.dispatcher.results.finish((end,)) == [None]
     return job
 
 
@@ -78,9 +78,9 @@ async def test_several_jobs_and_array_members_are_overlaid(led: Boxes) -> None:
     first, second = await ran(led, "b"), await ran(led, "c")
     told = (await led.a.ask("GET", f"/curves?jobs={first},{second},{first}&name=loss")).body
     assert [line["jobs"] for line in told["charts"][0]["lines"]] == [[first], [second]]
-    array = (await led.a.dispatcher.submit([{"command": ["true"], "array": "0-2"}], batch=True, key="", digest=""))[
-        "ids"
-    ][0]
+    array = (
+        await led.a.dispatcher.submitter.submit([{"command": ["true"], "array": "0-2"}], batch=True, key="", digest="")
+    )["ids"][0]
     members = (await led.a.ask("GET", f"/curves?jobs={array}")).body["jobs"]
     assert [one["id"] for one in members] == [f"{array}.{n}" for n in range(3)]
 
@@ -101,9 +101,11 @@ async def test_missing_or_unknown_job_ids_are_rejected(led: Boxes, query: str, s
 
 
 async def test_too_many_jobs_are_rejected(led: Boxes) -> None:
-    array = (await led.a.dispatcher.submit([{"command": ["true"], "array": "0-100"}], batch=True, key="", digest=""))[
-        "ids"
-    ][0]
+    array = (
+        await led.a.dispatcher.submitter.submit(
+            [{"command": ["true"], "array": "0-100"}], batch=True, key="", digest=""
+        )
+    )["ids"][0]
     answer = await led.a.ask("GET", f"/curves?jobs={array}")
     assert (answer.status, answer.detail) == (422, "are more than 100: name some of them")
 

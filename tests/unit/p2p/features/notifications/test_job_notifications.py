@@ -24,7 +24,7 @@ from tests.unit.p2p.monitoring.alerting.receiver import Receiver
 class Leader(LocalLeader):
     async def submit(self, notify: str, **fields: Any) -> str:
         job = {"command": ["true"], "notify": notify, "user": "ann", "retry_backoff_seconds": 0, **fields}
-        return str((await self.dispatcher.submit([job], batch=False, key="", digest=""))["ids"][0])
+        return str((await self.dispatcher.submitter.submit([job], batch=False, key="", digest=""))["ids"][0])
 
     def run(self, id: str, *, ok: bool = True) -> None:
         """Runs one attempt, whose start and result share an entry."""
@@ -91,7 +91,7 @@ async def test_message_has_the_user_and_the_masked_error_and_a_manual_retry_noti
     message = leader.notifications(id)[1]["message"]
     assert message.startswith(f"Job {id} (fit) of ann failed on w after ") and "exit code 1: ValueError" in message
     assert "hunter2" not in message
-    await leader.dispatcher.retry(id, key="")
+    await leader.dispatcher.operator.retry(id, key="")
     leader.run(id)
     assert leader.events(id) == ["begin", "fail", "begin", "end"]
 
@@ -101,7 +101,7 @@ async def test_array_sends_one_message_with_its_counts(leader: Leader) -> None:
     leader.run(f"{id}.1", ok=False)
     leader.run(f"{id}.2")
     assert leader.events(id) == ["begin"]
-    await leader.dispatcher.cancel([id], "enough", key="")
+    await leader.dispatcher.operator.cancel([id], "enough", key="")
     assert [one["message"] for one in leader.notifications(id)] == [
         f"Array {id} (run 1-4%1) of ann started",
         f"Array {id} (run 1-4%1) of ann failed: 1 completed, 1 failed, 2 cancelled (enough)",
@@ -113,7 +113,7 @@ async def test_failed_dependency_counts_as_a_failure_and_a_cancellation_does_not
     first, cancelled = await leader.submit("", max_attempts=1), await leader.submit("fail")
     array = await leader.submit("fail", depends_on=[first], array=2)
     last = await leader.submit("fail", depends_on=[array])
-    await leader.dispatcher.cancel([cancelled], "enough", key="")
+    await leader.dispatcher.operator.cancel([cancelled], "enough", key="")
     leader.run(first, ok=False)
     assert [leader.events(id) for id in (first, cancelled, array, last)] == [[], [], ["fail"], ["fail"]]
 
@@ -122,8 +122,8 @@ async def test_field_is_found_in_a_batch_of_similar_jobs_and_nowhere_else(leader
     jobs = [
         {"command": ["echo", f'"notify":[{n}]'], "env": {"notify": "x"}, "notify": ["end"] * (n % 2)} for n in range(30)
     ]
-    ids = (await leader.dispatcher.submit(jobs, batch=True, key="", digest=""))["ids"]
-    await leader.dispatcher.cancel(ids, "enough", key="")
+    ids = (await leader.dispatcher.submitter.submit(jobs, batch=True, key="", digest=""))["ids"]
+    await leader.dispatcher.operator.cancel(ids, "enough", key="")
     assert [leader.events(id) for id in ids] == [[], ["end"]] * 15
 
 
@@ -146,7 +146,7 @@ async def test_each_user_gets_their_own_mail(leader: Leader, server: SmtpServer)
 
 async def test_outage_delays_only_its_channel_and_loses_nothing(leader: Leader, server: SmtpServer) -> None:
     ids = [await leader.submit("end", name="<!channel>") for _ in range(PAGE + 1)]
-    await leader.dispatcher.cancel(ids, "enough", key="")
+    await leader.dispatcher.operator.cancel(ids, "enough", key="")
     server.responses[""] = "421 busy"
     async with Receiver() as chat:
         routes = destinations(server, {"webhooks": [chat.url]})
@@ -185,7 +185,7 @@ async def test_next_leader_repeats_an_unrecorded_delivery_with_the_same_id(leade
 async def test_bad_addresses_are_reported_and_block_no_other_mail(leader: Leader, server: SmtpServer) -> None:
     server.responses = {"rcpt to:<full": "452 mailbox full", "rcpt to:<gone": "550 no such user"}
     ids = [await leader.submit(f"end,{to}") for to in ("full@a.org", "gone@a.org", "eve@b.org,cy@a.org", "bob@a.org")]
-    await leader.dispatcher.cancel(ids, "enough", key="")
+    await leader.dispatcher.operator.cancel(ids, "enough", key="")
     sender = leader.sender(destinations(server, allowed_domains=["A.org"]))
     await sender.send_pending()
     assert [leader.notifications(id)[0]["state"] for id in ids] == ["pending", "failed", "failed", "sent"]

@@ -99,7 +99,7 @@ async def test_dead_worker_alert_lists_its_gpus_and_jobs(watch: Watch) -> None:
 
 async def test_node_that_died_before_gossiping_its_resources_raises_an_alert(watch: Watch) -> None:
     offer = Offer(node="young", cpus=4, gpus=(GpuOffer(uuid="g"),))
-    watch.leader.dispatcher.update_capacity(WorkerCapacity(offer, offer, 8))
+    watch.leader.dispatcher.placement.update_capacity(WorkerCapacity(offer, offer, 8))
     watch.gossip.put("young", State.DEAD)
     assert "The cluster lost 1 GPU." in watch.look()["node_dead:young"]
 

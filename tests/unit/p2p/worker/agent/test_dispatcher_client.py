@@ -16,8 +16,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.leader.dispatcher import Beat, WorkerCapacity
+from coordination.leader.heartbeats import Beat
 from coordination.leader.leases import ActivityReport, Notice
+from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.queue.commands import AttemptDone
 from coordination.scheduling.fit import GpuOffer, Offer
@@ -56,7 +57,7 @@ def client(led: Boxes) -> DispatcherClient:
 
 async def submitted(led: Boxes, n: int = 1) -> list[str]:
     assert led.leader is not None
-    answer = await led.leader.dispatcher.submit([{"command": ["true"]}] * n, batch=True, key="", digest="")
+    answer = await led.leader.dispatcher.submitter.submit([{"command": ["true"]}] * n, batch=True, key="", digest="")
     ids: list[str] = answer["ids"]
     return ids
 
@@ -85,7 +86,7 @@ async def test_job_from_claim_to_finish(led: Boxes, client: DispatcherClient, le
     jobs, doomed = await client.claim(WORKER, wait_seconds=0)
     assert ([told["id"] for told in jobs], doomed) == ([job], [])
     assert led.leader is not None
-    assert led.leader.dispatcher.capacities[WORKER].ports == (20_001,)
+    assert led.leader.dispatcher.rounds.capacities[WORKER].ports == (20_001,)
     beat = Beat(ActivityReport(job, 1, cpu_seconds=1.5, progress=b"{}"), 5)
     stranger = Beat(ActivityReport("stranger", 3), None)
     assert await client.heartbeat(WORKER, [beat, stranger], first=False) == ([("stranger", 3)], [])
@@ -108,7 +109,7 @@ async def test_cancellation_reaches_a_parked_claim(led: Boxes, client: Dispatche
     asking = asyncio.create_task(client.claim(WORKER, wait_seconds=30))
     while not led.a.dispatcher.rounds._parked:
         await asyncio.sleep(0.001)
-    await led.a.dispatcher.cancel([job], "why", key="")
+    await led.a.dispatcher.operator.cancel([job], "why", key="")
     assert await asking == ([], [Notice(job, 1, "cancelled")])
 
 
@@ -134,7 +135,7 @@ async def test_capacity_freed_while_a_claim_is_parked_reaches_the_leader(led: Bo
     async with asyncio.timeout(HUNG):
         jobs, _ = await asking
     assert [told["id"] for told in jobs] == [job]
-    assert led.a.dispatcher.capacities[WORKER].max_jobs == 1
+    assert led.a.dispatcher.rounds.capacities[WORKER].max_jobs == 1
     await asyncio.sleep(0)
     assert not [task for task in asyncio.all_tasks() if "_send_capacity" in repr(task)]
 
@@ -327,7 +328,9 @@ async def test_former_leader_keeps_its_latest_cordon_or_drain_mark() -> None:
     async def nothing(worker: str, *, wait_seconds: float) -> tuple[list[Any], list[Any]]:
         return [], []
 
-    own: Any = SimpleNamespace(leads=True, rounds=SimpleNamespace(unschedulable={}), claim=nothing)
+    own: Any = SimpleNamespace(
+        leads=True, rounds=SimpleNamespace(unschedulable={}), placement=SimpleNamespace(claim=nothing)
+    )
     unused: Any = None
     client = DispatcherClient("n1", own, unused, unused)
     client._mark = "draining"

@@ -1,0 +1,192 @@
+"""What the parts of the `dispatcher` share: the journal, the clocks, the state of the term, and `Hooks`.
+
+Used only on the event loop's thread. On a follower, every call that would propose fails with 503 and has no effect.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Future
+from dataclasses import dataclass, field
+from typing import Any, Protocol, TypeVar, cast
+
+from coordination.clock import Clock
+from coordination.errors import Refused
+from coordination.jobs.kinds import Kinds
+from coordination.leader import job_secrets
+from coordination.leader.files.holders import FileHolders
+from coordination.leader.leases import LeaseTable
+from coordination.leader.proposals import (
+    Journal,
+    Proposals,
+    after_events,
+    entry_slices,
+)
+from coordination.leader.rounds import PlacementRounds
+from coordination.queue import commands as c
+from coordination.queue.commands import Command
+from coordination.queue.parts import is_blind
+from coordination.queue.state_machine import QueueState
+from coordination.reads.reader import QueueReader
+
+T = TypeVar("T")
+
+MAX_WORKERS = 10_000
+GATHER_MS = 5_000  # by this time in a term, the workers of a healthy cluster have requested work
+
+
+class ReadQueue(Protocol):
+    """Runs a query on the read-only connection."""
+
+    def __call__(self, question: Callable[[QueueReader], T]) -> Future[T]: ...
+
+
+class NodeSupply(Protocol):
+    """Something that adds nodes when jobs wait for them, such as pools."""
+
+    @property
+    def may_add_nodes(self) -> bool: ...
+
+    def explain(self, reason: str, record: Mapping[str, Any]) -> str:
+        """Extends the `reason` why a job is pending, which considers only the present nodes."""
+
+
+@dataclass(frozen=True)
+class Hooks:
+    """Where loops and features plug in. Each appends to a list once, when the node starts."""
+
+    job_waits: list[Callable[[], None]] = field(default_factory=list)  # see `WaitingJobs.wake_due`
+    job_completed: list[Callable[[str], None]] = field(default_factory=list)
+    missing_files_changed: list[Callable[[], None]] = field(default_factory=list)
+    # Each gets the distinct (user, `notify`) of a submission, and returns more fields for the response.
+    describe_notify: list[Callable[[Iterable[tuple[str | None, tuple[str, ...]]]], Mapping[str, Any]]] = field(
+        default_factory=list
+    )
+    node_supplies: list[NodeSupply] = field(default_factory=list)
+
+
+@dataclass(kw_only=True, eq=False, repr=False)
+class LeaderCore:
+    """`leases`, `rounds` and `files` are replaced with each term, so the parts keep no reference to them."""
+
+    journal: Journal
+    state: QueueState
+    read: ReadQueue
+    kinds: Kinds
+    clock: Clock
+    lease_ms: int = 30_000
+    translate: Callable[[Exception], Exception] = lambda error: error  # see `Proposals`
+    level: Callable[[], int] = lambda: c.LEVEL  # the entry format that all voters read; see `commands.LATER`
+    voters_below: Callable[[int], Sequence[str]] = lambda level: ()  # those known to read a lower level
+    members: Callable[[], Iterable[str]] = lambda: ()  # includes nodes that have not requested work yet
+    address_of: Callable[[str], str] = lambda node: node  # where a node's processes can be reached
+    pool_nodes: Callable[[], Mapping[str, float]] = dict  # each with the seconds since it has gone, or 0
+    secrets: Callable[[], job_secrets.SecretStore] = job_secrets.NoSecrets  # the store is created after the dispatcher
+
+    leases: LeaseTable = field(init=False)
+    rounds: PlacementRounds = field(init=False)
+    files: FileHolders = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.leads = False
+        self.hooks = Hooks()
+        self.proposals = Proposals(self.journal, self.translate)
+        self.forgetting = asyncio.Lock()  # held to delete finished jobs, or to block their deletion
+        self.steady_offset = self.clock.now_ms() - self.clock.mono_ms()
+        self.took_over_ms = 0  # the queue's time when the term began
+        self._began_at = self.clock.mono_ms()
+        self._answers: dict[Callable[..., Any], tuple[int, Any]] = {}  # cache of `ask_again`: (entry index, result)
+
+    def check_leads(self) -> None:
+        """Raises Refused (503) unless this node leads and `begin_term` is done."""
+        if not self.leads:
+            raise Refused(503, "this node is not the leader; nothing was done")
+
+    def led_for_seconds(self) -> float:
+        """How long this node has been leader continuously, or 0 on a follower."""
+        return (self.clock.mono_ms() - self._began_at) / 1000 if self.leads else 0.0
+
+    def now_ms(self) -> int:
+        return self.clock.now_ms()
+
+    def mono_ms(self) -> int:
+        return self.clock.mono_ms()
+
+    def steady_ms(self) -> int:
+        """Unix milliseconds at the start of the term, advanced by the monotonic clock. Run times are measured with it,
+        so that a correction of the system clock does not time out running jobs."""
+        return self.clock.mono_ms() + self.steady_offset
+
+    # -- the journal -------------------------------------------------------------------------------------------
+
+    async def propose(self, command: Command) -> Any:
+        """Journals a command and returns the state machine's result. Raises Refused if it was rejected or not proposed,
+        and OutcomeUnknown on a timeout."""
+        (sent,) = await self.send_together([command])
+        return await self.proposals.answer(sent)
+
+    async def send_together(self, commands: Sequence[Command]) -> list[Future[Any]]:
+        """See `Proposals.send_together`. All commands but the first must be `is_blind`."""
+        self.check_leads()
+        if self.state.parts.left and not is_blind(commands[0]):
+            await self.finish_batches()  # else this entry would have to create their jobs
+        return self.proposals.send_together(commands, self.level())
+
+    async def finish_batches(self) -> None:
+        """Waits until all jobs have been created that were submitted by now."""
+        parts = self.state.parts
+        upto = parts.laid
+        while parts.made < upto:
+            await self.propose(c.Wake(self.clock.now_ms(), 0))
+            if parts is not self.state.parts:  # state.db was reloaded after a write failed on a full disk
+                parts = self.state.parts
+                upto = parts.laid
+
+    async def release_in_progress(self, ids: list[str], reason: str) -> list[str]:
+        """Releases the jobs that are in progress, and skips the others."""
+        released = []
+        for some in entry_slices(tuple(ids)):
+            # Earlier versions reject a single invalid id, but skip invalid ids in a longer list.
+            listed = some if self.level() >= c.LATER["Release"]["skip_invalid"] else (*some, some[0])
+            released += await self.propose(c.Release(self.now_ms(), listed, reason, skip_invalid=True))
+        return released
+
+    async def ask(self, question: Callable[[QueueReader], T]) -> T:
+        """Reads the queue off the event loop."""
+        return await after_events(self.read(question))
+
+    async def ask_again(self, question: Callable[[QueueReader], T]) -> T:
+        """Like `ask`, but cached until the next entry is applied. For frequent queries that depend only on the
+        queue."""
+        index, last = self.state.applied_index, self._answers.get(question)
+        if last is None or last[0] != index:
+            last = self._answers[question] = (index, await self.ask(question))
+        return cast(T, last[1])
+
+    # -- workers -----------------------------------------------------------------------------------------------
+
+    def nodes(self) -> Iterator[str]:
+        """The nodes that a job may name."""
+        yield from self.rounds.capacities
+        yield from self.members()
+
+    def note_contact(self, worker: str) -> None:
+        """Records a worker's request. Raises Refused (429) beyond MAX_WORKERS, because clients can invent names."""
+        if worker not in self.leases.seen_at and len(self.leases.seen_at) >= MAX_WORKERS:
+            raise Refused(429, f"{MAX_WORKERS} workers are known already; clear the inactive ones", field="worker")
+        self.leases.note_contact(worker, self.clock.mono_ms(), self.clock.now_ms())
+
+    def is_present(self, worker: str) -> bool:
+        """Whether a worker has a parked claim or has made contact within a lease period."""
+        last = self.leases.seen_at.get(worker)
+        return (last is not None and self.clock.mono_ms() - last <= self.leases.lease_ms) or self.rounds.parked(worker)
+
+    def last_heard_at(self, worker: str) -> int:
+        """The time of a worker's last contact in monotonic ms, or the start of the term if there was none."""
+        return self.leases.seen_at.get(worker, self._began_at)
+
+    def knows_all_workers(self, worked: Iterable[str]) -> bool:
+        """Whether every available worker has requested work from this leader. `worked` are the previous workers."""
+        led = self.led_for_seconds() * 1000
+        return led >= self.leases.lease_ms or (led >= GATHER_MS and self.rounds.capacities.keys() >= set(worked))

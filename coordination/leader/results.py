@@ -1,0 +1,119 @@
+"""Records the results of attempts, with the decision whether to retry each failed job (`retry_decision`)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from functools import partial
+
+from coordination.causes import STOPPED_EARLY
+from coordination.errors import OutcomeUnknown, Refused
+from coordination.leader import older_voters
+from coordination.leader.attempts import Attempts
+from coordination.leader.core import LeaderCore
+from coordination.leader.endings import Ending
+from coordination.leader.leases import AttemptId
+from coordination.leader.proposals import (
+    MOST_ENDS,
+    TOGETHER,
+    entry_slices,
+)
+from coordination.leader.retry_decision import decide_retries
+from coordination.queue import commands as c
+from coordination.queue.tables.files import Outputs, Saved
+from coordination.reads.masking import masked_text
+
+
+class Results:
+    def __init__(self, leader: LeaderCore, attempts: Attempts) -> None:
+        self._leader, self._clock, self._attempts = leader, leader.clock, attempts
+
+    async def finish(self, items: tuple[c.AttemptDone, ...]) -> list[Refused | None]:
+        """Records the results of attempts. Returns None for each, or its rejection (409 for a stale attempt).
+
+        While a voter cannot read results with files, only the others are recorded, and OutcomeUnknown is raised. The
+        worker then keeps all of them and reports them again.
+        """
+        self._leader.check_leads()
+        check_trees(items)
+        if self._leader.level() < c.FILES and (held := [item for item in items if older_voters.has_files(item)]):
+            await self.finish(tuple(item for item in items if not older_voters.has_files(item)))
+            self._show_held(held)
+            raise OutcomeUnknown("results with files are recorded once every voter is upgraded")
+        items = tuple(_without_passwords(self._warn_of_no_outputs(item)) for item in items)
+        refusals = await self._record_ends(items)
+        if any(refusals) and (late := await self._resume_late(items, refusals)):
+            for n, refusal in zip(late, await self._record_ends(tuple(items[n] for n in late)), strict=True):
+                refusals[n] = refusal
+        return refusals
+
+    async def _resume_late(self, items: Sequence[c.AttemptDone], refusals: list[Refused | None]) -> list[int]:
+        """Resumes attempts that exited while their worker was away: a returning worker may report a result before it
+        sends a heartbeat. Returns the indexes of the results to record again."""
+        late: list[int] = []
+        by_worker: dict[str, dict[AttemptId, int]] = {}
+        for n, (item, refusal) in enumerate(zip(items, refusals, strict=True)):
+            if refusal is not None and refusal.status == 409:
+                attempt = AttemptId(item.id, item.attempt)
+                self._leader.leases.unconfirmed.get(item.worker, set()).discard(attempt)
+                if item.cause in ("exit", STOPPED_EARLY) and item.started_ms and self._leader.level() >= c.UNCONFIRMED:
+                    by_worker.setdefault(item.worker, {})[attempt] = item.started_ms
+                    late.append(n)
+        for worker, attempts in by_worker.items():
+            await self._attempts.resume(worker, attempts)
+        return late
+
+    async def _record_ends(self, items: tuple[c.AttemptDone, ...]) -> list[Refused | None]:
+        items = await decide_retries(self._leader, items)
+        refusals: list[Refused | None] = []
+        for some in entry_slices(items, TOGETHER * MOST_ENDS):
+            now = self._clock.now_ms()
+            finish = partial(c.Finish, now, inherits=True, gang_warnings=True, late_outputs=True)
+            parts = [finish(part) for part in entry_slices(some, MOST_ENDS)]
+            for part, sent in zip(parts, await self._leader.send_together(parts), strict=True):
+                results: list[Refused | None] = await self._leader.proposals.answer(sent)
+                self._note_ends(part.items, results)
+                refusals += results
+        return refusals
+
+    def _show_held(self, items: Iterable[c.AttemptDone]) -> None:
+        progress = older_voters.held_progress(self._leader.voters_below(c.FILES))
+        for item in items:
+            lease = self._leader.leases.of(item.worker, item.id)
+            if lease is not None and lease.attempt == item.attempt:
+                lease.progress, lease.moves_files, lease.alive_at = progress, True, self._clock.mono_ms()
+
+    def _warn_of_no_outputs(self, item: c.AttemptDone) -> c.AttemptDone:
+        """Adds a warning to a job that completed on a node without outputs: its program may have tried to write
+        some."""
+        capacity = self._leader.rounds.capacities.get(item.worker)
+        if not item.ok or capacity is None or "outputs" in capacity.free.features:
+            return item
+        warning = f"{item.worker} runs an older release, which sets no $P2P_OUTPUT_DIR and keeps no outputs"
+        return item._replace(error="; ".join(filter(None, [item.error, warning])))
+
+    def _note_ends(self, items: Sequence[c.AttemptDone], refusals: list[Refused | None]) -> None:
+        leader = self._leader
+        if leader.rounds.endings:
+            ended = [leader.rounds.endings.ended(Ending(item.id, item.attempt, item.worker)) for item in items]
+            if any(ended):
+                leader.rounds.wake()
+        for item, refusal in zip(items, refusals, strict=True) if leader.leases.gangs else ():
+            if item.ok and refusal is None:
+                leader.leases.drop_member(item.id, item.attempt, item.worker)  # the other members of the gang continue
+
+
+def _without_passwords(item: c.AttemptDone) -> c.AttemptDone:
+    """An error ends with the job's output, and is repeated in events and alerts."""
+    return item._replace(error=masked_text(item.error)) if item.error and "@" in item.error else item
+
+
+def check_trees(items: Iterable[c.Began | c.AttemptDone]) -> None:
+    """Raises Refused (422) for a description of files that voters could not apply."""
+    for item in items:
+        try:
+            if item.saved is not None:
+                Saved.unpacked(item.saved)
+            if isinstance(item, c.AttemptDone) and item.outputs is not None:
+                Outputs.unpacked(item.outputs)
+        except ValueError as error:
+            raise Refused(422, f"the files of job {item.id}: {error}", field="items") from None

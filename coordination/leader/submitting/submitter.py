@@ -1,0 +1,189 @@
+"""Accepts submissions: checks them against the queue and the voters, and proposes their entries."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterable, Iterable, Mapping
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+from coordination.errors import InvalidInput, OutcomeUnknown, Refused
+from coordination.jobs.values.file_names import split_version
+from coordination.jobs.values.indexes import parse
+from coordination.leader import ended_services, older_voters, quota_rules
+from coordination.leader.core import LeaderCore
+from coordination.leader.proposals import (
+    MOST_ITEMS,
+    TOGETHER,
+)
+from coordination.leader.submitting import refreshes
+from coordination.leader.submitting.batches import laid_out, parts_of
+from coordination.leader.submitting.cache import Reuse
+from coordination.leader.submitting.submission import Precedent, Submission
+from coordination.queue import commands as c
+from coordination.reads.files.names import Version
+
+LAY_TRIES = 3  # for a large batch whose unique keys keep changing; after that, its entry does all the work
+HAND_OVER_SECONDS = 0.02  # how long the response to a submission lets the job's start go first
+VALIDATE_SLICE = 100  # jobs validated between two turns of the event loop
+
+
+class Submitter:
+    def __init__(self, leader: LeaderCore, max_unfinished: int) -> None:
+        self._leader, self._clock, self._state = leader, leader.clock, leader.state
+        self._max_unfinished = max_unfinished
+        self._precedent: Precedent | None = None  # the job that was submitted last
+        self.disk_low = False
+
+    def note_disk(self, *, is_low: bool) -> None:
+        """Submissions get 507 while the disk is low."""
+        self.disk_low = is_low
+
+    async def submit(
+        self,
+        bodies: AsyncIterable[Any] | Iterable[Any],
+        *,
+        batch: bool,
+        key: str,
+        digest: str,
+        env: Mapping[str, str] | None = None,
+        user: str | None = None,
+        check_quota: bool = False,
+        indirect: bool = False,
+    ) -> Any:
+        """Validates and queues jobs, all or none: ``{"ids", "created"}``. Raises InvalidInput or Refused. With
+        `check_quota`, a job that could never start within its quota is rejected instead of queued."""
+        leader = self._leader
+        leader.check_leads()
+        if self.disk_low:
+            raise Refused(507, "the disk is nearly full: submissions are rejected, but running jobs continue")
+        submission = Submission(
+            leader.kinds,
+            self._clock.now_ms(),
+            batch=batch,
+            env=env,
+            nodes=leader.nodes(),
+            user=user,
+            lanes_by_user=self.lanes_by_user,
+            indirect=indirect,
+        )
+        submission.follow(self._precedent)
+        n = 0
+        if isinstance(bodies, AsyncIterable):
+            async for body in bodies:
+                submission.add(body)
+                n += 1
+        else:
+            for body in bodies:
+                submission.add(body)
+                n += 1
+                if n % VALIDATE_SLICE == 0:
+                    await asyncio.sleep(0)
+        self._precedent, level = submission.precedent, leader.level()
+        bounded = level >= c.BOUNDED
+        if submission.steps:
+            await leader.ask(submission.steps.check)
+        shares = bounded and not (submission.with_cache or submission.reruns)  # their keys include their dependencies
+        jobs, lists = submission.finish(lists=shares, files=await self.versions_of(submission))
+        if level < c.LEVEL:
+            older_voters.check_jobs(jobs, level, leader.voters_below)
+        if submission.secrets:
+            await leader.secrets().check(submission.secrets)
+        if check_quota:
+            quota_rules.check_jobs(leader.rounds.planner.quotas, jobs, batch=batch)
+        if not bounded and any(":" in dep for job in jobs for dep in job.depends_on):
+            raise Refused(
+                503, "a voter runs an earlier version that does not support :ended and :failed; upgrade it first"
+            )
+        if submission.reruns:
+            jobs = await leader.ask(partial(refreshes.with_keys, jobs, submission.reruns))
+        if submission.service_keys:
+            exits = ended_services.Exits.of(leader)
+            submission.steps.warnings += await leader.ask(partial(ended_services.warnings, jobs, exits))
+        reuse = Reuse(leader, jobs, submission.with_cache, key) if submission.with_cache else None
+        result = await self._create(await reuse.remaining() if reuse else jobs, lists, key, digest, bounded=bounded)
+        for describe in leader.hooks.describe_notify if submission.notify else ():
+            result = {**result, **describe(submission.notify)}
+        if warnings := [*submission.warnings, *submission.steps.warnings]:
+            result = {**result, "warnings": [*warnings, *result.get("warnings", ())]}
+        return reuse.response(result) if reuse else result
+
+    async def _create(
+        self, jobs: tuple[c.NewJob, ...], lists: tuple[c.Needs, ...], key: str, digest: str, *, bounded: bool
+    ) -> Any:
+        unfinished = self._state.unfinished_total + self._state.array_backlog
+        if unfinished + sum(parse(job.array).size if job.array else 1 for job in jobs) > self._max_unfinished:
+            raise Refused(429, f"the queue holds {unfinished} unfinished jobs; try again later")
+        if not jobs:
+            return {"ids": [], "created": []}
+        command = c.Submit(self._clock.now_ms(), jobs, key, digest, bounded=bounded, lists=lists)
+        result = await (self._submit_large(command) if len(parts_of(jobs, lists)) > 1 else self._submit_small(command))
+        try:
+            await self._leader.finish_batches()
+        except Refused as refused:  # the next leader has the jobs, and creates them
+            raise OutcomeUnknown("the jobs are still being created; retry with the same idempotency key") from refused
+        return result
+
+    @property
+    def lanes_by_user(self) -> bool:
+        """Whether every voter can read a lane that names a user. A stored quota proves that, even while the release of
+        some voter is unknown."""
+        return bool(self._leader.rounds.planner.quotas) or self._leader.level() >= c.TEAMS
+
+    async def number_of(self, id: str) -> int | None:
+        """The number of a submitted job or array, or None if its record has been deleted."""
+        return self._state.recent_numbers.get(id) or await self._leader.ask(lambda reader: reader.numbers.of(id))
+
+    async def versions_of(self, submission: Submission) -> dict[str, Version]:
+        """Resolves the named files that these jobs use as inputs. Raises InvalidInput for an unknown name."""
+        named = submission.named_files
+        if not named:
+            return {}
+        found = await self._leader.ask(lambda reader: {name: reader.files.find(*split_version(name)) for name in named})
+        for name, field in named.items():
+            if found[name] is None:
+                raise InvalidInput(field, f"there are no files {name!r}; p2pctl files lists them")
+        return {name: version for name, version in found.items() if version is not None}
+
+    async def _submit_small(self, command: c.Submit) -> Any:
+        """Submits a batch that fits into one entry.
+
+        If it is a single job that a waiting worker can take, the claim is written together with it, which saves one
+        disk write. The claim names the job by its number, which is known only while nothing else is queued or proposed.
+        """
+        leader = self._leader
+        state, proposals, job = self._state, leader.proposals, command.jobs[0]
+        alone = len(command.jobs) == 1 and not (proposals.under_way or state.pending_total or state.is_behind)
+        placed = leader.rounds.place_new(state.next_number, job) if alone and c.is_plain(job) else None
+        if placed is None:
+            return await leader.propose(command)
+        try:
+            submitted, claimed = proposals.send_together([command, placed.claim], leader.level())
+        except Exception as error:
+            placed.settle(_raise(error))
+            raise
+        handed_over = placed.settle(proposals.answer(claimed))
+        result = await proposals.answer(submitted)
+        await asyncio.wait([handed_over], timeout=HAND_OVER_SECONDS)
+        return result
+
+    async def _submit_large(self, command: c.Submit) -> Any:
+        """Submits a batch that is cut into parts: see `batches`."""
+        leader = self._leader
+        if leader.level() >= c.LAID:
+            async with leader.forgetting:
+                for _ in range(LAY_TRIES):
+                    lay, made = await laid_out(command, leader.ask)
+                    making = [c.Wake(self._clock.now_ms(), 0)] * min(len(lay.parts), TOGETHER)
+                    laid, *_ = await leader.send_together([lay, *making])
+                    result = await leader.proposals.answer(laid)
+                    if result is True:
+                        return {**made.remembered(), "created": made.created}
+                    if result is not False:
+                        return result
+        return await leader.propose(replace(command, at_once=MOST_ITEMS if leader.level() >= c.IN_PARTS else 0))
+
+
+async def _raise(error: Exception) -> None:
+    raise error

@@ -1,0 +1,98 @@
+"""Jobs that have not started: wakes those that are due, and explains why a pending one has not been placed."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+from coordination.leader import binding
+from coordination.leader.core import LeaderCore
+from coordination.leader.node_maintenance import NodeMaintenance
+from coordination.queue import commands as c
+from coordination.scheduling.absent_nodes import AbsentNode
+from coordination.scheduling.pending_reasons import PendingReasons, nobody_asks
+
+
+class WaitingJobs:
+    def __init__(self, leader: LeaderCore, maintenance: NodeMaintenance) -> None:
+        self._leader, self._clock, self._state, self._maintenance = leader, leader.clock, leader.state, maintenance
+
+    @property
+    def anything_waits(self) -> bool:
+        """Whether `wake_due` may find something, now or later."""
+        return self._leader.leads and (
+            self._state.waiting_total > 0 or self._state.is_behind or self._state.gates.exist
+        )
+
+    async def wake_due(self, limit: int = 1_000) -> int:
+        """Binds jobs to the files of their sources, makes due jobs pending, and creates the array members that earlier
+        entries deferred."""
+        leader = self._leader
+        if self._state.gates.exist:
+            await binding.bind_ready(leader, await leader.ask_again(binding.ready))
+        while self._state.is_behind:
+            await leader.propose(c.Wake(self._clock.now_ms(), limit))
+        if not self._state.waiting_total:
+            return 0
+        due = await leader.ask(lambda reader: reader.next_due_ms())
+        if due is None or due > self._clock.now_ms():
+            return 0
+        n: int = await leader.propose(c.Wake(self._clock.now_ms(), limit))
+        return n
+
+    def why_pending(
+        self, record: Mapping[str, Any], ahead: int | None = None, cache: dict[str, list[Any]] | None = None
+    ) -> str:
+        """Explains why a pending job has not been placed. `ahead` is the number of pending jobs before it. `cache`
+        shares the results of node scans between the jobs of a page."""
+        if not self._leader.leads:
+            return "no leader is known, and only the leader places jobs"
+        if ending := self._leader.rounds.endings.workers(record["number"]):
+            return f"its last attempt is still ending on {', '.join(ending)}"
+        reason = self._why_not_placed(record, ahead, {} if cache is None else cache)
+        for supply in self._leader.hooks.node_supplies:
+            reason = supply.explain(reason, record)
+        return reason
+
+    def _why_not_placed(self, record: Mapping[str, Any], ahead: int | None, cache: dict[str, list[Any]]) -> str:
+        leader = self._leader
+        planner = leader.rounds.planner
+        present = [node for name, node in planner.candidates.nodes.items() if leader.is_present(name)]
+        marked = [
+            mark
+            for mark in self._maintenance.marked(leader.rounds.capacities)
+            if not self._is_past_pool_node(mark.node)
+        ]
+        if not present:
+            known = [name for name in leader.rounds.capacities if not self._is_past_pool_node(name)]
+            return nobody_asks(marked, len(known), any(map(leader.is_present, known)))
+        excluded = sum(not self._maintenance.removal_ms(mark.node) for mark in marked)
+        reasons = PendingReasons(
+            planner, present, excluded, leader.mono_ms(), leader.rounds.late_features, self._absent
+        )
+        return reasons.why(record, ahead, cache)
+
+    def _absent(self) -> Iterator[AbsentNode]:
+        """The known nodes that are currently excluded from placement, except those that are drained for removal and
+        the pool nodes that will not return."""
+        leader = self._leader
+        pooled = leader.pool_nodes()
+        for name in sorted(name for name in set(leader.nodes()) if not self._maintenance.removal_ms(name)):
+            present, capacity = leader.is_present(name), leader.rounds.capacities.get(name)
+            if pooled.get(name) or self._is_past_pool_node(name):
+                continue
+            if not present or name not in leader.rounds.planner.candidates.nodes:
+                total = (capacity.total or capacity.free) if capacity is not None else None
+                silent_ms = 0 if present else leader.mono_ms() - leader.last_heard_at(name)
+                yield AbsentNode(name, total, silent_ms, self._maintenance.marks.get(name))
+
+    def _is_past_pool_node(self, worker: str) -> bool:
+        """Whether this worker belongs to a pool, and is silent or leaving."""
+        capacity = self._leader.rounds.capacities.get(worker)
+        if capacity is None or not capacity.pool:
+            return False
+        return (
+            worker in self._leader.leases.gone
+            or bool(self._maintenance.removal_ms(worker))
+            or not self._leader.is_present(worker)
+        )
