@@ -16,6 +16,7 @@ from coordination.causes import is_marked_final
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
 from coordination.leader import quota_rules
+from coordination.leader.attempt_reports import AttemptReports
 from coordination.leader.attempts import AWAY, Attempts
 from coordination.leader.core import LeaderCore
 from coordination.leader.file_queries import FileQueries
@@ -55,6 +56,7 @@ class Dispatcher(LeaderCore):
         self.attempts = Attempts(self)
         self.results = Results(self, self.attempts)
         self.heartbeats = Heartbeats(self, self.attempts, self.results, self.maintenance)
+        self.reports = AttemptReports(self)
         self.file_queries = FileQueries(self, self.maintenance)
         self.operator = OperatorOrders(self, self.maintenance, self.waiting)
         self.retention = Retention(self)

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from coordination.leader.core import LeaderCore
-from coordination.leader.files.cached_trees import CacheReport
+from coordination.leader.files.cached_trees import CacheReport, Request, Turn
+from coordination.leader.files.departures import DepartureOrder, Remaining
 from coordination.leader.files.holders import FilesReport
+from coordination.leader.files.lost import Absence
+from coordination.leader.files.reports import surplus_on
 from coordination.leader.node_maintenance import NodeMaintenance
 
 
@@ -23,3 +28,30 @@ class FileQueries:
         taken = self._leader.files.cached.report(report)
         self._leader.rounds.planner.candidates.note_change(report.node)
         return taken
+
+    async def cache_turn(self, request: Request) -> Turn:
+        """See `CachedTrees.turn`."""
+        return self._leader.files.cache_turn(request, self._leader.mono_ms())
+
+    async def holders(self, roots: Sequence[str]) -> dict[str, list[str]]:
+        """The nodes that have each of these trees of files."""
+        return {root: sorted(self._leader.files.holders(root)) for root in roots}
+
+    async def needed(self, roots: Sequence[str]) -> set[str]:
+        """The trees among `roots` that a name or a job needs."""
+        return await self._leader.ask(lambda reader: reader.files.needed(roots))
+
+    async def surplus(self, node: str, roots: Sequence[str], *, named: bool) -> set[str]:
+        """See `surplus_on`."""
+        return await surplus_on(self._leader, node, roots, named=named)
+
+    async def missing(self, roots: Sequence[str]) -> dict[str, Absence]:
+        """The needed trees among `roots` that no live node has, and why."""
+        return {root: absence for root in roots if (absence := self._leader.files.absence(root)) is not None}
+
+    async def departure(self, node: str, remaining: Remaining | None, removal_ms: int) -> DepartureOrder:
+        """Returns whether the node is drained for removal, and records what it still has to hand over."""
+        if remaining is not None:
+            self._maintenance.departures.note(node, remaining, removal_ms)
+        jobs = len(self._leader.leases.by_worker.get(node, ()))
+        return DepartureOrder(self._maintenance.removal_ms(node), jobs, self._maintenance.departing())

@@ -53,7 +53,7 @@ class Lease:
     progress_at: int = 0  # when `progress` arrived
     first_progress: bytes | None = None  # the first report to this leader, for measuring the rate
     first_progress_at: int = 0
-    metrics: bytes | None = None  # its summary so far, see `live_metrics`
+    metrics: bytes | None = None  # its summary so far, see `attempt_reports`
     metric_warnings: tuple[str, ...] = ()
     stalled: bool = False  # WORK_STALLED was published
     began_at: int | None = None  # monotonic: when its process started

@@ -33,7 +33,7 @@ from p2p.worker.agent import resuming
 from p2p.worker.agent.attempt_results import ResultOutbox
 from p2p.worker.agent.capacity import CapacityReporter, Site
 from p2p.worker.agent.checkpoints import Checkpoints
-from p2p.worker.agent.dispatcher_client import LeaderDispatcher
+from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.gang_ports import GangPorts
 from p2p.worker.agent.heartbeats import Heartbeats
 from p2p.worker.agent.job_files import JobFiles, has_files
@@ -69,7 +69,7 @@ class WorkerPullLoop(Loop):
 
     def __init__(
         self,
-        dispatcher: LeaderDispatcher,
+        dispatcher: DispatcherClient,
         allocations: Allocations,
         runner_folder: Path,
         settings: WorkerSettings,

@@ -34,7 +34,7 @@ class MetricReads:
 
     def between(self, first: int, last: int, live: Mapping[int, bytes] | None = None) -> dict[int, Summary]:
         """The summaries of the jobs with these numbers that have metrics, by number. `live` has the summaries of
-        running attempts, from `coordination.leader.live_metrics`."""
+        running attempts, from `AttemptReports.live_metrics`."""
         attempts, firsts = defaultdict(list), dict[int, int]()
         for seq, attempt, body in sorted(self._run(_ATTEMPTS, (first, last)), key=itemgetter(0, 1)):
             if body:

@@ -21,7 +21,7 @@ from coordination.queue.commands import Rung
 from p2p.features.experiments.metric_watch import MetricWatch, Series
 from p2p.features.experiments.metrics.series import Point
 from p2p.raft.driver import Overloaded
-from p2p.worker.agent.dispatcher_client import LeaderDispatcher
+from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.allocations import Key, LocalJob
 
 log = logging.getLogger(__name__)
@@ -47,7 +47,7 @@ class EarlyStops:
     def __init__(
         self,
         metrics: MetricWatch,
-        dispatcher: LeaderDispatcher,
+        dispatcher: DispatcherClient,
         stop: Callable[[list[Notice]], Awaitable[None]],
         is_saving: Callable[[LocalJob], bool],
     ) -> None:

@@ -20,7 +20,7 @@ from typing import NamedTuple
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.experiments import metric_summary
 from coordination.jobs.experiments.metric_summary import Extent
-from coordination.leader.live_metrics import LiveMetrics
+from coordination.leader.attempt_reports import LiveMetrics
 from coordination.reads.experiments.metrics import result_numbers
 from p2p.features.experiments import metric_files
 from p2p.features.experiments.metrics import history, not_compared
@@ -28,7 +28,7 @@ from p2p.features.experiments.metrics.collector import Collector
 from p2p.features.experiments.metrics.file_sources import is_metric_file
 from p2p.features.experiments.metrics.patterns import Matcher
 from p2p.features.experiments.metrics.series import Point
-from p2p.worker.agent.dispatcher_client import LeaderDispatcher
+from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.allocations import CHECKPOINT_FILE, CHECKPOINTS, OUTPUTS, Allocations, Key, LocalJob
 from p2p.worker.job_environment import STDIN_FILE
 from p2p.worker.reports import progress_log, report_file
@@ -100,7 +100,7 @@ class MetricWatch:
     """The methods that block may be called from any thread."""
 
     def __init__(
-        self, allocations: Allocations, dispatcher: LeaderDispatcher, is_stored: Callable[[], bool] = lambda: True
+        self, allocations: Allocations, dispatcher: DispatcherClient, is_stored: Callable[[], bool] = lambda: True
     ) -> None:
         """`is_stored` returns whether all voters can read a result that has a summary."""
         self._allocations, self._dispatcher, self.is_stored = allocations, dispatcher, is_stored

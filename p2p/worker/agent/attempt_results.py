@@ -22,7 +22,7 @@ from p2p.runner.logs import tail
 from p2p.system.job_user import acting
 from p2p.worker import input_notes
 from p2p.worker.agent import same_path
-from p2p.worker.agent.dispatcher_client import LeaderDispatcher
+from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.job_files import JobFiles, completed, ran_to_end
 from p2p.worker.agent.job_secrets import SECRET_MISSING, mask_report_files
 from p2p.worker.agent.logs.job_logs import JobLogs, is_long
@@ -65,7 +65,7 @@ class ResultOutbox:
 
     def __init__(
         self,
-        dispatcher: LeaderDispatcher,
+        dispatcher: DispatcherClient,
         allocations: Allocations,
         stats: Counter[str],
         files: JobFiles | None = None,

@@ -10,7 +10,7 @@ from typing import NamedTuple
 from coordination.jobs import features
 from coordination.leader.rounds import WorkerCapacity
 from coordination.scheduling.fit import GpuOffer
-from p2p.worker.agent.dispatcher_client import LeaderDispatcher
+from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.gang_ports import GangPorts
 from p2p.worker.allocations import Allocations
 
@@ -28,7 +28,7 @@ class Site(NamedTuple):
 
 class CapacityReporter:
     def __init__(
-        self, dispatcher: LeaderDispatcher, allocations: Allocations, ports: GangPorts, site: Site | None = None
+        self, dispatcher: DispatcherClient, allocations: Allocations, ports: GangPorts, site: Site | None = None
     ) -> None:
         self._dispatcher, self._allocations, self._ports, self._site = dispatcher, allocations, ports, site or Site()
         self._reported_gpus: tuple[GpuOffer, ...] = ()

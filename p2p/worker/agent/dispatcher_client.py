@@ -1,34 +1,32 @@
 """Calls the leader's dispatcher: directly on the leader, and otherwise as msgpack over ``POST /peer/desk/<call>``.
 
-A call in progress is aborted when the leader changes. Nothing is retried here, because only `WorkerPullLoop` knows
-which calls are safe to repeat. `serve` is the leader's side.
+Each `Call` is declared once, in `DispatcherClient`, and `serve` is the leader's side. Nodes of other releases send and
+read the same messages, and an older leader responds with 404 to a call that it does not know.
+
+A call in progress is aborted when the leader changes. Nothing is retried here, because only the caller knows which
+calls are safe to repeat.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Sequence
-from dataclasses import asdict, replace
-from typing import Any, Protocol
+from collections.abc import Callable, Collection, Coroutine
+from dataclasses import asdict, dataclass, replace
+from functools import partial
+from typing import Any, Generic, ParamSpec, TypeVar
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.features import FIRST_RELEASE, SECOND_RELEASE
-from coordination.leader import live_metrics
+from coordination.leader.attempt_reports import LiveMetrics
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.cached_trees import CacheOffer, CacheReport, Listing, Request, Turn
 from coordination.leader.files.departures import DepartureOrder, Remaining
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.lost import Absence
-from coordination.leader.files.reports import surplus_on
 from coordination.leader.heartbeats import Beat
 from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import ActivityReport, AttemptId, Notice
-from coordination.leader.live_metrics import LiveMetrics
-from coordination.leader.log_keeper import keep_logs
-from coordination.leader.resume_check_keeper import keep_resume_checks
-from coordination.leader.resume_keeper import note_resume
 from coordination.leader.rounds import WorkerCapacity
-from coordination.leader.rung_keeper import reach_rungs
 from coordination.leader.snapshot_keeper import OldSnapshots, SnapshotReceipt
 from coordination.leader.snapshot_offers import Candidate, SnapshotOffer
 from coordination.queue.commands import AttemptDone, AttemptLog, Began, ResumeCheck, Rung, SpareSnapshot
@@ -36,7 +34,6 @@ from coordination.reads.files.spare_snapshots import Spare
 from coordination.scheduling.fit import GpuOffer, Offer
 from p2p.cluster.leader_tracker import Deposed, LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
-from p2p.worker.allocations import Key
 
 CALL_SECONDS = 3.0  # beyond what the call itself may wait
 FINISH_SECONDS = 15.0
@@ -44,33 +41,301 @@ MAX_WAIT_SECONDS = 60.0
 PATH = "/peer/desk"
 
 
-class LeaderDispatcher(Protocol):
-    def update_capacity(self, capacity: WorkerCapacity) -> None: ...
-    def claim(self, worker: str, *, wait_seconds: float) -> Awaitable[tuple[list[dict[str, Any]], list[Notice]]]: ...
-    def heartbeat(
-        self, worker: str, beats: list[Beat], *, first: bool, whole: bool = False, moving: Collection[AttemptId] = ()
-    ) -> Awaitable[tuple[list[AttemptId], list[AttemptId]]]: ...
-    def keep(self, worker: str, saved: tuple[Began, ...]) -> Awaitable[None]: ...
-    def send_metrics(self, items: Sequence[LiveMetrics]) -> Awaitable[None]: ...
-    def offer_snapshots(self, offers: Sequence[SnapshotOffer]) -> Awaitable[SnapshotReceipt]: ...
-    def note_resume(self, job: str, attempt: int, arguments: Sequence[str], warnings: str) -> Awaitable[None]: ...
-    def reach_rungs(self, job: str, attempt: int, values: Sequence[Rung], trend: float) -> Awaitable[bool]: ...
-    def keep_resume_checks(self, items: Sequence[ResumeCheck]) -> Awaitable[None]: ...
-    def describe(self, keys: list[Key]) -> Awaitable[dict[Key, dict[str, Any]]]: ...
-    def secrets_of(self, job: str, attempt: int, worker: str) -> Awaitable[SecretValues]: ...
-    def finish(self, items: tuple[AttemptDone, ...]) -> Awaitable[list[Refused | None]]: ...
-    def mono_ms(self) -> int: ...
-    def leave(self, worker: str, seconds: float) -> Awaitable[None]: ...
+P = ParamSpec("P")
+R = TypeVar("R")
+Body = dict[str, Any]
+Decode = Callable[[Any], Any]
 
-    @property
-    def mark(self) -> str: ...
 
-    @property
-    def leaders_seen(self) -> int: ...
+@dataclass(frozen=True)
+class _Request:
+    """`encode` takes a call's arguments, and `decode` returns them by name."""
+
+    encode: Callable[..., Body]
+    decode: Callable[[Body], dict[str, Any]]
+
+
+@dataclass(frozen=True)
+class _Response:
+    """`decode` gets the response and its request. A readable response has a list under each key in `lists`."""
+
+    encode: Callable[[Any], Body]
+    decode: Callable[[Body, Body], Any]
+    lists: tuple[str, ...] = ()
+
+
+_NOTHING = _Response(lambda _: {}, lambda response, _: None)
+
+
+@dataclass(frozen=True)
+class Call(Generic[P, R]):
+    """A method of `DispatcherClient` that has the signature of the leader's `method`."""
+
+    name: str
+    method: Callable[[Dispatcher], Callable[P, Coroutine[Any, Any, R]]]
+    request: _Request
+    response: _Response = _NOTHING
+    seconds: float = CALL_SECONDS
+
+    def __get__(self, client: DispatcherClient, owner: type) -> Callable[P, Coroutine[Any, Any, R]]:
+        return partial(self._send, client)
+
+    async def _send(self, client: DispatcherClient, /, *args: P.args, **kwargs: P.kwargs) -> R:
+        if client._local.leads:
+            return await self.method(client._local)(*args, **kwargs)
+        body = self.request.encode(*args, **kwargs)
+        result: R = self.response.decode(await client._call(self.name, body, self.seconds, *self.response.lists), body)
+        return result
+
+
+# -- the usual messages ------------------------------------------------------------------------------------------------
+
+
+def _fields(encode: Callable[..., Body] | None = None, /, **decoders: Decode) -> _Request:
+    """A request with a key for each argument, in their order. Older workers omit some that have a default."""
+    return _Request(
+        encode or (lambda *args, **kwargs: dict(zip(decoders, args, strict=False)) | kwargs),
+        lambda body: {name: decode(body[name]) for name, decode in decoders.items() if name in body},
+    )
+
+
+def _same(value: Any) -> Any:
+    return value
+
+
+def _each(decode: Decode, container: Decode = list) -> Decode:
+    return lambda values: container(map(decode, values))
+
+
+def _row(kind: Callable[..., Any], *decoders: Decode) -> Decode:
+    """Decodes a named tuple. Without `decoders`, its fields are taken as they are."""
+    if not decoders:
+        return lambda row: kind(*row)
+    return lambda row: kind(*(decode(value) for decode, value in zip(decoders, row, strict=True)))
+
+
+def _flag(key: str) -> _Response:
+    return _Response(lambda flag: {key: flag}, lambda response, _: bool(response.get(key)))
+
+
+def _listed(key: str, encode: Decode, decode: Decode) -> _Response:
+    return _Response(lambda result: {key: encode(result)}, lambda response, _: decode(response[key]), (key,))
+
+
+def _record(kind: Callable[..., Any], *lists: str, **decoders: Decode) -> _Response:
+    """A named tuple, with a key for each field."""
+    return _Response(
+        lambda result: result._asdict(),
+        lambda response, _: kind(*(decode(response[name]) for name, decode in decoders.items())),
+        lists,
+    )
+
+
+# -- messages that have another form, most of them for the sake of older releases --------------------------------------
+
+
+def _encode_beats(
+    worker: str, beats: list[Beat], *, first: bool, whole: bool = False, moving: Collection[AttemptId] = ()
+) -> Body:
+    rows = [(*beat.activity, beat.started_ms) for beat in beats]
+    return {"worker": worker, "first": first, "whole": whole, "beats": rows, "moving": list(moving)}
+
+
+def _decode_beat(row: list[Any]) -> Beat:
+    return Beat(ActivityReport(*row[:-1]), row[-1])
+
+
+def _encode_kills(kills: tuple[list[AttemptId], list[AttemptId]]) -> Body:
+    stale, cancelled = ([attempt.job for attempt in some] for some in kills)
+    return {"stale": stale, "cancelled": cancelled, "attempts": kills}
+
+
+def _decode_kills(response: Body, request: Body) -> tuple[list[AttemptId], list[AttemptId]]:
+    beats = request["beats"]
+    stale, cancelled = response.get("attempts") or (_oldest(beats, response[key]) for key in ("stale", "cancelled"))
+    return [AttemptId(*attempt) for attempt in stale], [AttemptId(*attempt) for attempt in cancelled]
+
+
+def _oldest(beats: list[tuple[Any, ...]], ids: list[str]) -> list[tuple[str, int]]:
+    """Maps the job ids in an older leader's response to attempts. A node may hold two attempts of a job while the
+    fenced one is still stopping, so an id that is listed n times means the n oldest."""
+    left = sorted((job, attempt) for job, attempt, *_ in beats)
+    found = []
+    for id in ids:
+        attempt = next((attempt for attempt in left if attempt[0] == id), None)
+        if attempt is not None:
+            left.remove(attempt)
+            found.append(attempt)
+    return found
+
+
+def _shortened(item: tuple[Any, ...], later: int) -> tuple[Any, ...]:
+    """Drops up to `later` unset trailing fields, which older leaders cannot read."""
+    length = len(item)
+    while length > len(item) - later and item[length - 1] is None:
+        length -= 1
+    return tuple(item[:length])
+
+
+def _encode_checkpoints(worker: str, saved: tuple[Began, ...]) -> Body:
+    return {"worker": worker, "saved": [_shortened(item, 1) for item in saved]}
+
+
+def _encode_results(items: tuple[AttemptDone, ...]) -> Body:
+    return {"items": [_shortened(item[:-1], 3) for item in items]}  # only the leader sets `is_final`
+
+
+def _encode_departure(node: str, remaining: Remaining | None, removal_ms: int) -> Body:
+    return {"node": node, "remaining": remaining and remaining._asdict(), "removal_ms": removal_ms}
+
+
+def _decode_remaining(sent: Body | None) -> Remaining | None:
+    return Remaining(*(sent[name] for name in Remaining._fields)) if sent else None
+
+
+def _encode_files(report: FilesReport) -> Body:
+    """An older leader expects seven fields."""
+    return {"report": report[:7], "free_bytes": report.free_bytes, "lacking_bytes": report.lacking_bytes}
+
+
+def _decode_files(body: Body) -> dict[str, FilesReport]:
+    report = _row(FilesReport, str, str, int, tuple, tuple, bool, bool)(body["report"])
+    space = {key: int(body[key]) for key in ("free_bytes", "lacking_bytes") if body.get(key) is not None}
+    return {"report": report._replace(**space)}
+
+
+_ATTEMPT, _TEXTS = _row(AttemptId, str, int), _each(str, tuple)
+_SNAPSHOT_OFFER = _row(SnapshotOffer, str, int, int, int, bool, _each(_row(Candidate), tuple))
+_CACHE_REPORT = _row(CacheReport, str, bool, _each(_row(Listing, str, _TEXTS, str, str, bytes), tuple), _TEXTS)
+_REFUSALS = _listed(
+    "answers",
+    _each(lambda no: None if no is None else [no.status, no.detail, no.field]),
+    _each(lambda no: None if no is None else Refused(no[0], no[1], field=no[2])),
+)
+_JOBS = _listed("jobs", lambda jobs: [*jobs.values()], lambda jobs: {(job["id"], job["attempt"]): job for job in jobs})
+_SECRETS = _Response(
+    lambda found: {"values": list(found.values.items()), "version": found.version},
+    lambda response, _: SecretValues(dict(response["values"]), response["version"]),
+    ("values",),
+)
+_ABSENCES = _listed(
+    "missing",
+    lambda missing: [[root, *absence] for root, absence in missing.items()],
+    lambda rows: {root: Absence(state, tuple(nodes), certain) for root, state, nodes, certain in rows},
+)
 
 
 class DispatcherClient:
     """Not thread-safe. Raises Refused (503) while no leader is known."""
+
+    heartbeat = Call(
+        "heartbeat",
+        lambda d: d.heartbeats.receive,
+        _fields(
+            _encode_beats, worker=str, beats=_each(_decode_beat), first=bool, whole=bool, moving=_each(_ATTEMPT, set)
+        ),
+        _Response(_encode_kills, _decode_kills, ("stale", "cancelled")),
+    )
+    keep = Call(
+        "keep",
+        lambda d: d.heartbeats.keep_checkpoints,
+        _fields(_encode_checkpoints, worker=str, saved=_each(_row(Began), tuple)),
+        seconds=FINISH_SECONDS,
+    )
+    finish = Call(
+        "finish",
+        lambda d: d.results.finish,
+        _fields(_encode_results, items=_each(_row(AttemptDone), tuple)),
+        _REFUSALS,
+        FINISH_SECONDS,
+    )
+    describe = Call("describe", lambda d: d.attempts.describe, _fields(keys=_each(_ATTEMPT)), _JOBS)
+    secrets_of = Call(
+        "secrets", lambda d: d.attempts.secrets_of, _fields(job=str, attempt=int, worker=str), _SECRETS, FINISH_SECONDS
+    )
+    leave = Call("leave", lambda d: d.placement.leave, _fields(worker=str, seconds=float))
+
+    send_metrics = Call("metrics", lambda d: d.reports.note_metrics, _fields(items=_each(_row(LiveMetrics))))
+    keep_logs = Call(
+        "logs",
+        lambda d: d.reports.keep_logs,
+        _fields(worker=str, root=str, items=_each(_row(AttemptLog))),
+        seconds=FINISH_SECONDS,
+    )
+    reach_rungs = Call(
+        "rungs",
+        lambda d: d.reports.reach_rungs,
+        _fields(job=str, attempt=int, values=_each(_row(Rung)), trend=_same),
+        _flag("stop"),
+        FINISH_SECONDS,
+    )
+    note_resume = Call(
+        "resume",
+        lambda d: d.reports.note_resume,
+        _fields(job=str, attempt=int, arguments=_each(str), warnings=str),
+        seconds=FINISH_SECONDS,
+    )
+    keep_resume_checks = Call(
+        "resume_checks",
+        lambda d: d.reports.keep_resume_checks,
+        _fields(items=_each(_row(ResumeCheck))),
+        seconds=FINISH_SECONDS,
+    )
+
+    offer_snapshots = Call(
+        "snapshots",
+        lambda d: d.snapshots.offer,
+        _fields(offers=_each(_SNAPSHOT_OFFER)),
+        _record(SnapshotReceipt, "serials", serials=_same, clock_ms=_same),
+        FINISH_SECONDS,
+    )
+    old_snapshots = Call(
+        "old_snapshots",
+        lambda d: d.snapshots.old_on,
+        _fields(node=str),
+        _record(
+            OldSnapshots, "superseded", "spare", superseded=_same, spare=_each(_row(Spare, _row(SpareSnapshot), tuple))
+        ),
+    )
+    drop_snapshots = Call(
+        "drop_snapshots",
+        lambda d: d.snapshots.drop_spare,
+        _fields(node=str, items=_each(_row(SpareSnapshot, str, int, int))),
+        seconds=FINISH_SECONDS,
+    )
+
+    report_files = Call(
+        "files", lambda d: d.file_queries.report_files, _Request(_encode_files, _decode_files), _flag("taken")
+    )
+    report_cache = Call("cache", lambda d: d.file_queries.report_cache, _fields(report=_CACHE_REPORT), _flag("taken"))
+    cache_turn = Call(
+        "cache_turn",
+        lambda d: d.file_queries.cache_turn,
+        _fields(request=_row(Request, str, str, str, tuple)),
+        _record(Turn, "offers", offers=_each(_row(CacheOffer, _same, _same, _same, tuple), tuple), maker=_same),
+    )
+    holders = Call(
+        "holders",
+        lambda d: d.file_queries.holders,
+        _fields(roots=_each(str)),
+        _Response(lambda holders: {"holders": holders}, lambda response, _: dict(response["holders"])),
+    )
+    needed_files = Call(
+        "needed_files", lambda d: d.file_queries.needed, _fields(roots=_each(str)), _listed("needed", list, set)
+    )
+    surplus_files = Call(
+        "surplus_files",
+        lambda d: d.file_queries.surplus,
+        _fields(node=str, roots=_each(str), named=bool),
+        _listed("surplus", list, set),
+    )
+    missing_files = Call("missing_files", lambda d: d.file_queries.missing, _fields(roots=_each(str)), _ABSENCES)
+    departure = Call(
+        "departure",
+        lambda d: d.file_queries.departure,
+        _fields(_encode_departure, node=str, remaining=_decode_remaining, removal_ms=int),
+        _record(DepartureOrder, "leaving", removal_ms=_same, jobs=_same, leaving=tuple),
+    )
 
     def __init__(self, node: str, dispatcher: Dispatcher, leadership: LeaderTracker, peers: PeerClient) -> None:
         self._node, self._local, self._leadership, self._peers = node, dispatcher, leadership, peers
@@ -128,168 +393,6 @@ class DispatcherClient:
         self._mark = str(response.get("mark", ""))
         return response["jobs"], [Notice(*item) for item in response["doomed"]]
 
-    async def heartbeat(
-        self, worker: str, beats: list[Beat], *, first: bool, whole: bool = False, moving: Collection[AttemptId] = ()
-    ) -> tuple[list[AttemptId], list[AttemptId]]:
-        if self._local.leads:
-            return await self._local.heartbeats.receive(worker, beats, first=first, whole=whole, moving=moving)
-        packed_beats = [(*beat.activity, beat.started_ms) for beat in beats]
-        body = {"worker": worker, "first": first, "whole": whole, "beats": packed_beats, "moving": list(moving)}
-        response = await self._call("heartbeat", body, CALL_SECONDS, "stale", "cancelled")
-        stale, cancelled = response.get("attempts") or (_oldest(beats, response[key]) for key in ("stale", "cancelled"))
-        return [AttemptId(*attempt) for attempt in stale], [AttemptId(*attempt) for attempt in cancelled]
-
-    async def keep(self, worker: str, saved: tuple[Began, ...]) -> None:
-        """Makes the checkpoints of running attempts durable. An older leader responds with 404."""
-        if self._local.leads:
-            await self._local.heartbeats.keep_checkpoints(worker, saved)
-            return
-        await self._call("keep", {"worker": worker, "saved": [_shortened(item, 1) for item in saved]}, FINISH_SECONDS)
-
-    async def send_metrics(self, items: Sequence[LiveMetrics]) -> None:
-        """Updates the metrics of running attempts. An older leader responds with 404."""
-        if self._local.leads:
-            live_metrics.note(self._local.leases, items)
-            return
-        await self._call("metrics", {"items": list(items)}, CALL_SECONDS)
-
-    async def offer_snapshots(self, offers: Sequence[SnapshotOffer]) -> SnapshotReceipt:
-        """See `SnapshotKeeper.offer`."""
-        if self._local.leads:
-            return await self._local.snapshots.offer(offers)
-        response = await self._call("snapshots", {"offers": list(offers)}, FINISH_SECONDS, "serials")
-        return SnapshotReceipt(response["serials"], response["clock_ms"])
-
-    async def keep_logs(self, worker: str, root: str, items: Sequence[AttemptLog]) -> None:
-        """See `log_keeper.keep_logs`. An older leader responds with 404."""
-        if self._local.leads:
-            await keep_logs(self._local, worker, root, items)
-            return
-        await self._call("logs", {"worker": worker, "root": root, "items": list(items)}, FINISH_SECONDS)
-
-    async def reach_rungs(self, job: str, attempt: int, values: Sequence[Rung], trend: float) -> bool:
-        """See `rung_keeper.reach_rungs`."""
-        if self._local.leads:
-            return await reach_rungs(self._local, job, attempt, values, trend)
-        body = {"job": job, "attempt": attempt, "values": list(values), "trend": trend}
-        return bool((await self._call("rungs", body, FINISH_SECONDS)).get("stop"))
-
-    async def note_resume(self, job: str, attempt: int, arguments: Sequence[str], warnings: str) -> None:
-        """See `resume_keeper.note_resume`."""
-        if self._local.leads:
-            await note_resume(self._local, job, attempt, arguments, warnings)
-            return
-        body = {"job": job, "attempt": attempt, "arguments": list(arguments), "warnings": warnings}
-        await self._call("resume", body, FINISH_SECONDS)
-
-    async def keep_resume_checks(self, items: Sequence[ResumeCheck]) -> None:
-        """See `resume_check_keeper.keep_resume_checks`. An older leader responds with 404."""
-        if self._local.leads:
-            await keep_resume_checks(self._local, items)
-            return
-        await self._call("resume_checks", {"items": list(items)}, FINISH_SECONDS)
-
-    async def describe(self, keys: list[Key]) -> dict[Key, dict[str, Any]]:
-        if self._local.leads:
-            return await self._local.attempts.describe(keys)
-        response = await self._call("describe", {"keys": keys}, CALL_SECONDS, "jobs")
-        return {(job["id"], job["attempt"]): job for job in response["jobs"]}
-
-    async def secrets_of(self, job: str, attempt: int, worker: str) -> SecretValues:
-        """See `job_secrets.for_worker`."""
-        if self._local.leads:
-            return await self._local.attempts.secrets_of(job, attempt, worker)
-        body = {"job": job, "attempt": attempt, "worker": worker}
-        response = await self._call("secrets", body, FINISH_SECONDS, "values")
-        return SecretValues(dict(response["values"]), response["version"])
-
-    async def leave(self, worker: str, seconds: float) -> None:
-        """Announces that this machine is reclaimed in `seconds`. It gets no new jobs, and the rest are moved."""
-        if self._local.leads:
-            await self._local.placement.leave(worker, seconds)
-            return
-        await self._call("leave", {"worker": worker, "seconds": seconds}, CALL_SECONDS)
-
-    async def departure(self, node: str, remaining: Remaining | None, removal_ms: int) -> DepartureOrder:
-        """Returns whether the node is drained for removal, and reports what it still has to hand over."""
-        if self._local.leads:
-            return _departure_order(self._local, node, remaining, removal_ms)
-        body = {"node": node, "remaining": remaining and remaining._asdict(), "removal_ms": removal_ms}
-        response = await self._call("departure", body, CALL_SECONDS, "leaving")
-        return DepartureOrder(response["removal_ms"], response["jobs"], tuple(response["leaving"]))
-
-    async def report_files(self, report: FilesReport) -> bool:
-        """Returns whether the leader could use it, see `FileHolders.report`."""
-        if self._local.leads:
-            return await self._local.file_queries.report_files(report)
-        # An older leader expects seven fields.
-        body = {"report": report[:7], "free_bytes": report.free_bytes, "lacking_bytes": report.lacking_bytes}
-        return bool((await self._call("files", body, CALL_SECONDS)).get("taken"))
-
-    async def report_cache(self, report: CacheReport) -> bool:
-        """Returns whether the leader could use it, see `CachedTrees.report`."""
-        if self._local.leads:
-            return await self._local.file_queries.report_cache(report)
-        return bool((await self._call("cache", {"report": report}, CALL_SECONDS)).get("taken"))
-
-    async def cache_turn(self, request: Request) -> Turn:
-        """See `CachedTrees.turn`."""
-        if self._local.leads:
-            return self._local.files.cache_turn(request, self._local.mono_ms())
-        response = await self._call("cache_turn", {"request": request}, CALL_SECONDS, "offers")
-        offers = tuple(CacheOffer(id, root, note, tuple(nodes)) for id, root, note, nodes in response["offers"])
-        return Turn(offers, response["maker"])
-
-    async def holders(self, roots: Sequence[str]) -> dict[str, list[str]]:
-        """The nodes that have each of these trees of files."""
-        if self._local.leads:
-            return {root: sorted(self._local.files.holders(root)) for root in roots}
-        return dict((await self._call("holders", {"roots": list(roots)}, CALL_SECONDS))["holders"])
-
-    async def needed_files(self, roots: Sequence[str]) -> set[str]:
-        """The trees among `roots` that a name or a job needs."""
-        if self._local.leads:
-            return await self._local.ask(lambda reader: reader.files.needed(roots))
-        return set((await self._call("needed_files", {"roots": list(roots)}, CALL_SECONDS, "needed"))["needed"])
-
-    async def surplus_files(self, node: str, roots: Sequence[str], *, named: bool) -> set[str]:
-        """See `file_reports.surplus_on`."""
-        if self._local.leads:
-            return await surplus_on(self._local, node, roots, named=named)
-        body = {"node": node, "roots": list(roots), "named": named}
-        return set((await self._call("surplus_files", body, CALL_SECONDS, "surplus"))["surplus"])
-
-    async def old_snapshots(self, node: str) -> OldSnapshots:
-        """See `SnapshotKeeper.old_on`. An older leader responds with 404."""
-        if self._local.leads:
-            return await self._local.snapshots.old_on(node)
-        response = await self._call("old_snapshots", {"node": node}, CALL_SECONDS, "superseded", "spare")
-        spare = [Spare(SpareSnapshot(*snapshot), tuple(roots)) for snapshot, roots in response["spare"]]
-        return OldSnapshots(response["superseded"], spare)
-
-    async def drop_snapshots(self, node: str, items: Sequence[SpareSnapshot]) -> None:
-        """See `SnapshotKeeper.drop_spare`."""
-        if self._local.leads:
-            await self._local.snapshots.drop_spare(node, items)
-        else:
-            await self._call("drop_snapshots", {"node": node, "items": list(items)}, FINISH_SECONDS)
-
-    async def missing_files(self, roots: Sequence[str]) -> dict[str, Absence]:
-        """The needed trees among `roots` that no live node has, and why."""
-        body = {"roots": list(roots)}
-        if self._local.leads:
-            response = await _missing_files(self._local, body)
-        else:
-            response = await self._call("missing_files", body, CALL_SECONDS, "missing")
-        return {root: Absence(state, tuple(nodes), certain) for root, state, nodes, certain in response["missing"]}
-
-    async def finish(self, items: tuple[AttemptDone, ...]) -> list[Refused | None]:
-        if self._local.leads:
-            return await self._local.results.finish(items)
-        packed = [_shortened(item[:-1], 3) for item in items]
-        response = await self._call("finish", {"items": packed}, FINISH_SECONDS, "answers")
-        return [Refused(no[0], no[1], field=no[2]) if no is not None else None for no in response["answers"]]
-
     async def _call(self, call: str, body: dict[str, Any], seconds: float, *required: str) -> dict[str, Any]:
         """Calls the leader. The response must have a list under each `required` key."""
         leader = self._leadership.leader
@@ -313,12 +416,27 @@ class DispatcherClient:
         return response
 
 
-def _shortened(item: tuple[Any, ...], later: int) -> tuple[Any, ...]:
-    """Drops up to `later` unset trailing fields, which older leaders cannot read."""
-    length = len(item)
-    while length > len(item) - later and item[length - 1] is None:
-        length -= 1
-    return tuple(item[:length])
+CALLS = {call.name: call for call in vars(DispatcherClient).values() if isinstance(call, Call)}
+
+
+async def serve(dispatcher: Dispatcher, name: str, body: Body, gone: Callable[[], bool]) -> Body | None:
+    """The leader's side of a call; None if there is no such call. Raises what the dispatcher raises, and KeyError,
+    TypeError, ValueError or IndexError for a malformed body."""
+    dispatcher.check_leads()
+    if (call := CALLS.get(name)) is not None:
+        return call.response.encode(await call.method(dispatcher)(**call.request.decode(body)))
+    if name not in ("room", "claim"):  # these two carry the capacity that the client remembers
+        return None
+    dispatcher.placement.update_capacity(capacity_of(body))
+    if name == "room":
+        return {}
+    worker, seconds = str(body["worker"]), min(max(float(body["wait_seconds"]), 0.0), MAX_WAIT_SECONDS)
+    jobs, doomed = await dispatcher.placement.claim(worker, wait_seconds=seconds, gone=gone)
+    mark = dispatcher.rounds.unschedulable.get(worker, "")
+    return {"jobs": jobs, "doomed": [list(item) for item in doomed], "mark": mark}
+
+
+# -- capacities --------------------------------------------------------------------------------------------------------
 
 
 def capacity_message(capacity: WorkerCapacity) -> dict[str, Any]:
@@ -373,215 +491,3 @@ def _offer(value: dict[str, Any]) -> Offer:
 
 def _gpu(value: dict[str, Any]) -> GpuOffer:
     return GpuOffer(**{**value, "links": tuple(value.get("links", ()))})
-
-
-Handler = Callable[[Dispatcher, dict[str, Any]], Awaitable[dict[str, Any]]]
-
-
-async def _update_capacity(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    dispatcher.placement.update_capacity(capacity_of(body))
-    return {}
-
-
-async def _claim(dispatcher: Dispatcher, body: dict[str, Any], gone: Callable[[], bool]) -> dict[str, Any]:
-    dispatcher.placement.update_capacity(capacity_of(body))
-    seconds = min(max(float(body["wait_seconds"]), 0.0), MAX_WAIT_SECONDS)
-    jobs, doomed = await dispatcher.placement.claim(str(body["worker"]), wait_seconds=seconds, gone=gone)
-    mark = dispatcher.rounds.unschedulable.get(str(body["worker"]), "")
-    return {"jobs": jobs, "doomed": [list(item) for item in doomed], "mark": mark}
-
-
-async def _heartbeat(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    beats = [Beat(ActivityReport(*beat[:-1]), beat[-1]) for beat in body["beats"]]
-    first, whole = bool(body["first"]), bool(body.get("whole", False))
-    moving = {AttemptId(str(job), int(attempt)) for job, attempt in body.get("moving", ())}
-    stale, cancelled = await dispatcher.heartbeats.receive(
-        str(body["worker"]), beats, first=first, whole=whole, moving=moving
-    )
-    old_form = {"stale": [attempt.job for attempt in stale], "cancelled": [attempt.job for attempt in cancelled]}
-    return {**old_form, "attempts": [stale, cancelled]}
-
-
-def _oldest(beats: list[Beat], ids: list[str]) -> list[tuple[str, int]]:
-    """Maps the job ids in an older leader's response to attempts. A node may hold two attempts of a job while the
-    fenced one is still stopping, so an id that is listed n times means the n oldest."""
-    left = sorted((beat.activity.job, beat.activity.attempt) for beat in beats)
-    found = []
-    for id in ids:
-        attempt = next((attempt for attempt in left if attempt[0] == id), None)
-        if attempt is not None:
-            left.remove(attempt)
-            found.append(attempt)
-    return found
-
-
-async def _keep(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    await dispatcher.heartbeats.keep_checkpoints(str(body["worker"]), tuple(Began(*item) for item in body["saved"]))
-    return {}
-
-
-async def _metrics(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    live_metrics.note(dispatcher.leases, [LiveMetrics(*item) for item in body["items"]])
-    return {}
-
-
-async def _snapshots(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    offers = [
-        SnapshotOffer(
-            str(job), int(attempt), int(rank), int(nodes), bool(ended), tuple(Candidate(*one) for one in some)
-        )
-        for job, attempt, rank, nodes, ended, some in body["offers"]
-    ]
-    return (await dispatcher.snapshots.offer(offers))._asdict()
-
-
-async def _old_snapshots(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    return (await dispatcher.snapshots.old_on(str(body["node"])))._asdict()
-
-
-async def _drop_snapshots(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    items = [SpareSnapshot(str(job), int(attempt), int(n)) for job, attempt, n in body["items"]]
-    await dispatcher.snapshots.drop_spare(str(body["node"]), items)
-    return {}
-
-
-async def _logs(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    await keep_logs(dispatcher, str(body["worker"]), str(body["root"]), [AttemptLog(*item) for item in body["items"]])
-    return {}
-
-
-async def _rungs(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    values = [Rung(*one) for one in body["values"]]
-    return {"stop": await reach_rungs(dispatcher, str(body["job"]), int(body["attempt"]), values, body.get("trend"))}
-
-
-async def _resume(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    arguments = [str(word) for word in body["arguments"]]
-    await note_resume(dispatcher, str(body["job"]), int(body["attempt"]), arguments, str(body["warnings"]))
-    return {}
-
-
-async def _resume_checks(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    await keep_resume_checks(dispatcher, [ResumeCheck(*item) for item in body["items"]])
-    return {}
-
-
-async def _describe(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    found = await dispatcher.attempts.describe([(str(job), int(attempt)) for job, attempt in body["keys"]])
-    return {"jobs": list(found.values())}
-
-
-async def _secrets(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    found = await dispatcher.attempts.secrets_of(str(body["job"]), int(body["attempt"]), str(body["worker"]))
-    return {"values": list(found.values.items()), "version": found.version}
-
-
-async def _finish(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    answers = await dispatcher.results.finish(tuple(AttemptDone(*item) for item in body["items"]))
-    return {"answers": [None if answer is None else [answer.status, answer.detail, answer.field] for answer in answers]}
-
-
-async def _leave(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    await dispatcher.placement.leave(str(body["worker"]), float(body["seconds"]))
-    return {}
-
-
-def _departure_order(dispatcher: Dispatcher, node: str, remaining: Remaining | None, removal_ms: int) -> DepartureOrder:
-    maintenance = dispatcher.maintenance
-    if remaining is not None:
-        maintenance.departures.note(node, remaining, removal_ms)
-    jobs = len(dispatcher.leases.by_worker.get(node, ()))
-    return DepartureOrder(maintenance.removal_ms(node), jobs, maintenance.departing())
-
-
-async def _departure(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    sent = body["remaining"]
-    remaining = Remaining(*(sent[name] for name in Remaining._fields)) if sent else None
-    return _departure_order(dispatcher, str(body["node"]), remaining, int(body["removal_ms"]))._asdict()
-
-
-async def _files(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    node, life, number, gained, lost, whole, more = body["report"]
-    report = FilesReport(str(node), str(life), int(number), tuple(gained), tuple(lost), bool(whole), bool(more))
-    if body.get("free_bytes") is not None:
-        report = report._replace(free_bytes=int(body["free_bytes"]))
-    if body.get("lacking_bytes") is not None:
-        report = report._replace(lacking_bytes=int(body["lacking_bytes"]))
-    return {"taken": await dispatcher.file_queries.report_files(report)}
-
-
-async def _cache(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    node, whole, changed, lost = body["report"]
-    listings = tuple(
-        Listing(str(id), tuple(map(str, tags)), str(key), str(root), bytes(note))
-        for id, tags, key, root, note in changed
-    )
-    return {
-        "taken": await dispatcher.file_queries.report_cache(
-            CacheReport(str(node), bool(whole), listings, tuple(map(str, lost)))
-        )
-    }
-
-
-async def _cache_turn(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    node, key, state, rejected = body["request"]
-    request = Request(str(node), str(key), str(state), tuple(rejected))
-    return dispatcher.files.cache_turn(request, dispatcher.mono_ms())._asdict()
-
-
-async def _holders(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    return {"holders": {str(root): sorted(dispatcher.files.holders(str(root))) for root in body["roots"]}}
-
-
-async def _needed_files(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    roots = [str(root) for root in body["roots"]]
-    return {"needed": list(await dispatcher.ask(lambda reader: reader.files.needed(roots)))}
-
-
-async def _surplus_files(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    roots = [str(root) for root in body["roots"]]
-    return {"surplus": list(await surplus_on(dispatcher, str(body["node"]), roots, named=bool(body["named"])))}
-
-
-async def _missing_files(dispatcher: Dispatcher, body: dict[str, Any]) -> dict[str, Any]:
-    found = ((str(root), dispatcher.files.absence(str(root))) for root in body["roots"])
-    return {"missing": [[root, *absence] for root, absence in found if absence is not None]}
-
-
-_HANDLERS: dict[str, Handler] = {
-    "room": _update_capacity,
-    "heartbeat": _heartbeat,
-    "keep": _keep,
-    "metrics": _metrics,
-    "snapshots": _snapshots,
-    "old_snapshots": _old_snapshots,
-    "drop_snapshots": _drop_snapshots,
-    "logs": _logs,
-    "rungs": _rungs,
-    "resume": _resume,
-    "resume_checks": _resume_checks,
-    "describe": _describe,
-    "secrets": _secrets,
-    "finish": _finish,
-    "leave": _leave,
-    "departure": _departure,
-    "files": _files,
-    "cache": _cache,
-    "cache_turn": _cache_turn,
-    "holders": _holders,
-    "needed_files": _needed_files,
-    "surplus_files": _surplus_files,
-    "missing_files": _missing_files,
-}
-
-
-async def serve(
-    dispatcher: Dispatcher, call: str, body: dict[str, Any], gone: Callable[[], bool]
-) -> dict[str, Any] | None:
-    """The leader's side of a call; None if there is no such call. Raises what the dispatcher raises, and KeyError,
-    TypeError, ValueError or IndexError for a malformed body."""
-    dispatcher.check_leads()
-    if call == "claim":
-        return await _claim(dispatcher, body, gone)
-    handler = _HANDLERS.get(call)
-    return await handler(dispatcher, body) if handler is not None else None

@@ -12,7 +12,7 @@ from p2p.raft.driver import Overloaded
 from p2p.runner.client import ActivitySample
 from p2p.system.tasks import wait_for_event
 from p2p.worker.agent.activity import activity_of, changed_progress, gpu_use_of
-from p2p.worker.agent.dispatcher_client import LeaderDispatcher
+from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.progress_outbox import ProgressOutbox
 from p2p.worker.allocations import Allocations, Key, LocalJob
 
@@ -26,7 +26,7 @@ class Heartbeats:
 
     def __init__(
         self,
-        dispatcher: LeaderDispatcher,
+        dispatcher: DispatcherClient,
         allocations: Allocations,
         *,
         heartbeat_seconds: float,

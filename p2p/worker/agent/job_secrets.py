@@ -19,7 +19,7 @@ from p2p.runner.client import RunnerClient
 from p2p.runner.masking import Mask
 from p2p.system.job_user import acting
 from p2p.transfer.content import read_fully
-from p2p.worker.agent.dispatcher_client import LeaderDispatcher
+from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.allocations import CHECKPOINT_FILE, NO_MASK, Key, LocalJob
 from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.reports import progress_log, report_file
@@ -36,7 +36,7 @@ Retrying = Callable[[Callable[[], Awaitable[Any]]], Awaitable[Any]]
 class JobSecrets:
     """`until_answered` repeats a call for as long as it raises Refused or OutcomeUnknown."""
 
-    def __init__(self, node: str, dispatcher: LeaderDispatcher, runner: RunnerClient, until_answered: Retrying) -> None:
+    def __init__(self, node: str, dispatcher: DispatcherClient, runner: RunnerClient, until_answered: Retrying) -> None:
         self._node, self._dispatcher, self._runner, self._until_answered = node, dispatcher, runner, until_answered
 
     async def fetch(self, job: LocalJob) -> str:

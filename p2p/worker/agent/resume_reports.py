@@ -11,7 +11,7 @@ from coordination.errors import OutcomeUnknown, Refused
 from coordination.queue.commands import AttemptDone, ResumeCheck
 from coordination.reads import resume_warnings
 from p2p.raft.driver import Overloaded
-from p2p.worker.agent.dispatcher_client import LeaderDispatcher
+from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.allocations import Allocations, Key, LocalJob
 from p2p.worker.resume_check.checks import ResumeChecks
 
@@ -23,7 +23,7 @@ NOT_STORED = (404, 409, 422)  # from an older leader, from one that has an older
 
 
 class ResumeReports:
-    def __init__(self, checks: ResumeChecks, allocations: Allocations, dispatcher: LeaderDispatcher) -> None:
+    def __init__(self, checks: ResumeChecks, allocations: Allocations, dispatcher: DispatcherClient) -> None:
         self._checks, self._allocations, self._dispatcher = checks, allocations, dispatcher
         self._sent: dict[Key, ResumeCheck] = {}
         self._rounds: dict[Key, int] = {}

@@ -14,7 +14,7 @@ from coordination.errors import Refused
 from coordination.jobs.ids import id_time_ms
 from p2p.system.job_user import acting
 from p2p.transfer.content import hash_file
-from p2p.worker.agent.dispatcher_client import LeaderDispatcher
+from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.allocations import LocalJob
 from p2p.worker.reports.report_file import opened
 from p2p.worker.snapshots.places import Places
@@ -71,7 +71,7 @@ def _saved_files(job: LocalJob, contents: Contents, initial: Mapping[bytes, byte
     return SavedFiles(files, {path: entry.content for path, entry in contents.entries.items() if entry.is_link})
 
 
-async def record(dispatcher: LeaderDispatcher, job: LocalJob) -> None:
+async def record(dispatcher: DispatcherClient, job: LocalJob) -> None:
     """Has the queue record how the attempt resumes, before it starts. Raises the errors of a call to the leader."""
     if job.rank or not (job.resume_arguments or job.saved_problem):
         return

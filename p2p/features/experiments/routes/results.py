@@ -12,7 +12,6 @@ from aiohttp import web
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs.experiments.result_rows import MOST_IDS
 from coordination.jobs.values.indexes import MAX_MEMBERS
-from coordination.leader import live_metrics
 from coordination.leader.files.reports import missing_of_job
 from coordination.operations import check_text
 from coordination.reads.experiments.results import Table
@@ -68,7 +67,7 @@ async def results(request: web.Request) -> web.Response:
     table = Table(sort, desc=desc, metrics=ids_in(METRICS.of(request) or ""), most_metrics=MOST_METRICS.of(request))
     as_of = await node_context.read_point(request)
     spans, now_ms = await _spans(node_context, JOBS.of(request) or ""), node_context.dispatcher.now_ms()
-    live, deleted, cut_short = live_metrics.summaries(node_context.dispatcher.leases), 0, 0
+    live, deleted, cut_short = node_context.dispatcher.reports.live_metrics(), 0, 0
     for span in spans:
         stored = await node_context.dispatcher.ask(partial(_read, span, now_ms, live))
         deleted, cut_short = deleted + stored.deleted, cut_short + stored.cut_short

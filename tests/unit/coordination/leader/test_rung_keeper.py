@@ -6,7 +6,6 @@ import pytest
 
 from coordination.errors import Refused
 from coordination.jobs.experiments import direction
-from coordination.leader.rung_keeper import reach_rungs
 from coordination.queue import commands as c
 from tests.unit.coordination.leader.submitting.test_pipelines import Leader
 from tests.unit.coordination.leader.test_new_leader import leading
@@ -28,7 +27,7 @@ async def sweep(leader, rule, curves):
         job = f"{array}.{index}"
         leader.apply(c.Claim(leader.clock.now, "w", (c.Pick(leader.record(job)["number"], None),)))
         rungs = [c.Rung(n, float(min(curve[:n]))) for n in (2, 6) if n <= len(curve)]
-        stopped += [index] * await reach_rungs(leader.dispatcher, job, 1, rungs, direction.trend(curve))
+        stopped += [index] * await leader.dispatcher.reports.reach_rungs(job, 1, rungs, direction.trend(curve))
         assert {rung["reports"] for rung in leader.record(job)["rungs"]} <= {2, 6}
     return stopped, leader.record(array)
 
@@ -61,4 +60,4 @@ def test_voters_of_an_earlier_release_get_the_entry_that_they_know():
 
 async def test_invalid_trend_is_not_journaled(leader):
     with pytest.raises(Refused, match="from -1 to 1"):
-        await reach_rungs(leader.dispatcher, "a.1", 1, [], "up")
+        await leader.dispatcher.reports.reach_rungs("a.1", 1, [], "up")

@@ -8,7 +8,6 @@ import pytest
 
 from coordination import job_warnings
 from coordination.errors import Refused
-from coordination.leader.resume_check_keeper import keep_resume_checks
 from coordination.queue import commands as c
 from coordination.reads import resume_warnings
 from p2p.cli import follow
@@ -47,9 +46,9 @@ async def retried(leader, **fields):
 
 async def test_warning_outlasts_later_attempts_and_notifies_once(leader):
     id = await retried(leader)
-    await keep_resume_checks(leader.dispatcher, [unread(id)])
+    await leader.dispatcher.reports.keep_resume_checks([unread(id)])
     leader.run(id)
-    await keep_resume_checks(leader.dispatcher, [unread(id, 3), unread(id), unread(id, 4), unread("unknown")])
+    await leader.dispatcher.reports.keep_resume_checks([unread(id, 3), unread(id), unread(id, 4), unread("unknown")])
     assert warnings(leader, id) == [
         "attempt 2 did not resume: it wrote 'out/best.pt' without reading any restored checkpoint. Neither did "
         "attempt 3. If the program has an option to resume, submit it with that option, as in --resume-with "
@@ -66,15 +65,15 @@ async def test_one_member_that_reads_is_enough_unless_the_steps_start_again(lead
     id = await retried(leader)
     read = unread(id)._replace(has_read=True, saved="")
     for check in [unread(id), read][::order]:
-        await keep_resume_checks(leader.dispatcher, [check])
+        await leader.dispatcher.reports.keep_resume_checks([check])
     assert warnings(leader, id) == []
-    await keep_resume_checks(leader.dispatcher, [read._replace(steps=STEPS)])
+    await leader.dispatcher.reports.keep_resume_checks([read._replace(steps=STEPS)])
     assert f"{STEPS}, although it read a restored checkpoint" in warnings(leader, id)[0]
 
 
 async def test_array_has_one_warning_and_one_notification(leader):
     id = await retried(leader, array="1-5")
-    await keep_resume_checks(leader.dispatcher, [unread(f"{id}.{n}") for n in range(1, 6)])
+    await leader.dispatcher.reports.keep_resume_checks([unread(f"{id}.{n}") for n in range(1, 6)])
     first, others = warnings(leader, id)
     assert first.startswith(f"{id}.1: attempt 2 did not resume")
     assert others == f"other members did not resume either: {id}.2, {id}.3, {id}.4, and 1 more"
@@ -88,13 +87,13 @@ async def test_array_has_one_warning_and_one_notification(leader):
 
 async def test_invalid_report_is_rejected(leader):
     with pytest.raises(Refused, match="attempt numbers"):
-        await keep_resume_checks(leader.dispatcher, [unread("a")._replace(attempt=1 << 63)])
+        await leader.dispatcher.reports.keep_resume_checks([unread("a")._replace(attempt=1 << 63)])
 
 
 async def test_beside_an_older_voter_the_result_carries_the_warning(leader, monkeypatch):
     monkeypatch.setattr(leader.dispatcher, "level", lambda: c.RESUMING - 1)
     job = LocalJob(id="a", attempt=2, spec=ClaimedSpec({}), directory="", steps_restarted=STEPS)
-    dispatcher = SimpleNamespace(keep_resume_checks=lambda items: keep_resume_checks(leader.dispatcher, items))
+    dispatcher = SimpleNamespace(keep_resume_checks=lambda items: leader.dispatcher.reports.keep_resume_checks(items))
     monkeypatch.setattr(ResumeChecks, "details", lambda self, job: Details(restored_from=1))
     reports = ResumeReports(ResumeChecks(), SimpleNamespace(jobs={job.key: job}), dispatcher)
     (item,) = await reports.before_results((c.AttemptDone("a", 2, "w", False, None, "boom", 1, True, 1, "exit"),))

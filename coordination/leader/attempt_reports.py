@@ -1,0 +1,126 @@
+"""What workers report about their attempts beside heartbeats: metrics, stored logs, rungs, and how they resumed.
+
+Every call is safe to repeat. Live metrics are kept with the leases, and the other reports are journaled.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+from coordination.errors import Refused
+from coordination.jobs.experiments import halving
+from coordination.jobs.limits import MAX_JOB_BYTES
+from coordination.leader.core import LeaderCore
+from coordination.queue import commands as c
+from coordination.queue.tables.logs import EMPTY
+from coordination.queue.tables.resume_checks import merged
+from coordination.reads.reader import QueueReader
+from coordination.reads.resume_warnings import MOST_CHARS
+
+MOST_RUNGS = 64
+_ROOT = re.compile(r"[0-9a-f]{64}")
+
+
+class LiveMetrics(NamedTuple):
+    job: str
+    attempt: int
+    summary: bytes | None  # see `metric_summary.packed`
+    warnings: tuple[str, ...]
+
+
+class AttemptReports:
+    def __init__(self, leader: LeaderCore) -> None:
+        self._leader = leader
+
+    async def note_metrics(self, items: Sequence[LiveMetrics]) -> None:
+        for item in items:
+            lease = self._leader.leases.by_job.get(item.job)
+            if lease is not None and lease.attempt == item.attempt:
+                lease.metrics, lease.metric_warnings = item.summary, tuple(item.warnings)
+
+    def live_metrics(self) -> dict[int, bytes]:
+        """The `live` argument of `MetricReads`, by job number."""
+        return {lease.seq: lease.metrics for lease in self._leader.leases.by_job.values() if lease.metrics is not None}
+
+    async def keep_logs(self, worker: str, root: str, items: Sequence[c.AttemptLog]) -> None:
+        """Raises Refused: 409 while a voter cannot read the entry, and 422 if no voter could apply it."""
+        self._leader.check_leads()
+        if self._leader.level() < (c.EMPTY_LOGS if root == EMPTY else c.KEEPING):
+            raise Refused(409, "logs are stored once every voter is upgraded; nothing was done")
+        if root != EMPTY and not _ROOT.fullmatch(root):
+            raise Refused(422, "must be 64 hexadecimal digits", field="root")
+        if not all(map(_is_valid_log, items)):
+            raise Refused(422, "each must be a job id, four non-negative 63-bit integers and a flag", field="items")
+        await self._leader.propose(c.KeepLogs(self._leader.now_ms(), tuple(items), worker, root))
+
+    async def reach_rungs(self, job: str, attempt: int, values: Sequence[c.Rung], trend: float | None = None) -> bool:
+        """Returns whether the job must stop. Raises Refused (422) if no voter could apply the entry.
+        `trend` is that of the reports up to the last of these rungs. Workers of earlier releases send none."""
+        self._leader.check_leads()
+        if len(values) > MOST_RUNGS or not all(map(_is_valid_rung, values)):
+            raise Refused(422, "each must be a positive number of reports, and a finite number or null", field="values")
+        if trend is not None and not (type(trend) is float and -1 <= trend <= 1):
+            raise Refused(422, "must be a number from -1 to 1, or null", field="trend")
+        record = await self._leader.ask(lambda reader: reader.job(job, history=False))
+        if record is None or record["attempt"] != attempt or not record["stop_early"]:
+            return False
+        rule = halving.parse(record["stop_early"])
+        if rule.is_disabled:
+            return False
+        metric, highest = rule.objective.metric, rule.objective.maximize
+        command = c.ReachRungs(self._leader.now_ms(), tuple(values), job, attempt, metric, highest, rule.factor)
+        if rule.is_guessed:
+            command = replace(command, is_guessed=True, trend=trend)
+        return bool(await self._leader.propose(command))
+
+    async def note_resume(self, job: str, attempt: int, arguments: Sequence[str], warnings: str) -> None:
+        """Records the arguments of `resume_with` that an attempt is about to get. Does nothing while a voter cannot
+        read the entry. Raises Refused (422) if it is too large."""
+        self._leader.check_leads()
+        if sum(map(len, (*arguments, warnings))) > MAX_JOB_BYTES:
+            raise Refused(422, "are longer than a job may be", field="arguments")
+        if self._leader.level() >= c.RESUMING:
+            await self._leader.propose(c.NoteResume(self._leader.now_ms(), job, attempt, tuple(arguments), warnings))
+
+    async def keep_resume_checks(self, items: Sequence[c.ResumeCheck]) -> None:
+        """Records whether attempts resumed. Raises Refused as `keep_logs` does."""
+        self._leader.check_leads()
+        if self._leader.level() < c.RESUMING:
+            raise Refused(409, "these warnings are stored once every voter is upgraded; nothing was done")
+        if not all(map(_is_valid_check, items)):
+            raise Refused(422, "each must have two attempt numbers, a flag and four short texts", field="items")
+        if news := await self._leader.ask(lambda reader: tuple(_news(reader, items))):
+            await self._leader.propose(c.KeepResumeChecks(self._leader.now_ms(), news))
+
+
+def _news(reader: QueueReader, items: Sequence[c.ResumeCheck]) -> Iterator[c.ResumeCheck]:
+    """The reports that change something. Most members of a large gang report the same."""
+    for item in items:
+        known = reader.resume_check(item.id, item.attempt)
+        if merged(known, item) != known and (record := reader.job(item.id, history=False)):
+            is_known = record.get("resume_with") and record["attempt"] == item.attempt
+            yield item._replace(got_arguments=bool(record.get("resumed_with")) if is_known else None)
+
+
+def _is_valid_log(item: c.AttemptLog) -> bool:
+    numbers = item.attempt, item.rank, item.size, item.at_ms
+    has_types = isinstance(item.id, str) and isinstance(item.final, bool)
+    return has_types and all(type(number) is int and 0 <= number < 1 << 63 for number in numbers)
+
+
+def _is_valid_rung(rung: c.Rung) -> bool:
+    is_number = rung.value is None or (type(rung.value) is float and math.isfinite(rung.value))
+    return is_number and type(rung.reports) is int and 0 < rung.reports < 1 << 63
+
+
+def _is_valid_check(item: c.ResumeCheck) -> bool:
+    texts, numbers = (item.id, item.saved, item.steps, item.checkpoint), (item.attempt, item.restored_from)
+    return (
+        isinstance(item.has_read, bool)
+        and all(isinstance(text, str) and len(text) <= MOST_CHARS for text in texts)
+        and all(type(number) is int and 0 <= number < 1 << 63 for number in numbers)
+    )

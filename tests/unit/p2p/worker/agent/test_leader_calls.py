@@ -1,0 +1,199 @@
+"""The messages of a worker's calls to the leader, byte for byte as nodes of the releases send and expect them."""
+
+from __future__ import annotations
+
+import inspect
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, NamedTuple
+
+import msgpack
+import pytest
+
+from coordination.errors import Refused
+from coordination.leader.attempt_reports import LiveMetrics
+from coordination.leader.files.cached_trees import CacheOffer, CacheReport, Listing, Request, Turn
+from coordination.leader.files.departures import DepartureOrder, Remaining
+from coordination.leader.files.holders import FilesReport
+from coordination.leader.files.lost import Absence
+from coordination.leader.heartbeats import Beat
+from coordination.leader.job_secrets import SecretValues
+from coordination.leader.leases import ActivityReport, AttemptId
+from coordination.leader.snapshot_keeper import OldSnapshots, SnapshotReceipt
+from coordination.leader.snapshot_offers import SnapshotOffer
+from coordination.queue import commands as c
+from coordination.reads.files.spare_snapshots import Spare
+from p2p.worker.agent import dispatcher_client
+from p2p.worker.agent.dispatcher_client import DispatcherClient, serve
+from tests.unit.coordination.leader.harness import LeaderWithWorkers
+
+
+class Case(NamedTuple):
+    method: str
+    name: str
+    arguments: dict[str, Any]
+    result: Any = None
+    response: dict[str, Any] = {}  # noqa: RUF012 - never changed
+    request: dict[str, Any] | None = None  # if it differs from `arguments`
+
+
+DONE = ("j", 1, "w", True, b"1", None, 0, True, 5, "exit", 0, None)
+FILES = ("n", "life", 2, ("r",), (), True, False)
+JOB, ATTEMPT, SPARE = {"id": "j", "attempt": 1}, AttemptId("j", 1), c.SpareSnapshot("j", 1, 2)
+ROOTS, OFFER = {"roots": ["r"]}, CacheOffer("i", "r", b"", ("n",))
+REMAINING = {"reasons": ["why"], "blocked": False, "vote": False, "jobs": 1, "files": 0, "bytes": 0}
+CASES = [
+    Case(
+        "heartbeat",
+        "heartbeat",
+        {"worker": "w", "beats": [Beat(ActivityReport("j", 1), 5)], "first": False, "whole": True, "moving": {ATTEMPT}},
+        ([ATTEMPT], []),
+        {"stale": ["j"], "cancelled": [], "attempts": [[ATTEMPT], []]},
+        {
+            "worker": "w",
+            "first": False,
+            "whole": True,
+            "beats": [("j", 1, -1.0, -1, -1, False, None, 5)],
+            "moving": [ATTEMPT],
+        },
+    ),
+    Case(
+        "keep",
+        "keep",
+        {"worker": "w", "saved": (c.Began("j", 1, 5, b"1"),)},
+        request={"worker": "w", "saved": [("j", 1, 5, b"1")]},
+    ),
+    Case("finish", "finish", {"items": (c.AttemptDone(*DONE),)}, [None], {"answers": [None]}, {"items": [DONE]}),
+    Case("describe", "describe", {"keys": [ATTEMPT]}, {ATTEMPT: JOB}, {"jobs": [JOB]}),
+    Case(
+        "secrets_of",
+        "secrets",
+        {"job": "j", "attempt": 1, "worker": "w"},
+        SecretValues({"A": "b"}, "v"),
+        {"values": [("A", "b")], "version": "v"},
+    ),
+    Case("leave", "leave", {"worker": "w", "seconds": 1.5}),
+    Case("send_metrics", "metrics", {"items": [LiveMetrics("j", 1, b"{}", ["why"])]}),
+    Case("keep_logs", "logs", {"worker": "w", "root": "r", "items": [c.AttemptLog("j", 1, 0, 9, 5, True)]}),
+    Case(
+        "reach_rungs",
+        "rungs",
+        {"job": "j", "attempt": 1, "values": [c.Rung(1, 0.5)], "trend": 0.1},
+        True,
+        {"stop": True},
+    ),
+    Case("note_resume", "resume", {"job": "j", "attempt": 1, "arguments": ["-r"], "warnings": ""}),
+    Case("keep_resume_checks", "resume_checks", {"items": [c.ResumeCheck("j", 2, True, "", "", 1, "")]}),
+    Case(
+        "offer_snapshots",
+        "snapshots",
+        {"offers": [SnapshotOffer("j", 1, 0, 1, False, ())]},
+        SnapshotReceipt([3], 5),
+        {"serials": [3], "clock_ms": 5},
+    ),
+    Case(
+        "old_snapshots",
+        "old_snapshots",
+        {"node": "n"},
+        OldSnapshots(["r"], [Spare(SPARE, ("s",))]),
+        {"superseded": ["r"], "spare": [(SPARE, ["s"])]},
+    ),
+    Case("drop_snapshots", "drop_snapshots", {"node": "n", "items": [SPARE]}),
+    Case(
+        "departure",
+        "departure",
+        {"node": "n", "remaining": Remaining(**REMAINING), "removal_ms": 5},
+        DepartureOrder(5, 1, ("n",)),
+        {"removal_ms": 5, "jobs": 1, "leaving": ["n"]},
+        {"node": "n", "remaining": REMAINING, "removal_ms": 5},
+    ),
+    Case(
+        "report_files",
+        "files",
+        {"report": FilesReport(*FILES, 9)},
+        True,
+        {"taken": True},
+        {"report": FILES, "free_bytes": 9, "lacking_bytes": None},
+    ),
+    Case(
+        "report_cache",
+        "cache",
+        {"report": CacheReport("n", True, (Listing("i", ("t",)),), ("x",))},
+        False,
+        {"taken": False},
+    ),
+    Case(
+        "cache_turn",
+        "cache_turn",
+        {"request": Request("n", "k", "wants")},
+        Turn((OFFER,), "m"),
+        {"offers": [OFFER], "maker": "m"},
+    ),
+    Case("holders", "holders", ROOTS, {"r": ["n"]}, {"holders": {"r": ["n"]}}),
+    Case("needed_files", "needed_files", ROOTS, {"r"}, {"needed": ["r"]}),
+    Case("surplus_files", "surplus_files", {"node": "n", **ROOTS, "named": True}, {"r"}, {"surplus": ["r"]}),
+    Case(
+        "missing_files",
+        "missing_files",
+        ROOTS,
+        {"r": Absence("lost", ("n",))},
+        {"missing": [("r", "lost", ["n"], True)]},
+    ),
+]
+
+
+def received(body: Any) -> Any:
+    return msgpack.unpackb(msgpack.packb(body))
+
+
+class AnyPart:
+    """A dispatcher on which every method of every part returns `result`."""
+
+    def __init__(self, result: Any) -> None:
+        self.result, self.calls = result, []
+
+    def __getattr__(self, name: str) -> AnyPart:
+        return self
+
+    def check_leads(self) -> None: ...
+
+    async def __call__(self, **arguments: Any) -> Any:
+        self.calls.append(arguments)
+        return self.result
+
+
+@pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
+async def test_worker_sends_the_request_and_reads_the_response(case: Case) -> None:
+    async def call(name: str, body: Any, seconds: float, *lists: str) -> Any:
+        assert (name, msgpack.packb(body)) == (case.name, msgpack.packb(case.request or case.arguments))
+        assert all(isinstance(case.response[key], list) for key in lists)
+        return received(case.response)
+
+    follower: Any = SimpleNamespace(leads=False)
+    client = DispatcherClient("b", follower, follower, follower)
+    client._call = call
+    assert await getattr(client, case.method)(**case.arguments) == case.result
+
+
+@pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
+async def test_leader_reads_the_request_and_sends_the_response(case: Case) -> None:
+    leader: Any = AnyPart(case.result)
+    response = await serve(leader, case.name, received(case.request or case.arguments), lambda: False)
+    assert leader.calls == [case.arguments]
+    assert msgpack.packb(response) == msgpack.packb(case.response)
+
+
+async def test_rejected_result_has_its_status_message_and_field() -> None:
+    leader: Any = AnyPart([Refused(409, "why", field="attempt")])
+    assert await serve(leader, "finish", {"items": [DONE]}, lambda: False) == {"answers": [[409, "why", "attempt"]]}
+
+
+@pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
+def test_declared_call_has_the_argument_names_of_the_leaders_method(case: Case, tmp_path: Path) -> None:
+    leader = LeaderWithWorkers(str(tmp_path / "state.db"))
+    inspect.signature(dispatcher_client.CALLS[case.name].method(leader.dispatcher)).bind(**case.arguments)
+    leader.close()
+
+
+def test_every_call_has_a_case() -> None:
+    assert {case.name for case in CASES} == dispatcher_client.CALLS.keys()
