@@ -28,9 +28,9 @@ from coordination.clock import SystemClock
 from coordination.daemon_manager import Supervisor
 from coordination.events import EventBus
 from coordination.jobs.kinds import Kinds
+from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.queue_stats import QueueStats
-from coordination.leader.recurring import Scheduler
+from coordination.leader.monitoring.queue_stats import QueueStats
 from coordination.leader.rounds import WorkerCapacity
 from coordination.operations import Operations
 from coordination.queue import commands as c

@@ -23,14 +23,14 @@ from coordination.errors import InvalidInput, Refused
 from coordination.health import QueueFigures, judge, with_dead_nodes
 from coordination.jobs.field_types import WORD
 from coordination.jobs.states import JobState
-from coordination.leader import snapshot_warnings
+from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.reports import missing_of_job, single_log_copies
-from coordination.leader.leader_events import LeaderEvents
 from coordination.leader.leases import Lease, Verdict
-from coordination.leader.queue_stats import MINUTES, QueueStats, history
-from coordination.leader.recurring import Scheduler
-from coordination.leader.stalls import Stalls
+from coordination.leader.monitoring import snapshot_warnings
+from coordination.leader.monitoring.leader_events import LeaderEvents
+from coordination.leader.monitoring.queue_stats import MINUTES, QueueStats, history
+from coordination.leader.monitoring.stalls import Stalls
 from coordination.queue.keys import new_key
 from coordination.reads import notifications
 from coordination.reads.ended_jobs import Mark

@@ -1,8 +1,8 @@
 """Keeps the queue stocked and training loops running, as configured in ``config/jobs.yaml``.
 
-`coordination.leader.population` decides which jobs are missing, and this module submits them.
-`coordination.leader.loop_keeper` runs the loops. `Populator` runs inside a node, and `get_queue_populator()` gives
-operators access to it from any process.
+`coordination.leader.auto_submit.population` decides which jobs are missing, and this module submits them.
+`coordination.leader.auto_submit.training_loops` runs the loops. `Populator` runs inside a node, and
+`get_queue_populator()` gives operators access to it from any process.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from typing import Any
 
 from coordination import live
 from coordination.answers import Answer, Count
+from coordination.leader.auto_submit.population import KindCounts, targets, wanted
+from coordination.leader.auto_submit.training_loops import TrainingLoopRunner
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.loop_keeper import LoopKeeper
-from coordination.leader.population import KindCounts, targets, wanted
 from coordination.reads.reader import QueueReader
 
 WAIT_SECONDS = 0.01
@@ -37,7 +37,7 @@ class Populator:
     ) -> None:
         """`stocks_kinds` is false where the kinds cannot run. Loops and manual calls of `populate` still work."""
         self._dispatcher = dispatcher
-        self.loops = LoopKeeper(dispatcher)
+        self.loops = TrainingLoopRunner(dispatcher)
         self.enabled, self._stocks_kinds = enabled, stocks_kinds
         self._totals = dict(totals or {})
         self._added_at: dict[str, int] = {}  # kind -> monotonic ms

@@ -1,6 +1,7 @@
 """Job kinds from ``config/jobs.yaml``: command templates, defaults and populator targets.
 
-A `JobSpec` takes its missing values from its kind. `coordination.leader.population` decides which jobs to add.
+A `JobSpec` takes its missing values from its kind. `coordination.leader.auto_submit.population` decides which jobs to
+add.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Schedules of recurring jobs: their validation and next due time. Pure except for the time zone database.
 
-`coordination.leader.recurring` submits due jobs on the leader. `schedule_table` stores each schedule's next due time,
-so that a new leader neither repeats nor misses a run.
+`coordination.leader.auto_submit.schedules` submits due jobs on the leader. `schedule_table` stores each schedule's next
+due time, so that a new leader neither repeats nor misses a run.
 
 `cronsim` parses the five fields, and handles daylight saving time like Debian's cron: a fixed hour that is skipped runs
 at the change, a repeated one runs once, and ``*`` hours follow the clock.

@@ -1,6 +1,7 @@
 """The definition of a training loop: repeated iterations of the same jobs, each starting from the previous outputs.
 
-`coordination.leader.iterations` decides a loop's next step, and `coordination.leader.loop_keeper` executes it.
+`coordination.leader.auto_submit.iterations` decides a loop's next step, and
+`coordination.leader.auto_submit.training_loops` executes it.
 """
 
 from __future__ import annotations

@@ -1,14 +1,17 @@
 """The work that only the leader does: it turns requests into commands for the queue.
 
-Start with `dispatcher`, and follow a job through it:
+`dispatcher` assembles the parts, and `core` has what they share. Follow a job through them:
 
-1. `submission` validates the request and applies the defaults of the job's kind. `batches` splits large requests.
+1. `submitting` validates the request, applies the defaults of the job's kind, and splits large requests.
 2. `proposals` sends the command to the journal and waits for the result.
-3. Workers' claims wait in `rounds`, which runs the planner and sends each worker its jobs.
-4. `leases` tracks heartbeats and finds lost attempts. `retry_decision` decides whether a failed job is retried.
+3. `waiting_jobs` makes the job pending when it is due, once `awaited_files` has chosen the files of its sources.
+4. `placement` serves workers' claims. They wait in `rounds`, which runs the planner and sends each worker its jobs.
+5. `attempts` grants each attempt a lease (`leases`), and `heartbeats` renews it. `attempt_reports` and `snapshots`
+   record what else its worker reports.
+6. `results` records how it finished, and `retry_decision` decides whether a failed job is retried.
 
-The other modules handle operators' commands (`operator_orders`, `node_maintenance`), jobs that the cluster submits
-itself (`recurring`, `loop_keeper`, `population`), stored files (`file_holders`, `snapshot_keeper`) and `retention`.
+The other modules handle operators' commands (`operator_commands`, `node_maintenance`), jobs that the cluster submits
+itself (`auto_submit`), stored files (`files`, `file_queries`, `file_expiry`), `retention` and `monitoring`.
 
 One event loop owns all of this, and its state is in memory only. A new leader rebuilds the state from the queue and
 from the workers' reports, so anything that must survive a failover has to be a command.

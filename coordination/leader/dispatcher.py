@@ -24,11 +24,11 @@ from coordination.leader.files.holders import FileHolders
 from coordination.leader.heartbeats import Heartbeats
 from coordination.leader.leases import Lease, LeaseTable
 from coordination.leader.node_maintenance import NodeMaintenance
-from coordination.leader.operator_orders import OperatorOrders
+from coordination.leader.operator_commands import OperatorCommands
 from coordination.leader.placement import Placement, Seen
 from coordination.leader.results import Results
 from coordination.leader.retention import Retention
-from coordination.leader.snapshot_keeper import SnapshotKeeper
+from coordination.leader.snapshots.recorder import SnapshotRecorder
 from coordination.leader.submitting.submitter import Submitter
 from coordination.leader.waiting_jobs import WaitingJobs
 from coordination.scheduling.planner import PlanPolicy
@@ -58,7 +58,7 @@ class Dispatcher(LeaderCore):
         self.heartbeats = Heartbeats(self, self.attempts, self.results, self.maintenance)
         self.reports = AttemptReports(self)
         self.file_queries = FileQueries(self, self.maintenance)
-        self.operator = OperatorOrders(self, self.maintenance, self.waiting)
+        self.operator = OperatorCommands(self, self.maintenance, self.waiting)
         self.retention = Retention(self)
         self._unsubscribe: Callable[[], None] = lambda: None
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -68,7 +68,7 @@ class Dispatcher(LeaderCore):
         """Creates the state that lasts for one term."""
         self.leases = LeaseTable(lease_ms=self.lease_ms)
         self.rounds = self.placement.new_rounds()
-        self.files, self.snapshots = FileHolders(self.hooks.missing_files_changed), SnapshotKeeper(self)
+        self.files, self.snapshots = FileHolders(self.hooks.missing_files_changed), SnapshotRecorder(self)
 
     async def begin_term(self) -> None:
         """Starts leading: subscribes to events and gives every attempt in progress a full lease."""

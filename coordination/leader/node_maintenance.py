@@ -4,7 +4,7 @@ Marks are set by operators, by a node that has a spot notice, and by the leader 
 (`failing_nodes`, `blame`). Each change is a journal entry, so it survives a change of leader.
 
 This module merges a change with the previous mark, so that two operators do not undo each other's changes. `rounds`
-places nothing on marked nodes, and the dispatcher preempts their attempts when a drain is overdue. An operator's mark
+places nothing on marked nodes, and `placement` preempts their attempts when a drain is overdue. An operator's mark
 stays until an operator removes it. An automatic cordon expires, and lasts longer if it is repeated.
 """
 
@@ -29,7 +29,7 @@ from coordination.scheduling.fit import Need
 # Markers in a mark's reason. They are stored, and leaders of other releases read them, so they never change.
 LEAVING = "its machine is being taken away"  # a drain that ends when the node comes back
 CORDONED_BEFORE = f"{LEAVING}; cordoned before that: "
-BY_ITSELF = "by itself: "  # prefix of the reason of an automatic cordon
+AUTOMATIC = "by itself: "  # prefix of the reason of an automatic cordon
 LACKING_MS = 5_000
 FIRST_PAUSE_MS, LONGEST_PAUSE_MS = 900_000, 14_400_000  # duration of an automatic cordon, which doubles each time
 
@@ -56,7 +56,7 @@ class NodeMaintenance:
         self._leader.rounds.exclude(_states(self.marks.values()))
         own = [mark for mark in self.marks.values() if _is_own(mark)]
         self._pauses.update((mark.node, _until_ms(mark) - mark.since_ms) for mark in own)
-        self._report_trouble({mark.node: mark.reason.removeprefix(BY_ITSELF) for mark in own})
+        self._report_trouble({mark.node: mark.reason.removeprefix(AUTOMATIC) for mark in own})
 
     def end_term(self) -> None:
         """Discards the failure counts of this term."""
@@ -193,7 +193,7 @@ class NodeMaintenance:
         """Cordons nodes on which jobs keep failing, and lifts automatic cordons that have expired."""
         now_ms = self._clock.now_ms()
         for mark in [mark for mark in self.marks.values() if _is_own(mark) and now_ms >= _until_ms(mark)]:
-            if await self._mark_by_itself(mark, c.MarkNode(now_ms, mark.node, False, False, 0, "")):
+            if await self._mark_automatically(mark, c.MarkNode(now_ms, mark.node, False, False, 0, "")):
                 self._failing.forget(mark.node)
         await self._cordon_black_holes()
 
@@ -249,9 +249,9 @@ class NodeMaintenance:
         again = datetime.fromtimestamp(until_ms / 1000, UTC).strftime("%Y-%m-%d %H:%M UTC")
         mostly = f", mostly with: {error}" if error else ""
         why = f"several jobs in a row failed on it and succeed on other nodes{mostly}; it gets work again at {again}"
-        await self._mark_by_itself(None, c.MarkNode(now_ms, node, True, False, until_ms, BY_ITSELF + why))
+        await self._mark_automatically(None, c.MarkNode(now_ms, node, True, False, until_ms, AUTOMATIC + why))
 
-    async def _mark_by_itself(self, known: NodeMark | None, change: c.MarkNode) -> bool:
+    async def _mark_automatically(self, known: NodeMark | None, change: c.MarkNode) -> bool:
         """Journals an automatic change, unless the node's mark has changed in the meantime."""
         async with self._marking:
             if self.marks.get(change.node) != known:
@@ -262,7 +262,7 @@ class NodeMaintenance:
 
 def _is_own(mark: NodeMark) -> bool:
     """Whether this is an automatic cordon."""
-    return bool(mark.cordoned) and not mark.draining and mark.reason.startswith(BY_ITSELF)
+    return bool(mark.cordoned) and not mark.draining and mark.reason.startswith(AUTOMATIC)
 
 
 def _until_ms(mark: NodeMark) -> int:

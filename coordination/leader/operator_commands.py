@@ -24,7 +24,7 @@ CLEAR_SLICE = 2_000
 RETRY_SLICE = 500
 
 
-class OperatorOrders:
+class OperatorCommands:
     def __init__(self, leader: LeaderCore, maintenance: NodeMaintenance, waiting: WaitingJobs) -> None:
         self._leader, self._maintenance, self._waiting = leader, maintenance, waiting
 

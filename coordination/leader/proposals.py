@@ -1,6 +1,6 @@
 """Proposes commands to the journal and waits for their results.
 
-This module decides which failures mean "nothing was done" and which mean "it may have been done". `dispatcher` decides
+This module decides which failures mean "nothing was done" and which mean "it may have been done". Its callers decide
 which commands to propose. One event loop owns it.
 """
 

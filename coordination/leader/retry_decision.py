@@ -6,7 +6,7 @@
 - A job that exceeded its own memory limit is not retried, nor is one whose `setup` has failed on two nodes.
 - A job that ran out of memory is always retried if it saved a newer checkpoint or ran long enough to save its own.
 - A job that failed for an unknown reason is retried.
-- A service is always restarted, and an interactive job never is (`coordination.queue.restarts`).
+- A service is always restarted, and an interactive job never is (`coordination.queue.retry`).
 
 The job's `no_retry_exit_codes` take precedence. The queue checks ordinary exit codes, and this module checks signals:
 signal N counts as 128 + N, as in a shell. Only ranges that start above 128 match signals, so ``1-255`` does not.
@@ -53,7 +53,7 @@ def missing(done: c.AttemptDone, *, alone: bool = True) -> str:
     error = done.error or ""
     if done.cause == "out_of_memory":
         return "more memory than the node has" if alone else ""
-    if done.cause == "spawn_failed":
+    if done.cause == "spawn_failed":  # runners of all releases report a missing folder in these words
         if done.exit_code == NOT_FOUND:
             return "its program is not there"
         return "its folder is not there" if error.startswith("cannot enter the directory") else ""

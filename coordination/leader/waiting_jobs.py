@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from coordination.leader import binding
+from coordination.leader import awaited_files
 from coordination.leader.core import LeaderCore
 from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.queue import commands as c
@@ -29,7 +29,7 @@ class WaitingJobs:
         entries deferred."""
         leader = self._leader
         if self._state.gates.exist:
-            await binding.bind_ready(leader, await leader.ask_again(binding.ready))
+            await awaited_files.bind_ready(leader, await leader.ask_again(awaited_files.ready))
         while self._state.is_behind:
             await leader.propose(c.Wake(self._clock.now_ms(), limit))
         if not self._state.waiting_total:

@@ -1,10 +1,29 @@
-"""The backoff before a retry. Pure."""
+"""The state machine's rules for running a job again: the backoff, restarts of a service, and retries of an array."""
 
 from __future__ import annotations
 
+import json
+from collections.abc import Callable
+from typing import Any, NamedTuple
 from zlib import crc32
 
+from coordination.causes import SERVICE_EXITED
+from coordination.queue import commands as c
+from coordination.queue import specs
+from coordination.queue.arrays import ArrayTable
+
 MAX_BACKOFF_MS = 600_000
+HEALTHY_MS = 60_000  # an attempt that ran this long resets the backoff
+KEPT_ATTEMPTS = 20  # of a service: the attempts whose outputs, stored logs and metrics are kept
+# The causes for which a service is not to blame.
+HOST_LOST = frozenset({"lease_lapsed", "lease_lost", "machine_restarted", "runner_lost", "runner_stopped"})
+RUNS_ONCE = "an interactive job never runs a second time"
+_FINISHED = "SELECT spec FROM jobs WHERE id = ? AND finished_ms IS NOT NULL"
+# A retry gives a job the requirements in `asked`.
+_SET = (
+    "UPDATE jobs SET priority = ?, asked = ?, max_attempts = ?, backoff_ms = ?, timeout_ms = ?, no_retry = ?, spec = ? "
+    "WHERE id = ?"
+)
 
 
 def backoff_ms(base_ms: int, failures: int, job_id: str) -> int:
@@ -18,3 +37,57 @@ def backoff_ms(base_ms: int, failures: int, job_id: str) -> int:
         return 0
     full = min(base_ms << min(failures - 1, 30), MAX_BACKOFF_MS)
     return full - (full * (crc32(f"{job_id}:{failures}".encode()) % 1000)) // 2000
+
+
+class Restart(NamedTuple):
+    """`failures` counts the consecutive attempts that failed before `HEALTHY_MS`."""
+
+    failures: int
+    wait_ms: int
+
+
+def restart_of(job_id: str, base_ms: int, failures: int, cause: str, ran_ms: int) -> Restart:
+    """When a service is restarted after an attempt that finished with this cause."""
+    if ran_ms >= HEALTHY_MS:
+        return Restart(0, 0)
+    if cause in HOST_LOST:
+        return Restart(failures, 0)
+    return Restart(failures + 1, backoff_ms(base_ms, failures + 1, job_id))
+
+
+def as_failure(item: c.AttemptDone) -> c.AttemptDone:
+    """The result of a service whose process has succeeded. Its warnings are kept."""
+    return item._replace(ok=False, cause=SERVICE_EXITED, error="; ".join(filter(None, ["exit code 0", item.error])))
+
+
+def forget_old_attempts(run: Callable[..., Any], seq: int, attempt: int) -> None:
+    """Deletes what the attempts of a service have left, except for the newest `KEPT_ATTEMPTS`."""
+    for table in ("outputs", "stored_logs", "metrics"):
+        run(f"DELETE FROM {table} WHERE seq = ? AND attempt <= ?", (seq, attempt - KEPT_ATTEMPTS))  # noqa: S608
+
+
+def reopen_array(
+    run: Callable[..., Any], statements: dict[str, str], arrays: ArrayTable, command: c.RetryArray
+) -> list[str] | None:
+    """Reopens the array, and applies the new settings. Returns the members to retry, or None if nothing was done."""
+    array = arrays.by_id(command.id)
+    if array is None or (array.closed == 2 and array.unfinished):
+        return None
+    if array.state and run(statements["unfinished_by_key"], (array.unique_key,)).fetchall():
+        return None
+    changes = json.loads(command.changes)
+    settings: dict[str, Any] = {
+        "priority": command.priority,
+        "requires": command.requires,
+        "max_attempts": command.max_attempts,
+        "backoff_ms": command.backoff_ms,
+        "timeout_ms": command.timeout_ms,
+        "no_retry": command.no_retry,
+    }
+    template = arrays.template(array)
+    template = template._replace(spec=specs.changed(template.spec, changes), **settings)
+    arrays.resume(array, template, command.indexes)
+    finished = [(id, spec) for id in command.members for (spec,) in run(_FINISHED, (id,)).fetchall()]
+    for id, spec in finished:
+        run(_SET, (*settings.values(), specs.changed(spec, changes), id))
+    return [id for id, _ in finished]

@@ -30,8 +30,8 @@ from coordination.jobs.field_types import is_exit_code_of
 from coordination.jobs.lane import Head
 from coordination.jobs.states import FINISHED, IN_PROGRESS, NOT_STARTED, JobState
 from coordination.jobs.values import services
-from coordination.queue import array_retries, publishing, restarts, traits
 from coordination.queue import commands as c
+from coordination.queue import publishing, retry, traits
 from coordination.queue.arrays import MOST_AT_ONCE, UNFINISHED, Array, ArrayTable
 from coordination.queue.bulk import Bulk, are_alike
 from coordination.queue.database import QueueFile, fold_in
@@ -56,7 +56,6 @@ from coordination.queue.pending_lanes import GivenUp as GivenUp
 from coordination.queue.pending_lanes import PendingLanes
 from coordination.queue.pending_lanes import ReadyLane as ReadyLane
 from coordination.queue.pruning import Pruning
-from coordination.queue.retry import MAX_BACKOFF_MS, backoff_ms
 from coordination.queue.rows import rows_as
 from coordination.queue.sql import additions, migrations, schema, statements
 from coordination.queue.tables import access as access_table
@@ -386,7 +385,7 @@ class QueueState:
             self.now_ms = max(self.now_ms, at_ms)
             return
         self.now_ms = at_ms
-        self._run(self._q["shorten_backoffs"], (at_ms + MAX_BACKOFF_MS, at_ms + MAX_BACKOFF_MS))
+        self._run(self._q["shorten_backoffs"], (at_ms + retry.MAX_BACKOFF_MS, at_ms + retry.MAX_BACKOFF_MS))
 
     def _flush(self) -> None:
         """Writes the buffered counters, at the end of a batch and before a command that reads them.
@@ -1098,7 +1097,7 @@ class QueueState:
         if state == "ended":
             return None  # a repeated report
         if item.ok and row.is_service and rank <= 0:
-            item = restarts.as_failure(item)
+            item = retry.as_failure(item)
         if item.ok and traits.may_publish(self._lanes.requires[row.shape]):
             item = publishing.publish(self._run, self._files, row.seq, item, self.now_ms)
         if not item.ok and item.checkpoint is not None and (rank <= 0 or not command.inherits):
@@ -1234,9 +1233,9 @@ class QueueState:
         wait = None
         if row.is_service and not is_final:
             ran_ms = self._ran(row).get("ran_ms", 0)
-            failures, wait = restarts.restart_of(row.id, row.backoff_ms, row.failures, cause, ran_ms)
+            failures, wait = retry.restart_of(row.id, row.backoff_ms, row.failures, cause, ran_ms)
         elif retryable and failures < row.max_attempts:
-            wait = backoff_ms(row.backoff_ms, failures, row.id)
+            wait = retry.backoff_ms(row.backoff_ms, failures, row.id)
         if wait is not None:
             row = self._hint(row, hints, worker, gpu_memory_mb if cause == "cuda_oom" else 0)
             self._requeue(row, wait=wait, failures=failures, error=error, exit_code=exit_code, reason=f"{RETRY}{cause}")
@@ -1270,7 +1269,7 @@ class QueueState:
         )
         self._moved_on(row, state, reason)
         if row.is_service:
-            restarts.forget_old_attempts(self._run, row.seq, row.attempt)
+            retry.forget_old_attempts(self._run, row.seq, row.attempt)
 
     def _end(
         self,
@@ -1410,7 +1409,7 @@ class QueueState:
                     return self._not_now(row, job_id, "released", "claimed or running")
                 continue
             if len(command.ids) == 1 and not command.skip_invalid and self._is_interactive(row):
-                return Refused(409, f"{restarts.RUNS_ONCE}; cancel job {job_id} instead", field="id")
+                return Refused(409, f"{retry.RUNS_ONCE}; cancel job {job_id} instead", field="id")
             self._release(row, command.reason)
             released.append(job_id)
         self._remember(command.key, digest, released)
@@ -1423,7 +1422,7 @@ class QueueState:
         """Returns a job to pending without counting its attempt. An interactive job that has started fails instead."""
         if row.state == S.RUNNING and self._is_interactive(row):
             cause = reason if reason in c.UNSPENT else f"{RELEASED}{reason}"
-            error = f"it was stopped ({cause}), and {restarts.RUNS_ONCE}"
+            error = f"it was stopped ({cause}), and {retry.RUNS_ONCE}"
             self._attempt_failed(row, error, None, False, cause, None, worker=row.worker or "")
             return
         self._requeue(row, wait=0, failures=row.failures, error=None, exit_code=None, reason=f"{RELEASED}{reason}")
@@ -1478,7 +1477,7 @@ class QueueState:
         if row is None or row.state not in (FINISHED if command.rerun else (S.FAILED, S.CANCELLED)):
             return self._not_now(row, command.id, "retried", "failed or cancelled")
         if row.started_ms is not None and self._is_interactive(row):
-            return Refused(409, f"{restarts.RUNS_ONCE}; start a new one", field="id")
+            return Refused(409, f"{retry.RUNS_ONCE}; start a new one", field="id")
         if deleted_files.lacks_inputs(self._run, self._arrays, row.seq):
             return Refused(409, "its working directory and inputs were deleted; submit it again", field="id")
         key, spec, asked = cast(
@@ -1537,7 +1536,7 @@ class QueueState:
         return retried
 
     def _on_retry_array(self, index: int, command: c.RetryArray) -> bool:
-        members = array_retries.prepare(self._run, self._q, self._arrays, command)
+        members = retry.reopen_array(self._run, self._q, self._arrays, command)
         for id in members or ():
             self._on_retry(index, c.Retry(command.at_ms, id, lost=command.lost, rerun=True))
         return members is not None

@@ -362,7 +362,8 @@ class QueueReader:
         }
 
     def last_of_loop(self, group: str) -> dict[str, Any] | None:
-        """The last job of the iteration that a training loop has submitted last (`coordination.leader.iterations`)."""
+        """The last job of the iteration that a training loop has submitted last
+        (`coordination.leader.auto_submit.iterations`)."""
         row = self._one("last_of_loop", (group,))
         return self.job(row[0], history=False) if row is not None else None
 

@@ -4,7 +4,7 @@ The planner normally considers only the lanes and nodes that its indexes (`shelv
 second, after such a round has placed everything it could, this module has some lanes checked against the nodes
 directly. If the first job of a lane still fits after `OVERDUE_MS`, the planner places it without the indexes: the *slow
 path*. That path follows the usual order and respects reservations. Its use is reported as an alert
-(`coordination.leader.work_alerts`).
+(`coordination.leader.monitoring.work_alerts`).
 """
 
 from __future__ import annotations

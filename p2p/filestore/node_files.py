@@ -24,8 +24,8 @@ from coordination.http.link import Address, LinkBroken, LinkRefused, Links
 from coordination.leader.files.cached_trees import CacheReport, Request, Turn
 from coordination.leader.files.holders import ARCHIVE, FilesReport
 from coordination.leader.files.lost import Absence
-from coordination.leader.snapshot_keeper import OldSnapshots, SnapshotReceipt
-from coordination.leader.snapshot_offers import SnapshotOffer
+from coordination.leader.snapshots.offers import SnapshotOffer
+from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
 from coordination.queue.commands import Began, SpareSnapshot
 from coordination.scheduling.space import shortage
 from p2p.cluster.cluster import Cluster

@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 
-from coordination.leader.snapshot_keeper import OldSnapshots
+from coordination.leader.snapshots.recorder import OldSnapshots
 from coordination.queue.commands import SpareSnapshot
 from coordination.reads.files.spare_snapshots import Spare
 from p2p.filestore.store import Missing, Store

@@ -1,8 +1,8 @@
 """Copies alerts and events from the leader, saves them to disk, and raises an alert when there is no leader.
 
 Every node with a copy of the queue long-polls the leader for active alerts and new events
-(`coordination.leader.leader_events`). The next leader therefore knows the alerts, and every node publishes the events
-that only the leader produces (docs/decisions/0023).
+(`coordination.leader.monitoring.leader_events`). The next leader therefore knows the alerts, and every node publishes
+the events that only the leader produces (docs/decisions/0023).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from config.settings import Settings
 from coordination.alert_catalogue import NO_LEADER, STOOD_STILL
 from coordination.alerts import AlertBook
 from coordination.events import Event, EventBus
-from coordination.leader.leader_events import HeardUpTo, LeaderEvents
+from coordination.leader.monitoring.leader_events import HeardUpTo, LeaderEvents
 from p2p.cluster.leader_tracker import Deposed, Leader, LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.loops.base import Loop

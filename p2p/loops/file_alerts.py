@@ -27,7 +27,7 @@ from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.file_expiry import FileExpiry
 from coordination.leader.files.lost import LOST, Absence
 from coordination.leader.files.reports import MissingFiles, all_missing
-from coordination.leader.snapshot_warnings import unprotected
+from coordination.leader.monitoring.snapshot_warnings import unprotected
 from coordination.reads.files.names import Version
 from coordination.reads.files.owners import INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT, Owner
 from coordination.scheduling.space import shortage

@@ -13,7 +13,7 @@ from coordination.events import Event, EventBus
 from coordination.events import EventType as E
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.leases import Verdict
-from coordination.leader.work_alerts import work_alerts
+from coordination.leader.monitoring.work_alerts import work_alerts
 from coordination.operations import Operations
 from p2p.loops.base import Loop
 from p2p.monitoring.alerting.detectors.dead_nodes import DeadNodes

@@ -1,6 +1,7 @@
 """Keeps the queue stocked and training loops running, as ``config/jobs.yaml`` specifies.
 
-`coordination.leader.population` and `coordination.leader.iterations` decide which jobs are added.
+`coordination.leader.auto_submit.population` and `coordination.leader.auto_submit.iterations` decide which jobs are
+added.
 """
 
 from __future__ import annotations

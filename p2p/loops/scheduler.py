@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from coordination.jobs.schedules import Schedule
-from coordination.leader.recurring import Scheduler
+from coordination.leader.auto_submit.schedules import Scheduler
 from p2p.loops.base import Loop
 
 SCHEDULE_SECONDS = 1.0

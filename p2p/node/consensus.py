@@ -12,7 +12,7 @@ from config.settings import Settings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.kinds import Kinds
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.queue_stats import QueueStats
+from coordination.leader.monitoring.queue_stats import QueueStats
 from coordination.queue.commands import LEVEL
 from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader

@@ -16,8 +16,8 @@ from coordination.daemon_types import DaemonType
 from coordination.event_log import EventLog
 from coordination.events import EventBus
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.leader_events import LeaderEvents
-from coordination.leader.queue_stats import QueueStats
+from coordination.leader.monitoring.leader_events import LeaderEvents
+from coordination.leader.monitoring.queue_stats import QueueStats
 from coordination.operations import Operations
 from coordination.queue.state_machine import QueueState
 from p2p.access.cluster_token import ClusterToken

@@ -125,7 +125,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "one bad schedule in jobs.yaml stops all others": Fault(
         "70d6235",
-        "coordination/leader/recurring.py",
+        "coordination/leader/auto_submit/schedules.py",
         "if isinstance(error, Refused) and error.status >= 500:",
         "if True:",
         "tests/unit/coordination/jobs/test_schedules.py::test_invalid_schedule_in_jobs_yaml_does_not_block_the_others",

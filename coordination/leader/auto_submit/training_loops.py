@@ -13,8 +13,7 @@ from typing import Any
 from coordination.causes import broken_dependency_in
 from coordination.errors import InvalidInput, OutcomeUnknown, Refused
 from coordination.jobs.training_loops import TrainingLoop
-from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.iterations import (
+from coordination.leader.auto_submit.iterations import (
     LastJob,
     Progress,
     Step,
@@ -25,6 +24,7 @@ from coordination.leader.iterations import (
     tags_of,
     weights_of,
 )
+from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
 from coordination.reads.reader import QueueReader
 
@@ -37,7 +37,7 @@ class _Waits(Exception):
     """The loop cannot advance now, but needs no intervention."""
 
 
-class LoopKeeper:
+class TrainingLoopRunner:
     """Calls must not overlap."""
 
     def __init__(self, dispatcher: Dispatcher) -> None:

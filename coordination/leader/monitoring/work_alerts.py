@@ -12,7 +12,7 @@ from typing import Any
 
 from coordination.alert_catalogue import FITS_NOWHERE, NO_WORKER, NODE_LACKS, SILENT_JOBS, SLOW_PLACEMENT, AlertName
 from coordination.leader.leases import Verdict
-from coordination.leader.stalls import GPUS_IDLE
+from coordination.leader.monitoring.stalls import GPUS_IDLE
 from coordination.scheduling.pending_reasons import NEVER_FITS
 from coordination.scheduling.quotas import OVER_QUOTA
 from coordination.scheduling.reasons import UPGRADE

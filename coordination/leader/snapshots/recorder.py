@@ -1,6 +1,6 @@
 """Writes the snapshots that workers offer to the journal, and drops old ones for nodes that need their space.
 
-`snapshot_offers` decides which are written, and `p2p.filestore.snapshot_space` which are dropped.
+`offers` decides which are written, and `p2p.filestore.snapshot_space` which are dropped.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import NamedTuple
 from coordination.errors import Refused
 from coordination.leader.core import LeaderCore
 from coordination.leader.files.reports import all_missing
-from coordination.leader.snapshot_offers import SnapshotOffer, SnapshotOffers
+from coordination.leader.snapshots.offers import SnapshotOffer, SnapshotOffers
 from coordination.queue import commands as c
 from coordination.queue.tables.snapshots import Snapshot
 from coordination.reads.files.spare_snapshots import Spare
@@ -36,7 +36,7 @@ class OldSnapshots(NamedTuple):
     spare: Sequence[Spare]
 
 
-class SnapshotKeeper:
+class SnapshotRecorder:
     """Part of the dispatcher. Workers repeat their offers, so a new leader needs nothing from the previous one."""
 
     def __init__(self, leader: LeaderCore) -> None:

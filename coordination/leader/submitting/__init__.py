@@ -1,1 +1,1 @@
-"""Turns a request into the jobs of a Submit command. `submission` is the place to start reading."""
+"""Turns a request into the jobs of a Submit command. `submitter` accepts it, and `submission` validates it."""

@@ -18,7 +18,7 @@ from coordination.jobs.validation import join
 from coordination.jobs.values.indexes import parse
 from coordination.jobs.values.output_paths import contains
 from coordination.jobs.values.sources import MAX_FOLDERS, is_in_place
-from coordination.leader.iterations import name_of
+from coordination.leader.auto_submit.iterations import name_of
 from coordination.queue import specs, traits
 from coordination.queue.commands import NewJob
 from coordination.queue.dependencies import no_job, split

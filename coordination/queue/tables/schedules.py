@@ -1,7 +1,7 @@
 """The stored schedules, with the next due time and the last run of each.
 
 A run names its due time and is ignored unless that time is current, so each run happens once across leaders.
-`coordination.jobs.schedules` defines schedules, and `coordination.leader.recurring` submits their runs.
+`coordination.jobs.schedules` defines schedules, and `coordination.leader.auto_submit.schedules` submits their runs.
 """
 
 from __future__ import annotations

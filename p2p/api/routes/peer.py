@@ -9,7 +9,7 @@ import asyncio
 
 from aiohttp import web
 
-from coordination.leader.leader_events import HeardUpTo
+from coordination.leader.monitoring.leader_events import HeardUpTo
 from p2p.api.routes.jobs import stored_logs
 from p2p.api.routes.jobs.ports import ports_here
 from p2p.api.routes.jobs.processes import look

@@ -19,7 +19,7 @@ from config.settings import Settings
 from coordination.errors import InvalidInput, Refused
 from coordination.events import EventBus
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.leader_events import LeaderEvents
+from coordination.leader.monitoring.leader_events import LeaderEvents
 from coordination.operations import Operations
 from coordination.queue.keys import new_key
 from coordination.reads.reader import ENTRIES_READ

@@ -20,7 +20,7 @@ import aiohttp
 
 from coordination.events import Event, EventBus, EventType
 from coordination.http.events import REPLAYED, Parser
-from coordination.leader.leader_events import key_of
+from coordination.leader.monitoring.leader_events import key_of
 from p2p.api.server.context import Context
 from p2p.api.server.relay import DIRECT
 from p2p.cluster.leader_tracker import Deposed

@@ -11,7 +11,7 @@ from coordination.daemon_manager import Supervisor
 from coordination.event_log import EventLog
 from coordination.events import Event
 from coordination.events import EventType as E
-from coordination.leader.queue_stats import QueueStats
+from coordination.leader.monitoring.queue_stats import QueueStats
 from coordination.reads.reader import QueueReader
 from p2p.filestore.node_files import NodeFiles
 from p2p.monitoring.prometheus.catalogue import MAX_KINDS, OTHER, REASONS

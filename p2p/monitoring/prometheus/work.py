@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 
 from coordination.jobs.states import JobState
-from coordination.leader import queue_stats
-from coordination.leader.queue_stats import BOUNDS_SECONDS
+from coordination.leader.monitoring import queue_stats
+from coordination.leader.monitoring.queue_stats import BOUNDS_SECONDS
 from coordination.reads.reader import QueueReader
 from p2p.loops.health_monitor import HealthMonitorLoop
 from p2p.loops.job_reaper import JobReaperLoop

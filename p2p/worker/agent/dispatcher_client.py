@@ -27,8 +27,8 @@ from coordination.leader.heartbeats import Beat
 from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import ActivityReport, AttemptId, Notice
 from coordination.leader.rounds import WorkerCapacity
-from coordination.leader.snapshot_keeper import OldSnapshots, SnapshotReceipt
-from coordination.leader.snapshot_offers import Candidate, SnapshotOffer
+from coordination.leader.snapshots.offers import Candidate, SnapshotOffer
+from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
 from coordination.queue.commands import AttemptDone, AttemptLog, Began, ResumeCheck, Rung, SpareSnapshot
 from coordination.reads.files.spare_snapshots import Spare
 from coordination.scheduling.fit import GpuOffer, Offer

@@ -19,7 +19,7 @@ from typing import Any
 from coordination import job_warnings
 from coordination.causes import IDLE, STOPPED_EARLY
 from coordination.errors import OutcomeUnknown, Refused
-from coordination.leader.snapshot_warnings import NOT_KEPT, NOT_TAKEN
+from coordination.leader.monitoring.snapshot_warnings import NOT_KEPT, NOT_TAKEN
 from coordination.queue.commands import UNSPENT, Began
 from coordination.queue.tables.snapshots import COMPLETED, FAILED, STOPPED
 from p2p.features.experiments import metric_files

@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from coordination.job_warnings import first_of
-from coordination.leader.snapshot_offers import Candidate, SnapshotOffer
+from coordination.leader.snapshots.offers import Candidate, SnapshotOffer
 from coordination.queue.tables.files import Saved
 from coordination.queue.tables.snapshots import Snapshot
 from p2p.filestore.node_files import NodeFiles

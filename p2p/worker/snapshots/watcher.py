@@ -10,7 +10,7 @@ from time import monotonic, thread_time
 from typing import NamedTuple
 
 from coordination.job_warnings import first_of
-from coordination.leader.snapshot_warnings import NOT_TAKEN
+from coordination.leader.monitoring.snapshot_warnings import NOT_TAKEN
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import COMPLETED, RUNNING, Snapshot
 from p2p.filestore.store import BadPart

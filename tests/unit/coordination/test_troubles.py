@@ -7,7 +7,7 @@ from typing import Any
 from coordination.alerts import AlertBook
 from coordination.events import EventBus
 from coordination.leader.leases import Lease, Verdict
-from coordination.leader.work_alerts import work_alerts
+from coordination.leader.monitoring.work_alerts import work_alerts
 from coordination.troubles import lasting, worst_first
 
 

@@ -11,7 +11,7 @@ from config.submitter import MAX_CHARS
 from coordination.daemon_types import DaemonType
 from coordination.health import from_a_copy
 from coordination.jobs.field_types import KindName, Number, ShortWord, StrictModel, Text, Whole
-from coordination.leader.queue_stats import MINUTES
+from coordination.leader.monitoring.queue_stats import MINUTES
 from coordination.operations import DEFAULT_STUCK_SECONDS
 from p2p.api.responses.jobs import FailedAttempts, FailureList, StuckJobs
 from p2p.api.responses.queue import (

@@ -17,8 +17,8 @@ from coordination.jobs.features import FEATURES, FIRST_RELEASE, SECOND_RELEASE
 from coordination.jobs.job import JobSpec
 from coordination.jobs.requirements import Requires
 from coordination.leader.job_secrets import NoSecrets, Wanted
+from coordination.leader.monitoring.work_alerts import work_alerts
 from coordination.leader.rounds import WorkerCapacity
-from coordination.leader.work_alerts import work_alerts
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.scheduling.fit import Offer

@@ -237,7 +237,7 @@ def test_shipped_catalogue_as_a_whole() -> None:
 
 
 def test_jobs_from_the_bundled_populator_are_accepted() -> None:
-    from coordination.leader.population import wanted
+    from coordination.leader.auto_submit.population import wanted
     from coordination.leader.submitting.submission import Submission
 
     shipped = Kinds.load(ROOT / "config/jobs.yaml", {})

@@ -12,7 +12,7 @@ import pytest
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs.features import FEATURES, needed_by
 from coordination.jobs.kinds import Kind, Kinds
-from coordination.leader.recurring import Scheduler
+from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.leader.rounds import WorkerCapacity
 from coordination.leader.submitting.submission import Submission
 from coordination.scheduling.fit import Offer

@@ -13,7 +13,7 @@ import pytest
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.jobs.schedules import Schedule
-from coordination.leader.recurring import FILE, Scheduler
+from coordination.leader.auto_submit.schedules import FILE, Scheduler
 from coordination.queue import commands as c
 from p2p.loops.scheduler import SchedulerLoop
 from tests.unit.coordination.drive import T0

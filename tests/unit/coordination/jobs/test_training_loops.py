@@ -11,7 +11,7 @@ from config.settings import ROOT
 from coordination.errors import InvalidInput
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.training_loops import TrainingLoop
-from coordination.leader.iterations import LastJob, Progress, Step, jobs_of, next_step, tags_of, weights_of
+from coordination.leader.auto_submit.iterations import LastJob, Progress, Step, jobs_of, next_step, tags_of, weights_of
 from coordination.leader.submitting.submission import Submission
 from coordination.reads.files.names import Version
 from examples.learner.__main__ import build_parser

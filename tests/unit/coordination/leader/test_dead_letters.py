@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from coordination.leader import operator_orders
+from coordination.leader import operator_commands as operator_orders
 from coordination.queue import commands as c
 from coordination.reads.error_groups import last_line
 from tests.support.patience import HUNG

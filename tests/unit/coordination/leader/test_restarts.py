@@ -15,7 +15,7 @@ from coordination.leader.heartbeats import Beat
 from coordination.leader.leases import ActivityReport, Notice
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
-from coordination.queue.restarts import HEALTHY_MS, KEPT_ATTEMPTS
+from coordination.queue.retry import HEALTHY_MS, KEPT_ATTEMPTS
 from coordination.queue.state_machine import MAX_HISTORY
 from coordination.queue.tables.files import Outputs
 from coordination.scheduling.fit import Offer

@@ -7,7 +7,7 @@ from typing import Any
 
 from coordination.events import Event
 from coordination.events import EventType as E
-from coordination.leader.queue_stats import QueueStats
+from coordination.leader.monitoring.queue_stats import QueueStats
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState
 from p2p.monitoring.prometheus.parts import EventCounts

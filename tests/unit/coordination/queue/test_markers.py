@@ -77,4 +77,4 @@ def test_markers_are_those_of_the_releases() -> None:
     assert job_warnings.OUTPUT_ABSENT == "it did not write a declared output: "
     assert node_maintenance.LEAVING == "its machine is being taken away"
     assert node_maintenance.CORDONED_BEFORE == "its machine is being taken away; cordoned before that: "
-    assert (node_maintenance.BY_ITSELF, FOR_REMOVAL) == ("by itself: ", "leaves the cluster: ")
+    assert (node_maintenance.AUTOMATIC, FOR_REMOVAL) == ("by itself: ", "leaves the cluster: ")

@@ -9,7 +9,7 @@ from random import Random
 import pytest
 
 from coordination.leader.endings import Ending, Endings
-from coordination.leader.snapshot_offers import (
+from coordination.leader.snapshots.offers import (
     GANG_INTERVAL_MS,
     Candidate,
     SnapshotOffer,

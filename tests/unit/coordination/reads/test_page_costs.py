@@ -16,8 +16,8 @@ from coordination.clock import SystemClock
 from coordination.daemon_manager import Supervisor
 from coordination.errors import InvalidInput
 from coordination.http.connection import Connection
-from coordination.leader.queue_stats import QueueStats
-from coordination.leader.recurring import Scheduler
+from coordination.leader.auto_submit.schedules import Scheduler
+from coordination.leader.monitoring.queue_stats import QueueStats
 from coordination.leader.rounds import WorkerCapacity
 from coordination.live import ROUTES, HttpBackend
 from coordination.operations import Operations

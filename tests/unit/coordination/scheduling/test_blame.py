@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from coordination.leader.node_maintenance import BY_ITSELF, FIRST_PAUSE_MS, LACKING_MS
+from coordination.leader.node_maintenance import AUTOMATIC, FIRST_PAUSE_MS, LACKING_MS
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue import commands as c
 from coordination.reads.tries import CompletedJob, TriedJob
@@ -202,7 +202,7 @@ async def test_cordon_duration_doubles_until_a_job_succeeds(leader: LeaderWithWo
 
 async def test_new_leader_lifts_an_automatic_cordon_set_by_an_earlier_build(leader: LeaderWithWorkers) -> None:
     """That build set no deadline."""
-    leader.apply(c.MarkNode(T0, "n1", True, False, 0, f"{BY_ITSELF}5 different jobs in a row failed on it"))
+    leader.apply(c.MarkNode(T0, "n1", True, False, 0, f"{AUTOMATIC}5 different jobs in a row failed on it"))
     leader.dispatcher.end_term()
     await leader.dispatcher.begin_term()
     assert cordoned(leader) == {"n1"}

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from coordination.leader.files.departures import FOR_REMOVAL
+from coordination.leader.monitoring.work_alerts import work_alerts
 from coordination.leader.rounds import WorkerCapacity
-from coordination.leader.work_alerts import work_alerts
 from coordination.operations import Operations
 from coordination.queue import commands as c
 from coordination.scheduling.absent_nodes import ABSENT_MS

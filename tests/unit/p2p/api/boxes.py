@@ -25,10 +25,10 @@ from coordination.daemon_manager import Supervisor
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.events import EventBus
 from coordination.jobs.kinds import Kinds
+from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.leader.dispatcher import Dispatcher
-from coordination.leader.leader_events import LeaderEvents
-from coordination.leader.queue_stats import QueueStats
-from coordination.leader.recurring import Scheduler
+from coordination.leader.monitoring.leader_events import LeaderEvents
+from coordination.leader.monitoring.queue_stats import QueueStats
 from coordination.operations import Operations
 from coordination.queue import commands as c
 from coordination.queue.state_machine import QueueState

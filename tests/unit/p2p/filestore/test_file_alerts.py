@@ -13,7 +13,7 @@ from config.settings import FileSettings
 from coordination.alerts import AlertBook
 from coordination.events import EventBus
 from coordination.leader.files.holders import FilesReport
-from coordination.leader.snapshot_warnings import NOT_TAKEN
+from coordination.leader.monitoring.snapshot_warnings import NOT_TAKEN
 from coordination.queue import commands as c
 from p2p.filestore.store import Store
 from p2p.loops.file_alerts import GATHER_SECONDS, PATIENCE_SECONDS, UNPROTECTED_SECONDS, FileAlertsLoop

@@ -9,8 +9,8 @@ import pytest
 from config.settings import FileSettings
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.lost import LOST, Absence
-from coordination.leader.snapshot_keeper import OldSnapshots
-from coordination.leader.snapshot_offers import Candidate, SnapshotOffer
+from coordination.leader.snapshots.offers import Candidate, SnapshotOffer
+from coordination.leader.snapshots.recorder import OldSnapshots
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot

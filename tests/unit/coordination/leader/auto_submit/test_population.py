@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from coordination.jobs.kinds import Kind, Kinds
-from coordination.leader.population import MAX_ADDED_AT_ONCE, KindCounts, Wanted, targets, wanted
+from coordination.leader.auto_submit.population import MAX_ADDED_AT_ONCE, KindCounts, Wanted, targets, wanted
 
 
 def plan(rule: dict[str, Any], *, force: bool = False, totals: dict[str, int] | None = None, **have: Any) -> Wanted:

@@ -12,8 +12,8 @@ import pytest
 from coordination.errors import OutcomeUnknown
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.jobs.training_loops import TrainingLoop
+from coordination.leader.auto_submit.training_loops import KEPT_VERSIONS, REPORTED_SECONDS, TrainingLoopRunner
 from coordination.leader.files.holders import FilesReport
-from coordination.leader.loop_keeper import KEPT_VERSIONS, REPORTED_SECONDS, LoopKeeper
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs
 from coordination.reads.files.names import Version
@@ -33,14 +33,14 @@ class Site(LeaderWithWorkers):
         super().__init__(path)
         self.loops = {name: TrainingLoop.model_validate(loop) for name, loop in loops.items()}
         self.roots: list[str] = []
-        self.keeper = LoopKeeper(self.dispatcher)
+        self.keeper = TrainingLoopRunner(self.dispatcher)
 
     async def lead(self) -> None:
         """Start a new leader, which inherits only the queue."""
         self.dispatcher.end_term()
         self.dispatcher = self.successor()
         self.dispatcher.kinds = Kinds({}, {}, loops=self.loops)
-        self.keeper = LoopKeeper(self.dispatcher)
+        self.keeper = TrainingLoopRunner(self.dispatcher)
         await self.dispatcher.begin_term()
         self.report()
 

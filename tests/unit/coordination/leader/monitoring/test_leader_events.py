@@ -10,8 +10,8 @@ import pytest
 from coordination.alerts import AlertBook
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
-from coordination.leader import leader_events as module
-from coordination.leader.leader_events import KEPT, KNOWN, HeardUpTo, LeaderEvents
+from coordination.leader.monitoring import leader_events as module
+from coordination.leader.monitoring.leader_events import KEPT, KNOWN, HeardUpTo, LeaderEvents
 from tests.support.patience import HUNG
 
 SECONDS = 600.0  # a test that waits this long counts as hung

@@ -10,7 +10,7 @@ import pytest
 
 from coordination.events import Event
 from coordination.events import EventType as E
-from coordination.leader.queue_stats import (
+from coordination.leader.monitoring.queue_stats import (
     BOUNDS_SECONDS,
     BUCKETS,
     LONGEST_MS,

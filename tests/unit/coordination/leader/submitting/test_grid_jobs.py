@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from coordination.jobs.schedules import Schedule
-from coordination.leader.recurring import Scheduler
+from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.reads.experiments.runs import runs_to_come
 from tests.unit.coordination.leader.test_new_leader import LocalLeader, leading
 

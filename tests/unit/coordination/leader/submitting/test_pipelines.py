@@ -16,7 +16,7 @@ from coordination.access.callers import CALLER, Caller, Role
 from coordination.causes import STOPPED_EARLY
 from coordination.errors import InvalidInput, Refused
 from coordination.job_warnings import OUTPUT_ABSENT
-from coordination.leader.recurring import Scheduler
+from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.queue import commands as c
 from coordination.queue import dependencies
 from coordination.queue.state_machine import QueueState

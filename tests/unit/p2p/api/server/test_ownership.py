@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from coordination.leader.recurring import Scheduler
+from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.queue import commands as c
 from p2p.api.routes.files import names as files
 from p2p.api.server.bodies import SMALL_BYTES

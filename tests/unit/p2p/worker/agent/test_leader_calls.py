@@ -19,8 +19,8 @@ from coordination.leader.files.lost import Absence
 from coordination.leader.heartbeats import Beat
 from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import ActivityReport, AttemptId
-from coordination.leader.snapshot_keeper import OldSnapshots, SnapshotReceipt
-from coordination.leader.snapshot_offers import SnapshotOffer
+from coordination.leader.snapshots.offers import SnapshotOffer
+from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
 from coordination.queue import commands as c
 from coordination.reads.files.spare_snapshots import Spare
 from p2p.worker.agent import dispatcher_client
