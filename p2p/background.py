@@ -22,8 +22,7 @@ from config.access import SettingsError
 from config.settings import ROOT, Settings, load, log_file
 from coordination.http.endpoint import Endpoint, tls_context
 from p2p.startup.import_path import isolated_command
-from p2p.startup.other_data import new_cluster_warning
-from p2p.startup.unencrypted import unencrypted_warning
+from p2p.startup.start_warnings import new_cluster_warning, unencrypted_warning
 
 START_SECONDS = 60.0
 READY_SECONDS = 5.0  # the longest that a node without peers needs, apart from replaying its journal

@@ -21,8 +21,7 @@ from p2p.node import ClusterLost, Node, StartError, version
 from p2p.raft.storage import StorageError
 from p2p.raft.storage.room import is_full
 from p2p.startup import allocator
-from p2p.startup.other_data import new_cluster_warning
-from p2p.startup.unencrypted import unencrypted_warning
+from p2p.startup.start_warnings import new_cluster_warning, unencrypted_warning
 from p2p.system.patient_loop import PatientLoop
 from p2p.worker.resources import ResourcesError
 

@@ -600,7 +600,7 @@ class Cluster:
         """The voters that this voter has no link to. None unless it has had no leader for UNREACHED_SECONDS.
 
         Leaderless voters contact each other constantly, so this is more reliable than gossip, in which a slow node
-        declares no other dead (`p2p.cluster.membership.awareness`).
+        declares no other dead (`p2p.cluster.membership.suspicion`).
         """
         leaderless_seconds = min(self.copy_age(), time.monotonic() - self._started_at)
         if not self._votes() or self.leadership.leader.node is not None or leaderless_seconds < UNREACHED_SECONDS:

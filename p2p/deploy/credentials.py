@@ -3,24 +3,29 @@
 The hosts are asked first, because this machine may not be the one that created the cluster. A cluster keeps its scheme
 unless the inventory sets ``tls``, and only a new cluster gets a new token and CA. Files that are missing here are
 copied from the hosts, except for ``ca.key``, which no host has.
+
+``p2pctl cluster token rotate`` changes no file on the hosts, and not necessarily the one on this machine. The nodes'
+record of digests says which token is current, so a replaced token is never written to a host.
 """
 
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
+from dataclasses import dataclass, field
+from pathlib import Path
 
-from p2p.deploy import token_file
+from p2p.access.private_file import write_private
 from p2p.deploy.certificates import authority_of
 from p2p.deploy.host import Host
 from p2p.deploy.host_pool import HostPool
-from p2p.deploy.inventory import Inventory, make_once
+from p2p.deploy.inventory import Inventory, make_once, token_of
 from p2p.deploy.layout import Secrets
 from p2p.deploy.onhost.node_client import ALL_AT_ONCE
 from p2p.deploy.onhost.protocol import JsonObject
+from p2p.deploy.onhost.token import digest
 from p2p.system.errors import Failed, Usage
 
-Reports = dict[str, JsonObject]  # the results of `p2p.deploy.onhost.credentials.credentials`, by host
+Reports = dict[str, JsonObject]  # the results of `p2p.deploy.onhost.inspection.credentials`, by host
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -69,14 +74,14 @@ async def copy_missing(host: Host, inventory: Inventory) -> list[str]:
     reports, notes = {host.name: report}, list[str]()
     if inventory.tls is not False and report["scheme"] == "https":
         notes += await asyncio.to_thread(_copy_ca, inventory, reports)
-    return [*notes, *(await asyncio.to_thread(token_file.choose, inventory, reports)).notes]
+    return [*notes, *(await asyncio.to_thread(choose_token, inventory, reports)).notes]
 
 
 def _choose(inventory: Inventory, reports: Reports, unreachable: list[str]) -> tuple[Secrets, list[str]]:
     tls = _uses_tls(inventory, reports, unreachable) if inventory.tls is None else inventory.tls
     notes = _copy_ca(inventory, reports) if tls else []
     authority = authority_of(inventory) if tls else None
-    choice = token_file.choose(inventory, reports)
+    choice = choose_token(inventory, reports)
     return Secrets(token=choice.token, other_tokens=choice.other, authority=authority), [*notes, *choice.notes]
 
 
@@ -117,3 +122,59 @@ def _copy_ca(inventory: Inventory, reports: Reports) -> list[str]:
     except OSError as error:
         raise Usage(f"tls_dir: cannot create {path}: {error.strerror}") from None
     return [f"copied {path} from {host}"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class TokenChoice:
+    """The `token` for the hosts, the digests of the cluster's `other` tokens, and notes for the user."""
+
+    token: str = field(repr=False)
+    other: frozenset[str] = frozenset()
+    notes: tuple[str, ...] = ()
+
+
+def choose_token(inventory: Inventory, reports: dict[str, JsonObject]) -> TokenChoice:
+    """Creates or updates the token file as needed. `reports` are those of `Survey`. Blocks. Raises CliError."""
+    path = inventory.token_file
+    records = [one["rotation"] for one in reports.values() if one["rotation"]]
+    never_rotated: JsonObject = {"current": None, "pending": [], "former": []}
+    record: JsonObject = max(records, key=lambda one: one["serial"], default=never_rotated)
+    former, pending = frozenset(dict(record["former"])), frozenset(record["pending"])
+    holders = {one["token"]: name for name, one in reversed(reports.items()) if one["token"]}
+    own = token_of(inventory) if path.exists() or not holders else None
+    if own is not None and digest(own) not in former | pending:
+        other = former | pending if digest(own) == record["current"] else frozenset()
+        is_stopped = not any(one["running"] for one in reports.values())
+        if is_stopped and holders and own not in holders and not other:
+            note = f"the hosts had another token than {path}; secrets that were stored with it must be set again"
+            return TokenChoice(token=own, notes=(note,))
+        return TokenChoice(token=own, other=other)
+    token, host = _current_token(
+        path, {one: name for one, name in holders.items() if digest(one) not in former}, record
+    )
+    if own is not None and digest(own) in pending:
+        note = f"the rotation to the token in {path} is not finished; repeat it: p2pctl cluster token rotate"
+    else:
+        _write_token(path, token)
+        note = f"copied {path} from {host}" + (", because the token was rotated" if own else "")
+    return TokenChoice(token=token, other=former | pending, notes=(note,))
+
+
+def _current_token(path: Path, holders: dict[str, str], record: JsonObject) -> tuple[str, str]:
+    """The one token among `holders` that the cluster uses, and a host that has it."""
+    found = [pair for pair in holders.items() if digest(pair[0]) == record["current"]] or list(holders.items())
+    if len(found) == 1:
+        return found[0]
+    why = f"{' and '.join(sorted(holders.values()))} have different tokens" if found else "no host that responds has it"
+    raise Failed(
+        f"the cluster's current token is not in {path}, and {why}; nothing was changed on any host",
+        "write it to that file, with mode 0600",
+    )
+
+
+def _write_token(path: Path, token: str) -> None:
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        write_private(path.resolve(), f"{token}\n".encode())
+    except OSError as error:
+        raise Usage(f"token_file: cannot write the cluster's current token to {path}: {error.strerror}") from None

@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import io
 import json
 import os
 import shlex
+import zipfile
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 from config import submitter
-from p2p.deploy import onhost_archive
 from p2p.deploy.certificates import names_of
 from p2p.deploy.inventory import HostPlan, Inventory
 from p2p.deploy.layout import Layout, Secrets
@@ -25,12 +27,16 @@ from p2p.system.errors import Failed
 ORDER_SECONDS = 60.0
 SLACK_SECONDS = 20.0
 
-_PROGRAM = onhost_archive.pack()
 # A rolling restart polls these read-only operations, so one long-lived process per host serves them all.
 READ_ONLY = frozenset({"credentials", "look", "pulse", "wait_ready", "log"})
 SHARING_A_PROCESS = READ_ONLY | {"network", "listen", "dial", "stop_listening"}  # `listen` lasts as long as its process
 
 Say = Callable[[str, str], None]  # (host, progress message)
+ONHOST = "p2p/deploy/onhost"  # the same path as here, so that imports work unchanged
+_START = (
+    "import io, sys, zipfile; archive = zipfile.ZipFile(io.BytesIO(sys.stdin.buffer.read({size}))); "
+    "exec(archive.read('{package}/loader.py')); sys.exit(run(archive))"
+)
 
 
 class Host(Layout):
@@ -93,9 +99,7 @@ class Host(Layout):
                 responses.append(message)
             return bool(responses)
 
-        command = (
-            f"{shlex.quote(self.machine.python)} -I -S -c {shlex.quote(onhost_archive.start_command(len(_PROGRAM)))}"
-        )
+        command = f"{shlex.quote(self.machine.python)} -I -S -c {shlex.quote(start_command(len(_PROGRAM)))}"
         if op in SHARING_A_PROCESS or (op == "ask" and arguments["method"] == "GET"):
             done = await self._converse(command, line.encode(), on_line, seconds)
         else:
@@ -173,3 +177,23 @@ class Host(Layout):
         for path in sorted(differing, key=lambda path: path.endswith(".service")):
             content, mode = files[path]
             await self.remote.put(path, content, mode=mode)
+
+
+def pack_program() -> bytes:
+    """Packs `p2p.deploy.onhost` into the archive that a host reads from standard input before the requests. It is
+    reproducible: sorted, uncompressed and without dates."""
+    packed = io.BytesIO()
+    with zipfile.ZipFile(packed, "w") as archive:
+        for parent in ("p2p", "p2p/deploy"):  # empty: the host needs nothing else of these packages
+            archive.writestr(zipfile.ZipInfo(f"{parent}/__init__.py"), "")
+        for file in sorted(Path(__file__).with_name("onhost").glob("*.py")):
+            archive.writestr(zipfile.ZipInfo(f"{ONHOST}/{file.name}"), file.read_bytes())
+    return packed.getvalue()
+
+
+def start_command(size: int) -> str:
+    """The program text for ``python -c`` on the host. It reads an archive of `size` bytes and runs it."""
+    return _START.format(size=size, package=ONHOST)
+
+
+_PROGRAM = pack_program()

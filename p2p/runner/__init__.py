@@ -3,7 +3,7 @@
 An exit status goes only to the parent, so the process that starts a job must outlive it. The node (`client`) and the
 runner (`session`, `daemon`) share only a Unix socket. `recorder` writes each start to runner.db (`store`) and passes it
 to `supervisor`, which launches the process through `starts`, `spawn` and `posix_spawn`, and later reaps it.
-`background_tasks` runs the log cap (`logs`), memory polling (`memory`), activity sampling (`activity`) and the cleanup
+`background_tasks` runs the log cap (`logs`), memory polling (`memory`), activity sampling and the cleanup
 after a killed runner (`orphans`). `launch` and `serve` start the daemon. `masker` and `masking` keep secrets out of
 the logs.
 
@@ -19,8 +19,8 @@ is acknowledged.
 6. A job that cannot be started fails with a message. No exception is raised.
 7. An invalid message closes that client's connection and has no other effect.
 8. If the runner is killed, the next one kills the remaining jobs, with the reason ``runner_lost``.
-9. A job that exceeds its memory limit is killed with the reason ``memory_limit``, and no other job is affected. 10. The
-offset of a byte in a log never changes, whatever the cap drops.
+9. A job that exceeds its memory limit is killed with the reason ``memory_limit``, and no other job is affected.
+10. The offset of a byte in a log never changes, whatever the cap drops.
 
 Import from ``p2p.runner.client``. This module imports nothing, to keep the daemon small. Read `protocol` next for the
 messages, and `supervisor` for the life cycle of an attempt.

@@ -7,20 +7,22 @@ writers, and one for the rest. A task that raises is logged and restarted, so th
 from __future__ import annotations
 
 import asyncio
+import os
 import time
 import traceback
-from collections.abc import Awaitable, Callable
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import Any
 
-from p2p.runner import activity
 from p2p.runner.attempts import Attempt
+from p2p.runner.linux import process_tree
 from p2p.runner.logs import LEAST_SECONDS
 from p2p.runner.memory import MemoryWatch
 from p2p.runner.orphans import Orphans
-from p2p.runner.protocol import ProtocolError
+from p2p.runner.protocol import ActivitySample, Key, ProtocolError
 from p2p.runner.session import Session
 from p2p.runner.supervisor import ProcessSupervisor
 
@@ -88,7 +90,7 @@ class BackgroundTasks:
     async def answer_samples(self) -> None:
         while True:
             session, number = await self._samples.get()
-            look = partial(activity.sample, self._supervisor.running(), self._supervisor.roots())
+            look = partial(_sample_activity, self._supervisor.running(), self._supervisor.roots())
             session.send_sample(number, await self._observe(look))
 
     async def watch_memory(self) -> None:
@@ -128,3 +130,38 @@ def _cap_for_a_turn(attempts: list[Attempt], starting: int) -> None:
                 due[attempt] = end if logs is None else now + min(logs.enforce(), quiet)
         time.sleep(max(min(*due.values(), end) - time.monotonic(), LEAST_SECONDS))
         now = time.monotonic()
+
+
+def _sample_activity(attempts: Sequence[Attempt], roots: Mapping[int, Attempt]) -> list[ActivitySample]:
+    """Scans /proc once, and omits attempts that finish meanwhile. Blocks. For ``roots``, see
+    ``process_tree.members``."""
+    cpu_seconds: defaultdict[Key, float] = defaultdict(float)
+    rss_mb: defaultdict[Key, float] = defaultdict(float)
+    for stat, owner in process_tree.members(roots):
+        cpu_seconds[owner.key] += stat.cpu_seconds
+        rss_mb[owner.key] += stat.rss_mb
+    samples = []
+    for attempt in attempts:
+        logs = attempt.logs
+        if attempt.pid is None or logs is None:
+            continue  # it has finished since the sample was requested
+        samples.append(
+            ActivitySample(
+                job=attempt.job,
+                attempt=attempt.attempt,
+                cpu_seconds=round(cpu_seconds[attempt.key] + attempt.stray_cpu_seconds, 2),
+                rss_mb=round(rss_mb[attempt.key], 2),
+                stdout_bytes=logs.stdout.written_bytes(),
+                stderr_bytes=logs.stderr.written_bytes(),
+                progress_mtime_ms=_mtime_ms(attempt.directory + "/progress.json"),
+                over_memory_mb=round(attempt.over_memory_mb, 1),
+            )
+        )
+    return samples
+
+
+def _mtime_ms(path: str) -> int:
+    try:
+        return os.stat(path).st_mtime_ns // 1_000_000  # noqa: PTH116
+    except OSError:
+        return 0

@@ -1,4 +1,4 @@
-"""Warns when a node starts without its usual flags, and so founds a new cluster in which the old jobs seem gone."""
+"""The warnings that a node prints when it starts."""
 
 from __future__ import annotations
 
@@ -6,9 +6,21 @@ import json
 from collections.abc import Sequence
 from pathlib import Path
 
+from config.settings import Settings, is_loopback
+
+
+def unencrypted_warning(settings: Settings) -> str | None:
+    if settings.tls_ca is not None or is_loopback(settings.host):
+        return None
+    return (
+        f"this node listens on {settings.host} without TLS, so tokens and the data of jobs cross the network "
+        "unencrypted; see docs/how-to/tls.md"
+    )
+
 
 def new_cluster_warning(data_dir: Path, peers: Sequence[str]) -> str | None:
-    """A warning if this start founds a cluster beside the data folder of an existing member, else None. Blocks."""
+    """A warning if this start founds a cluster beside the data folder of an existing member, else None. That
+    happens when a node starts without its usual flags, and its old jobs then seem gone. Blocks."""
     if peers or (data_dir / "raft.db").exists() or not data_dir.parent.is_dir():
         return None
     for other in sorted(data_dir.parent.iterdir()):

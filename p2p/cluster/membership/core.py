@@ -12,7 +12,6 @@ from math import ceil, log2
 from typing import Any, NamedTuple
 
 from p2p.cluster.membership import anchors
-from p2p.cluster.membership.awareness import Awareness
 from p2p.cluster.membership.broadcast import Broadcasts, Feed, retransmit_limit
 from p2p.cluster.membership.config import (
     MAX_CLAIMS,
@@ -79,7 +78,7 @@ from p2p.cluster.membership.pending import (
 )
 from p2p.cluster.membership.probe_order import Draw
 from p2p.cluster.membership.roster import Roster
-from p2p.cluster.membership.suspicion import Suspicion, least_seconds
+from p2p.cluster.membership.suspicion import Awareness, Suspicion, least_seconds
 from p2p.cluster.membership.timers import Timers
 from p2p.system.histograms import NETWORK_BOUNDS, Histogram
 from p2p.system.ids import ClusterId, NodeId

@@ -1,4 +1,5 @@
-"""Lifeguard's suspicion timeout (§IV-B), which falls logarithmically with each independent confirmation."""
+"""When a node suspects others (Lifeguard, Dadgar et al. 2017): its own health (§IV-A), and the suspicion timeout
+(§IV-B), which falls logarithmically with each independent confirmation."""
 
 from __future__ import annotations
 
@@ -8,6 +9,32 @@ from p2p.cluster.membership.config import MembershipConfig
 from p2p.system.ids import NodeId
 
 MOST_HELD_BACK = 8  # Lifeguard stretches a timeout by as much
+
+
+class Awareness:
+    """The local health of a node: Lifeguard's health multiplier.
+
+    0 is healthy. Failed probes, missing nacks, refutations and event loop lag raise the score, which stretches the
+    node's probe timeouts. From `silent` on, missing acks alone do not make the node suspect others, because the fault
+    may be its own. A refused connection or a nack still does.
+    """
+
+    def __init__(self, *, highest: int, silent: int, enabled: bool = True) -> None:
+        self._highest = highest
+        self._silent = silent
+        self._enabled = enabled
+        self.score = 0
+
+    def add(self, delta: int) -> None:
+        if self._enabled:
+            self.score = min(max(self.score + delta, 0), self._highest)
+
+    def scaled(self, seconds: float) -> float:
+        return seconds * (self.score + 1)
+
+    @property
+    def may_accuse(self) -> bool:
+        return self.score < self._silent
 
 
 def least_seconds(members: int, config: MembershipConfig) -> float:

@@ -1,9 +1,9 @@
 """Carries messages between voters over WebSockets on the node's HTTP port. In reading order:
 
-- `frames`, `hello`, `outbox`: the wire format, each side's identity and the send queue (no I/O).
+- `hello`, `outbox`: each side's identity and the send queue (no I/O).
 - `link_table`: which link carries which messages, and whether a node is connected (no I/O).
 - `link`: one open socket. `dialer`: when to dial and redial.
-- `handshake`, `greeting`: how a connection becomes a link, and the check for cloned voters.
+- `handshake`: how a connection becomes a link, and the check for cloned voters.
 - `links`: all links of a node, which implement `Transport`.
 - `tunnel`, `streams`, `headers`: HTTP to an outbound-only node, over a link that it holds open.
 

@@ -9,17 +9,17 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import struct
 import time
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, TypeAlias
 
 import aiohttp
 from aiohttp import WSMsgType, web
 
-from p2p.cluster.transport import ignore
-from p2p.cluster.transport.frames import BadFrame, pack, unpack
+from p2p.cluster.transport import TransportError, ignore
 from p2p.cluster.transport.hello import DONE, Hello
 from p2p.cluster.transport.outbox import Outbox
 from p2p.system.ids import NodeId, VoterId
@@ -28,6 +28,7 @@ from p2p.system.ids import NodeId, VoterId
 Socket: TypeAlias = "aiohttp.ClientWebSocketResponse[bool] | web.WebSocketResponse[bool]"
 TCP_USER_TIMEOUT_MS = 2_000
 MAX_CONTROL_FRAMES = 64  # queued pings and pongs; further ones are dropped
+_LENGTH = struct.Struct(">I")
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +152,7 @@ class Link:
             if message.type is WSMsgType.BINARY:
                 self.heard_at = now()
                 try:
-                    payloads = unpack(message.data)
+                    payloads = unpack_frame(message.data)
                 except BadFrame as error:
                     return End(None, str(error))
                 self.received += len(payloads)
@@ -179,7 +180,7 @@ class Link:
                 elif batch := outbox.take():
                     self.sent += len(batch)
                     self.frames_sent += 1
-                    await ws.send_bytes(pack(batch))
+                    await ws.send_bytes(pack_frame(batch))
                 elif self._ending is not None:
                     await ws.close(code=self._ending.code or DONE, message=self._ending.reason.encode())
                     return
@@ -221,3 +222,32 @@ def sever(connection: Any) -> None:
 def tune(connection: Any) -> None:
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, TCP_USER_TIMEOUT_MS)
+
+
+class BadFrame(TransportError):
+    """A message whose size does not match its length prefixes."""
+
+
+def pack_frame(payloads: Sequence[bytes]) -> bytes:
+    """One WebSocket message, with each payload after its length as four big-endian bytes."""
+    if len(payloads) == 1:
+        return _LENGTH.pack(len(payloads[0])) + payloads[0]
+    parts: list[bytes] = []
+    for payload in payloads:
+        parts += (_LENGTH.pack(len(payload)), payload)
+    return b"".join(parts)
+
+
+def unpack_frame(frame: bytes) -> list[bytes]:
+    """The payloads of a message. Raises BadFrame."""
+    payloads = []
+    at, end = 0, len(frame)
+    while at < end:
+        start = at + 4
+        if start > end:
+            raise BadFrame("a message ends within a length")
+        at = start + _LENGTH.unpack_from(frame, at)[0]
+        payloads.append(frame[start:at])
+    if at != end:
+        raise BadFrame("a message ends within a payload")
+    return payloads

@@ -1,12 +1,11 @@
 """The program that runs fleet operations on a host, using only the standard library of Python 3.11.
 
-`p2p.deploy.onhost_archive` sends it over SSH with each request, and `loader` runs it from memory. `program` reads
+`p2p.deploy.host` sends it over SSH with each request, and `loader` runs it from memory. `program` reads
 requests as JSON lines, ``{"op": …, "host": {…}, …}``. For each it prints any number of ``{"say": text}``, then
 ``{"done": …}`` or ``{"failed": message, "hint": …}``.
 
-    program.py ──> inspection.py     the host's current state
-              ├──> credentials.py    the cluster's CA and token on this host ──> token.py
-              ├──> erasure.py        deletes them and the queue after a removal
+    program.py ──> inspection.py     the host's current state and credentials ──> token.py
+              ├──> erasure.py        deletes the credentials and the queue after a removal
               ├──> installation.py   a virtual environment per release
               ├──> lifecycle.py      starts, stops and restarts the node ──> service_managers.py
               ├──> node_client.py    HTTP requests to the host's node

@@ -1,4 +1,4 @@
-"""Read-only inspection of this host's files, releases, node and jobs."""
+"""Read-only inspection of this host's files, credentials, releases, node and jobs."""
 
 from __future__ import annotations
 
@@ -111,3 +111,27 @@ def settings_newer(host: LocalHost, node_pid: int | None) -> bool:
     if not (host.data / token.SEALED).exists():  # a node that follows rotations has had the token before its file
         files.append(host.dir / "config/token")
     return any(file.exists() and file.stat().st_mtime > began + 1 for file in files)
+
+
+def credentials(host: LocalHost) -> JsonObject:
+    """The cluster's credentials on this host. The scheme is None on a host that has neither a running node nor
+    settings. `version` is that of the node's access records, from which `removed` and `rotation` come."""
+    running = processes.lock_holder(host.data / "node.lock") is not None
+    serving, scheme = False, None
+    if running:
+        ready = node_client.readiness(host)
+        serving, scheme = ready["ready"] or ready["reason"] == "draining", node_client.actual_scheme(host, ready)
+    elif (host.dir / "config/cluster.yaml").exists():
+        scheme = "http" if host.ca is None else "https"
+    access = host.access_records()
+    removed = [node for node, record in access["records"].get("removed_node", {}).items() if record["locked"]]
+    return {
+        "running": running,
+        "serving": serving and host.node_id not in removed,
+        "scheme": scheme,
+        "ca": certificates(host.ca or host.dir / "config/ca.pem") or None,
+        "token": token.in_use(host),
+        "version": access["version"],
+        "removed": removed,
+        "rotation": token.rotation(host),
+    }

@@ -6,10 +6,10 @@ import argparse
 import os
 import sys
 from collections.abc import Sequence
+from pathlib import Path
 
-from p2p.features.engines import torchrun
 from p2p.features.engines.dask_cluster import DaskCluster
-from p2p.features.engines.driver import NOT_FOUND, lacks, taken_apart
+from p2p.features.engines.driver import NOT_FOUND, Driver, lacks, taken_apart
 from p2p.features.engines.job import KEY_VARIABLE, Member, member_of
 from p2p.features.engines.join import join
 from p2p.features.engines.lead import lead
@@ -20,6 +20,8 @@ NO_KEY = (
     "p2p-engine: warning: anyone who can reach this job's ports can run code in its {engine} cluster, because the "
     "leader or one of the job's nodes runs an older release. Finish the upgrade: p2pctl fleet upgrade"
 )
+TORCH = "torch"
+_START_TORCHRUN = Path(__file__).with_name("start_torchrun.py")
 
 
 def main() -> int:
@@ -63,14 +65,14 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def _torchrun(member: Member, command: Sequence[str], asked: int | None) -> int:
-    """Executes torchrun. Returns only if that fails."""
+    """Executes torchrun, which has no driver and so replaces this program on every rank. Returns only if that fails."""
     driver = taken_apart(command)
-    if (lacking := lacks(driver.python, torchrun.PACKAGE, torchrun.PACKAGE)) is not None:
+    if (lacking := lacks(driver.python, TORCH, TORCH)) is not None:
         return _refuse(lacking)
     per_node = asked or max(member.gpus, 1)
-    starts = torchrun.command(member, driver, per_node)
+    starts = torchrun_command(member, driver, per_node)
     try:
-        os.execvpe(starts[0], starts, {**torchrun.environment(member, per_node), **os.environ})  # noqa: S606
+        os.execvpe(starts[0], starts, {**torchrun_environment(member, per_node), **os.environ})  # noqa: S606
     except OSError as error:
         return _refuse((NOT_FOUND, f"p2p-engine: {starts[0]} cannot be started: {error.strerror}"))
 
@@ -79,3 +81,24 @@ def _refuse(lacking: tuple[int, str]) -> int:
     code, sentence = lacking
     print(sentence, file=sys.stderr)
     return code
+
+
+def torchrun_command(member: Member, driver: Driver, per_node: int) -> list[str]:
+    """`per_node`: how many processes each node starts."""
+    if member.size == 1:
+        meet = ["--standalone", "--local-addr", member.address]
+    else:
+        meet = [
+            *("--nnodes", str(member.size), "--node-rank", str(member.rank)),
+            *("--master-addr", member.address, "--master-port", str(member.port)),
+        ]
+    processes = ["--nproc-per-node", str(per_node)]
+    start = [*driver.python, str(_START_TORCHRUN), f"{member.grace_seconds:g}"]
+    return [*start, *meet, *processes, "--no-python", *driver.program]
+
+
+def torchrun_environment(member: Member, per_node: int) -> dict[str, str]:
+    """Defaults for its processes: share the job's cores and, on a single node, communicate over loopback. For a gang,
+    the node has already chosen the interface."""
+    threads = {"OMP_NUM_THREADS": str(max(member.cpus // per_node, 1))}
+    return threads | ({"GLOO_SOCKET_IFNAME": "lo", "NCCL_SOCKET_IFNAME": "lo"} if member.size == 1 else {})

@@ -1,7 +1,7 @@
 """What runs on a pool's machine, after the join command has downloaded the leader's release
 (`p2p.features.pools.joining`).
 
-    install.py       uses the join token, and replaces the process with the supervisor ── options.py
+    install.py       uses the join token, and replaces the process with the supervisor
        └── release_cache.py   the virtual environments, which machines with a common file system share
     supervisor.py    runs the node, and leaves nothing behind ── node_files.py (the settings and credentials)
 

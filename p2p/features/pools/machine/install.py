@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import argparse
 import contextlib
 import json
+import math
 import os
 import secrets
 import shutil
@@ -15,7 +17,7 @@ from pathlib import Path
 from p2p.access.private_file import write_private
 from p2p.deploy.join import Progress
 from p2p.deploy.onhost.protocol import JsonObject, OrderError
-from p2p.features.pools.machine import options, release_cache
+from p2p.features.pools.machine import release_cache
 
 DEFAULT_FOLDER = "~/p2p-pool"
 PLAN = "config/plan.json"
@@ -29,7 +31,7 @@ def join(name: str, arguments: Sequence[str], wheel: bytes, post: Callable[[Json
 
     The token is used before the installation, because the machine's other users can read it in the process list.
     """
-    given, claim = options.parse(arguments), {"name": name, "key": secrets.token_urlsafe(32)}
+    given, claim = parse_options(arguments), {"name": name, "key": secrets.token_urlsafe(32)}
     for number in STOP_SIGNALS:
         if signal.getsignal(number) is not signal.SIG_IGN:
             signal.signal(number, lambda number, _: sys.exit(128 + number))
@@ -89,3 +91,40 @@ def _for_pools(hint: str) -> str:
             "env.PIP_FIND_LINKS=DIR, or name a Python that has the dependencies with --node-option python=PATH"
         )
     return "" if "reuse_packages" in hint else hint.replace("`dir`", "directory with the node option folder or cache")
+
+
+def parse_options(arguments: Sequence[str]) -> argparse.Namespace:
+    """The options that a provider or a script may append to the join command. Exits with code 2 if one is invalid."""
+    parser = argparse.ArgumentParser(prog="JOIN_COMMAND", description="Make this machine a node.", allow_abbrev=False)
+    add = parser.add_argument
+    add("--foreground", action="store_true", help="run until the node exits, instead of returning once it has joined")
+    add("--folder", metavar="DIR", help="directory in which the node creates its own (default: ~/p2p-pool)")
+    add("--set", metavar="SETTING=VALUE", type=_setting, action="append", default=[], help="node setting; repeatable")
+    add("--cpus", metavar="N", type=_positive(float), help="number of CPUs to offer (default: all)")
+    add("--memory-mb", metavar="N", type=_positive(int), help="memory to offer, in MiB (default: all)")
+    add("--gpus", metavar="LIST", type=_gpus, help="indexes or UUIDs of the GPUs to offer, or none (default: all)")
+    return parser.parse_args([word.removesuffix("\r") for word in arguments if word != "\r"])
+
+
+def _setting(text: str) -> tuple[str, str]:
+    key, equals, value = text.partition("=")
+    if not equals or not all(key.split(".")):
+        raise argparse.ArgumentTypeError(f"{text!r} is not SETTING=VALUE, such as work.max_jobs=4")
+    return key, value
+
+
+def _positive(kind: Callable[[str], float]) -> Callable[[str], float]:
+    def number(text: str) -> float:
+        if not 0 < (value := kind(text)) < math.inf:
+            raise argparse.ArgumentTypeError(f"must be greater than 0, not {text}")
+        return value
+
+    return number
+
+
+def _gpus(text: str) -> list[str]:
+    names = [] if text == "none" else [name.strip() for name in text.split(",") if name.strip()]
+    for name in names:
+        if not (name.isascii() and name.isdigit()) and not name.startswith(("GPU-", "MIG-")):
+            raise argparse.ArgumentTypeError(f"{name!r} is neither the index of a GPU nor its UUID")
+    return names

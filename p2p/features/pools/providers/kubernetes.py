@@ -2,7 +2,7 @@
 
 The join command is in a Secret that is created after the Pod, and owned by it. Kubernetes therefore deletes the Secret
 with the Pod, and a leader that dies between the two calls leaves only a Pod, which is listed and released like any
-machine that does not join. `kubernetes_pod` builds the objects, and `kubernetes_status` reads them.
+machine that does not join. `kubernetes_pod` builds the objects.
 """
 
 from __future__ import annotations
@@ -15,13 +15,14 @@ from tempfile import TemporaryFile
 from typing import Any
 
 from coordination.errors import InvalidInput
-from coordination.pools.records import Listed, Pool
-from p2p.features.pools.providers import kubernetes_pod, kubernetes_status
+from coordination.pools.records import Listed, Pool, Presence
+from p2p.features.pools.providers import kubernetes_pod
 from p2p.features.pools.providers.base import MAX_MESSAGE_CHARS, Provider, ProviderError
-from p2p.features.pools.providers.kubernetes_pod import KubernetesOptions, Object
+from p2p.features.pools.providers.kubernetes_pod import CONTAINER, KubernetesOptions, Object
 
 KUBECONFIG = "KUBECONFIG"  # as a secret of the pool, the content of the file and not its path
 LOG_LINES = 20
+_ORDINARY_WAITS = frozenset({"ContainerCreating", "PodInitializing"})
 
 
 class KubernetesProvider(Provider):
@@ -48,14 +49,14 @@ class KubernetesProvider(Provider):
         await self._kubectl("delete", "pods", *self._selectors(name), "--wait=false")
 
     async def list(self) -> dict[str, Listed]:
-        return {name: kubernetes_status.listed(pod) for name, pod in (await self._pods()).items()}
+        return {name: pod_status(pod) for name, pod in (await self._pods()).items()}
 
     async def explain(self, name: str) -> str:
         pod = (await self._pods(name)).get(name)
         if pod is None:
             return ""
-        status, output = kubernetes_status.listed(pod).message, kubernetes_status.termination_message(pod)
-        if not output and kubernetes_status.has_started(pod):
+        status, output = pod_status(pod).message, termination_message(pod)
+        if not output and has_started(pod):
             try:
                 output = await self._kubectl(
                     "logs", name, f"--container={kubernetes_pod.CONTAINER}", f"--tail={LOG_LINES}"
@@ -93,3 +94,64 @@ class KubernetesProvider(Provider):
                 return await self.run(argv, stdin=stdin, env={KUBECONFIG: path}, what=f"kubectl {verb}")
         except OSError as error:
             raise ProviderError(f"cannot write the kubeconfig to a temporary file: {error.strerror}") from None
+
+
+def pod_status(pod: Object) -> Listed:
+    """A Pod that is being deleted has not ended, because its node uses the grace period to hand over its jobs."""
+    status = pod.get("status", {})
+    if status.get("phase") in ("Succeeded", "Failed") or "terminated" in _state(pod):
+        return Listed(Presence.ENDED, _why_ended(pod))
+    if not pod.get("spec", {}).get("nodeName"):
+        return Listed(Presence.QUEUED, _condition(pod, "PodScheduled", "False") or "the Pod is not scheduled yet")
+    if pod["metadata"].get("deletionTimestamp"):
+        return Listed(Presence.RUNNING, _condition(pod, "DisruptionTarget", "True") or "the Pod is terminating")
+    waits = [one.get("state", {}).get("waiting", {}) for one in _containers(pod)]
+    problems = [_described(wait) for wait in waits if wait and wait.get("reason") not in _ORDINARY_WAITS]
+    if not problems and not has_started(pod):
+        return Listed(Presence.RUNNING, "the Pod is pulling its image, mounting its volumes or initializing")
+    return Listed(Presence.RUNNING, "; ".join(problems))
+
+
+def has_started(pod: Object) -> bool:
+    """Whether the node's container has a log."""
+    return not _state(pod).keys().isdisjoint(("running", "terminated"))
+
+
+def termination_message(pod: Object) -> str:
+    """The end of the log of the first container that failed, as the kubelet recorded it."""
+    return str(_failure(pod).get("terminated", {}).get("message", ""))
+
+
+def _why_ended(pod: Object) -> str:
+    if why := _described(pod.get("status", {})) or _condition(pod, "DisruptionTarget", "True"):
+        return why
+    failure = _failure(pod)
+    if not failure:
+        return "the node exited" if has_started(pod) else "the Pod ended before its node started"
+    ended = failure["terminated"]
+    reason = "" if ended.get("reason", "Error") == "Error" else f" ({ended['reason']})"
+    return f"the container {failure['name']} exited with code {ended['exitCode']}{reason}"
+
+
+def _failure(pod: Object) -> Object:
+    """The name and the state of the first container that failed, if any."""
+    states = ({"name": one["name"], **one.get("state", {})} for one in _containers(pod))
+    return next((state for state in states if state.get("terminated", {}).get("exitCode")), {})
+
+
+def _containers(pod: Object) -> list[Object]:
+    status = pod.get("status", {})
+    return [*status.get("initContainerStatuses", ()), *status.get("containerStatuses", ())]
+
+
+def _state(pod: Object) -> Object:
+    return next((one.get("state", {}) for one in _containers(pod) if one["name"] == CONTAINER), {})
+
+
+def _condition(pod: Object, kind: str, value: str) -> str:
+    conditions = pod.get("status", {}).get("conditions", ())
+    return next((_described(one) for one in conditions if (one["type"], one["status"]) == (kind, value)), "")
+
+
+def _described(part: Object) -> str:
+    return ": ".join(filter(None, [part.get("reason"), part.get("message")]))

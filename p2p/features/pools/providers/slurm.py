@@ -9,14 +9,16 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import shlex
 from collections.abc import Mapping
 from tempfile import TemporaryFile
+from typing import NamedTuple
 
 from coordination.errors import InvalidInput
 from coordination.pools import names
 from coordination.pools.records import Listed, Pool, Presence
-from p2p.features.pools.providers import slurm_queue, slurm_scripts
+from p2p.features.pools.providers import slurm_scripts
 from p2p.features.pools.providers.base import MAX_MESSAGE_CHARS, Provider, ProviderError
 from p2p.features.pools.providers.slurm_options import SlurmOptions, sbatch_arguments
 
@@ -24,8 +26,15 @@ SSH_KEY = "SSH_KEY"  # as a secret of the pool, the private key for the login ho
 RELEASED = "released"
 KEEP_OUTPUT_DAYS = 7
 _SSH_DEFAULTS = ("ConnectTimeout=20", "ServerAliveInterval=15", "LogLevel=ERROR")
-_SQUEUE = f"slurm squeue --noheader --all --states=all --user=\"$UID\" --format='{slurm_queue.FORMAT}'"
+_FORMAT = "%i|%T|%P|%r|%j"  # the name is last, because the user's other jobs may have any name
+_SQUEUE = f"slurm squeue --noheader --all --states=all --user=\"$UID\" --format='{_FORMAT}'"
 _DIVIDER = "--- p2p next ---"
+_ENDED = frozenset(
+    {"BOOT_FAIL", "CANCELLED", "COMPLETED", "DEADLINE", "FAILED", "NODE_FAIL", "OUT_OF_MEMORY", "PREEMPTED", "TIMEOUT"}
+)
+_QUEUED = frozenset({"PENDING", "CONFIGURING"})
+# By default Slurm accepts a job that exceeds a limit, and keeps it pending until an administrator raises the limit.
+_NEVER_STARTS = re.compile(r"Partition(Time|Node)Limit|DependencyNeverSatisfied|(QOS|Assoc)Max\w+PerJob(Limit)?")
 
 
 class SlurmProvider(Provider):
@@ -76,7 +85,7 @@ class SlurmProvider(Provider):
         files, _, queue = output.partition(_DIVIDER)
         started = {file.removesuffix(".out") for file in files.splitlines() if file.endswith(".out")}
         found = dict.fromkeys(started, Listed(Presence.ENDED, "its Slurm job has finished"))
-        jobs = await asyncio.to_thread(slurm_queue.parse, queue)
+        jobs = await asyncio.to_thread(parse_squeue, queue)
         found |= {name: job.listed for name, job in jobs.items() if name in started or not job.is_finished}
         return {name: listed for name, listed in found.items() if names.is_ours(name, self.pool.name, self.label)}
 
@@ -89,7 +98,7 @@ class SlurmProvider(Provider):
             f"  tail -c {MAX_MESSAGE_CHARS} {_output(f'{RELEASED}/{name}')} 2> /dev/null || echo '{_DIVIDER}'",
         )
         queue, _, tail = output.partition(_DIVIDER)
-        job, tail = slurm_queue.parse(queue).get(name), tail.strip()
+        job, tail = parse_squeue(queue).get(name), tail.strip()
         if tail == _DIVIDER:
             has_run = job is not None and job.state in ("RUNNING", "FAILED", "COMPLETED")
             tail = "it has no output file; compute nodes must share the option output_folder" if has_run else ""
@@ -128,3 +137,36 @@ class SlurmProvider(Provider):
 
 def _output(name: str) -> str:
     return f'"$outputs"/{shlex.quote(name)}.out'
+
+
+class Allocation(NamedTuple):
+    id: str
+    state: str
+    partition: str
+    reason: str
+    name: str
+
+    @property
+    def is_finished(self) -> bool:
+        """Slurm keeps a finished job in its list for some minutes, and it cannot be removed from there."""
+        return self.state in _ENDED
+
+    @property
+    def listed(self) -> Listed:
+        """A job that is COMPLETING has not ended, because its node uses that time to hand over its jobs."""
+        reason = "" if self.reason in ("", "None") else f" ({self.reason})"
+        message = f"Slurm job {self.id} is {self.state}{reason}"
+        if self.is_finished:
+            return Listed(Presence.ENDED, message)
+        if self.state not in _QUEUED:
+            return Listed(Presence.RUNNING, message)
+        if "," not in self.partition and _NEVER_STARTS.fullmatch(self.reason):  # another partition may accept it
+            return Listed(Presence.ENDED, f"Slurm job {self.id} can never start{reason}")
+        return Listed(Presence.QUEUED, message)
+
+
+def parse_squeue(text: str) -> dict[str, Allocation]:
+    """The jobs by name. Of several with one name, an unfinished one is returned."""
+    rows = (line.split("|", len(Allocation._fields) - 1) for line in text.splitlines())
+    jobs = [Allocation(*row) for row in rows if len(row) == len(Allocation._fields)]
+    return {job.name: job for job in sorted(jobs, key=lambda job: not job.is_finished)}

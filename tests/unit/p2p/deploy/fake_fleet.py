@@ -26,7 +26,8 @@ import yaml
 from coordination.leader.files.departures import FOR_REMOVAL, Remaining
 from coordination.removal import DONE
 from p2p.cli.main import main
-from p2p.deploy import addresses, host_pool, onhost_archive, orders, package, rolling
+from p2p.deploy import addresses, host_pool, orders, package, rolling
+from p2p.deploy.host import pack_program
 from p2p.deploy.onhost import inspection, installation, lifecycle, node_client, processes, program, protocol
 from p2p.deploy.onhost import service_managers as managers
 from p2p.deploy.onhost import token as tokens
@@ -446,7 +447,7 @@ class FakeRemote:
         if not stdin:
             on_line("it says this")
             return Done(0, "", "")
-        order = json.loads(stdin.removeprefix(onhost_archive.pack()))
+        order = json.loads(stdin.removeprefix(pack_program()))
         assert finishes == (order["op"] == "restart"), "a restart must complete even if the client disconnects"
         if order["op"] == "hold":
             on_line(json.dumps({"held": True}))

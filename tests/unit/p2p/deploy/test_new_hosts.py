@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from p2p.deploy import advertising, destinations, inventory, inventory_text, new_hosts
+from p2p.deploy import advertising, inventory, inventory_text, new_hosts
 from p2p.deploy.host_pool import HostPool
 from p2p.deploy.ssh.openssh import SshTarget
 from p2p.system.errors import Failed, Usage
@@ -41,7 +41,7 @@ def home(tmp_path, monkeypatch):
     ],
 )
 def test_destination_means_what_it_means_to_ssh(tmp_path, word, name):
-    one, config = destinations.parse(word), tmp_path / ".ssh/config"
+    one, config = new_hosts.parse_destination(word), tmp_path / ".ssh/config"
     target = SshTarget(one.address, config, port=one.port, user=one.user)
     login, _, port = word.removeprefix("ssh://").rstrip("/").rpartition(":") if one.port else (word, "", "")
     words = [*(["-p", port] if port else []), login.replace("[", "").replace("]", "")]
@@ -53,7 +53,7 @@ def test_destination_means_what_it_means_to_ssh(tmp_path, word, name):
 @pytest.mark.parametrize("word", ["", "a,b", "@box", "box:0", "box:70000", "box:~/x", "https://box", "ann:secret@box"])
 def test_invalid_destination_is_rejected(word):
     with pytest.raises(Usage) as error:
-        destinations.parse(word)
+        new_hosts.parse_destination(word)
     assert "secret" not in str(error.value)
 
 

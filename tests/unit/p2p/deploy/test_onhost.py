@@ -23,7 +23,7 @@ import pytest
 
 from p2p.access import job_credentials
 from p2p.cluster.cluster import WISH
-from p2p.deploy import onhost_archive
+from p2p.deploy.host import pack_program, start_command
 from p2p.deploy.onhost import erasure, inspection, installation, lifecycle, node_client, processes, service_managers
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.protocol import OrderError
@@ -222,8 +222,8 @@ class HostLock:
     """A command's lock on a host, held while its input is open. With `silent`, it times out immediately."""
 
     def __init__(self, folder: Path, mark: str, *, silent: bool = False) -> None:
-        archive = onhost_archive.pack()
-        program = f"{FALL_SILENT if silent else ''}\n{onhost_archive.start_command(len(archive))}"
+        archive = pack_program()
+        program = f"{FALL_SILENT if silent else ''}\n{start_command(len(archive))}"
         self.process = subprocess.Popen(
             [sys.executable, "-I", "-S", "-c", program], stdin=subprocess.PIPE, stdout=subprocess.PIPE
         )

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from p2p.startup.other_data import new_cluster_warning
+from p2p.startup.start_warnings import new_cluster_warning
 
 
 @pytest.fixture

@@ -10,11 +10,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from p2p.cluster.membership import anchors
-from p2p.cluster.membership.awareness import Awareness
 from p2p.cluster.membership.broadcast import FEED_ENTRIES, Broadcasts, Feed, retransmit_limit
 from p2p.cluster.membership.config import MembershipConfig
 from p2p.cluster.membership.probe_order import ProbeOrder
-from p2p.cluster.membership.suspicion import Suspicion
+from p2p.cluster.membership.suspicion import Awareness, Suspicion
 from p2p.cluster.membership.timers import Timers
 from p2p.system.ids import NodeId
 from tests.unit.p2p.cluster.membership.driving import record

@@ -16,9 +16,9 @@ import pytest
 from aiohttp import WSMsgType, web
 
 from p2p.cluster.transport import MAX_FRAME_BYTES, MAX_PAYLOAD_BYTES
-from p2p.cluster.transport.frames import pack
 from p2p.cluster.transport.handshake import PATH
 from p2p.cluster.transport.hello import REFUSED, WIRE_VERSION, decode
+from p2p.cluster.transport.link import pack_frame
 from p2p.cluster.transport.outbox import LIMITS
 from p2p.system.ids import NodeId, VoterId
 from tests.support.patience import HUNG, patient
@@ -105,7 +105,7 @@ async def test_valid_hello_gets_a_hello_in_response(network: OverSockets) -> Non
     async with raw_peer(network, a) as ws:
         ours = decode((await ws.receive(timeout=HUNG)).data)
         assert (ours.cluster, ours.sender, ours.to) == (CLUSTER, "a@1", "x@1")
-        await ws.send_bytes(pack([b"one", b"two"]))
+        await ws.send_bytes(pack_frame([b"one", b"two"]))
         await a.inbox.count(2)
         assert a.inbox.received == [("x@1", b"one"), ("x@1", b"two")]
 
@@ -540,7 +540,7 @@ async def test_restart_is_not_a_clone_when_the_old_links_are_silent(network: Ove
         await b.inbox.wait_for(b"welcome")
         assert {link.boot for link in a.transport._table.links} == {b.transport._handshake._boot}
         with suppress(ConnectionError):
-            await dead.send_bytes(pack([b"a ghost"]))  # the old process was only frozen, and resumes
+            await dead.send_bytes(pack_frame([b"a ghost"]))  # the old process was only frozen, and resumes
         dead._response.connection.transport.resume_reading()
         while (await dead.receive(timeout=HUNG)).type not in (WSMsgType.CLOSED, WSMsgType.ERROR, WSMsgType.CLOSE):
             pass
@@ -556,7 +556,7 @@ async def test_buffered_data_from_a_dead_voter_does_not_prove_it_alive(network: 
         await dead.receive(timeout=HUNG)
         async with raw_peer(network, a, **{"from": "b@1", "boot": "after"}) as living:
             await turns(5)
-            await dead.send_bytes(pack([b"last words"]))
+            await dead.send_bytes(pack_frame([b"last words"]))
             message = await living.receive(timeout=HUNG)
             assert message.type is WSMsgType.BINARY
     assert a.inbox.clones == []

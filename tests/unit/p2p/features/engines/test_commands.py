@@ -13,11 +13,11 @@ from typing import Any
 import pytest
 import uv
 
-from p2p.features.engines import ray_cluster, start_torchrun, torchrun
+from p2p.features.engines import ray_cluster, start_torchrun
 from p2p.features.engines.dask_cluster import DaskCluster
 from p2p.features.engines.driver import UV_OPTIONS, Driver, lacks, taken_apart
 from p2p.features.engines.job import Member, member_of
-from p2p.features.engines.main import main
+from p2p.features.engines.main import main, torchrun_command, torchrun_environment
 from p2p.features.engines.ray_cluster import RayCluster
 
 
@@ -99,13 +99,13 @@ def test_an_engine_offers_no_more_than_the_job_has(tmp_path: Path, monkeypatch: 
 
 def test_torchrun_starts_a_process_for_each_gpu_and_shares_the_cores() -> None:
     driver = taken_apart(["uv", "run", "train.py"])
-    command = torchrun.command(MEMBER, driver, 2)
+    command = torchrun_command(MEMBER, driver, 2)
     told = options(command)
     assert command[:5] == ["uv", "run", "python", start_torchrun.__file__, "30"]
     assert command[-3:] == ["--no-python", "python", "train.py"]
     assert (told["--nnodes"], told["--node-rank"], told["--nproc-per-node"]) == ("3", "1", "2")
     assert (told["--master-addr"], told["--master-port"]) == ("10.0.0.3", "32001")
-    assert torchrun.environment(MEMBER, 2) == {"OMP_NUM_THREADS": "1"}
+    assert torchrun_environment(MEMBER, 2) == {"OMP_NUM_THREADS": "1"}
 
 
 @pytest.mark.parametrize(
@@ -118,7 +118,7 @@ def test_torchrun_exits_with_the_code_of_the_cause_and_not_of_a_consequence(code
 def test_single_node_job_needs_no_port() -> None:
     alone = member_of({name: value for name, value in ENVIRONMENT.items() if name.startswith("P2P_")})
     assert (alone.rank, alone.size, alone.gpus, alone.on_loopback) == (0, 1, 0, True)
-    assert "--standalone" in torchrun.command(alone, taken_apart(["python", "a.py"]), 1)
+    assert "--standalone" in torchrun_command(alone, taken_apart(["python", "a.py"]), 1)
 
 
 def test_driver_does_not_inherit_the_local_rank_of_the_gang(monkeypatch: pytest.MonkeyPatch) -> None:

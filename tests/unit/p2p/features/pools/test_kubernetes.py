@@ -14,7 +14,7 @@ from pydantic import ValidationError
 
 from coordination.errors import InvalidInput
 from coordination.pools.records import Listed, Pool, Presence, Resources
-from p2p.features.pools.providers import kubernetes_pod, kubernetes_status
+from p2p.features.pools.providers import kubernetes, kubernetes_pod
 from p2p.features.pools.providers.kubernetes import KubernetesProvider
 
 NAME, LABEL = "k8s-0123abcd-1", "0123abcd"
@@ -152,4 +152,4 @@ STATUSES = {
 
 @pytest.mark.parametrize(("pod", "expected"), STATUSES.values(), ids=STATUSES)
 def test_status_of_a_pod(pod, expected):
-    assert kubernetes_status.listed(pod) == expected
+    assert kubernetes.pod_status(pod) == expected

@@ -15,7 +15,7 @@ import yaml
 
 from p2p.access.token_delivery import may_fetch
 from p2p.deploy.onhost.protocol import OrderError
-from p2p.features.pools.machine import node_files, options, release_cache
+from p2p.features.pools.machine import install, node_files, release_cache
 from p2p.worker.resources import detect
 from tests.support.nodes import ROOT
 from tests.support.patience import HUNG
@@ -114,7 +114,7 @@ def write(folder, *arguments):
     (folder / "config").mkdir()
     plan = {"node": "n", "cluster_token": None, "certificate": None, "settings": {"work": {}}, "managed": ["peers"]}
     gpus = [{"model": model, "memory_mb": 8, "uuid": f"GPU-{model * 12}"} for model in "abc"]
-    plan |= {"resources": {"gpus": gpus}, "options": vars(options.parse(arguments))}
+    plan |= {"resources": {"gpus": gpus}, "options": vars(install.parse_options(arguments))}
     node_files.write(folder, plan)[1].close()
     return yaml.safe_load((folder / "config/cluster.yaml").read_text()), detect(
         folder, folder / "config/resources.yaml"

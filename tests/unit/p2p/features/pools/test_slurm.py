@@ -14,7 +14,7 @@ from pydantic import ValidationError
 
 from coordination.errors import InvalidInput
 from coordination.pools.records import Listed, Pool, Presence, Resources
-from p2p.features.pools.providers import slurm_queue, slurm_scripts
+from p2p.features.pools.providers import slurm, slurm_scripts
 from p2p.features.pools.providers.base import ProviderError
 from p2p.features.pools.providers.slurm import SlurmProvider
 from p2p.features.pools.providers.slurm_options import SlurmOptions, sbatch_arguments
@@ -105,7 +105,7 @@ def test_contradictory_pool_is_rejected(pool, message):
     ],
 )
 def test_state_of_job_gives_its_presence(row, presence):
-    assert slurm_queue.parse(f"7|{row}|{NAME}\n")[NAME].listed.presence is presence
+    assert slurm.parse_squeue(f"7|{row}|{NAME}\n")[NAME].listed.presence is presence
 
 
 def test_list_ignores_other_jobs_and_the_output_of_login_scripts(program):
