@@ -27,6 +27,7 @@ from typing import Any
 from coordination import live
 from coordination.alert_catalogue import SEVERITIES, SHARED, AlertName, entry_of
 from coordination.answers import Answer
+from coordination.backoff import doubled
 from coordination.errors import InvalidInput
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
@@ -219,7 +220,7 @@ class AlertBook:
         """The quiet period, which doubles each time the alert is raised within an hour."""
         times = sum(now - at <= FLAPPING_SECONDS for at in self._raised_at.get(name, ()))
         longest = max(LONGEST_CALM_SECONDS, self._calm_seconds)
-        return min(self._calm_seconds * 2.0 ** max(times - 1, 0), longest)
+        return doubled(self._calm_seconds, times, longest)
 
     def _count_raising(self, name: str) -> None:
         now = self._monotonic()

@@ -14,6 +14,7 @@ from typing import Any
 
 from coordination import live
 from coordination.answers import Answer
+from coordination.backoff import doubled
 from coordination.clock import Clock
 from coordination.daemon_types import DaemonState, DaemonType
 from coordination.errors import Refused, in_words
@@ -53,7 +54,7 @@ class Daemon:
 
 def backoff_seconds(quick_deaths: int) -> float:
     """1, 2, 4, 8, 16 s after the first, second, … quick death in a row."""
-    return min(FIRST_BACKOFF_SECONDS * 2.0 ** max(quick_deaths - 1, 0), LAST_BACKOFF_SECONDS)
+    return doubled(FIRST_BACKOFF_SECONDS, quick_deaths, LAST_BACKOFF_SECONDS)
 
 
 class Supervisor:

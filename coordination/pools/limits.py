@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import NamedTuple
 
+from coordination.backoff import doubled
 from coordination.pools.records import Machine, Pool, State
 from coordination.wording import count, span
 
@@ -50,4 +51,4 @@ def retry_ms(pool: Pool) -> int:
     """When the backoff is over. It doubles with each failure in a row."""
     if not pool.failures:
         return 0
-    return pool.failed_ms + min(FIRST_BACKOFF_MS << min(pool.failures - 1, 20), LONGEST_BACKOFF_MS)
+    return pool.failed_ms + doubled(FIRST_BACKOFF_MS, pool.failures, LONGEST_BACKOFF_MS)

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 from zlib import crc32
 
+from coordination.backoff import doubled
 from coordination.causes import SERVICE_EXITED
 from coordination.queue import commands as c
 from coordination.queue import specs
@@ -35,7 +36,7 @@ def backoff_ms(base_ms: int, failures: int, job_id: str) -> int:
     """
     if base_ms <= 0:
         return 0
-    full = min(base_ms << min(failures - 1, 30), MAX_BACKOFF_MS)
+    full = doubled(base_ms, failures, MAX_BACKOFF_MS)
     return full - (full * (crc32(f"{job_id}:{failures}".encode()) % 1000)) // 2000
 
 

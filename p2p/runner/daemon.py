@@ -23,9 +23,9 @@ from p2p.runner.orphans import Orphans
 from p2p.runner.protocol import MAX_KNOWN_ATTEMPTS, AttemptReport, Key, StartSpec
 from p2p.runner.recorder import Recorder
 from p2p.runner.session import Session
-from p2p.runner.spawn import NOT_RUNNABLE
 from p2p.runner.store import Store
 from p2p.runner.supervisor import ProcessSupervisor
+from p2p.system.exit_codes import NOT_RUNNABLE
 
 OWN_LOG_BYTES = 1024 * 1024
 TELL_SECONDS = 0.03  # an attempt is recorded and reported as running only if it lasts this long

@@ -18,9 +18,7 @@ from p2p.runner import scripts
 from p2p.runner.linux.posix_spawn import LOG_FLAGS, Process, inside
 from p2p.runner.masker import Masker
 from p2p.runner.protocol import StartSpec
-
-NOT_FOUND = 127  # as in shells
-NOT_RUNNABLE = 126
+from p2p.system.exit_codes import NOT_FOUND, NOT_RUNNABLE, of_failed_start
 
 
 class SpawnFailed(Exception):
@@ -156,7 +154,7 @@ def _why(error: OSError, program: str) -> str:
 
 
 def _exit_code(error: OSError) -> int:
-    return NOT_FOUND if error.errno == errno.ENOENT else NOT_RUNNABLE
+    return of_failed_start(error)
 
 
 def _explain(error: OSError | ValueError) -> str:

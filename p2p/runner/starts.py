@@ -20,7 +20,8 @@ from queue import SimpleQueue
 from typing import NamedTuple
 
 from p2p.runner.attempts import Attempt
-from p2p.runner.spawn import NOT_RUNNABLE, SpawnFailed, Start
+from p2p.runner.spawn import SpawnFailed, Start
+from p2p.system.exit_codes import NOT_RUNNABLE
 
 THREADS = 5  # with fewer, a core may be idle while a process begins; more gain nothing
 PREPARED_AT_ONCE = 128  # after this many, the event loop handles messages and exits

@@ -19,9 +19,9 @@ from p2p.runner import memory
 from p2p.runner.linux import process_tree, processes
 from p2p.runner.masker import Masker
 from p2p.startup import import_path
+from p2p.system.exit_codes import of_failed_start
 from p2p.system.syscalls import ProcessHandle, first_ready
 
-NOT_FOUND, NOT_RUNNABLE = 127, 126  # as in shells
 MEMORY_POLL_SECONDS = 0.1
 
 
@@ -92,7 +92,7 @@ def main() -> int:
         child = subprocess.Popen(sys.argv[1:], stdin=subprocess.DEVNULL, start_new_session=True)
     except OSError as error:
         sys.stderr.write(f"cannot run {sys.argv[1]!r}: {error.strerror}\n")
-        return NOT_FOUND if isinstance(error, FileNotFoundError) else NOT_RUNNABLE
+        return of_failed_start(error)
     with ProcessHandle(child.pid) as process:
         exited = first_ready([process, 0]) is process
     processes.signal_group(child.pid, signal.SIGKILL)  # without a subreaper, `_end_all` finds only the child itself

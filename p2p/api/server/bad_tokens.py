@@ -10,6 +10,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable
 
+from coordination.backoff import doubled
 from p2p.api.server.errors import Problem
 
 FREE_FAILURES = 5  # a few mistakes are not delayed
@@ -37,7 +38,7 @@ class BadTokens:
         if len(self._failures) > MAX_ADDRESSES:
             self._failures.popitem(last=False)
         beyond = count - FREE_FAILURES
-        return min(FIRST_SECONDS * 2.0 ** min(beyond - 1, 16), LONGEST_SECONDS) if beyond > 0 else 0.0
+        return doubled(FIRST_SECONDS, beyond, LONGEST_SECONDS) if beyond > 0 else 0.0
 
     async def delay(self, address: str, *, from_peer: bool) -> None:
         """Counts a failure and waits. Raises Problem (429) if too many rejections are waiting already."""

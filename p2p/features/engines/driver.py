@@ -10,7 +10,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-NOT_FOUND = 127  # as in a shell
+from p2p.system.exit_codes import NOT_FOUND
+
 _PYTHON = re.compile(r"(p2p-)?python[0-9.]*")
 _SCRIPT = re.compile(r"^# /// script\s*$", re.MULTILINE)  # PEP 723: inline script dependencies
 # The options of `uv run` that are followed by a value.

@@ -13,10 +13,10 @@ from typing import Any, NoReturn
 
 from p2p.features.engines import driver_paths
 from p2p.features.engines.cluster import Cluster
-from p2p.features.engines.driver import NOT_FOUND
 from p2p.features.engines.job import Member
 from p2p.features.engines.meeting import Door
 from p2p.features.engines.processes import Processes, exit_code
+from p2p.system.exit_codes import NOT_FOUND
 from p2p.system.syscalls import ProcessHandle
 
 LOOK_SECONDS = 0.05

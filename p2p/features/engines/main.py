@@ -9,11 +9,12 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from p2p.features.engines.dask_cluster import DaskCluster
-from p2p.features.engines.driver import NOT_FOUND, Driver, lacks, taken_apart
+from p2p.features.engines.driver import Driver, lacks, taken_apart
 from p2p.features.engines.job import KEY_VARIABLE, Member, member_of
 from p2p.features.engines.join import join
 from p2p.features.engines.lead import lead
 from p2p.features.engines.ray_cluster import RayCluster
+from p2p.system.exit_codes import NOT_FOUND
 
 CLUSTERS: dict[str, type[DaskCluster] | type[RayCluster]] = {"dask": DaskCluster, "ray": RayCluster}
 NO_KEY = (

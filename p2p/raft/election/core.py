@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from coordination.backoff import doubled
 from p2p.raft.election.rank import Timers, order, rank
 from p2p.raft.messages import PreVote
 from p2p.raft.quorum import majority
@@ -142,7 +143,7 @@ class ElectionCore:
     def preempt_after(self, now: float) -> float:
         """How long a preferred voter must be healthy before it gets leadership. Doubles with each recent change."""
         recent = sum(now - at < CHANGES_SECONDS for at in self._changes)
-        return float(min(self.timers.preempt_steady * 2 ** max(recent - 1, 0), self.timers.preempt_longest))
+        return doubled(self.timers.preempt_steady, recent, self.timers.preempt_longest)
 
     def since_change(self, now: float) -> float:
         return now - self._changes[-1] if self._changes else float("inf")

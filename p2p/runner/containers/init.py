@@ -24,10 +24,10 @@ from typing import Any
 from p2p.runner.containers.channel import TERM_MAIN, Channel, address
 from p2p.runner.containers.entrance import Entrance
 from p2p.runner.linux import process_tree, processes
+from p2p.system.exit_codes import NOT_RUNNABLE, of_failed_start
 
 IMAGE_PATH = "/.p2p/image-path"  # in the PATH that the keeper sends, this stands for the image's own
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-NOT_RUNNABLE, NOT_FOUND = 126, 127
 KILL_SECONDS = 0.02  # between two rounds of SIGKILL
 _OOM_COUNTERS = ("/sys/fs/cgroup/memory.events", "/sys/fs/cgroup/memory/memory.oom_control")
 
@@ -176,7 +176,7 @@ def _not_started(program: str, error: OSError, path: str) -> dict[str, Any]:
     why = error.strerror
     if error.errno == errno.ENOENT:
         why = "the image has no such program or interpreter" + ("" if "/" in program else f" in PATH={path!r}")
-    code = NOT_FOUND if error.errno == errno.ENOENT else NOT_RUNNABLE
+    code = of_failed_start(error)
     return {"failure": f"cannot run {program!r}: {why}", "code": code}
 
 

@@ -25,9 +25,9 @@ from p2p.runner.containers import record as records
 from p2p.runner.containers.channel import TERM_MAIN, TERM_OTHERS, Channel, address
 from p2p.runner.containers.record import Record
 from p2p.runner.linux import processes
+from p2p.system.exit_codes import NOT_RUNNABLE
 
 PREFIX = "P2P_FOR_IMAGE_"
-NOT_RUNNABLE = 126
 ENGINE_SECONDS = 60.0  # for the engine to remove the container after its last process
 MOST_OUTPUT_BYTES = 2_000  # of the engine's client, in an error
 

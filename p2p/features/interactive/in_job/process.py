@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 import fcntl
 import os
 import pwd
@@ -17,9 +16,9 @@ from pathlib import Path
 
 from p2p.features.interactive.protocol import Terminal
 from p2p.runner.linux.processes import initial_environment
+from p2p.system.exit_codes import of_failed_start
 from p2p.worker.steps import pipes, processes
 
-NOT_RUNNABLE, NOT_FOUND = 126, 127  # the exit codes of shells
 _TERMINFO = ("/etc/terminfo", "/lib/terminfo", "/usr/share/terminfo", "/usr/lib/terminfo")
 _NO_LOGIN = ("nologin", "false")
 
@@ -29,7 +28,7 @@ class NotStarted(Exception):
 
     def __init__(self, program: str, error: OSError) -> None:
         super().__init__(f"cannot run {program!r} in the job: {error.strerror}")
-        self.code = NOT_FOUND if error.errno == errno.ENOENT else NOT_RUNNABLE
+        self.code = of_failed_start(error)
 
 
 class Process:

@@ -26,7 +26,7 @@ import yaml
 from coordination.leader.files.departures import FOR_REMOVAL, Remaining
 from coordination.removal import DONE
 from p2p.cli.main import main
-from p2p.deploy import addresses, host_pool, orders, package, rolling
+from p2p.deploy import addresses, host_pool, orders, package, rolling, wheels
 from p2p.deploy.host import pack_program
 from p2p.deploy.onhost import inspection, installation, lifecycle, node_client, processes, program, protocol
 from p2p.deploy.onhost import service_managers as managers
@@ -121,7 +121,7 @@ class FakeFleet:
         patch.setenv("XDG_CONFIG_HOME", str(self.folder / "laptop"))
         patch.setenv("P2P_USER", "dev")
         patch.setattr(addresses, "accepts", self._accepts)
-        patch.setattr(package, "ROOT", self.folder / "checkout")
+        patch.setattr(wheels, "ROOT", self.folder / "checkout")
         patch.setattr(package, "_build", lambda root: root / "built.whl")
         patch.setattr(rolling, "SETTLE_SECONDS", 0.0)  # fake nodes never recover on their own
         for module in (host_pool, orders):

@@ -11,7 +11,8 @@ from pathlib import Path
 PROGRAM = """
 import os, signal, sys
 from pathlib import Path
-from p2p.runner import daemon, posix_spawn, serve
+from p2p.runner import daemon, serve
+from p2p.runner.linux import posix_spawn
 {change}
 sys.exit(serve.run(Path(sys.argv[1]), lambda: print("ready", flush=True)))
 """

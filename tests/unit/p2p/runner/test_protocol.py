@@ -15,7 +15,7 @@ from p2p.runner.protocol import (
     FrameReader,
     ProtocolError,
     StartSpec,
-    pack_frame,
+    pack,
 )
 from tests.support.patience import HUNG
 
@@ -28,7 +28,7 @@ def frame(payload: bytes) -> bytes:
 
 
 def test_messages_can_be_split_at_any_byte():
-    stream = pack_frame("a", value=1) + pack_frame("b", value="caf\udce9") + pack_frame("c")
+    stream = pack("a", value=1) + pack("b", value="caf\udce9") + pack("c")
     for size in range(1, len(stream) + 1):
         reader = FrameReader()
         messages = [m for start in range(0, len(stream), size) for m in reader.feed(stream[start : start + size])]
@@ -39,7 +39,7 @@ def test_oversized_frame_is_rejected_from_its_length_prefix():
     with pytest.raises(ProtocolError, match="over the limit"):
         list(FrameReader().feed((MAX_FRAME_BYTES + 1).to_bytes(4, "big")))
     with pytest.raises(ProtocolError, match="over the limit"):
-        pack_frame("big", value="x" * MAX_FRAME_BYTES)
+        pack("big", value="x" * MAX_FRAME_BYTES)
 
 
 def test_spec_round_trips():
@@ -100,7 +100,7 @@ def test_missing_and_unknown_fields_are_tolerated():
     assert StartSpec.from_wire({**WHOLE, "of_the_future": 1}) == StartSpec.from_wire(WHOLE)
 
 
-HELLO = pack_frame("hello", protocol=PROTOCOL)
+HELLO = pack("hello", protocol=PROTOCOL)
 
 
 @pytest.mark.parametrize(
@@ -111,15 +111,15 @@ HELLO = pack_frame("hello", protocol=PROTOCOL)
         (frame(b"\x91" * 5000), "not msgpack"),
         (frame(msgpack.packb([1])), "map with a kind"),
         (b"GET / HTTP/1.1\r\n\r\n", "over the limit"),
-        (pack_frame("start", specs=[WHOLE]), "first message is hello"),
-        (pack_frame("hello", protocol=99), "speaks protocol"),
-        (HELLO + pack_frame("dance"), "unknown kind"),
-        (HELLO + pack_frame("start"), "specs"),
-        (HELLO + pack_frame("start", specs=[1]), "a start is a map"),
-        (HELLO + pack_frame("start", specs=[{}]), "job"),
-        (HELLO + pack_frame("stop", key=["j"]), "job, attempt"),
-        (HELLO + pack_frame("stop", key=["j", 1]), "a reason"),
-        (HELLO + pack_frame("ack", items=5), "items"),
+        (pack("start", specs=[WHOLE]), "first message is hello"),
+        (pack("hello", protocol=99), "speaks protocol"),
+        (HELLO + pack("dance"), "unknown kind"),
+        (HELLO + pack("start"), "specs"),
+        (HELLO + pack("start", specs=[1]), "a start is a map"),
+        (HELLO + pack("start", specs=[{}]), "job"),
+        (HELLO + pack("stop", key=["j"]), "job, attempt"),
+        (HELLO + pack("stop", key=["j", 1]), "a reason"),
+        (HELLO + pack("ack", items=5), "items"),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
 )
