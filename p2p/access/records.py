@@ -2,7 +2,7 @@
 
 Every node authenticates its own clients, including nodes without a copy of the queue and nodes that have lost the
 leader. Each therefore keeps the records in memory and in ``access.json``, and long-polls the leader for changes
-(`p2p.loops.access_sync`). The kinds in `LEADER_ONLY` are not copied.
+(`p2p.loops.access`). The kinds in `LEADER_ONLY` are not copied.
 """
 
 from __future__ import annotations

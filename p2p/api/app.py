@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import gzip
+import time
 from collections.abc import Iterable
 
-from aiohttp import web
-from aiohttp.typedefs import Handler
+from aiohttp import hdrs, web
+from aiohttp.typedefs import Handler, Middleware
 
 from coordination.access.callers import CALLER, Caller
 from p2p.api import dashboard
@@ -25,13 +26,13 @@ from p2p.api.server.errors import Problem, problem_of
 from p2p.api.server.forward import Forwarder
 from p2p.api.server.policy import Permission, Routes, policy_for, policy_of
 from p2p.api.server.relay import DIRECT
-from p2p.api.server.removed_nodes import check_not_removed
-from p2p.api.server.security import PEER_PATHS, SAFE_METHODS, Gate, host_names
-from p2p.api.server.traffic import counting
+from p2p.api.server.security import PEER_PATHS, SAFE_METHODS, Gate, check_not_removed, host_names
 from p2p.cluster.refused_nodes import ASKER, NEEDS_NEW, ROTATED, STRANGER
+from p2p.system.histograms import Traffic
 
 COMPRESS_BYTES = 32 << 10
 SKIPPED_BYTES = 64 << 10
+UNMATCHED, OTHER, HUNG_UP = "(none)", "OTHER", "hung_up"
 
 
 def build(context: Context, of_features: Iterable[Routes]) -> web.Application:
@@ -86,7 +87,7 @@ def build(context: Context, of_features: Iterable[Routes]) -> web.Application:
                     context.cluster.refused.note(request.headers[ASKER], NEEDS_NEW)
             raise
 
-    app = web.Application(middlewares=[counting(context.traffic), guard], client_max_size=MAX_REQUEST_BYTES)
+    app = web.Application(middlewares=[_counting(context.traffic), guard], client_max_size=MAX_REQUEST_BYTES)
     app[CONTEXT] = context
     events.prepare(app, context)
     held_open.prepare(app, context)
@@ -159,3 +160,26 @@ async def _answer_expect(request: web.Request) -> web.StreamResponse | None:
         await request.writer.write(b"HTTP/1.1 100 Continue\r\n\r\n")
         request.writer.output_size = 0  # otherwise aiohttp treats the real response as started
     return None
+
+
+def _counting(traffic: Traffic) -> Middleware:
+    """The outermost middleware, which counts requests by route template, method and status class. To bound the number
+    of labels, an unknown path is counted as `UNMATCHED`, and a non-standard method as `OTHER`."""
+
+    @web.middleware
+    async def count(request: web.Request, handler: Handler) -> web.StreamResponse:
+        began, status = time.perf_counter(), HUNG_UP
+        traffic.in_progress += 1
+        try:
+            response = await handler(request)
+            status = f"{response.status // 100}xx"
+            return response
+        finally:
+            traffic.in_progress -= 1
+            resource = request.match_info.route.resource
+            route = resource.canonical if resource is not None else UNMATCHED
+            method = request.method if request.method in hdrs.METH_ALL else OTHER
+            seconds = time.perf_counter() - began
+            traffic.served(route, method, status, None if policy_for(request).held or status == HUNG_UP else seconds)
+
+    return count

@@ -14,11 +14,19 @@ from pathlib import Path
 from typing import Any
 
 from config.settings import ArchiveSettings
-from coordination.alert_catalogue import ARCHIVE_FAILING, ARCHIVE_INCOMPLETE, ARCHIVE_NOT_PRUNED, AlertName
+from coordination.alert_catalogue import (
+    ARCHIVE_DIFFERS,
+    ARCHIVE_FAILING,
+    ARCHIVE_INCOMPLETE,
+    ARCHIVE_NOT_PRUNED,
+    AlertName,
+)
 from coordination.alerts import AlertBook
 from coordination.http.link import Links
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.holders import FileHolders
+from p2p.cluster.leader_tracker import LeaderTracker
+from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.filestore.backup.archive import Archive, BadObject, Manifest, NotOwner
 from p2p.filestore.backup.bucket import BucketError
 from p2p.filestore.backup.prune import HOUR, expired, prune
@@ -26,7 +34,6 @@ from p2p.filestore.backup.queue_copy import QueueCopy, copy_queue
 from p2p.filestore.backup.save import FolderSource, NodeSource, Saver, named_trees
 from p2p.filestore.node_files import NodeFiles
 from p2p.loops.base import Loop
-from p2p.monitoring.alerting.detectors.archive_leader import LeaderCheck
 from p2p.system.tasks import in_thread
 from p2p.transfer.download import Stopped, Unavailable
 from p2p.transfer.durable import delete
@@ -36,6 +43,7 @@ IDLE_ROUNDS = 20  # while the queue is unchanged, the archive is checked once in
 PRUNE_HOURS = 6.0  # an expired manifest is deleted at this age at the latest
 STALLED_SECONDS = 600.0  # a round is reported as failing after this long without a response of the store
 SHOWN = 5
+RESPONSE_SECONDS = 2.0
 
 
 class ArchiveLoop(Loop):
@@ -218,3 +226,33 @@ class ArchiveLoop(Loop):
             self._prune_error = ""
         except (BucketError, BadObject, Stopped) as error:
             self._prune_error, self._prune_after = str(error), now + wait / 10
+
+
+class LeaderCheck:
+    """Raises an alert on a node whose ``archive.url`` is not the leader's. It queries each leader once, because the
+    setting changes only with a restart, which starts a new term."""
+
+    def __init__(
+        self, url: str, leadership: LeaderTracker, peers: PeerClient, alerts: AlertBook, now_ms: Callable[[], int]
+    ) -> None:
+        self._url, self._leadership, self._peers, self._alerts, self._now_ms = url, leadership, peers, alerts, now_ms
+        self._checked: object = None
+        self._breaches: dict[AlertName, str] = {}
+
+    async def run(self, *, leads: bool) -> None:
+        leader = self._leadership.leader
+        if leads:
+            self._breaches = {}
+        elif leader != self._checked and leader.address is not None:
+            try:
+                url = (await self._peers.call("GET", leader.address, "/admin/archive", seconds=RESPONSE_SECONDS))["url"]
+            except PeerRefused as error:
+                if error.status != 404:
+                    return
+                url = None  # a leader of an earlier release
+            except PeerUnreachable:
+                return
+            theirs = f"archives to {url}" if url else "has no archive.url"
+            message = f"nothing is written to {self._url}, because the leader {leader.node} {theirs}"
+            self._checked, self._breaches = leader, {} if url == self._url else {ARCHIVE_DIFFERS.name: message}
+        self._alerts.reconcile(ARCHIVE_DIFFERS.source, self._breaches, self._now_ms())

@@ -16,8 +16,7 @@ from coordination.leader.leases import Verdict
 from coordination.leader.monitoring.work_alerts import work_alerts
 from coordination.operations import Operations
 from p2p.loops.base import Loop
-from p2p.monitoring.alerting.detectors.dead_nodes import DeadNodes
-from p2p.monitoring.alerting.detectors.last_signs import LastSigns
+from p2p.monitoring.alerting.detectors.dead_nodes import DeadNodeProbe, DeadNodes
 from p2p.monitoring.alerting.detectors.odd_nodes import OddNodes
 
 GATHER_SECONDS = 1.0  # batches membership changes, such as a thousand nodes returning
@@ -35,12 +34,12 @@ class HealthMonitorLoop(Loop):
         bus: EventBus,
         dead: DeadNodes,
         odd: OddNodes,
-        signs: LastSigns,
+        probe: DeadNodeProbe,
         settings: Settings,
     ) -> None:
         super().__init__(settings.health.interval_seconds)
         self._operations, self._dispatcher, self._alerts, self._bus = operations, dispatcher, alerts, bus
-        self._node, self._dead_nodes, self._odd_nodes, self._signs = settings.node_id, dead, odd, signs
+        self._node, self._dead_nodes, self._odd_nodes, self._probe = settings.node_id, dead, odd, probe
         self._soon: asyncio.TimerHandle | None = None  # an early iteration
         self.stuck_jobs: int | None = None  # None on a follower
         self._data_dir, self._min_free_disk_mb = settings.data_dir, settings.queue.min_free_disk_mb
@@ -65,8 +64,8 @@ class HealthMonitorLoop(Loop):
         else:
             self.stuck_jobs = None
         if self._dispatcher.leads:
-            await self._signs.look(self._dead_nodes.members())
-            self._dead_nodes.how_gone = self._signs.how
+            await self._probe.look(self._dead_nodes.members())
+            self._dead_nodes.how_gone = self._probe.how
         self._dead_nodes.look(now_ms)
         await self._odd_nodes.look(now_ms, leads=self._dispatcher.leads)
         free_mb = (await asyncio.to_thread(shutil.disk_usage, self._data_dir)).free >> 20

@@ -12,9 +12,9 @@ from coordination.unified_queue_populator import Populator
 from p2p.access.removal import Removals
 from p2p.access.rotation import Rotation
 from p2p.filestore.backup.archive import Archive
-from p2p.loops.access_sync import AccessSyncLoop
+from p2p.loops.access import AccessSyncLoop, LockOutLoop
 from p2p.loops.alert_watch import AlertWatchLoop
-from p2p.loops.archive import ArchiveLoop
+from p2p.loops.archive import ArchiveLoop, LeaderCheck
 from p2p.loops.audit_log import AuditLogLoop
 from p2p.loops.departure import DepartureLoop
 from p2p.loops.file_alerts import FileAlertsLoop
@@ -23,7 +23,6 @@ from p2p.loops.file_keeper import FileKeeperLoop
 from p2p.loops.file_report import FileReportLoop
 from p2p.loops.health_monitor import HealthMonitorLoop
 from p2p.loops.job_reaper import JobReaperConfig, JobReaperLoop
-from p2p.loops.lock_out import LockOutLoop
 from p2p.loops.node_history import NodeHistoryLoop
 from p2p.loops.queue_maintenance import QueueMaintenanceLoop
 from p2p.loops.queue_populator import QueuePopulatorLoop
@@ -31,9 +30,7 @@ from p2p.loops.scheduler import SchedulerLoop
 from p2p.loops.spot_notices import SpotNoticeLoop
 from p2p.loops.tls_watch import TlsWatchLoop
 from p2p.loops.token_watch import TokenWatchLoop
-from p2p.monitoring.alerting.detectors.archive_leader import LeaderCheck
-from p2p.monitoring.alerting.detectors.dead_nodes import DeadNodes
-from p2p.monitoring.alerting.detectors.last_signs import LastSigns
+from p2p.monitoring.alerting.detectors.dead_nodes import DeadNodeProbe, DeadNodes
 from p2p.monitoring.alerting.detectors.no_leader import no_leader_text
 from p2p.monitoring.alerting.detectors.odd_nodes import OddNodes
 from p2p.monitoring.alerting.detectors.repair_lines import RepairLines
@@ -127,7 +124,7 @@ def _add_health_monitor(node: NodeParts, repair: RepairLines) -> None:
         node.bus,
         DeadNodes(node.cluster, node.dispatcher, alerts, repair, missed_after_seconds=settings.queue.lease_seconds),
         OddNodes(node.cluster, node.peers, alerts, repair),
-        LastSigns(node.peers),
+        DeadNodeProbe(node.peers),
         settings,
     )
     node.add_daemon(DaemonType.HEALTH_MONITOR, health)

@@ -16,8 +16,8 @@ from coordination.jobs.field_types import StrictModel, Text
 from coordination.troubles import rank
 from p2p.api.responses.queue import AlertCleared, AlertRaised, Alerts
 from p2p.api.server.context import Context, answer, context
-from p2p.api.server.gather import gather
 from p2p.api.server.operation import flag, fresh, operation
+from p2p.api.server.other_nodes import gather
 from p2p.api.server.policy import ADMIN, LOCAL, VIEWER, Policy, Routes
 from p2p.monitoring.status.node_status import alerts_of
 

@@ -12,8 +12,8 @@ from aiohttp import web
 from p2p.api.responses.gpus import GpuHours, GpuTimeline
 from p2p.api.routes.gpus import THIS_NODE_ONLY, nodes_with_gpus
 from p2p.api.server.context import Context, answer, context
-from p2p.api.server.gather import gather
 from p2p.api.server.operation import integer, operation, string
+from p2p.api.server.other_nodes import gather
 from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
 from p2p.worker.gpu import bars
 from p2p.worker.gpu.record import KEPT_HOURS, Piece

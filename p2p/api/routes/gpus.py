@@ -10,8 +10,8 @@ from aiohttp import web
 
 from p2p.api.responses.gpus import Gpus
 from p2p.api.server.context import Context, answer, context
-from p2p.api.server.gather import gather
 from p2p.api.server.operation import flag, operation
+from p2p.api.server.other_nodes import gather
 from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
 from p2p.monitoring.status.gpu_table import STATES, unknown_rows
 

@@ -35,11 +35,14 @@ from p2p.access.records import AccessRecords
 from p2p.access.token_delivery import FETCH_PATH
 from p2p.api.server import caller_header
 from p2p.api.server.bad_tokens import BadTokens
+from p2p.api.server.context import Context
 from p2p.api.server.errors import Problem
 from p2p.api.server.open_reads import OpenReads
 from p2p.api.server.policy import NODE, OPEN, VIEWER, Permission
 from p2p.api.server.socket_owner import socket_owner
-from p2p.cluster.refused_nodes import ROTATED
+from p2p.cluster.lock_out import REMOVED
+from p2p.cluster.refused_nodes import ASKER, ROTATED
+from p2p.system.tls import certificate_id
 
 PEER_PATHS = "/peer/"
 SAFE_METHODS = frozenset({"GET", "HEAD", "OPTIONS"})
@@ -211,7 +214,7 @@ class Gate:
     @staticmethod
     def _check_certificate(request: web.Request) -> None:
         """Rejects a client without a certificate. The handshake has already verified any certificate against the CA."""
-        if not (request.transport and request.transport.get_extra_info("peercert")):
+        if not certificate_of(request):
             raise Problem(403, "this is for nodes: it needs a certificate of the cluster's CA", field="(connection)")
 
     async def _check_owner(self, request: web.Request) -> None:
@@ -285,3 +288,20 @@ def host_names(advertise: str | None) -> set[str]:
     if advertise and advertise != "none":
         names.add(urlsplit(f"//{advertise}").hostname or "")
     return names - {""}
+
+
+def check_not_removed(request: web.Request, context: Context) -> None:
+    """Raises Problem (403) for a removed node (`p2p.cluster.lock_out`), and records the attempt for an alert."""
+    lock_out = context.peers.lock_out
+    if not lock_out.nodes and not lock_out.certificates:
+        return
+    certificate = certificate_id(presented) if (presented := certificate_of(request)) else ""
+    node = request.headers.get(ASKER) or lock_out.certificates.get(certificate, "")  # a link names its node later
+    if why := lock_out.why_rejected(node, certificate):
+        context.cluster.refused.note(node, why)
+        raise Problem(403, f"node {node[:80]} is locked out: {why}", field=REMOVED)
+
+
+def certificate_of(request: web.Request) -> dict[str, Any] | None:
+    """The client's certificate, which the handshake has verified against the CA."""
+    return request.transport.get_extra_info("peercert") if request.transport else None

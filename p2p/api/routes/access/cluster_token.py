@@ -17,7 +17,7 @@ from p2p.api.server.context import answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import operation
 from p2p.api.server.policy import ADMIN, LOCAL, NODE, Policy, Routes
-from p2p.api.server.removed_nodes import certificate_of
+from p2p.api.server.security import certificate_of
 from p2p.cluster import lock_out
 from p2p.cluster.refused_nodes import ASKER, NEEDS_NEW
 

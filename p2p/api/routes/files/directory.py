@@ -14,8 +14,8 @@ from typing_extensions import TypedDict
 
 from coordination.responses import says
 from p2p.api.server.context import Context, answer, context
-from p2p.api.server.gather import ASK_SECONDS, gather
 from p2p.api.server.operation import flag, operation, string
+from p2p.api.server.other_nodes import ASK_SECONDS, gather
 from p2p.api.server.policy import LOCAL, MEMBER, Policy, Routes
 
 routes = Routes()

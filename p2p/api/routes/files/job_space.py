@@ -27,8 +27,8 @@ from p2p.api.routes.jobs.worker import JobId
 from p2p.api.server import ownership
 from p2p.api.server.bodies import check_query, read_raw
 from p2p.api.server.context import Context, answer, context
-from p2p.api.server.gather import AT_ONCE, gather
 from p2p.api.server.operation import FRESHNESS, Header, fresh, integer, operation
+from p2p.api.server.other_nodes import AT_ONCE, gather
 from p2p.api.server.policy import LOCAL, MEMBER, NODE, VIEWER, Policy, Routes
 from p2p.cluster.releases import voters_below
 from p2p.worker.job_folders import delete_attempts

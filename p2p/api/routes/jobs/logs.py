@@ -27,8 +27,8 @@ from coordination.queue.tables.logs import StoredLog
 from p2p.api.routes.jobs import stored_logs
 from p2p.api.server.context import Context, context
 from p2p.api.server.errors import Problem
-from p2p.api.server.leader_lookup import from_leader
 from p2p.api.server.operation import TEXT, DeclaredAnswer, Header, flag, integer, operation, string
+from p2p.api.server.other_nodes import from_leader
 from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
 from p2p.api.server.relay import DIRECT, LIVE, listens, relay
 from p2p.cluster.peer_client import PeerRefused

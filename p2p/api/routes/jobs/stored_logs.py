@@ -16,7 +16,7 @@ from coordination.queue.commands import KEEPING
 from coordination.queue.tables.logs import EMPTY, StoredLog
 from p2p.api.server.context import Context
 from p2p.api.server.errors import Problem
-from p2p.api.server.leader_lookup import from_leader
+from p2p.api.server.other_nodes import from_leader
 from p2p.cluster.peer_client import PeerRefused
 from p2p.cluster.releases import is_below, voters_below
 from p2p.filestore.store import Missing

@@ -8,21 +8,32 @@ track which deaths had an alert, so that a new leader does not repeat one that a
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import UTC, datetime
+from enum import StrEnum
 from typing import Any, NamedTuple, Protocol
 
 from coordination.alert_catalogue import NODE_DEAD, AlertName
 from coordination.alerts import AlertBook
 from coordination.leader.dispatcher import Dispatcher
 from p2p.cluster.membership.member import Member, State
-from p2p.monitoring.alerting.detectors.last_signs import Gone
+from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.monitoring.alerting.detectors.repair_lines import RepairLines
 from p2p.system.ids import NodeId
 
 MAX_SEPARATE = 20  # dead nodes that have an alert of their own; the others share one
 SHARED_ALERT = NODE_DEAD.about("*")
 REMEMBERED_SECONDS = 86_400.0  # lifetime of an alert about a node that gossip does not know, as after a full restart
+PROBE_SECONDS = 2.0
+PROBES_AT_ONCE = 20
+
+
+class Gone(StrEnum):
+    FROZEN = "frozen"
+    ENDED = "ended"
+    AWAY = "away"
+    UNKNOWN = ""  # it has no address, or responds to everything except gossip
 
 
 _IN_WORDS = {  # the problem and the remedy
@@ -214,3 +225,42 @@ def _in_words(models: Iterable[str]) -> str:
 
 
 __all__ = ["DeadNodes", "Members"]
+
+
+class DeadNodeProbe:
+    """Determines once whether a dead node's process is frozen or has exited, or its machine is unreachable.
+
+    Gossip cannot distinguish these, but a TCP connection can: the kernel accepts it for a process that is stopped,
+    swapped out or blocked on a disk, and refuses it if no process listens. `how` holds the results by (id, boot).
+    """
+
+    def __init__(self, peers: PeerClient) -> None:
+        self._peers = peers
+        self.how: dict[tuple[str, str], Gone] = {}
+
+    async def look(self, members: Iterable[Member]) -> None:
+        dead = {(str(m.node), m.boot): m.address for m in members if m.state is State.DEAD}
+        self.how = {key: gone for key, gone in self.how.items() if key in dead}
+        new = [key for key in dead if key not in self.how][:PROBES_AT_ONCE]
+        found = await asyncio.gather(*(self._ask(dead[key]) for key in new))
+        self.how |= dict(zip(new, found, strict=True))
+
+    async def _ask(self, address: str | None) -> Gone:
+        if address is None:
+            return Gone.UNKNOWN
+        host, _, port = address.rpartition(":")
+        try:
+            async with asyncio.timeout(PROBE_SECONDS):
+                _, writer = await asyncio.open_connection(host.strip("[]"), int(port))
+            writer.close()
+        except ConnectionRefusedError:
+            return Gone.ENDED
+        except (OSError, ValueError):  # TimeoutError is an OSError
+            return Gone.AWAY
+        try:
+            await self._peers.call("GET", address, "/health", seconds=PROBE_SECONDS)
+        except PeerRefused:
+            return Gone.UNKNOWN
+        except PeerUnreachable as error:
+            return Gone.FROZEN if error.sent else Gone.UNKNOWN
+        return Gone.UNKNOWN

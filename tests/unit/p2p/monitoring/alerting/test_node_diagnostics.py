@@ -10,8 +10,8 @@ import pytest
 from p2p.cluster.membership.member import Member, State, first_record
 from p2p.cluster.peer_client import PeerClient
 from p2p.cluster.refused_nodes import ASKER, CLOCK, FORGOTTEN_SECONDS, MOST, SPEAKS, RefusedNodes
-from p2p.monitoring.alerting.detectors import last_signs
-from p2p.monitoring.alerting.detectors.last_signs import Gone, LastSigns
+from p2p.monitoring.alerting.detectors import dead_nodes
+from p2p.monitoring.alerting.detectors.dead_nodes import DeadNodeProbe, Gone
 from p2p.monitoring.alerting.detectors.odd_nodes import other_code
 from p2p.system.ids import DiskId, NodeId
 from tests.support.ports import free_port
@@ -22,13 +22,13 @@ def member(node: str, *, address: str = "h:1", state: State = State.ALIVE, **met
 
 
 async def test_frozen_process_is_distinguished_from_an_exited_one(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(last_signs, "SECONDS", 0.2)
+    monkeypatch.setattr(dead_nodes, "PROBE_SECONDS", 0.2)
     peers = PeerClient(None)
     await peers.start()
     with socket.create_server(("127.0.0.1", 0)) as frozen:
         # The kernel accepts connections for this socket, which never reads them.
         there, gone = f"127.0.0.1:{frozen.getsockname()[1]}", f"127.0.0.1:{free_port()}"
-        signs = LastSigns(peers)
+        signs = DeadNodeProbe(peers)
         dead = [member("f", address=there, state=State.DEAD), member("e", address=gone, state=State.DEAD), member("a")]
         await signs.look(dead)
         assert signs.how == {("f", "b"): Gone.FROZEN, ("e", "b"): Gone.ENDED}
