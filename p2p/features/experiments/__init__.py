@@ -1,1 +1,18 @@
-"""Metrics, results and early stopping."""
+"""Collects the metrics of unchanged programs, compares runs by them, and stops the unpromising runs of an array.
+
+The guides are docs/how-to/metrics.md, results.md, stop-early.md and experiments.md. A worker reads an attempt's
+metrics, and sends their summary to the leader. The curves stay with the attempt's logs. Start with `metric_watch`.
+
+    node.py                 what experiments add to a node: the routes and the hooks around an attempt
+    metric_watch.py         on a worker, reads the metrics of its attempts ── metric_files.py (finds their files)
+       ├── metrics/         one source for each format, such as TensorBoard or a pattern, and their merging
+       └── early_stops.py   reports rungs to the leader, and stops the attempts that lose
+    trackers.py             the variables that name a run for W&B and MLflow
+    routes/                 /results, /curves and /jobs/{id}/reports
+    commands/               p2pctl results, jobs plot and jobs diff ── chart.py (draws in a terminal)
+
+`coordination.jobs.experiments` has the pure rules: summaries, the best run and successive halving.
+`coordination.leader.live_metrics` and `coordination.leader.rung_keeper` receive what workers report, the tables
+``metrics`` and ``rungs`` of `coordination.queue.tables` store it, and `coordination.reads.experiments` builds results
+and curves. The files that a job writes for the cluster are part of the core (`p2p.worker.reports`).
+"""

@@ -1,4 +1,4 @@
-"""What this feature adds to a node."""
+"""What Slurm compatibility adds to a node: the route that signals a batch job."""
 
 from __future__ import annotations
 
