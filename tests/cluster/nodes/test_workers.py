@@ -17,7 +17,7 @@ import pytest
 import yaml
 
 from tests.cluster.crashes import job_processes
-from tests.support.cli import begin
+from tests.support.cli import begin, p2pctl
 from tests.support.logs import NUMBERS, Reader, numbered
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 from tests.support.patience import HUNG
@@ -192,6 +192,15 @@ def test_port_forward_works_through_the_leader_and_a_follower(cluster: ClusterPr
         for order in orders:
             order.kill()
             order.communicate()
+    assert cluster["n3"].request("POST", f"/jobs/{job}/cancel")[0] == 200
+
+
+@pytest.mark.parametrize("at", ["n1", HIDDEN])
+def test_exec_reaches_a_job_through_every_voter(cluster: ClusterProcesses, at: str) -> None:
+    job = cluster["n2"].submit(command=["sleep", "1000"], requires={"cpus": 0.1, "labels": {"at": at}})
+    for name in ("n1", "n2", "n3"):
+        cluster[name].wait_for(job, "running")
+        assert p2pctl("exec", job, "--", "printenv", "P2P_NODE_ID", via=cluster[name]).out == f"{at}\n"
     assert cluster["n3"].request("POST", f"/jobs/{job}/cancel")[0] == 200
 
 
