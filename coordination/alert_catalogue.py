@@ -7,10 +7,12 @@ rank. Released names and sources never change, because nodes of different versio
 from __future__ import annotations
 
 from string import ascii_uppercase
-from typing import NamedTuple, NewType
+from typing import Literal, NamedTuple, NewType, get_args
 
 AlertName = NewType("AlertName", str)  # comes from an entry, so that mypy rejects an undeclared name
-INFO, WARNING, CRITICAL = SEVERITIES = ("info", "warning", "critical")
+Severity = Literal["info", "warning", "critical"]
+SEVERITIES: tuple[Severity, ...] = get_args(Severity)
+INFO, WARNING, CRITICAL = SEVERITIES
 UNRANKED = 16
 # The sources whose alerts belong to the current leader. All other alerts belong to the node that raised them.
 SHARED = frozenset({

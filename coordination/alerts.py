@@ -22,15 +22,18 @@ import time
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import asdict, dataclass
-from typing import Any
+from typing import Annotated, Any
+
+from typing_extensions import TypedDict
 
 from coordination import live
-from coordination.alert_catalogue import SEVERITIES, SHARED, AlertName, entry_of
+from coordination.alert_catalogue import SEVERITIES, SHARED, AlertName, Severity, entry_of
 from coordination.answers import Answer
 from coordination.backoff import doubled
 from coordination.errors import InvalidInput
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
+from coordination.responses import At, says
 from coordination.troubles import rank
 
 log = logging.getLogger(__name__)
@@ -40,13 +43,28 @@ FLAPPING_SECONDS = 3_600.0  # an alert that was raised before within this time i
 LONGEST_CALM_SECONDS = 1_800.0
 
 
+class AlertFields(TypedDict):
+    alert: str
+    severity: Severity
+    message: str
+    source: Annotated[str, says("`operator`, or the component that raised the alert and will clear it")]
+    since: At
+
+
+class StandingAlert(AlertFields):
+    """An active alert on the responding node."""
+
+    over: Annotated[bool, says("whether the problem is gone; the alert clears soon unless it recurs")]
+    rank: Annotated[int, says("sort key by importance; 0 is the most serious")]
+
+
 @dataclass(slots=True)
 class Alert:
     """An active alert. `since` is in unix seconds. `told` is set once its notification has been sent or abandoned.
     Until then, `was` is the severity of the previous notification, if the severity has increased since."""
 
     alert: str
-    severity: str
+    severity: Severity
     message: str
     source: str
     since: float
@@ -65,10 +83,11 @@ class Alert:
         except TypeError:
             return None
 
-    def fields(self) -> dict[str, Any]:
+    def fields(self) -> AlertFields:
         """The alert as the API shows it."""
-        shown = {"alert": self.alert, "severity": self.severity, "message": self.message, "source": self.source}
-        return {**shown, "since": self.since}
+        return AlertFields(
+            alert=self.alert, severity=self.severity, message=self.message, source=self.source, since=self.since
+        )
 
     def kept(self) -> dict[str, Any]:
         """Serializes the alert for `parse`. An empty `was` is omitted, because earlier releases reject that field."""
@@ -132,7 +151,7 @@ class AlertBook:
             self.clear_alert(finished, now_ms)
 
     def raise_alert(
-        self, name: str, message: str, now_ms: int, *, severity: str = "warning", source: str = "operator"
+        self, name: str, message: str, now_ms: int, *, severity: Severity = "warning", source: str = "operator"
     ) -> bool:
         """Raises an operator's alert; nodes use `update`. Returns whether it is new or has become more severe."""
         with self._lock:
@@ -189,7 +208,7 @@ class AlertBook:
         by = {"leader": self._node} if alert.source in SHARED else {}
         return Event(type, now_ms, {**alert.fields(), **({"was": was} if was else {}), **by})
 
-    def standing(self) -> list[dict[str, Any]]:
+    def standing(self) -> list[StandingAlert]:
         """The active alerts, oldest first. `over` marks an alert in its quiet period, and `rank` is its sort key (see
         `coordination.troubles`)."""
         with self._lock:
@@ -200,7 +219,7 @@ class AlertBook:
         with self._lock:
             return len(self._standing.keys() - self._over_since.keys())
 
-    def _shown(self, alert: Alert) -> dict[str, Any]:
+    def _shown(self, alert: Alert) -> StandingAlert:
         over = alert.alert in self._over_since
         return {**alert.fields(), "over": over, "rank": rank(alert.alert, alert.severity, over=over)}
 

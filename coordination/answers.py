@@ -6,7 +6,8 @@ Existing runbooks use all four forms. The objects also behave as coroutines that
 
 from __future__ import annotations
 
-from collections.abc import Coroutine, Generator
+from collections.abc import Coroutine, Generator, Mapping
+from enum import StrEnum
 from typing import Any, Never, Self
 
 
@@ -35,7 +36,7 @@ Coroutine.register(_Ready)
 class Answer(_Ready, dict[str, Any]):
     """A JSON object whose keys are also attributes, at every level. Awaiting it returns the object itself."""
 
-    def __init__(self, body: dict[str, Any]) -> None:
+    def __init__(self, body: Mapping[str, Any]) -> None:
         super().__init__({key: _wrap(value) for key, value in body.items()})
 
     def __hash__(self) -> int:  # type: ignore[override]
@@ -59,4 +60,4 @@ def _wrap(value: Any) -> Any:
         return Answer(value)
     if isinstance(value, list):
         return [_wrap(item) for item in value]
-    return value
+    return str(value) if isinstance(value, StrEnum) else value  # as it would arrive over HTTP

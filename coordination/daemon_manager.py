@@ -10,7 +10,9 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Annotated, Any
+
+from typing_extensions import TypedDict
 
 from coordination import live
 from coordination.answers import Answer
@@ -20,6 +22,7 @@ from coordination.daemon_types import DaemonState, DaemonType
 from coordination.errors import Refused, in_words
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
+from coordination.responses import At, says
 
 log = logging.getLogger(__name__)
 
@@ -27,6 +30,18 @@ FIRST_BACKOFF_SECONDS = 1.0
 LAST_BACKOFF_SECONDS = 16.0
 QUICK_DEATH_SECONDS = 60.0
 MAX_QUICK_DEATHS = 5
+
+
+class DaemonRecord(TypedDict):
+    """A background loop of a node."""
+
+    state: DaemonState
+    since: At
+    restarts: int
+    quick_deaths: Annotated[
+        int, says("consecutive failures soon after a start; after too many, a manual start is needed")
+    ]
+    last_error: str | None
 
 
 @dataclass(slots=True)
@@ -42,9 +57,9 @@ class Daemon:
     since_ms: int = 0
     task: asyncio.Task[None] | None = field(default=None, repr=False)
 
-    def as_json(self) -> dict[str, Any]:
+    def as_json(self) -> DaemonRecord:
         return {
-            "state": str(self.state),
+            "state": self.state,
             "since": self.since_ms / 1000,
             "restarts": self.restarts,
             "quick_deaths": self.quick_deaths,
@@ -115,7 +130,7 @@ class Supervisor:
         for daemon in reversed(list(self.daemons.values())):
             await self.stop(daemon)
 
-    def as_json(self) -> dict[str, Any]:
+    def as_json(self) -> dict[str, DaemonRecord]:
         return {str(daemon.type): daemon.as_json() for daemon in self.daemons.values()}
 
     async def on_loop(self, work: Callable[[], Awaitable[None]]) -> None:

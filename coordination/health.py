@@ -11,10 +11,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Set
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Annotated, Any
+
+from typing_extensions import TypedDict
 
 from config.settings import HealthSettings
 from coordination import alert_catalogue as alerts
+from coordination.responses import says
 from coordination.wording import count, span
 
 
@@ -37,6 +40,20 @@ class QueueFigures:
     stuck_seconds: float = 3600.0  # a job that is inactive for this long is stuck
 
 
+class QueueHealthDetails(TypedDict):
+    queue_depth: int
+    stuck_jobs: int
+    failure_rate: Annotated[float, says("fraction of the last hour's finished jobs that failed")]
+    time_since_completion: Annotated[float | None, says("seconds; null: no job was ever completed")]
+    breaches: Annotated[dict[str, str], says("the limits that are exceeded, each with a message")]
+
+
+class QueueHealth(TypedDict):
+    is_healthy: bool
+    message: str
+    details: QueueHealthDetails
+
+
 @dataclass(frozen=True, slots=True)
 class HealthVerdict:
     """The result of `judge`. `breaches` maps the name of each alert that should be active to its message."""
@@ -51,8 +68,7 @@ class HealthVerdict:
     def message(self) -> str:
         return "; ".join(self.breaches.values()) or "healthy"
 
-    def as_json(self, figures: QueueFigures) -> dict[str, Any]:
-        """``{"is_healthy", "message", "details"}``."""
+    def as_json(self, figures: QueueFigures) -> QueueHealth:
         finished = figures.completed_hour + figures.failed_hour
         return {
             "is_healthy": self.is_healthy,
@@ -62,7 +78,7 @@ class HealthVerdict:
                 "stuck_jobs": figures.stuck,
                 "failure_rate": round(figures.failed_hour / finished, 4) if finished else 0.0,
                 "time_since_completion": figures.since_completion,
-                "breaches": dict(self.breaches),
+                "breaches": {str(name): message for name, message in self.breaches.items()},
             },
         }
 
@@ -71,8 +87,8 @@ NEWS_SECONDS = 3600.0  # how long a dead node counts as a breach
 MAX_DEAD_NAMED = 5
 
 
-def with_dead_nodes(health: dict[str, Any], active: Iterable[Mapping[str, Any]], now: float) -> dict[str, Any]:
-    """Adds the dead nodes to a verdict (as JSON); `active` are the active alerts. `now` is unix seconds."""
+def with_dead_nodes(health: QueueHealth, active: Iterable[Mapping[str, Any]], now: float) -> QueueHealth:
+    """Adds the dead nodes to a verdict; `active` are the active alerts. `now` is unix seconds."""
     dead = [row for row in active if str(row["alert"]).startswith(alerts.NODE_DEAD.name) and not row.get("over")]
     if not dead:
         return health
@@ -93,8 +109,8 @@ def with_dead_nodes(health: dict[str, Any], active: Iterable[Mapping[str, Any]],
 OLD_SECONDS = 5.0  # an election takes 1 to 2 s, so an older copy may be outdated
 
 
-def from_a_copy(health: dict[str, Any], age: float | None) -> dict[str, Any]:
-    """Marks a verdict (as JSON) as unhealthy if it comes from an outdated copy of the queue while there is no leader.
+def from_a_copy(health: QueueHealth, age: float | None) -> QueueHealth:
+    """Marks a verdict as unhealthy if it comes from an outdated copy of the queue while there is no leader.
     `age` is the number of seconds since the copy was known to be current, or None if it never was."""
     if age is not None and age <= OLD_SECONDS:
         return health
@@ -102,8 +118,8 @@ def from_a_copy(health: dict[str, Any], age: float | None) -> dict[str, Any]:
         "the state of the queue is unknown" if age is None else f"this data is {age:.0f} s old"
     )
     message = reason if health["is_healthy"] else f"{reason}: {health['message']}"
-    details = {**health["details"], "breaches": {alerts.NO_LEADER.name: reason, **health["details"]["breaches"]}}
-    return {"is_healthy": False, "message": message, "details": details}
+    breaches = {alerts.NO_LEADER.name: reason, **health["details"]["breaches"]}
+    return {"is_healthy": False, "message": message, "details": {**health["details"], "breaches": breaches}}
 
 
 def judge(figures: QueueFigures, limits: HealthSettings, standing: Set[str] = frozenset()) -> HealthVerdict:

@@ -13,15 +13,18 @@ from collections.abc import AsyncIterable, Awaitable, Callable, Collection, Iter
 from typing import Any, cast
 
 from config.settings import HealthSettings
+from coordination import operation_results as results
 from coordination.access.callers import CALLER
 from coordination.alert_catalogue import FAILURE_RATE
 from coordination.alerts import AlertBook
 from coordination.causes import in_words
-from coordination.daemon_manager import Supervisor
+from coordination.daemon_manager import DaemonRecord, Supervisor
 from coordination.daemon_types import DaemonState, DaemonType
 from coordination.errors import InvalidInput, Refused
 from coordination.health import QueueFigures, judge, with_dead_nodes
 from coordination.jobs.field_types import WORD
+from coordination.jobs.records import StateCounts
+from coordination.jobs.schedules import ScheduleRecord
 from coordination.jobs.states import JobState
 from coordination.leader.auto_submit.schedules import Scheduler
 from coordination.leader.dispatcher import Dispatcher
@@ -29,7 +32,7 @@ from coordination.leader.files.reports import missing_of_job, single_log_copies
 from coordination.leader.leases import Lease, Verdict
 from coordination.leader.monitoring import snapshot_warnings
 from coordination.leader.monitoring.leader_events import LeaderEvents
-from coordination.leader.monitoring.queue_stats import MINUTES, QueueStats, history
+from coordination.leader.monitoring.queue_stats import MINUTES, History, QueueStats, history
 from coordination.leader.monitoring.stalls import Stalls
 from coordination.queue.keys import new_key
 from coordination.reads import notifications
@@ -42,7 +45,7 @@ from coordination.reads.masking import masked
 from coordination.reads.progress import Report, how_far, seconds_left
 from coordination.reads.reader import MAX_PAGE, NodeMark, QueueReader
 from coordination.scheduling.quotas import OVER_QUOTA
-from coordination.unified_queue_populator import Populator
+from coordination.unified_queue_populator import Populator, PopulatorHealth
 
 DEFAULT_STUCK_SECONDS = 3600.0
 FAILURES_LOOKED_AT, SHAPES_LOOKED_AT, MOST_REASONS = 2_000, 10, 20
@@ -94,7 +97,7 @@ class Operations:
         supervisor: Supervisor,
         alerts: AlertBook,
         limits: HealthSettings,
-        node_status: Callable[[], Awaitable[dict[str, Any]]],
+        node_status: Callable[[], Awaitable[Mapping[str, Any]]],
         scheduler: Scheduler,
         *,
         queue_stats: QueueStats,
@@ -113,11 +116,11 @@ class Operations:
 
     # -- queries -------------------------------------------------------------------------------------------------------
 
-    async def status(self) -> dict[str, Any]:
+    async def status(self) -> Mapping[str, Any]:
         """The body of ``/status``."""
         return await self._node_status()
 
-    async def queue_status(self) -> dict[str, Any]:
+    async def queue_status(self) -> results.QueueFigures:
         """The body of ``/work_queue_status``."""
         dispatcher = self._dispatcher
         now_ms, now = dispatcher.now_ms(), dispatcher.mono_ms()
@@ -182,7 +185,7 @@ class Operations:
             "oldest_item_age_seconds": max((now_ms - oldest) / 1000, 0.0) if oldest is not None else 0.0,
             "by_kind": dict(by_kind),
             "by_group": dict(by_group),
-            "by_state": dict(by_state),
+            "by_state": cast(StateCounts, dict(by_state)),  # the states are from SQL
             "totals": _nest(totals),
             "health": with_dead_nodes(health, standing, now_ms / 1000),
             "alerts": standing,
@@ -196,10 +199,10 @@ class Operations:
             return ""
         return f"; {'all' if len(groups) == 1 else 'most'} of them with: {groups[0].error}"
 
-    def _active_workers(self, worker_rows: list[Any], now: int) -> list[dict[str, Any]]:
+    def _active_workers(self, worker_rows: list[Any], now: int) -> list[results.ActiveWorker]:
         leases = self._dispatcher.leases
         by_name = {row.worker: row for row in worker_rows}
-        rows = []
+        rows: list[results.ActiveWorker] = []
         for worker, at in sorted(leases.seen_at.copy().items()):
             if now - at <= leases.lease_ms:
                 row = by_name.get(worker)
@@ -214,11 +217,11 @@ class Operations:
                 )
         return rows
 
-    async def assignment_status(self) -> dict[str, Any]:
-        """The body of ``/work_assignment_status``: ``{worker: {assigned, completed, failed, last_heartbeat}}``."""
+    async def assignment_status(self) -> dict[str, results.Assignment]:
+        """The body of ``/work_assignment_status``, by worker."""
         worker_rows = await self._dispatcher.ask(lambda reader: reader.workers())
         seen = self._dispatcher.leases.seen_ms.copy()
-        rows: dict[str, Any] = {
+        rows: dict[str, results.Assignment] = {
             worker: {"assigned": 0, "completed": 0, "failed": 0, "last_heartbeat": at / 1000}
             for worker, at in seen.items()
         }
@@ -231,15 +234,15 @@ class Operations:
             }
         return dict(sorted(rows.items()))
 
-    async def history(self, minutes: Any = 60) -> dict[str, Any]:
+    async def history(self, minutes: Any = 60) -> History:
         """The body of ``/work_queue/history``: statistics per minute, oldest first, including the current minute.
         Waiting times, run times and depths cover only the time since this node started."""
         count, last = int(check_number("minutes", minutes, least=1, most=MINUTES)), self._dispatcher.now_ms() // 60_000
         ends = await self._dispatcher.ask(lambda reader: reader.ends_since(last - count + 1))
         return await asyncio.to_thread(history, ends, self._queue_stats, last, count)
 
-    async def stuck(self, threshold_seconds: Any = None) -> dict[str, Any]:
-        """``{"jobs": […]}``: the stuck jobs that have been in progress for at least the threshold. Without a threshold,
+    async def stuck(self, threshold_seconds: Any = None) -> results.Stuck:
+        """The stuck jobs that have been in progress for at least the threshold. Without a threshold,
         returns the jobs that ``stalled`` counts."""
         if threshold_seconds is None:
             found = await self.stalls.now(int(DEFAULT_STUCK_SECONDS * 1000))
@@ -253,12 +256,14 @@ class Operations:
         )
         return {"jobs": [_stuck_row(verdict, now_ms, names.get(verdict.lease.job)) for verdict in found]}
 
-    async def failures(self, limit: Any = 20) -> dict[str, Any]:
-        """``{"jobs": […]}``: the failed jobs, newest first."""
+    async def failures(self, limit: Any = 20) -> results.Failures:
+        """The failed jobs, newest first."""
         n = int(check_number("limit", limit, least=1, most=MAX_PAGE))
         return {"jobs": await self._dispatcher.ask(lambda reader: reader.recent_failures(n))}
 
-    async def failed_attempts(self, node: str | None = None, hours: Any = 24, limit: Any = 20) -> dict[str, Any]:
+    async def failed_attempts(
+        self, node: str | None = None, hours: Any = 24, limit: Any = 20
+    ) -> results.FailuresByNode:
         """The attempts that failed in the last `hours`, newest first, with counts per node. `node` filters them."""
         n = int(check_number("limit", limit, least=1, most=MAX_PAGE))
         since = self._dispatcher.now_ms() - round(check_number("hours", hours) * 3_600_000)
@@ -270,7 +275,7 @@ class Operations:
             "whole": whole,
         }
 
-    async def reasons(self, minutes: Any = 60) -> dict[str, Any]:
+    async def reasons(self, minutes: Any = 60) -> results.ReasonGroups:
         """The distinct reasons for failures in the last `minutes` and for pending jobs, with job counts. Only the
         newest failures and the most common requirements are examined."""
         span = int(check_number("minutes", minutes, least=1, most=MINUTES)) * 60_000
@@ -283,10 +288,10 @@ class Operations:
             "pending": await self.pending_reasons(),
         }
 
-    async def pending_reasons(self) -> list[dict[str, Any]]:
+    async def pending_reasons(self) -> list[results.PendingReason]:
         """The distinct reasons why jobs are pending, with job counts, most common first. Empty on a follower."""
         next_jobs = await self._dispatcher.ask(lambda reader: reader.next_in_line(SHAPES_LOOKED_AT))
-        waiting: dict[str, dict[str, Any]] = {}
+        waiting: dict[str, results.PendingReason] = {}
         for jobs, record in next_jobs if self._dispatcher.leads else ():
             why = self._dispatcher.waiting.why_pending(record)
             reason = waiting.setdefault(
@@ -533,9 +538,9 @@ class Operations:
         max_age_hours: Any = 24 * 365,
         limit: Any = 1_000_000,
         user: Any = None,
-    ) -> dict[str, Any]:
+    ) -> results.Retried:
         """Requeues failed jobs with a fresh set of attempts, newest first. They can be filtered by kind, group, array,
-        user, or by having the same error as `error`. Returns ``{"retried": n}``."""
+        user, or by having the same error as `error`."""
         hours = check_number("max_age_hours", max_age_hours, most=1e6)
         retried = await self._dispatcher.operator.retry_failed(
             kind=self._dispatcher.kinds.canonical(check_text("kind", kind)) if kind is not None else None,
@@ -548,45 +553,45 @@ class Operations:
         )
         return {"retried": retried}
 
-    async def schedules(self) -> dict[str, Any]:
-        """``{"schedules": […]}``: all schedules by name, each with its next and its last run."""
+    async def schedules(self) -> results.Schedules:
+        """All schedules by name, each with its next and its last run."""
         return {"schedules": [_shown_schedule(row) for row in await self._scheduler.rows()]}
 
-    async def schedule(self, name: str) -> dict[str, Any]:
+    async def schedule(self, name: str) -> ScheduleRecord:
         return _shown_schedule(await self._scheduler.row(name))
 
-    async def put_schedule(self, /, name: Any, **body: Any) -> dict[str, Any]:
+    async def put_schedule(self, /, name: Any, **body: Any) -> ScheduleRecord:
         """Adds a schedule, or replaces the one of this name. Returns the schedule."""
         if not isinstance(name, str) or len(name) > 64 or not re.fullmatch(WORD, name):
             raise InvalidInput("name", "must be a word of at most 64 letters, digits and . _ : / -")
         return _shown_schedule(await self._scheduler.put(name, body))
 
-    async def switch_schedule(self, name: str, enabled: bool) -> dict[str, Any]:
+    async def switch_schedule(self, name: str, enabled: bool) -> ScheduleRecord:
         return _shown_schedule(await self._scheduler.switch(name, enabled))
 
-    async def drop_schedule(self, name: str) -> dict[str, Any]:
+    async def drop_schedule(self, name: str) -> results.Dropped:
         await self._scheduler.drop(name)
         return {"dropped": name}
 
-    async def clear(self, include_running: Any = False, user: Any = None) -> dict[str, Any]:
+    async def clear(self, include_running: Any = False, user: Any = None) -> results.Cleared:
         cleared = await self._dispatcher.operator.clear(
             include_running=check_flag("include_running", include_running),
             user=check_text("user", user) if user is not None else None,
         )
         return {"cleared": cleared}
 
-    async def purge_failed(self, max_age_hours: Any = 24) -> dict[str, Any]:
+    async def purge_failed(self, max_age_hours: Any = 24) -> results.Purged:
         hours = check_number("max_age_hours", max_age_hours, most=1e6)
         before = self._dispatcher.now_ms() - int(hours * 3_600_000)
         purged = await self._dispatcher.operator.purge(("failed",), older_than_ms=int(hours * 3_600_000))
         pinned = await self._dispatcher.ask(lambda reader: reader.retention.pinned_failures(before))
-        return {"purged": purged} | ({"pinned": pinned} if pinned else {})
+        return {"purged": purged, "pinned": pinned} if pinned else {"purged": purged}
 
-    async def clear_inactive_workers(self, threshold_seconds: Any = 300) -> dict[str, Any]:
+    async def clear_inactive_workers(self, threshold_seconds: Any = 300) -> results.Cleared:
         seconds = check_number("threshold_seconds", threshold_seconds)
         return {"cleared": await self._dispatcher.operator.clear_inactive_workers(int(seconds * 1000))}
 
-    async def release_stuck(self, threshold_seconds: Any = DEFAULT_STUCK_SECONDS) -> dict[str, Any]:
+    async def release_stuck(self, threshold_seconds: Any = DEFAULT_STUCK_SECONDS) -> results.Released:
         threshold = check_number("threshold_seconds", threshold_seconds)
         stuck = self._dispatcher.attempts.stuck(int(threshold * 1000))
         released: list[str] = []
@@ -596,7 +601,7 @@ class Operations:
 
     # -- nodes ----------------------------------------------------------------------------------------------------
 
-    async def mark_node(self, node: str, verb: str, reason: str, deadline_seconds: float | None) -> dict[str, Any]:
+    async def mark_node(self, node: str, verb: str, reason: str, deadline_seconds: float | None) -> results.Marks:
         """Cordons, uncordons, drains or undrains a node, by `verb`. Returns the node's marks afterwards."""
         deadline_ms = self._dispatcher.now_ms() + round(deadline_seconds * 1000) if deadline_seconds is not None else 0
         change = {"cordon": {"cordoned": True}, "uncordon": {"cordoned": False}, "drain": {"draining": True}}
@@ -606,7 +611,7 @@ class Operations:
         )
         return _mark(mark, self._jobs_left(node))
 
-    async def node_marks(self, names: Iterable[str]) -> dict[str, dict[str, Any]]:
+    async def node_marks(self, names: Iterable[str]) -> dict[str, results.Marks]:
         """The marks of these nodes (cordoned, draining, …), from the leader's memory or the local queue."""
         if self._dispatcher.leads:
             known = {mark.node: mark for mark in self._dispatcher.maintenance.marks.values()}
@@ -624,30 +629,28 @@ class Operations:
 
     # -- the populator, the daemons, alerts -----------------------------------------------------------------------
 
-    async def populator(self) -> dict[str, Any]:
-        """The populator's health: ``{"is_healthy", "message", "details"}``; `details["daemon"]` is its loop's state."""
-        health = await self._populator.health()
+    async def populator(self) -> PopulatorHealth:
         daemon = self._supervisor.daemons.get(DaemonType.QUEUE_POPULATOR)
         state = daemon.state if daemon is not None else DaemonState.STOPPED
-        health["details"]["daemon"] = str(state)
+        health = await self._populator.health(state)
         if health["details"]["enabled"] and state is not DaemonState.RUNNING:
             why = f" after: {daemon.last_error}" if daemon is not None and daemon.last_error else ""
             health["is_healthy"] = False
             health["message"] = f"its daemon is not running ({state}){why}; restart {DaemonType.QUEUE_POPULATOR}"
         return health
 
-    async def populate(self, force: Any = False) -> dict[str, Any]:
+    async def populate(self, force: Any = False) -> results.Added:
         return {"added": await self._populator.populate(force=check_flag("force", force))}
 
-    async def daemons(self) -> dict[str, Any]:
+    async def daemons(self) -> dict[str, DaemonRecord]:
         return self._supervisor.as_json()
 
-    async def daemon_restart(self, type: str) -> dict[str, Any]:
+    async def daemon_restart(self, type: str) -> results.DaemonDone:
         daemon = self._supervisor.get(type)
         await self._supervisor.on_loop(lambda: self._supervisor.restart(daemon))
         return {"daemon": str(daemon.type), **daemon.as_json()}
 
-    async def daemon_start(self, type: str) -> dict[str, Any]:
+    async def daemon_start(self, type: str) -> results.DaemonDone:
         daemon = self._supervisor.get(type)
 
         async def start() -> None:
@@ -656,12 +659,12 @@ class Operations:
         await self._supervisor.on_loop(start)
         return {"daemon": str(daemon.type), **daemon.as_json()}
 
-    async def daemon_stop(self, type: str) -> dict[str, Any]:
+    async def daemon_stop(self, type: str) -> results.DaemonDone:
         daemon = self._supervisor.get(type)
         await self._supervisor.on_loop(lambda: self._supervisor.stop(daemon))
         return {"daemon": str(daemon.type), **daemon.as_json()}
 
-    async def raise_alert(self, name: Any, message: Any = "", severity: Any = "warning") -> dict[str, Any]:
+    async def raise_alert(self, name: Any, message: Any = "", severity: Any = "warning") -> results.AlertRaised:
         name = check_text("name", name, most=100)
         if severity not in ("info", "warning", "critical"):
             raise InvalidInput("severity", "must be one of info, warning, critical")
@@ -670,7 +673,7 @@ class Operations:
         await self._share_alerts()
         return {"alert": name, "raised": raised}
 
-    async def clear_alert(self, name: Any) -> dict[str, Any]:
+    async def clear_alert(self, name: Any) -> results.AlertCleared:
         name = check_text("name", name, most=100)
         cleared = self._alerts.clear_alert(name, self._dispatcher.now_ms())
         await self._share_alerts()
@@ -699,7 +702,7 @@ def _how_far(lease: Lease, progress: Any, now: int) -> dict[str, Any] | None:
     return {**far._asdict(), "seconds_left": left}
 
 
-def _shown_schedule(row: dict[str, Any]) -> dict[str, Any]:
+def _shown_schedule(row: ScheduleRecord) -> ScheduleRecord:
     """The schedule, with the credentials of its job masked."""
     body = row["schedule"]
     return {**row, "schedule": {**body, "job": masked({**body["job"]})}}
@@ -712,7 +715,7 @@ def _nest(totals: dict[tuple[str, str], int]) -> dict[str, dict[str, int]]:
     return dict(nested)
 
 
-def _mark(mark: NodeMark | None, jobs_left: int) -> dict[str, Any]:
+def _mark(mark: NodeMark | None, jobs_left: int) -> results.Marks:
     """The marks of a node, as JSON. They may come from an outdated copy of the queue. That is safe for `drained`,
     because the `jobs_left` of a draining node only decreases."""
     return {
@@ -726,7 +729,7 @@ def _mark(mark: NodeMark | None, jobs_left: int) -> dict[str, Any]:
     }
 
 
-def _shown_node_failures(found: NodeFailures) -> dict[str, Any]:
+def _shown_node_failures(found: NodeFailures) -> results.NodeFailures:
     return {
         "node": found.node,
         "attempts": found.attempts,
@@ -736,13 +739,20 @@ def _shown_node_failures(found: NodeFailures) -> dict[str, Any]:
     }
 
 
-def _shown_failed_attempt(one: FailedAttempt) -> dict[str, Any]:
-    shown = one._asdict()
-    at = shown.pop("at_ms") / 1000
-    return {**shown, "at": at, "cause": in_words(one.cause)}
+def _shown_failed_attempt(one: FailedAttempt) -> results.FailedAttempt:
+    job, attempt, node, at_ms, cause, state, worker = one
+    return results.FailedAttempt(
+        job=job,
+        attempt=attempt,
+        node=node,
+        at=at_ms / 1000,
+        cause=in_words(cause),
+        state=JobState(state),
+        worker=worker,
+    )
 
 
-def _shown_error_group(group: ErrorGroup) -> dict[str, Any]:
+def _shown_error_group(group: ErrorGroup) -> results.FailureReason:
     return {
         "error": group.error,
         "jobs": group.jobs,
@@ -755,7 +765,7 @@ def _shown_error_group(group: ErrorGroup) -> dict[str, Any]:
     }
 
 
-def _stuck_row(verdict: Verdict, now_ms: int, name: str | None) -> dict[str, Any]:
+def _stuck_row(verdict: Verdict, now_ms: int, name: str | None) -> results.StuckJob:
     lease = verdict.lease
     return {
         "id": lease.job,

@@ -24,6 +24,8 @@ class says:
 
 
 At = Annotated[float, says("unix seconds")]
+FilesRole = Literal["outputs", "snapshot", "logs", "inputs", "name", "schedule"]
+AbsenceState = Literal["lost", "away", "unknown"]
 Consistency = Literal["linearizable", "stale"]
 
 

@@ -12,16 +12,36 @@ import secrets
 import threading
 from collections import defaultdict
 from collections.abc import Mapping
-from typing import Any
+from typing import Annotated, Any
+
+from typing_extensions import TypedDict
 
 from coordination import live
 from coordination.answers import Answer, Count
-from coordination.leader.auto_submit.population import KindCounts, targets, wanted
+from coordination.daemon_types import DaemonState
+from coordination.leader.auto_submit.population import KindCounts, PopulatorTarget, targets, wanted
 from coordination.leader.auto_submit.training_loops import TrainingLoopRunner
 from coordination.leader.dispatcher import Dispatcher
 from coordination.reads.reader import QueueReader
+from coordination.responses import At, says
 
 WAIT_SECONDS = 0.01
+
+
+class PopulatorDetails(TypedDict):
+    last_populate_time: At | None
+    items_added_hour: int
+    enabled: bool
+    kinds: Annotated[dict[str, str], says("why jobs were or were not added, by kind")]
+    targets: Annotated[dict[str, PopulatorTarget], says("by kind, for the kinds that the populator fills")]
+    last_error: str | None
+    daemon: DaemonState
+
+
+class PopulatorHealth(TypedDict):
+    is_healthy: bool
+    message: str
+    details: PopulatorDetails
 
 
 class Populator:
@@ -115,9 +135,7 @@ class Populator:
             for kind in self._dispatcher.kinds.by_name
         }
 
-    async def health(self) -> dict[str, Any]:
-        """``{"is_healthy", "message", "details": {last_populate_time, items_added_hour, enabled, kinds, targets, …}}``;
-        times are unix seconds, None = never."""
+    async def health(self, daemon: DaemonState) -> PopulatorHealth:
         last = self.last_populate_ms
         hour = self._dispatcher.now_ms() - 3_600_000
         healthy = self.enabled and self.last_error is None and last is not None and not self.loops.paused
@@ -138,6 +156,7 @@ class Populator:
                 "kinds": {**self._why, **self.loops.why},
                 "targets": targets(self._dispatcher.kinds, await self._counts(), totals=self._totals),
                 "last_error": self.last_error,
+                "daemon": daemon,
             },
         }
 

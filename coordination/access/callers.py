@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from contextvars import ContextVar
 from enum import IntEnum
-from typing import Literal, NamedTuple
+from typing import Literal, NamedTuple, get_args
 
 # How a caller was authenticated: on a cluster without a token, by the cluster token, by a user's token, by a job's
 # credential, or not at all (a read from loopback).
 Via = Literal["local", "cluster", "token", "job", "anonymous"]
+RoleName = Literal["viewer", "member", "admin"]
+_ROLE_NAMES: tuple[RoleName, ...] = get_args(RoleName)
 
 
 class Role(IntEnum):
@@ -19,8 +21,8 @@ class Role(IntEnum):
     ADMIN = 3
 
     @property
-    def label(self) -> str:
-        return self.name.lower()
+    def label(self) -> RoleName:
+        return _ROLE_NAMES[self - 1]
 
 
 class Caller(NamedTuple):

@@ -13,7 +13,7 @@ from typing_extensions import TypedDict
 
 from coordination.jobs.states import JobState
 from coordination.jobs.stored import ArrayFields, RecordFields
-from coordination.responses import AsOf, At, says
+from coordination.responses import AbsenceState, AsOf, At, FilesRole, says
 
 State = Annotated[str, GetPydanticSchema(lambda _, schema_of: schema_of(JobState))]  # the value of a `JobState`
 DeliveryState = Literal["pending", "sent", "failed"]
@@ -199,11 +199,11 @@ class HowFar(TypedDict):
 class MissingTree(TypedDict):
     """Needed files that no live node has."""
 
-    kind: Annotated[Literal["outputs", "snapshot", "logs", "inputs", "name", "schedule"], says("role of the files")]
+    kind: Annotated[FilesRole, says("role of the files")]
     id: Annotated[str, says("the job, array or schedule that they belong to, or name@version")]
     root: str
     state: Annotated[
-        Literal["lost", "away", "unknown"],
+        AbsenceState,
         says("away: their nodes may be restarting; unknown: the leader has not heard from every node"),
     ]
     nodes: Annotated[list[str], says("the nodes that had them, as far as the leader knows")]

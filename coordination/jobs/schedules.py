@@ -11,14 +11,17 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, tzinfo
 from functools import lru_cache
-from typing import Annotated
+from typing import Annotated, Any, Literal, NotRequired
 from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 
 from cronsim import CronSim, CronSimError
 from pydantic import AfterValidator, Field, model_validator
+from typing_extensions import TypedDict
 
 from coordination.jobs.field_types import StrictModel
 from coordination.jobs.job import JobSpec
+from coordination.jobs.states import JobState
+from coordination.responses import AsOf, At, says
 
 MACROS = {
     "@hourly": "0 * * * *",
@@ -95,3 +98,20 @@ class Schedule(StrictModel):
             return round(next(CronSim(self.cron, now)).timestamp() * 1000)
         except StopIteration:
             return 0
+
+
+class ScheduleRecord(TypedDict):
+    """A recurring job."""
+
+    name: str
+    origin: Annotated[Literal["file", "api"], says("file: defined in jobs.yaml, and can only be changed there")]
+    schedule: Annotated[dict[str, Any], says("the definition as written, without defaults")]
+    next_due_at: Annotated[At | None, says("null: never")]
+    changed_at: At
+    runs: int
+    skipped: Annotated[int, says("runs that were skipped because the previous one was unfinished")]
+    last_due_at: At | None
+    last_job: str | None
+    last_state: Annotated[JobState | None, says("state of `last_job`; null if there is none or it was deleted")]
+    note: Annotated[str | None, says("why the last run was skipped or rejected")]
+    as_of: NotRequired[AsOf]

@@ -12,6 +12,10 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from typing_extensions import TypedDict
+
+from coordination.responses import At
+
 MOST_SHOWN = 300  # characters of an error; a number in it counts as one
 MOST_ASKED = 500  # characters of an error that is used as a filter
 MOST_NAMED = 5  # kinds and workers of one group
@@ -19,6 +23,19 @@ MOST_NAMED = 5  # kinds and workers of one group
 _EXIT = re.compile(r"^(?:(?:exit code \d+|killed by [^:\n]{1,60}): *)+")  # see `p2p.runner.attempts.failure_sentence`
 _COLOURS = re.compile(r"\x1b\[[0-9;?]*[ -/]*[@-~]")
 _NUMBERS = re.compile(r"0x[0-9a-fA-F]+|\b(?=[0-9a-f-]{0,40}\d)[0-9a-f-]{8,}\b|\d+(?:[.,:]\d+)*")
+
+
+class Failure(TypedDict):
+    """A job that failed permanently."""
+
+    id: str
+    name: str | None
+    kind: str
+    worker: str | None
+    attempt: int
+    error: str | None
+    exit_code: int | None
+    failed_at: At | None
 
 
 class FailedJob(NamedTuple):

@@ -6,22 +6,61 @@ import heapq
 import json
 from collections.abc import Callable
 from itertools import count
-from typing import Any, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple, NotRequired, cast
 
 import msgpack
+from typing_extensions import TypedDict
 
+from coordination.jobs.records import StateCounts
+from coordination.jobs.states import JobState
 from coordination.queue.commands import NewJob
 from coordination.reads.dependents import Dependents, listed, step_of
+from coordination.responses import says
 
 MOST_STEPS = 60
 MOST_DEPENDENTS = 200  # that are counted for one step
 MOST_PREFERRED = 10  # neighbours of a step in each direction, so that a wide layer leaves room for the next
 _UP, _DOWN = -1, 1
-_OF_ARRAYS = ("number", "name", "state", "array", "count", "counts")
+Condition = Literal["completed", "ended", "failed"]
+
+
+class GraphStep(TypedDict):
+    """A job or an array in a graph."""
+
+    id: str
+    number: Annotated[int | None, says("null if its record has been deleted")]
+    name: str | None
+    state: JobState | Literal["deleted"]
+    array: NotRequired[Annotated[str, says("the indexes of an array")]]
+    count: NotRequired[int]
+    counts: NotRequired[StateCounts]
+    omitted: Annotated[int, says("lower bound of its dependencies and dependents that are not in the graph")]
+
+
+GraphEdge = TypedDict(
+    "GraphEdge",
+    {
+        "from": Annotated[str, says("the dependency; a member of an array is represented by the array")],
+        "to": str,
+        "when": Annotated[Condition, says("the result that `to` waits for")],
+        "paths": Annotated[list[str], says("where `to` receives the outputs of `from`; empty if it only waits")],
+    },
+)
+GraphEdge.__doc__ = "A dependency between two steps."
+
+
+class Graph(TypedDict):
+    id: Annotated[str, says("the requested job or array; for a member, its array")]
+    steps: Annotated[list[GraphStep], says("at most 60, each after its dependencies")]
+    edges: list[GraphEdge]
+    omitted: Annotated[int, says("lower bound of the connected steps that are not listed")]
+    searched_all: Annotated[
+        bool, says("false if the newest jobs were not searched for dependents; the next request continues the search")
+    ]
 
 
 class _Step(NamedTuple):
-    shown: dict[str, Any]
+    shown: GraphStep
     depends_on: list[str]
     files: dict[str, list[str]]  # the paths at which it receives files, by the step that made them
 
@@ -32,7 +71,7 @@ class Graphs:
     def __init__(self, execute: Callable[[str, Any], Any], array_row: Callable[[str], dict[str, Any] | None]) -> None:
         self._execute, self._array_row, self._dependents = execute, array_row, Dependents(execute)
 
-    def around(self, id: str, last_number: int) -> dict[str, Any] | None:
+    def around(self, id: str, last_number: int) -> Graph | None:
         """At most `MOST_STEPS` steps, or None for an unknown id. Ancestors and descendants are preferred."""
         focus, order = step_of(id), count()
         self._dependents.begin(last_number)
@@ -55,7 +94,7 @@ class Graphs:
                         is_later = was_later or came == -direction or n >= MOST_PREFERRED
                         heapq.heappush(todo, (is_later, next(order), direction, ids[n]))
         hidden = {at: ids - steps.keys() for at, ids in neighbours.items()}
-        shown = [{**step.shown, "omitted": len(hidden[at])} for at, step in steps.items()]
+        shown: list[GraphStep] = [{**step.shown, "omitted": len(hidden[at])} for at, step in steps.items()]
         return {
             "id": focus,
             "steps": sorted(shown, key=lambda step: step["number"] or 0),
@@ -65,24 +104,26 @@ class Graphs:
         }
 
     def _step(self, id: str) -> _Step:
+        shown: GraphStep = {"id": id, "number": None, "name": None, "state": "deleted", "omitted": 0}
         if rows := self._execute("SELECT seq, state, spec FROM jobs WHERE id = ?", (id,)).fetchall():
             ((number, state, text),) = rows
             spec = json.loads(text)
-            shown = {"number": number, "name": spec.get("name"), "state": state}
+            shown |= {"number": number, "name": spec.get("name"), "state": state}
         elif (array := self._array_row(id)) is not None:
             ((template,),) = self._execute("SELECT template FROM arrays WHERE id = ?", (id,)).fetchall()
             spec = json.loads(NewJob(*msgpack.unpackb(template)).spec)
-            shown = {name: array[name] for name in _OF_ARRAYS}
+            shown |= {"number": array["number"], "name": array["name"], "state": array["state"]}
+            shown |= {"array": array["array"], "count": array["count"], "counts": array["counts"]}
         else:
-            return _Step({"id": id, "number": None, "name": None, "state": "deleted"}, [], {})
+            return _Step(shown, [], {})
         files: dict[str, list[str]] = {}
         for path, source in spec.get("from", {}).items():
             files.setdefault(step_of(source["job"]), []).append(path)
         depends_on = listed(self._execute, spec.get("depends_on"), spec.get("depends_on_list"))
-        return _Step({"id": id, **shown}, depends_on, files)
+        return _Step(shown, depends_on, files)
 
 
-def _edges(id: str, step: _Step) -> list[dict[str, Any]]:
+def _edges(id: str, step: _Step) -> list[GraphEdge]:
     """One edge from each step that this one depends on."""
-    conditions = {step_of(dep): dep.partition(":")[2] or "completed" for dep in step.depends_on}
+    conditions = {step_of(dep): cast(Condition, dep.partition(":")[2] or "completed") for dep in step.depends_on}
     return [{"from": at, "to": id, "when": when, "paths": step.files.get(at, [])} for at, when in conditions.items()]

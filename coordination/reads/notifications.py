@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from coordination.jobs import outcome
+from coordination.jobs.records import JobNotification
 from coordination.jobs.values import notify
 from coordination.queue.commands import ResumeCheck
 from coordination.queue.tables.notifications import Notification
@@ -64,7 +65,7 @@ def next_step(one: Notification) -> str:
     return f"p2pctl {verb} {facts['id']}"
 
 
-def shown(one: Notification) -> dict[str, Any]:
+def shown(one: Notification) -> JobNotification:
     return {
         "job": one.facts["id"],
         "event": one.facts["event"],

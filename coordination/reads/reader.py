@@ -25,6 +25,7 @@ from coordination.causes import STOPPED_EARLY_REASON
 from coordination.jobs import grids
 from coordination.jobs.fields import IN_ARRAY, with_defaults
 from coordination.jobs.lane import shown_hints, shown_requires
+from coordination.jobs.schedules import ScheduleRecord
 from coordination.jobs.values.indexes import parse
 from coordination.queue.arrays import STATES, standing
 from coordination.queue.commands import NewJob
@@ -40,7 +41,7 @@ from coordination.queue.tables.notifications import NotificationReads
 from coordination.reads import resume_warnings, services
 from coordination.reads.cached import CachedReads
 from coordination.reads.ended_jobs import EndedJobs, Mark
-from coordination.reads.error_groups import FailedJob, error_key
+from coordination.reads.error_groups import FailedJob, Failure, error_key
 from coordination.reads.experiments.metrics import MetricReads
 from coordination.reads.experiments.runs import RunReads
 from coordination.reads.failed_attempts import FailedAttempt, failed_attempts
@@ -487,9 +488,9 @@ class QueueReader:
         assert position is not None, f"{id} is to come"
         return first + position, first + position, created_ms
 
-    def schedules(self) -> list[dict[str, Any]]:
+    def schedules(self) -> list[ScheduleRecord]:
         """Every schedule by name; times are unix seconds."""
-        found = []
+        found: list[ScheduleRecord] = []
         for name, body, origin, due, changed, runs, skipped, last_due, last_job, note, state in self._all("schedules"):
             found.append(
                 {
@@ -497,7 +498,7 @@ class QueueReader:
                     "origin": origin,
                     "schedule": json.loads(body),
                     "next_due_at": _seconds(due) if due else None,
-                    "changed_at": _seconds(changed),
+                    "changed_at": changed / 1000,
                     "runs": runs,
                     "skipped": skipped,
                     "last_due_at": _seconds(last_due),
@@ -551,8 +552,8 @@ class QueueReader:
         row = self._one("array_record", (array,))
         return (row[0], row[0] + row[2] + 1) if row is not None else (0, 0)
 
-    def recent_failures(self, limit: int) -> list[dict[str, Any]]:
-        """Newest first: ``{id, kind, worker, attempt, error, exit_code, failed_at}``."""
+    def recent_failures(self, limit: int) -> list[Failure]:
+        """Newest first."""
         return [
             {
                 "id": job_id,

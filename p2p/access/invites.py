@@ -12,12 +12,15 @@ from __future__ import annotations
 import json
 import secrets
 from contextlib import suppress
-from typing import Any, NamedTuple
+from typing import Annotated, Any, Final, Literal, NamedTuple
+
+from typing_extensions import TypedDict
 
 from coordination.access.callers import CALLER, Role
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
+from coordination.responses import At, says
 from p2p.access import users
 from p2p.access.cluster_token import ClusterToken, digest
 from p2p.access.records import AccessRecords, Change, Record
@@ -27,7 +30,8 @@ from p2p.cluster import lock_out
 KIND = "invite"
 PREFIX = "p2pjoin_"
 FILES = "p2p-invites/"  # the prefix of the releases' names
-OPEN = "open"
+State = Literal["open", "used", "revoked", "expired", "lapsed"]
+OPEN: Final = "open"
 KEPT_SECONDS = 7 * 86_400
 AGAIN = "ask an admin for a new line: p2pctl fleet invite {node}"
 _WHY = {
@@ -36,6 +40,20 @@ _WHY = {
     "expired": "has expired",
     "lapsed": "has lapsed, because the cluster token was changed, the node was removed, or its creator is not an admin",
 }
+
+
+class InviteRecord(TypedDict):
+    """An invite, without its token."""
+
+    node: str
+    state: Annotated[
+        State,
+        says("lapsed: the cluster token was rotated, the node was removed, or the creator is not an admin"),
+    ]
+    by: Annotated[str | None, says("the user who created it")]
+    created_at: At
+    expires_at: At
+    used_from: Annotated[str | None, says("the address of the machine that used it")]
 
 
 class Invite(NamedTuple):
@@ -52,12 +70,13 @@ class Invites:
     def __init__(self, access: AccessRecords, dispatcher: Dispatcher, token: ClusterToken) -> None:
         self._access, self._dispatcher, self._token = access, dispatcher, token
 
-    async def listing(self) -> list[dict[str, Any]]:
+    async def listing(self) -> list[InviteRecord]:
         records = sorted((await self._access.stored(KIND)).values(), key=lambda record: record["created_at"])
         return [self._shown(record) for record in records]
 
-    async def create(self, node: str, seconds: float, release: Record, content: Record) -> dict[str, Any]:
-        """Replaces the node's open invite. `release` has the `root` and `size` of a tree. Returns the join token."""
+    async def create(self, node: str, seconds: float, release: Record, content: Record) -> tuple[InviteRecord, str]:
+        """Replaces the node's open invite. `release` has the `root` and `size` of a tree. Returns the join token
+        too."""
         token, now, caller = PREFIX + secrets.token_urlsafe(32), self._now(), CALLER.get()
         record = {
             "node": node,
@@ -76,9 +95,9 @@ class Invites:
         await self._access.change(Change(KIND, digest(token), record, None))
         name, now_ms = _file_name(digest(token)), self._dispatcher.now_ms()
         await self._dispatcher.propose(c.PutFiles(now_ms, name, release["root"], release["size"], 1, KIND, (), 0, 1))
-        return {**self._shown(record), "token": token}
+        return self._shown(record), token
 
-    async def revoke(self, node: str) -> dict[str, Any]:
+    async def revoke(self, node: str) -> InviteRecord:
         for name, record in (await self._access.stored(KIND)).items():
             if record["node"] == node and record["state"] == OPEN:
                 return self._shown(await self._close(name, record, "revoked"))
@@ -121,9 +140,10 @@ class Invites:
             elif record["state"] != OPEN and record["closed_at"] + KEPT_SECONDS < self._now():
                 await self._access.change(Change(KIND, name, None))
 
-    def _state(self, record: Record) -> str:
-        if record["state"] != OPEN:
-            return str(record["state"])
+    def _state(self, record: Record) -> State:
+        stored: State = record["state"]
+        if stored != OPEN:
+            return stored
         if record["expires_at"] <= self._now():
             return "expired"
         removal = self._access.get(lock_out.KIND, record["node"])
@@ -134,9 +154,15 @@ class Invites:
         )
         return "lapsed" if has_lapsed else OPEN
 
-    def _shown(self, record: Record) -> dict[str, Any]:
-        keys = ("node", "by", "created_at", "expires_at", "used_from")
-        return {"state": self._state(record), **{key: record[key] for key in keys}}
+    def _shown(self, record: Record) -> InviteRecord:
+        return {
+            "state": self._state(record),
+            "node": record["node"],
+            "by": record["by"],
+            "created_at": record["created_at"],
+            "expires_at": record["expires_at"],
+            "used_from": record["used_from"],
+        }
 
     def _rotation(self) -> str | None:
         return None if self._token.digests is None else str(self._token.digests["current"])

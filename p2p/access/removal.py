@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import logging
 import secrets
-from typing import Any
+from typing import Annotated, Any, Literal
+
+from typing_extensions import TypedDict
 
 from coordination.access.callers import CALLER
 from coordination.leader.dispatcher import Dispatcher
 from coordination.removal import DONE
+from coordination.responses import says
 from p2p.access.records import REQUEST_SECONDS, AccessRecords, Change, Copy, Record
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.lock_out import KIND
@@ -19,14 +22,26 @@ log = logging.getLogger(__name__)
 STILL_ADMIN = "a host that kept the cluster token is still an admin; to end that: p2pctl cluster token rotate"
 
 
+CertificateOutcome = Annotated[
+    Literal["locked", "shared", "unknown"] | None,
+    says("whether the node's certificate is locked out too, or else why not; null without TLS"),
+]
+
+
+class LockOut(TypedDict):
+    locked: Annotated[bool, says("false while a voter runs an older release")]
+    certificate: CertificateOutcome
+    warnings: Annotated[list[str], says("what the lock-out does not prevent")]
+
+
 class Removals:
     """Its methods raise Refused and OutcomeUnknown."""
 
     def __init__(self, access: AccessRecords, cluster: Cluster, dispatcher: Dispatcher) -> None:
         self._access, self._cluster, self._dispatcher = access, cluster, dispatcher
 
-    async def lock_out(self, node: str) -> dict[str, Any]:
-        """Takes the node's vote and locks it out. Returns the field ``lock_out`` of the response."""
+    async def lock_out(self, node: str) -> LockOut:
+        """Takes the node's vote and locks it out."""
         async with self._cluster.lock_out.changing:
             record = await self._lock_out(node)
         return {"locked": True, "certificate": record["certificate"], "warnings": self._warnings(node, record)}

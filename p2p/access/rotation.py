@@ -12,11 +12,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from typing import Any
+from typing import Annotated
+
+from typing_extensions import TypedDict
 
 from coordination.errors import Refused
 from coordination.jobs.names import shortened_list
 from coordination.queue.commands import TEAMS
+from coordination.responses import At, says
 from p2p.access import token_delivery
 from p2p.access.cluster_token import KIND, NAME, ClusterToken, Digests, digest
 from p2p.access.records import AccessRecords, Change
@@ -31,13 +34,22 @@ SWITCH_SECONDS = 30.0  # added to the grace time until all nodes have switched
 MOST_PENDING, MOST_FORMER = 10, 100
 
 
+class PreparedToken(TypedDict):
+    nodes: Annotated[list[str], says("the nodes that have the new token")]
+    missed: Annotated[list[str], says("the nodes that are down")]
+
+
+class ActivatedToken(PreparedToken):
+    old_valid_until: At
+
+
 class Rotation:
     """Its methods raise Refused and OutcomeUnknown. After 503 or an unknown outcome, repeat the call."""
 
     def __init__(self, token: ClusterToken, access: AccessRecords, cluster: Cluster, secrets: Secrets) -> None:
         self._token, self._access, self._cluster, self._secrets = token, access, cluster, secrets
 
-    async def prepare(self, new: str) -> dict[str, Any]:
+    async def prepare(self, new: str) -> PreparedToken:
         stored = await self._stored()
         if older := [str(m.node) for m in token_delivery.receivers(self._cluster) if level_of(m) < TEAMS]:
             raise Refused(409, f"upgrade every node first; on an older release: {shortened_list(sorted(older))}")
@@ -51,7 +63,7 @@ class Rotation:
             digests = await self._write({**digests, "pending": pending}, stored)
         return await self._deliver(new, digests)
 
-    async def activate(self, new: str, grace_seconds: float) -> dict[str, Any]:
+    async def activate(self, new: str, grace_seconds: float) -> ActivatedToken:
         digests, grace_seconds = await self._stored(), max(grace_seconds, IN_FLIGHT_SECONDS)
         if digests is None or digest(new) not in (digests["current"], *digests["pending"]):
             raise Refused(409, "this token was not prepared, or another rotation has replaced it", field="token")
@@ -94,7 +106,7 @@ class Rotation:
             raise
         return written
 
-    async def _deliver(self, new: str, digests: Digests) -> dict[str, Any]:
+    async def _deliver(self, new: str, digests: Digests) -> PreparedToken:
         cluster, serial = self._cluster, digests["serial"]
         nodes = sorted(str(member.node) for member in token_delivery.receivers(cluster))
         sending = (token_delivery.send(self._token, self._access, cluster, node, new, serial) for node in nodes)

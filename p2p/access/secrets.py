@@ -12,11 +12,14 @@ import hashlib
 import logging
 import time
 from collections.abc import Mapping
-from typing import Any
+from typing import Annotated
+
+from typing_extensions import TypedDict
 
 from config import secret_names
 from coordination.errors import InvalidInput, Refused
 from coordination.leader.job_secrets import SecretValues, Wanted
+from coordination.responses import At, says
 from p2p.access import secret_keys
 from p2p.access.records import AccessRecords, Change, Record
 from p2p.access.secret_keys import DataKeys, decrypt, encrypt
@@ -28,6 +31,19 @@ MAX_PER_OWNER = 200
 UNREADABLE = "cannot be decrypted, because it was stored under another cluster token or key file"
 
 
+SecretOwner = Annotated[str | None, says("the owner; null if the secret is shared")]
+
+
+class SecretRecord(TypedDict):
+    """A secret, without its value."""
+
+    name: str
+    user: SecretOwner
+    shared: Annotated[bool, says("whether every member's jobs may use it")]
+    updated_at: At
+    readable: Annotated[bool, says("false if it was stored under another cluster token, and must be set again")]
+
+
 class Secrets:
     """All methods are for the leader's event loop, and raise Refused (503) elsewhere. An `owner` of None means the
     shared secrets."""
@@ -37,7 +53,7 @@ class Secrets:
         self._writing = asyncio.Lock()
         self._checked = False  # whether `maintain` has looked for unreadable secrets
 
-    async def put(self, owner: str | None, name: str, value: str) -> dict[str, Any]:
+    async def put(self, owner: str | None, name: str, value: str) -> SecretRecord:
         """Creates or replaces a secret, and returns its description."""
         path = _path(owner, name)
         async with self._writing:
@@ -61,7 +77,7 @@ class Secrets:
         """The changes that delete all secrets of a user."""
         return [Change(KIND, path, None) for path in await self._access.stored(KIND) if _split(path)[0] == owner]
 
-    async def describe(self) -> list[dict[str, Any]]:
+    async def describe(self) -> list[SecretRecord]:
         """All secrets, without their values."""
         stored, keys = await self._access.stored(KIND), await self._access.stored(secret_keys.KIND)
         return [
@@ -155,6 +171,6 @@ def _split(path: str) -> tuple[str | None, str]:
     return owner or None, name
 
 
-def _described(path: str, record: Record, *, readable: bool) -> dict[str, Any]:
+def _described(path: str, record: Record, *, readable: bool) -> SecretRecord:
     owner, name = _split(path)
     return {"name": name, "user": owner, "shared": owner is None, "updated_at": record["at"], "readable": readable}

@@ -9,10 +9,13 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
-from typing import Any, NamedTuple
+from typing import Annotated, NamedTuple
 
-from coordination.access.callers import Role
+from typing_extensions import TypedDict
+
+from coordination.access.callers import Role, RoleName
 from coordination.errors import Refused
+from coordination.responses import At, says
 from p2p.access import cluster_token
 from p2p.access.records import AccessRecords, Change, Record
 
@@ -24,6 +27,34 @@ NAME = r"[A-Za-z0-9][A-Za-z0-9._@-]{0,63}"
 RESERVED = frozenset({"populator"})  # the `user` of jobs that the cluster itself submits
 ID_CHARS = 8  # a token's public id is the start of its hash
 MAX_TOKENS = 20  # per user
+
+
+Expiry = Annotated[float | None, says("unix seconds; null if the token does not expire")]
+
+
+class UserToken(TypedDict):
+    """A user's token, without its secret text."""
+
+    id: Annotated[str, says("public id, with which the token can be revoked")]
+    created_at: At
+    expires_at: Expiry
+
+
+class UserRecord(TypedDict):
+    """A user."""
+
+    name: str
+    role: RoleName
+    created_at: At
+    tokens: Annotated[list[UserToken], says("oldest first")]
+
+
+class Issued(TypedDict):
+    user: str
+    role: RoleName
+    token: Annotated[str, says("the secret text, which no later response contains")]
+    id: Annotated[str, says("public id, with which the token can be revoked")]
+    expires_at: Expiry
 
 
 class Identity(NamedTuple):
@@ -66,13 +97,13 @@ class Users:
         self._access = access
         self._changing = asyncio.Lock()  # so that a user is not removed while a token is issued
 
-    async def listing(self) -> list[dict[str, Any]]:
+    async def listing(self) -> list[UserRecord]:
         tokens: dict[str, dict[str, Record]] = {}
         for digest, token in (await self._access.stored(TOKEN)).items():
             tokens.setdefault(token["user"], {})[digest] = token
         return [_shown(name, user, tokens.get(name, {})) for name, user in (await self._access.stored(USER)).items()]
 
-    async def add(self, name: str, role: str, expires_seconds: float | None) -> dict[str, Any]:
+    async def add(self, name: str, role: RoleName, expires_seconds: float | None) -> Issued:
         """Creates a user with a first token. Returns the token, which cannot be read again."""
         if name in RESERVED:
             raise Refused(409, f"the name {name} is reserved for the cluster's own jobs", field="name")
@@ -87,7 +118,7 @@ class Users:
             await self._access.change(Change(USER, name, user, expected=None), token, Change(REMOVED, name, None))
         return issued
 
-    async def set_role(self, name: str, role: str) -> dict[str, Any]:
+    async def set_role(self, name: str, role: RoleName) -> UserRecord:
         async with self._changing:
             user, tokens = await self._find(name)
             changed = {**user, "role": role}
@@ -102,7 +133,7 @@ class Users:
             await self._access.change(*removal, *_deletions(list(tokens)), *also)
         return [digest[:ID_CHARS] for digest in tokens]
 
-    async def issue(self, name: str, expires_seconds: float | None) -> dict[str, Any]:
+    async def issue(self, name: str, expires_seconds: float | None) -> Issued:
         """Adds a token to a user, and deletes the user's expired ones."""
         async with self._changing:
             user, tokens = await self._find(name)
@@ -133,11 +164,11 @@ class Users:
         return user, {digest: token for digest, token in tokens.items() if token["user"] == name}
 
 
-def _new_token(name: str, role: str, expires_seconds: float | None) -> tuple[dict[str, Any], Change]:
+def _new_token(name: str, role: RoleName, expires_seconds: float | None) -> tuple[Issued, Change]:
     """Returns the description of a new token for its holder, and the change that stores its hash."""
     token, now = PREFIX + secrets.token_hex(32), round(time.time(), 3)
     digest, expires_at = cluster_token.digest(token), None if expires_seconds is None else now + expires_seconds
-    issued = {"user": name, "role": role, "token": token, "id": digest[:ID_CHARS], "expires_at": expires_at}
+    issued: Issued = {"user": name, "role": role, "token": token, "id": digest[:ID_CHARS], "expires_at": expires_at}
     return issued, Change(TOKEN, digest, {"user": name, "created_at": now, "expires_at": expires_at})
 
 
@@ -145,8 +176,8 @@ def _deletions(digests: list[str]) -> list[Change]:
     return [Change(TOKEN, digest, None) for digest in digests]
 
 
-def _shown(name: str, user: Record, tokens: dict[str, Record]) -> dict[str, Any]:
-    rows = [
+def _shown(name: str, user: Record, tokens: dict[str, Record]) -> UserRecord:
+    rows: list[UserToken] = [
         {"id": digest[:ID_CHARS], "created_at": token["created_at"], "expires_at": token["expires_at"]}
         for digest, token in sorted(tokens.items(), key=lambda item: item[1]["created_at"])
     ]

@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from concurrent.futures import Future
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from aiohttp import web
 
@@ -44,7 +44,7 @@ from p2p.cluster.transport.links import RAFT, Links
 from p2p.cluster.transport.streams import TunnelError
 from p2p.cluster.transport.tunnel import CHANNEL as TUNNEL
 from p2p.cluster.transport.tunnel import Tunnel
-from p2p.cluster.voter_admin import TRANSFER_SECONDS, VoteNeeded, VoterAdmin
+from p2p.cluster.voter_admin import TRANSFER_SECONDS, Led, Standing, VoteNeeded, VoterAdmin, Voters
 from p2p.cluster.voter_alerts import VoterAlerts
 from p2p.cluster.voter_levels import VoterLevels
 from p2p.raft.driver import Driver, View
@@ -75,7 +75,7 @@ class ClusterCallbacks(NamedTuple):
     on_leadership_gained: Callable[[], Coroutine[Any, Any, None]]  # the node may now serve clients
     on_leadership_lost: Callable[[], Coroutine[Any, Any, None]]
     meta: Callable[[], dict[str, Any]]  # the few values that gossip announces
-    capabilities: Callable[[], dict[str, Any] | None]
+    capabilities: Callable[[], Mapping[str, Any] | None]
     alert: Callable[[AlertName, str], None]  # raises an alert, or clears it if the message is empty
     refused: Callable[[str], None]  # the cluster rejected this node, with this message
 
@@ -427,12 +427,12 @@ class Cluster:
         has_tunnel = self.tunnel.reaches(member.node) if open_tunnel else me in member.via
         return routes(node, member.address, filter(None, anchors), has_tunnel=has_tunnel)
 
-    def capabilities_of(self, node: str) -> dict[str, Any] | None:
+    def capabilities_of(self, node: str) -> Mapping[str, Any] | None:
         if node == node_of(self.me):
             return self._callbacks.capabilities()
         return self.gossip.capabilities_of(NodeId(node))
 
-    async def ask_capabilities(self, node: str) -> dict[str, Any] | None:
+    async def ask_capabilities(self, node: str) -> Mapping[str, Any] | None:
         """Like `capabilities_of`, but queries an outbound-only node if this node is its anchor."""
         member = self.gossip.member(NodeId(node))
         if member is not None and member.address is None and node_of(self.me) in member.via:
@@ -667,18 +667,18 @@ class Cluster:
 
     # -- operator commands ---------------------------------------------------------------------------------------------
 
-    async def voters(self) -> dict[str, Any]:
+    async def voters(self) -> Voters:
         """The body of ``/admin/voters``, from the leader."""
-        return {"cluster": self.cluster, **self._voter_admin.status()}
+        return self._voter_admin.status(self.cluster)
 
-    async def add_voter(self, node: str) -> dict[str, Any]:
+    async def add_voter(self, node: str) -> Voters:
         member = self._member(node)
         if pool := member.meta.get("pool"):
             raise Refused(409, f"{node} belongs to the pool {pool}, and a pool's nodes never vote", field="node")
         await self._voter_admin.add(member)
         return await self.voters()
 
-    async def remove_voter(self, node: str) -> dict[str, Any]:
+    async def remove_voter(self, node: str) -> Voters:
         await self._voter_admin.remove(node)
         return await self.voters()
 
@@ -694,11 +694,11 @@ class Cluster:
     def least_level(self, own: int) -> int:
         return self._voter_admin.least_level(own)
 
-    async def transfer(self, to: str | None) -> dict[str, Any]:
+    async def transfer(self, to: str | None) -> Led:
         """Transfers leadership, and returns once another node leads."""
         return await self._voter_admin.transfer(to, patient=to is not None)
 
-    async def start_election(self) -> dict[str, Any]:
+    async def start_election(self) -> Led | Standing:
         """Makes the leader transfer its leadership. Without a leader, this voter campaigns."""
         leader = self.leadership.leader
         if self._leads:
@@ -706,7 +706,7 @@ class Cluster:
         if leader.node is not None and leader.address is not None:
             path, seconds = "/admin/leadership/transfer", TRANSFER_SECONDS + 1
             try:
-                return dict(await self.peers.call("POST", leader.address, path, {}, seconds=seconds))
+                return cast(Led, await self.peers.call("POST", leader.address, path, {}, seconds=seconds))
             except PeerRefused as error:
                 raise Refused(error.status, error.detail) from None
             except PeerUnreachable:

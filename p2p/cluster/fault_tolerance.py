@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 from collections.abc import Set
-from typing import NamedTuple
+from typing import Annotated
 
+from typing_extensions import TypedDict
+
+from coordination.responses import says
 from p2p.raft.quorum import majority
 
 FEWEST_VOTERS = 3  # the smallest number of voters that survives a failure
 
 
-class FaultTolerance(NamedTuple):
-    """The ``fault_tolerance`` field of ``/admin/voters``."""
+class FaultTolerance(TypedDict):
+    """Whether the cluster survives the failure of a voter."""
 
-    failures: int
-    pending: bool  # enough nodes are on their way to vote, so waiting helps
-    warning: str | None
+    failures: Annotated[int, says("how many more voters may fail before the queue stops")]
+    pending: Annotated[bool, says("true: failures is 0 only until the nodes that are joining become voters")]
+    warning: Annotated[str | None, says("why the cluster cannot survive a failure; null if it can")]
 
 
 def assess(*, voters: Set[str], healthy: Set[str], joining: Set[str], wanted: int) -> FaultTolerance:
@@ -23,20 +26,22 @@ def assess(*, voters: Set[str], healthy: Set[str], joining: Set[str], wanted: in
     are the live nodes that may become healthy voters, and `wanted` is the number of voters the autopilot aims for."""
     failures = max(len(healthy) - majority(len(voters)), 0)
     if failures:
-        return FaultTolerance(failures, False, None)
+        return {"failures": failures, "pending": False, "warning": None}
     if len(voters) >= FEWEST_VOTERS:
         counts = f"{len(healthy)} of {len(voters)} voters are healthy"
         missing = f"down or behind: {_names(voters - healthy)}"
         pending = len(healthy | (joining & voters)) > majority(len(voters))
-        return FaultTolerance(0, pending, f"the cluster cannot survive another failure: {counts} ({missing})")
+        warning = f"the cluster cannot survive another failure: {counts} ({missing})"
+        return {"failures": 0, "pending": pending, "warning": warning}
     only = f"only {_names(voters)} {'votes' if len(voters) == 1 else 'vote'}"
     if wanted < FEWEST_VOTERS:
         why = f"{only}, because cluster.voter_target is {wanted}"
     elif len(voters | joining) < FEWEST_VOTERS:
         why = f"{only}, and fault tolerance needs three nodes that can vote"
     else:
-        return FaultTolerance(0, True, f"the cluster cannot survive a failure yet: {only}; more voters are being added")
-    return FaultTolerance(0, False, f"the cluster cannot survive a failure: {why}")
+        warning = f"the cluster cannot survive a failure yet: {only}; more voters are being added"
+        return {"failures": 0, "pending": True, "warning": warning}
+    return {"failures": 0, "pending": False, "warning": f"the cluster cannot survive a failure: {why}"}
 
 
 def _names(nodes: Set[str]) -> str:

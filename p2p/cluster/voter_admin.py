@@ -7,15 +7,19 @@ import logging
 import time
 from collections.abc import Callable, Container, Coroutine, Iterable
 from concurrent.futures import Future
-from typing import Any, NamedTuple, TypeVar
+from typing import Annotated, Any, NamedTuple, NotRequired, TypeVar
+
+from typing_extensions import TypedDict
 
 from config.settings import ClusterSettings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.events import EventType as E
 from coordination.job_warnings import first_of
 from coordination.queue.commands import KEEPING
+from coordination.responses import At, says
 from p2p.cluster import autopilot, autopilot_facts, fault_tolerance
 from p2p.cluster.autopilot_facts import Follower, Policy
+from p2p.cluster.fault_tolerance import FaultTolerance
 from p2p.cluster.formation import Formation
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.membership.member import Member, State
@@ -39,6 +43,46 @@ SILENT_SECONDS = Timers().longest_election  # a voter that is silent for this lo
 TRANSFER_SECONDS = 2.0
 READY_SECONDS, READY_PAUSE_SECONDS = 4.0, 0.05  # for a named target of a transfer that has just started, or lags
 SUCCESSION_SECONDS = 6.0  # allows for an election on busy machines after the leader was removed
+
+
+class VoterRecord(TypedDict):
+    """A voter or learner. The fields after `leads` are the leader's view of the other nodes."""
+
+    node: str
+    disk: str
+    state: Annotated[str, says("alive, suspect, dead, left, unknown, or `another disk` if the node lost its disk")]
+    leads: bool
+    match_index: NotRequired[Annotated[int, says("index of its newest journal entry")]]
+    contact_age_seconds: NotRequired[float]
+    ready: NotRequired[Annotated[bool, says("whether it could become leader")]]
+    priority: NotRequired[int]
+    lost_entries: NotRequired[bool]
+    diverged: NotRequired[bool]
+
+
+class Voters(TypedDict):
+    cluster: str
+    leader: str | None
+    leader_since: At | None
+    term: int
+    last_index: int
+    commit_index: int
+    voters: list[VoterRecord]
+    learners: list[VoterRecord]
+    voter_target: int
+    autopilot: Annotated[str, says("the autopilot's current action, or why it is idle")]
+    fault_tolerance: NotRequired[Annotated[FaultTolerance, says("absent if the leader runs an older release")]]
+
+
+class Led(TypedDict):
+    leader: str
+    term: int
+
+
+class Standing(TypedDict):
+    """There was no leader, so this voter started an election."""
+
+    standing: str
 
 
 class VoteNeeded(NamedTuple):
@@ -131,12 +175,12 @@ class VoterAdmin:
         if self._me in removed:  # keep the next request from arriving during the election
             await self._leadership.successor(node_of(self._me), term, SUCCESSION_SECONDS)
 
-    async def transfer(self, to: str | None, *, patient: bool = False) -> dict[str, Any]:
+    async def transfer(self, to: str | None, *, patient: bool = False) -> Led:
         """Transfers leadership, by default to the best voter, and returns once another node leads."""
         view, me = self._view, node_of(self._me)
         voters = [v for v in view.config.voters if v != self._me and to in (None, node_of(v))]
         if to == me:
-            return {"leader": to, "term": view.term}
+            return {"leader": me, "term": view.term}
         if not voters:
             raise Refused(409, f"{to} is not a voter" if to else "there is no other voter", field="to")
         voters = [voter for voter in voters if not self.is_leaving(voter)]
@@ -146,7 +190,7 @@ class VoterAdmin:
         target = max(voters, key=lambda v: heirs.get(v, (False, 0, 0, v)))
         await self._begin_transfer(target, READY_SECONDS if patient else 0.0)
         successor = await self._leadership.successor(me, view.term, TRANSFER_SECONDS)
-        if successor is None:
+        if successor is None or successor.node is None:
             raise OutcomeUnknown(f"{node_of(target)} has not taken over within {TRANSFER_SECONDS:g} s; look at /status")
         return {"leader": successor.node, "term": successor.term}
 
@@ -275,10 +319,10 @@ class VoterAdmin:
 
     # -- the status ----------------------------------------------------------------------------------------------
 
-    def status(self) -> dict[str, Any]:
-        """The body of ``/admin/voters`` without the cluster's id."""
+    def status(self, cluster: str) -> Voters:
         view = self._view
         return {
+            "cluster": cluster,
             "leader": self._leadership.leader.node,
             "leader_since": self._leadership.since,
             "term": view.term,
@@ -288,7 +332,7 @@ class VoterAdmin:
             "learners": [self._row(view, voter) for voter in view.config.learners],
             "voter_target": self._settings.voter_target,
             "autopilot": self.autopilot_status,
-            "fault_tolerance": self._fault_tolerance(view)._asdict(),
+            "fault_tolerance": self._fault_tolerance(view),
         }
 
     def _fault_tolerance(self, view: View) -> fault_tolerance.FaultTolerance:
@@ -307,8 +351,8 @@ class VoterAdmin:
             wanted=autopilot.wanted_voters(config, known, self._policy),
         )
 
-    def _row(self, view: View, voter: VoterId) -> dict[str, Any]:
-        row: dict[str, Any] = {
+    def _row(self, view: View, voter: VoterId) -> VoterRecord:
+        row: VoterRecord = {
             "node": node_of(voter),
             "disk": disk_of(voter),
             "state": _state_of(voter, self._gossip.member(node_of(voter))),

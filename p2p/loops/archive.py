@@ -11,7 +11,9 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Annotated
+
+from typing_extensions import TypedDict
 
 from config.settings import ArchiveSettings
 from coordination.alert_catalogue import (
@@ -25,6 +27,7 @@ from coordination.alerts import AlertBook
 from coordination.http.link import Links
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.holders import FileHolders
+from coordination.responses import says
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.filestore.backup.archive import Archive, BadObject, Manifest, NotOwner
@@ -44,6 +47,17 @@ PRUNE_HOURS = 6.0  # an expired manifest is deleted at this age at the latest
 STALLED_SECONDS = 600.0  # a round is reported as failing after this long without a response of the store
 SHOWN = 5
 RESPONSE_SECONDS = 2.0
+
+
+class ArchiveStatus(TypedDict):
+    """The state of the continuous backup."""
+
+    url: Annotated[str | None, says("the leader's archive.url; null if it has none")]
+    behind_seconds: Annotated[
+        float | None, says("time since the archive was last up to date; null until the leader has found a backup")
+    ]
+    missing: Annotated[int, says("trees that the newest backup lacks, because no node provided them")]
+    error: Annotated[str | None, says("why the archive cannot be written")]
 
 
 class ArchiveLoop(Loop):
@@ -83,8 +97,7 @@ class ArchiveLoop(Loop):
         self._still_missing: list[str] = []  # descriptions of those that the round before could not save either
         self._is_known = False  # whether the alerts of an earlier leader have been checked
 
-    def status(self) -> dict[str, Any]:
-        """The response of ``/admin/archive``."""
+    def status(self) -> ArchiveStatus:
         behind = None if self._current_at is None else max(time.time() - self._current_at, 0.0)
         return {
             "url": self._archive.name,

@@ -11,16 +11,30 @@ import logging
 import time
 from abc import ABC, abstractmethod
 from collections import Counter
-from typing import Any, ClassVar, Self
+from typing import ClassVar, Self
+
+from typing_extensions import TypedDict
 
 from coordination import live
 from coordination.answers import Answer
 from coordination.errors import in_words
+from coordination.responses import At
 from p2p.cluster.transient import TRANSIENT_ERRORS
 from p2p.system.tasks import wait_for_event
 
 log = logging.getLogger(__name__)
 LOG_AGAIN_SECONDS = 30.0  # a repeated failure is logged once per this interval
+
+
+class LoopRecord(TypedDict):
+    running: bool
+    last_run_time: At | None
+    runs: int
+    errors: int
+    last_error: str | None
+    last_error_at: At | None
+    interval_seconds: float
+    stats: dict[str, int | float]
 
 
 class Loop(ABC):
@@ -94,7 +108,7 @@ class Loop(ABC):
             self._logged_at = now
             log.warning("%s: %s", self.name, self.last_error)
 
-    def as_json(self) -> dict[str, Any]:
+    def as_json(self) -> LoopRecord:
         return {
             "running": self.is_running,
             "interval_seconds": self.interval_seconds,  # some loops shorten it while there is work

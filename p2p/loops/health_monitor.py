@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from typing import Any
 
 from config.settings import Settings
-from coordination.alert_catalogue import DISK_LOW, FITS_NOWHERE, NODE_DEAD, QUEUE_DEPTH
+from coordination.alert_catalogue import DISK_LOW, FITS_NOWHERE, NODE_DEAD, QUEUE_DEPTH, AlertName
 from coordination.alerts import AlertBook
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.leases import Verdict
 from coordination.leader.monitoring.work_alerts import work_alerts
+from coordination.operation_results import QueueFigures
 from coordination.operations import Operations
 from p2p.loops.base import Loop
 from p2p.monitoring.alerting.detectors.dead_nodes import DeadNodeProbe, DeadNodes
@@ -58,7 +58,7 @@ class HealthMonitorLoop(Loop):
             self.stuck_jobs = status["stalled"]
             if self._dispatcher.leads:  # leadership may have been lost during the await
                 found = status["health"]["details"]["breaches"].items()
-                breaches = {name: why for name, why in found if NODE_DEAD.name not in name}
+                breaches = {AlertName(name): why for name, why in found if NODE_DEAD.name not in name}
                 self._alerts.reconcile(QUEUE_DEPTH.source, breaches, now_ms)
             await self._look_at_jobs(status, now_ms)
         else:
@@ -81,7 +81,7 @@ class HealthMonitorLoop(Loop):
             DISK_LOW.source, {DISK_LOW.name: low} if self._dispatcher.submitter.disk_low else {}, now_ms
         )
 
-    async def _look_at_jobs(self, status: dict[str, Any], now_ms: int) -> None:
+    async def _look_at_jobs(self, status: QueueFigures, now_ms: int) -> None:
         """Raises the alerts about individual jobs, and reports stalled ones."""
         stalled = await self._operations.stalls.now(int(self._stuck_seconds * 1000))
         waiting = await self._operations.pending_reasons() if status["pending"] else []

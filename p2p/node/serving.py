@@ -7,7 +7,6 @@ import math
 import shutil
 import socket
 from collections.abc import Sequence
-from typing import Any
 
 from coordination import live
 from coordination.errors import Refused
@@ -24,6 +23,7 @@ from p2p.node.feature import NodeFeature
 from p2p.node.parts import NodeParts
 from p2p.raft.driver import NotLeader
 from p2p.worker.allocations import attempt_folder
+from p2p.worker.job_folders import Cleaned
 
 
 async def serve_http(node: NodeParts, listener: socket.socket, features: Sequence[NodeFeature]) -> None:
@@ -62,7 +62,8 @@ async def serve_http(node: NodeParts, listener: socket.socket, features: Sequenc
         history=node.history,
         alerts=node.alerts.standing,
         leader_events=node.leader_events,
-        node_status=node.status.status,
+        node_status=node.status.summary,
+        whole_status=node.status.whole_status,
         nodes=node.status.nodes,
         gpus=node.info.gpu_rows,
         gpu_record=node.gpu_record,
@@ -97,7 +98,7 @@ async def _read_index(node: NodeParts) -> int:
         raise Refused(503, f"{error}; try again") from None
 
 
-async def _clean(node: NodeParts, *, all_caches: bool) -> dict[str, Any]:
+async def _clean(node: NodeParts, *, all_caches: bool) -> Cleaned:
     """Deletes caches and then the directories of finished jobs, for ``/clean``."""
     loop, folder, caches = node.info.worker(), node.settings.data_dir, node.files.caches
     assert caches is not None
@@ -106,6 +107,7 @@ async def _clean(node: NodeParts, *, all_caches: bool) -> dict[str, Any]:
     freed = await node.files.run(caches.clean, math.inf if all_caches else wanted)
     node.files.on_change()
     return {
+        "node": node.settings.node_id,
         "folders": await loop.make_room(wanted) if loop is not None else 0,
         "cache_freed_bytes": freed,
         "cache_bytes": caches.used_bytes,

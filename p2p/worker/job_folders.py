@@ -13,14 +13,27 @@ import time
 from collections.abc import Callable, Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
+from typing import Annotated, NamedTuple, NotRequired
 
+from typing_extensions import TypedDict
+
+from coordination.responses import says
 from p2p.transfer.durable import open_up
 
 INPUT_COPIES = ".input-copies"  # not an attempt: see `p2p.worker.agent.inputs.copies`
 YOUNGEST_SECONDS = 60.0  # the job of a younger folder may be about to start
 PROTECTED_FAILURES = 20  # newest failed attempts, whose folders are deleted last when the disk is short
 SHORT_DISK_SHARE = 0.25  # while more of the disk is free, folders with results are exempt from the disk share
+
+
+class Cleaned(TypedDict):
+    """The result of freeing disk space on a node."""
+
+    node: str
+    folders: Annotated[int, says("number of finished jobs' directories that were deleted")]
+    cache_freed_bytes: NotRequired[Annotated[int, says("size of the caches that were deleted")]]
+    cache_bytes: NotRequired[Annotated[int, says("size of the caches afterwards")]]
+    free_mb: Annotated[int, says("free disk space afterwards")]
 
 
 class Ended(NamedTuple):

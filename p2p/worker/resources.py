@@ -100,19 +100,6 @@ class Resources:
             labels=self.labels,
         )
 
-    def as_json(self, gpus: Reading) -> dict[str, Any]:
-        """The facts that seldom change. Other nodes fetch them when their hash changes."""
-        return {
-            "cpus": self.cpus,
-            "memory_mb": self.memory_mb,
-            "disk_mb": self.disk_mb,
-            "gpus": gpus.described(),
-            "labels": self.labels,
-            "gpu_error": gpus.error,
-            "gpu_driver": gpus.driver,
-            "cuda": gpus.cuda,
-        }
-
 
 def detect(data_dir: Path, override: Path | None) -> Resources:
     """Detects the machine's resources and applies the file. Blocks briefly. Raises ResourcesError."""

@@ -4,7 +4,11 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Mapping
-from typing import Any, NamedTuple
+from typing import Annotated, NamedTuple
+
+from typing_extensions import TypedDict
+
+from coordination.responses import says
 
 INTERVAL_SECONDS = 10.0
 SAMPLES = 360
@@ -32,6 +36,30 @@ class Sample(NamedTuple):
     gpus: Mapping[str, GpuUse]  # by uuid
 
 
+class GpuHistory(TypedDict):
+    """The samples of one GPU. A value is null where the GPU was missing."""
+
+    uuid: str
+    model: str
+    memory_mb: int
+    utilization: Annotated[list[float | None], says("percent")]
+    memory_used_mb: list[int | None]
+
+
+class NodeHistory(TypedDict):
+    """A node's resource usage over time. Each list has one value per sample."""
+
+    node: str
+    interval_seconds: float
+    at: Annotated[list[float], says("time of each sample in unix seconds, oldest first")]
+    cpu_percent: list[float | None]
+    memory_used_mb: list[int | None]
+    memory_mb: int | None
+    disk_free_mb: list[int | None]
+    running_jobs: list[int]
+    gpus: list[GpuHistory]
+
+
 class UsageHistory:
     def __init__(self) -> None:
         self._samples: deque[Sample] = deque(maxlen=SAMPLES)
@@ -43,8 +71,7 @@ class UsageHistory:
     def newest(self) -> Sample | None:
         return self._samples[-1] if self._samples else None
 
-    def page(self, node: str, minutes: int) -> dict[str, Any]:
-        """The response of ``/nodes/{id}/history``: one list per figure, with null where a GPU was missing."""
+    def page(self, node: str, minutes: int) -> NodeHistory:
         newest = self.newest
         samples = [s for s in self._samples if newest is not None and s.at > newest.at - 60 * minutes]
         known: dict[str, GpuUse] = {}

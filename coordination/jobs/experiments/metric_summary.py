@@ -9,11 +9,12 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import NotRequired
+from typing import Annotated, NotRequired
 
 from typing_extensions import TypedDict
 
 from config import json_text
+from coordination.responses import says
 
 MOST_METRICS = 100  # of one job
 READ_RESULT_BYTES = 4_096  # the numbers of a larger result.json are added by the worker, and not at each read
@@ -21,24 +22,22 @@ OLD_FIELDS = 5  # of a row that an earlier release has packed
 OLD_RETRY = "a retry ran on an older release, which leaves out the values of earlier attempts"
 
 
-class MetricSummary(TypedDict):
-    """The values of one metric of a job. `last` is null if it was NaN or infinite, and `min` and `max` are null if all
-    values were. `step` is that of the last value, or null for a number that is only in the job's result.
-    `incomplete` says why the values may differ from those of the job's files."""
+class RunMetric(TypedDict):
+    """The values of one metric in one run. A value that is not a finite number is null."""
 
     last: float | None
     min: float | None
     max: float | None
-    step: float | None
-    incomplete: NotRequired[str]
+    step: Annotated[float | None, says("the step of the last value")]
+    incomplete: NotRequired[Annotated[str, says("why some values are missing")]]
 
 
-Summary = dict[str, MetricSummary]
+Summary = dict[str, RunMetric]
 
 
 @dataclass(slots=True)
 class Extent:
-    """A `MetricSummary` as an attempt reports it, with the step of its first value. With `follows`, it is complete once
+    """A `RunMetric` as an attempt reports it, with the step of its first value. With `follows`, it is complete once
     it is joined with an earlier extent that has reached that step."""
 
     last: float | None = None
@@ -53,8 +52,8 @@ class Extent:
         self.last = value
         self._widen(value)
 
-    def summary(self) -> MetricSummary:
-        found: MetricSummary = {"last": self.last, "min": self.min, "max": self.max, "step": self.step}
+    def summary(self) -> RunMetric:
+        found: RunMetric = {"last": self.last, "min": self.min, "max": self.max, "step": self.step}
         if self.incomplete:
             found["incomplete"] = self.incomplete
         return found

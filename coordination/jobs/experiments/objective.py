@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from coordination.jobs.experiments.direction import by_name, needs_direction
 
@@ -19,22 +19,23 @@ MOST_NAMED = 3  # runs in one note
 
 
 class Notation(NamedTuple):
-    """An objective as it was written. `direction` is ``min``, ``max`` or None."""
+    """An objective as it was written."""
 
     metric: str
-    direction: str | None
+    direction: Literal["min", "max"] | None
     last: bool
 
     @classmethod
     def parse(cls, text: str) -> Notation:
         """Raises ValueError. The suffixes may be in either order, and any other colon is part of the metric's name."""
-        name, direction, last = text.strip(), None, False
+        name, last = text.strip(), False
+        direction: Literal["min", "max"] | None = None
         while ":" in name:
             rest, _, suffix = name.rpartition(":")
             if suffix.lower() == "last" and not last:
                 name, last = rest, True
             elif suffix.lower() in ("min", "max") and direction is None:
-                name, direction = rest, suffix.lower()
+                name, direction = rest, "min" if suffix.lower() == "min" else "max"
             else:
                 break
         if not 0 < len(name) <= LONGEST_NAME:

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
+from typing import Annotated, Any
+
+from typing_extensions import TypedDict
 
 from coordination.jobs.kinds import Kinds, Populate
+from coordination.responses import says
 
 MAX_ADDED_AT_ONCE = 1_000
 PAUSE_AFTER_FAILURES = 10  # in the last hour, with no completion; more jobs would only waste resources
@@ -58,11 +61,21 @@ def wanted(
     return plan
 
 
+class PopulatorTarget(TypedDict):
+    """The populator's target for one kind, and the current counts."""
+
+    pending: Annotated[int, says("target number of unfinished jobs")]
+    unfinished: Annotated[int, says("current number of unfinished jobs")]
+    total: Annotated[int | None, says("limit on the total number of jobs; null: no limit")]
+    submitted: Annotated[int, says("total number of jobs submitted, by any user")]
+    every_seconds: Annotated[float, says("minimum interval between two refills")]
+
+
 def targets(
     kinds: Kinds, counts: dict[str, KindCounts], *, totals: Mapping[str, int] | None = None
-) -> dict[str, dict[str, Any]]:
+) -> dict[str, PopulatorTarget]:
     """The target and current counts of each kind, for ``/populator``."""
-    found = {}
+    found: dict[str, PopulatorTarget] = {}
     for name, kind in sorted(kinds.by_name.items()):
         if kind.populate is not None:
             have = counts.get(name, KindCounts())

@@ -15,7 +15,7 @@ from pydantic import ValidationError
 
 from coordination.access.callers import CALLER
 from coordination.errors import InvalidInput, Refused
-from coordination.jobs.schedules import Schedule
+from coordination.jobs.schedules import Schedule, ScheduleRecord
 from coordination.jobs.validation import first_problem, join
 from coordination.leader import older_voters
 from coordination.leader.dispatcher import Dispatcher
@@ -41,18 +41,18 @@ class Scheduler:
     def leads(self) -> bool:
         return self._dispatcher.leads
 
-    async def rows(self) -> list[dict[str, Any]]:
+    async def rows(self) -> list[ScheduleRecord]:
         """Every schedule with its next and its last run."""
         return await self._dispatcher.ask(lambda reader: reader.schedules())
 
-    async def row(self, name: str) -> dict[str, Any]:
+    async def row(self, name: str) -> ScheduleRecord:
         """Raises Refused (404)."""
         found = next((row for row in await self.rows() if row["name"] == name), None)
         if found is None:
             raise Refused(404, f"there is no schedule {name[:80]!r}", field="name")
         return found
 
-    async def put(self, name: str, body: Any, *, origin: str = API, field: str = "") -> dict[str, Any]:
+    async def put(self, name: str, body: Any, *, origin: str = API, field: str = "") -> ScheduleRecord:
         """Adds a schedule, or replaces the one of this name. Raises InvalidInput or Refused."""
         schedule = self._validate(body, field)
         if origin == API and schedule.job.secrets and schedule.job.user is None and (user := CALLER.get().name):
@@ -69,7 +69,7 @@ class Scheduler:
         await self._dispatcher.propose(c.PutSchedule(now, name, text, origin, schedule.due_after(now)))
         return await self.row(name)
 
-    async def switch(self, name: str, enabled: bool) -> dict[str, Any]:
+    async def switch(self, name: str, enabled: bool) -> ScheduleRecord:
         """Pauses or resumes a schedule, and returns it. It uses the stored text, because responses mask credentials.
         Raises Refused: 404 if the schedule is unknown, and 409 if it comes from jobs.yaml."""
         body = (await self.row(name))["schedule"]

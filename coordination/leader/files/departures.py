@@ -6,13 +6,28 @@ is `p2p.loops.departure`.
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import Annotated, NamedTuple
+
+from typing_extensions import TypedDict
 
 from coordination.clock import Clock
+from coordination.responses import says
 
 FOR_REMOVAL = "leaves the cluster: "  # prefix of the reason of a drain for removal, which only `undrain` ends
 FRESH_MS = 10_000
 KEPT_MS = 3_600_000
+
+
+class Departure(TypedDict):
+    """The work that a leaving node still has to hand over."""
+
+    safe_to_stop: Annotated[bool, says("whether the machine can be destroyed without loss")]
+    remaining: Annotated[list[str], says("the reasons why it is not safe to stop")]
+    blocked: Annotated[bool, says("whether an operator has to act, for example because no node has free space")]
+    vote: Annotated[bool, says("whether the cluster still needs its vote")]
+    jobs: int
+    files: Annotated[int, says("files that lack copies on the nodes that stay")]
+    bytes: Annotated[int, says("total size of those files")]
 
 
 class Remaining(NamedTuple):
@@ -28,9 +43,17 @@ class Remaining(NamedTuple):
     def __str__(self) -> str:
         return f"not safe to stop: {'; '.join(self.reasons)}" if self.reasons else "safe to stop"
 
-    def as_json(self) -> dict[str, Any]:
-        fields = self._asdict()
-        return {"safe_to_stop": not self.reasons, "remaining": list(fields.pop("reasons")), **fields}
+    def as_json(self) -> Departure:
+        reasons, blocked, vote, jobs, files, size = self
+        return Departure(
+            safe_to_stop=not reasons,
+            remaining=list(reasons),
+            blocked=blocked,
+            vote=vote,
+            jobs=jobs,
+            files=files,
+            bytes=size,
+        )
 
 
 class DepartureOrder(NamedTuple):

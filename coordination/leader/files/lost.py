@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
-from typing import Any, NamedTuple
+from typing import Final, NamedTuple
 
 from coordination.jobs.names import shortened_list
+from coordination.responses import AbsenceState
 
 # UNKNOWN: the leader has not heard from every node. AWAY: a holder may be restarting. LOST: none is expected back.
-UNKNOWN, AWAY, LOST = "unknown", "away", "lost"
+UNKNOWN: Final = "unknown"
+AWAY: Final = "away"
+LOST: Final = "lost"
 _ARE_LOST = "are lost"
 
 
@@ -15,7 +18,7 @@ class Absence(NamedTuple):
     """Why a tree cannot be read. `nodes` held it. `is_certain` is false if they left before reporting to this
     leader."""
 
-    state: str
+    state: AbsenceState
     nodes: tuple[str, ...] = ()
     is_certain: bool = True
 
@@ -33,9 +36,6 @@ class Absence(NamedTuple):
 
     def about(self, root: str) -> str:
         return f"the files {root[:12]} are {self}"
-
-    def as_json(self) -> dict[str, Any]:
-        return {"state": self.state, "nodes": list(self.nodes), "message": str(self)}
 
 
 def reports_loss(message: str) -> bool:

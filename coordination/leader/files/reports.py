@@ -7,6 +7,7 @@ from typing import Any, NamedTuple, Protocol, TypeVar
 
 from coordination.errors import Refused
 from coordination.job_warnings import FEW_LOG_COPIES
+from coordination.jobs.records import MissingTree
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.files.lost import LOST, Absence
 from coordination.queue.commands import KEEPING
@@ -32,8 +33,11 @@ class MissingFiles(NamedTuple):
     owner: Owner
     absence: Absence
 
-    def as_json(self) -> dict[str, Any]:
-        return {**self.owner._asdict(), **self.absence.as_json()}
+    def as_json(self) -> MissingTree:
+        (kind, id, root), absence = self
+        return MissingTree(
+            kind=kind, id=id, root=root, state=absence.state, nodes=list(absence.nodes), message=str(absence)
+        )
 
     def warning(self) -> str:
         """For the record of the job."""

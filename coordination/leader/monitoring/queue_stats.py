@@ -16,10 +16,13 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Sequence
 from itertools import accumulate
 from math import ceil
-from typing import Any, NamedTuple
+from typing import Annotated, NamedTuple
+
+from typing_extensions import TypedDict
 
 from coordination.events import Event
 from coordination.events import EventType as E
+from coordination.responses import says
 
 MINUTES = 1_440
 MAX_KINDS = 100  # beyond that many, kinds are counted together as `OTHER`
@@ -183,7 +186,33 @@ def _carried_forward(depths: dict[int, int], numbers: range) -> list[int | None]
     return found
 
 
-def history(ends: Iterable[tuple[int, str, str, int]], observed: QueueStats, last: int, count: int) -> dict[str, Any]:
+class EndsByMinute(TypedDict):
+    """The number of jobs in each minute."""
+
+    submitted: list[int]
+    completed: list[int]
+    failed: list[int]
+    cancelled: list[int]
+    retried: list[int]
+
+
+class Quantiles(TypedDict):
+    """Durations in seconds, for each minute. A value is null if there was nothing to measure."""
+
+    median: list[float | None]
+    p90: list[float | None]
+
+
+class History(TypedDict):
+    minutes: Annotated[list[int], says("start of each minute in unix seconds, oldest first; the last is incomplete")]
+    total: EndsByMinute
+    kinds: Annotated[dict[str, EndsByMinute], says("by kind")]
+    pending: Annotated[list[int | None], says("pending jobs at the end of each minute; null if not measured")]
+    wait_seconds: Annotated[Quantiles, says("time from pending to started")]
+    run_seconds: Quantiles
+
+
+def history(ends: Iterable[tuple[int, str, str, int]], observed: QueueStats, last: int, count: int) -> History:
     """The body of ``/work_queue/history``: `count` minutes up to number `last`. `ends` is `QueueReader.ends_since`."""
     first = last - count + 1
     kinds: dict[str, dict[str, list[int]]] = {}
@@ -196,9 +225,14 @@ def history(ends: Iterable[tuple[int, str, str, int]], observed: QueueStats, las
     seen = observed.minutes(first, count)
     return {
         "minutes": [minute * 60 for minute in range(first, last + 1)],
-        "total": total,
-        "kinds": dict(sorted(kinds.items())),
+        "total": _ends(total),
+        "kinds": {kind: _ends(kinds[kind]) for kind in sorted(kinds)},
         "pending": seen.pending,
         "wait_seconds": {"median": seen.wait_median, "p90": seen.wait_p90},
         "run_seconds": {"median": seen.run_median, "p90": seen.run_p90},
     }
+
+
+def _ends(by_what: dict[str, list[int]]) -> EndsByMinute:
+    submitted, completed, failed, cancelled, retried = (by_what[what] for what in WHATS)
+    return EndsByMinute(submitted=submitted, completed=completed, failed=failed, cancelled=cancelled, retried=retried)

@@ -9,16 +9,27 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Callable, Iterable
-from typing import Any, NamedTuple, Self
+from typing import Annotated, Any, NamedTuple, Self
+
+from typing_extensions import TypedDict
 
 from coordination.errors import Refused, not_owner
 from coordination.queue import commands as c
 from coordination.queue.tables import attempt_snapshots
+from coordination.responses import says
 
 _ROOT = re.compile(r"[0-9a-f]{64}")
 MAX_VERSIONS = 100_000  # of all names together
 KEPT = 2  # checkpoints per job, in case the newest is unavailable
 MAX_SAVED_NAME = 1_020  # bytes; undecodable bytes of a name are written as \\x..
+
+
+class PutAnswer(TypedDict):
+    """The version under which a tree was registered."""
+
+    name: str
+    version: int
+    created: Annotated[bool, says("false if the newest version already was this tree")]
 
 
 class Outputs(NamedTuple):
@@ -89,7 +100,7 @@ class FileTable:
     def __init__(self, run: Callable[..., Any]) -> None:
         self._run = run
 
-    def put(self, command: c.PutFiles, now_ms: int) -> dict[str, Any] | Refused:
+    def put(self, command: c.PutFiles, now_ms: int) -> PutAnswer | Refused:
         """Returns the version, and whether it is a new one."""
         newest = self._run(
             "SELECT version, root FROM files WHERE name = ? ORDER BY version DESC LIMIT 1", (command.name,)

@@ -10,18 +10,21 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Collection, Iterable
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgpack
 
 from coordination.events import Event
 from coordination.events import EventType as E
+from coordination.jobs.records import DeliveryState
 from coordination.jobs.values import notify
 from coordination.jobs.values.indexes import PLACEHOLDER
 from coordination.queue import commands as c
 from coordination.queue.arrays import Array
 
-PENDING, SENT, FAILED = "pending", "sent", "failed"
+PENDING: Final = "pending"
+SENT: Final = "sent"
+FAILED: Final = "failed"
 _MARK = b'"notify":['  # every spec that has the field contains this
 _FINAL = {E.WORK_COMPLETED: "completed", E.WORK_FAILED: "failed", E.WORK_CANCELLED: "cancelled"}
 _OF_JOB = ("worker", "reason", "error", "exit_code", "started_ms")
@@ -138,9 +141,9 @@ class Notification(NamedTuple):
     at_ms: int
     seq: int
     n: int
-    state: str
+    state: DeliveryState
     facts: dict[str, Any]
-    deliveries: dict[str, tuple[str, str]]
+    deliveries: dict[str, tuple[DeliveryState, str]]
 
 
 class NotificationReads:

@@ -7,7 +7,9 @@ import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 from operator import itemgetter
-from typing import Any, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple
+
+from typing_extensions import TypedDict
 
 from coordination.errors import InvalidInput
 from coordination.jobs.experiments.direction import by_name
@@ -17,27 +19,76 @@ from coordination.jobs.states import JobState
 from coordination.reads.experiments import choice
 from coordination.reads.experiments.curves import STEPS, TOTALS
 from coordination.reads.experiments.runs import Run
+from coordination.responses import says
 
 MOST_SUMMARIES = 1_000_000  # runs times metrics, which bounds the memory of one request
 MOST_NAMED = 30
 FIELDS = {"duration": "duration_seconds", "gpu_hours": "gpu_hours", "state": "state", "name": "name"}
 HELD_OUT = re.compile(r"(?<![a-z])(val|valid|validation|eval|test|dev)(?![a-z])")
+Kind = Literal["metric", "param", "field"]
+Value = Literal["min", "max", "last"]
 _BOOKKEEPING = re.compile(r"runtime|per_second|flos|hp_metric")
 
 
-class Order(NamedTuple):
-    """What to sort by. `kind` is ``metric``, ``param`` or ``field``. `value` says which value of a metric counts."""
+class ResultMetric(TypedDict):
+    """A metric that at least one run has."""
 
-    kind: str
     name: str
-    value: str | None
+    included: Annotated[bool, says("whether `runs` has its values; see `metrics` and `most_metrics`")]
+    changes: Annotated[bool, says("whether it is included, and a run has reported different values")]
+    higher_is_better: Annotated[bool, says("a guess from the name, as for `accuracy`")]
+    best: Annotated[Literal["min", "max"], says("the value to show as the best: as in `sort`, or else as guessed")]
+
+
+class ResultOrder(TypedDict):
+    """The meaning of the request's `sort`."""
+
+    kind: Kind
+    name: str
+    value: Annotated[Value | None, says("which value of a metric counts")]
+    descending: bool
+    rises: Annotated[bool, says("whether the curves of the metric suggest that higher is better")]
+
+
+class ResultPage(TypedDict):
+    runs: list[Run]
+    total: Annotated[int, says("number of runs, without the deleted ones")]
+    counts: Annotated[dict[str, int], says("number of runs by state")]
+    stopped_early: Annotated[int, says("number of completed runs that were stopped early")]
+    gpu_hours: float
+    params: Annotated[list[str], says("names of all parameters")]
+    common_params: Annotated[dict[str, Any], says("parameters with the same value in all runs, if there are several")]
+    metrics: Annotated[list[ResultMetric], says("all metrics: the one to sort by, then validation metrics and losses")]
+    sort: ResultOrder | None
+    best: Annotated[Run | None, says("the best completed run, if `sort` is a metric")]
+    best_note: Annotated[str | None, says("which run is the best by its last value, if that is another")]
+    passed_over: Annotated[int, says("number of diverged or stopped runs that `best` ignores; see `warnings`")]
+    warnings: Annotated[list[str], says("ties, incomplete values and other doubts about the table and `best`")]
+
+
+class Order(NamedTuple):
+    """What to sort by. `value` says which value of a metric counts."""
+
+    kind: Kind
+    name: str
+    value: Value | None
     descending: bool
 
     def of(self, run: Run) -> Any:
         """The run's value, or None."""
-        if self.kind == "metric":
-            return run["metrics"].get(self.name, {}).get(self.value)
-        return run["params"].get(self.name) if self.kind == "param" else run[FIELDS[self.name]]
+        if self.value is not None:
+            return metric.get(self.value) if (metric := run["metrics"].get(self.name)) else None
+        return run["params"].get(self.name) if self.kind == "param" else run.get(FIELDS[self.name])
+
+    def shown(self, runs: Iterable[Run]) -> ResultOrder:
+        rises = bool(self.value) and choice.rises(self.name, runs)
+        return {
+            "kind": self.kind,
+            "name": self.name,
+            "value": self.value,
+            "descending": self.descending,
+            "rises": rises,
+        }
 
 
 class Table:
@@ -46,7 +97,7 @@ class Table:
 
     def __init__(self, sort: str | None, *, desc: bool, metrics: Sequence[str], most_metrics: int | None) -> None:
         """Raises InvalidInput."""
-        self._sort: tuple[str, str | None] | None = None
+        self._sort: tuple[str, Value | None] | None = None
         self._has_direction = desc
         if sort is not None:
             name, direction, last = parse_sort(sort)
@@ -86,12 +137,12 @@ class Table:
             names = [name for name in names if self._ranks[name][0] < len(self._named)]
         return names[: self._most]
 
-    def page(self, offset: int, limit: int | None) -> dict[str, Any]:
+    def page(self, offset: int, limit: int | None) -> ResultPage:
         """The response of ``GET /results``. Raises InvalidInput for a name that no run has."""
         runs, metrics, included = self._runs, self._metrics(), self._included()
         _keep(runs, included)  # a later run may have had a more informative metric
         params = list(dict.fromkeys(name for run in runs for name in run["params"]))
-        states = Counter(run["state"] for run in runs)
+        states = Counter[str](run["state"] for run in runs)
         is_early = not metrics and any(states[state] for state in UNFINISHED)  # a metric may still appear
         for name in () if is_early else self._named:
             if name not in metrics:
@@ -113,9 +164,9 @@ class Table:
             "params": params,
             "common_params": _common_params(runs),
             "metrics": [_described(name, order, included, changing) for name in metrics],
-            "sort": order and {**order._asdict(), "rises": bool(order.value) and choice.rises(order.name, runs)},
-            "best": best and best.run,
-            "best_note": best and best.note,
+            "sort": order.shown(runs) if order else None,
+            "best": best.run if best else None,
+            "best_note": best.note if best else None,
             "passed_over": best.passed_over if best else 0,
             "warnings": warnings,
         }
@@ -152,7 +203,7 @@ def _keep(runs: Iterable[Run], names: Iterable[str]) -> int:
 
 
 def _order(
-    name: str, value: str | None, desc: bool, params: Collection[str], metrics: Collection[str], *, is_early: bool
+    name: str, value: Value | None, desc: bool, params: Collection[str], metrics: Collection[str], *, is_early: bool
 ) -> Order:
     """A plain name is a parameter, else a metric, else a field. ``params.NAME``, ``NAME:min`` and ``run.NAME`` choose
     among these."""
@@ -210,13 +261,13 @@ def _common_params(runs: Sequence[Run]) -> dict[str, Any]:
     return {name: value for name, value in first.items() if all(run["params"].get(name) == value for run in runs)}
 
 
-def _described(name: str, order: Order | None, included: Collection[str], changing: Collection[str]) -> dict[str, Any]:
+def _described(name: str, order: Order | None, included: Collection[str], changing: Collection[str]) -> ResultMetric:
     is_higher = by_name(name) == "max"
-    is_sorted = order is not None and order.name == name and order.value in ("min", "max")
+    sorted_by = order.value if order is not None and order.name == name else None
     return {
         "name": name,
         "included": name in included,
         "changes": name in changing,
         "higher_is_better": is_higher,
-        "best": order.value if order and is_sorted else "max" if is_higher else "min",
+        "best": sorted_by if sorted_by in ("min", "max") else "max" if is_higher else "min",
     }

@@ -9,19 +9,22 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import Annotated, Any, Literal, NamedTuple
+
+from typing_extensions import TypedDict
 
 from config import json_text
 from coordination import job_warnings
 from coordination.jobs import grids
-from coordination.jobs.experiments.metric_summary import Summary
+from coordination.jobs.experiments.metric_summary import RunMetric, Summary
+from coordination.jobs.states import JobState
 from coordination.jobs.values.indexes import PLACEHOLDER, parse
 from coordination.queue.tables import resume_checks as resume_check_table
 from coordination.reads.experiments.metrics import MetricReads
 from coordination.reads.masking import masked
 from coordination.reads.numbers import JobNumbers
+from coordination.responses import says
 
-Run = dict[str, Any]
 SPAN = 1_000  # jobs per query
 MAX_DIGITS = 18
 _HELD = ("claimed", "running")
@@ -46,6 +49,26 @@ _PARTIAL = (
 )
 
 
+class Run(TypedDict):
+    """A job, or a member of an array. The member need not have been created yet."""
+
+    id: str
+    number: int
+    name: str | None
+    state: JobState
+    stopped_early: bool
+    restarted: Annotated[bool, says("whether an attempt started again instead of resuming from its checkpoint")]
+    outputs: Annotated[
+        Literal["stored", "partial", "deleted", "none"],
+        says("the files of its newest attempt; `partial` if the job has a warning about them"),
+    ]
+    attempts: int
+    params: dict[str, Any]
+    metrics: dict[str, RunMetric]
+    duration_seconds: Annotated[float | None, says("run time of all attempts; null if none has started")]
+    gpu_hours: Annotated[float, says("time for which GPUs were allocated, over all attempts, GPUs and nodes")]
+
+
 class Span(NamedTuple):
     """The jobs with the numbers `first` to `last`. If they are members, `array` is the record of their array."""
 
@@ -60,7 +83,7 @@ class Stored(NamedTuple):
 
     runs: list[Run]
     to_come: range
-    to_come_as: str
+    to_come_as: JobState
     deleted: int
     cut_short: int
 
@@ -123,7 +146,8 @@ class RunReads:
             run |= {"outputs": outputs, "restarted": seq in restarted}
             if error:
                 _add_warnings(run, job_warnings.split(error, completed=state == "completed").warnings)
-            runs.append(run | _cost(attempts, _gpus(requires)))
+            run["duration_seconds"], run["gpu_hours"] = _cost(attempts, _gpus(requires))
+            runs.append(run)
         to_come, to_come_as = self._to_come(span)
         deleted = span.last - span.first + 1 - len(runs) - len(to_come)
         return Stored(
@@ -134,14 +158,14 @@ class RunReads:
         """The runs of a finished array that have a record."""
         return [run for span in self.spans([array]) for run in self.stored(span, 0, {}).runs]
 
-    def _to_come(self, span: Span) -> tuple[range, str]:
+    def _to_come(self, span: Span) -> tuple[range, JobState]:
         query = "SELECT seq + made + 1, closed OR state <> '' FROM arrays WHERE seq = ?"
         for first, is_closed in self._execute(query, (span.array["number"],)).fetchall() if span.array else ():
-            return range(max(first, span.first), span.last + 1), "cancelled" if is_closed else "waiting"
-        return range(0), ""
+            return range(max(first, span.first), span.last + 1), JobState.CANCELLED if is_closed else JobState.WAITING
+        return range(0), JobState.WAITING
 
 
-def runs_to_come(array: Mapping[str, Any], numbers: range, state: str) -> Iterator[Run]:
+def runs_to_come(array: Mapping[str, Any], numbers: range, state: JobState) -> Iterator[Run]:
     """The runs of members that have not been created. Drawing many samples of a grid is slow."""
     indexes = parse(array["array"])
     grid = grids.Grid(array["grid"], array.get("samples"), array.get("seed")) if array.get("grid") else None
@@ -154,7 +178,7 @@ def runs_to_come(array: Mapping[str, Any], numbers: range, state: str) -> Iterat
         yield _run(f"{array['id']}.{index}", number, state, name, {**array["params"], **row})
 
 
-def _run(id: str, number: int, state: str, name: str | None, params: dict[str, Any] | None) -> Run:
+def _run(id: str, number: int, state: JobState, name: str | None, params: dict[str, Any] | None) -> Run:
     return {
         "id": id,
         "number": number,
@@ -203,11 +227,12 @@ def _attempts(steps: Sequence[Sequence[Any]], now_ms: int, *, newest: int, start
     return list(found.values())
 
 
-def _cost(attempts: Sequence[Attempt], gpus: float) -> dict[str, float | None]:
-    """A start is on the worker's clock and an end on the leader's, so a difference may be negative."""
+def _cost(attempts: Sequence[Attempt], gpus: float) -> tuple[float | None, float]:
+    """The duration in seconds, and the GPU hours. A start is on the worker's clock and an end on the leader's, so a
+    difference may be negative."""
     ran = [max(ended - started, 0) for _, started, ended in attempts if started]
     held = sum(max(ended - claimed, 0) for claimed, _, ended in attempts) if gpus else 0
-    return {"duration_seconds": sum(ran) / 1000 if ran else None, "gpu_hours": round(held * gpus / 3_600_000, 6)}
+    return sum(ran) / 1000 if ran else None, round(held * gpus / 3_600_000, 6)
 
 
 @lru_cache(maxsize=256)

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple, NotRequired
+
+from typing_extensions import TypedDict
 
 from coordination import job_warnings
 from coordination.queue.tables import attempt_snapshots, deleted_files
@@ -15,6 +17,24 @@ from coordination.queue.tables.snapshots import Recorded, recorded
 from coordination.reads.files import usage as file_usage
 from coordination.reads.files.owners import FileOwners
 from coordination.reads.files.spare_snapshots import Spare, spare_snapshots
+from coordination.responses import At, says
+
+
+class FileVersion(TypedDict):
+    """One version of named files."""
+
+    name: str
+    version: int
+    root: Annotated[str, says("digest of the file listing")]
+    size: Annotated[int, says("bytes")]
+    files: int
+    kind: str
+    tags: list[str]
+    copies: Annotated[int, says("requested number of replicas; 0: the setting files.copies; -1: every node")]
+    created_at: At
+    user: Annotated[str | None, says("owner of the name; if null, only admins can change it")]
+    nodes: Annotated[list[str], says("nodes that store this version")]
+    missing: NotRequired[Annotated[str, says("why no live node stores it, such as `lost with node n2`")]]
 
 
 class Version(NamedTuple):
@@ -30,10 +50,20 @@ class Version(NamedTuple):
     copies: int
     at_ms: int
 
-    def as_json(self) -> dict[str, Any]:
-        found = self._asdict()
-        created_at = found.pop("at_ms") / 1000
-        return {**found, "tags": self.tags.split(), "created_at": created_at}
+    def as_json(self, user: str | None, nodes: list[str]) -> FileVersion:
+        return {
+            "name": self.name,
+            "version": self.version,
+            "root": self.root,
+            "size": self.size,
+            "files": self.files,
+            "kind": self.kind,
+            "tags": self.tags.split(),
+            "copies": self.copies,
+            "created_at": self.at_ms / 1000,
+            "user": user,
+            "nodes": nodes,
+        }
 
 
 class Left(NamedTuple):
@@ -195,7 +225,7 @@ class FileReads:
         """The field ``files_deleted`` in the record of job or array number `seq`, if it has one."""
         return deleted_files.field_of(self._run, seq)
 
-    def usage(self, tree_sizes: Mapping[str, int], limit: int) -> dict[str, Any]:
+    def usage(self, tree_sizes: Mapping[str, int], limit: int) -> file_usage.StoredUsage:
         """See `file_usage.usage`."""
         return file_usage.usage(self._run, tree_sizes, limit)
 

@@ -6,13 +6,16 @@ import json
 from collections.abc import Callable, Collection
 from typing import Any, NamedTuple
 
-OUTPUTS, SNAPSHOT, LOGS, INPUTS, NAME, SCHEDULE = "outputs", "snapshot", "logs", "inputs", "name", "schedule"
+from coordination.responses import FilesRole
+
+_ROLES: tuple[FilesRole, ...] = ("outputs", "snapshot", "logs", "inputs", "name", "schedule")
+OUTPUTS, SNAPSHOT, LOGS, INPUTS, NAME, SCHEDULE = _ROLES
 
 
 class Owner(NamedTuple):
     """`id` names a job, an array or a schedule, or is ``name@version``. `kind` is the tree's role for that owner."""
 
-    kind: str
+    kind: FilesRole
     id: str
     root: str
 

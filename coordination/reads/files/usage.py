@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from dataclasses import asdict, dataclass
-from typing import Any, NamedTuple
+from heapq import nlargest
+from operator import itemgetter
+from typing import Annotated, Any, Literal, NamedTuple
 
 import msgpack
+from typing_extensions import TypedDict
 
 from coordination.queue.commands import NewJob
 from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
 from coordination.queue.tables.snapshots import COMPLETED, Snapshot
+from coordination.responses import says
 
-_SUMS = {
+_Part = Literal["outputs", "snapshots", "logs", "inputs"]
+_SUMS: dict[_Part, str] = {
     "outputs": "SELECT seq, total(size) FROM (SELECT DISTINCT seq, root, size FROM outputs) GROUP BY seq",
     "logs": "SELECT seq, total(size) FROM stored_logs WHERE size > 0 GROUP BY seq",
     "snapshots": "SELECT seq, total(size) FROM saved_files JOIN jobs USING (seq) WHERE finished_ms IS NULL GROUP BY 1",
@@ -32,45 +36,78 @@ _UNNAMED_INPUTS = "SELECT seq FROM needed_files WHERE root = ?1 AND NOT EXISTS (
 _NAMES = "SELECT name, count(*), total(size) FROM (SELECT DISTINCT name, root, size FROM files) GROUP BY name"
 
 
-@dataclass(slots=True)
-class _Usage:
-    """The bytes of a job, or of an array with its members."""
+Bytes = Annotated[int, says("bytes of one copy")]
+
+
+class JobUsage(TypedDict):
+    """The files of a job, or of an array with its members."""
 
     id: str
     name: str | None
     user: str | None
     state: str
-    pinned: bool = False
-    outputs: int = 0
-    snapshots: int = 0
-    logs: int = 0
-    inputs: int = 0
-
-    @property
-    def size(self) -> int:
-        return self.outputs + self.snapshots + self.logs + self.inputs
+    pinned: Annotated[bool, says("for an array, also if only some members are pinned")]
+    outputs: Annotated[int, says("bytes, of all attempts")]
+    snapshots: Annotated[int, says("bytes of the latest snapshot, including checkpoints")]
+    logs: Annotated[int, says("bytes of stored logs")]
+    inputs: Annotated[int, says("bytes of its working directory and unnamed inputs, if they are among the large trees")]
+    size: Annotated[int, says("total bytes")]
 
 
-def usage(run: Callable[..., Any], tree_sizes: Mapping[str, int], limit: int) -> dict[str, Any]:
+class UserUsage(TypedDict):
+    """The files of one user's jobs."""
+
+    user: str | None
+    jobs: int
+    size: Bytes
+
+
+class JobNameUsage(TypedDict):
+    """The files of the jobs that have the same name."""
+
+    name: str
+    jobs: int
+    size: Bytes
+
+
+class NameUsage(TypedDict):
+    """Named files."""
+
+    name: str
+    versions: Annotated[int, says("number of versions with distinct content")]
+    size: Bytes
+
+
+class StoredUsage(TypedDict):
+    jobs: list[JobUsage]
+    users: list[UserUsage]
+    job_names: list[JobNameUsage]
+    names: list[NameUsage]
+    counts: Annotated[dict[str, int], says("the length of each of these lists without `limit`")]
+    size: Annotated[int, says("bytes of all jobs and names")]
+
+
+def usage(run: Callable[..., Any], tree_sizes: Mapping[str, int], limit: int) -> StoredUsage:
     """The `limit` largest of each list. The queue does not record the sizes of working directories and inputs, so only
     those in `tree_sizes` (by root) are counted. `run` executes a statement."""
     jobs = _by_job(run, list(_parts(run, tree_sizes)))
-    names = [{"name": name, "versions": count, "size": int(size)} for name, count, size in run(_NAMES, ())]
-    lists = {
-        "jobs": [{**asdict(job), "size": job.size} for job in sorted(jobs, key=lambda job: -job.size)[:limit]],
-        "users": _grouped("user", ((job.user, job.size) for job in jobs)),
-        "job_names": _grouped("name", ((job.name, job.size) for job in jobs if job.name)),
-        "names": names,
-    }
+    by_user = _grouped((job["user"], job["size"]) for job in jobs)
+    by_name = _grouped((job["name"], job["size"]) for job in jobs)
+    users = [UserUsage(user=user, jobs=len(sizes), size=sum(sizes)) for user, sizes in by_user.items()]
+    job_names = [JobNameUsage(name=name, jobs=len(sizes), size=sum(sizes)) for name, sizes in by_name.items() if name]
+    names = [NameUsage(name=name, versions=count, size=int(size)) for name, count, size in run(_NAMES, ())]
     return {
-        **{key: sorted(rows, key=lambda row: -row["size"])[:limit] for key, rows in lists.items()},
-        "counts": {key: len(rows) for key, rows in lists.items()} | {"jobs": len(jobs)},
-        "size": sum(job.size for job in jobs) + sum(name["size"] for name in names),
+        "jobs": nlargest(limit, jobs, key=itemgetter("size")),
+        "users": nlargest(limit, users, key=itemgetter("size")),
+        "job_names": nlargest(limit, job_names, key=itemgetter("size")),
+        "names": nlargest(limit, names, key=itemgetter("size")),
+        "counts": {"jobs": len(jobs), "users": len(users), "job_names": len(job_names), "names": len(names)},
+        "size": sum(job["size"] for job in jobs) + sum(name["size"] for name in names),
     }
 
 
-def _parts(run: Callable[..., Any], tree_sizes: Mapping[str, int]) -> Iterator[tuple[int, str, int]]:
-    """(the number of a job or an array, a field of `_Usage`, bytes)."""
+def _parts(run: Callable[..., Any], tree_sizes: Mapping[str, int]) -> Iterator[tuple[int, _Part, int]]:
+    """(the number of a job or an array, a field of `JobUsage`, bytes)."""
     for part, query in _SUMS.items():
         yield from ((seq, part, int(size)) for seq, size in run(query, ()))
     # The trees of older snapshots mostly share their content with the newest. A completed job keeps only checkpoints.
@@ -90,31 +127,36 @@ def _parts(run: Callable[..., Any], tree_sizes: Mapping[str, int]) -> Iterator[t
         yield from ((seq, "inputs", size) for (seq,) in run(_UNNAMED_INPUTS, (root,)))
 
 
-def _by_job(run: Callable[..., Any], parts: list[tuple[int, str, int]]) -> list[_Usage]:
-    owners: dict[int, _Usage] = {}  # by number; the members of an array share one
-    found: dict[str, _Usage] = {}
+def _by_job(run: Callable[..., Any], parts: list[tuple[int, _Part, int]]) -> list[JobUsage]:
+    owners: dict[int, JobUsage] = {}  # by number; the members of an array share one
+    found: dict[str, JobUsage] = {}
     for seq, id, state, template in run("SELECT seq, id, state, template FROM arrays", ()):
         spec = json.loads(NewJob(*msgpack.unpackb(template, use_list=False)).spec)
-        owners[seq] = found[id] = _Usage(id, spec.get("name"), spec.get("user"), state or "running")
+        owners[seq] = found[id] = _empty(id, spec.get("name"), spec.get("user"), state or "running")
     for seq, id, state, labels in run(_JOBS, (json.dumps(sorted({seq for seq, _, _ in parts})),)):
         name, user = json.loads(labels)
-        owners[seq] = found.setdefault(id.partition(".")[0], _Usage(id, name, user, state))
+        owners[seq] = found.setdefault(id.partition(".")[0], _empty(id, name, user, state))
     for seq, part, size in parts:
         if (owner := owners.get(seq)) is not None:
-            setattr(owner, part, getattr(owner, part) + size)
+            owner[part] += size
+            owner["size"] += size
     for (seq,) in run("SELECT seq FROM kept_jobs WHERE pinned", ()):
         if seq in owners:
-            owners[seq].pinned = True
-    return [job for job in found.values() if job.size]
+            owners[seq]["pinned"] = True
+    return [job for job in found.values() if job["size"]]
 
 
-def _grouped(key: str, sizes: Iterable[tuple[str | None, int]]) -> list[dict[str, Any]]:
-    groups: dict[str | None, dict[str, Any]] = {}
+def _empty(id: str, name: str | None, user: str | None, state: str) -> JobUsage:
+    return JobUsage(
+        id=id, name=name, user=user, state=state, pinned=False, outputs=0, snapshots=0, logs=0, inputs=0, size=0
+    )
+
+
+def _grouped(sizes: Iterable[tuple[str | None, int]]) -> dict[str | None, list[int]]:
+    groups: dict[str | None, list[int]] = {}
     for label, size in sizes:
-        group = groups.setdefault(label, {key: label, "jobs": 0, "size": 0})
-        group["jobs"] += 1
-        group["size"] += size
-    return list(groups.values())
+        groups.setdefault(label, []).append(size)
+    return groups
 
 
 class Target(NamedTuple):

@@ -7,16 +7,20 @@ alerts, concurrently and with a short timeout so that an unhealthy node cannot b
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any, Literal
+from typing import Annotated, Any, cast
 
 from aiohttp import web
 from pydantic import Field
+from typing_extensions import TypedDict
 
+from coordination.alert_catalogue import Severity
+from coordination.alerts import StandingAlert
 from coordination.jobs.field_types import StrictModel, Text
+from coordination.operation_results import AlertCleared, AlertRaised
+from coordination.responses import AsOf, says
 from coordination.troubles import rank
-from p2p.api.responses.queue import AlertCleared, AlertRaised, Alerts
 from p2p.api.server.context import Context, answer, context
-from p2p.api.server.operation import flag, fresh, operation
+from p2p.api.server.operation import Json, flag, fresh, operation
 from p2p.api.server.other_nodes import gather
 from p2p.api.server.policy import ADMIN, LOCAL, VIEWER, Policy, Routes
 from p2p.monitoring.status.node_status import alerts_of
@@ -35,7 +39,7 @@ class AlertBody(StrictModel):
         min_length=1, max_length=100, description="name of the alert; at most one alert of a name is active"
     )
     message: Text = Field("", max_length=2_000, description="description of the problem; by default the name")
-    severity: Literal["info", "warning", "critical"] = Field("warning", description="severity of the alert")
+    severity: Severity = Field("warning", description="severity of the alert")
 
 
 class AlertName(StrictModel):
@@ -44,9 +48,21 @@ class AlertName(StrictModel):
     name: Text = Field(min_length=1, max_length=100, description="name of the alert")
 
 
+class NodeAlert(StandingAlert):
+    """An active alert on a node."""
+
+    node: str
+
+
+class Alerts(TypedDict):
+    alerts: Annotated[list[NodeAlert], says("oldest first")]
+    unreachable: Annotated[list[str], says("nodes that have alerts but did not respond")]
+    as_of: AsOf
+
+
 @routes.get("/alerts", Policy(VIEWER, LOCAL))
-@operation("listAlerts", fresh(Alerts), query=(THIS_NODE_ONLY,))
-async def standing(request: web.Request) -> web.Response:
+@operation("listAlerts", fresh(), query=(THIS_NODE_ONLY,))
+async def standing(request: web.Request) -> Json[Alerts]:
     """Lists the active alerts of all nodes, oldest first."""
     node_context = context(request)
     alerts = _rows(node_context.settings.node_id, node_context.alerts())
@@ -64,21 +80,15 @@ async def standing(request: web.Request) -> web.Response:
 
 
 @routes.post("/alerts", Policy(ADMIN))
-@operation(
-    "raiseAlert",
-    AlertRaised,
-    body=AlertBody,
-    beyond=PRINTED,
-    example={"name": "backup", "message": "the backup failed"},
-)
-async def raise_alert(request: web.Request, body: AlertBody) -> web.Response:
+@operation("raiseAlert", body=AlertBody, beyond=PRINTED, example={"name": "backup", "message": "the backup failed"})
+async def raise_alert(request: web.Request, body: AlertBody) -> Json[AlertRaised]:
     """Raises an alert, unless it is already active with at least this severity."""
     return answer(request, await context(request).operations.raise_alert(body.name, body.message, body.severity))
 
 
 @routes.post("/alerts/clear", Policy(ADMIN))
-@operation("clearAlert", AlertCleared, body=AlertName, beyond=PRINTED, example={"name": "backup"})
-async def clear_alert(request: web.Request, body: AlertName) -> web.Response:
+@operation("clearAlert", body=AlertName, beyond=PRINTED, example={"name": "backup"})
+async def clear_alert(request: web.Request, body: AlertName) -> Json[AlertCleared]:
     """Clears an alert that a user or a script raised."""
     return answer(request, await context(request).operations.clear_alert(body.name))
 
@@ -93,12 +103,12 @@ def _nodes_with_alerts(node_context: Context) -> list[str]:
     )
 
 
-def _rows(node: str, alerts: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
+def _rows(node: str, alerts: Iterable[Mapping[str, Any]]) -> list[NodeAlert]:
     return [
         {
             "node": node,
             "alert": str(alert["alert"]),
-            "severity": str(alert["severity"]),
+            "severity": cast(Severity, str(alert["severity"])),
             "message": str(alert["message"]),
             "since": float(alert["since"]),
             "source": str(alert["source"]),

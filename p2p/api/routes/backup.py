@@ -5,17 +5,20 @@ from __future__ import annotations
 import asyncio
 import secrets
 from pathlib import Path
+from typing import Annotated
 
 from aiohttp import web
+from typing_extensions import TypedDict
 
-from p2p.api.responses.backup import ArchiveStatus, QueueBackup
+from coordination.responses import At, says
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import answer, context
 from p2p.api.server.errors import Problem
-from p2p.api.server.operation import operation
+from p2p.api.server.operation import Json, operation
 from p2p.api.server.policy import ADMIN, VIEWER, Policy, Routes
 from p2p.filestore.backup.queue_copy import QueueCopy, copy_queue
 from p2p.filestore.node_files import NodeFiles
+from p2p.loops.archive import ArchiveStatus
 from p2p.raft.recovery import state_path
 from p2p.raft.storage.room import is_full
 from p2p.transfer.durable import delete
@@ -23,9 +26,19 @@ from p2p.transfer.durable import delete
 routes = Routes()
 
 
+class QueueBackup(TypedDict):
+    """A consistent copy of the queue."""
+
+    cluster: Annotated[str, says("the cluster's id")]
+    applied: Annotated[int, says("the journal index of the copy")]
+    taken_at: At
+    root: Annotated[str, says("the tree that holds the copy, under /trees")]
+    archive: Annotated[str | None, says("the location that the cluster archives to, if any")]
+
+
 @routes.post("/admin/backup", Policy(ADMIN, awaits_deposed=True))
-@operation("copyQueue", QueueBackup, body=Nothing, problems=(507,))
-async def backup(request: web.Request, body: Nothing) -> web.Response:
+@operation("copyQueue", body=Nothing, problems=(507,))
+async def backup(request: web.Request, body: Nothing) -> Json[QueueBackup]:
     """Copies the queue, with every acknowledged write, into a tree on the leader. The tree expires like any unused
     one."""
     node = context(request)
@@ -40,18 +53,19 @@ async def backup(request: web.Request, body: Nothing) -> web.Response:
     root = copy.files.tree.root
     node.dispatcher.files.note_copy(root, node.settings.node_id)
     node.files.on_change()
-    found = {"cluster": node.cluster.cluster, "applied": copy.applied, "taken_at": copy.taken_at, "root": root}
-    return answer(request, {**found, "archive": node.files.archive.name if node.files.archive else None})
+    cluster, url = node.cluster.cluster, node.files.archive.name if node.files.archive else None
+    found = QueueBackup(cluster=cluster, applied=copy.applied, taken_at=copy.taken_at, root=root, archive=url)
+    return answer(request, found)
 
 
 @routes.get("/admin/archive", Policy(VIEWER, awaits_deposed=True))
-@operation("getArchive", ArchiveStatus)
-async def archive(request: web.Request) -> web.Response:
+@operation("getArchive")
+async def archive(request: web.Request) -> Json[ArchiveStatus]:
     """Returns the state of the continuous backup at `archive.url`, as the leader sees it."""
     node = context(request)
     node.dispatcher.check_leads()
-    off = {"url": None, "behind_seconds": None, "missing": 0, "error": None}
-    return answer(request, node.archive_status() or off)
+    off: ArchiveStatus = {"url": None, "behind_seconds": None, "missing": 0, "error": None}
+    return answer(request, node.archive_status() if node.archive_status else off)
 
 
 def _store_copy(files: NodeFiles, data_dir: Path) -> QueueCopy:

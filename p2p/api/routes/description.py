@@ -12,12 +12,12 @@ from typing import Any, NamedTuple
 from aiohttp import web
 
 from p2p.api.server.context import Context, context
-from p2p.api.server.operation import ETAG, IF_NONE_MATCH, JSON, UNCHANGED, DeclaredAnswer, operation
+from p2p.api.server.operation import ETAG, IF_NONE_MATCH, JSON, UNCHANGED, DeclaredAnswer, Json, operation
 from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
 
 routes = Routes()
 
-OPENAPI_ANSWER = DeclaredAnswer(shape=dict[str, Any], about="OpenAPI 3.1", headers=(ETAG,))
+OPENAPI_ANSWER = DeclaredAnswer(about="OpenAPI 3.1", headers=(ETAG,))
 
 
 class Description(NamedTuple):
@@ -59,10 +59,10 @@ def prepare(app: web.Application, routes: Sequence[web.RouteDef]) -> None:
 
 @routes.get("/openapi.json", Policy(VIEWER, LOCAL))
 @operation("openapi", {200: OPENAPI_ANSWER, 304: UNCHANGED}, headers=(IF_NONE_MATCH,))
-async def openapi(request: web.Request) -> web.Response:
+async def openapi(request: web.Request) -> Json[dict[str, Any]]:
     """Returns the OpenAPI description. It changes only with the node's version, so clients can use If-None-Match."""
     described = await request.app[DESCRIBER].description(context(request))
     known = request.headers.get("If-None-Match", "")
     if described.etag in known or known.strip() == "*":
-        return web.Response(status=304, headers={"ETag": described.etag})
-    return web.Response(body=described.body, content_type=JSON, headers={"ETag": described.etag})
+        return Json(status=304, headers={"ETag": described.etag})
+    return Json(body=described.body, content_type=JSON, headers={"ETag": described.etag})

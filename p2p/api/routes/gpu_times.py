@@ -5,29 +5,52 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import Any
+from collections.abc import Callable
+from typing import Annotated, TypeVar, get_args
 
 from aiohttp import web
+from typing_extensions import TypedDict
 
-from p2p.api.responses.gpus import GpuHours, GpuTimeline
+from coordination.responses import At, says
 from p2p.api.routes.gpus import THIS_NODE_ONLY, nodes_with_gpus
 from p2p.api.server.context import Context, answer, context
-from p2p.api.server.operation import integer, operation, string
+from p2p.api.server.operation import Json, Query, integer, operation, string
 from p2p.api.server.other_nodes import gather
 from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
 from p2p.worker.gpu import bars
 from p2p.worker.gpu.record import KEPT_HOURS, Piece
 
+T = TypeVar("T")
 routes = Routes()
 
 HOURS = integer("hours", "length of the period, in hours before now", least=1, most=KEPT_HOURS, default=24)
 DAYS = integer("days", "length of the period, in days before now", least=1, most=KEPT_HOURS // 24, default=7)
-BY = string("by", "field to sum the hours by", bars.BY, default="group")
+BY: Query[bars.By] = string("by", "field to sum the hours by", get_args(bars.By), default="group")
+
+
+class GpuPast(bars.LocalGpuPast):
+    """The allocation history of a GPU."""
+
+    node: str
+
+
+class GpuTimeline(TypedDict):
+    since: At
+    until: At
+    gpus: Annotated[list[GpuPast], says("sorted by node and index")]
+    unreachable: Annotated[list[str], says("GPU nodes that are dead or did not respond")]
+
+
+class GpuHours(bars.Hours):
+    since: At
+    until: At
+    by: bars.By
+    unreachable: Annotated[list[str], says("GPU nodes that are dead or did not respond")]
 
 
 @routes.get("/gpus/timeline", Policy(VIEWER, LOCAL))
-@operation("gpuTimeline", GpuTimeline, query=(HOURS, THIS_NODE_ONLY))
-async def timeline(request: web.Request) -> web.Response:
+@operation("gpuTimeline", query=(HOURS, THIS_NODE_ONLY))
+async def timeline(request: web.Request) -> Json[GpuTimeline]:
     """Returns a timeline of each GPU's jobs and idle periods."""
     node_context, hours, until = context(request), HOURS.of(request), time.time()
     since = until - 3_600 * hours
@@ -39,13 +62,13 @@ async def timeline(request: web.Request) -> web.Response:
         found, silent = await gather(node_context, [*others], path, lambda _, body: list(body["gpus"]))
         parts |= found
         unreachable = sorted([*silent, *gone])
-    gpus = [{**gpu, "node": node} for node in sorted(parts) for gpu in parts[node]]
+    gpus: list[GpuPast] = [{**gpu, "node": node} for node in sorted(parts) for gpu in parts[node]]
     return answer(request, {"since": since, "until": until, "gpus": gpus, "unreachable": unreachable})
 
 
 @routes.get("/gpus/hours", Policy(VIEWER, LOCAL))
-@operation("gpuHours", GpuHours, query=(BY, DAYS, THIS_NODE_ONLY))
-async def hours(request: web.Request) -> web.Response:
+@operation("gpuHours", query=(BY, DAYS, THIS_NODE_ONLY))
+async def hours(request: web.Request) -> Json[GpuHours]:
     """Returns allocated and busy GPU hours by group, kind or user."""
     node_context, by, days, until = context(request), BY.of(request), DAYS.of(request), time.time()
     since = until - 86_400 * days
@@ -61,15 +84,10 @@ async def hours(request: web.Request) -> web.Response:
     return answer(request, {"since": since, "until": until, "by": by, **total, "unreachable": unreachable})
 
 
-async def _own(node_context: Context, since: float, read: Any) -> Any:
+async def _own(node_context: Context, since: float, read: Callable[[list[Piece]], T]) -> T:
     """Applies `read` to this node's GPU record, in a thread."""
     record = node_context.gpu_record
-
-    def look() -> Any:
-        pieces: list[Piece] = record.since(_ms(since)) if record is not None else []
-        return read(pieces)
-
-    return await asyncio.to_thread(look)
+    return await asyncio.to_thread(lambda: read(record.since(_ms(since)) if record is not None else []))
 
 
 def _ms(seconds: float) -> int:

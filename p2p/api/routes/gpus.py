@@ -4,25 +4,50 @@ rows."""
 from __future__ import annotations
 
 from collections import Counter
-from typing import Any
+from typing import Annotated, Any, cast
 
 from aiohttp import web
+from typing_extensions import TypedDict
 
-from p2p.api.responses.gpus import Gpus
+from coordination.responses import says
 from p2p.api.server.context import Context, answer, context
-from p2p.api.server.operation import flag, operation
+from p2p.api.server.operation import Json, flag, operation
 from p2p.api.server.other_nodes import gather
 from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
-from p2p.monitoring.status.gpu_table import STATES, unknown_rows
+from p2p.monitoring.status.gpu_table import LocalGpu, unknown_rows
+from p2p.worker.gpu.devices import GpuRecord
 
 routes = Routes()
 
 THIS_NODE_ONLY = flag("here", "1: only the GPUs of this node")
 
 
+class HeldGpu(LocalGpu):
+    """A GPU, with the jobs and foreign processes that use it."""
+
+    node: str
+
+
+class GpuTotals(TypedDict):
+    """The number of GPUs in each state."""
+
+    all: int
+    allocated: int
+    free: int
+    stranger: int
+    unhealthy: int
+    unknown: int
+
+
+class Gpus(TypedDict):
+    gpus: Annotated[list[HeldGpu], says("sorted by node and index")]
+    totals: GpuTotals
+    unreachable: Annotated[list[str], says("GPU nodes that are dead or did not respond")]
+
+
 @routes.get("/gpus", Policy(VIEWER, LOCAL))
-@operation("listGpus", Gpus, query=(THIS_NODE_ONLY,))
-async def gpus(request: web.Request) -> web.Response:
+@operation("listGpus", query=(THIS_NODE_ONLY,))
+async def gpus(request: web.Request) -> Json[Gpus]:
     """Lists every GPU of the cluster, with its jobs and utilization."""
     node_context = context(request)
     rows = {node_context.settings.node_id: node_context.gpus()}
@@ -32,21 +57,28 @@ async def gpus(request: web.Request) -> web.Response:
         found, silent = await gather(node_context, [*others], "/gpus?here=1", _rows)
         rows |= found | {node: unknown_rows(others[node]) for node in silent}
         unreachable = sorted([*silent, *gone])
-    shown = [{**row, "node": node} for node in sorted(rows) for row in rows[node]]
+    shown: list[HeldGpu] = [{**row, "node": node} for node in sorted(rows) for row in rows[node]]
     counts = Counter(row["state"] for row in shown)
-    totals = {"all": len(shown), **{state: counts[state] for state in STATES}}
+    totals: GpuTotals = {
+        "all": len(shown),
+        "allocated": counts["allocated"],
+        "free": counts["free"],
+        "stranger": counts["stranger"],
+        "unhealthy": counts["unhealthy"],
+        "unknown": counts["unknown"],
+    }
     return answer(request, {"gpus": shown, "totals": totals, "unreachable": unreachable})
 
 
-def _rows(_: str, body: dict[str, Any]) -> list[dict[str, Any]]:
-    return [{**row, "state": str(row["state"])} for row in body["gpus"]]
+def _rows(_: str, body: dict[str, Any]) -> list[LocalGpu]:
+    return [cast(LocalGpu, {**row, "state": str(row["state"])}) for row in body["gpus"]]
 
 
-def nodes_with_gpus(node_context: Context) -> tuple[dict[str, list[dict[str, Any]]], list[str]]:
+def nodes_with_gpus(node_context: Context) -> tuple[dict[str, list[GpuRecord]], list[str]]:
     """Returns the other live GPU nodes with their known GPUs, and the names of the dead GPU nodes."""
     present, dead = {}, []
     for node, member in node_context.nodes().items():
-        known = (member.get("resources") or {}).get("gpus") or []
+        known = (resources.get("gpus") or []) if (resources := member.get("resources")) else []
         if node == node_context.settings.node_id or not (known or member.get("gpu_free_gb") is not None):
             continue
         if member["state"] in ("alive", "suspect"):

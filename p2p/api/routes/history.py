@@ -6,12 +6,11 @@ from urllib.parse import quote
 
 from aiohttp import web
 
-from p2p.api.responses.node import NodeHistory
 from p2p.api.server.context import answer, context
-from p2p.api.server.operation import integer, operation
+from p2p.api.server.operation import Json, Relayed, integer, operation
 from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
 from p2p.api.server.relay import elsewhere, relay
-from p2p.worker.usage_history import MINUTES
+from p2p.worker.usage_history import MINUTES, NodeHistory
 
 routes = Routes()
 
@@ -20,8 +19,8 @@ LAST_MINUTES = integer("minutes", "length of the period, in minutes before now",
 
 
 @routes.get("/nodes/{id}/history", Policy(VIEWER, LOCAL))
-@operation("nodeHistory", NodeHistory, query=(LAST_MINUTES,), path=NODE, problems=(404, 502))
-async def node_history(request: web.Request) -> web.StreamResponse:
+@operation("nodeHistory", query=(LAST_MINUTES,), path=NODE, problems=(404, 502))
+async def node_history(request: web.Request) -> Json[NodeHistory] | Relayed:
     """Returns a node's recent CPU, memory, disk, job and GPU figures, sampled every ten seconds."""
     minutes = LAST_MINUTES.of(request)
     node = request.match_info["id"]

@@ -2,19 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import Annotated, Any
+from typing import Annotated, Literal, NotRequired
 
 from aiohttp import web
 from pydantic import Field
+from typing_extensions import TypedDict
 
 from coordination.errors import InvalidInput
 from coordination.health import from_a_copy
 from coordination.jobs.field_types import Number, StrictModel, Text
-from coordination.leader.files.departures import FOR_REMOVAL, Remaining
+from coordination.leader.files.departures import FOR_REMOVAL, Departure, Remaining
+from coordination.operation_results import Cordon, Marks
 from coordination.queue.commands import KEEPING
 from coordination.removal import DONE
-from p2p.api.responses.node import BriefStatus, Health, Index, Mark, Nodes, Ready, ShuttingDown, Status
+from coordination.responses import AsOf, says
+from p2p.access.removal import LockOut
 from p2p.api.routes.access.removal import NODE, check_known, lock_out_if_gone, removals
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import Context, answer, context
@@ -23,6 +25,7 @@ from p2p.api.server.operation import (
     FRESHNESS,
     TEXT,
     DeclaredAnswer,
+    Json,
     first_sentence,
     flag,
     fresh,
@@ -31,6 +34,8 @@ from p2p.api.server.operation import (
 )
 from p2p.api.server.policy import ADMIN, LOCAL, OPEN, PAGE, VIEWER, Policy, Routes
 from p2p.cluster.releases import is_below
+from p2p.monitoring.status.node_info import Resources
+from p2p.monitoring.status.node_status import NodeRecord, NodeSummary, Role, StateName, WholeStatus
 
 routes = Routes()
 
@@ -39,11 +44,79 @@ METRICS = DeclaredAnswer(media=TEXT, about="Prometheus text format 0.0.4, or Ope
 RESTART_SECONDS = 30.0  # a node that has been down for longer is not just restarting
 
 
+class Page(TypedDict):
+    method: str
+    path: str
+    about: str
+
+
+class Index(TypedDict):
+    node_id: str
+    pages: list[Page]
+
+
+class Health(TypedDict):
+    status: Literal["ok"]
+
+
+class Ready(TypedDict):
+    ready: Literal[True]
+
+
+class ShuttingDown(TypedDict):
+    shutting_down: Literal[True]
+
+
+class BriefStatus(NodeSummary):
+    """A summary of one node's status."""
+
+    as_of: AsOf
+
+
+class Status(WholeStatus):
+    """The full status of one node, including the queue."""
+
+    as_of: AsOf
+
+
+class MarkedNode(NodeRecord, Cordon):
+    """A member with its cordon and drain state, if the queue or a copy of it is readable."""
+
+    departure: NotRequired[Annotated[Departure | None, says("null: the node is not leaving")]]
+
+
+class Nodes(TypedDict):
+    nodes: Annotated[dict[str, MarkedNode], says("members by id")]
+    as_of: AsOf
+
+
+class Mark(Marks, total=False):
+    """A node's cordon and drain state after a change. The other fields are present only for a member."""
+
+    node: str
+    state: StateName
+    address: str | None
+    role: Role
+    last_seen_age: float | None
+    resources: Resources | None
+    gpu_free_gb: int | None
+    gpu_use: float | None
+    running_jobs: int
+    version: str | None
+    code: str | None
+    alerts: int
+    spot: bool
+    pool: str | None
+    leaving: bool
+    departure: Departure | None
+    lock_out: Annotated[LockOut, says("only after a drain that declares the node gone")]
+
+
 @routes.get("/", Policy(VIEWER, LOCAL))
-@operation("index", Index, query=None)
-async def index(request: web.Request) -> web.Response:
+@operation("index", query=None)
+async def index(request: web.Request) -> Json[Index]:
     """Lists every endpoint with its method and purpose."""
-    pages = []
+    pages: list[Page] = []
     for route in request.app.router.routes():
         if route.method != "HEAD" and route.resource is not None:
             pages += [{"method": route.method, "path": path, "about": about} for path, about in _pages(route)]
@@ -61,15 +134,15 @@ def _pages(route: web.AbstractRoute) -> list[tuple[str, str]]:
 
 
 @routes.get("/health", Policy(OPEN, LOCAL))
-@operation("health", Health, query=None)
-async def health(request: web.Request) -> web.Response:
+@operation("health", query=None)
+async def health(request: web.Request) -> Json[Health]:
     """Responds with 200 while the node's process is running."""
     return answer(request, {"status": "ok"})
 
 
 @routes.get("/ready", Policy(VIEWER, LOCAL))
-@operation("ready", Ready, query=None)
-async def ready(request: web.Request) -> web.Response:
+@operation("ready", query=None)
+async def ready(request: web.Request) -> Json[Ready]:
     """Responds with 200 if this node can accept work, or else with 503 and the reason."""
     status = context(request).node_status()
     if status["not_ready"] is not None:
@@ -78,31 +151,35 @@ async def ready(request: web.Request) -> web.Response:
 
 
 @routes.get("/status", Policy(VIEWER, LOCAL))
-@operation("status", fresh(Status | BriefStatus), query=(BRIEF, *FRESHNESS))
-async def status(request: web.Request) -> web.Response:
+@operation("status", fresh(), query=(BRIEF, *FRESHNESS))
+async def status(request: web.Request) -> Json[Status | BriefStatus]:
     """Returns the status of this node and of the queue."""
     node_context = context(request)
     as_of = await node_context.read_point(request, page=True)
     if BRIEF.of(request):  # for clients that poll: a thousand peers make a large response
-        return answer(request, {**node_context.node_status(brief=True), "as_of": as_of}, as_of=as_of)
-    full_status = await node_context.operations.status()
-    queue = full_status.get("work_queue")
+        return answer(request, {**node_context.node_status(), "as_of": as_of}, as_of=as_of)
+    full_status = await node_context.whole_status()
+    queue = full_status["work_queue"]
     if queue is not None and "as_of" not in queue and as_of["consistency"] == "stale":
         # No node with a newer copy was reachable.
         queue["health"] = from_a_copy(queue["health"], as_of["age_seconds"])
-    return answer(request, {**full_status, "as_of": as_of}, as_of=as_of)
+    body: Status = {**full_status, "as_of": as_of}
+    return answer(request, body, as_of=as_of)
 
 
 @routes.get("/nodes", Policy(VIEWER, PAGE, needs_copy=False))  # every member knows the nodes from gossip
-@operation("listNodes", fresh(Nodes), query=FRESHNESS)
-async def nodes(request: web.Request) -> web.Response:
+@operation("listNodes", fresh(), query=FRESHNESS)
+async def nodes(request: web.Request) -> Json[Nodes]:
     """Lists all nodes by id, with their state, role, resources and running jobs."""
     node_context = context(request)
     as_of = await node_context.read_point(request, page=True)
     members = node_context.nodes()
     known = node_context.dispatcher.leads or node_context.has_copy()
     marks = await node_context.operations.node_marks(members) if known else {}
-    shown = {name: with_departure(node_context, name, row | marks.get(name, {})) for name, row in members.items()}
+    shown: dict[str, MarkedNode] = {}
+    for name, row in members.items():
+        shown[name] = {**row, **marks.get(name, Marks()), "departure": None}
+        _add_departure(node_context, name, shown[name])
     return answer(request, {"nodes": shown, "as_of": as_of}, as_of=as_of)
 
 
@@ -126,7 +203,6 @@ class MarkBody(StrictModel):
 @routes.post("/nodes/{id}/{verb:drain|undrain|cordon|uncordon}", Policy(ADMIN))
 @operation(
     "{verb}Node",
-    Mark,
     body=MarkBody,
     path=NODE,
     problems=(404,),
@@ -142,7 +218,7 @@ class MarkBody(StrictModel):
         "reason": "it has printable characters only",
     },
 )
-async def mark(request: web.Request, body: MarkBody) -> web.Response:
+async def mark(request: web.Request, body: MarkBody) -> Json[Mark]:
     """Cordons or drains a node, or reverses that."""
     node_context, node_id, verb = context(request), request.match_info["id"], request.match_info["verb"]
     check_known(node_context, node_id)
@@ -152,12 +228,14 @@ async def mark(request: web.Request, body: MarkBody) -> web.Response:
         raise InvalidInput("remove", f"belongs to drain, not to {verb}")
     reason = FOR_REMOVAL + body.reason if body.remove else body.reason
     marks = await node_context.operations.mark_node(node_id, verb, reason, body.deadline_seconds)
-    row = {"node": node_id, **node_context.nodes().get(node_id, {}), **marks}
+    row: Mark = {"node": node_id, "departure": None}
+    row = {**row, **member, **marks} if (member := node_context.nodes().get(node_id)) else {**row, **marks}
     if verb == "undrain":
         await removals(node_context).readmit(node_id, new_certificate=False)
     elif body.remove and reason.endswith(DONE):
         row["lock_out"] = await lock_out_if_gone(node_context, node_id)
-    return answer(request, with_departure(node_context, node_id, row))
+    _add_departure(node_context, node_id, row)
+    return answer(request, row)
 
 
 @routes.get("/metrics", Policy(VIEWER, LOCAL))
@@ -169,21 +247,20 @@ async def metrics(request: web.Request) -> web.Response:
 
 
 @routes.post("/admin/shutdown", Policy(ADMIN, LOCAL))
-@operation("shutdown", ShuttingDown, body=Nothing)
-async def shutdown(request: web.Request, body: Nothing) -> web.Response:
+@operation("shutdown", body=Nothing)
+async def shutdown(request: web.Request, body: Nothing) -> Json[ShuttingDown]:
     """Stops this node cleanly. Its jobs keep running under the runner."""
     context(request).shut_down()
     return answer(request, {"shutting_down": True})
 
 
-def with_departure(context: Context, node: str, row: Mapping[str, Any]) -> dict[str, Any]:
-    """Adds the field ``departure`` to a node's record and marks: whether a leaving node is safe to stop."""
+def _add_departure(context: Context, node: str, row: MarkedNode | Mark) -> None:
+    """Adds to the record and marks of a leaving node whether it is safe to stop."""
     is_up = row.get("state") in ("alive", "suspect")
     is_removed = row.get("draining") and (row.get("mark_reason") or "").startswith(FOR_REMOVAL)
-    if not is_removed and not (is_up and row.get("leaving")):
-        return {**row, "departure": None}
-    remaining = _remaining(context, node, is_up=is_up, silent_seconds=row.get("last_seen_age"))
-    return {**row, "leaving": True, "departure": remaining.as_json()}
+    if is_removed or (is_up and row.get("leaving")):
+        remaining = _remaining(context, node, is_up=is_up, silent_seconds=row.get("last_seen_age"))
+        row["leaving"], row["departure"] = True, remaining.as_json()
 
 
 def _remaining(context: Context, node: str, *, is_up: bool, silent_seconds: float | None) -> Remaining:

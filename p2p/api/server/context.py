@@ -16,6 +16,7 @@ from aiohttp import web
 
 from config import json_text
 from config.settings import Settings
+from coordination.alerts import StandingAlert
 from coordination.errors import InvalidInput, Refused
 from coordination.events import EventBus
 from coordination.leader.dispatcher import Dispatcher
@@ -23,7 +24,7 @@ from coordination.leader.monitoring.leader_events import LeaderEvents
 from coordination.operations import Operations
 from coordination.queue.keys import new_key
 from coordination.reads.reader import ENTRIES_READ
-from coordination.responses import AsOf
+from coordination.responses import AsOf, Consistency
 from p2p.access.cluster_token import ClusterToken
 from p2p.access.job_credentials import JobCredentials
 from p2p.access.records import AccessRecords
@@ -35,12 +36,16 @@ from p2p.cluster.cluster import Cluster
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.filestore.node_files import NodeFiles
+from p2p.loops.archive import ArchiveStatus
 from p2p.loops.audit_log import AuditLogLoop
 from p2p.loops.process_watch import JobView
+from p2p.monitoring.status.gpu_table import LocalGpu
+from p2p.monitoring.status.node_status import NodeRecord, NodeSummary, WholeStatus
 from p2p.raft.driver import View
 from p2p.system.histograms import Traffic
 from p2p.worker.gpu.record import GpuRecord
 from p2p.worker.inspection.ports import Connection
+from p2p.worker.job_folders import Cleaned
 from p2p.worker.usage_history import UsageHistory
 
 MIN_INDEX_SECONDS = 2.0
@@ -59,17 +64,18 @@ class Context:
     dispatcher: Dispatcher
     bus: EventBus
     history: UsageHistory
-    alerts: Callable[[], list[dict[str, Any]]]  # this node's active alerts
+    alerts: Callable[[], list[StandingAlert]]  # this node's active alerts
     leader_events: LeaderEvents
-    node_status: Callable[..., dict[str, Any]]  # (*, brief=False)
-    nodes: Callable[[], dict[str, Any]]
+    node_status: Callable[[], NodeSummary]
+    whole_status: Callable[[], Awaitable[WholeStatus]]
+    nodes: Callable[[], dict[str, NodeRecord]]
     metrics: Callable[[str], Awaitable[tuple[bytes, str]]]  # Accept header -> (body, content type)
     attempt_folder: Callable[[str, int], Path]
     attempt_runs: Callable[[str, int], bool | None]  # whether it runs on this node; None: not known yet
     attempt_processes: Callable[[str, int], Awaitable[JobView | None]]  # None unless it runs here
     attempt_pids: Callable[[str, int], Awaitable[list[int]]]  # live processes of a local attempt
     take_stack: Callable[[str, int, str], Awaitable[str | None]]  # (job, attempt, reason); None unless it runs here
-    make_room: Callable[[bool], Awaitable[dict[str, Any]]]  # frees disk space on this node; True: of all caches
+    make_room: Callable[[bool], Awaitable[Cleaned]]  # frees disk space on this node; True: of all caches
     shut_down: Callable[[], None]
     seconds_in_socket: Callable[[], float]  # upper bound on the current request's wait in the socket
     leadership: LeaderTracker
@@ -85,8 +91,8 @@ class Context:
     applied_index: Callable[[], int]
     gpu_record: GpuRecord | None = None
     job_credentials: JobCredentials | None = None  # on a worker with a token
-    archive_status: Callable[[], dict[str, Any]] = dict  # empty without an archive
-    gpus: Callable[[], list[dict[str, Any]]] = list  # this node's GPUs with their jobs
+    archive_status: Callable[[], ArchiveStatus] | None = None  # None without an archive
+    gpus: Callable[[], list[LocalGpu]] = list  # this node's GPUs with their jobs
     started_at: float = field(default_factory=time.time)
     stopping: asyncio.Event = field(default_factory=asyncio.Event)
     traffic: Traffic = field(default_factory=Traffic)
@@ -100,7 +106,7 @@ class Context:
         """Whether the queue is replicated to this node."""
         return self.cluster.has_copy()
 
-    def as_of(self, consistency: str = "linearizable") -> AsOf:
+    def as_of(self, consistency: Consistency = "linearizable") -> AsOf:
         """Returns the freshness of this node's copy. Its age is 0 on the leader, and elsewhere the time since the
         leader's last message."""
         view = self.view()
@@ -109,7 +115,7 @@ class Context:
             "term": view.term,
             "index": self.applied_index(),
             "age_seconds": round(age, 3) if math.isfinite(age) else None,
-            "consistency": "linearizable" if self.dispatcher.leads and consistency == "linearizable" else "stale",
+            "consistency": consistency if self.dispatcher.leads else "stale",
         }
 
     async def read_point(self, request: web.Request, *, page: bool = False) -> AsOf:

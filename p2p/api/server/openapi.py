@@ -15,13 +15,14 @@ import re
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
-from typing import Any, NamedTuple, get_args, get_origin, get_type_hints
+from typing import Annotated, Any, NamedTuple, NotRequired, get_args, get_origin, get_type_hints
 
 from aiohttp import web
 from pydantic import TypeAdapter
+from typing_extensions import TypedDict
 
 from coordination.http.link import BYTES
-from p2p.api.responses import Problem
+from coordination.responses import says
 from p2p.api.server.bodies import MSGPACK_TYPES
 from p2p.api.server.errors import CONTENT_TYPE
 from p2p.api.server.operation import (
@@ -99,6 +100,19 @@ PROBLEM_HEADERS = {
     429: (RETRY_AFTER,),
     503: (RETRY_AFTER,),
 }
+
+
+class Problem(TypedDict):
+    """The body of every error (RFC 9457)."""
+
+    type: Annotated[str, says("`urn:p2p:problem:` followed by the title in lower case")]
+    title: str
+    status: int
+    detail: Annotated[str, says("human-readable error message")]
+    field: Annotated[str | None, says("the invalid part of the request; `(body)` means the whole body")]
+    idempotency_key: NotRequired[Annotated[str, says("for a write, the key to use when retrying it")]]
+    ready: NotRequired[Annotated[bool, says("only from GET /ready")]]
+    reason: NotRequired[Annotated[str, says("only from GET /ready: why the node is not ready")]]
 
 
 class Declared(NamedTuple):

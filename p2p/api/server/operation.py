@@ -18,10 +18,12 @@ from typing import Any, Generic, NewType, TypeVar, overload
 from aiohttp import web
 from pydantic import BaseModel
 
+from coordination.responses import Consistency
 from p2p.api.server.bodies import query_int, query_number, query_text, read_model, refuse_others
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 Model = TypeVar("Model", bound=BaseModel)
+Word = TypeVar("Word", bound=str)
 Value = TypeVar("Value", covariant=True)
 
 JSON, TEXT = "application/json", "text/plain"
@@ -74,7 +76,7 @@ def string(
     name: str, about: str, allowed: tuple[str, ...] | None = None, *, more: Mapping[str, Any] = ...
 ) -> Query[str | None]: ...
 @overload
-def string(name: str, about: str, allowed: tuple[str, ...] | None = None, *, default: str) -> Query[str]: ...
+def string(name: str, about: str, allowed: tuple[Word, ...] | None = None, *, default: Word) -> Query[Word]: ...
 def string(
     name: str,
     about: str,
@@ -100,7 +102,7 @@ def flag(name: str, about: str) -> Query[bool]:
 
 
 # The parameters of every read of replicated state (`context.read_point`).
-CONSISTENCY = string(
+CONSISTENCY: Query[Consistency] = string(
     "consistency",
     "linearizable: reflect every acknowledged write; stale: read the receiving node's copy",
     ("linearizable", "stale"),

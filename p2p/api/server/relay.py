@@ -19,7 +19,7 @@ from coordination.errors import Refused
 from coordination.http.link import BYTES
 from p2p.api.server.context import Context, context
 from p2p.api.server.errors import Problem
-from p2p.api.server.operation import JSON
+from p2p.api.server.operation import JSON, Relayed
 from p2p.cluster.peer_client import NO_ROUTE, PeerRefused, PeerUnreachable, Route
 from p2p.cluster.transport.streams import NoTunnel, TunnelError
 from p2p.system import tls
@@ -63,7 +63,7 @@ async def relay(
     via_tunnel: bool = False,
     body: bytes = b"",
     added: Mapping[str, str] = NO_HEADERS,
-) -> web.StreamResponse:
+) -> Relayed:
     """Requests `path` (with its query) from `node`, and streams the response with the `added` headers.
 
     `direct` is the value of the `DIRECT` header. `via_tunnel` allows only the node's tunnel to this node. Raises
@@ -120,7 +120,7 @@ async def _ask_through_tunnel(node_context: Context, node: str, path: str, secon
 
 async def _try_all_routes(
     request: web.Request, node: str, path: str, routes: list[Route], direct: str, body: bytes, added: Mapping[str, str]
-) -> tuple[web.StreamResponse | None, str]:
+) -> tuple[Relayed | None, str]:
     """Tries each route to the node once. Returns the response, or None and the reason for the failure."""
     peers, reason = context(request).peers, NO_ROUTE
     for address, prefix in routes:
@@ -161,7 +161,7 @@ async def _send_request(request: web.Request, url: str, direct: str, body: bytes
 
 async def _pass_back(
     request: web.Request, status: int, headers: dict[str, str], chunks: AsyncIterator[bytes], added: Mapping[str, str]
-) -> web.StreamResponse:
+) -> Relayed:
     """Streams the response to the client. If it is interrupted, the client's connection is aborted too, so that a
     partial log is not taken for a complete one. Raises Problem (404) for a `NOT_HERE` response."""
     if any(name.lower() == NOT_HERE.lower() for name in headers):
@@ -175,7 +175,7 @@ async def _pass_back(
     except (aiohttp.ClientError, TunnelError, OSError) as error:
         raise ConnectionResetError(f"the response was interrupted: {error}") from None
     await response.write_eof()
-    return response
+    return Relayed(response)
 
 
 async def next_chunk(request: web.Request, chunks: AsyncIterator[bytes]) -> bytes | None:
@@ -200,7 +200,7 @@ def listens(node_context: Context, request: web.Request) -> bool:
 
 async def _through_tunnel(
     request: web.Request, node: str, target: str, direct: str, body: bytes, added: Mapping[str, str]
-) -> web.StreamResponse:
+) -> Relayed:
     tunnel = context(request).cluster.tunnel
     headers = _request_headers(request, direct, body).items()
     try:

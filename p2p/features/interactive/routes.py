@@ -19,6 +19,7 @@ from urllib.parse import quote, unquote
 
 import aiohttp
 from aiohttp import web
+from typing_extensions import TypedDict
 
 from coordination.errors import Refused
 from p2p.api.routes.jobs.logs import JOB, JOB_ID, RANK, attempt_worker, find_one, id_in_path
@@ -26,14 +27,13 @@ from p2p.api.routes.jobs.processes import check_job_owner
 from p2p.api.server import audit, byte_streams, ownership
 from p2p.api.server.byte_streams import BROKEN, ByteStream, OverSocket, OverTunnel, OverWebSocket
 from p2p.api.server.context import CONTEXT, Context, answer, context
-from p2p.api.server.operation import operation
+from p2p.api.server.operation import Json, operation
 from p2p.api.server.policy import LOCAL, MEMBER, Policy, Routes
 from p2p.api.server.relay import BEGIN_SECONDS, DIRECT
 from p2p.cluster.peer_client import NO_ROUTE
 from p2p.cluster.transport.streams import Stream, TunnelError
 from p2p.features.interactive.entrance import Entries
 from p2p.features.interactive.protocol import PROGRAMS
-from p2p.features.interactive.responses import Entrance
 from p2p.system import tls
 from p2p.system.ids import NodeId
 
@@ -45,9 +45,17 @@ _TARGET = re.compile(rf"/enter/[^/]+/(?P<job>{JOB_ID.pattern})/(?P<attempt>[0-9]
 _ACCEPTED = b"{}\n"
 
 
+class Entrance(TypedDict):
+    """Where a running job can be entered."""
+
+    job: str
+    attempt: int
+    node: str
+
+
 @routes.get("/jobs/{id}/entrance", Policy(MEMBER, LOCAL))
-@operation("getEntrance", Entrance, query=(RANK,), path=JOB, problems=(404, 409, 503))
-async def entrance(request: web.Request) -> web.Response:
+@operation("getEntrance", query=(RANK,), path=JOB, problems=(404, 409, 503))
+async def entrance(request: web.Request) -> Json[Entrance]:
     """Checks that the caller may enter a running job, and says where it runs. `p2pctl jobs exec` and
     `p2pctl jobs shell` use it. Only the job's owner and admins may enter."""
     rank = RANK.of(request)
@@ -57,6 +65,7 @@ async def entrance(request: web.Request) -> web.Response:
         advice = "opens a copy of it" if job["finished_at"] else "waits until it runs"
         raise Refused(409, f"job {job['id']} is {job['state']}; `p2pctl jobs shell {job['id']}` {advice}", field="id")
     node = attempt_worker(job, job["attempt"], rank)
+    assert node is not None, "a running job has a node"
     return answer(request, {"job": job["id"], "attempt": job["attempt"], "node": node})
 
 

@@ -2,26 +2,28 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Annotated, NotRequired
 
 from aiohttp import web
 from pydantic import AfterValidator, Field
+from typing_extensions import TypedDict
 
 from config import email_address
 from config.submitter import MAX_CHARS
 from coordination.access.callers import CALLER
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs.field_types import StrictModel, Text
+from coordination.jobs.records import JobNotification
 from coordination.operations import check_text
 from coordination.reads.notifications import shown
+from coordination.responses import AsOf, says
 from p2p.access import users
 from p2p.access.records import Change
 from p2p.api.server import ownership
 from p2p.api.server.context import answer, context
-from p2p.api.server.operation import FRESHNESS, fresh, integer, operation, string
+from p2p.api.server.operation import FRESHNESS, Json, fresh, integer, operation, string
 from p2p.api.server.policy import MEMBER, VIEWER, Policy, Routes
 from p2p.features.notifications.destinations import Destinations
-from p2p.features.notifications.responses import UserNotifications
 
 routes = Routes(tag="notifications")
 
@@ -41,9 +43,20 @@ class NewAddress(StrictModel):
     )
 
 
+class UserNotifications(TypedDict):
+    """The destinations and the newest notifications of one user."""
+
+    user: str | None
+    email: Annotated[str | None, says("the user's stored address")]
+    destinations: Annotated[list[str], says("where notifications go if the job names no address")]
+    problems: Annotated[list[str], says("why no e-mail can be sent")]
+    notifications: Annotated[list[JobNotification], says("newest first")]
+    as_of: NotRequired[AsOf]
+
+
 @routes.get("/notifications", Policy(VIEWER))
-@operation("listNotifications", fresh(UserNotifications), query=(USER, LIMIT, *FRESHNESS))
-async def listing(request: web.Request) -> web.Response:
+@operation("listNotifications", fresh(), query=(USER, LIMIT, *FRESHNESS))
+async def listing(request: web.Request) -> Json[UserNotifications]:
     """Returns where a user's notifications are sent, and the newest ones with the state of their delivery."""
     as_of = await context(request).read_point(request)
     report = await _report(request, _user(USER.of(request)), LIMIT.of(request))
@@ -53,7 +66,6 @@ async def listing(request: web.Request) -> web.Response:
 @routes.post("/notifications/address", Policy(MEMBER))
 @operation(
     "setNotificationAddress",
-    UserNotifications,
     body=NewAddress,
     example={"email": "ann@example.org", "user": "ann"},
     problems=(409,),
@@ -62,7 +74,7 @@ async def listing(request: web.Request) -> web.Response:
         "user": "it has printable characters only, and is given if the caller has no name",
     },
 )
-async def set_address(request: web.Request, body: NewAddress) -> web.Response:
+async def set_address(request: web.Request, body: NewAddress) -> Json[UserNotifications]:
     """Sets or deletes a user's e-mail address."""
     if (user := _user(body.user and check_text("user", body.user))) is None:
         raise InvalidInput("user", "is required, because the caller has no name")
@@ -84,7 +96,7 @@ def _destinations(request: web.Request) -> Destinations:
     return Destinations(context(request).settings, lambda user: context(request).access.get(users.EMAIL, user))
 
 
-async def _report(request: web.Request, user: str | None, limit: int) -> dict[str, Any]:
+async def _report(request: web.Request, user: str | None, limit: int) -> UserNotifications:
     node_context, routes = context(request), _destinations(request).of(user)
     newest = await node_context.dispatcher.ask(lambda reader: reader.notifications.of_user(user or "", limit))
     return {

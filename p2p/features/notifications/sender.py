@@ -15,6 +15,7 @@ from collections import Counter, defaultdict
 from collections.abc import Hashable
 from typing import NamedTuple
 
+from coordination.jobs.records import DeliveryState
 from coordination.jobs.values import notify
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
@@ -31,7 +32,7 @@ GIVE_UP_MS = 86_400_000
 SERVER_PAUSES_MS, DELIVERY_PAUSES_MS = (1_000, 60_000), (2_000, 600_000)  # the first and the longest of each
 UNROUTED = "-"  # stands for the destination of a notification that has none
 
-Deliveries = dict[str, tuple[str, str]]
+Deliveries = dict[str, tuple[DeliveryState, str]]
 
 
 class _Pause(NamedTuple):
@@ -99,14 +100,15 @@ class Sender:
             leads = self._dispatcher.leads
             deliveries[destination.sink.name] = await self._send(one, destination) if leads else (PENDING, "")
 
-    async def _send(self, one: Notification, destination: Destination) -> tuple[str, str]:
+    async def _send(self, one: Notification, destination: Destination) -> tuple[DeliveryState, str]:
         """Tries one delivery unless it is paused, and returns its state and error."""
         key, server = (one.seq, one.n, destination.sink.name), destination.server
         pause = max(self._pauses.get(key, _Pause()), self._pauses.get(server, _Pause()))
         if pause.until_ms > self._dispatcher.mono_ms():
             self._retry_at(pause.until_ms)
             return one.deliveries.get(destination.sink.name) or (PENDING, f"not tried yet: {pause.error}")
-        state, why = SENT, ""
+        state: DeliveryState = SENT
+        why = ""
         try:
             await _deliver(destination.sink, notice_of(one, self._node))
         except DeliveryFailed as error:

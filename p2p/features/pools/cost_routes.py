@@ -6,35 +6,76 @@ import asyncio
 import json
 from collections import defaultdict
 from collections.abc import Mapping
-from dataclasses import asdict
 from functools import partial
-from typing import Any
+from typing import Annotated, Literal, get_args
 
 from aiohttp import web
+from typing_extensions import TypedDict
 
 from coordination.leader.dispatcher import Dispatcher
-from coordination.pools.costs import KEYS, Allocation, Amount, Costs, divide, paid_period, total
+from coordination.pools.costs import Allocation, Amount, Costs, divide, paid_period, total
 from coordination.pools.records import HOUR_MS, Machine
 from coordination.reads.reader import QueueReader
+from coordination.responses import AsOf, At, says
 from coordination.wording import count, span
 from p2p.api.server.context import answer, context
-from p2p.api.server.operation import fresh, integer, operation, string
+from p2p.api.server.operation import Json, Query, fresh, integer, operation, string
 from p2p.api.server.policy import VIEWER, Policy, Routes
 from p2p.features.pools import allocations
-from p2p.features.pools.cost_responses import CostReport
 from p2p.features.pools.store import MACHINE, MOST_PAST, PAST_MACHINE, machine_from
 
 routes = Routes(tag="costs")
 
-BY = string("by", "field to sum the costs by; the members of an array count as one job", tuple(KEYS), default="pool")
+By = Literal["pool", "user", "job", "group", "kind"]
+BY: Query[By] = string(
+    "by", "field to sum the costs by; the members of an array count as one job", get_args(By), default="pool"
+)
 DAYS = integer("days", "length of the period, in days before now", least=1, most=30, default=7)
 LIMIT = integer("limit", "maximum number of rows", least=0, most=10_000, default=100)
 Held = Mapping[str, list[Allocation]]
 
 
+class Cost(TypedDict):
+    """An amount of money, and the time that it paid for."""
+
+    cost: Annotated[float, says("in the currency of the pools' prices")]
+    node_hours: Annotated[float, says("hours of machines; jobs that share a machine divide its hours")]
+    gpu_hours: float
+
+
+class CostOf(Cost):
+    """What the jobs of one pool, user, group or kind have cost, or one job or array."""
+
+    of: Annotated[str | None, says("the pool, user, job, group or kind; null for jobs without a user")]
+    name: Annotated[str | None, says("the job's name; null unless `by` is `job`")]
+    user: Annotated[str | None, says("the job's submitter; null unless `by` is `job`")]
+
+
+class IdleCost(Cost):
+    """The time in which a pool's machines had no job, and the GPU hours that were allocated to none."""
+
+    pool: str
+
+
+class _Page(TypedDict):
+    rows: Annotated[list[CostOf], says("highest cost first, then most GPU hours and node hours")]
+    omitted: Annotated[int, says("number of rows beyond `limit`")]
+    others: Annotated[Cost, says("the sum of the omitted rows")]
+    idle: Annotated[list[IdleCost], says("one for each pool that had a machine in the period")]
+    total: Annotated[Cost, says("the sum of `rows`, `others` and `idle`")]
+
+
+class CostReport(_Page):
+    since: At
+    until: At
+    by: By
+    warnings: list[str]
+    as_of: AsOf
+
+
 @routes.get("/costs", Policy(VIEWER, extra_seconds=30.0))  # it reads the history of every job
-@operation("getCosts", fresh(CostReport), query=(BY, DAYS, LIMIT))
-async def costs(request: web.Request) -> web.Response:
+@operation("getCosts", fresh(), query=(BY, DAYS, LIMIT))
+async def costs(request: web.Request) -> Json[CostReport]:
     """Returns the money and GPU hours that the machines of pools have cost, by pool, user, job, group or kind."""
     node_context, by, days, limit = context(request), BY.of(request), DAYS.of(request), LIMIT.of(request)
     as_of, dispatcher = await node_context.read_point(request), node_context.dispatcher
@@ -50,8 +91,9 @@ async def costs(request: web.Request) -> web.Response:
     if by == "job":
         await dispatcher.ask(partial(_add_names, body["rows"]))
     warnings += _missing_attempts(claims, held)
-    period = {"since": since_ms / 1000, "until": until_ms / 1000, "by": by}
-    return answer(request, {**period, **body, "warnings": warnings, "as_of": as_of}, as_of=as_of)
+    since, until = since_ms / 1000, until_ms / 1000
+    report: CostReport = {"since": since, "until": until, "by": by, **body, "warnings": warnings, "as_of": as_of}
+    return answer(request, report, as_of=as_of)
 
 
 async def _machines(dispatcher: Dispatcher, since_ms: int, until_ms: int) -> tuple[dict[str, Machine], list[str]]:
@@ -80,7 +122,7 @@ async def _allocations(dispatcher: Dispatcher, machines: Mapping[str, Machine], 
     return held
 
 
-def _page(costs: Costs, by: str, limit: int) -> dict[str, Any]:
+def _page(costs: Costs, by: str, limit: int) -> _Page:
     ranked = sorted(costs.used.items(), key=lambda row: (-row[1].cost, -row[1].gpu_hours, -row[1].node_hours))
     return {
         "rows": [
@@ -94,13 +136,14 @@ def _page(costs: Costs, by: str, limit: int) -> dict[str, Any]:
     }
 
 
-def _rounded(amount: Amount) -> dict[str, float]:
-    return {name: round(value, 6) for name, value in asdict(amount).items()}
+def _rounded(amount: Amount) -> Cost:
+    cost, node_hours, gpu_hours = (round(value, 6) for value in (amount.cost, amount.node_hours, amount.gpu_hours))
+    return {"cost": cost, "node_hours": node_hours, "gpu_hours": gpu_hours}
 
 
-def _add_names(rows: list[dict[str, Any]], reader: QueueReader) -> None:
+def _add_names(rows: list[CostOf], reader: QueueReader) -> None:
     for row in rows:
-        row["name"] = allocations.name_of(reader, row["of"])
+        row["name"] = allocations.name_of(reader, row["of"] or "")
 
 
 def _missing_attempts(claims: Mapping[str, int], held: Held) -> list[str]:

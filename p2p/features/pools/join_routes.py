@@ -8,10 +8,11 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass, field, replace
-from typing import Any
+from typing import Annotated, Any
 
 from aiohttp import web
 from pydantic import Field
+from typing_extensions import TypedDict
 
 from config.settings import NODE_ID
 from coordination.errors import Refused
@@ -19,15 +20,15 @@ from coordination.http import authority
 from coordination.http.link import BYTES
 from coordination.jobs.field_types import StrictModel
 from coordination.pools.records import Machine, Pool
+from coordination.responses import says
 from p2p.access.cluster_token import digest
 from p2p.api.routes.access.invites import TOKEN, reject_token
 from p2p.api.routes.access.users import NO_STORE
 from p2p.api.server.context import Context, answer, context
-from p2p.api.server.operation import DeclaredAnswer, operation, string
+from p2p.api.server.operation import DeclaredAnswer, Json, operation, string
 from p2p.api.server.policy import OPEN, Policy, Routes
 from p2p.deploy import wheels
 from p2p.features.pools import joining, node_certificate, node_options
-from p2p.features.pools.join_responses import PoolJoinPlan
 from p2p.features.pools.store import PoolStore, Stored
 
 routes = Routes(tag="pool_join")
@@ -55,6 +56,23 @@ class PoolJoin(StrictModel):
     key: str = Field(pattern=r"^[A-Za-z0-9_-]{32,128}$", repr=False, description="a secret that the machine generates")
 
 
+class PoolJoinPlan(TypedDict):
+    """The credentials of a pool's node, and the node options of its pool."""
+
+    node: str
+    cluster_token: Annotated[str | None, says("null on a cluster without a token")]
+    ca: Annotated[str | None, says("the certificates of the trusted CAs; null without TLS")]
+    certificate: Annotated[str | None, says("the key and the certificate of the pool's nodes; null without TLS")]
+    settings: Annotated[dict[str, Any], says("the node's settings, without those that depend on the machine")]
+    managed: Annotated[list[str], says("the settings that the machine must not change")]
+    resources: Annotated[dict[str, Any], says("the node's resources file")]
+    env: Annotated[dict[str, str], says("environment variables for the installation and the node")]
+    extras: Annotated[list[str], says("the extras to install")]
+    folder: Annotated[str | None, says("the directory in which the node creates its own")]
+    cache: Annotated[str | None, says("the directory for installed releases")]
+    on_lost: Annotated[str | None, says("the shell command to run after the node has lost the cluster")]
+
+
 def prepare(app: web.Application) -> None:
     app[WHEEL] = _Wheel()
 
@@ -80,8 +98,8 @@ async def pool_release(request: web.Request) -> web.Response:
 
 
 @routes.post("/join/pool", Policy(OPEN))  # it checks a join token itself
-@operation("joinPool", PoolJoinPlan, body=PoolJoin, example=EXAMPLE, headers=(TOKEN,), problems=(401, 409))
-async def join(request: web.Request, body: PoolJoin) -> web.Response:
+@operation("joinPool", body=PoolJoin, example=EXAMPLE, headers=(TOKEN,), problems=(401, 409))
+async def join(request: web.Request, body: PoolJoin) -> Json[PoolJoinPlan]:
     """Returns the credentials of a pool's node. Afterwards its join token is valid only with the same key, and only
     until the node has joined."""
     node_context, used = context(request), _with_key(request, body.key)
@@ -128,7 +146,7 @@ async def _presented(request: web.Request, name: str, used: str | None = None) -
     )
 
 
-async def _plan(node_context: Context, pool: Pool, machine: Machine) -> dict[str, Any]:
+async def _plan(node_context: Context, pool: Pool, machine: Machine) -> PoolJoinPlan:
     options, ca = node_options.options_of(pool), node_context.settings.tls_ca
     return {
         "node": machine.name,
@@ -138,5 +156,9 @@ async def _plan(node_context: Context, pool: Pool, machine: Machine) -> dict[str
         "settings": joining.node_settings(pool, machine, node_context.cluster),
         "managed": list(node_options.MANAGED),
         "resources": node_options.merged({"labels": pool.resources.labels}, options.resources),
-        **options.model_dump(include={"env", "extras", "folder", "cache", "on_lost"}),
+        "env": options.env,
+        "extras": options.extras,
+        "folder": options.folder,
+        "cache": options.cache,
+        "on_lost": options.on_lost,
     }

@@ -55,7 +55,7 @@ class PoolsLoop(Loop):
         self._pruned_ms = 0
         self._calls.keep_only({}, {})
         self._outlooks: list[Outlook] = []
-        self.report: dict[str, Any] | None = None  # as of the last iteration; None on a follower
+        self.report: report.PoolList | None = None  # as of the last iteration; None on a follower
 
     @property
     def label(self) -> str:
@@ -68,7 +68,7 @@ class PoolsLoop(Loop):
     def explain(self, reason: str, record: Mapping[str, Any]) -> str:
         return explain(reason, record, self._outlooks)
 
-    def describe(self, stored: Stored) -> dict[str, Any]:
+    def describe(self, stored: Stored) -> report.PoolList:
         return report.describe(stored, self._calls, self._observer, self._dispatcher.now_ms())
 
     def on_changed(self, pool: str) -> None:

@@ -41,7 +41,7 @@ def _add_metrics(parts: Parts, page: Renderer) -> None:
     if not isinstance(loop, PoolsLoop) or loop.report is None or not parts.node.dispatcher.leads:
         return
     for pool in loop.report["pools"]:
-        name, machines = pool["name"], Counter(machine["state"] for machine in pool["machines"])
+        name, machines = pool["name"], Counter[str](machine["state"] for machine in pool["machines"])
         for state in STATES:
             page.add("p2p_pool_machines", machines[state], name, state)
         page.add("p2p_pool_max_machines", pool["max_nodes"], name)

@@ -2,18 +2,76 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
-from typing import Any
+from typing import Annotated, Any, Literal, NotRequired, cast
+
+from typing_extensions import TypedDict
 
 from coordination.pools import lifecycle, limits, names
 from coordination.pools.records import Machine, Pool, State
+from coordination.responses import AsOf, says
 from coordination.wording import span
 from p2p.features.pools.observer import Observer
 from p2p.features.pools.provider_calls import ProviderCalls
 from p2p.features.pools.store import Stored
 
+UnreleasedState = Literal["requested", "starting", "ready", "leaving", "releasing"]
 
-def describe(stored: Stored, calls: ProviderCalls, observer: Observer, now_ms: int) -> dict[str, Any]:
+
+class MachineResources(TypedDict):
+    """What each machine of a pool is expected to offer. A size of 0 is not known."""
+
+    cpus: float
+    memory_mb: int
+    disk_mb: int
+    gpus: int
+    gpu_model: str
+    gpu_memory_mb: int
+    compute_capability: str
+    labels: dict[str, str]
+
+
+class PoolMachine(TypedDict):
+    """A machine that was requested and is not released yet."""
+
+    name: Annotated[str, says("its name at the provider, and the id of its node")]
+    state: UnreleasedState
+    message: Annotated[str, says("what it waits for, or why it is leaving")]
+    requested_at: float
+    cost: float
+
+
+class PoolRecord(TypedDict):
+    """A pool and its machines."""
+
+    name: str
+    provider: str
+    resources: MachineResources
+    max_nodes: int
+    idle_seconds: float
+    join_seconds: float
+    wall_seconds: float | None
+    price_per_hour: float
+    budget: float | None
+    spent: float
+    status: Literal["active", "paused", "removing"]
+    limit: Annotated[str | None, says("why the pool cannot grow now")]
+    error: Annotated[str | None, says("its current problem, with the provider's message")]
+    prefix: Annotated[str, says("the beginning of its machines' names")]
+    listed_at: Annotated[float | None, says("when the provider last listed them; null before that or after an error")]
+    machines: list[PoolMachine]
+    options: NotRequired[Annotated[dict[str, Any], says("the provider's options; only for admins")]]
+    secrets: NotRequired[Annotated[dict[str, str], says("variable and name of each secret; only for admins")]]
+
+
+class PoolList(TypedDict):
+    """All pools."""
+
+    pools: list[PoolRecord]
+    abandoned: NotRequired[Annotated[list[str], says("after a forced removal: the machines that were not deleted")]]
+    as_of: NotRequired[AsOf]
+
+
+def describe(stored: Stored, calls: ProviderCalls, observer: Observer, now_ms: int) -> PoolList:
     machines = sorted(stored.machines.values(), key=lambda machine: names.number_of(machine.name))
     return {
         "pools": [
@@ -29,7 +87,7 @@ def provider_message(machine: Machine, calls: ProviderCalls) -> str:
     return listed.message if listed is not None else ""
 
 
-def _pool(pool: Pool, machines: list[Machine], calls: ProviderCalls, observer: Observer, now_ms: int) -> dict[str, Any]:
+def _pool(pool: Pool, machines: list[Machine], calls: ProviderCalls, observer: Observer, now_ms: int) -> PoolRecord:
     room, listing = (
         limits.headroom(pool, machines, now_ms, calls.list_errors.get(pool.name, "")),
         calls.listings.get(pool.name),
@@ -37,7 +95,7 @@ def _pool(pool: Pool, machines: list[Machine], calls: ProviderCalls, observer: O
     return {
         "name": pool.name,
         "provider": pool.provider,
-        "resources": asdict(pool.resources),
+        "resources": _resources(pool),
         "max_nodes": pool.max_nodes,
         "idle_seconds": pool.idle_seconds,
         "join_seconds": pool.join_seconds,
@@ -53,13 +111,27 @@ def _pool(pool: Pool, machines: list[Machine], calls: ProviderCalls, observer: O
         "machines": [
             {
                 "name": machine.name,
-                "state": machine.state.value,
+                "state": cast(UnreleasedState, machine.state.value),  # released machines are stored apart
                 "message": _message(machine, pool, calls, observer),
                 "requested_at": machine.requested_ms / 1000,
                 "cost": round(machine.cost(now_ms), 6),
             }
             for machine in machines
         ],
+    }
+
+
+def _resources(pool: Pool) -> MachineResources:
+    size = pool.resources
+    return {
+        "cpus": size.cpus,
+        "memory_mb": size.memory_mb,
+        "disk_mb": size.disk_mb,
+        "gpus": size.gpus,
+        "gpu_model": size.gpu_model,
+        "gpu_memory_mb": size.gpu_memory_mb,
+        "compute_capability": size.compute_capability,
+        "labels": dict(size.labels),
     }
 
 

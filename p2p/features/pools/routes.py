@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
-from typing import Any
 
 from aiohttp import web
 
@@ -16,11 +15,11 @@ from coordination.pools.records import Pool, State
 from coordination.queue.commands import POOLS
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import answer, context
-from p2p.api.server.operation import flag, fresh, operation
+from p2p.api.server.operation import Json, flag, fresh, operation
 from p2p.api.server.policy import ADMIN, VIEWER, Policy, Routes
 from p2p.features.pools import node_options, settings
 from p2p.features.pools.loop import PoolsLoop
-from p2p.features.pools.responses import PoolList
+from p2p.features.pools.report import PoolList
 from p2p.features.pools.settings import NewPool, PoolChange
 from p2p.features.pools.store import Stored
 
@@ -49,16 +48,16 @@ EXAMPLE = {
 
 
 @routes.get("/pools", Policy(VIEWER))
-@operation("listPools", fresh(PoolList))
-async def listing(request: web.Request) -> web.Response:
+@operation("listPools", fresh())
+async def listing(request: web.Request) -> Json[PoolList]:
     """Lists the pools with their machines and spending."""
     as_of = await context(request).read_point(request)
     return answer(request, {**await _report(request), "as_of": as_of}, as_of=as_of)
 
 
 @routes.post("/pools", Policy(ADMIN))
-@operation("addPool", PoolList, body=NewPool, example=EXAMPLE, problems=(409,), beyond=BEYOND)
-async def add(request: web.Request, body: NewPool) -> web.Response:
+@operation("addPool", body=NewPool, example=EXAMPLE, problems=(409,), beyond=BEYOND)
+async def add(request: web.Request, body: NewPool) -> Json[PoolList]:
     """Adds a pool, and returns all pools."""
     loop, dispatcher = request.app[LOOP], context(request).dispatcher
     if dispatcher.level() < POOLS:
@@ -83,14 +82,13 @@ async def add(request: web.Request, body: NewPool) -> web.Response:
 @routes.post("/pools/{name}", Policy(ADMIN))
 @operation(
     "setPool",
-    PoolList,
     body=PoolChange,
     example={"max_nodes": 0},
     path=NAME,
     problems=(404, 409),
     beyond={**BEYOND, "(body)": "it has at least one setting"},
 )
-async def change(request: web.Request, body: PoolChange) -> web.Response:
+async def change(request: web.Request, body: PoolChange) -> Json[PoolList]:
     """Changes settings of a pool, and returns all pools. Existing machines keep their price and resources."""
 
     async def write(stored: Stored) -> None:
@@ -107,7 +105,6 @@ async def change(request: web.Request, body: PoolChange) -> web.Response:
 @routes.post("/pools/{name}/{verb:pause|resume}", Policy(ADMIN))
 @operation(
     "{verb}Pool",
-    PoolList,
     body=Nothing,
     path=NAME,
     problems=(404, 409),
@@ -116,7 +113,7 @@ async def change(request: web.Request, body: PoolChange) -> web.Response:
         "resume": "Lets a pool request machines again. This also ends a backoff, and cancels a removal.",
     },
 )
-async def pause_or_resume(request: web.Request, body: Nothing) -> web.Response:
+async def pause_or_resume(request: web.Request, body: Nothing) -> Json[PoolList]:
     """Pauses or resumes a pool, and returns all pools."""
 
     async def write(stored: Stored) -> None:
@@ -129,8 +126,8 @@ async def pause_or_resume(request: web.Request, body: Nothing) -> web.Response:
 
 
 @routes.delete("/pools/{name}", Policy(ADMIN))
-@operation("removePool", PoolList, body=Nothing, query=(FORCE,), path=NAME, problems=(404, 409))
-async def remove(request: web.Request, body: Nothing) -> web.Response:
+@operation("removePool", body=Nothing, query=(FORCE,), path=NAME, problems=(404, 409))
+async def remove(request: web.Request, body: Nothing) -> Json[PoolList]:
     """Removes a pool once its nodes have finished their jobs and were released. Returns all pools."""
     store, abandoned = request.app[LOOP].store, list[str]()
 
@@ -160,7 +157,7 @@ async def _checked(request: web.Request, pool: Pool) -> Pool:
     return await node_options.check(pool, context(request))
 
 
-async def _change(request: web.Request, name: str, write: Callable[[Stored], Awaitable[None]]) -> dict[str, Any]:
+async def _change(request: web.Request, name: str, write: Callable[[Stored], Awaitable[None]]) -> PoolList:
     """Repeats a write that was rejected because the loop had just changed the same record."""
     loop = request.app[LOOP]
     try:
@@ -176,7 +173,7 @@ async def _change(request: web.Request, name: str, write: Callable[[Stored], Awa
     return await _report(request)
 
 
-async def _report(request: web.Request) -> dict[str, Any]:
+async def _report(request: web.Request) -> PoolList:
     loop = request.app[LOOP]
     stored = await loop.store.read()
     report = loop.describe(stored)

@@ -7,20 +7,21 @@ runtime.
 from __future__ import annotations
 
 import asyncio
-from typing import Annotated, Any, cast
+from typing import Annotated, cast
 from urllib.parse import quote
 
 from aiohttp import web
 from pydantic import Field
+from typing_extensions import TypedDict
 
 from coordination.errors import Refused
 from coordination.jobs.field_types import StrictModel, Whole
-from p2p.api.responses.processes import Signalled
+from coordination.responses import says
 from p2p.api.routes.jobs.logs import JOB, find_one, id_in_path
 from p2p.api.server import ownership
 from p2p.api.server.bodies import check_query
 from p2p.api.server.context import Context, answer, context
-from p2p.api.server.operation import operation
+from p2p.api.server.operation import Json, Relayed, operation
 from p2p.api.server.policy import LOCAL, MEMBER, NODE, Policy, Routes
 from p2p.api.server.relay import elsewhere, relay
 from p2p.features.slurm.in_job import control
@@ -39,9 +40,17 @@ class Signal(StrictModel):
     )
 
 
+class Signalled(TypedDict):
+    """The attempt that got a signal."""
+
+    job: str
+    attempt: int
+    node: Annotated[str, says("the job's first node")]
+
+
 @routes.post("/jobs/{id}/signal", Policy(MEMBER, LOCAL))
-@operation("signalJob", Signalled, body=Signal, example={"signal": 10}, path=JOB, problems=(404, 409, 503, 504))
-async def send(request: web.Request, body: Signal) -> web.StreamResponse:
+@operation("signalJob", body=Signal, example={"signal": 10}, path=JOB, problems=(404, 409, 503, 504))
+async def send(request: web.Request, body: Signal) -> Json[Signalled] | Relayed:
     """Sends a signal to a running job from ``sbatch``. Responds with 409 for any other job. The request is not
     idempotent."""
     job = await find_one(context(request), id_in_path(request), "signal")
@@ -67,9 +76,7 @@ async def send_for_peer(request: web.Request) -> web.Response:
     return answer(request, await _signal_here(context(request), job, int(attempt), int(number), target))
 
 
-async def _signal_here(
-    node_context: Context, job: str, attempt: int, number: int, target: control.Target
-) -> dict[str, Any]:
+async def _signal_here(node_context: Context, job: str, attempt: int, number: int, target: control.Target) -> Signalled:
     """Sends the signal to a local attempt. Raises Refused (409)."""
     node = node_context.settings.node_id
     if not node_context.attempt_runs(job, attempt):

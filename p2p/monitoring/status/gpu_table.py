@@ -3,22 +3,65 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
+from typing import Annotated, Literal
 
+from typing_extensions import TypedDict
+
+from coordination.responses import At, says
 from p2p.worker.allocations import LocalJob
 from p2p.worker.gpu.accounting import GpuGrant, ownership
-from p2p.worker.gpu.devices import MAX_HOLDERS, Gpu, Reading
+from p2p.worker.gpu.devices import MAX_HOLDERS, Gpu, GpuRecord, Reading
 
-ALLOCATED, FREE, STRANGER, UNHEALTHY, UNKNOWN = STATES = ("allocated", "free", "stranger", "unhealthy", "unknown")
+State = Literal["allocated", "free", "stranger", "unhealthy", "unknown"]
 SLIGHT_SHARE = 0.05  # a GPU is still free if foreign processes, such as a desktop, use at most this much of its memory
 
 
-def gpu_rows(reading: Reading, jobs: Sequence[LocalJob], grants: Sequence[GpuGrant]) -> list[dict[str, Any]]:
+class HoldingJob(TypedDict):
+    """A job to which a GPU is allocated."""
+
+    id: str
+    attempt: int
+    name: str | None
+    kind: str | None
+    group: str | None
+    user: Annotated[str | None, says("the job's submitter")]
+    share: Annotated[float, says("allocated fraction of the GPU, up to 1")]
+    since: Annotated[At | None, says("when the GPU was allocated; null if unknown")]
+
+
+class Stranger(TypedDict):
+    """A foreign process, which holds GPU memory but belongs to no running job."""
+
+    pid: int
+    name: Annotated[str | None, says("null if the process is not visible to the node")]
+    memory_mb: int | None
+
+
+class LocalGpu(TypedDict):
+    index: Annotated[int, says("index on the node, as in nvidia-smi")]
+    uuid: str
+    model: str
+    memory_mb: int
+    used_mb: int | None
+    utilization: Annotated[float | None, says("percent")]
+    state: Annotated[
+        State,
+        says(
+            "stranger: unallocated, but foreign processes hold memory; unhealthy: unallocated and not "
+            "offered to jobs; unknown: its node did not respond"
+        ),
+    ]
+    why: Annotated[str | None, says("why the GPU is unhealthy")]
+    jobs: list[HoldingJob]
+    strangers: list[Stranger]
+
+
+def gpu_rows(reading: Reading, jobs: Sequence[LocalJob], grants: Sequence[GpuGrant]) -> list[LocalGpu]:
     owner = ownership(grants)
 
-    def row(place: int, gpu: Gpu) -> dict[str, Any]:
+    def row(place: int, gpu: Gpu) -> LocalGpu:
         held = [_holding(job) for job in jobs if gpu.uuid in job.gpus]
-        strangers = [
+        strangers: list[Stranger] = [
             {
                 "pid": holder.pid,
                 "name": holder.process.name if holder.process is not None else None,
@@ -43,15 +86,18 @@ def gpu_rows(reading: Reading, jobs: Sequence[LocalJob], grants: Sequence[GpuGra
     return [row(place, gpu) for place, gpu in enumerate(reading.gpus)]
 
 
-def unknown_rows(gpus: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+def unknown_rows(gpus: Sequence[GpuRecord]) -> list[LocalGpu]:
     """Rows for the GPUs of a node that does not report their use."""
     return [
         {
             "index": place,
-            **{name: gpu[name] for name in ("uuid", "model", "memory_mb", "why")},
+            "uuid": gpu["uuid"],
+            "model": gpu["model"],
+            "memory_mb": gpu["memory_mb"],
+            "why": gpu["why"],
             "used_mb": None,
             "utilization": None,
-            "state": UNKNOWN,
+            "state": "unknown",
             "jobs": [],
             "strangers": [],
         }
@@ -59,7 +105,7 @@ def unknown_rows(gpus: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
     ]
 
 
-def _holding(job: LocalJob) -> dict[str, Any]:
+def _holding(job: LocalJob) -> HoldingJob:
     return {
         "id": job.id,
         "attempt": job.attempt,
@@ -72,10 +118,10 @@ def _holding(job: LocalJob) -> dict[str, Any]:
     }
 
 
-def _state(gpu: Gpu, held: Sequence[Any], strangers: Sequence[dict[str, Any]]) -> str:
+def _state(gpu: Gpu, held: Sequence[HoldingJob], strangers: Sequence[Stranger]) -> State:
     if held:
-        return ALLOCATED
+        return "allocated"
     if not gpu.healthy:
-        return UNHEALTHY
+        return "unhealthy"
     theirs = sum(one["memory_mb"] or 0 for one in strangers)
-    return STRANGER if theirs > gpu.memory_mb * SLIGHT_SHARE else FREE
+    return "stranger" if theirs > gpu.memory_mb * SLIGHT_SHARE else "free"

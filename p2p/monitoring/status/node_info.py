@@ -7,25 +7,43 @@ import json
 import os
 import time
 from collections.abc import Mapping
-from typing import Any
+from typing import Annotated, Any, NotRequired
+
+from typing_extensions import TypedDict
 
 from coordination.alerts import AlertBook
 from coordination.queue.commands import LEVEL
+from coordination.responses import says
 from p2p.loops.base import Loop
 from p2p.loops.worker_pull import WorkerPullLoop
-from p2p.monitoring.status.gpu_table import gpu_rows
+from p2p.monitoring.status.gpu_table import LocalGpu, gpu_rows
 from p2p.raft.storage.room import FULL
 from p2p.startup.code_digest import code_digest
 from p2p.startup.start_line import own_start_line
 from p2p.system.tls import Tls
+from p2p.worker import resources as machine
 from p2p.worker.gpu.accounting import ownership
-from p2p.worker.gpu.devices import Reading, free_mb, usage
+from p2p.worker.gpu.devices import GpuRecord, GpuUsage, Reading, free_mb, usage
 from p2p.worker.gpu.sampler import GpuSampler
-from p2p.worker.resources import Resources
 
 GPU_META_SECONDS = 30.0  # how often the gossiped free GPU memory is updated
 MAX_ALERTS_REPORTED = 999
 CODE = code_digest()  # computed at import, so it describes the running code even if the files change
+
+
+class Resources(TypedDict):
+    """The resources of a node."""
+
+    cpus: float
+    memory_mb: int
+    disk_mb: int
+    gpus: list[GpuRecord]
+    labels: dict[str, str]
+    gpu_error: Annotated[str | None, says("why its GPUs cannot be read")]
+    gpu_driver: str | None
+    cuda: str | None
+    pid: NotRequired[Annotated[int, says("process id of the node")]]
+    start: NotRequired[Annotated[str, says("shell command that restarts the node; empty if there is none")]]
 
 
 class NodeInfo:
@@ -33,7 +51,7 @@ class NodeInfo:
 
     def __init__(self, alerts: AlertBook, loops: Mapping[str, Loop]) -> None:
         self._alerts, self._loops, self._start_line = alerts, loops, own_start_line()
-        self.resources: Resources | None = None
+        self.resources: machine.Resources | None = None
         self.gpus: GpuSampler | None = None
         self.tls: Tls | None = None
         self.leaving = False  # whether this node is leaving the cluster permanently
@@ -72,23 +90,35 @@ class NodeInfo:
         # The worker has not started yet.
         return {gpu.uuid: free_mb(gpu, {}, lambda _: None) for gpu in reading.gpus if gpu.healthy}
 
-    def capabilities(self) -> dict[str, Any] | None:
+    def capabilities(self) -> Resources | None:
         """Facts that seldom change. Volatile figures are omitted, because each change is sent to every node."""
         if self.resources is None:
             return None
-        return {**self.resources.as_json(self.gpu_reading()), "pid": os.getpid(), "start": self._start_line}
+        gpus = self.gpu_reading()
+        return {
+            "cpus": self.resources.cpus,
+            "memory_mb": self.resources.memory_mb,
+            "disk_mb": self.resources.disk_mb,
+            "gpus": gpus.described(),
+            "labels": self.resources.labels,
+            "gpu_error": gpus.error,
+            "gpu_driver": gpus.driver,
+            "cuda": gpus.cuda,
+            "pid": os.getpid(),
+            "start": self._start_line,
+        }
 
-    def own_resources(self) -> dict[str, Any] | None:
+    def own_resources(self) -> Resources | None:
         """The capabilities, plus the current use of the GPUs."""
         described, reading = self.capabilities(), self.gpu_reading()
         if described is not None:
             free, worker = self.gpu_free(reading), self.worker()
             grants = worker.allocations.gpu_grants() if worker is not None else []
             current = usage(reading.gpus, lambda gpu: free.get(gpu.uuid, 0), ownership(grants))
-            described["gpus"] = [gpu | current.get(gpu["uuid"], {}) for gpu in described["gpus"]]
+            described["gpus"] = [{**gpu, **current.get(gpu["uuid"], GpuUsage())} for gpu in described["gpus"]]
         return described
 
-    def gpu_rows(self) -> list[dict[str, Any]]:
+    def gpu_rows(self) -> list[LocalGpu]:
         worker = self.worker()
         if worker is None:
             return gpu_rows(self.gpu_reading(), (), ())

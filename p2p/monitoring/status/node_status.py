@@ -6,20 +6,23 @@ import asyncio
 import os
 import platform
 import time
-from collections.abc import Awaitable, Callable, Mapping
-from typing import Any
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Annotated, Any, Literal, cast, get_args
 
 import psutil
+from typing_extensions import TypedDict
 
 from config.settings import Settings
 from coordination.alerts import AlertBook
 from coordination.leader.dispatcher import Dispatcher
+from coordination.operation_results import QueueFigures, QueueStatus
+from coordination.responses import At, says
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.membership.member import Member, State
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
-from p2p.loops.base import Loop
-from p2p.monitoring.status.node_info import NodeInfo
+from p2p.loops.base import Loop, LoopRecord
+from p2p.monitoring.status.node_info import NodeInfo, Resources
 from p2p.raft.driver import Driver
 from p2p.raft.effects import Config
 from p2p.system.ids import node_of
@@ -28,9 +31,90 @@ from p2p.worker.usage_history import UsageHistory
 STALE_SECONDS = 3.0  # a follower that has not heard from its leader for this long counts as leaderless
 QUEUE_PART_SECONDS = 0.7
 NO_LEADER = "no leader"
+StateName = Literal["alive", "suspect", "dead", "left"]
+_STATE_NAMES: tuple[StateName, ...] = get_args(StateName)  # in the order of `State`
 
 
-def _host_facts() -> dict[str, Any]:
+Role = Annotated[
+    Literal["leader", "follower", "worker"], says("follower: a voter that is not the leader; worker: not a voter")
+]
+
+
+class NodeRecord(TypedDict):
+    """A cluster member, as seen by the responding node."""
+
+    state: StateName
+    address: Annotated[str | None, says("null for an outbound-only node")]
+    role: Role
+    last_seen_age: Annotated[float | None, says("seconds")]
+    resources: Annotated[Resources | None, says("null: not known yet")]
+    gpu_free_gb: int | None
+    gpu_use: Annotated[float | None, says("mean GPU utilization in percent, rounded to tens")]
+    running_jobs: int
+    draining: bool
+    leaving: Annotated[bool, says("whether the node has a spot notice or is drained for removal")]
+    spot: Annotated[bool, says("whether the node is marked as a short-lived machine")]
+    pool: Annotated[str | None, says("the pool that started the node; null for the cluster's own nodes")]
+    version: str | None
+    code: Annotated[str | None, says("digest of the node's code; null for older releases")]
+    alerts: Annotated[int, says("number of active alerts on the node")]
+
+
+class Journal(TypedDict):
+    commit_index: int
+    applied_index: int
+    lag: int
+    snapshot_index: int
+
+
+class Host(TypedDict):
+    """Facts about the machine that seldom change."""
+
+    cpus: int | None
+    memory_mb: int
+    python: str
+    kernel: str
+    machine: str
+    uid: int
+
+
+class NodeSummary(TypedDict):
+    node_id: str
+    cluster_id: Annotated[str | None, says("null until the node belongs to a cluster")]
+    role: Role
+    leader_id: str | None
+    term: int
+    voters: Sequence[str]
+    learners: Annotated[list[str], says("standbys, and nodes that are becoming voters")]
+    alive_peers: int
+    total_peers: int
+    uptime_seconds: float
+    version: str
+    time: Annotated[At, says("the node's clock, in unix seconds")]
+    disk_free_mb: Annotated[int | None, says("free space on the data disk; null until measured")]
+    traces: Annotated[
+        dict[str, int] | None,
+        says("numbers of job traces that were sent, dropped or failed; null if tracing is off"),
+    ]
+    host: Host
+    journal: Journal
+    not_ready: Annotated[str | None, says("why GET /ready returns 503; null if the node is ready")]
+    unreached_voters: Annotated[
+        Sequence[str] | None,
+        says("voters that this voter cannot reach; null if there is a leader or this node is not a voter"),
+    ]
+
+
+class WholeStatus(NodeSummary):
+    peers: Annotated[dict[str, NodeRecord], says("members by id, including this node")]
+    loops: dict[str, LoopRecord]
+    work_queue: Annotated[
+        QueueFigures | QueueStatus | None,
+        says("includes as_of if it comes from another node; null if no copy of the queue is reachable"),
+    ]
+
+
+def _host_facts() -> Host:
     return {
         "cpus": os.cpu_count(),
         "memory_mb": psutil.virtual_memory().total >> 20,
@@ -71,7 +155,7 @@ class NodeStatus:
         self.dispatcher, self.alerts, self.history, self.loops = dispatcher, alerts, history, loops
         self._stopping = stopping
         self.traces: dict[str, int] | None = None  # the number of traces by outcome; None if tracing is off
-        self.queue_status: Callable[[], Awaitable[dict[str, Any]]]
+        self.queue_status: Callable[[], Awaitable[QueueFigures]]
         self._host = _host_facts()
         self._started_at = time.monotonic()
 
@@ -95,35 +179,37 @@ class NodeStatus:
         """The voters and learners. Empty on a node without a copy, whose configuration would be missing or stale."""
         return self.driver.view.config if self.cluster.has_copy() else Config()
 
-    def nodes(self) -> dict[str, Any]:
+    def nodes(self) -> dict[str, NodeRecord]:
         voters: set[str] = {node_of(voter) for voter in self._config().voters} or self.cluster.known_voters()
         return {str(m.node): self._member(m, voters) for m in sorted(self.cluster.members(), key=lambda m: m.node)}
 
-    def _member(self, member: Member, voters: set[str]) -> dict[str, Any]:
+    def _member(self, member: Member, voters: set[str]) -> NodeRecord:
         node = member.node
         is_self = node == self.settings.node_id
-        gpus = self.node_info.gpu_meta() if is_self else member.meta
-        role = "leader" if node == self.leadership.leader.node else "follower" if node in voters else "worker"
+        meta: Mapping[str, Any] = member.meta  # as the node announced it
+        gpus = self.node_info.gpu_meta() if is_self else meta
+        role: Role = "leader" if node == self.leadership.leader.node else "follower" if node in voters else "worker"
+        resources = self.node_info.own_resources() if is_self else cast(Resources, self.cluster.capabilities_of(node))
         return {
-            "state": str(member.state),
+            "state": _STATE_NAMES[member.state],
             "address": self.cluster.address if is_self else member.address,
             "role": role,
             "last_seen_age": 0.0 if is_self else self.cluster.last_seen_age(node),
-            "resources": self.node_info.own_resources() if is_self else self.cluster.capabilities_of(node),
+            "resources": resources,
             "gpu_free_gb": gpus.get("gpu_free_gb"),
             "gpu_use": gpus.get("gpu_use"),
-            "running_jobs": self.node_info.running_jobs() if is_self else member.meta.get("running_jobs", 0),
-            "draining": self.node_info.draining if is_self else bool(member.meta.get("draining", False)),
-            "alerts": self.alerts.count_active() if is_self else alerts_of(member.meta),
-            "leaving": self.node_info.leaving if is_self else member.meta.get("leaving") is True,
-            "spot": member.meta.get("spot") is True,
-            "pool": member.meta.get("pool"),
-            "version": member.meta.get("version"),
-            "code": member.meta.get("code"),
+            "running_jobs": self.node_info.running_jobs() if is_self else meta.get("running_jobs", 0),
+            "draining": self.node_info.draining if is_self else bool(meta.get("draining", False)),
+            "alerts": self.alerts.count_active() if is_self else alerts_of(meta),
+            "leaving": self.node_info.leaving if is_self else meta.get("leaving") is True,
+            "spot": meta.get("spot") is True,
+            "pool": meta.get("pool"),
+            "version": meta.get("version"),
+            "code": meta.get("code"),
         }
 
-    def status(self, *, brief: bool = False) -> dict[str, Any]:
-        """``/status`` without the queue's part. `brief` also leaves out peers and loops."""
+    def summary(self) -> NodeSummary:
+        """``/status`` without the peers, the loops and the queue."""
         view, leader = self.driver.view, self.leadership.leader
         members, newest = self.cluster.members(), self.history.newest
         config = self._config()
@@ -141,7 +227,6 @@ class NodeStatus:
             "learners": sorted(node_of(voter) for voter in config.learners),
             "alive_peers": sum(member.state is State.ALIVE for member in members),
             "total_peers": len(members),
-            **({} if brief else {"peers": self.nodes()}),
             "uptime_seconds": time.monotonic() - self._started_at,
             "time": time.time(),
             "version": self.version,
@@ -154,7 +239,6 @@ class NodeStatus:
                 "lag": view.commit_index - view.applied_index,
                 "snapshot_index": view.snapshot_index,
             },
-            **({} if brief else {"loops": {name: loop.as_json() for name, loop in self.loops.items()}}),
             "not_ready": self.not_ready(),
             "unreached_voters": self.cluster.unreached_voters(),
         }
@@ -186,11 +270,12 @@ class NodeStatus:
         stale = self.cluster.has_copy() and self.cluster.copy_age() > STALE_SECONDS
         return stale and leader != self.settings.node_id and not self.dispatcher.leads
 
-    async def whole_status(self) -> dict[str, Any]:
+    async def whole_status(self) -> WholeStatus:
         """The whole of ``/status``. The queue's part comes from the leader, or else from this node's copy."""
-        return {**self.status(), "work_queue": await self._queue_part()}
+        loops = {name: loop.as_json() for name, loop in self.loops.items()}
+        return {**self.summary(), "peers": self.nodes(), "loops": loops, "work_queue": await self._queue_part()}
 
-    async def _queue_part(self) -> dict[str, Any] | None:
+    async def _queue_part(self) -> QueueFigures | QueueStatus | None:
         """Returns None on a node that has no copy and cannot reach one."""
         if self.dispatcher.leads:
             return await self.queue_status()
@@ -204,10 +289,10 @@ class NodeStatus:
                     return response
         return await self.queue_status() if self.cluster.has_copy() else None
 
-    async def _queue_part_of(self, address: str) -> dict[str, Any] | None:
+    async def _queue_part_of(self, address: str) -> QueueStatus | None:
         """Queries another node's copy. The request is not forwarded."""
         path = "/work_queue_status?consistency=stale"
         try:
-            return dict(await self.peers.call("GET", address, path, seconds=QUEUE_PART_SECONDS))
+            return cast(QueueStatus, await self.peers.call("GET", address, path, seconds=QUEUE_PART_SECONDS))
         except (PeerUnreachable, PeerRefused):
             return None

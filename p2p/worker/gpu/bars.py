@@ -5,33 +5,77 @@ Bars shorter than 1/`CELLS` of the timeline are merged with their neighbours.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from typing import Any
+from collections.abc import Iterable
+from typing import Annotated, Final, Literal
 
+from typing_extensions import TypedDict
+
+from coordination.responses import At, says
 from p2p.worker.gpu.record import HOUR_MS, Piece
 
 CELLS = 240
-BY = ("group", "kind", "user")
-_HOURS = ("allocated_hours", "busy_hours", "measured_hours")
-_LABELS = ("name", "kind", "group", "user")
+By = Literal["group", "kind", "user"]
+_HOURS: Final = ("allocated_hours", "busy_hours", "measured_hours")
+_LABELS: Final = ("name", "kind", "group", "user")
 
 
-def bars(pieces: Iterable[Piece], since_ms: int, now_ms: int) -> list[dict[str, Any]]:
+class GpuBar(TypedDict):
+    """A job's use of a GPU. Short jobs may be merged, and then only their common fields are set."""
+
+    job: Annotated[str | None, says("null: several")]
+    attempt: int
+    jobs: Annotated[int, says("number of jobs merged into this bar")]
+    name: str | None
+    kind: str | None
+    group: str | None
+    user: str | None
+    began: At
+    ended: Annotated[float, says("unix seconds; for a running job, the time of the last record")]
+    hours: Annotated[float, says("GPU hours; half a GPU for an hour is 0.5")]
+    busy: Annotated[float | None, says("mean utilization, in percent of the allocated share; null if unknown")]
+
+
+class LocalGpuPast(TypedDict):
+    index: int
+    uuid: str
+    present: Annotated[list[list[float]], says("periods in which the node monitored the GPU, as pairs of unix seconds")]
+    bars: Annotated[list[GpuBar], says("in chronological order; the GPU was idle between them")]
+
+
+class HoursOf(TypedDict):
+    """The GPU hours of one group, kind or user."""
+
+    of: Annotated[str | None, says("the group, kind or user; null if unknown")]
+    allocated_hours: float
+    busy_hours: Annotated[float, says("GPU hours of actual utilization, within `measured_hours`")]
+    measured_hours: Annotated[float, says("allocated hours for which the utilization is known")]
+
+
+class Hours(TypedDict):
+    present_hours: Annotated[float, says("total available GPU hours, allocated or not")]
+    rows: Annotated[list[HoursOf], says("most allocated hours first")]
+
+
+_Use = tuple[GpuBar, dict[str, float]]  # a bar, and its held, busy and measured milliseconds
+
+
+def bars(pieces: Iterable[Piece], since_ms: int, now_ms: int) -> list[LocalGpuPast]:
     """For each GPU, when it was present and which jobs held it. `pieces` must be sorted by GPU and time."""
     cell = (now_ms - since_ms) / 1000 / CELLS
-    gpus: dict[str, dict[str, Any]] = {}
+    gpus: dict[str, LocalGpuPast] = {}
+    used: dict[str, list[_Use]] = {}
     for piece in pieces:
         gpu = gpus.setdefault(piece.gpu, {"uuid": piece.gpu, "index": piece.place, "present": [], "bars": []})
         gpu["index"] = piece.place
         if not piece.job:
             _there(gpu["present"], max(piece.began, since_ms) / 1000, piece.ended / 1000, cell)
         else:
-            _add(gpu["bars"], _bar(piece, since_ms), cell)
-    for gpu in gpus.values():
-        for bar in gpu["bars"]:
-            held, busy, measured = bar.pop("held"), bar.pop("busy_for"), bar.pop("measured")
-            bar["busy"] = round(100 * busy / measured) if measured else None
-            bar["hours"] = round(held / HOUR_MS, 3)
+            _add(used.setdefault(piece.gpu, []), _use(piece, since_ms), cell)
+    for uuid, uses in used.items():
+        for bar, ms in uses:
+            bar["hours"] = round(ms["held"] / HOUR_MS, 3)
+            bar["busy"] = round(100 * ms["busy"] / ms["measured"]) if ms["measured"] else None
+            gpus[uuid]["bars"].append(bar)
     return sorted(gpus.values(), key=lambda gpu: (gpu["index"], gpu["uuid"]))
 
 
@@ -42,21 +86,22 @@ def _there(spans: list[list[float]], began: float, ended: float, cell: float) ->
         spans.append([began, ended])
 
 
-def _bar(piece: Piece, since_ms: int) -> dict[str, Any]:
-    began, ended = max(piece.began, since_ms) / 1000, piece.ended / 1000
-    labels = {name: getattr(piece, name) or None for name in _LABELS}
-    job = piece.job if piece.jobs == 1 else None
+def _use(piece: Piece, since_ms: int) -> _Use:
     part = _part(piece, since_ms)
-    figures = {"held": piece.held * part, "busy_for": piece.busy * part, "measured": piece.measured * part}
-    return {
-        "job": job,
+    bar: GpuBar = {
+        "job": piece.job if piece.jobs == 1 else None,
         "attempt": piece.attempt,
         "jobs": piece.jobs,
-        **labels,
-        "began": began,
-        "ended": ended,
-        **figures,
+        "name": piece.name or None,
+        "kind": piece.kind or None,
+        "group": piece.group or None,
+        "user": piece.user or None,
+        "began": max(piece.began, since_ms) / 1000,
+        "ended": piece.ended / 1000,
+        "busy": None,
+        "hours": 0.0,
     }
+    return bar, {"held": piece.held * part, "busy": piece.busy * part, "measured": piece.measured * part}
 
 
 def _part(piece: Piece, since_ms: int) -> float:
@@ -64,50 +109,53 @@ def _part(piece: Piece, since_ms: int) -> float:
     return min((piece.ended - since_ms) / max(piece.ended - piece.began, 1), 1.0)
 
 
-def _add(found: list[dict[str, Any]], bar: dict[str, Any], cell: float) -> None:
+def _add(found: list[_Use], use: _Use, cell: float) -> None:
     """Appends the bar, or merges it with an earlier one if they are of the same attempt or too short to see."""
-    for other in reversed(found[-8:]):  # a GPU that is shared has several at a time
+    bar = use[0]
+    for other, ms in reversed(found[-8:]):  # a GPU that is shared has several at a time
         if bar["job"] and (other["job"], other["attempt"]) == (bar["job"], bar["attempt"]):
-            _unite(other, bar, jobs=0)
+            _unite((other, ms), use, jobs=0)
             return
-    last = found[-1] if found else None
+    last = found[-1][0] if found else None
     if last is not None and bar["ended"] - last["began"] <= cell:
-        _unite(last, bar, jobs=bar["jobs"])
+        _unite(found[-1], use, jobs=bar["jobs"])
         last["job"] = None
-        last |= {name: None for name in _LABELS if last[name] != bar[name]}
+        for name in _LABELS:
+            last[name] = last[name] if last[name] == bar[name] else None
     else:
-        found.append(bar)
+        found.append(use)
 
 
-def _unite(one: dict[str, Any], other: Mapping[str, Any], *, jobs: int) -> None:
-    one["ended"] = max(one["ended"], other["ended"])
-    one["jobs"] += jobs
-    for name in ("held", "busy_for", "measured"):
-        one[name] += other[name]
+def _unite(one: _Use, other: _Use, *, jobs: int) -> None:
+    (bar, ms), (other_bar, other_ms) = one, other
+    bar["ended"] = max(bar["ended"], other_bar["ended"])
+    bar["jobs"] += jobs
+    for name in ms:
+        ms[name] += other_ms[name]
 
 
-def hours(pieces: Iterable[Piece], by: str, since_ms: int) -> dict[str, Any]:
-    """GPU hours by group, kind or user: ``{"present_hours", "rows"}``."""
-    rows, there = [], 0.0
+def hours(pieces: Iterable[Piece], by: str, since_ms: int) -> Hours:
+    """GPU hours by group, kind or user."""
+    rows, there = list[HoursOf](), 0.0
     for piece in pieces:
         part = _part(piece, since_ms) / HOUR_MS
         if piece.job:
-            figures = (piece.held * part, piece.busy * part, piece.measured * part)
-            rows.append({"of": getattr(piece, by) or None, **dict(zip(_HOURS, figures, strict=True))})
+            of, held, busy = getattr(piece, by) or None, piece.held * part, piece.busy * part
+            rows.append(HoursOf(of=of, allocated_hours=held, busy_hours=busy, measured_hours=piece.measured * part))
         else:
             there += piece.held * part
     return together([{"present_hours": there, "rows": rows}])
 
 
-def together(parts: Iterable[Mapping[str, Any]]) -> dict[str, Any]:
+def together(parts: Iterable[Hours]) -> Hours:
     """Sums several results of `hours`, with the largest rows first."""
-    found: dict[str | None, dict[str, float]] = {}
+    found: dict[str | None, HoursOf] = {}
     there = 0.0
     for part in parts:
         there += part["present_hours"]
         for row in part["rows"]:
-            total = found.setdefault(row["of"], dict.fromkeys(_HOURS, 0.0))
+            zero = HoursOf(of=row["of"], allocated_hours=0.0, busy_hours=0.0, measured_hours=0.0)
+            total = found.setdefault(row["of"], zero)
             for name in _HOURS:
                 total[name] += row[name]
-    rows = [{"of": of, **total} for of, total in found.items()]
-    return {"present_hours": there, "rows": sorted(rows, key=lambda row: -row["allocated_hours"])}
+    return {"present_hours": there, "rows": sorted(found.values(), key=lambda row: -row["allocated_hours"])}

@@ -7,8 +7,11 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from dataclasses import dataclass, replace
-from typing import Any, NamedTuple, TypeVar
+from typing import Annotated, Any, NamedTuple, TypeVar
 
+from typing_extensions import TypedDict
+
+from coordination.responses import says
 from coordination.scheduling.fit import GpuOffer
 
 K = TypeVar("K", bound=Hashable)
@@ -137,7 +140,7 @@ class Reading:
             for gpu in self.gpus
         )
 
-    def described(self) -> list[dict[str, Any]]:
+    def described(self) -> list[GpuRecord]:
         """The facts that seldom change. Other nodes fetch them when their hash changes."""
         return [
             {
@@ -240,12 +243,46 @@ def free_mb(gpu: Gpu, grants: Mapping[K, int], owner: Callable[[Holder], K | Non
     return max(gpu.memory_mb - gpu.reserved_mb - occupied, 0)
 
 
+class GpuHolder(TypedDict):
+    """A process that holds GPU memory."""
+
+    pid: int
+    name: str | None
+    memory_mb: int | None
+    job: Annotated[str | None, says("the running job that owns the process, if any")]
+
+
+class GpuFacts(TypedDict):
+    uuid: str
+    model: str
+    memory_mb: int
+    compute_capability: str
+    numa_node: Annotated[int, says("-1 if unknown")]
+    links: list[Any]
+    parent: Annotated[str | None, says("for a MIG instance, the uuid of its GPU")]
+    healthy: bool
+    why: Annotated[str | None, says("why the GPU is unhealthy")]
+
+
+class GpuUsage(TypedDict, total=False):
+    free_mb: Annotated[int, says("memory available to a new job")]
+    used_mb: int | None
+    utilization: Annotated[float | None, says("percent")]
+    temperature: Annotated[float | None, says("degrees Celsius")]
+    processes: int | None
+    holders: list[GpuHolder]
+
+
+class GpuRecord(GpuFacts, GpuUsage):
+    """A GPU. The live readings, from `free_mb` on, are only returned by the GPU's own node."""
+
+
 def usage(
     gpus: Iterable[Gpu], free: Callable[[Gpu], int], owner: Callable[[Holder], tuple[str, int] | None]
-) -> dict[str, dict[str, Any]]:
+) -> dict[str, GpuUsage]:
     """The current use of each GPU, by uuid. `job` is null for a foreign process, and `name` for an invisible one."""
 
-    def described(holder: Holder) -> dict[str, Any]:
+    def described(holder: Holder) -> GpuHolder:
         job = owner(holder)
         name = holder.process.name if holder.process is not None else None
         return {"pid": holder.pid, "name": name, "memory_mb": holder.memory_mb, "job": job[0] if job else None}

@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple
+from typing import Literal, NamedTuple, get_args
 
 from p2p.runner.containers.record import KEEPER_NAME
 from p2p.runner.linux import process_tree, processes
@@ -24,7 +24,9 @@ COMMAND_BYTES = 400
 MOST_THREADS = 256  # per process; any thread may be the one that waits for a disk
 LEAST_CPU_SHARE = 0.01  # of a core: a process that only polls uses less
 LEAST_BYTES = 4_096  # per second; less I/O counts as idle
-WORKS, WAITS, STOPPED, ENDED = "works", "waits", "stopped", "ended"
+Activity = Literal["works", "waits", "stopped", "ended"]
+ACTIVITIES: tuple[Activity, ...] = get_args(Activity)
+WORKS, WAITS, STOPPED, ENDED = ACTIVITIES
 
 
 def members(pids: Mapping[int, Key], runner: int | None) -> list[tuple[Stat, Key]]:
@@ -76,7 +78,7 @@ class Process:
     parent: int
     depth: int  # in the job's process tree
     command: str
-    state: str  # works, waits, stopped, or ended (a zombie)
+    state: Activity  # ended: a zombie
     wait: Wait | None  # if it waits
     idle: Idle
     threads: int

@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated
 
 from aiohttp import web
 from pydantic import BaseModel, Field
+from typing_extensions import TypedDict
 
 from config.submitter import MAX_CHARS
 from config.units import LATEST
 from coordination.operations import check_text
 from coordination.queue.commands import AuditRecord
-from p2p.api.responses.audit import AuditPage
+from coordination.responses import AsOf, says
 from p2p.api.server.bodies import check_query, read_model
 from p2p.api.server.context import answer, context
-from p2p.api.server.operation import FRESHNESS, fresh, integer, number, operation, string
+from p2p.api.server.operation import FRESHNESS, Json, fresh, integer, number, operation, string
 from p2p.api.server.policy import ADMIN, LOCAL, NODE, Policy, Routes
 from p2p.loops import audit_log
 
@@ -32,14 +33,36 @@ class Delivery(BaseModel):
     records: list[AuditRecord] = Field(max_length=audit_log.MAX_BATCH)
 
 
+class AuditEntry(TypedDict):
+    """One write."""
+
+    at: Annotated[float, says("unix seconds, by the clock of `node`")]
+    user: Annotated[str | None, says("with the cluster token, the name that the client reported")]
+    via: Annotated[str, says("the credential: `token`, `job` or `cluster`")]
+    address: Annotated[str, says("the client's IP address")]
+    node: Annotated[str, says("the node that received the request")]
+    action: Annotated[str, says("the request's method and path")]
+    target: Annotated[str, says("the ids of new jobs, or the objects that the request named")]
+    status: Annotated[int, says("the response's status; 504 means that the write may have been done")]
+
+
+class AuditPage(TypedDict):
+    """Audit records, newest first."""
+
+    records: list[AuditEntry]
+    cursor: Annotated[int | None, says("pass it as `cursor` for older records; null on the last page")]
+    enabled: Annotated[bool, says("false on a cluster without a token, which records nothing")]
+    as_of: AsOf
+
+
 @routes.get("/audit", Policy(ADMIN))
 @operation(
     "listAudit",
-    fresh(AuditPage),
+    fresh(),
     query=(USER, TEXT, SINCE, LIMIT, CURSOR, *FRESHNESS),
     beyond=dict.fromkeys(("user", "q"), f"it has 1 to {MAX_CHARS} printable characters"),
 )
-async def listing(request: web.Request) -> web.Response:
+async def listing(request: web.Request) -> Json[AuditPage]:
     """Lists the writes that users and their jobs have made, newest first."""
     node_context, limit, before = context(request), LIMIT.of(request), CURSOR.of(request)
     user, text = (
@@ -52,7 +75,7 @@ async def listing(request: web.Request) -> web.Response:
     rows = await node_context.dispatcher.ask(
         lambda reader: reader.audit(user=user, text=text or "", since_ms=since_ms, before=before, limit=limit)
     )
-    page = {
+    page: AuditPage = {
         "records": [_entry(record) for _, record in rows],
         "cursor": rows[-1][0] if len(rows) == limit else None,
         "enabled": node_context.token.current is not None,
@@ -61,10 +84,17 @@ async def listing(request: web.Request) -> web.Response:
     return answer(request, page, as_of=as_of)
 
 
-def _entry(record: AuditRecord) -> dict[str, Any]:
-    fields = record._asdict()
-    del fields["id"]
-    return {"at": fields.pop("at_ms") / 1000, **fields}
+def _entry(record: AuditRecord) -> AuditEntry:
+    return {
+        "at": record.at_ms / 1000,
+        "user": record.user,
+        "via": record.via,
+        "address": record.address,
+        "node": record.node,
+        "action": record.action,
+        "target": record.target,
+        "status": record.status,
+    }
 
 
 @routes.post("/peer/audit", Policy(NODE, LOCAL))

@@ -10,12 +10,11 @@ from pydantic import Field
 from coordination.errors import InvalidInput
 from coordination.jobs.field_types import Number, StrictModel
 from p2p.access import token_delivery, users
-from p2p.access.rotation import Rotation
-from p2p.api.responses.node import ActivatedToken, PreparedToken
+from p2p.access.rotation import ActivatedToken, PreparedToken, Rotation
 from p2p.api.server.bodies import check_query, read_model
 from p2p.api.server.context import answer, context
 from p2p.api.server.errors import Problem
-from p2p.api.server.operation import operation
+from p2p.api.server.operation import Json, operation
 from p2p.api.server.policy import ADMIN, LOCAL, NODE, Policy, Routes
 from p2p.api.server.security import certificate_of
 from p2p.cluster import lock_out
@@ -48,8 +47,8 @@ class Delivery(NewClusterToken):
 
 
 @routes.post("/admin/token/prepare", Policy(ADMIN, awaits_deposed=True))
-@operation("prepareClusterToken", PreparedToken, body=NewClusterToken, example=EXAMPLE, problems=(409,), beyond=PREFIX)
-async def prepare(request: web.Request, body: NewClusterToken) -> web.Response:
+@operation("prepareClusterToken", body=NewClusterToken, example=EXAMPLE, problems=(409,), beyond=PREFIX)
+async def prepare(request: web.Request, body: NewClusterToken) -> Json[PreparedToken]:
     """Makes every running node accept a new cluster token in addition to the current one. Idempotent."""
     if body.token.startswith(users.PREFIX):
         raise InvalidInput("token", f"must not start with {users.PREFIX}, which marks the tokens of users")
@@ -57,8 +56,8 @@ async def prepare(request: web.Request, body: NewClusterToken) -> web.Response:
 
 
 @routes.post("/admin/token/activate", Policy(ADMIN, awaits_deposed=True))
-@operation("activateClusterToken", ActivatedToken, body=Activation, example=EXAMPLE, problems=(409,))
-async def activate(request: web.Request, body: Activation) -> web.Response:
+@operation("activateClusterToken", body=Activation, example=EXAMPLE, problems=(409,))
+async def activate(request: web.Request, body: Activation) -> Json[ActivatedToken]:
     """Makes a prepared token the cluster token. All earlier ones expire after the grace time. Idempotent."""
     return answer(request, await _rotation(request).activate(body.token, body.grace_seconds))
 

@@ -11,15 +11,16 @@ from typing import Annotated, Any
 
 from aiohttp import web
 from pydantic import Field
+from typing_extensions import TypedDict
 
 from config.settings import NODE_ID
 from coordination.errors import Refused
 from coordination.http import authority
 from coordination.http.link import BYTES
 from coordination.jobs.field_types import Number, Root, StrictModel, Whole
+from coordination.responses import AsOf, says
 from p2p.access import join_script
-from p2p.access.invites import AGAIN, Invite, Invites
-from p2p.api.responses.invites import InviteList, InviteRecord, IssuedInvite, JoinCredentials, JoinPlan
+from p2p.access.invites import AGAIN, Invite, InviteRecord, Invites
 from p2p.api.routes.access.removal import let_back_in
 from p2p.api.routes.access.users import NO_STORE
 from p2p.api.routes.files.downloads import download
@@ -28,7 +29,7 @@ from p2p.api.server import caller_header
 from p2p.api.server.bad_tokens import BadTokens
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
-from p2p.api.server.operation import TEXT, DeclaredAnswer, Header, fresh, operation
+from p2p.api.server.operation import PLAIN, TEXT, DeclaredAnswer, Header, Json, fresh, operation
 from p2p.api.server.policy import ADMIN, OPEN, Policy, Routes
 from p2p.api.server.security import bearer_token
 
@@ -56,24 +57,62 @@ class NewInvite(StrictModel):
     files: dict[str, Any] = Field(description="the node's key and settings, which are handed out once")
 
 
+IsMember = Annotated[bool, says("whether the node is a member already, so that the invite only upgrades it")]
+
+
+class InviteList(TypedDict):
+    """The open invites, and the others of about the last week."""
+
+    invites: list[InviteRecord]
+    ca_fingerprints: Annotated[list[str], says("the CAs that the leader trusts; empty without TLS")]
+    as_of: AsOf
+
+
+class IssuedInvite(InviteRecord):
+    """A new invite."""
+
+    token: Annotated[str, says("the join token, which cannot be read again")]
+    is_member: IsMember
+    was_removed: Annotated[bool, says("whether the node is locked out, so that the invite readmits it")]
+    addresses: Annotated[list[str], says("HOST:PORT of nodes that serve /join.py")]
+    script_sha256: Annotated[str, says("the digest of /join.py on these nodes")]
+
+
+class JoinPlan(TypedDict):
+    """The installation that precedes the use of an invite."""
+
+    node: str
+    is_member: IsMember
+    install: Annotated[dict[str, Any], says("as given when the invite was created")]
+
+
+class JoinCredentials(TypedDict):
+    """The credentials and settings of an invited node."""
+
+    node: str
+    cluster_id: str
+    cluster_token: str
+    files: Annotated[dict[str, Any], says("as given when the invite was created")]
+
+
 def prepare(app: web.Application) -> None:
     app[BAD_TOKENS], app[SCRIPT] = BadTokens(), Path(join_script.__file__).read_bytes()
 
 
 @routes.get("/invites", Policy(ADMIN))
-@operation("listInvites", fresh(InviteList))
-async def listing(request: web.Request) -> web.Response:
+@operation("listInvites", fresh())
+async def listing(request: web.Request) -> Json[InviteList]:
     """Lists the invites for new machines."""
     node_context = context(request)
     as_of, path = await node_context.read_point(request), node_context.settings.tls_ca
     fingerprints = list(authority.certificates(await asyncio.to_thread(path.read_bytes))) if path else []
-    body = {"invites": await _invites(node_context).listing(), "ca_fingerprints": fingerprints, "as_of": as_of}
-    return answer(request, body, as_of=as_of)
+    invites = await _invites(node_context).listing()
+    return answer(request, {"invites": invites, "ca_fingerprints": fingerprints, "as_of": as_of}, as_of=as_of)
 
 
 @routes.post("/invites", Policy(ADMIN))
-@operation("addInvite", {201: IssuedInvite}, body=NewInvite, example=EXAMPLE, problems=(409,))
-async def add(request: web.Request, body: NewInvite) -> web.Response:
+@operation("addInvite", {201: PLAIN}, body=NewInvite, example=EXAMPLE, problems=(409,))
+async def add(request: web.Request, body: NewInvite) -> Json[IssuedInvite]:
     """Creates an invite, and returns its join token. It replaces the node's earlier invite. The cluster needs TLS."""
     node_context, content = context(request), {"install": body.install, "files": body.files}
     if node_context.settings.tls_ca is None or node_context.token.current is None:
@@ -83,8 +122,10 @@ async def add(request: web.Request, body: NewInvite) -> web.Response:
     if not (addresses := _addresses(node_context)):
         raise Refused(409, "no node with the leader's release accepts connections; finish the upgrade first")
     release = {"root": body.root, "size": body.size}
-    issued = await _invites(node_context).create(body.node, body.expires_seconds, release, content)
-    issued |= {
+    invite, token = await _invites(node_context).create(body.node, body.expires_seconds, release, content)
+    issued: IssuedInvite = {
+        **invite,
+        "token": token,
         "is_member": _is_member(node_context, body.node),
         "was_removed": body.node in node_context.cluster.lock_out.nodes,
         "addresses": addresses,
@@ -94,8 +135,8 @@ async def add(request: web.Request, body: NewInvite) -> web.Response:
 
 
 @routes.delete("/invites/{node}", Policy(ADMIN))
-@operation("revokeInvite", InviteRecord, body=Nothing, path=NODE, problems=(404, 409))
-async def revoke(request: web.Request, body: Nothing) -> web.Response:
+@operation("revokeInvite", body=Nothing, path=NODE, problems=(404, 409))
+async def revoke(request: web.Request, body: Nothing) -> Json[InviteRecord]:
     """Revokes a node's unused invite."""
     return answer(request, await _invites(context(request)).revoke(request.match_info["node"]))
 
@@ -108,13 +149,14 @@ async def script(request: web.Request) -> web.Response:
 
 
 @routes.get("/join", Policy(OPEN))  # it checks a join token itself
-@operation("getJoinPlan", JoinPlan, headers=(TOKEN,), problems=(401, 429))
-async def plan(request: web.Request) -> web.Response:
+@operation("getJoinPlan", headers=(TOKEN,), problems=(401, 429))
+async def plan(request: web.Request) -> Json[JoinPlan]:
     """Returns the installation options of an invite. The invite stays open."""
     invite = await _presented(request)
-    node = invite.record["node"]
-    body = {"node": node, "is_member": _is_member(context(request), node), "install": invite.content["install"]}
-    return answer(request, body, headers=NO_STORE)
+    node, install = invite.record["node"], invite.content["install"]
+    return answer(
+        request, {"node": node, "is_member": _is_member(context(request), node), "install": install}, headers=NO_STORE
+    )
 
 
 @routes.get("/join/release", Policy(OPEN))  # it checks a join token itself
@@ -132,8 +174,8 @@ async def release(request: web.Request) -> web.StreamResponse:
 
 
 @routes.post("/join", Policy(OPEN, audit="response"))  # it checks a join token itself
-@operation("join", JoinCredentials, body=Nothing, headers=(TOKEN,), problems=(401, 409))
-async def join(request: web.Request, body: Nothing) -> web.Response:
+@operation("join", body=Nothing, headers=(TOKEN,), problems=(401, 409))
+async def join(request: web.Request, body: Nothing) -> Json[JoinCredentials]:
     """Uses an invite up, and returns the node's credentials. A removed node is readmitted with its new certificate."""
     node_context, invite = context(request), await _presented(request)
     node, address = invite.record["node"], _address(request)
@@ -141,8 +183,11 @@ async def join(request: web.Request, body: Nothing) -> web.Response:
         await let_back_in(node_context, node, new_certificate=True)
     await _invites(node_context).use(invite, address)
     log.warning("the invite for %s was used from %s", node, address)
-    cluster = {"cluster_id": node_context.cluster.cluster, "cluster_token": node_context.token.current}
-    return answer(request, {"node": node, **cluster, "files": invite.content["files"]}, headers=NO_STORE)
+    cluster, token, files = node_context.cluster.cluster, node_context.token.current, invite.content["files"]
+    assert token is not None, "an invite is bound to the cluster token"
+    return answer(
+        request, {"node": node, "cluster_id": cluster, "cluster_token": token, "files": files}, headers=NO_STORE
+    )
 
 
 def _invites(node_context: Context) -> Invites:
@@ -184,6 +229,6 @@ def _addresses(node_context: Context) -> list[str]:
     nodes = node_context.nodes()
     own = nodes[node_context.settings.node_id]
     same = [row for row in nodes.values() if (row["version"], row.get("code")) == (own["version"], own.get("code"))]
-    live = [row for row in same if row.get("address") and row["state"] == "alive"]
+    live = [row for row in same if row["state"] == "alive"]
     live.sort(key=lambda row: (row["leaving"], row["role"] == "worker", row["spot"]))
-    return [row["address"] for row in live[:MOST_ADDRESSES]]
+    return [address for row in live if (address := row["address"])][:MOST_ADDRESSES]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Literal
+from typing import Annotated, Literal
 
 from aiohttp import web
 from pydantic import Field
@@ -11,13 +11,13 @@ from config.submitter import MAX_CHARS
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs.field_types import Number, StrictModel, Text, Whole
 from coordination.leader import quota_rules
+from coordination.leader.quota_rules import QuotaList
 from coordination.operations import check_text
 from coordination.scheduling.quotas import DEFAULT, KIND
 from p2p.access.records import Change
-from p2p.api.responses.quotas import QuotaList
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import answer, context
-from p2p.api.server.operation import fresh, operation
+from p2p.api.server.operation import Json, fresh, operation
 from p2p.api.server.policy import ADMIN, VIEWER, Policy, Routes
 
 routes = Routes()
@@ -42,8 +42,8 @@ class NewQuota(StrictModel):
 
 
 @routes.get("/quotas", Policy(VIEWER))
-@operation("listQuotas", fresh(QuotaList))
-async def listing(request: web.Request) -> web.Response:
+@operation("listQuotas", fresh())
+async def listing(request: web.Request) -> Json[QuotaList]:
     """Lists quotas with each user's current usage."""
     as_of = await context(request).read_point(request)
     return answer(request, {**_report(request), "as_of": as_of}, as_of=as_of)
@@ -52,13 +52,12 @@ async def listing(request: web.Request) -> web.Response:
 @routes.post("/quotas", Policy(ADMIN))
 @operation(
     "setQuota",
-    QuotaList,
     body=NewQuota,
     example={"user": "ann", "gpus": 4},
     problems=(409,),
     beyond={"(body)": "it has at least one limit", "user": "it has printable characters only"},
 )
-async def put(request: web.Request, body: NewQuota) -> web.Response:
+async def put(request: web.Request, body: NewQuota) -> Json[QuotaList]:
     """Sets limits of a user's quota or of the default, and returns all quotas. Running jobs continue."""
     access, user = context(request).access, check_text("user", body.user)
     limits = body.model_dump(exclude={"user"}, exclude_none=True)
@@ -74,8 +73,8 @@ async def put(request: web.Request, body: NewQuota) -> web.Response:
 
 
 @routes.delete("/quotas/{user:.+}", Policy(ADMIN))
-@operation("clearQuota", QuotaList, body=Nothing, path=USER, problems=(404, 409))
-async def clear(request: web.Request, body: Nothing) -> web.Response:
+@operation("clearQuota", body=Nothing, path=USER, problems=(404, 409))
+async def clear(request: web.Request, body: Nothing) -> Json[QuotaList]:
     """Deletes a user's quota, so that the default applies, or deletes the default. Returns all quotas."""
     access, user = context(request).access, request.match_info["user"]
     if not await access.stored(KIND, user):
@@ -85,7 +84,7 @@ async def clear(request: web.Request, body: Nothing) -> web.Response:
     return answer(request, _report(request))
 
 
-def _report(request: web.Request) -> dict[str, Any]:
+def _report(request: web.Request) -> QuotaList:
     dispatcher = context(request).dispatcher
     dispatcher.check_leads()
     return quota_rules.report(dispatcher.rounds.planner)

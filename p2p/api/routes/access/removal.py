@@ -2,22 +2,23 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated
 
 from aiohttp import web
 from pydantic import Field
+from typing_extensions import TypedDict
 
 from coordination.errors import Refused
 from coordination.jobs.field_types import StrictModel
 from coordination.leader.files.departures import FOR_REMOVAL
 from coordination.queue.commands import TEAMS
 from coordination.removal import DONE
-from p2p.access.removal import Removals
-from p2p.api.responses.node import NodeReadmitted, NodeRemoved, RemovedNodes
+from coordination.responses import At, says
+from p2p.access.removal import CertificateOutcome, LockOut, Removals
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
-from p2p.api.server.operation import operation
+from p2p.api.server.operation import Json, operation
 from p2p.api.server.policy import ADMIN, VIEWER, Policy, Routes
 from p2p.cluster.lock_out import KIND
 
@@ -33,9 +34,29 @@ class ReadmitBody(StrictModel):
     new_certificate: bool = Field(False, description="free only the node's id, and keep its certificate locked out")
 
 
+class NodeRemoved(TypedDict):
+    node: str
+    lock_out: LockOut
+
+
+class NodeReadmitted(TypedDict):
+    node: str
+    was_removed: bool
+
+
+class RemovedNode(TypedDict):
+    removed_at: At
+    by: Annotated[str | None, says("the user who removed it, if that is known")]
+    certificate: CertificateOutcome
+
+
+class RemovedNodes(TypedDict):
+    removed: Annotated[dict[str, RemovedNode], says("the nodes that are locked out, by id")]
+
+
 @routes.post("/nodes/{id}/remove", Policy(ADMIN))
-@operation("removeNode", NodeRemoved, body=Nothing, path=NODE, problems=(404, 409))
-async def remove(request: web.Request, body: Nothing) -> web.Response:
+@operation("removeNode", body=Nothing, path=NODE, problems=(404, 409))
+async def remove(request: web.Request, body: Nothing) -> Json[NodeRemoved]:
     """Removes a node and locks it out, even if it is running. It hands nothing over. Idempotent."""
     node_context, node = context(request), request.match_info["id"]
     check_known(node_context, node)
@@ -52,8 +73,8 @@ async def remove(request: web.Request, body: Nothing) -> web.Response:
 
 
 @routes.post("/nodes/{id}/readmit", Policy(ADMIN))
-@operation("readmitNode", NodeReadmitted, body=ReadmitBody, path=NODE, problems=(404, 409))
-async def readmit(request: web.Request, body: ReadmitBody) -> web.Response:
+@operation("readmitNode", body=ReadmitBody, path=NODE, problems=(404, 409))
+async def readmit(request: web.Request, body: ReadmitBody) -> Json[NodeReadmitted]:
     """Lets a removed node join again, and cancels its drain for removal."""
     node_context, node = context(request), request.match_info["id"]
     check_known(node_context, node)
@@ -70,12 +91,15 @@ async def let_back_in(node_context: Context, node: str, *, new_certificate: bool
 
 
 @routes.get("/admin/removed-nodes", Policy(VIEWER, awaits_deposed=True))
-@operation("listRemovedNodes", RemovedNodes)
-async def removed(request: web.Request) -> web.Response:
+@operation("listRemovedNodes")
+async def removed(request: web.Request) -> Json[RemovedNodes]:
     """Lists the nodes that are locked out."""
     records = await context(request).access.stored(KIND)
-    shown = ("removed_at", "by", "certificate")
-    rows = {node: {key: record[key] for key in shown} for node, record in records.items() if record["locked"]}
+    rows = {
+        node: RemovedNode(removed_at=record["removed_at"], by=record["by"], certificate=record["certificate"])
+        for node, record in records.items()
+        if record["locked"]
+    }
     return answer(request, {"removed": rows})
 
 
@@ -96,8 +120,8 @@ def check_known(node_context: Context, node: str) -> None:
         raise Problem(404, f"there is no node {node[:80]!r}", field="id")
 
 
-async def lock_out_if_gone(node_context: Context, node: str) -> dict[str, Any]:
-    """Locks out a node that a drain has declared gone. Returns the field ``lock_out`` of the response."""
+async def lock_out_if_gone(node_context: Context, node: str) -> LockOut:
+    """Locks out a node that a drain has declared gone."""
     if node_context.dispatcher.level() < TEAMS:
         return {"locked": False, "certificate": None, "warnings": [OLDER_VOTERS]}
     return await removals(node_context).lock_out(node)

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+from typing import Annotated
+
 from aiohttp import web
 from pydantic import Field
+from typing_extensions import TypedDict
 
 from config import secret_names, submitter
 from coordination.access.callers import CALLER, Role
 from coordination.errors import InvalidInput, Refused
 from coordination.jobs.field_types import StrictModel
-from p2p.api.responses.secrets import DeletedSecret, SecretList, SecretRecord
+from coordination.responses import AsOf, says
+from p2p.access.secrets import SecretOwner, SecretRecord
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.bodies import read_object, validate
 from p2p.api.server.context import answer, context
-from p2p.api.server.operation import flag, fresh, operation, string
+from p2p.api.server.operation import Json, flag, fresh, operation, string
 from p2p.api.server.policy import MEMBER, Policy, Routes
 
 routes = Routes()
@@ -30,9 +34,23 @@ class SecretValue(StrictModel):
     value: str = Field(min_length=1, repr=False, description="text of at most 64 KiB, stored exactly as given")
 
 
+class SecretList(TypedDict):
+    """Secrets, sorted by owner and name."""
+
+    secrets: list[SecretRecord]
+    as_of: AsOf
+
+
+class DeletedSecret(TypedDict):
+    """A secret that was deleted."""
+
+    deleted: Annotated[str, says("its name")]
+    user: SecretOwner
+
+
 @routes.get("/secrets", Policy(MEMBER))
-@operation("listSecrets", fresh(SecretList))
-async def listing(request: web.Request) -> web.Response:
+@operation("listSecrets", fresh())
+async def listing(request: web.Request) -> Json[SecretList]:
     """Lists the caller's secrets and the shared ones, without values. An admin sees those of all users."""
     as_of, caller = await context(request).read_point(request), CALLER.get()
     found = await context(request).secrets.describe()
@@ -43,7 +61,6 @@ async def listing(request: web.Request) -> web.Response:
 @routes.post("/secrets/{name}", Policy(MEMBER))
 @operation(
     "setSecret",
-    SecretRecord,
     reads=SecretValue,
     example={"value": "hf_example"},
     query=(SHARED, USER),
@@ -51,7 +68,7 @@ async def listing(request: web.Request) -> web.Response:
     problems=(409,),
     beyond={"value": "it is not blank, has no NUL character, and is at most 64 KiB", **ONE_OWNER},
 )
-async def put(request: web.Request) -> web.Response:
+async def put(request: web.Request) -> Json[SecretRecord]:
     """Creates or replaces a secret. Attempts that start later get the new value. The secret of a caller without a name
     is shared."""
     owner, name = _owner(request), request.match_info["name"]
@@ -66,10 +83,8 @@ async def put(request: web.Request) -> web.Response:
 
 
 @routes.delete("/secrets/{name}", Policy(MEMBER))
-@operation(
-    "deleteSecret", DeletedSecret, body=Nothing, query=(SHARED, USER), path=NAME, problems=(404, 409), beyond=ONE_OWNER
-)
-async def delete(request: web.Request, body: Nothing) -> web.Response:
+@operation("deleteSecret", body=Nothing, query=(SHARED, USER), path=NAME, problems=(404, 409), beyond=ONE_OWNER)
+async def delete(request: web.Request, body: Nothing) -> Json[DeletedSecret]:
     """Deletes a secret. Running attempts keep its value, and jobs that need it later fail."""
     owner, name = _owner(request), request.match_info["name"]
     if not secret_names.NAME.fullmatch(name):

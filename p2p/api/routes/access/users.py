@@ -3,21 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Annotated, Any
+from typing import Annotated, Literal
 
 from aiohttp import web
 from pydantic import Field
+from typing_extensions import TypedDict
 
-from coordination.access.callers import CALLER
+from coordination.access.callers import CALLER, RoleName
 from coordination.errors import Refused
 from coordination.http import authority
 from coordination.jobs.field_types import Number, StrictModel
+from coordination.responses import AsOf, says
 from p2p.access import users
 from p2p.access.records import Change
-from p2p.api.responses.users import IssuedToken, RemovedUser, RevokedTokens, RoleName, UserList, UserRecord, WhoAmI
+from p2p.access.users import Expiry, Issued, UserRecord
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import Context, answer, context
-from p2p.api.server.operation import fresh, operation
+from p2p.api.server.operation import PLAIN, Json, fresh, operation
 from p2p.api.server.policy import ADMIN, LOCAL, VIEWER, Policy, Routes
 from p2p.api.server.security import bearer_token
 
@@ -54,13 +56,60 @@ class NewRole(StrictModel):
     role: RoleName = Field(description="what the user may do")
 
 
+class WhoAmI(TypedDict):
+    """The caller of a request."""
+
+    user: Annotated[str | None, says("verified if `via` is token or job; otherwise the P2P-User header, if any")]
+    role: RoleName
+    via: Annotated[
+        Literal["token", "cluster", "job", "local", "anonymous"],
+        says(
+            "a user's token, the cluster token, a job's credential, a cluster without a token, or a read from "
+            "loopback without credentials"
+        ),
+    ]
+    expires_at: Expiry
+
+
+class UserList(TypedDict):
+    """All users, sorted by name."""
+
+    users: list[UserRecord]
+    as_of: AsOf
+
+
+class IssuedToken(Issued):
+    """A new token, and what its holder needs to log in."""
+
+    urls: Annotated[list[str], says("live nodes that accept connections, voters first")]
+    ca_fingerprint: Annotated[
+        str | None,
+        says("`sha256:` and the digest of the CA's certificate, with commas if there are several; null without TLS"),
+    ]
+
+
+class RevokedTokens(TypedDict):
+    """The tokens that were revoked."""
+
+    user: str
+    revoked: Annotated[list[str], says("their ids")]
+
+
+class RemovedUser(TypedDict):
+    """A user who was removed."""
+
+    user: str
+    revoked: Annotated[list[str], says("ids of the user's tokens")]
+    schedules: Annotated[list[str], says("the user's schedules, which continue to submit jobs")]
+
+
 def prepare(app: web.Application, node_context: Context) -> None:
     app[USERS] = users.Users(node_context.access)
 
 
 @routes.get("/whoami", Policy(VIEWER, LOCAL))
-@operation("whoami", WhoAmI)
-async def whoami(request: web.Request) -> web.Response:
+@operation("whoami")
+async def whoami(request: web.Request) -> Json[WhoAmI]:
     """Returns the caller's name and role, and when the token expires."""
     caller = CALLER.get()
     holder = users.identify(context(request).access, bearer_token(request) or "") if caller.via == "token" else None
@@ -71,34 +120,34 @@ async def whoami(request: web.Request) -> web.Response:
 
 
 @routes.get("/users", Policy(ADMIN))
-@operation("listUsers", fresh(UserList))
-async def listing(request: web.Request) -> web.Response:
+@operation("listUsers", fresh())
+async def listing(request: web.Request) -> Json[UserList]:
     """Lists users with their roles and the ids of their tokens."""
     as_of = await context(request).read_point(request)
     return answer(request, {"users": await request.app[USERS].listing(), "as_of": as_of}, as_of=as_of)
 
 
 @routes.post("/users", Policy(ADMIN))
-@operation("addUser", {201: IssuedToken}, body=NewUser, example={"name": "ann", "role": "member"}, problems=(409,))
-async def add(request: web.Request, body: NewUser) -> web.Response:
+@operation("addUser", {201: PLAIN}, body=NewUser, example={"name": "ann", "role": "member"}, problems=(409,))
+async def add(request: web.Request, body: NewUser) -> Json[IssuedToken]:
     """Creates a user, and returns the user's first token. The cluster must have a token."""
     if context(request).token.current is None:
         raise Refused(409, "a cluster without a token has no users; start its nodes with --auth-token-file")
-    login = await _login(context(request))
+    urls, ca = await _login(context(request))
     issued = await request.app[USERS].add(body.name, body.role, body.expires_seconds)
-    return answer(request, issued | login, status=201, headers=NO_STORE)
+    return answer(request, {**issued, "urls": urls, "ca_fingerprint": ca}, status=201, headers=NO_STORE)
 
 
 @routes.post("/users/{name}", Policy(ADMIN))
-@operation("setUser", UserRecord, body=NewRole, example={"role": "viewer"}, path=NAME, problems=(404, 409))
-async def set_role(request: web.Request, body: NewRole) -> web.Response:
+@operation("setUser", body=NewRole, example={"role": "viewer"}, path=NAME, problems=(404, 409))
+async def set_role(request: web.Request, body: NewRole) -> Json[UserRecord]:
     """Changes a user's role. The change applies to all of the user's tokens."""
     return answer(request, await request.app[USERS].set_role(request.match_info["name"], body.role))
 
 
 @routes.delete("/users/{name}", Policy(ADMIN))
-@operation("removeUser", RemovedUser, body=Nothing, path=NAME, problems=(404, 409))
-async def remove(request: web.Request, body: Nothing) -> web.Response:
+@operation("removeUser", body=Nothing, path=NAME, problems=(404, 409))
+async def remove(request: web.Request, body: Nothing) -> Json[RemovedUser]:
     """Deletes a user with all of the user's tokens, secrets and e-mail address. The user's jobs, files and schedules
     remain."""
     name = request.match_info["name"]
@@ -110,40 +159,38 @@ async def remove(request: web.Request, body: Nothing) -> web.Response:
 
 
 @routes.post("/users/{name}/tokens", Policy(ADMIN))
-@operation("issueToken", {201: IssuedToken}, body=NewToken, path=NAME, problems=(404, 409))
-async def issue(request: web.Request, body: NewToken) -> web.Response:
+@operation("issueToken", {201: PLAIN}, body=NewToken, path=NAME, problems=(404, 409))
+async def issue(request: web.Request, body: NewToken) -> Json[IssuedToken]:
     """Issues another token to a user. The user's other tokens stay valid."""
-    login = await _login(context(request))
+    urls, ca = await _login(context(request))
     issued = await request.app[USERS].issue(request.match_info["name"], body.expires_seconds)
-    return answer(request, issued | login, status=201, headers=NO_STORE)
+    return answer(request, {**issued, "urls": urls, "ca_fingerprint": ca}, status=201, headers=NO_STORE)
 
 
 @routes.delete("/users/{name}/tokens", Policy(ADMIN))
-@operation("revokeTokens", RevokedTokens, body=Nothing, path=NAME, problems=(404, 409))
-async def revoke_all(request: web.Request, body: Nothing) -> web.Response:
+@operation("revokeTokens", body=Nothing, path=NAME, problems=(404, 409))
+async def revoke_all(request: web.Request, body: Nothing) -> Json[RevokedTokens]:
     """Revokes all of a user's tokens."""
     return await _revoke(request, None)
 
 
 @routes.delete("/users/{name}/tokens/{id}", Policy(ADMIN))
-@operation("revokeToken", RevokedTokens, body=Nothing, path=NAME | TOKEN_ID, problems=(404, 409))
-async def revoke(request: web.Request, body: Nothing) -> web.Response:
+@operation("revokeToken", body=Nothing, path=NAME | TOKEN_ID, problems=(404, 409))
+async def revoke(request: web.Request, body: Nothing) -> Json[RevokedTokens]:
     """Revokes one token."""
     return await _revoke(request, request.match_info["id"])
 
 
-async def _revoke(request: web.Request, id: str | None) -> web.Response:
+async def _revoke(request: web.Request, id: str | None) -> Json[RevokedTokens]:
     name = request.match_info["name"]
     return answer(request, {"user": name, "revoked": await request.app[USERS].revoke(name, id)})
 
 
-async def _login(node_context: Context) -> dict[str, Any]:
-    """The addresses and the CA of the cluster. Voters come first, because they tend to be long-lived."""
+async def _login(node_context: Context) -> tuple[list[str], str | None]:
+    """The cluster's URLs and the fingerprint of its CA. Voters come first, because they tend to be long-lived."""
     settings = node_context.settings
     live = [row for row in node_context.nodes().values() if row.get("address") and row["state"] == "alive"]
     live.sort(key=lambda row: (row["leaving"], row["role"] == "worker", row["spot"]))
     ca = await asyncio.to_thread(settings.tls_ca.read_bytes) if settings.tls_ca else b""
-    return {
-        "urls": [f"{settings.scheme}://{row['address']}" for row in live[:MOST_URLS]],
-        "ca_fingerprint": ",".join(authority.certificates(ca)) or None,
-    }
+    urls = [f"{settings.scheme}://{row['address']}" for row in live[:MOST_URLS]]
+    return urls, ",".join(authority.certificates(ca)) or None

@@ -14,7 +14,7 @@ from typing_extensions import TypedDict
 
 from coordination.responses import says
 from p2p.api.server.context import Context, answer, context
-from p2p.api.server.operation import flag, operation, string
+from p2p.api.server.operation import Json, flag, operation, string
 from p2p.api.server.other_nodes import ASK_SECONDS, gather
 from p2p.api.server.policy import LOCAL, MEMBER, Policy, Routes
 
@@ -32,8 +32,8 @@ class Directory(TypedDict):
 
 
 @routes.get("/directory", Policy(MEMBER, LOCAL))
-@operation("findDirectory", Directory, query=(PATH, THIS_NODE_ONLY))
-async def directory(request: web.Request) -> web.Response:
+@operation("findDirectory", query=(PATH, THIS_NODE_ONLY))
+async def directory(request: web.Request) -> Json[Directory]:
     """Reports whether any node that runs jobs has this directory."""
     node_context, path = context(request), PATH.of(request)
     found = [await _look_here(node_context, path)] if node_context.settings.worker else []

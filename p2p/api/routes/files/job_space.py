@@ -8,12 +8,13 @@ from __future__ import annotations
 import asyncio
 import shutil
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import closing
-from typing import Annotated, Any
+from typing import Annotated, Any, NotRequired, cast
 
 from aiohttp import web
 from pydantic import Field, ValidationError
+from typing_extensions import TypedDict
 
 from config import submitter
 from coordination.access.callers import CALLER
@@ -21,13 +22,13 @@ from coordination.errors import Refused
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused
 from coordination.jobs.field_types import Root, StrictModel
 from coordination.queue import commands as c
-from coordination.reads.files.usage import Target
-from p2p.api.responses.space import DeletedJobFiles, FileUsage
+from coordination.reads.files.usage import StoredUsage, Target
+from coordination.responses import AsOf, says
 from p2p.api.routes.jobs.worker import JobId
 from p2p.api.server import ownership
 from p2p.api.server.bodies import check_query, read_raw
 from p2p.api.server.context import Context, answer, context
-from p2p.api.server.operation import FRESHNESS, Header, fresh, integer, operation
+from p2p.api.server.operation import FRESHNESS, Header, Json, fresh, integer, operation
 from p2p.api.server.other_nodes import AT_ONCE, gather
 from p2p.api.server.policy import LOCAL, MEMBER, NODE, VIEWER, Policy, Routes
 from p2p.cluster.releases import voters_below
@@ -62,28 +63,75 @@ class _ToFree(StrictModel):
     roots: list[Root]
 
 
+class NodeSpace(TypedDict):
+    used_bytes: Annotated[int, says("shared content is counted once")]
+    limit_bytes: Annotated[int, says("limit from the setting files.disk_share")]
+    cache_bytes: NotRequired[Annotated[int, says("environments, URL inputs and packages; partly in `used_bytes`")]]
+    cache_limit_bytes: NotRequired[Annotated[int, says("limit from the setting files.cache_disk_share")]]
+    disk_free_bytes: Annotated[int, says("free space on the node's disk")]
+
+
+class NodeUsage(NodeSpace):
+    """The space for files on one node."""
+
+    node: str
+
+
+class FileUsage(StoredUsage):
+    """File storage usage, largest first in each list. Shared content is counted for each owner."""
+
+    nodes: list[NodeUsage]
+    silent: Annotated[list[str], says("nodes that did not respond")]
+    as_of: AsOf
+
+
+class DeletedJobFiles(TypedDict):
+    """The result of deleting the files of jobs."""
+
+    jobs: Annotated[int, says("number of jobs, counting each array member")]
+    skipped: Annotated[list[str], says("jobs that were retried, pinned or pruned during the request")]
+    freed_bytes: Annotated[int, says("total over all nodes")]
+    nodes: Annotated[dict[str, int], says("bytes freed, by node")]
+    later: Annotated[
+        list[str], says("nodes that did not respond or still use some of the files, and delete them later")
+    ]
+
+
+class Freed(TypedDict):
+    freed_bytes: Annotated[int, says("total over all nodes")]
+    nodes: Annotated[dict[str, int], says("bytes freed, by node")]
+    later: Annotated[list[str], says("nodes that are down or busy, and delete their copies later")]
+
+
+class _OwnUsage(NodeSpace):
+    large_trees: NotRequired[dict[str, int]]  # bytes by root
+
+
 @routes.get("/file-usage", Policy(VIEWER, extra_seconds=10.0))  # it queries every node
-@operation("fileUsage", fresh(FileUsage), query=(LIMIT, *FRESHNESS))
-async def usage(request: web.Request) -> web.Response:
+@operation("fileUsage", fresh(), query=(LIMIT, *FRESHNESS))
+async def usage(request: web.Request) -> Json[FileUsage]:
     """Returns file storage usage by job, user, name and node."""
     node_context, limit = context(request), LIMIT.of(request)
     as_of = await node_context.read_point(request)
-    found, silent = await gather(node_context, _others(node_context), "/peer/usage", lambda _, body: dict(body))
+    found, silent = await gather(
+        node_context, _others(node_context), "/peer/usage", lambda _, body: cast(_OwnUsage, dict(body))
+    )
     found[node_context.settings.node_id] = await _usage_here(node_context)
     sizes = {root: size for one in found.values() for root, size in one.pop("large_trees").items()}
     body = await node_context.dispatcher.ask(lambda reader: reader.files.usage(sizes, limit))
-    nodes = [{"node": node, **found[node]} for node in sorted(found)]
+    spaces: Mapping[str, NodeSpace] = found
+    nodes: list[NodeUsage] = [{"node": node, **spaces[node]} for node in sorted(found)]
     return answer(request, {**body, "nodes": nodes, "silent": silent, "as_of": as_of}, as_of=as_of)
 
 
 @routes.get("/peer/usage", Policy(NODE, LOCAL))
-async def usage_of_node(request: web.Request) -> web.Response:
+async def usage_of_node(request: web.Request) -> Json[_OwnUsage]:
     """Returns this node's file storage usage, and the sizes of its largest trees."""
     check_query(request)
     return answer(request, await _usage_here(context(request)))
 
 
-async def _usage_here(node_context: Context) -> dict[str, Any]:
+async def _usage_here(node_context: Context) -> _OwnUsage:
     files = node_context.files
     disk = await asyncio.to_thread(shutil.disk_usage, files.store.folder)
     largest = sorted(files.store.held(), key=lambda held: -held.size)[:LARGE_TREES]
@@ -105,13 +153,13 @@ def _others(node_context: Context) -> list[str]:
 @routes.post("/delete-job-files", Policy(MEMBER, extra_seconds=30.0))  # it queries every node
 @operation(
     "deleteJobFiles",
-    fresh(DeletedJobFiles),
+    fresh(),
     body=JobsToClear,
     example={"ids": ["01jb2x7k3m9qv4c8d5e6f"]},
     headers=(USER,),
     problems=(404, 409),
 )
-async def delete(request: web.Request, body: JobsToClear) -> web.Response:
+async def delete(request: web.Request, body: JobsToClear) -> Json[DeletedJobFiles]:
     """Deletes the outputs, snapshots, checkpoints and logs of finished jobs on all nodes. The records stay, and get the
     field `files_deleted`. Content that another job or a name needs stays too.
 
@@ -139,16 +187,16 @@ async def delete(request: web.Request, body: JobsToClear) -> web.Response:
     arrays = {id for id, some in found.items() if len(some) > 1}
     attempts = {id: target.attempt for id, target in targets.items() if id not in skipped and id not in arrays}
     freed = await _free_everywhere(node_context, _ToFree(attempts=attempts, roots=sorted(roots)))
-    result = {"jobs": len(attempts), "skipped": list(skipped), **_summary(freed)}
+    result: DeletedJobFiles = {"jobs": len(attempts), "skipped": list(skipped), **_summary(freed)}
     return answer(request, result, as_of=node_context.as_of())
 
 
-async def free_trees(node_context: Context, roots: Collection[str]) -> dict[str, Any]:
-    """Deletes the unneeded trees among `roots` on all nodes. Returns `freed_bytes`, `nodes` and `later`."""
+async def free_trees(node_context: Context, roots: Collection[str]) -> Freed:
+    """Deletes the unneeded trees among `roots` on all nodes."""
     return _summary(await _free_everywhere(node_context, _ToFree(attempts={}, roots=sorted(roots))) if roots else {})
 
 
-def _summary(freed: dict[str, dict[str, Any]]) -> dict[str, Any]:
+def _summary(freed: dict[str, dict[str, Any]]) -> Freed:
     return {
         "freed_bytes": sum(one["bytes"] for one in freed.values()),
         "nodes": {node: one["bytes"] for node, one in freed.items() if one["bytes"]},

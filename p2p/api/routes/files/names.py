@@ -9,25 +9,28 @@ from urllib.parse import quote
 
 from aiohttp import web
 from pydantic import AfterValidator, Field
+from typing_extensions import TypedDict
 
 from coordination.access.callers import CALLER
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.field_types import Root, ShortWord, StrictModel, Whole
+from coordination.jobs.records import MissingTree
 from coordination.jobs.values.file_names import NAME as FILE_NAME
 from coordination.jobs.values.file_names import check_name, split_version
 from coordination.leader.auto_submit.iterations import name_of
 from coordination.leader.files.lost import LOST
 from coordination.leader.files.reports import all_missing
 from coordination.queue import commands as c
-from coordination.reads.files.names import Version
-from p2p.api.responses.files import DroppedFiles, FileList, FileVersions, MissingFileList, NodeFilesRoom, PutAnswer
-from p2p.api.routes.files.job_space import free_trees
+from coordination.queue.tables.files import PutAnswer
+from coordination.reads.files.names import FileVersion, Version
+from coordination.responses import AsOf, says
+from p2p.api.routes.files.job_space import Freed, free_trees
 from p2p.api.routes.files.outputs import holders
 from p2p.api.routes.history import NODE
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server import older_releases, ownership
 from p2p.api.server.context import Context, answer, context
-from p2p.api.server.operation import FRESHNESS, fresh, integer, operation, string
+from p2p.api.server.operation import FRESHNESS, Json, Relayed, fresh, integer, operation, string
 from p2p.api.server.policy import LOCAL, MEMBER, VIEWER, Policy, Routes
 from p2p.api.server.relay import elsewhere, relay
 
@@ -63,9 +66,48 @@ class NewFiles(StrictModel):
     keep: Whole = Field(0, ge=0, le=1_000_000, description="number of versions to keep; 0: all")
 
 
+class FileList(TypedDict):
+    """The newest version of each name, sorted by name."""
+
+    files: list[FileVersion]
+    as_of: AsOf
+
+
+class FileVersions(TypedDict):
+    """The versions of a name, newest first."""
+
+    name: str
+    versions: list[FileVersion]
+    as_of: AsOf
+
+
+class MissingFileList(TypedDict):
+    """Needed files that no live node has."""
+
+    missing: Annotated[list[MissingTree], says("lost ones first")]
+    complete: Annotated[bool, says("false: the leader is new, and has not compared the files with their holders yet")]
+    as_of: AsOf
+
+
+class DroppedFiles(Freed):
+    name: str
+    dropped: Annotated[int, says("number of versions deleted")]
+    still_needed: Annotated[int, says("number of deleted versions whose content a job or another name still needs")]
+
+
+class NodeFilesRoom(TypedDict):
+    """The disk usage of a node's file store."""
+
+    node: str
+    trees: Annotated[int, says("number of complete trees stored")]
+    used_bytes: Annotated[int, says("disk space in use; shared content is counted once")]
+    limit_bytes: Annotated[int, says("limit from the setting files.disk_share")]
+    coming_bytes: Annotated[int, says("size of the downloads in progress")]
+
+
 @routes.get("/files", Policy(VIEWER))
-@operation("listFiles", fresh(FileList), query=(PREFIX, AFTER, LIMIT, *FRESHNESS))
-async def listing(request: web.Request) -> web.Response:
+@operation("listFiles", fresh(), query=(PREFIX, AFTER, LIMIT, *FRESHNESS))
+async def listing(request: web.Request) -> Json[FileList]:
     """Lists names, each with its newest version and the nodes that store it."""
     node_context = context(request)
     as_of = await node_context.read_point(request)
@@ -77,8 +119,8 @@ async def listing(request: web.Request) -> web.Response:
 
 
 @routes.get("/files/{name:.+}", Policy(VIEWER))
-@operation("getFiles", fresh(FileVersions), query=FRESHNESS, path=NAME, problems=(404,))
-async def one(request: web.Request) -> web.Response:
+@operation("getFiles", fresh(), query=FRESHNESS, path=NAME, problems=(404,))
+async def one(request: web.Request) -> Json[FileVersions]:
     """Lists the versions of a name, newest first."""
     node_context = context(request)
     name, version = _named(request)
@@ -87,14 +129,13 @@ async def one(request: web.Request) -> web.Response:
     found = [one for one in found if version in (0, one.version)]
     if not found:
         raise Refused(404, f"there are no files {request.match_info['name'][:200]!r}", field="name")
-    body = {"name": name, "versions": await _shown(node_context, found), "as_of": as_of}
-    return answer(request, body, as_of=as_of)
+    return answer(request, {"name": name, "versions": await _shown(node_context, found), "as_of": as_of}, as_of=as_of)
 
 
-async def _shown(node_context: Context, found: list[Version]) -> list[dict[str, object]]:
+async def _shown(node_context: Context, found: list[Version]) -> list[FileVersion]:
     nodes = await holders(node_context, [one.root for one in found])
     owners = await node_context.dispatcher.ask(lambda reader: reader.files.users_of({one.name for one in found}))
-    shown = [{**one.as_json(), "user": owners.get(one.name), "nodes": nodes.get(one.root, [])} for one in found]
+    shown = [one.as_json(owners.get(one.name), nodes.get(one.root, [])) for one in found]
     for row in shown:
         if (absence := node_context.dispatcher.files.absence(row["root"])) is not None:
             row["missing"] = str(absence)
@@ -102,17 +143,16 @@ async def _shown(node_context: Context, found: list[Version]) -> list[dict[str, 
 
 
 @routes.get("/missing-files", Policy(VIEWER))
-@operation("listMissingFiles", fresh(MissingFileList))
-async def missing(request: web.Request) -> web.Response:
+@operation("listMissingFiles", fresh())
+async def missing(request: web.Request) -> Json[MissingFileList]:
     """Lists the outputs, snapshots, logs, inputs and named files that no live node has. They are either lost or on
     absent nodes."""
     node_context = context(request)
     dispatcher = node_context.dispatcher
     dispatcher.check_leads()
     found = sorted(await all_missing(dispatcher), key=lambda one: (one.absence.state != LOST, one.owner))
-    as_of = node_context.as_of()
-    body = {"missing": [one.as_json() for one in found], "complete": dispatcher.files.is_surveyed, "as_of": as_of}
-    return answer(request, body, as_of=as_of)
+    as_of, trees = node_context.as_of(), [one.as_json() for one in found]
+    return answer(request, {"missing": trees, "complete": dispatcher.files.is_surveyed, "as_of": as_of}, as_of=as_of)
 
 
 def _named(request: web.Request) -> tuple[str, int]:
@@ -124,8 +164,8 @@ def _named(request: web.Request) -> tuple[str, int]:
 
 
 @routes.post("/files", Policy(MEMBER, check=older_releases.check_files))
-@operation("putFiles", fresh(PutAnswer), body=NewFiles, example=EXAMPLE, problems=(409,))
-async def put(request: web.Request, body: NewFiles) -> web.Response:
+@operation("putFiles", fresh(), body=NewFiles, example=EXAMPLE, problems=(409,))
+async def put(request: web.Request, body: NewFiles) -> Json[PutAnswer]:
     """Registers an uploaded tree as the newest version of a name, unless it already is. A name belongs to the user
     who stored its first version."""
     node_context = context(request)
@@ -137,7 +177,7 @@ async def put(request: web.Request, body: NewFiles) -> web.Response:
     if body.name.startswith(name_of("")):
         ownership.check_owner(f"the state of a training loop ({body.name})", None, field="name")
     fields = {**body.model_dump(), "tags": tuple(body.tags), **_acting()}
-    made = await dispatcher.propose(c.PutFiles(dispatcher.now_ms(), **fields))
+    made: PutAnswer = await dispatcher.propose(c.PutFiles(dispatcher.now_ms(), **fields))
     return answer(request, made, as_of=node_context.as_of())
 
 
@@ -159,8 +199,8 @@ async def _check_there(node_context: Context, root: str) -> None:
 
 
 @routes.delete("/files/{name:.+}", Policy(MEMBER))
-@operation("dropFiles", fresh(DroppedFiles), body=Nothing, path=NAME, problems=(404,))
-async def drop(request: web.Request, body: Nothing) -> web.Response:
+@operation("dropFiles", fresh(), body=Nothing, path=NAME, problems=(404,))
+async def drop(request: web.Request, body: Nothing) -> Json[DroppedFiles]:
     """Deletes a name, or one version of it, and frees the space on all nodes. Content that a job or another name needs
     is kept."""
     node_context = context(request)
@@ -173,19 +213,24 @@ async def drop(request: web.Request, body: Nothing) -> web.Response:
     with suppress(Refused, OutcomeUnknown):  # the name is dropped, so losing the leadership now is not an error
         needed = await node_context.files.leader.needed_files(roots)
     freed = await free_trees(node_context, set(roots) - needed)
-    result = {"name": name, "dropped": dropped, "still_needed": sum(root in needed for root in roots), **freed}
+    result: DroppedFiles = {
+        "name": name,
+        "dropped": dropped,
+        "still_needed": sum(root in needed for root in roots),
+        **freed,
+    }
     return answer(request, result, as_of=node_context.as_of())
 
 
 @routes.get("/nodes/{id}/files", Policy(VIEWER, LOCAL))
-@operation("nodeFiles", NodeFilesRoom, path=NODE, problems=(404, 502))
-async def room(request: web.Request) -> web.StreamResponse:
+@operation("nodeFiles", path=NODE, problems=(404, 502))
+async def room(request: web.Request) -> Json[NodeFilesRoom] | Relayed:
     """Returns the disk usage and limit of a node's file store."""
     node, files = request.match_info["id"], context(request).files
     if elsewhere(request, node, field="id") is not None:
         return await relay(request, node, f"/nodes/{quote(node, safe='')}/files")
     disk = await files.run(shutil.disk_usage, files.store.folder)
-    body = {
+    body: NodeFilesRoom = {
         "node": node,
         "trees": len(files.store.held()),
         "used_bytes": files.store.used_bytes,

@@ -8,19 +8,21 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable
-from typing import Any
+from typing import Annotated, Any, Literal
 from urllib.parse import quote, urlencode
 
 from aiohttp import web
+from typing_extensions import TypedDict
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.http.link import BYTES
+from coordination.jobs.records import FileTree, LeftFiles
 from coordination.queue.tables import deleted_files
-from p2p.api.responses.files import JobFiles
+from coordination.responses import At, says
 from p2p.api.routes.files.downloads import download, path_in
 from p2p.api.routes.jobs.logs import JOB, find_job, id_in_path
 from p2p.api.server.context import Context, answer, context
-from p2p.api.server.operation import DeclaredAnswer, Header, flag, integer, operation
+from p2p.api.server.operation import DeclaredAnswer, Header, Json, flag, integer, operation
 from p2p.api.server.policy import LOCAL, MEMBER, Policy, Routes
 from p2p.transfer.download import Unavailable
 from p2p.transfer.fetching.results import snapshot_of
@@ -62,9 +64,46 @@ _FILE_HEADERS = (
 )
 
 
+class LeftFilesThere(LeftFiles):
+    """An attempt's outputs, and the nodes that store them."""
+
+    nodes: Annotated[list[str], says("nodes that store the outputs; empty if there is no leader")]
+
+
+class ListedSnapshot(FileTree):
+    """The snapshot whose files are listed. Its `root` changes when a newer snapshot replaces it."""
+
+    at: At
+    final: Annotated[bool, says("whether it was taken after the process had exited")]
+    nodes: Annotated[list[str], says("the nodes that have it; empty if there is no leader")]
+
+
+class FileOfJob(TypedDict):
+    """A file, a link or an empty folder."""
+
+    path: Annotated[str, says("path relative to the output folder")]
+    kind: Literal["file", "link", "folder"]
+    size: Annotated[int, says("bytes")]
+    permissions: Annotated[str, says("octal mode, such as 644")]
+    target: Annotated[str | None, says("target of a link")]
+    href: Annotated[str | None, says("URL path from which a file can be downloaded")]
+
+
+class JobFiles(TypedDict):
+    """A job's outputs, with the file listing of one attempt."""
+
+    job: str
+    left: Annotated[list[LeftFilesThere], says("outputs of each attempt, newest first")]
+    attempt: Annotated[int | None, says("the attempt whose files are listed; null if there are no outputs")]
+    rank: int | None
+    snapshot: Annotated[ListedSnapshot | None, says("null unless the listed files come from a snapshot")]
+    files: Annotated[list[FileOfJob], says("sorted by path")]
+    more: Annotated[bool, says("whether more files follow; see the parameter `after`")]
+
+
 @routes.get("/jobs/{id}/files", Policy(MEMBER, LOCAL))
-@operation("listJobFiles", JobFiles, query=(ATTEMPT, RANK, SNAPSHOT, AFTER, LIMIT), path=JOB, problems=(404, 409))
-async def listing(request: web.Request) -> web.Response:
+@operation("listJobFiles", query=(ATTEMPT, RANK, SNAPSHOT, AFTER, LIMIT), path=JOB, problems=(404, 409))
+async def listing(request: web.Request) -> Json[JobFiles]:
     """Lists the attempts that have outputs, and the files of one of them.
 
     If the newest attempt has published no outputs, because it is running or its node was lost, the files are those of
@@ -74,20 +113,20 @@ async def listing(request: web.Request) -> web.Response:
     """
     node_context = context(request)
     job = await _job(request)
-    left: list[dict[str, Any]] = job["outputs"]
+    left: list[LeftFiles] = job["outputs"]
     chosen = _chosen(request, job)
-    snapshot = chosen and chosen.get("snapshot")
+    snapshot: ListedSnapshot | None = chosen.get("snapshot") if chosen else None
     nodes = await holders(node_context, [one["root"] for one in (*left, snapshot) if one])
     entries: tuple[Entry, ...] = ()
     if chosen is not None:
         entries = (await _tree(node_context, chosen["root"])).entries
     after, limit = AFTER.of(request), LIMIT.of(request)
-    body = {
+    body: JobFiles = {
         "job": job["id"],
         "left": [{**one, "nodes": nodes.get(one["root"], [])} for one in left],
-        "attempt": chosen and chosen["attempt"],
-        "rank": chosen and chosen["rank"],
-        "snapshot": snapshot and {**snapshot, "nodes": nodes.get(snapshot["root"], [])},
+        "attempt": chosen["attempt"] if chosen else None,
+        "rank": chosen["rank"] if chosen else None,
+        "snapshot": {**snapshot, "nodes": nodes.get(snapshot["root"], [])} if snapshot else None,
         "files": [_shown(job["id"], chosen, entry) for entry in entries[after : after + limit]] if chosen else [],
         "more": after + limit < len(entries),
     }
@@ -198,7 +237,7 @@ async def _tree(node_context: Context, root: str) -> Tree:
         raise Refused(404, f"no node that can be reached has these files: {error}", field="id") from None
 
 
-def _shown(job: str, chosen: dict[str, Any], entry: Entry) -> dict[str, Any]:
+def _shown(job: str, chosen: dict[str, Any], entry: Entry) -> FileOfJob:
     """Formats an entry. Programs should use `href`, because `path` cannot represent names that are not UTF-8."""
     whose = urlencode(
         {"attempt": chosen["attempt"], "rank": chosen["rank"]} | ({"snapshot": 1} if "snapshot" in chosen else {})

@@ -5,18 +5,25 @@ from __future__ import annotations
 from aiohttp import web
 
 from coordination.errors import Refused
-from p2p.api.responses.graph import JobGraph
+from coordination.reads.graph import Graph
+from coordination.responses import AsOf
 from p2p.api.routes.jobs.records import JOB
 from p2p.api.server.context import answer, context
-from p2p.api.server.operation import FRESHNESS, fresh, operation
+from p2p.api.server.operation import FRESHNESS, Json, fresh, operation
 from p2p.api.server.policy import VIEWER, Policy, Routes
 
 routes = Routes()
 
 
+class JobGraph(Graph):
+    """The steps that are connected to a job or an array."""
+
+    as_of: AsOf
+
+
 @routes.get("/jobs/{id}/graph", Policy(VIEWER))
-@operation("getJobGraph", fresh(JobGraph), query=FRESHNESS, path=JOB, problems=(404,))
-async def graph(request: web.Request) -> web.Response:
+@operation("getJobGraph", fresh(), query=FRESHNESS, path=JOB, problems=(404,))
+async def graph(request: web.Request) -> Json[JobGraph]:
     """Returns the jobs and arrays that dependencies connect to this one, with their states, including finished ones."""
     as_of, id = await context(request).read_point(request), request.match_info["id"]
     found = await context(request).dispatcher.ask(lambda reader: reader.graphs.around(id, reader.last_seq()))

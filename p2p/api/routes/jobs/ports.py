@@ -13,19 +13,20 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import AsyncIterator
-from typing import Any
+from typing import Annotated, cast
 
 from aiohttp import web
+from typing_extensions import TypedDict
 
 from coordination.errors import Refused
 from coordination.http.link import BYTES
-from p2p.api.responses.processes import JobPorts
+from coordination.responses import says
 from p2p.api.routes.jobs.logs import JOB, JOB_ID, NODE, RANK
 from p2p.api.routes.jobs.processes import ONE_OF_THEM, ask_its_node, check_job_owner, running_attempt
 from p2p.api.server.bodies import query_int, query_text, read_raw, refuse_others
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
-from p2p.api.server.operation import operation
+from p2p.api.server.operation import Json, operation
 from p2p.api.server.policy import LOCAL, MEMBER, VIEWER, Policy, Routes
 from p2p.api.server.relay import elsewhere, next_chunk, relay
 from p2p.worker.inspection.ports import Connection, Port, listening
@@ -42,22 +43,39 @@ _NOT_A_PAGE = {"Content-Type": BYTES, "X-Content-Type-Options": "nosniff"}
 _NAME = re.compile("[0-9a-zA-Z]{16,64}")  # of a connection; knowing it grants write access
 
 
+class ListeningPort(TypedDict):
+    """A TCP port on which a process of a job listens."""
+
+    port: int
+    pid: int
+    command: Annotated[str, says("name of the program")]
+
+
+class JobPorts(TypedDict):
+    """The ports of a running job on one node."""
+
+    job: str
+    attempt: int
+    node: str
+    ports: list[ListeningPort]
+
+
 @routes.get("/jobs/{id}/ports", Policy(VIEWER, LOCAL))
-@operation("getPorts", JobPorts, query=(RANK, NODE), path=JOB, problems=(404, 409, 503), beyond=ONE_OF_THEM)
-async def ports(request: web.Request) -> web.Response:
+@operation("getPorts", query=(RANK, NODE), path=JOB, problems=(404, 409, 503), beyond=ONE_OF_THEM)
+async def ports(request: web.Request) -> Json[JobPorts]:
     """Lists the TCP ports on which a running job listens. `p2pctl jobs port-forward` forwards them to your machine."""
     node_context, running = context(request), await running_attempt(request, "ports")
     if running.node is None:
         raise Refused(409, f"job {running.job} does not run now", field="id")
     if running.node == node_context.settings.node_id:
         return answer(request, await ports_here(node_context, running.job, running.attempt))
-    return answer(request, await ask_its_node(node_context, running, "ports"))
+    return answer(request, cast(JobPorts, await ask_its_node(node_context, running, "ports")))
 
 
-async def ports_here(node_context: Context, job: str, attempt: int) -> dict[str, Any]:
+async def ports_here(node_context: Context, job: str, attempt: int) -> JobPorts:
     """Returns the ports of a local attempt. Raises Refused (503) if they cannot be read in time."""
     found = await local_ports(node_context, job, attempt)
-    rows = [{"port": one.port, "pid": one.pid, "command": one.command} for one in found]
+    rows = [ListeningPort(port=one.port, pid=one.pid, command=one.command) for one in found]
     return {"job": job, "attempt": attempt, "node": node_context.settings.node_id, "ports": rows}
 
 

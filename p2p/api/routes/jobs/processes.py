@@ -2,24 +2,24 @@
 
 from __future__ import annotations
 
-from dataclasses import asdict
-from typing import Any, NamedTuple
+from typing import Annotated, Any, NamedTuple, cast
 from urllib.parse import quote
 
 from aiohttp import web
+from typing_extensions import TypedDict
 
 from coordination.errors import InvalidInput, Refused
-from p2p.api.responses.processes import JobProcesses
+from coordination.responses import says
 from p2p.api.routes.jobs.logs import JOB, NODE, RANK, attempt_worker, find_job, find_one, id_in_path
 from p2p.api.server import ownership
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
-from p2p.api.server.operation import operation
+from p2p.api.server.operation import Json, operation
 from p2p.api.server.policy import LOCAL, VIEWER, Policy, Routes
 from p2p.api.server.relay import ask
 from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
-from p2p.worker.inspection.processes import Process
-from p2p.worker.inspection.summary import says, story
+from p2p.worker.inspection import summary
+from p2p.worker.inspection.processes import Activity, Process
 
 routes = Routes()
 
@@ -36,9 +36,41 @@ class Running(NamedTuple):
     node: str | None
 
 
+class JobProcess(TypedDict):
+    """One process of a job, sampled over one second."""
+
+    pid: int
+    parent: int
+    depth: Annotated[int, says("number of its ancestors within the job")]
+    command: str
+    state: Annotated[Activity, says("ended: a zombie, which its parent has not reaped")]
+    says: Annotated[str, says("human-readable description of its activity")]
+    idle_seconds: Annotated[float, says("how long the process is known to have been idle")]
+    threads: int
+    cpu_percent: Annotated[float, says("CPU use, in percent of one core")]
+    memory_mb: float
+    read_bytes_per_second: Annotated[int | None, says("disk reads; null if the node lacks permission to measure them")]
+    written_bytes_per_second: int | None
+    gpu_memory_mb: Annotated[int | None, says("null if it holds no GPU memory")]
+
+
+class JobProcesses(TypedDict):
+    """The processes of a job on one node."""
+
+    job: str
+    attempt: int
+    node: Annotated[str | None, says("null if the job is not running")]
+    says: Annotated[str, says("human-readable summary of their activity")]
+    gpu_percent: Annotated[
+        float | None, says("utilization of the job's busiest GPU; null without a GPU or a measurement")
+    ]
+    processes: Annotated[list[JobProcess], says("parents before their children")]
+    left_out: Annotated[int, says("number of processes that are not listed")]
+
+
 @routes.get("/jobs/{id}/processes", Policy(VIEWER, LOCAL))
-@operation("getProcesses", JobProcesses, query=(RANK, NODE), path=JOB, problems=(404, 409, 503), beyond=ONE_OF_THEM)
-async def processes(request: web.Request) -> web.Response:
+@operation("getProcesses", query=(RANK, NODE), path=JOB, problems=(404, 409, 503), beyond=ONE_OF_THEM)
+async def processes(request: web.Request) -> Json[JobProcesses]:
     """Describes what a running job's processes are doing or waiting for. The response has a summary, and each process's
     CPU, memory and disk use over one second."""
     node_context, running = context(request), await running_attempt(request, "processes")
@@ -46,7 +78,7 @@ async def processes(request: web.Request) -> web.Response:
         return answer(request, _nothing(running))
     if running.node == node_context.settings.node_id:
         return answer(request, await look(node_context, running.job, running.attempt))
-    return answer(request, await ask_its_node(node_context, running, "processes"))
+    return answer(request, cast(JobProcesses, await ask_its_node(node_context, running, "processes")))
 
 
 async def running_attempt(request: web.Request, what: str) -> Running:
@@ -85,7 +117,7 @@ async def ask_its_node(node_context: Context, running: Running, what: str, query
         raise Problem(503, f"the job's node {running.node} is unreachable: {error}", field="id") from None
 
 
-async def look(node_context: Context, job: str, attempt: int) -> dict[str, Any]:
+async def look(node_context: Context, job: str, attempt: int) -> JobProcesses:
     """Returns the processes of a local attempt. Raises Refused (503)."""
     view = await node_context.attempt_processes(job, attempt)
     if view is None:
@@ -94,20 +126,32 @@ async def look(node_context: Context, job: str, attempt: int) -> dict[str, Any]:
         "job": job,
         "attempt": attempt,
         "node": node_context.settings.node_id,
-        "says": story(view.processes, gpus=view.gpus, gpu_percent=view.gpu_percent),
+        "says": summary.story(view.processes, gpus=view.gpus, gpu_percent=view.gpu_percent),
         "gpu_percent": view.gpu_percent,
         "processes": [_shown(process) for process in view.processes],
         "left_out": view.left_out,
     }
 
 
-def _nothing(running: Running) -> dict[str, Any]:
+def _nothing(running: Running) -> JobProcesses:
     """The response for a job without processes, which may just have finished."""
-    says = "it has no process now"
-    return {**running._asdict(), "says": says, "gpu_percent": None, "processes": [], "left_out": 0}
+    (job, attempt, node), text = running, "it has no process now"
+    return JobProcesses(job=job, attempt=attempt, node=node, says=text, gpu_percent=None, processes=[], left_out=0)
 
 
-def _shown(process: Process) -> dict[str, Any]:
-    shown = asdict(process)
-    del shown["wait"], shown["idle"]
-    return shown | {"says": says(process), "idle_seconds": process.idle.seconds}
+def _shown(process: Process) -> JobProcess:
+    return {
+        "pid": process.pid,
+        "parent": process.parent,
+        "depth": process.depth,
+        "command": process.command,
+        "state": process.state,
+        "threads": process.threads,
+        "cpu_percent": process.cpu_percent,
+        "memory_mb": process.memory_mb,
+        "read_bytes_per_second": process.read_bytes_per_second,
+        "written_bytes_per_second": process.written_bytes_per_second,
+        "gpu_memory_mb": process.gpu_memory_mb,
+        "says": summary.says(process),
+        "idle_seconds": process.idle.seconds,
+    }

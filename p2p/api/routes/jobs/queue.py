@@ -8,29 +8,31 @@ from aiohttp import web
 from pydantic import Field
 
 from config.submitter import MAX_CHARS
+from coordination.daemon_manager import DaemonRecord
 from coordination.daemon_types import DaemonType
 from coordination.health import from_a_copy
 from coordination.jobs.field_types import KindName, Number, ShortWord, StrictModel, Text, Whole
-from coordination.leader.monitoring.queue_stats import MINUTES
-from coordination.operations import DEFAULT_STUCK_SECONDS
-from p2p.api.responses.jobs import FailedAttempts, FailureList, StuckJobs
-from p2p.api.responses.queue import (
+from coordination.leader.monitoring.queue_stats import MINUTES, History
+from coordination.operation_results import (
     Added,
     Assignment,
     Cleared,
     DaemonDone,
-    DaemonRecord,
-    PopulatorHealth,
+    Failures,
+    FailuresByNode,
     Purged,
-    QueueHistory,
     QueueStatus,
-    Reasons,
+    ReasonGroups,
     Released,
     Retried,
+    Stuck,
 )
+from coordination.operations import DEFAULT_STUCK_SECONDS
+from coordination.responses import AsOf
+from coordination.unified_queue_populator import PopulatorHealth
 from p2p.api.server import owner_filter, ownership
 from p2p.api.server.context import answer, context
-from p2p.api.server.operation import CONSISTENCY, FRESHNESS, fresh, integer, number, operation, string
+from p2p.api.server.operation import CONSISTENCY, FRESHNESS, Json, Relayed, fresh, integer, number, operation, string
 from p2p.api.server.policy import ADMIN, LOCAL, MEMBER, PAGE, VIEWER, Policy, Routes
 from p2p.api.server.relay import elsewhere, relay
 
@@ -61,9 +63,9 @@ class OfOneUser(StrictModel):
         return ownership.user_filter(owner_filter.chosen(self.user, mine=self.mine))
 
     @property
-    def implied(self) -> dict[str, str | None]:
-        """The response's field that tells a member that only their own jobs were considered."""
-        return {"user": self.owner} if ownership.is_restricted() else {}
+    def implied(self) -> str | None:
+        """The name that tells a member, in the response, that only their own jobs were considered."""
+        return self.owner if ownership.is_restricted() else None
 
 
 class ClearBody(OfOneUser):
@@ -119,9 +121,35 @@ class Nothing(StrictModel):
     """A body with no fields."""
 
 
+class QueueHistory(History):
+    """The queue minute by minute."""
+
+    as_of: AsOf
+
+
+class StuckJobs(Stuck):
+    as_of: AsOf
+
+
+class FailureList(Failures):
+    as_of: AsOf
+
+
+class FailedAttempts(FailuresByNode):
+    """Failed attempts, by the node on which they ran."""
+
+    as_of: AsOf
+
+
+class Reasons(ReasonGroups):
+    """Failed and pending jobs, grouped by reason."""
+
+    as_of: AsOf
+
+
 @routes.get("/work_queue_status", Policy(VIEWER, PAGE))
-@operation("queueStatus", fresh(QueueStatus), query=FRESHNESS)
-async def work_queue_status(request: web.Request) -> web.Response:
+@operation("queueStatus", fresh(), query=FRESHNESS)
+async def work_queue_status(request: web.Request) -> Json[QueueStatus]:
     """Returns an overview of the queue: job counts by state and kind, workers, health and alerts."""
     as_of = await context(request).read_point(request, page=True)
     status = await context(request).operations.queue_status()
@@ -131,16 +159,16 @@ async def work_queue_status(request: web.Request) -> web.Response:
 
 
 @routes.get("/work_assignment_status", Policy(VIEWER, PAGE))
-@operation("assignmentStatus", fresh(dict[str, Assignment]), query=FRESHNESS)
-async def work_assignment_status(request: web.Request) -> web.Response:
+@operation("assignmentStatus", fresh(), query=FRESHNESS)
+async def work_assignment_status(request: web.Request) -> Json[dict[str, Assignment]]:
     """Returns the numbers of assigned, completed and failed jobs, keyed by worker."""
     as_of = await context(request).read_point(request, page=True)
     return answer(request, await context(request).operations.assignment_status(), as_of=as_of)
 
 
 @routes.get("/work_queue/history", Policy(VIEWER, PAGE))
-@operation("queueHistory", fresh(QueueHistory), query=(LAST_MINUTES, *FRESHNESS))
-async def history(request: web.Request) -> web.Response:
+@operation("queueHistory", fresh(), query=(LAST_MINUTES, *FRESHNESS))
+async def history(request: web.Request) -> Json[QueueHistory]:
     """Returns per-minute figures: jobs submitted and finished, queue depth, waiting and running times."""
     as_of = await context(request).read_point(request, page=True)
     history_body = await context(request).operations.history(LAST_MINUTES.of(request))
@@ -148,8 +176,8 @@ async def history(request: web.Request) -> web.Response:
 
 
 @routes.get("/work_queue/stuck", Policy(VIEWER))
-@operation("stuckJobs", fresh(StuckJobs), query=(THRESHOLD, *FRESHNESS))
-async def stuck(request: web.Request) -> web.Response:
+@operation("stuckJobs", fresh(), query=(THRESHOLD, *FRESHNESS))
+async def stuck(request: web.Request) -> Json[StuckJobs]:
     """Lists stuck jobs."""
     as_of = await context(request).read_point(request)
     found = await context(request).operations.stuck(THRESHOLD.of(request))
@@ -157,8 +185,8 @@ async def stuck(request: web.Request) -> web.Response:
 
 
 @routes.get("/work_queue/failures", Policy(VIEWER))
-@operation("recentFailures", fresh(FailureList), query=(LIMIT, *FRESHNESS))
-async def failures(request: web.Request) -> web.Response:
+@operation("recentFailures", fresh(), query=(LIMIT, *FRESHNESS))
+async def failures(request: web.Request) -> Json[FailureList]:
     """Lists the most recently failed jobs with their errors."""
     as_of = await context(request).read_point(request)
     found = await context(request).operations.failures(LIMIT.of(request))
@@ -166,8 +194,8 @@ async def failures(request: web.Request) -> web.Response:
 
 
 @routes.get("/work_queue/failed_attempts", Policy(VIEWER))
-@operation("failedAttempts", fresh(FailedAttempts), query=(FAILED_ON, HOURS, LIMIT, *FRESHNESS))
-async def failed_attempts(request: web.Request) -> web.Response:
+@operation("failedAttempts", fresh(), query=(FAILED_ON, HOURS, LIMIT, *FRESHNESS))
+async def failed_attempts(request: web.Request) -> Json[FailedAttempts]:
     """Lists failed attempts by node, including those of jobs that succeeded later."""
     as_of = await context(request).read_point(request)
     found = await context(request).operations.failed_attempts(
@@ -177,8 +205,8 @@ async def failed_attempts(request: web.Request) -> web.Response:
 
 
 @routes.get("/work_queue/reasons", Policy(VIEWER, PAGE))
-@operation("queueReasons", fresh(Reasons), query=(LAST_MINUTES, *FRESHNESS))
-async def reasons(request: web.Request) -> web.Response:
+@operation("queueReasons", fresh(), query=(LAST_MINUTES, *FRESHNESS))
+async def reasons(request: web.Request) -> Json[Reasons]:
     """Groups recently failed jobs and pending jobs by reason."""
     as_of = await context(request).read_point(request, page=True)
     found = await context(request).operations.reasons(LAST_MINUTES.of(request))
@@ -186,60 +214,61 @@ async def reasons(request: web.Request) -> web.Response:
 
 
 @routes.post("/work_queue/clear", Policy(MEMBER))
-@operation("clearQueue", Cleared, body=ClearBody, problems=(409,), beyond=OF_ONE_USER)
-async def clear(request: web.Request, body: ClearBody) -> web.Response:
+@operation("clearQueue", body=ClearBody, problems=(409,), beyond=OF_ONE_USER)
+async def clear(request: web.Request, body: ClearBody) -> Json[Cleared]:
     """Cancels all jobs that have not started, or with `include_running` all unfinished jobs. A member cancels only
     their own."""
-    return answer(request, await context(request).operations.clear(body.include_running, body.owner) | body.implied)
+    cleared = await context(request).operations.clear(body.include_running, body.owner)
+    return answer(request, cleared if body.implied is None else {**cleared, "user": body.implied})
 
 
 @routes.post("/work_queue/purge_failed", Policy(ADMIN))
-@operation("purgeFailed", Purged, body=PurgeBody)
-async def purge_failed(request: web.Request, body: PurgeBody) -> web.Response:
+@operation("purgeFailed", body=PurgeBody)
+async def purge_failed(request: web.Request, body: PurgeBody) -> Json[Purged]:
     """Deletes jobs that failed more than `max_age_hours` ago."""
     return answer(request, await context(request).operations.purge_failed(body.max_age_hours))
 
 
 @routes.post("/work_queue/retry_failed", Policy(MEMBER))
-@operation("retryFailed", Retried, body=RetryBody, beyond={**PRINTED, **OF_ONE_USER, "kind": "the kind exists"})
-async def retry_failed(request: web.Request, body: RetryBody) -> web.Response:
+@operation("retryFailed", body=RetryBody, beyond={**PRINTED, **OF_ONE_USER, "kind": "the kind exists"})
+async def retry_failed(request: web.Request, body: RetryBody) -> Json[Retried]:
     """Retries the matching failed jobs, newest first. A member retries only their own."""
     filters = body.model_dump(exclude_none=True, exclude={"user", "mine"})
     retried = await context(request).operations.retry_failed(**filters, user=body.owner)
-    return answer(request, retried | body.implied)
+    return answer(request, retried if body.implied is None else {**retried, "user": body.implied})
 
 
 @routes.post("/work_queue/clear_inactive_workers", Policy(ADMIN))
-@operation("clearInactiveWorkers", Cleared, body=InactiveBody)
-async def clear_inactive_workers(request: web.Request, body: InactiveBody) -> web.Response:
+@operation("clearInactiveWorkers", body=InactiveBody)
+async def clear_inactive_workers(request: web.Request, body: InactiveBody) -> Json[Cleared]:
     """Removes workers that have sent no heartbeat for `threshold_seconds`, and requeues their jobs."""
     return answer(request, await context(request).operations.clear_inactive_workers(body.threshold_seconds))
 
 
 @routes.post("/work_queue/release_stuck", Policy(ADMIN))
-@operation("releaseStuck", Released, body=StuckBody)
-async def release_stuck(request: web.Request, body: StuckBody) -> web.Response:
+@operation("releaseStuck", body=StuckBody)
+async def release_stuck(request: web.Request, body: StuckBody) -> Json[Released]:
     """Returns stuck jobs to the queue, without counting the attempt."""
     return answer(request, await context(request).operations.release_stuck(body.threshold_seconds))
 
 
 @routes.get("/populator", Policy(VIEWER))
-@operation("populatorHealth", fresh(PopulatorHealth), query=(CONSISTENCY,))
-async def populator(request: web.Request) -> web.Response:
+@operation("populatorHealth", fresh(), query=(CONSISTENCY,))
+async def populator(request: web.Request) -> Json[PopulatorHealth]:
     """Returns the populator's health and its target for each kind."""
     return answer(request, await context(request).operations.populator(), as_of=context(request).as_of())
 
 
 @routes.post("/populator/populate", Policy(ADMIN))
-@operation("populate", Added, body=PopulateBody)
-async def populate(request: web.Request, body: PopulateBody) -> web.Response:
+@operation("populate", body=PopulateBody)
+async def populate(request: web.Request, body: PopulateBody) -> Json[Added]:
     """Runs the populator immediately."""
     return answer(request, await context(request).operations.populate(body.force))
 
 
 @routes.get("/daemons", Policy(VIEWER, LOCAL))
-@operation("listDaemons", fresh(dict[str, DaemonRecord]), query=(OF_NODE,), problems=(404, 502))
-async def daemons(request: web.Request) -> web.StreamResponse:
+@operation("listDaemons", fresh(), query=(OF_NODE,), problems=(404, 502))
+async def daemons(request: web.Request) -> Json[dict[str, DaemonRecord]] | Relayed:
     """Lists a node's daemons (background loops) with their states."""
     if (other := elsewhere(request, OF_NODE.of(request))) is not None:
         return await relay(request, other, f"/daemons?{urlencode({'node': other})}")
@@ -249,7 +278,6 @@ async def daemons(request: web.Request) -> web.StreamResponse:
 @routes.post("/daemons/{type}/{verb:restart|start|stop}", Policy(ADMIN, LOCAL))
 @operation(
     "{verb}Daemon",
-    DaemonDone,
     query=(OF_NODE,),
     body=Nothing,
     path=DAEMON,
@@ -260,7 +288,7 @@ async def daemons(request: web.Request) -> web.StreamResponse:
         "stop": "Stops a daemon until it is started again.",
     },
 )
-async def daemon(request: web.Request, body: Nothing) -> web.StreamResponse:
+async def daemon(request: web.Request, body: Nothing) -> Json[DaemonDone] | Relayed:
     """Restarts, starts or stops a background loop."""
     if (other := elsewhere(request, OF_NODE.of(request))) is not None:
         return await relay(request, other, f"{request.rel_url.raw_path}?{urlencode({'node': other})}")

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated, Literal, NotRequired
 
 from aiohttp import web
 from pydantic import Field, StrictBool
+from typing_extensions import TypedDict
 
 from coordination.jobs.field_types import StrictModel, Text
 from coordination.queue.tables.kept_jobs import FETCHED, PIN, UNPIN
-from p2p.api.responses.jobs import MarkedJobs
+from coordination.responses import says
 from p2p.api.server import ownership
 from p2p.api.server.context import answer, context
-from p2p.api.server.operation import operation
+from p2p.api.server.operation import Json, operation
 from p2p.api.server.policy import MEMBER, Policy, Routes
 
 routes = Routes()
@@ -36,9 +37,17 @@ class KeepBody(StrictModel):
     pinned: StrictBool = Field(default=True, description="false removes the pins")
 
 
+class MarkedJobs(TypedDict):
+    """The result of pinning jobs or of recording a fetch."""
+
+    ids: Annotated[list[str], says("the jobs and arrays that were found")]
+    unknown: Annotated[list[str], says("the ids that were not found")]
+    of_others: NotRequired[Annotated[list[str], says("other users' jobs, for which the fetch was not recorded")]]
+
+
 @routes.post("/retention/keep", Policy(MEMBER))
-@operation("keepJobs", MarkedJobs, body=KeepBody, example=EXAMPLE, problems=(409,))
-async def keep(request: web.Request, body: KeepBody) -> web.Response:
+@operation("keepJobs", body=KeepBody, example=EXAMPLE, problems=(409,))
+async def keep(request: web.Request, body: KeepBody) -> Json[MarkedJobs]:
     """Pins jobs or arrays, so that their records, files and logs are never deleted automatically."""
     await ownership.check_jobs(context(request), body.ids, field="ids")
     found = await context(request).dispatcher.retention.mark(body.ids, PIN if body.pinned else UNPIN)
@@ -46,16 +55,16 @@ async def keep(request: web.Request, body: KeepBody) -> web.Response:
 
 
 @routes.post("/retention/fetched", Policy(MEMBER))
-@operation("recordFetch", MarkedJobs, body=FetchedBody, example=EXAMPLE, problems=(409,))
-async def fetched(request: web.Request, body: FetchedBody) -> web.Response:
+@operation("recordFetch", body=FetchedBody, example=EXAMPLE, problems=(409,))
+async def fetched(request: web.Request, body: FetchedBody) -> Json[MarkedJobs]:
     """Records that the results of jobs were fetched. They are then deleted first, and without a warning. A member's
     fetch of another user's job is not recorded, because the owner may still need the results."""
     retention = context(request).dispatcher.retention
     others = await ownership.jobs_of_others(context(request), body.ids)
     ids = [id for id in body.ids if id not in others]
     found = await (retention.mark(ids, FETCHED) if body.part == "all" else retention.record_part(ids, body.part))
-    return answer(request, _marked(ids, found) | ({"of_others": others} if others else {}))
+    return answer(request, {**_marked(ids, found), "of_others": others} if others else _marked(ids, found))
 
 
-def _marked(ids: list[str], found: list[str]) -> dict[str, list[str]]:
+def _marked(ids: list[str], found: list[str]) -> MarkedJobs:
     return {"ids": found, "unknown": sorted(set(ids) - set(found))}

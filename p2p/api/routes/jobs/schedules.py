@@ -9,13 +9,14 @@ from pydantic import Field
 
 from coordination.errors import InvalidInput
 from coordination.jobs.field_types import ShortWord
-from coordination.jobs.schedules import Schedule
-from p2p.api.responses.queue import Dropped, ScheduleList, ScheduleRecord
+from coordination.jobs.schedules import Schedule, ScheduleRecord
+from coordination.operation_results import Dropped, Schedules
+from coordination.responses import AsOf
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server import ownership
 from p2p.api.server.bodies import read_object
 from p2p.api.server.context import answer, context
-from p2p.api.server.operation import FRESHNESS, Link, fresh, operation
+from p2p.api.server.operation import FRESHNESS, Json, Link, fresh, operation
 from p2p.api.server.policy import MEMBER, VIEWER, Policy, Routes
 
 routes = Routes()
@@ -29,17 +30,21 @@ class NamedSchedule(Schedule):
     name: ShortWord = Field(description="name of the schedule; an existing one is replaced")
 
 
+class ScheduleList(Schedules):
+    as_of: AsOf
+
+
 @routes.get("/schedules", Policy(VIEWER))
-@operation("listSchedules", fresh(ScheduleList), query=FRESHNESS)
-async def listing(request: web.Request) -> web.Response:
+@operation("listSchedules", fresh(), query=FRESHNESS)
+async def listing(request: web.Request) -> Json[ScheduleList]:
     """Lists schedules by name, with their next and last runs."""
     as_of = await context(request).read_point(request)
     return answer(request, {**await context(request).operations.schedules(), "as_of": as_of}, as_of=as_of)
 
 
 @routes.get("/schedules/{name}", Policy(VIEWER))
-@operation("getSchedule", fresh(ScheduleRecord), query=FRESHNESS, path=NAME, problems=(404,))
-async def one(request: web.Request) -> web.Response:
+@operation("getSchedule", fresh(), query=FRESHNESS, path=NAME, problems=(404,))
+async def one(request: web.Request) -> Json[ScheduleRecord]:
     """Returns one schedule."""
     as_of = await context(request).read_point(request)
     schedule = await context(request).operations.schedule(request.match_info["name"])
@@ -49,7 +54,7 @@ async def one(request: web.Request) -> web.Response:
 @routes.post("/schedules", Policy(MEMBER))
 @operation(
     "putSchedule",
-    fresh(ScheduleRecord),
+    fresh(),
     reads=NamedSchedule,
     example={
         "name": "nightly",
@@ -66,7 +71,7 @@ async def one(request: web.Request) -> web.Response:
         "overlap": "it is false if the job has a unique_key",
     },
 )
-async def put(request: web.Request) -> web.Response:
+async def put(request: web.Request) -> Json[ScheduleRecord]:
     """Creates or replaces a schedule. With a user's token, the schedule and its runs belong to that user."""
     body: dict[str, Any] = await read_object(request)
     if "name" not in body:
@@ -82,7 +87,7 @@ async def put(request: web.Request) -> web.Response:
 @routes.post("/schedules/{name}/{verb:pause|resume}", Policy(MEMBER))
 @operation(
     "{verb}Schedule",
-    fresh(ScheduleRecord),
+    fresh(),
     body=Nothing,
     path=NAME,
     problems=(404, 409),
@@ -91,7 +96,7 @@ async def put(request: web.Request) -> web.Response:
         "resume": "Resumes a schedule from its next due time.",
     },
 )
-async def switch(request: web.Request, body: Nothing) -> web.Response:
+async def switch(request: web.Request, body: Nothing) -> Json[ScheduleRecord]:
     """Changes only `enabled`. Responds with 404 for an unknown schedule, and 409 for one from jobs.yaml."""
     await _check_owner(request, request.match_info["name"])
     enabled = request.match_info["verb"] == "resume"
@@ -100,8 +105,8 @@ async def switch(request: web.Request, body: Nothing) -> web.Response:
 
 
 @routes.delete("/schedules/{name}", Policy(MEMBER))
-@operation("dropSchedule", Dropped, body=Nothing, path=NAME, problems=(404, 409))
-async def drop(request: web.Request, body: Nothing) -> web.Response:
+@operation("dropSchedule", body=Nothing, path=NAME, problems=(404, 409))
+async def drop(request: web.Request, body: Nothing) -> Json[Dropped]:
     """Deletes a schedule, but not the jobs that it submitted. Responds with 404 for an unknown schedule, and 409 for
     one from jobs.yaml."""
     await _check_owner(request, request.match_info["name"])

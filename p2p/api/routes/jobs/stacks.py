@@ -7,20 +7,21 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import Any
+from typing import Annotated, cast
 from urllib.parse import urlencode
 
 from aiohttp import web
+from typing_extensions import TypedDict
 
 from coordination.errors import Refused
-from p2p.api.responses.processes import Stack
+from coordination.responses import says
 from p2p.api.routes.jobs import stored_logs
 from p2p.api.routes.jobs.logs import ATTEMPT, JOB, JOB_ID, NODE, RANK, attempt_worker, find_one, id_in_path
 from p2p.api.routes.jobs.processes import ONE_OF_THEM, Running, ask_its_node, check_job_owner, running_attempt
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
-from p2p.api.server.operation import operation
+from p2p.api.server.operation import Json, operation
 from p2p.api.server.policy import LOCAL, MEMBER, VIEWER, Policy, Routes
 from p2p.worker.inspection import python_stack
 
@@ -29,9 +30,18 @@ routes = Routes()
 MOST_ATTEMPTS = 5  # number of recent attempts to search for a saved stack
 
 
+class Stack(TypedDict):
+    """The stack traces of an attempt's Python processes."""
+
+    job: str
+    attempt: int
+    node: str
+    text: Annotated[str, says("time of and reason for the dump, then each process and thread, innermost call first")]
+
+
 @routes.post("/jobs/{id}/stack", Policy(MEMBER, LOCAL))
-@operation("takeStack", Stack, body=Nothing, query=(RANK, NODE), path=JOB, problems=(404, 409, 503), beyond=ONE_OF_THEM)
-async def take(request: web.Request, body: Nothing) -> web.Response:
+@operation("takeStack", body=Nothing, query=(RANK, NODE), path=JOB, problems=(404, 409, 503), beyond=ONE_OF_THEM)
+async def take(request: web.Request, body: Nothing) -> Json[Stack]:
     """Takes stack traces of a running job's Python processes, and saves them with the attempt. The processes keep
     running."""
     await check_job_owner(request, id_in_path(request))
@@ -42,8 +52,8 @@ async def take(request: web.Request, body: Nothing) -> web.Response:
 
 
 @routes.get("/jobs/{id}/stack", Policy(VIEWER, LOCAL))
-@operation("getStack", Stack, query=(ATTEMPT, RANK), path=JOB, problems=(404, 409, 503))
-async def kept(request: web.Request) -> web.Response:
+@operation("getStack", query=(ATTEMPT, RANK), path=JOB, problems=(404, 409, 503))
+async def kept(request: web.Request) -> Json[Stack]:
     """Returns a job's saved stack traces. They are also taken before a job is terminated for its time limit or for
     inactivity. The default is the newest attempt that has any."""
     node_context, job_id = context(request), id_in_path(request)
@@ -72,13 +82,15 @@ async def _stored_stack(node_context: Context, job: str, attempt: int, node: str
     return await stored_logs.read_restored(node_context, job, copy, (python_stack.FILE,), python_stack.kept)
 
 
-async def _ask(node_context: Context, running: Running, why: str = "") -> Any:
+async def _ask(node_context: Context, running: Running, why: str = "") -> Stack:
     if running.node == node_context.settings.node_id:
         return await stack_here(node_context, running.job, running.attempt, why)
-    return await ask_its_node(node_context, running, "stack", f"?{urlencode({'take': why})}" if why else "")
+    return cast(
+        Stack, await ask_its_node(node_context, running, "stack", f"?{urlencode({'take': why})}" if why else "")
+    )
 
 
-async def stack_here(node_context: Context, job: str, attempt: int, why: str = "") -> dict[str, Any]:
+async def stack_here(node_context: Context, job: str, attempt: int, why: str = "") -> Stack:
     """Returns the stacks of a local attempt: new ones if a reason `why` is given, or else the saved ones. Raises
     Refused (404, 409, 503)."""
     if not JOB_ID.fullmatch(job):

@@ -9,24 +9,26 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Any
+from typing import Annotated, Any
 from urllib.parse import quote, urlencode
 
 from aiohttp import web
+from typing_extensions import TypedDict
 
 from config.units import LATEST
 from coordination.errors import InvalidInput, Refused
+from coordination.jobs.states import JobState
 from coordination.reads.experiments.curves import Chart, Curve, Sample, has_too_many, laid_over, of_job, thinned
+from coordination.responses import AsOf, says
 from p2p.api.routes.jobs import stored_logs
 from p2p.api.routes.jobs.logs import JOB_ID, attempt_worker
 from p2p.api.server.bodies import check_query, ids_in, query_int, query_number
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem
-from p2p.api.server.operation import FRESHNESS, fresh, operation, string
+from p2p.api.server.operation import FRESHNESS, Json, fresh, operation, string
 from p2p.api.server.policy import LOCAL, NODE, VIEWER, Policy, Routes
 from p2p.api.server.relay import ask
 from p2p.cluster.peer_client import PeerRefused, PeerUnreachable
-from p2p.features.experiments.curve_responses import Curves
 from p2p.worker.log_trees import CURVES
 from p2p.worker.reports import progress_log
 from p2p.worker.reports.progress_log import Reported
@@ -47,15 +49,53 @@ OVER = string("over", "the x axis: `time` or another metric; by default the repo
 REPORT_FILES = web.AppKey("report_files", ReportFiles)
 
 
+class DrawnJob(TypedDict):
+    id: str
+    name: str | None
+    state: JobState
+
+
+class DrawnLine(TypedDict):
+    jobs: Annotated[list[str], says("the job that the line belongs to, or several jobs with one point each")]
+    points: Annotated[Sequence[Sequence[float]], says("[x, y] pairs, sorted by x")]
+
+
+class DrawnNumber(TypedDict):
+    """The chart of one metric, across all jobs that reported it."""
+
+    name: Annotated[str, says("path of the metric in the JSON report, such as train.loss")]
+    over: Annotated[
+        str, says("the x axis: another metric, `time` (seconds since the job started), `index` or `job` (in order)")
+    ]
+    lines: list[DrawnLine]
+
+
+class MissingAttempt(TypedDict):
+    job: str
+    attempt: int
+    node: str
+    why: str
+
+
+class Curves(TypedDict):
+    """One chart for each metric that the jobs reported."""
+
+    jobs: list[DrawnJob]
+    charts: Annotated[list[DrawnNumber], says("most informative first")]
+    missing: Annotated[list[MissingAttempt], says("attempts whose reports are unavailable")]
+    warnings: Annotated[list[str], says("reported data that is not drawn, such as metrics beyond the first 100")]
+    as_of: AsOf
+
+
 @routes.get("/curves", Policy(VIEWER))
 @operation(
     "getCurves",
-    fresh(Curves),
+    fresh(),
     query=(JOBS, NAME, OVER, *FRESHNESS),
     problems=(404,),
     beyond={"jobs": f"there are at most {MOST_JOBS} jobs, and all of them exist"},
 )
-async def curves(request: web.Request) -> web.Response:
+async def curves(request: web.Request) -> Json[Curves]:
     """Returns charts of the metrics that jobs wrote or printed. There is one chart per metric and one line per
     job. If every job has a single value, one line joins them."""
     node_context = context(request)
@@ -64,7 +104,7 @@ async def curves(request: web.Request) -> web.Response:
     jobs = await _jobs(node_context, JOBS.of(request) or "")
     wanted = [(job, attempt, node) for job in jobs for attempt, node in attempts_of(job)]
     found = await asyncio.gather(*(reported(request, job["id"], attempt, node) for job, attempt, node in wanted))
-    missing: list[dict[str, Any]] = []
+    missing: list[MissingAttempt] = []
     warnings = [f"{job['id']}, result.json: {TOO_MANY}" for job in jobs if has_too_many(job.get("result"))]
     by_job: dict[str, list[Reported]] = {job["id"]: [] for job in jobs}
     for (job, attempt, node), one in zip(wanted, found, strict=True):
@@ -74,7 +114,7 @@ async def curves(request: web.Request) -> web.Response:
         else:
             missing.append({"job": job["id"], "attempt": attempt, "node": node, "why": one})
     charts = await asyncio.to_thread(_charts, jobs, by_job, name, over)
-    body = {
+    body: Curves = {
         "jobs": [{"id": job["id"], "name": job["name"], "state": job["state"]} for job in jobs],
         "charts": charts,
         "missing": missing,
@@ -210,7 +250,7 @@ def _began_at(job: dict[str, Any]) -> float:
 
 def _charts(
     jobs: Sequence[dict[str, Any]], reported: dict[str, list[Reported]], name: str | None, over: str | None
-) -> list[dict[str, Any]]:
+) -> list[DrawnNumber]:
     """Builds the charts. Slow for many jobs."""
     drawn: dict[str, list[Curve]] = {}
     for job in jobs:
@@ -230,8 +270,8 @@ def _charts(
     return [_shown(chart, most) for chart in charts]
 
 
-def _shown(chart: Chart, most: int) -> dict[str, Any]:
-    lines = [
+def _shown(chart: Chart, most: int) -> DrawnNumber:
+    lines: list[DrawnLine] = [
         {"jobs": line.jobs, "points": line.points if len(line.jobs) > 1 else thinned(line.points, most)}
         for line in chart.lines
     ]

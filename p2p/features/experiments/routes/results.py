@@ -6,6 +6,7 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 from functools import partial
+from typing import Annotated
 
 from aiohttp import web
 
@@ -14,16 +15,16 @@ from coordination.jobs.experiments.result_rows import MOST_IDS
 from coordination.jobs.values.indexes import MAX_MEMBERS
 from coordination.leader.files.reports import missing_of_job
 from coordination.operations import check_text
-from coordination.reads.experiments.results import Table
+from coordination.reads.experiments.results import ResultPage, Table
 from coordination.reads.experiments.runs import Span, Stored, runs_to_come
 from coordination.reads.files.owners import OUTPUTS
 from coordination.reads.reader import QueueReader
+from coordination.responses import AsOf, says
 from coordination.wording import count
 from p2p.api.server.bodies import ids_in
 from p2p.api.server.context import Context, answer, context
-from p2p.api.server.operation import FRESHNESS, flag, fresh, integer, operation, string
+from p2p.api.server.operation import FRESHNESS, Json, flag, fresh, integer, operation, string
 from p2p.api.server.policy import VIEWER, Policy, Routes
-from p2p.features.experiments.result_responses import Results
 
 routes = Routes()
 
@@ -45,10 +46,17 @@ LIMIT = integer("limit", "maximum number of runs; by default all", least=0, most
 OFFSET = integer("offset", "number of runs to skip", least=0, most=MOST_RUNS, default=0)
 
 
+class Results(ResultPage):
+    """A table of runs. All fields except `runs` ignore `limit` and `offset`."""
+
+    deleted: Annotated[int, says("number of array members whose records were deleted, and that have no row")]
+    as_of: AsOf
+
+
 @routes.get("/results", Policy(VIEWER))
 @operation(
     "getResults",
-    fresh(Results),
+    fresh(),
     query=(JOBS, SORT, DESC, METRICS, MOST_METRICS, LIMIT, OFFSET, *FRESHNESS),
     problems=(404,),
     beyond={
@@ -58,7 +66,7 @@ OFFSET = integer("offset", "number of runs to skip", least=0, most=MOST_RUNS, de
         "metrics": "a run has each of them",
     },
 )
-async def results(request: web.Request) -> web.Response:
+async def results(request: web.Request) -> Json[Results]:
     """Returns one row for each run, with its parameters, metrics, state, duration and GPU hours. Members that their
     array has not created yet have rows too, and deleted members are counted."""
     node_context, sort, desc = context(request), SORT.of(request), DESC.of(request)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
@@ -35,7 +36,7 @@ class Notice:
     job: dict[str, str | int] = field(default_factory=dict)
 
     @classmethod
-    def of(cls, state: State, fields: dict[str, Any], node: str, at: float) -> Notice:
+    def of(cls, state: State, fields: Mapping[str, Any], node: str, at: float) -> Notice:
         """Builds a notice from an event's fields or from a row of the active alerts."""
         name, source = str(fields["alert"]), str(fields["source"])
         key = f"{CLUSTER if source in SHARED else f'{node}/'}{name}"

@@ -10,7 +10,7 @@ import asyncio
 import logging
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
 from config.settings import AlertSettings, SmtpSettings
@@ -36,7 +36,7 @@ class AlertNotifier:
         node: str,
         *,
         on_settled: Callable[[str, float, str], None] = lambda name, since, severity: None,
-        standing: Callable[[], Iterable[dict[str, Any]]] = lambda: (),
+        standing: Callable[[], Iterable[Mapping[str, Any]]] = lambda: (),
         pause_seconds: float = FIRST_PAUSE_SECONDS,
         smtp: SmtpSettings | None = None,
     ) -> None:

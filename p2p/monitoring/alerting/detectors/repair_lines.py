@@ -7,7 +7,7 @@ node dies.
 from __future__ import annotations
 
 import shlex
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from p2p.cluster.membership.member import Member, State
@@ -26,7 +26,7 @@ class RepairLines:
     """`address` is this node's own."""
 
     def __init__(
-        self, address: Callable[[], str | None], capabilities_of: Callable[[str], dict[str, Any] | None]
+        self, address: Callable[[], str | None], capabilities_of: Callable[[str], Mapping[str, Any] | None]
     ) -> None:
         self._address, self._capabilities_of = address, capabilities_of
         self._known: dict[str, _Known] = {}

@@ -237,6 +237,7 @@ class Box:
             alerts=alerts.standing,
             leader_events=self.leader_events,
             node_status=lambda: {"not_ready": None},
+            whole_status=self.operations.status,
             nodes=lambda: {name: {"node": name} for name in (self.name, *self.cluster.ways)},
             metrics=_no_metrics,
             attempt_folder=lambda job, attempt: folder / f"{job}.{attempt}",

@@ -26,4 +26,5 @@ def test_assessment(
     voters: str, healthy: str, joining: str, wanted: int, failures: int, pending: bool, warning: str | None
 ) -> None:
     found = assess(voters=set(voters), healthy=set(healthy), joining=set(joining), wanted=wanted)
-    assert found == (failures, pending, warning and f"the cluster cannot survive {warning}")
+    warning = warning and f"the cluster cannot survive {warning}"
+    assert found == {"failures": failures, "pending": pending, "warning": warning}

@@ -471,16 +471,16 @@ def test_a_voter_counts_towards_fault_tolerance_once_it_has_stored_the_configura
     local = LocalNode()
     local.driver.view.config_index = local.heard("b").match = 7
     late = local.heard("c")
-    assert local._voter_admin.status()["fault_tolerance"]["failures"] == 0
+    assert local._voter_admin.status("cluster")["fault_tolerance"]["failures"] == 0
     late.match = 7
-    assert local._voter_admin.status()["fault_tolerance"]["failures"] == 1
+    assert local._voter_admin.status("cluster")["fault_tolerance"]["failures"] == 1
     late.contact_age = voter_admin.SILENT_SECONDS
-    assert local._voter_admin.status()["fault_tolerance"]["failures"] == 0
+    assert local._voter_admin.status("cluster")["fault_tolerance"]["failures"] == 0
 
 
 def test_founders_that_have_not_joined_yet_count_as_future_voters() -> None:
-    assert founded("abc", "a")._voter_admin.status()["fault_tolerance"]["pending"]
-    assert not founded("a", "a")._voter_admin.status()["fault_tolerance"]["pending"]
+    assert founded("abc", "a")._voter_admin.status("cluster")["fault_tolerance"]["pending"]
+    assert not founded("a", "a")._voter_admin.status("cluster")["fault_tolerance"]["pending"]
 
 
 async def test_autopilot_pauses_while_an_operator_command_propagates() -> None:

@@ -4,16 +4,25 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 import yaml
 
+from p2p.monitoring.status.node_info import NodeInfo
 from p2p.worker import cgroups
 from p2p.worker.cgroups import Limits
 from p2p.worker.gpu.devices import Reading
 from p2p.worker.resources import ResourcesError, detect
 from tests.support.nodes import ROOT
+
+
+def announced(resources, reading: Reading) -> dict:
+    """The node's capabilities, without those that describe its process."""
+    info = NodeInfo(None, {})
+    info.resources, info.gpus = resources, SimpleNamespace(reading=reading)
+    return {name: value for name, value in info.capabilities().items() if name not in ("pid", "start")}
 
 
 def write(folder: Path, body: Any) -> Path:
@@ -43,7 +52,7 @@ def test_recording_path_is_relative_to_the_resources_file(tmp_path: Path) -> Non
     (tmp_path / "rec.json").write_text((ROOT / "tests/data/nvml/two_h100.json").read_text())
     found = detect(tmp_path, write(tmp_path, {"fixture": "rec.json"}))
     assert [gpu.model for gpu in found.look().gpus] == ["NVIDIA H100 80GB HBM3"] * 2
-    told = found.as_json(found.look())
+    told = announced(found, found.look())
     assert (told["gpu_driver"], told["cuda"], told["gpu_error"]) == ("550.54.15", "12.4", None)
 
 
@@ -97,5 +106,7 @@ def test_advertised_resources_do_not_change_with_gpu_usage(tmp_path: Path) -> No
     gpu = {"model": "A40", "memory_mb": 46_000}
     quiet = detect(tmp_path, write(tmp_path, {**body, "gpus": [gpu]}))
     busy = detect(tmp_path, write(tmp_path, {**body, "gpus": [{**gpu, "memory_used_mb": 9_000, "utilization": 77}]}))
-    assert quiet.as_json(quiet.look()) == busy.as_json(busy.look())
-    assert quiet.as_json(quiet.look()) != quiet.as_json(Reading(gpus=quiet.look().gpus).all_unhealthy("NVML hangs"))
+    assert announced(quiet, quiet.look()) == announced(busy, busy.look())
+    assert announced(quiet, quiet.look()) != announced(
+        quiet, Reading(gpus=quiet.look().gpus).all_unhealthy("NVML hangs")
+    )

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from coordination.daemon_types import DaemonState
 from coordination.errors import OutcomeUnknown
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.jobs.training_loops import TrainingLoop
@@ -384,16 +385,16 @@ async def test_equal_states_of_two_iterations_are_two_iterations(site: Site) -> 
 async def test_populator_health_names_the_paused_loop(site: Site) -> None:
     populator = Populator(site.dispatcher)
     assert await populator.populate_by_itself() == 2
-    health = await populator.health()
+    health = await populator.health(DaemonState.RUNNING)
     assert (health["is_healthy"], health["details"]["kinds"]) == (True, {"loops/x": "iteration 1 is under way"})
     site.run_one()
     site.run_one(ok=False)
     await populator.populate_by_itself()
-    health = await populator.health()
+    health = await populator.health(DaemonState.RUNNING)
     assert not health["is_healthy"]
     assert health["message"].startswith("loop x is paused in iteration 1: ")
     assert await populator.populate(force=True) == 2
-    assert (await populator.health())["is_healthy"]
+    assert (await populator.health(DaemonState.RUNNING))["is_healthy"]
 
 
 async def test_loops_run_when_automatic_stocking_of_kinds_is_off(site: Site) -> None:
