@@ -1,7 +1,9 @@
 """Lets programs that have moved be started by the names that they had in a release.
 
-A job that runs through an upgrade keeps the scripts that the old node wrote, such as its ``srun``, and those name a
-module. Every import of `p2p` imports this module, so it imports nothing else until a name is looked up.
+A released node starts programs from its checkout until it is restarted, and a job that runs through an upgrade keeps
+the scripts that the old node wrote, such as its ``srun``.
+
+Every import of `p2p` imports this module, so it imports nothing else until a name is looked up.
 """
 
 import sys
@@ -13,7 +15,9 @@ if TYPE_CHECKING:
 MOVED = {
     "p2p.deploy.pool_machine.install": "p2p.features.pools.machine.install",
     "p2p.engines.main": "p2p.features.engines.main",
+    "p2p.interactive.command": "p2p.features.interactive.in_job.command",
     "p2p.interactive.main": "p2p.features.interactive.in_job.main",
+    "p2p.interactive.ssh_server": "p2p.features.interactive.in_job.ssh_server",
     "p2p.metrics.document": "p2p.monitoring.prometheus.document",
     "p2p.slurm.batch": "p2p.features.slurm.in_job.batch",
     "p2p.slurm.srun": "p2p.features.slurm.in_job.srun",

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from p2p.features.containers.launch import side_command
-from p2p.features.environments import activation, bytecode, capture, installers, read_tracer
+from p2p.features.environments import activation, capture, installers
 from p2p.features.environments.host import Python, Pythons
 from p2p.features.environments.installers import BuildCaches
 from p2p.features.environments.project import Project, Reads
@@ -26,6 +26,7 @@ from p2p.transfer.sending import outside_links
 from p2p.transfer.tree import BadTree
 from p2p.worker import overlays, side_process, user_processes, uv_guard
 from p2p.worker.allocations import LocalJob
+from p2p.worker.environments import bytecode, read_tracer
 
 LOG, FOLDERS, OPENED = "log", "folders", "opened"
 # A build's path is replaced by a job's in binary files too, so it must be at least as long. With this width, the first

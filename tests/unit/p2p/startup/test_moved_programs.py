@@ -15,7 +15,10 @@ RELEASED = {
     "p2p.deploy.pool_machine.install": "join",
     "p2p.deploy.stored_tokens": "__name__",
     "p2p.engines.main": "main",
+    "p2p.filestore.remote_fetch": "main",
+    "p2p.interactive.command": "main",
     "p2p.interactive.main": "main",
+    "p2p.interactive.ssh_server": "main",
     "p2p.metrics.document": "__name__",
     "p2p.p2pctl": "main",
     "p2p.runner.containers.init": "main",
@@ -25,6 +28,8 @@ RELEASED = {
     "p2p.slurm.srun": "main",
     "p2p.startup.respawn": "main",
     "p2p.worker.nvml": "main",
+    "p2p.worker.side_process": "main",
+    "p2p.worker.uv_guard": "main",
 }
 
 
