@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from coordination.leader import operator_commands as operator_orders
+from coordination.leader import operator_commands
 from coordination.queue import commands as c
 from coordination.reads.error_groups import last_line
 from tests.support.patience import HUNG
@@ -46,7 +46,7 @@ async def retry(leader: LocalLeader, **asked: Any) -> int:
 
 
 async def test_all_failed_jobs_are_retried_in_slices(leader: LocalLeader, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(operator_orders, "RETRY_SLICE", 3)
+    monkeypatch.setattr(operator_commands, "RETRY_SLICE", 3)
     dead(leader, *(new_job(f"j{n}") for n in range(10)))
     before = leader.state.applied_index
     assert await retry(leader) == 10
@@ -97,7 +97,7 @@ async def test_members_of_one_array_can_be_retried(leader: LocalLeader) -> None:
 async def test_job_that_cannot_be_retried_does_not_block_the_others(
     leader: LocalLeader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(operator_orders, "RETRY_SLICE", 1)
+    monkeypatch.setattr(operator_commands, "RETRY_SLICE", 1)
     dead(leader, new_job("dep"), new_job("held", unique_key="u"), new_job("free"))
     leader.apply(c.Submit(leader.clock.now, (new_job("holder", unique_key="u"), new_job("ok")), "", ""))
     async with asyncio.timeout(HUNG):
@@ -109,7 +109,7 @@ async def test_job_that_fails_again_meanwhile_is_not_retried_twice(
     leader: LocalLeader, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The second failure happens after the command was issued."""
-    monkeypatch.setattr(operator_orders, "RETRY_SLICE", 1)
+    monkeypatch.setattr(operator_commands, "RETRY_SLICE", 1)
     dead(leader, new_job("a"), new_job("b"))
     given = leader.clock.now
     once = True
