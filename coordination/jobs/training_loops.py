@@ -55,3 +55,8 @@ class TrainingLoop(StrictModel):
         if self.jobs[-1].is_array:
             raise ValueError("jobs: the last one cannot be an array, because its outputs become the state of the loop")
         return self
+
+
+def name_of(loop: str) -> str:
+    """The name of both the loop's state files and its job group."""
+    return f"loops/{loop}"

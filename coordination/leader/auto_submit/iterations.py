@@ -21,7 +21,7 @@ from collections.abc import Mapping
 from enum import Enum
 from typing import Any, NamedTuple, Self
 
-from coordination.jobs.training_loops import ITERATION, STATE, TrainingLoop
+from coordination.jobs.training_loops import ITERATION, STATE, TrainingLoop, name_of
 from coordination.reads.files.names import Version
 
 LAST = "last"
@@ -97,11 +97,6 @@ def next_step(loop: TrainingLoop, progress: Progress, last: LastJob | None, kept
         case "failed" | "cancelled":
             return Step.PAUSED
     return Step.UNDER_WAY
-
-
-def name_of(loop: str) -> str:
-    """The name of both the loop's state files and its job group."""
-    return f"loops/{loop}"
 
 
 def keys_of(loop: TrainingLoop, batch: str) -> list[str]:

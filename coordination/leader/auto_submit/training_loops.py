@@ -12,14 +12,13 @@ from typing import Any
 
 from coordination.causes import broken_dependency_in
 from coordination.errors import InvalidInput, OutcomeUnknown, Refused
-from coordination.jobs.training_loops import TrainingLoop
+from coordination.jobs.training_loops import TrainingLoop, name_of
 from coordination.leader.auto_submit.iterations import (
     LastJob,
     Progress,
     Step,
     jobs_of,
     keys_of,
-    name_of,
     next_step,
     tags_of,
     weights_of,

@@ -14,11 +14,11 @@ from coordination.errors import InvalidInput, not_owner
 from coordination.jobs.experiments.metric_patterns import misspelled
 from coordination.jobs.experiments.objective import Objective, doubted
 from coordination.jobs.job import JobSpec
+from coordination.jobs.training_loops import name_of
 from coordination.jobs.validation import join
 from coordination.jobs.values.indexes import parse
 from coordination.jobs.values.output_paths import contains
 from coordination.jobs.values.sources import MAX_FOLDERS, is_in_place
-from coordination.leader.auto_submit.iterations import name_of
 from coordination.queue import specs, traits
 from coordination.queue.commands import NewJob
 from coordination.queue.dependencies import no_job, split
