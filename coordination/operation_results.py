@@ -11,8 +11,8 @@ from coordination.daemon_manager import DaemonRecord
 from coordination.health import QueueHealth
 from coordination.jobs.records import StateCounts
 from coordination.jobs.schedules import ScheduleRecord
-from coordination.jobs.states import JobState
 from coordination.reads.error_groups import Failure
+from coordination.reads.failed_attempts import FailedAttempt, NodeFailures
 from coordination.responses import AsOf, At, says
 
 
@@ -88,28 +88,6 @@ class Stuck(TypedDict):
 
 class Failures(TypedDict):
     jobs: Annotated[list[Failure], says("newest first")]
-
-
-class NodeFailures(TypedDict):
-    """The failed attempts on one node."""
-
-    node: str
-    attempts: int
-    jobs: Annotated[int, says("number of distinct jobs among the attempts")]
-    succeeded_elsewhere: Annotated[int, says("number of these jobs that later completed on another node")]
-    suspect: Annotated[bool, says("whether so many succeeded elsewhere that the node is probably at fault")]
-
-
-class FailedAttempt(TypedDict):
-    """A failed attempt, with the current state of its job."""
-
-    job: str
-    attempt: int
-    node: str
-    at: At
-    cause: Annotated[str, says("human-readable cause")]
-    state: JobState
-    worker: Annotated[str | None, says("the job's current or last node")]
 
 
 class FailuresByNode(TypedDict):

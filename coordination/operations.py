@@ -38,12 +38,12 @@ from coordination.queue.keys import new_key
 from coordination.reads import notifications
 from coordination.reads.ended_jobs import Mark
 from coordination.reads.error_groups import MOST_NAMED, ErrorGroup, error_groups
-from coordination.reads.failed_attempts import FailedAttempt, NodeFailures, by_node
+from coordination.reads.failed_attempts import by_node
 from coordination.reads.job_list import FIRST, Place
 from coordination.reads.job_names import NameSearch
 from coordination.reads.masking import masked
 from coordination.reads.progress import Report, how_far, seconds_left
-from coordination.reads.reader import MAX_PAGE, NodeMark, QueueReader
+from coordination.reads.reader import MAX_PAGE, NodeMark, QueueReader, WorkerCounts
 from coordination.scheduling.quotas import OVER_QUOTA
 from coordination.unified_queue_populator import Populator, PopulatorHealth
 
@@ -125,9 +125,8 @@ class Operations:
         dispatcher = self._dispatcher
         now_ms, now = dispatcher.now_ms(), dispatcher.mono_ms()
         hour_ago = now_ms // 60_000 - 59
-
-        def read(reader: QueueReader) -> tuple[Any, ...]:
-            return (
+        counts, ends, oldest, last_done, totals, worker_rows = await dispatcher.ask(
+            lambda reader: (
                 reader.counts(),
                 reader.ends_since(hour_ago),
                 reader.oldest_pending_ms(),
@@ -135,8 +134,7 @@ class Operations:
                 reader.totals(),
                 reader.workers(),
             )
-
-        counts, ends, oldest, last_done, totals, worker_rows = await dispatcher.ask(read)
+        )
         by_state: defaultdict[str, int] = defaultdict(int, {str(state): 0 for state in JobState})
         by_kind: defaultdict[str, dict[str, int]] = defaultdict(dict)
         by_group: defaultdict[str, dict[str, int]] = defaultdict(dict)
@@ -199,7 +197,7 @@ class Operations:
             return ""
         return f"; {'all' if len(groups) == 1 else 'most'} of them with: {groups[0].error}"
 
-    def _active_workers(self, worker_rows: list[Any], now: int) -> list[results.ActiveWorker]:
+    def _active_workers(self, worker_rows: list[WorkerCounts], now: int) -> list[results.ActiveWorker]:
         leases = self._dispatcher.leases
         by_name = {row.worker: row for row in worker_rows}
         rows: list[results.ActiveWorker] = []
@@ -268,12 +266,8 @@ class Operations:
         n = int(check_number("limit", limit, least=1, most=MAX_PAGE))
         since = self._dispatcher.now_ms() - round(check_number("hours", hours) * 3_600_000)
         found, whole = await self._dispatcher.ask(lambda reader: reader.failed_attempts(since))
-        here = [one for one in found if node in (None, one.node)]
-        return {
-            "nodes": [_shown_node_failures(one) for one in by_node(here)],
-            "attempts": [_shown_failed_attempt(one) for one in here[:n]],
-            "whole": whole,
-        }
+        here = [one for one in found if node in (None, one["node"])]
+        return {"nodes": by_node(here), "attempts": here[:n], "whole": whole}
 
     async def reasons(self, minutes: Any = 60) -> results.ReasonGroups:
         """The distinct reasons for failures in the last `minutes` and for pending jobs, with job counts. Only the
@@ -727,29 +721,6 @@ def _mark(mark: NodeMark | None, jobs_left: int) -> results.Marks:
         "jobs_left": jobs_left,
         "drained": bool(mark and mark.draining) and not jobs_left,
     }
-
-
-def _shown_node_failures(found: NodeFailures) -> results.NodeFailures:
-    return {
-        "node": found.node,
-        "attempts": found.attempts,
-        "jobs": len(found.jobs),
-        "succeeded_elsewhere": len(found.elsewhere),
-        "suspect": found.is_suspect,
-    }
-
-
-def _shown_failed_attempt(one: FailedAttempt) -> results.FailedAttempt:
-    job, attempt, node, at_ms, cause, state, worker = one
-    return results.FailedAttempt(
-        job=job,
-        attempt=attempt,
-        node=node,
-        at=at_ms / 1000,
-        cause=in_words(cause),
-        state=JobState(state),
-        worker=worker,
-    )
 
 
 def _shown_error_group(group: ErrorGroup) -> results.FailureReason:

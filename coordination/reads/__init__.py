@@ -9,5 +9,5 @@ result reflects the entries that this node has applied. The API layer decides wh
 - `curves`, `progress`, `trace` and `error_groups` compute reports from records, without any I/O.
 - `tries` defines the records by which `coordination.scheduling.blame` judges nodes.
 
-Read next: `coordination.operations` combines these reads into responses, and `p2p.api.responses` describes those.
+Read next: `coordination.operations` combines these reads into responses.
 """

@@ -7,11 +7,14 @@ reads the histories. It only reports. `coordination.scheduling.failing_nodes` fi
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
 from heapq import nlargest
-from typing import Any, NamedTuple
+from typing import Annotated, Any
 
-from coordination.causes import RETRY
+from typing_extensions import TypedDict
+
+from coordination.causes import RETRY, in_words
+from coordination.jobs.states import JobState
+from coordination.responses import At, says
 
 ROWS = 10_000  # newest jobs examined per state; most have one attempt and are cheap
 JOBS = 1_000  # retried jobs whose histories are read
@@ -28,37 +31,32 @@ _UNFINISHED = f"""
 """  # noqa: S608 - a number
 
 
-class FailedAttempt(NamedTuple):
+class FailedAttempt(TypedDict):
     """A failed attempt, with the current state of its job."""
 
     job: str
     attempt: int
     node: str
-    at_ms: int
-    cause: str
-    state: str
-    worker: str | None  # the job's current or last worker
+    at: At
+    cause: Annotated[str, says("human-readable cause")]
+    state: JobState
+    worker: Annotated[str | None, says("the job's current or last node")]
 
 
-@dataclass(slots=True)
-class NodeFailures:
-    """The failures on one node."""
+class NodeFailures(TypedDict):
+    """The failed attempts on one node."""
 
     node: str
-    attempts: int = 0
-    jobs: set[str] = field(default_factory=set)
-    elsewhere: set[str] = field(default_factory=set)  # of these jobs, those that have succeeded on another node
-
-    @property
-    def is_suspect(self) -> bool:
-        """Whether the node is more likely at fault than the jobs."""
-        return len(self.elsewhere) >= max(LEAST_ELSEWHERE, len(self.jobs) / 2)
+    attempts: int
+    jobs: Annotated[int, says("number of distinct jobs among the attempts")]
+    succeeded_elsewhere: Annotated[int, says("number of these jobs that later completed on another node")]
+    suspect: Annotated[bool, says("whether so many succeeded elsewhere that the node is probably at fault")]
 
 
 def failed_attempts(execute: Callable[[str, Any], Any], since_ms: int) -> tuple[list[FailedAttempt], bool]:
     """The attempts that failed since `since_ms`, newest first, and whether the list is complete. Only the newest jobs
     are examined. `execute` runs a query."""
-    tried: list[tuple[int, int, str, str, str | None]] = []
+    tried: list[tuple[int, int, str, JobState, str | None]] = []
     whole = True
     for state in (*OVER, *UNFINISHED):
         rows = (
@@ -73,17 +71,24 @@ def failed_attempts(execute: Callable[[str, Any], Any], since_ms: int) -> tuple[
         )
         for attempt, node, at_ms, reason, then in steps:
             if node and reason and (then == "failed" or reason.startswith(RETRY)):
-                found.append(FailedAttempt(job, attempt, node, at_ms, reason.removeprefix(RETRY), state, worker))
-    return sorted(found, key=lambda one: (-one.at_ms, one.job)), whole and len(tried) <= JOBS
+                at, cause = at_ms / 1000, in_words(reason.removeprefix(RETRY))
+                found.append(
+                    FailedAttempt(job=job, attempt=attempt, node=node, at=at, cause=cause, state=state, worker=worker)
+                )
+    return sorted(found, key=lambda one: (-one["at"], one["job"])), whole and len(tried) <= JOBS
 
 
 def by_node(attempts: Iterable[FailedAttempt]) -> list[NodeFailures]:
     """The failures of each node, with suspect nodes first and then by number of failed attempts."""
-    nodes: dict[str, NodeFailures] = {}
+    nodes: dict[str, list[FailedAttempt]] = {}
     for one in attempts:
-        node = nodes.setdefault(one.node, NodeFailures(one.node))
-        node.attempts += 1
-        node.jobs.add(one.job)
-        if one.state == "completed" and one.worker not in (None, one.node):
-            node.elsewhere.add(one.job)
-    return sorted(nodes.values(), key=lambda node: (not node.is_suspect, -node.attempts, node.node))
+        nodes.setdefault(one["node"], []).append(one)
+    found = (_of_node(node, failed) for node, failed in nodes.items())
+    return sorted(found, key=lambda one: (not one["suspect"], -one["attempts"], one["node"]))
+
+
+def _of_node(node: str, failed: list[FailedAttempt]) -> NodeFailures:
+    jobs = len({one["job"] for one in failed})
+    elsewhere = len({one["job"] for one in failed if one["state"] == "completed" and one["worker"] not in (None, node)})
+    suspect = elsewhere >= max(LEAST_ELSEWHERE, jobs / 2)
+    return {"node": node, "attempts": len(failed), "jobs": jobs, "succeeded_elsewhere": elsewhere, "suspect": suspect}

@@ -26,9 +26,9 @@ class RunMetric(TypedDict):
     """The values of one metric in one run. A value that is not a finite number is null."""
 
     last: float | None
-    min: float | None
+    min: float | None  # null, like `max`, only if no value was finite
     max: float | None
-    step: Annotated[float | None, says("the step of the last value")]
+    step: Annotated[float | None, says("the step of the last value")]  # null for a number only in the job's result
     incomplete: NotRequired[Annotated[str, says("why some values are missing")]]
 
 

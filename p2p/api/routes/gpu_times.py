@@ -6,7 +6,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable
-from typing import Annotated, TypeVar, get_args
+from typing import Annotated, Any, TypeVar, get_args
 
 from aiohttp import web
 from typing_extensions import TypedDict
@@ -55,13 +55,8 @@ async def timeline(request: web.Request) -> Json[GpuTimeline]:
     node_context, hours, until = context(request), HOURS.of(request), time.time()
     since = until - 3_600 * hours
     own = await _own(node_context, since, lambda pieces: bars.bars(pieces, _ms(since), _ms(until)))
-    parts, unreachable = {node_context.settings.node_id: own}, []
-    if not THIS_NODE_ONLY.of(request):
-        others, gone = nodes_with_gpus(node_context)
-        path = f"/gpus/timeline?hours={hours}&here=1"
-        found, silent = await gather(node_context, [*others], path, lambda _, body: list(body["gpus"]))
-        parts |= found
-        unreachable = sorted([*silent, *gone])
+    found, unreachable = await _others(request, f"/gpus/timeline?hours={hours}", lambda body: list(body["gpus"]))
+    parts: dict[str, list[bars.LocalGpuPast]] = {node_context.settings.node_id: own, **found}
     gpus: list[GpuPast] = [{**gpu, "node": node} for node in sorted(parts) for gpu in parts[node]]
     return answer(request, {"since": since, "until": until, "gpus": gpus, "unreachable": unreachable})
 
@@ -72,15 +67,9 @@ async def hours(request: web.Request) -> Json[GpuHours]:
     """Returns allocated and busy GPU hours by group, kind or user."""
     node_context, by, days, until = context(request), BY.of(request), DAYS.of(request), time.time()
     since = until - 86_400 * days
-    parts = [await _own(node_context, since, lambda pieces: bars.hours(pieces, by, _ms(since)))]
-    unreachable: list[str] = []
-    if not THIS_NODE_ONLY.of(request):
-        others, gone = nodes_with_gpus(node_context)
-        path = f"/gpus/hours?by={by}&days={days}&here=1"
-        found, silent = await gather(node_context, [*others], path, lambda _, body: bars.together([body]))
-        parts += found.values()
-        unreachable = sorted([*silent, *gone])
-    total = bars.together(parts)
+    own = await _own(node_context, since, lambda pieces: bars.hours(pieces, by, _ms(since)))
+    found, unreachable = await _others(request, f"/gpus/hours?by={by}&days={days}", lambda body: bars.together([body]))
+    total = bars.together([own, *found.values()])
     return answer(request, {"since": since, "until": until, "by": by, **total, "unreachable": unreachable})
 
 
@@ -88,6 +77,13 @@ async def _own(node_context: Context, since: float, read: Callable[[list[Piece]]
     """Applies `read` to this node's GPU record, in a thread."""
     record = node_context.gpu_record
     return await asyncio.to_thread(lambda: read(record.since(_ms(since)) if record is not None else []))
+
+
+async def _others(request: web.Request, path: str, read: Callable[[Any], T]) -> tuple[dict[str, T], list[str]]:
+    """The parts of the other GPU nodes, unless the request excludes them, and the nodes that are dead or silent."""
+    others, gone = ({}, []) if THIS_NODE_ONLY.of(request) else nodes_with_gpus(context(request))
+    found, silent = await gather(context(request), [*others], f"{path}&here=1", lambda _, body: read(body))
+    return found, sorted([*silent, *gone])
 
 
 def _ms(seconds: float) -> int:

@@ -11,12 +11,13 @@ from aiohttp import web
 
 from coordination.leader.monitoring.leader_events import HeardUpTo
 from p2p.api.routes.jobs import stored_logs
-from p2p.api.routes.jobs.ports import ports_here
-from p2p.api.routes.jobs.processes import look
-from p2p.api.routes.jobs.stacks import stack_here
+from p2p.api.routes.jobs.ports import JobPorts, ports_here
+from p2p.api.routes.jobs.processes import JobProcesses, look
+from p2p.api.routes.jobs.stacks import Stack, stack_here
 from p2p.api.server.bodies import check_query, query_int, read_object, read_raw
 from p2p.api.server.context import answer, context
 from p2p.api.server.errors import Problem
+from p2p.api.server.operation import Json
 from p2p.api.server.policy import LOCAL, NODE, Policy, Routes
 from p2p.api.server.relay import relay
 from p2p.cluster.membership.member import MalformedMessage, MembershipError
@@ -149,7 +150,7 @@ async def logs(request: web.Request) -> web.Response:
 
 
 @routes.get("/peer/processes/{job}/{attempt:[0-9]{1,9}}", Policy(NODE, LOCAL))
-async def processes(request: web.Request) -> web.Response:
+async def processes(request: web.Request) -> Json[JobProcesses]:
     """Returns the processes of a local attempt."""
     check_query(request)
     job, attempt = request.match_info["job"], int(request.match_info["attempt"])
@@ -157,7 +158,7 @@ async def processes(request: web.Request) -> web.Response:
 
 
 @routes.get("/peer/ports/{job}/{attempt:[0-9]{1,9}}", Policy(NODE, LOCAL))
-async def ports(request: web.Request) -> web.Response:
+async def ports(request: web.Request) -> Json[JobPorts]:
     """Returns the listening ports of a local attempt."""
     check_query(request)
     job, attempt = request.match_info["job"], int(request.match_info["attempt"])
@@ -165,7 +166,7 @@ async def ports(request: web.Request) -> web.Response:
 
 
 @routes.get("/peer/stack/{job}/{attempt:[0-9]{1,9}}", Policy(NODE, LOCAL))
-async def stack(request: web.Request) -> web.Response:
+async def stack(request: web.Request) -> Json[Stack]:
     """Returns the saved stack traces of a local attempt, or takes new ones for the reason ?take=."""
     check_query(request, "take")
     job, attempt = request.match_info["job"], int(request.match_info["attempt"])

@@ -85,22 +85,17 @@ class FileUsage(StoredUsage):
     as_of: AsOf
 
 
-class DeletedJobFiles(TypedDict):
-    """The result of deleting the files of jobs."""
-
-    jobs: Annotated[int, says("number of jobs, counting each array member")]
-    skipped: Annotated[list[str], says("jobs that were retried, pinned or pruned during the request")]
-    freed_bytes: Annotated[int, says("total over all nodes")]
-    nodes: Annotated[dict[str, int], says("bytes freed, by node")]
-    later: Annotated[
-        list[str], says("nodes that did not respond or still use some of the files, and delete them later")
-    ]
-
-
 class Freed(TypedDict):
     freed_bytes: Annotated[int, says("total over all nodes")]
     nodes: Annotated[dict[str, int], says("bytes freed, by node")]
     later: Annotated[list[str], says("nodes that are down or busy, and delete their copies later")]
+
+
+class DeletedJobFiles(Freed):
+    """The result of deleting the files of jobs."""
+
+    jobs: Annotated[int, says("number of jobs, counting each array member")]
+    skipped: Annotated[list[str], says("jobs that were retried, pinned or pruned during the request")]
 
 
 class _OwnUsage(NodeSpace):

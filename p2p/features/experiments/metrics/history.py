@@ -25,7 +25,7 @@ _POINT = struct.Struct("<5d")
 
 
 class Doubts(NamedTuple):
-    """`incomplete` is that of a `MetricSummary`. The values matter only while they are the lowest or the highest: those
+    """`incomplete` is that of a `RunMetric`. The values matter only while they are the lowest or the highest: those
     that were `kept` may be from lost work, and those that were `replaced` may still have their files, and those
     that were `overwritten` have lost theirs."""
 

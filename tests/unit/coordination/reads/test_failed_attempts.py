@@ -36,7 +36,7 @@ def told(queue: Queue, since_ms: int = T0) -> tuple[list[tuple[str, int, int, in
     finally:
         reader.close()
     nodes = by_node(found)
-    return [(n.node, n.attempts, len(n.jobs), len(n.elsewhere), n.is_suspect) for n in nodes], whole
+    return [(n["node"], n["attempts"], n["jobs"], n["succeeded_elsewhere"], n["suspect"]) for n in nodes], whole
 
 
 def test_node_is_suspect_if_its_failed_jobs_succeed_elsewhere(queue: Queue) -> None:
