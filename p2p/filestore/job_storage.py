@@ -32,6 +32,7 @@ from p2p.transfer.durable import delete
 log = logging.getLogger(__name__)
 
 JOBS, SETUP, UV_CACHE, INPUTS = "jobs", "setup", "uv-cache", "files/folders"
+BUILD_CACHES, BUILD_CACHES_LOCK = "caches", "caches.lock"  # in `SETUP`
 FOLDERS = (JOBS, SETUP, UV_CACHE, INPUTS)
 OWNER = "data"
 EARLIER_JOBS = "jobs.earlier"  # in the data folder: attempts that could not be moved to another file system

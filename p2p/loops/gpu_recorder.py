@@ -13,10 +13,11 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 import apsw
 
 from p2p.loops.base import Loop
-from p2p.worker.allocations import Allocations, LocalJob
+from p2p.worker.allocations import Allocations
 from p2p.worker.gpu.accounting import GpuGrant, ownership, utilization
 from p2p.worker.gpu.devices import Reading
 from p2p.worker.gpu.record import HOUR_MS, GpuRecord, Piece
+from p2p.worker.local_job import LocalJob
 
 INTERVAL_SECONDS = 10.0
 WATCHED_MS = 60_000  # a longer gap between iterations counts as unobserved
@@ -83,10 +84,10 @@ class GpuRecorderLoop(Loop):
         places = {gpu.uuid: place if gpu.index is None else gpu.index for place, gpu in enumerate(reading.gpus)}
         for job in jobs:
             spec, name = job.spec, (job.spec.name or "")[:NAME_CHARS]
-            end = min(job.ended_ms or now, now)
+            end = min(job.gpu_use.ended_ms or now, now)
             for gpu in job.gpus:
                 held = (job.id, job.attempt, gpu)
-                since = self._until.get(held) or self._known_until(job, gpu) or job.since_ms or now
+                since = self._until.get(held) or self._known_until(job, gpu) or job.gpus_since_ms or now
                 if not job.ended:
                     until[held] = end
                 if end <= since:
@@ -102,7 +103,7 @@ class GpuRecorderLoop(Loop):
 
     def _known_until(self, job: LocalJob, gpu: str) -> int | None:
         """How far the previous node process recorded an attempt that this one adopted."""
-        return self._record.known_until(job.id, job.attempt, gpu) if job.given_ms is None else None
+        return self._record.known_until(job.id, job.attempt, gpu) if job.gpu_use.given_ms is None else None
 
 
 def by_hour(piece: Piece, *, share: float, use: float | None) -> Iterator[Piece]:

@@ -1,7 +1,7 @@
 """A node's worker: claims jobs, has the runner start them, and reports their results.
 
 `heartbeats` renews leases, `capacity` reports free resources, and `attempt_results` delivers results. Placement is
-decided in `coordination.leader`.
+decided in `coordination.leader`. Features take part through `p2p.worker.hooks`.
 """
 
 from __future__ import annotations
@@ -21,9 +21,6 @@ from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponen
 from config.settings import WorkerSettings
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.leases import Notice
-from p2p.features.experiments.early_stops import EarlyStops
-from p2p.features.experiments.metric_watch import MetricWatch
-from p2p.features.interactive.idle import IdleWatch
 from p2p.loops.base import Loop
 from p2p.raft.driver import Overloaded
 from p2p.runner.client import ActivitySample, AttemptReport, RunnerBusy, RunnerClient, RunnerUnavailable
@@ -36,15 +33,18 @@ from p2p.worker.agent.checkpoints import Checkpoints
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.gang_ports import GangPorts
 from p2p.worker.agent.heartbeats import Heartbeats
-from p2p.worker.agent.job_files import JobFiles, has_files
+from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.agent.job_secrets import JobSecrets
 from p2p.worker.agent.job_snapshots import TURN_SECONDS
 from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.agent.outputs import unprotected_files
 from p2p.worker.agent.resume_reports import ResumeReports
-from p2p.worker.allocations import Allocations, Key, LocalJob, write_input_files
+from p2p.worker.allocations import Allocations
+from p2p.worker.hooks import CannotStart
 from p2p.worker.job_spec import ClaimedSpec
+from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.resume_check.checks import ResumeChecks
+from p2p.worker.start_specs import StartSpecs, has_input_files, write_input_files
 
 log = logging.getLogger(__name__)
 T = TypeVar("T")
@@ -71,6 +71,7 @@ class WorkerPullLoop(Loop):
         self,
         dispatcher: DispatcherClient,
         allocations: Allocations,
+        start_specs: StartSpecs,
         runner_folder: Path,
         settings: WorkerSettings,
         *,
@@ -79,14 +80,13 @@ class WorkerPullLoop(Loop):
         pause: Callable[[float], Awaitable[Any]] = asyncio.sleep,
         files: JobFiles | None = None,
         logs: JobLogs | None = None,
-        stores_metrics: Callable[[], bool] = lambda: True,
         site: Site | None = None,
     ) -> None:
         """`pause` sleeps for up to the given seconds, and may return early when the leader changes."""
         super().__init__(RETRY_SECONDS)
         self._pause = pause
-        self._dispatcher, self.allocations, self._settings = dispatcher, allocations, settings
-        self._heartbeat_seconds = heartbeat_seconds
+        self.dispatcher, self.allocations, self._settings = dispatcher, allocations, settings
+        self.start_specs, self.hooks, self._heartbeat_seconds = start_specs, start_specs.hooks, heartbeat_seconds
         self.runner = RunnerClient(runner_folder, on_report=self._on_report, on_lost=self._on_lost)
         self._checkpoints = Checkpoints(lambda saved: dispatcher.keep(allocations.node, saved), time.monotonic)
         self._heartbeats = Heartbeats(
@@ -95,28 +95,21 @@ class WorkerPullLoop(Loop):
             heartbeat_seconds=heartbeat_seconds,
             lease_seconds=lease_seconds,
             sample=self._sample,
-            stop=self._stop,
+            stop=self.stop_attempts,
             on_error=self._failed,
         )
         self._ports = GangPorts()
         self._capacity = CapacityReporter(dispatcher, allocations, self._ports, site)
-        self._files, self._logs = files, logs
+        self.files, self._logs = files, logs
         self._secrets = JobSecrets(allocations.node, dispatcher, self.runner, self._until_answered)
         if files is not None:
-            files.fetch_secrets, files.pull_image = self._secrets.fetch, allocations.images.pull
+            files.fetch_secrets = self._secrets.fetch
             files.record_resume = lambda job: self._until_answered(lambda: resuming.record(dispatcher, job))
             files.snapshots.runner_pid = lambda: self.runner.runner_pid
         self._folders = asyncio.Lock()  # one thread at a time deletes job folders
         resume_checks = files.snapshots.resume_checks if files is not None else ResumeChecks()
         self._resumes = ResumeReports(resume_checks, allocations, dispatcher)
-        self.metrics = MetricWatch(allocations, dispatcher, stores_metrics)
-        self.metrics.check_resume = resume_checks.update
-        if files is not None:
-            files.snapshots.metrics, self.metrics.on_ahead = self.metrics.for_snapshot, files.snapshots.note_new_metrics
-        is_saving = files.snapshots.is_saving if files is not None else lambda job: False
-        self._early_stops = EarlyStops(self.metrics, dispatcher, self._stop, is_saving)
-        self._idle = IdleWatch(allocations, self.runner.sample, self._stop)
-        self._outbox = ResultOutbox(dispatcher, allocations, self.stats, files, logs, self.metrics, self._resumes)
+        self._outbox = ResultOutbox(dispatcher, allocations, self.stats, self.hooks, files, logs, self._resumes)
         self._lost = asyncio.Event()
         # Whether the runner is connected and the leader knows its attempts, which are then all attempts of this node.
         self._synced = False
@@ -130,7 +123,7 @@ class WorkerPullLoop(Loop):
     @property
     def mark(self) -> str:
         """This node's maintenance state: "cordoned", "draining" or ""."""
-        return self._dispatcher.mark
+        return self.dispatcher.mark
 
     async def leave(self, seconds: float) -> None:
         """Stops all jobs before the machine is reclaimed in `seconds`. Returns once all results and logs are stored.
@@ -165,7 +158,7 @@ class WorkerPullLoop(Loop):
 
     async def _report_leaving(self, stop_at: float) -> None:
         node = self.allocations.node
-        await self._until_answered(lambda: self._dispatcher.leave(node, max(stop_at - time.monotonic(), 0.0)))
+        await self._until_answered(lambda: self.dispatcher.leave(node, max(stop_at - time.monotonic(), 0.0)))
 
     async def _stop_all(self, stop_at: float) -> None:
         """Stops all jobs from `stop_at` (monotonic) on, so that they can save their work even without a leader."""
@@ -197,22 +190,7 @@ class WorkerPullLoop(Loop):
             await self._restore(reports)
             async with asyncio.TaskGroup() as group:
                 tasks = [
-                    group.create_task(self._until_lost(work), name=f"worker-{name}")
-                    for name, work in (
-                        ("pull", self._pull),
-                        ("beat", self._heartbeats.run),
-                        ("save", self._save_checkpoints),
-                        ("snapshot", self._take_snapshots),
-                        ("warn", self._warn_of_unprotected_files),
-                        ("metrics", lambda: self.metrics.run(self._heartbeat_seconds)),
-                        ("resumes", self._resumes.run),
-                        ("stop-early", self._early_stops.run),
-                        ("idle", self._idle.run),
-                        ("report", self._report),
-                        ("logs", self._store_logs),
-                        ("tidy", self._prune_folders),
-                        ("engine", lambda: self.allocations.images.watch(self._on_engine_found)),
-                    )
+                    group.create_task(self._until_lost(work), name=f"worker-{name}") for name, work in self._tasks()
                 ]
                 await self._lost.wait()
                 for task in tasks:
@@ -226,6 +204,21 @@ class WorkerPullLoop(Loop):
         if this is not None and this.cancelling():
             # In Python 3.11 a TaskGroup loses a cancellation that coincides with the failure of a task.
             raise asyncio.CancelledError
+
+    def _tasks(self) -> list[tuple[str, Callable[[], Awaitable[None]]]]:
+        """What runs while the runner is connected, by name."""
+        return [
+            ("pull", self._pull),
+            ("beat", self._heartbeats.run),
+            ("save", self._save_checkpoints),
+            ("snapshot", self._take_snapshots),
+            ("warn", self._warn_of_unprotected_files),
+            ("resumes", self._resumes.run),
+            ("report", self._report),
+            ("logs", self._store_logs),
+            ("tidy", self._prune_folders),
+            *((type(hook).__name__, hook.run) for hook in self.hooks.attempts),
+        ]
 
     async def _until_lost(self, work: Callable[[], Awaitable[None]]) -> None:
         """Runs a task, and turns a RunnerError into a lost connection. In Python 3.11, an error that reached the
@@ -244,7 +237,7 @@ class WorkerPullLoop(Loop):
             log.info("replacing the idle runner of version %s", self.runner.runner_version)
             await self.runner.shutdown()
             reports = await self.runner.connect()
-        self._capacity.set_runner(self.runner.start_fields)
+        self._set_features()
         return reports
 
     async def _disconnect(self) -> None:
@@ -272,7 +265,7 @@ class WorkerPullLoop(Loop):
         masks = {key: await self._secrets.recall(key, described.get(key)) for key in unknown}
         for report in reports:
             job = self.allocations.adopt(report.job, report.attempt, described.get(report.key))
-            job.start_reported, job.mask = False, masks.get(report.key, job.mask)
+            job.heartbeat.start_reported, job.mask = False, masks.get(report.key, job.mask)
         self.restored = True
         # The runner reports an exit only once, so reports that arrived before their job was adopted were buffered.
         early, self._early = self._early or {}, None
@@ -293,7 +286,7 @@ class WorkerPullLoop(Loop):
         """The queue's records of attempts that were claimed before this start."""
         if not keys:
             return {}
-        records = await self._until_answered(lambda: self._dispatcher.describe(keys))
+        records = await self._until_answered(lambda: self.dispatcher.describe(keys))
         return {key: ClaimedSpec(record) for key, record in records.items()}
 
     async def _until_answered(self, ask: Callable[[], Awaitable[T]]) -> T:
@@ -320,11 +313,11 @@ class WorkerPullLoop(Loop):
                 job.started_ms = report.started_ms
                 self.stats["attempts_started"] += 1
                 self._heartbeats.poke()
-                self._early_stops.watch(job)
-                self._idle.watch(job)
+                for hook in self.hooks.attempts:
+                    hook.watch(job)
             if report.state in ("exited", "forgotten"):
                 if job.gpus and not job.ended:
-                    job.ended_ms = report.ended_ms or time.time_ns() // 1_000_000
+                    job.gpu_use.ended_ms = report.ended_ms or time.time_ns() // 1_000_000
                     self.allocations.gave_back.append(job)
                 job.ended = True
                 self._outbox.add(report)
@@ -338,8 +331,12 @@ class WorkerPullLoop(Loop):
     def _on_lost(self) -> None:
         self._lost.set()
 
-    def _on_engine_found(self) -> None:
-        self._capacity.set_runner(self.runner.start_fields)
+    def _set_features(self) -> None:
+        self._capacity.set_features(self.runner.start_fields, (hook.node_features() for hook in self.hooks.attempts))
+
+    def report_features(self) -> None:
+        """Notifies the leader that the `node_features` of a hook have changed."""
+        self._set_features()
         with suppress(Refused):  # there is no leader; the next claim reports the change
             self._capacity.report()
 
@@ -361,9 +358,9 @@ class WorkerPullLoop(Loop):
         """Stops an attempt, with `why` in its error. Does nothing while the runner is disconnected."""
         job = self.allocations.jobs.get(key)
         if job is not None and not job.stop_requested and self.runner.connected:
-            job.stop_reason = why
+            job.outcome.stop_reason = why
             try:
-                await self._stop([Notice(*key, reason)])
+                await self.stop_attempts([Notice(*key, reason)])
             except RunnerError as error:
                 self._failed(error)  # the caller checks again after the reconnect
 
@@ -384,7 +381,7 @@ class WorkerPullLoop(Loop):
                     continue
                 self._ports.refill(self.allocations.gang_ports())
                 self._capacity.report()
-                jobs, notices = await self._dispatcher.claim(
+                jobs, notices = await self.dispatcher.claim(
                     self.allocations.node, wait_seconds=self._settings.claim_wait_seconds
                 )
             except (Refused, OutcomeUnknown, Overloaded) as error:
@@ -394,14 +391,14 @@ class WorkerPullLoop(Loop):
                 continue
             claimed = [self.allocations.add(job) for job in jobs]  # from now on the heartbeats list them
             self.stats["jobs_pulled"] += len(claimed)
-            await self._stop(notices)
+            await self.stop_attempts(notices)
             await self._start_uninterrupted(claimed)
             await asyncio.sleep(0)  # let tasks that wait for a response run before the next claim
 
     async def _start_uninterrupted(self, jobs: list[LocalJob]) -> None:
         """Delays cancellation until claimed jobs have reached the runner, or they would wait for their lease to lapse.
         Jobs without input files are sent before the first suspension."""
-        if not any(map(_has_input, jobs)):
+        if not any(map(has_input_files, jobs)):
             await self._start(jobs)
             return
         work = asyncio.ensure_future(self._start(jobs))
@@ -412,27 +409,28 @@ class WorkerPullLoop(Loop):
             raise
 
     async def _start(self, jobs: list[LocalJob]) -> None:
-        if self._files is not None:
-            for job in filter(has_files, jobs):
-                self._files.prepare(job, self._on_prepared)
-                self._heartbeats.poke()  # so that `why` shows what it waits for
-            jobs = [job for job in jobs if not has_files(job)]
+        if self.files is not None:
+            for job in jobs:
+                if job.needs_preparation:
+                    self.files.prepare(job, self._on_prepared)
+                    self._heartbeats.poke()  # so that `why` shows what it waits for
+            jobs = [job for job in jobs if not job.needs_preparation]
         if not jobs:
             return
         for job in jobs:
             if job.spec.gang is not None:
-                job.gang_interface = await asyncio.to_thread(gang_interface.variables, job.spec.gang)
+                job.launch.gang_interface = await asyncio.to_thread(gang_interface.variables, job.spec.gang)
         for port in self.allocations.gang_ports():
             self._ports.give(port)
-        with_input = list(filter(_has_input, jobs))
+        with_input = list(filter(has_input_files, jobs))
         if with_input:
             await asyncio.to_thread(write_input_files, with_input)
-        await self.runner.start([self.allocations.start_spec(job, self._settings) for job in jobs])
+        await self.runner.start([self.start_specs.of(job, self._settings) for job in jobs])
 
-    async def _on_prepared(self, job: LocalJob, problem: str) -> None:
+    async def _on_prepared(self, job: LocalJob, problem: CannotStart | None) -> None:
         """Starts a job whose files are ready, or fails the attempt with `problem`."""
-        if problem:
-            self._end_unstarted(job, job.unprepared_cause, problem)
+        if problem is not None:
+            self._end_unstarted(job, problem.cause, str(problem))
             return
         try:
             await self._start([job])
@@ -444,16 +442,16 @@ class WorkerPullLoop(Loop):
         report = AttemptReport(job=job.id, attempt=job.attempt, state="exited", reason=reason, error=error)
         self._on_report([report])
 
-    async def _stop(self, notices: list[Notice]) -> None:
+    async def stop_attempts(self, notices: list[Notice]) -> None:
         """Has the runner stop these attempts: SIGTERM, then SIGKILL after the grace period."""
-        if notices and self._files is not None:
+        if notices and self.files is not None:
             jobs = filter(None, (self.allocations.jobs.get((notice.job, notice.attempt)) for notice in notices))
-            await self._files.snapshots.before_stop([job for job in jobs if not job.ended and not job.stop_requested])
+            await self.files.snapshots.before_stop([job for job in jobs if not job.ended and not job.stop_requested])
         for notice in notices:
             job = self.allocations.jobs.get((notice.job, notice.attempt))
             if job is not None and not job.ended and not job.stop_requested:
                 job.stop_requested = True
-                if self._files is not None and has_files(job) and self._files.cancel(job.key):
+                if self.files is not None and job.needs_preparation and self.files.cancel(job.key):
                     self._end_unstarted(job, notice.reason, "it was stopped before it started")
                     continue
                 grace = min(job.spec.grace_seconds, max(self._kill_jobs_at - time.monotonic(), 0.0))
@@ -473,9 +471,9 @@ class WorkerPullLoop(Loop):
             await asyncio.sleep(self._heartbeat_seconds)
 
     async def _take_snapshots(self) -> None:
-        while self._files is not None:
+        while self.files is not None:
             try:
-                await self._files.snapshots.turn(list(self.allocations.jobs.values()))
+                await self.files.snapshots.turn(list(self.allocations.jobs.values()))
             except (Refused, OutcomeUnknown, Overloaded) as error:
                 log.info("snapshots will be offered again: %s", error)
             await asyncio.sleep(TURN_SECONDS)
@@ -485,8 +483,8 @@ class WorkerPullLoop(Loop):
             await self._logs.run()
 
     async def _warn_of_unprotected_files(self) -> None:
-        if self._files is not None:
-            await unprotected_files.watch(self._files.undeclared, self.allocations)
+        if self.files is not None:
+            await unprotected_files.watch(self.files.undeclared, self.allocations)
 
     async def _sample(self) -> dict[Key, ActivitySample]:
         """Samples each attempt's resource use. Returns {} if the runner is slow, so that leases are renewed in time."""
@@ -503,8 +501,8 @@ class WorkerPullLoop(Loop):
             return {}
         for key, sample in samples.items():
             job = self.allocations.jobs.get(key)
-            if sample.over_memory_mb and job is not None and not job.memory_excess_logged:
-                job.memory_excess_logged = True
+            if sample.over_memory_mb and job is not None and not job.heartbeat.memory_excess_logged:
+                job.heartbeat.memory_excess_logged = True
                 used, asked = sample.over_memory_mb, job.shape["memory_mb"]
                 log.warning("job %s, attempt %d uses %.0f MB of memory; it requested %s MB", *key, used, asked)
         return samples
@@ -536,8 +534,8 @@ class WorkerPullLoop(Loop):
         the running attempts are known."""
         if not self.restored:
             return 0
-        if self._files is not None:
-            await asyncio.to_thread(self._files.work.copies.free, free_bytes)
+        if self.files is not None:
+            await asyncio.to_thread(self.files.work.copies.free, free_bytes)
         async with self._folders:
             deleted = await asyncio.to_thread(self.allocations.make_room, free_bytes)
         self.stats["folders_deleted"] += deleted
@@ -550,8 +548,8 @@ class WorkerPullLoop(Loop):
                 settings = self._settings
                 next_at = time.monotonic() + PRUNE_SECONDS
                 next_total = self.ended.total() + settings.keep_folders * PRUNE_EARLY_SHARE
-                if self._files is not None:  # first, so that copies of inputs do not count towards the disk share
-                    await asyncio.to_thread(self._files.work.tidy)
+                if self.files is not None:  # first, so that copies of inputs do not count towards the disk share
+                    await asyncio.to_thread(self.files.work.tidy)
                 if self._logs is not None:
                     await self._logs.load()
                 async with self._folders:
@@ -563,8 +561,3 @@ class WorkerPullLoop(Loop):
                         list(self._logs.unstored) if self._logs is not None else (),
                     )
             await asyncio.sleep(PRUNE_CHECK_SECONDS)
-
-
-def _has_input(job: LocalJob) -> bool:
-    """Whether files must be written before the job can start."""
-    return job.spec.checkpoint is not None or job.spec.stdin is not None or job.spec.slurm is not None

@@ -8,11 +8,10 @@ from dataclasses import replace
 
 from coordination.daemon_types import DaemonType
 from coordination.errors import Refused
-from coordination.queue.commands import KEEPING, METRICS
+from coordination.queue.commands import KEEPING
 from coordination.scheduling.fit import POOL_LABEL
 from p2p.access.job_credentials import Claim, JobCredentials, load_key
 from p2p.cluster.releases import voters_below
-from p2p.features.environments import installers
 from p2p.filestore import job_storage
 from p2p.filestore.package_caches import PackageCaches
 from p2p.filestore.tree_cache import TreeCache
@@ -33,7 +32,9 @@ from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.allocations import Allocations
 from p2p.worker.gpu.accounting import identify
 from p2p.worker.gpu.sampler import GpuSampler
+from p2p.worker.hooks import Hooks
 from p2p.worker.resources import detect
+from p2p.worker.start_specs import StartSpecs
 
 
 async def start_gpu_sampler(node: NodeParts) -> None:
@@ -76,30 +77,27 @@ def build(node: NodeParts, site: Site) -> WorkerPullLoop:
         settings.node_id,
         node.info.resources.offer(settings.node_id, gpu_reading()),
         (settings.data_dir / "jobs").resolve(),
-        node.url,
         settings.work.max_jobs,
         gpus=gpu_reading,
-        commands=node.job_site.commands,
         user=node.job_site.user,
-        container_engine=settings.work.container_engine,
-        runner_folder=(settings.data_dir / "runner").resolve(),
     )
-    allocations.tls_ca = str(node.job_site.tls_ca) if node.job_site.tls_ca is not None else None
+    start_specs = StartSpecs(allocations, Hooks(), node.url, node.job_site.commands)
+    start_specs.tls_ca = str(node.job_site.tls_ca) if node.job_site.tls_ca is not None else None
     if isinstance(tls_watch := node.loops.get(TlsWatchLoop.name), TlsWatchLoop):
         tls_watch.on_reload = lambda: job_site.copy_ca(settings, node.job_site)
-    allocations.credential = node.job_credentials.issue if node.job_credentials is not None else None
-    allocations.traces = settings.tracing.otlp_endpoint is not None
+    start_specs.credential = node.job_credentials.issue if node.job_credentials is not None else None
+    start_specs.traces = settings.tracing.otlp_endpoint is not None
     worker = WorkerPullLoop(
         leader,
         allocations,
+        start_specs,
         (settings.data_dir / "runner").resolve(),
         settings.work,
         heartbeat_seconds=settings.queue.heartbeat_seconds,
         lease_seconds=settings.queue.lease_seconds,
         pause=node.leadership.change,
-        files=_make_job_files(node, allocations),
+        files=_make_job_files(node, allocations, start_specs.hooks),
         logs=JobLogs(node.files, allocations, leader.keep_logs, lambda: not voters_below(node.cluster, KEEPING)),
-        stores_metrics=lambda: not voters_below(node.cluster, METRICS),
         site=site,
     )
     node.add_daemon(DaemonType.WORKER_PULL, worker)
@@ -116,7 +114,7 @@ def _limit_caches(node: NodeParts, worker: WorkerPullLoop) -> None:
     of_jobs = [node.settings.data_dir / job_storage.UV_CACHE]
     if site.user is not None and site.commands is not None:
         of_jobs.append(user_processes.uv_cache(site.user, site.commands.parent))
-    caches.packages = PackageCaches(of_jobs, builds / installers.CACHES, builds / installers.LOCK)
+    caches.packages = PackageCaches(of_jobs, builds / job_storage.BUILD_CACHES, builds / job_storage.BUILD_CACHES_LOCK)
     caches.knows_jobs = lambda: worker.restored
 
 
@@ -125,12 +123,12 @@ def download_for_others(node: NodeParts) -> None:
     RemoteInputs(node.files, TreeCache(node.files))  # it registers with `node.files`
 
 
-def _make_job_files(node: NodeParts, allocations: Allocations) -> JobFiles:
+def _make_job_files(node: NodeParts, allocations: Allocations, hooks: Hooks) -> JobFiles:
     settings, files, name, work = node.settings, node.files, node.settings.node_id, node.settings.work
-    folders = WorkFolders(files, TreeCache(files), allocations, settings)
+    folders = WorkFolders(files, TreeCache(files), allocations, hooks)
     limit_bytes = settings.files.undeclared_outputs_mb << 20
     undeclared = UndeclaredFiles(node=name, limit_bytes=limit_bytes, keep_hours=work.keep_folders_hours)
-    job_files = JobFiles(files, folders, JobSnapshots(files, name), undeclared)
+    job_files = JobFiles(files, folders, JobSnapshots(files, name, hooks), hooks, undeclared)
     node.on_stop.append(job_files.stop)
     return job_files
 

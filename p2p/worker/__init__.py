@@ -1,6 +1,7 @@
 """Everything that a node needs to run jobs. `p2p.loops.worker_pull` drives it, and `p2p.runner` owns the processes.
 
-`resources` and `gpu` detect what the machine has. `allocations` assigns it to attempts and describes their processes.
-`agent` prepares attempts and reports to the leader, `snapshots` saves running jobs' files, `job_metrics` reads their
-metrics, and `inspection` examines their processes. Start with `allocations`.
+Start with `local_job`, which is one attempt, and `job_spec`, which is what the leader has sent for it. `resources` and
+`gpu` detect what the machine has, `allocations` assigns it to attempts, and `start_specs` describes their processes.
+`agent` prepares attempts and reports to the leader, `snapshots` saves running jobs' files, `reports` reads what they
+report, and `inspection` examines their processes. Features take part in an attempt through `hooks`.
 """

@@ -1,4 +1,8 @@
-"""The names in an interactive job's folder through which its programs and its node communicate."""
+"""The names in an attempt's folder that the node shares with the job's programs."""
 
-IDLE_WARNING = ".idle-warning"  # the node writes one line into it before it stops an idle job
+CHECKPOINT_FILE = "checkpoint.json"
+OUTPUTS = "outputs"  # stored as its outputs
+CHECKPOINTS = "checkpoints"  # restored for the next attempt
+STDIN_FILE = "stdin"
+IDLE_WARNING = ".idle-warning"  # the node writes one line into it before it stops an idle interactive job
 JUPYTER = ".jupyter"  # a directory with JupyterLab's configuration, and its packages if the job has none

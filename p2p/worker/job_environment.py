@@ -23,6 +23,7 @@ from coordination.jobs.features import programs
 from coordination.jobs.values.slurm import PROGRAM as BATCH
 from p2p.startup import import_path
 from p2p.worker import uv_guard
+from p2p.worker.folder_layout import STDIN_FILE
 
 log = logging.getLogger(__name__)
 
@@ -43,7 +44,6 @@ COMMANDS = ("p2pctl", OWN_PYTHON, CALLS, ENGINE, INTERACTIVE, BATCH, MASK, "pyth
 UV_CACHE = "uv-cache"  # in the node's data folder
 UV_LOCK_SECONDS = "3600"  # while one job downloads PyTorch the others wait; by default uv gives up after 300
 OWN_PROGRAM = "examples.selfplay"
-STDIN_FILE = "stdin"
 GUARDS = "guards"  # beside the folder of `COMMANDS`; the first folder in ``PATH``
 VENV = ".venv"
 _SEARCH_PATHS = ("PATH", "PYTHONPATH", "LD_LIBRARY_PATH")

@@ -28,9 +28,9 @@ from p2p.runner.masking import Mask
 from p2p.runner.stream import KeptRange, Stream
 from p2p.transfer.content import CHUNK_BYTES, digest_of, read_fully
 from p2p.transfer.tree import BadTree, Entry, Tree, tree_of
-from p2p.worker.allocations import MAX_PROGRESS_BYTES
 from p2p.worker.inspection import python_stack
 from p2p.worker.reports import progress_log, report_file
+from p2p.worker.reports.small_files import MAX_PROGRESS_BYTES
 
 VERSION = 1
 PACK = b"pack"

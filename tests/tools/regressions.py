@@ -222,7 +222,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a finished training job fails because of a NaN in its result": Fault(
         "badc694",
-        "p2p/worker/allocations.py",
+        "p2p/worker/reports/small_files.py",
         "json.loads(raw, parse_constant=finite, parse_float=finite)",
         "json.loads(raw)",
         "tests/unit/p2p/worker/test_allocations.py::test_a_jobs_file_is_read_as_json",
@@ -425,7 +425,7 @@ FAULTS: dict[str, Fault] = {
     ),
     "a job finds the node's packages instead of its user's": Fault(
         "35f214b",
-        "p2p/worker/allocations.py",
+        "p2p/worker/start_specs.py",
         "job_environment.environment(os.environ, commands)",
         '{**os.environ, "PYTHONPATH": str(job_environment.ROOT)}',
         "tests/cluster/jobs/test_job_environment.py::test_job_imports_the_same_modules_as_in_the_shell",

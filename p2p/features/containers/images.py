@@ -14,7 +14,7 @@ import tempfile
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from coordination.job_warnings import OLD_IMAGE
 from coordination.jobs import features
@@ -27,6 +27,8 @@ from p2p.runner.containers import record
 from p2p.system.job_user import JobUser
 from p2p.system.tasks import in_thread
 from p2p.worker import job_environment, side_process
+from p2p.worker.hooks import AttemptHook, CannotStart
+from p2p.worker.local_job import LocalJob
 
 log = logging.getLogger(__name__)
 
@@ -41,24 +43,9 @@ HELPER = "p2p"  # the name of the credential helper
 _HELPER_SCRIPT = 'cat > /dev/null; [ "$1" = get ] && printf %s "$P2P_REGISTRY_LOGIN"'
 
 
-class PullFailed(Exception):
-    """The message is for the job's author."""
-
-
-class Secrets(Protocol):
-    @property
-    def values(self) -> Mapping[str, str]: ...
-
-
-class Job(launch.Job, Protocol):
-    preparing: str
-    unprepared_cause: str
-    image_warning: str
-
-    @property
-    def secrets(self) -> Secrets | None: ...
-
-    def chosen_cwd(self) -> str | None: ...
+class PullFailed(CannotStart):
+    def __init__(self, message: str) -> None:
+        super().__init__(message, IMAGE_MISSING)
 
 
 class _Pulled(NamedTuple):
@@ -67,11 +54,14 @@ class _Pulled(NamedTuple):
     warning: str = ""
 
 
-class Images:
-    """Use on the event loop. `storage` is the folder that has the commands of jobs."""
+class Images(AttemptHook):
+    """Use on the event loop. `storage` is the folder that has the commands of jobs. `on_found` is called once an
+    engine works."""
 
-    def __init__(self, choice: str, storage: Path, runner_folder: Path, user: JobUser | None) -> None:
-        self._choice, self._user = choice, user
+    def __init__(
+        self, choice: str, storage: Path, runner_folder: Path, user: JobUser | None, on_found: Callable[[], None]
+    ) -> None:
+        self._choice, self._user, self._on_found = choice, user, on_found
         self._folder, self._records = storage / COMMANDS, runner_folder / record.FOLDER
         self.runtime: Runtime | None = None
         self._pulls = SharedWork[_Pulled]()
@@ -79,20 +69,19 @@ class Images:
         self._progress: dict[str, str] = {}  # the engine's last line, by image
         self._problems: list[str] = []
 
-    @property
-    def features(self) -> frozenset[str]:
+    def node_features(self) -> frozenset[str]:
         if self.runtime is None:
             return frozenset()
         return frozenset([features.ENGINE, *[features.ENGINE_GPUS] * bool(self.runtime.engine.gpus)])
 
-    async def watch(self, on_found: Callable[[], None]) -> None:
+    async def run(self) -> None:
         """Returns once an engine works. Its daemon may start later than the node."""
         while self.runtime is None and self._choice != "none":
             self.runtime = await in_thread(self._probe)
             if self.runtime is None:
                 await asyncio.sleep(PROBE_SECONDS)
             else:
-                on_found()
+                self._on_found()
 
     def _probe(self) -> Runtime | None:
         engine, problems = engines.find(self._choice, self._user)
@@ -112,17 +101,10 @@ class Images:
         self._problems = problems
         return runtime
 
-    async def pull(self, job: Job) -> str:
-        """Sets `job.image`, or returns why the job cannot start. Its secrets must have been fetched."""
-        try:
-            await self._provide(job)
-        except PullFailed as error:
-            job.unprepared_cause = IMAGE_MISSING
-            return str(error)
-        return ""
-
-    async def _provide(self, job: Job) -> None:
-        reference, runtime = job.spec.image or "", self.runtime
+    async def prepare(self, job: LocalJob) -> None:
+        reference, runtime = job.spec.image, self.runtime
+        if reference is None:
+            return
         if runtime is None:
             raise PullFailed(f"its image {reference} cannot be pulled: this node has no container engine")
         login = _login(job)
@@ -141,9 +123,10 @@ class Images:
         paths = [job.chosen_cwd() or job.directory, *job.spec.links.values()]
         outside = [path for path in paths if not Path(path).is_relative_to(job.directory)]
         shared = await asyncio.to_thread(launch.shared_paths, outside, job.user)
-        job.image, job.image_warning = Image(pulled.id, pulled.source, runtime, shared), pulled.warning
+        job.launch.container = Image(pulled.id, pulled.source, runtime, shared)
+        job.outcome.image_warning = pulled.warning
 
-    async def _show_progress(self, job: Job, reference: str) -> None:
+    async def _show_progress(self, job: LocalJob, reference: str) -> None:
         while True:
             line = self._progress.get(reference)
             job.preparing = f"pulling its image {reference}" + (f" ({line})" if line else "")
@@ -245,7 +228,7 @@ class _Client:
         )
 
 
-def _login(job: Job) -> tuple[str, str] | None:
+def _login(job: LocalJob) -> tuple[str, str] | None:
     given = {**job.spec.env, **(job.secrets.values if job.secrets else {})}
     return (given[images.USERNAME], given[images.PASSWORD]) if images.PASSWORD in given else None
 

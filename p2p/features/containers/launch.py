@@ -11,7 +11,7 @@ import stat
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 from coordination.jobs.values.images import PASSWORD
 from p2p.features.containers import node_python
@@ -21,8 +21,8 @@ from p2p.runner.containers import init, keeper, record
 from p2p.runner.containers.keeper import Plan
 from p2p.startup import import_path
 from p2p.system.job_user import JobUser, acting
-from p2p.worker.folder_paths import View
-from p2p.worker.job_spec import ClaimedSpec
+from p2p.worker.folder_layout import CHECKPOINTS, OUTPUTS, STDIN_FILE
+from p2p.worker.local_job import LocalJob
 
 LEFTOVER_SECONDS = 5.0  # as in the runner
 # The runner enforces a job's memory limit. The engine's limit is this much higher, and catches what polling misses.
@@ -46,25 +46,39 @@ class Runtime(NamedTuple):
 
 
 class Image(NamedTuple):
-    """A job's image, after the pull."""
+    """A job's image, after the pull. It is the job's `local_job.Container`."""
 
     id: str  # changes whenever its content does
     source: str  # the image's reference in the engine's command
     runtime: Runtime
-    shared: tuple[str, ...] = ()  # the host's paths that the job uses, apart from its folder
+    shared: tuple[str, ...] = ()
+
+    def base_environment(self, job: LocalJob, node: Mapping[str, str]) -> dict[str, str]:
+        env = {name: value for name, value in node.items() if _OF_MACHINE.match(name)}
+        env["PATH"] = f"{init.IMAGE_PATH}:{node_python.COMMANDS}"
+        with suppress(KeyError, OSError):  # the image rarely knows this user, and PyTorch asks for the name
+            env["USER"] = env["LOGNAME"] = job.user.name if job.user else node.get("USER") or getpass.getuser()
+        if job.spec.setup:
+            env["PYTHONUSERBASE"] = str(job.work / USER_BASE)
+            env["PATH"] = f"{job.work / USER_BASE}/bin:{env['PATH']}"
+        return env
+
+    def main_process(
+        self, job: LocalJob, command: Sequence[str], env: Mapping[str, str], cwd: str, limit_mb: int
+    ) -> Launch:
+        folder = job.directory
+        more = {
+            "own": (folder, f"{folder}/{OUTPUTS}", f"{folder}/{CHECKPOINTS}"),  # the runner creates them
+            "stdin": "" if job.spec.stdin is None else f"{folder}/{STDIN_FILE}",
+            "signal_group": job.spec.signal == "group",
+            "leftover_seconds": min(job.spec.grace_seconds, LEFTOVER_SECONDS),
+        }
+        return _launch(job, command, env, cwd, more, memory_mb=limit_mb and limit_mb + MEMORY_MARGIN_MB)
 
 
-class Job(Protocol):
-    """The part of `p2p.worker.allocations.LocalJob` that a container depends on."""
-
-    id: str
-    attempt: int
-    spec: ClaimedSpec
-    directory: str
-    user: JobUser | None
-    gpus: tuple[str, ...]
-    image: Image | None
-    view: View | None
+def image_of(job: LocalJob) -> Image | None:
+    """None unless the job has an image, and it is pulled."""
+    return job.launch.container if isinstance(job.launch.container, Image) else None
 
 
 class Launch(NamedTuple):
@@ -73,17 +87,8 @@ class Launch(NamedTuple):
     container: str  # its name
 
 
-def job_command(
-    job: Job, command: Sequence[str], env: Mapping[str, str], cwd: str, *, own: Sequence[str], stdin: str, limit_mb: int
-) -> Launch:
-    """The attempt's main process. `own` are the folders that the runner creates."""
-    grace, group = job.spec.grace_seconds, job.spec.signal == "group"
-    more = {"own": own, "stdin": stdin, "signal_group": group, "leftover_seconds": min(grace, LEFTOVER_SECONDS)}
-    return _launch(job, command, env, cwd, more, memory_mb=limit_mb and limit_mb + MEMORY_MARGIN_MB)
-
-
 def side_command(
-    job: Job, command: Sequence[str], env: Mapping[str, str], cwd: str | Path, *, limit_mb: int = 0
+    job: LocalJob, command: Sequence[str], env: Mapping[str, str], cwd: str | Path, *, limit_mb: int = 0
 ) -> tuple[list[str], dict[str, str]]:
     """The command line and environment that run `command` in the job's image, as the job's user, for `side_process`.
 
@@ -96,15 +101,15 @@ def side_command(
 
 
 def _launch(
-    job: Job, command: Sequence[str], env: Mapping[str, str], cwd: str, more: Mapping[str, Any], **settings: Any
+    job: LocalJob, command: Sequence[str], env: Mapping[str, str], cwd: str, more: Mapping[str, Any], **settings: Any
 ) -> Launch:
-    image = job.image
+    image = image_of(job)
     assert image is not None, "the image is pulled first"
     runtime, engine = image.runtime, image.runtime.engine
     name = f"p2p-{re.sub(r'[^A-Za-z0-9.-]', '-', job.id)[:40]}-{job.attempt}-{secrets.token_hex(8)}"
     indexes = [index for index in env.get("P2P_GPU_INDEXES", "").split(",") if index]
     mounts = [*runtime.mounts(), *(Mount(path, path) for path in sorted({job.directory, *image.shared}))]
-    mounts += [Mount(job.directory, path) for path in (job.view.paths if job.view is not None else ())]
+    mounts += [Mount(job.directory, path) for path in (job.launch.view.paths if job.launch.view is not None else ())]
     if ca := env.get("P2P_TLS_CA"):
         mounts.append(Mount(ca, ca, writable=False))
     container = Container(
@@ -135,19 +140,6 @@ def _renumbered(env: Mapping[str, str], indexes: Sequence[str]) -> dict[str, str
         **env,
         **{name: numbers for name in ("P2P_GPU_INDEXES", "CUDA_VISIBLE_DEVICES") if env.get(name) == ",".join(indexes)},
     }
-
-
-def base_environment(node: Mapping[str, str], user: JobUser | None, setup_folder: Path | None) -> dict[str, str]:
-    """What a container gets in place of the environment that other jobs share. `setup_folder` is the working directory
-    of a job with a setup."""
-    env = {name: value for name, value in node.items() if _OF_MACHINE.match(name)}
-    env["PATH"] = f"{init.IMAGE_PATH}:{node_python.COMMANDS}"
-    with suppress(KeyError, OSError):  # the image rarely knows this user, and PyTorch asks for the name
-        env["USER"] = env["LOGNAME"] = user.name if user else node.get("USER") or getpass.getuser()
-    if setup_folder is not None:
-        env["PYTHONUSERBASE"] = str(setup_folder / USER_BASE)
-        env["PATH"] = f"{setup_folder / USER_BASE}/bin:{env['PATH']}"
-    return env
 
 
 def shared_paths(paths: Sequence[str], user: JobUser | None) -> tuple[str, ...]:

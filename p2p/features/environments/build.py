@@ -25,8 +25,8 @@ from p2p.transfer.durable import delete
 from p2p.transfer.sending import outside_links
 from p2p.transfer.tree import BadTree
 from p2p.worker import overlays, side_process, user_processes, uv_guard
-from p2p.worker.allocations import LocalJob
 from p2p.worker.environments import bytecode, read_tracer
+from p2p.worker.local_job import LocalJob
 
 LOG, FOLDERS, OPENED = "log", "folders", "opened"
 # A build's path is replaced by a job's in binary files too, so it must be at least as long. With this width, the first
@@ -79,7 +79,8 @@ class Build:
         )
         width = max(PATH_WIDTH, len(os.fsencode(job.work)) + 16)
         padding = "_" * max(width - len(os.fsencode(folder / "work")) - 1, 1)
-        self.job = replace(job, directory=str(folder / padding), mounts=[], variables={}, command=None)
+        launch = replace(job.launch, mounts=[], variables={}, command=None)
+        self.job = replace(job, directory=str(folder / padding), launch=launch)
         self._work, self._user = self.job.work, job.user
         self._links = job.spec.links
         self._own_caches = False
@@ -157,15 +158,15 @@ class Build:
     ) -> int:
         job, work = self.job, str(self._work)
         env, cwd = {**env, "PWD": work}, self._work if job.user is None else self._log.parent
-        if job.image is not None:
+        if job.launch.container is not None:
             command, env = side_command(job, command, env, work, limit_mb=memory_mb)
             # The wrapper would run as root in the job user's folder. The engine enforces the memory limit.
             command, memory_mb = [*wrapper, *command] if job.user is None else command, 0
         elif job.user is not None:
             command = user_processes.command_line(job.user, (), work, [*wrapper, *command])
             env = user_processes.disguised(env)
-        elif job.mounts:
-            command = overlays.command_line(job.mounts, work, [*wrapper, *command])
+        elif job.launch.mounts:
+            command = overlays.command_line(job.launch.mounts, work, [*wrapper, *command])
         else:
             command = [*wrapper, *command]
         return await side_process.run(
@@ -221,7 +222,9 @@ class Build:
         written = (path for path, status in changed.written.items() if not stat.S_ISDIR(status.st_mode))
         # The tracer watches directories, and misses a file that is mounted on its own.
         mounted = (
-            os.fsencode(os.path.relpath(one.target, work)) for one in self.job.mounts if Path(one.target).is_file()
+            os.fsencode(os.path.relpath(one.target, work))
+            for one in self.job.launch.mounts
+            if Path(one.target).is_file()
         )
         reads = self._opened([*written, *changed.deleted, *mounted])
         tops = [work / os.fsdecode(top) for top in changed.environments]

@@ -15,9 +15,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
+from p2p.filestore.job_storage import BUILD_CACHES, BUILD_CACHES_LOCK
 from p2p.worker.job_environment import UV_CACHE
 
-CACHES, LOCK = "caches", "caches.lock"  # in the folder of builds
 _FROM_PIP = {  # pip's option -> uv's variables, of which the first is set, and the separator of its values
     "index-url": (("UV_INDEX_URL", "UV_DEFAULT_INDEX"), " "),
     "extra-index-url": (("UV_EXTRA_INDEX_URL", "UV_INDEX"), " "),
@@ -58,7 +58,7 @@ def from_pip(env: Mapping[str, str]) -> dict[str, str]:
 
 class BuildCaches:
     def __init__(self, builds: Path) -> None:
-        self._folder, self._lock = builds / CACHES, builds / LOCK
+        self._folder, self._lock = builds / BUILD_CACHES, builds / BUILD_CACHES_LOCK
         self.bytecode = self._folder / "bytecode"
 
     def variables(self, env: Mapping[str, str]) -> dict[str, str]:

@@ -11,7 +11,7 @@ from p2p.runner.linux.posix_spawn import LOG_FLAGS
 from p2p.runner.logs import StreamCap
 from p2p.runner.stream import Stream, gap_notice
 from p2p.system.job_user import acting
-from p2p.worker.allocations import LocalJob
+from p2p.worker.local_job import LocalJob
 
 
 class LiveLog:

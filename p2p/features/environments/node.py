@@ -2,6 +2,17 @@
 
 from __future__ import annotations
 
+from p2p.features.environments.worker import JobSetup
+from p2p.filestore.job_storage import SETUP
+from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.node.feature import NodeFeature
+from p2p.node.parts import NodeParts
 
-FEATURE = NodeFeature()
+
+def _register_worker(node: NodeParts, worker: WorkerPullLoop) -> None:
+    assert worker.files is not None
+    folder = (node.settings.data_dir / SETUP).resolve()
+    worker.hooks.setup = JobSetup(node.files, worker.files.work, worker.start_specs, folder, node.settings.work)
+
+
+FEATURE = NodeFeature(register_worker=_register_worker)

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import threading
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
@@ -21,16 +22,16 @@ from p2p.worker import input_notes, overlays
 from p2p.worker.agent import mount_rules
 from p2p.worker.agent.inputs.copies import InputCopies
 from p2p.worker.agent.inputs.input_paths import make_parents, remove_conflicts
-from p2p.worker.allocations import Allocations, LocalJob
 from p2p.worker.input_notes import InputNotes
+from p2p.worker.local_job import LocalJob
 
 MOUNTED_BYTES = 1 << 20  # a smaller environment is simply copied
 LARGE_BYTES = 100_000  # a relocated file of this size is deleted when its job has finished
 
 
 class EnvironmentPlacer:
-    def __init__(self, store: Store, copies: InputCopies, allocations: Allocations) -> None:
-        self._store, self._copies, self._allocations = store, copies, allocations
+    def __init__(self, store: Store, copies: InputCopies, environment: Callable[[LocalJob], Mapping[str, str]]) -> None:
+        self._store, self._copies, self._environment = store, copies, environment
         self._can_mount = False  # whether a test mount has worked on this host
         self._lock = threading.Lock()
         self._relocated: list[tuple[LocalJob, list[Path]]] = []
@@ -62,7 +63,7 @@ class EnvironmentPlacer:
             self._copies.place(result.shared, job.work, attempt, stop)
 
     def _mount(self, job: LocalJob, result: Result) -> bool:
-        """Adds the environments to `job.mounts`. Returns False if the job must get copies instead."""
+        """Adds the environments to `job.launch.mounts`. Returns False if the job must get copies instead."""
         mode, tops = mount_rules.mode_of(job), [os.fsdecode(top) for top in result.manifest.environments]
         is_wanted = mode == "overlay" or (mode == "auto" and result.shared.size >= MOUNTED_BYTES)
         if not tops or not is_wanted or _overlaps(job, tops) or mount_rules.obstacle_in_job(job, mode):
@@ -76,16 +77,18 @@ class EnvironmentPlacer:
             self._can_mount = True
         for top in tops:
             (target := make_parents(job.work, top)).mkdir(exist_ok=True)
-            job.mounts.append(overlays.Mount(str(lower / top), str(target), str(mount_rules.next_scratch(job))))
+            job.launch.mounts.append(overlays.Mount(str(lower / top), str(target), str(mount_rules.next_scratch(job))))
         input_notes.write(job.folder, InputNotes([], dict.fromkeys(tops, result.tree.root)))
         return True
 
     def _activate(self, job: LocalJob, prepared: Prepared) -> None:
-        env, given = self._allocations.environment_of(job, str(job.work)), job.spec.env
-        job.variables = activation.for_job(prepared.result.manifest.variables, str(job.work), env, given)
-        job.command = prepared.command
-        if job.mounts and "UV_LINK_MODE" not in env:  # uv warns when it cannot link from its cache into an overlay
-            job.variables["UV_LINK_MODE"] = "copy"
+        env, given = self._environment(job), job.spec.env
+        job.launch.variables = activation.for_job(prepared.result.manifest.variables, str(job.work), env, given)
+        job.launch.command = prepared.command
+        if (
+            job.launch.mounts and "UV_LINK_MODE" not in env
+        ):  # uv warns when it cannot link from its cache into an overlay
+            job.launch.variables["UV_LINK_MODE"] = "copy"
 
     def tidy(self) -> None:
         """Deletes the binaries that were adapted for jobs which have finished. A conda environment has tens of MB."""

@@ -16,13 +16,14 @@ import msgpack
 
 from coordination.jobs.cache_keys import TRACE_VARIABLE
 from coordination.jobs.limits import INPUT_MODE
+from p2p.features.containers.launch import image_of
 from p2p.features.environments import host, installers, result
 from p2p.features.environments.build import Built
 from p2p.features.environments.host import Python
 from p2p.features.environments.project import Project, Reads, digest
 from p2p.features.environments.recipes import Recipe, Tool
 from p2p.filestore.tree_cache import MAX_NOTE_BYTES, Cached
-from p2p.worker.allocations import LocalJob
+from p2p.worker.local_job import LocalJob
 
 _PINNED_PATCH = re.compile(r"^(?:requires-python\s*=.*|[a-z-]*@?)\d+\.\d+\.\d+", re.MULTILINE)
 _NEEDS_QUOTES = re.compile(r"[^\w/.+-]")
@@ -51,7 +52,7 @@ class Reuse:
             (recipe.script, recipe.cwd, recipe.outline, project.digest_of(Reads(recipe.defined_by)), base),
             (sorted(values.items()), sorted(spec.links.items())),
             (spec.user, job.user.uid if job.user is not None and recipe.tool is Tool.SHELL else None),
-            job.image and job.image.id,
+            (image := image_of(job)) and image.id,
             (host.system(), by_gpu and host.cuda_driver(), jobs if _NEEDS_QUOTES.search(jobs) else ""),
         )
         # Jobs for which this is equal would run exactly the same build.

@@ -9,8 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import lru_cache, partial
@@ -19,22 +20,30 @@ from typing import NamedTuple
 
 from config.settings import WorkerSettings
 from coordination.jobs.locality import environment_tag
+from coordination.queue.commands import SETUP_FAILED
 from p2p.features.environments import installers, recipes
 from p2p.features.environments.build import LOG, Build, BuildFailed, Site
 from p2p.features.environments.host import Pythons
 from p2p.features.environments.live_log import LiveLog
+from p2p.features.environments.placer import EnvironmentPlacer
 from p2p.features.environments.project import Project
 from p2p.features.environments.recipes import NoRecipe, Recipe, Tool
 from p2p.features.environments.result import Prepared, Result
 from p2p.features.environments.reuse import Reuse
+from p2p.filestore.job_storage import BUILD_CACHES
+from p2p.filestore.keeper import NoRoom
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.shared_work import SharedWork
-from p2p.filestore.tree_cache import Cached, TreeCache, Wanted
+from p2p.filestore.tree_cache import Cached, Wanted
 from p2p.runner import logs
 from p2p.system.tasks import cancel_all
 from p2p.transfer.durable import delete
-from p2p.worker.allocations import Key, LocalJob, memory_limit_mb
+from p2p.worker.agent.inputs.input_paths import PathBlocked
+from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
+from p2p.worker.hooks import CannotStart, Setup
 from p2p.worker.job_environment import VENV
+from p2p.worker.local_job import Key, LocalJob
+from p2p.worker.start_specs import StartSpecs, memory_limit_mb
 
 REMEMBERED_SECONDS = 600.0  # how long a failure is cached
 KEPT_SECONDS = 7 * 86_400.0  # for logs, and for the folders in which earlier releases kept results
@@ -46,8 +55,9 @@ PYTHONS = "pythons"
 _WITHOUT_INPUTS = b"[p2p: the setup failed without reading an input; running it again without the inputs]\n"
 
 
-class SetupFailed(Exception):
-    """The environment or the `setup` of a job has failed. The message is shown to the user."""
+class SetupFailed(CannotStart):
+    def __init__(self, message: str) -> None:
+        super().__init__(message, SETUP_FAILED)
 
 
 class _Order(NamedTuple):
@@ -68,23 +78,18 @@ class _Run:
     failed_at: float = 0.0  # monotonic
 
 
-class JobSetup:
+class JobSetup(Setup):
     """Runs builds below `folder`. Use on the event loop."""
 
     def __init__(
-        self,
-        files: NodeFiles,
-        cache: TreeCache,
-        folder: Path,
-        settings: WorkerSettings,
-        *,
-        environment: Callable[[LocalJob], Mapping[str, str]],
-        copy_result: Callable[[LocalJob, Prepared], None],
-        place_inputs: Callable[[LocalJob, Mapping[str, str]], None],
+        self, files: NodeFiles, work: WorkFolders, start_specs: StartSpecs, folder: Path, settings: WorkerSettings
     ) -> None:
-        """`copy_result` and `place_inputs` put files into the directory of a build, and block."""
-        self._files, self._cache, self._folder, self._settings = files, cache, folder, settings
-        self._copy_result, self._place_inputs = copy_result, place_inputs
+        def environment(job: LocalJob) -> Mapping[str, str]:
+            return start_specs.environment_of(job, str(job.work))
+
+        self._files, self._cache, self._folder, self._settings = files, work.cache, folder, settings
+        self._placer = EnvironmentPlacer(files.store, work.copies, environment)
+        self._place_inputs = partial(work.place_inputs, stop=threading.Event())
         self._site = Site(files, installers.BuildCaches(folder), Pythons(folder / PYTHONS), environment)
         self._work = SharedWork[Cached]()
         self._runs: dict[Key, dict[str, _Run]] = {}  # of the jobs that are being prepared, by `Reuse.identity`
@@ -92,11 +97,10 @@ class JobSetup:
         self._building: set[str] = set()  # names of folders
         self._load = lru_cache(DECODED_RESULTS)(partial(Result.load, files.store))
 
-    async def prepare(self, job: LocalJob, inputs: Mapping[str, str]) -> Prepared | None:
-        """Returns what to install in the job's directory, if anything. Its tree and `inputs` must be in the store.
-        Raises SetupFailed, with the output in the job's stderr."""
+    async def install(self, job: LocalJob, inputs: Mapping[str, str], stop: threading.Event) -> None:
+        """After SetupFailed, the output is in the job's stderr."""
         if not recipes.may_have_one(job.spec):
-            return None
+            return
         try:
             prepared = await self._prepare_environment(job)
             if job.spec.setup:
@@ -105,14 +109,22 @@ class JobSetup:
             raise SetupFailed(str(error)) from None
         finally:
             job.preparing = ""
-        return prepared
+        if prepared is not None:
+            await self._files.run(self._place, job, prepared, stop)
+
+    def _place(self, job: LocalJob, prepared: Prepared, stop: threading.Event) -> None:
+        try:
+            self._placer.place(job, prepared, stop)
+        except BaseException as error:
+            delete(job.work)  # a partial copy may be large
+            if isinstance(error, PathBlocked | NoRoom):
+                raise NotPrepared(f"its environment cannot be placed: {error}") from None
+            raise
 
     def release(self, job: LocalJob) -> None:
-        """Call after `prepare`, once the result is in the job's directory."""
         self._runs.pop(job.key, None)
 
     def roots_in_use(self) -> set[str]:
-        """The results that have not been released. Thread-safe."""
         return {run.root for runs in list(self._runs.values()) for run in list(runs.values()) if run.root}
 
     async def _prepare_environment(self, job: LocalJob) -> Prepared | None:
@@ -139,7 +151,7 @@ class JobSetup:
     def _order_setup(self, job: LocalJob, inputs: Mapping[str, str], base: Prepared | None) -> _Order:
         project = self._project(job, inputs)
         is_active = self._site.environment(job).get("VIRTUAL_ENV") == str(job.work / VENV)
-        needs_venv = is_active and base is None and job.image is None
+        needs_venv = is_active and base is None and job.launch.container is None
         recipe = recipes.of_setup(job.spec, project, needs_venv=needs_venv)
         if base is not None:
             recipe = replace(recipe, variables=base.result.manifest.variables)
@@ -218,7 +230,7 @@ class JobSetup:
         built = await build.run(
             order.reuse.variables,
             limit_mb if order.recipe.tool is Tool.SHELL else limit_mb and max(limit_mb, INSTALLER_MB),
-            partial(self._copy_result, build.job, order.base) if order.base else lambda: None,
+            partial(self._placer.copy, build.job, order.base) if order.base else lambda: None,
             partial(self._place_inputs, build.job, inputs) if inputs else None,
         )
         self._files.on_change()
@@ -234,10 +246,11 @@ class JobSetup:
         """Deletes the directories of interrupted builds, and old logs. Blocks."""
         with suppress(FileNotFoundError):
             for folder in list(self._folder.iterdir()):
-                if folder.is_dir() and folder.name not in (installers.CACHES, *self._building):
+                if folder.is_dir() and folder.name not in (BUILD_CACHES, *self._building):
                     is_old = time.time() - folder.stat().st_mtime > KEPT_SECONDS
                     for path in [folder] if is_old else folder.glob("_*"):
                         delete(path)
+        self._placer.tidy()
 
 
 def _make_folder(folder: Path, job: LocalJob) -> None:

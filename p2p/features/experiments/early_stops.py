@@ -22,7 +22,8 @@ from p2p.features.experiments.metric_watch import MetricWatch, Series
 from p2p.features.experiments.metrics.series import Point
 from p2p.raft.driver import Overloaded
 from p2p.worker.agent.dispatcher_client import DispatcherClient
-from p2p.worker.allocations import Key, LocalJob
+from p2p.worker.hooks import AttemptHook
+from p2p.worker.local_job import Key, LocalJob
 
 log = logging.getLogger(__name__)
 
@@ -41,7 +42,7 @@ class _Watched:
     is_complete: bool = False  # it has exited, and all its values are read
 
 
-class EarlyStops:
+class EarlyStops(AttemptHook):
     """`stop` has the runner stop attempts, and ignores those that have exited or are stopping. `is_saving` blocks."""
 
     def __init__(
@@ -56,7 +57,6 @@ class EarlyStops:
         self._added = asyncio.Event()
 
     def watch(self, job: LocalJob) -> None:
-        """Call this when an attempt has started, or has been adopted."""
         if text := job.spec.stop_early:
             rule = halving.parse(text)
             read = self._metrics.follow(job, rule.objective.metric)

@@ -20,7 +20,7 @@ from p2p.features.experiments.metrics.file_sources import is_metric_file
 from p2p.system.job_user import acting
 from p2p.transfer.content import read_fully
 from p2p.worker.agent.outputs.changes import changes
-from p2p.worker.allocations import LocalJob
+from p2p.worker.local_job import LocalJob
 from p2p.worker.reports.report_file import opened
 from p2p.worker.snapshots.places import DECLARED, Place, Places, list_place
 from p2p.worker.snapshots.restore import Contents

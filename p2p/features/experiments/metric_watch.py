@@ -12,16 +12,14 @@ import logging
 import os
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.experiments import metric_summary
-from coordination.jobs.experiments.metric_summary import Extent
 from coordination.leader.attempt_reports import LiveMetrics
-from coordination.reads.experiments.metrics import result_numbers
 from p2p.features.experiments import metric_files
 from p2p.features.experiments.metrics import history, not_compared
 from p2p.features.experiments.metrics.collector import Collector
@@ -29,10 +27,13 @@ from p2p.features.experiments.metrics.file_sources import is_metric_file
 from p2p.features.experiments.metrics.patterns import Matcher
 from p2p.features.experiments.metrics.series import Point
 from p2p.worker.agent.dispatcher_client import DispatcherClient
-from p2p.worker.allocations import CHECKPOINT_FILE, CHECKPOINTS, OUTPUTS, Allocations, Key, LocalJob
-from p2p.worker.job_environment import STDIN_FILE
+from p2p.worker.allocations import Allocations
+from p2p.worker.folder_layout import CHECKPOINT_FILE, CHECKPOINTS, OUTPUTS, STDIN_FILE
+from p2p.worker.hooks import NO_REPORTS, NOTHING, AttemptHook, Collected, MetricReader
+from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.reports import progress_log, report_file
 from p2p.worker.snapshots.places import Listing
+from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.save_time import last_save
 from p2p.worker.snapshots.watcher import Metrics
 
@@ -48,25 +49,6 @@ SNAPSHOT_SECONDS = 5.0  # of reading, for which a snapshot of a running attempt 
 RESEND_SECONDS = 20.0  # an unchanged summary is sent again, because a new leader has none
 _REPORTS = frozenset({report_file.REPORTS, progress_log.PROGRESS, progress_log.FILE})
 _USUAL = frozenset({"stdout", "stderr", "result.json", STDIN_FILE, OUTPUTS, CHECKPOINTS})  # in an attempt's folder
-
-
-class Collected(NamedTuple):
-    """The metrics of a finished attempt, and the warnings about them."""
-
-    extents: Mapping[str, Extent] = {}
-    warnings: Sequence[str] = ()
-    may_have_reports: bool = True  # False saves looking for its report files again
-
-    def summary(self, result: bytes | None) -> bytes | None:
-        """The value of `AttemptDone.metrics`."""
-        if result is None or len(result) <= metric_summary.READ_RESULT_BYTES:
-            return metric_summary.packed(self.extents)
-        extents = dict(self.extents)
-        metric_summary.add_result(extents, result_numbers(result))
-        return metric_summary.packed(extents)
-
-
-NOTHING, NO_REPORTS = Collected(), Collected(may_have_reports=False)
 
 
 class Series(NamedTuple):
@@ -96,18 +78,31 @@ class _Attempt:
         return self._collector
 
 
-class MetricWatch:
+class MetricWatch(AttemptHook, MetricReader):
     """The methods that block may be called from any thread."""
 
-    def __init__(
-        self, allocations: Allocations, dispatcher: DispatcherClient, is_stored: Callable[[], bool] = lambda: True
-    ) -> None:
-        """`is_stored` returns whether all voters can read a result that has a summary."""
-        self._allocations, self._dispatcher, self.is_stored = allocations, dispatcher, is_stored
+    def __init__(self, allocations: Allocations, dispatcher: DispatcherClient, interval_seconds: float) -> None:
+        self._allocations, self._dispatcher, self._interval_seconds = allocations, dispatcher, interval_seconds
         self._attempts: dict[Key, _Attempt] = {}
         self._matcher = Matcher()
+        self.voters_are_upgraded: Callable[[], bool] = lambda: True
         self.on_ahead: Callable[[LocalJob], None] = lambda job: None  # see `JobSnapshots.note_new_metrics`
         self.check_resume: Callable[[LocalJob], None] = lambda job: None  # see `ResumeChecks.update`
+
+    def is_stored(self) -> bool:
+        return self.voters_are_upgraded()
+
+    def is_metric_file(self, name: str) -> bool:
+        return is_metric_file(name)
+
+    def has_series(self, contents: Contents) -> bool:
+        try:
+            return any(len(metric.points) > 1 for metric in history.unpacked(contents.history).values())
+        except ValueError:
+            return False
+
+    def record_start(self, job: LocalJob, contents: Contents) -> None:
+        metric_files.record_start(job, contents)
 
     def follow(self, job: LocalJob, name: str) -> Callable[[], Series]:
         """Returns a function that reads what is new and returns all values of a metric so far. It blocks, and still
@@ -145,8 +140,8 @@ class MetricWatch:
 
     # -- running attempts ----------------------------------------------------------------------------------------------
 
-    async def run(self, interval_seconds: float) -> None:
-        pause = interval_seconds
+    async def run(self) -> None:
+        pause = self._interval_seconds
         try:
             while True:
                 await asyncio.sleep(pause)
@@ -156,7 +151,7 @@ class MetricWatch:
                 running = [job for job in jobs.values() if _is_read(job) and (job.started_ms or 0) <= started_by_ms]
                 started = time.monotonic()
                 is_behind, changed = await asyncio.to_thread(self._read_all, running) if running else (False, [])
-                pause = (time.monotonic() - started) * (1 / BUSY_SHARE - 1) if is_behind else interval_seconds
+                pause = (time.monotonic() - started) * (1 / BUSY_SHARE - 1) if is_behind else self._interval_seconds
                 if changed:
                     await self._send_changed(changed)
                 if self._matcher.is_running and not any(job.spec.metrics for job in jobs.values()):
@@ -191,7 +186,6 @@ class MetricWatch:
             log.debug("the metrics of running jobs will be sent again: %s", error)
 
     def for_snapshot(self, job: LocalJob, listing: Listing) -> Metrics:
-        """Reads the values that the job had reported when its files were listed. Blocks."""
         if job.rank:
             return Metrics()
         attempt, saved_at = self._attempt(job), last_save(listing)
@@ -217,6 +211,24 @@ class MetricWatch:
         return Metrics(history.packed(saved), (summary or b"").decode())
 
     # -- finished attempts ---------------------------------------------------------------------------------------------
+
+    def collect(
+        self, ended: Sequence[tuple[LocalJob, bool]], with_outputs: Collection[Key]
+    ) -> tuple[dict[Key, Collected], list[Key]]:
+        found: dict[Key, Collected] = {}
+        skipped: list[Key] = []
+        interrupted: list[Key] = []
+        until = time.monotonic() + SLICE_SECONDS
+        for job, completed in ended:
+            if not self.may_have_any(job, has_outputs=job.key in with_outputs or job.outcome.outputs is not None):
+                found[job.key] = NO_REPORTS
+            elif interrupted:
+                skipped.append(job.key)
+            elif (collected := self.finish(job, until, completed=completed)) is None:
+                interrupted.append(job.key)
+            else:
+                found[job.key] = collected
+        return found, skipped + interrupted
 
     def may_have_any(self, job: LocalJob, *, has_outputs: bool) -> bool:
         """Whether a finished attempt needs `finish`. For most short jobs this is the only cost of metrics. Blocks."""

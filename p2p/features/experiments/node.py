@@ -4,8 +4,14 @@ from __future__ import annotations
 
 from aiohttp import web
 
+from coordination.queue.commands import METRICS
 from p2p.api.server.context import Context
+from p2p.cluster.releases import voters_below
+from p2p.features.experiments.early_stops import EarlyStops
+from p2p.features.experiments.metric_watch import MetricWatch
 from p2p.features.experiments.routes import curves, reports, results
+from p2p.features.experiments.trackers import Trackers
+from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.node.feature import NodeFeature
 from p2p.node.parts import NodeParts
 from p2p.worker.reports.report_file import ReportFiles
@@ -15,4 +21,17 @@ def _serve(node: NodeParts, context: Context, app: web.Application) -> None:
     app[curves.REPORT_FILES] = ReportFiles()
 
 
-FEATURE = NodeFeature(routes=[curves.routes, reports.routes, results.routes], serve=_serve)
+def _register_worker(node: NodeParts, worker: WorkerPullLoop) -> None:
+    assert worker.files is not None
+    snapshots, interval_seconds = worker.files.snapshots, node.settings.queue.heartbeat_seconds
+    metrics = MetricWatch(worker.allocations, worker.dispatcher, interval_seconds)
+    metrics.voters_are_upgraded = lambda: not voters_below(node.cluster, METRICS)
+    metrics.on_ahead, metrics.check_resume = snapshots.note_new_metrics, snapshots.resume_checks.update
+    early_stops = EarlyStops(metrics, worker.dispatcher, worker.stop_attempts, snapshots.is_saving)
+    worker.hooks.metrics = metrics
+    worker.hooks.attempts += [Trackers(), metrics, early_stops]
+
+
+FEATURE = NodeFeature(
+    routes=[curves.routes, reports.routes, results.routes], serve=_serve, register_worker=_register_worker
+)

@@ -24,7 +24,7 @@ from p2p.startup import import_path
 from p2p.system.tasks import in_thread
 from p2p.worker import user_processes
 from p2p.worker.agent.mount_rules import MOUNTS
-from p2p.worker.allocations import LocalJob
+from p2p.worker.local_job import LocalJob
 
 LAUNCHER = Path(__file__).with_name("entry_launcher.py")
 START_SECONDS = 60.0
@@ -83,7 +83,7 @@ async def enter(runner: RunnerClient, job: LocalJob, module: str) -> socket.sock
 
 
 def _command(job: LocalJob, module: str, name: str) -> list[str]:
-    """Blocks. `job.mounts` is empty after a restart of the node, but their directory remains."""
+    """Blocks. `job.launch.mounts` is empty after a restart of the node, but their directory remains."""
     command = [*import_path.isolated_command(module), name]
     if (job.folder / MOUNTS).exists():
         command = [sys.executable, "-I", "-S", str(LAUNCHER), str(job.pid), *command]

@@ -24,9 +24,11 @@ from p2p.runner.linux.posix_spawn import LOG_FLAGS
 from p2p.system.job_user import acting
 from p2p.system.tasks import wait_for_event
 from p2p.worker.agent.activity import gpu_use_of
-from p2p.worker.allocations import Allocations, Key, LocalJob
+from p2p.worker.allocations import Allocations
 from p2p.worker.folder_layout import IDLE_WARNING
 from p2p.worker.gpu.devices import IDLE_BELOW
+from p2p.worker.hooks import AttemptHook
+from p2p.worker.local_job import Key, LocalJob
 
 log = logging.getLogger(__name__)
 
@@ -76,7 +78,7 @@ class IdleClock:
         return self.warned_at is not None and now - self.warned_at >= self.notice_seconds
 
 
-class IdleWatch:
+class IdleWatch(AttemptHook):
     """`sample` measures the attempts' CPU time, and `stop` has the runner stop attempts."""
 
     def __init__(
@@ -90,7 +92,6 @@ class IdleWatch:
         self._added = asyncio.Event()
 
     def watch(self, job: LocalJob) -> None:
-        """Call this when an attempt has started, or has been adopted."""
         if (limit := job.spec.idle_seconds) and not job.rank:
             self._watched[job.key] = job, IdleClock(limit, time.monotonic())
             self._added.set()
@@ -114,11 +115,6 @@ class IdleWatch:
                 await asyncio.to_thread(_warn, job, clock.notice_seconds)
             elif clock.is_over(now):
                 await self._stop([Notice(*job.key, IDLE)])
-
-
-def error_of(job: LocalJob) -> str:
-    """The error of an attempt that was stopped with the reason `IDLE`."""
-    return f"it was stopped because it was idle for {span(job.spec.idle_seconds or 0)} (--idle-timeout)"
 
 
 def _input_stamp(job: LocalJob) -> int:

@@ -8,9 +8,9 @@ from typing import Annotated, Literal
 from typing_extensions import TypedDict
 
 from coordination.responses import At, says
-from p2p.worker.allocations import LocalJob
 from p2p.worker.gpu.accounting import GpuGrant, ownership
 from p2p.worker.gpu.devices import MAX_HOLDERS, Gpu, GpuRecord, Reading
+from p2p.worker.local_job import LocalJob
 
 State = Literal["allocated", "free", "stranger", "unhealthy", "unknown"]
 SLIGHT_SHARE = 0.05  # a GPU is still free if foreign processes, such as a desktop, use at most this much of its memory
@@ -114,7 +114,7 @@ def _holding(job: LocalJob) -> HoldingJob:
         "group": job.spec.group,
         "user": job.spec.user,
         "share": job.shape["gpu_share"],
-        "since": job.since_ms / 1000 if job.since_ms else None,
+        "since": job.gpus_since_ms / 1000 if job.gpus_since_ms else None,
     }
 
 

@@ -8,10 +8,12 @@ import time
 from coordination.leader.leases import ActivityReport
 from coordination.reads.progress import PREPARING
 from p2p.runner.client import ActivitySample
-from p2p.worker.allocations import MAX_PROGRESS_BYTES, Allocations, Key, LocalJob, read_json
+from p2p.worker.allocations import Allocations
 from p2p.worker.gpu.accounting import CpuWork, ownership, utilization
 from p2p.worker.gpu.devices import IDLE_BELOW
+from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.reports import progress_log
+from p2p.worker.reports.small_files import MAX_PROGRESS_BYTES, read_json
 
 
 def activity_of(
@@ -20,13 +22,13 @@ def activity_of(
     """`gpu_use` is in percent. If it is None (unknown), a job with GPUs counts as busy."""
     busy = bool(job.gpus) and (gpu_use is None or gpu_use >= IDLE_BELOW)
     if sample is None:
-        reported = job.held_progress or _preparation(job)
+        reported = job.heartbeat.held_progress or _preparation(job)
         return ActivityReport(job.id, job.attempt, busy=busy or job.moves_files, progress=reported)
     cpu_seconds = sample.cpu_seconds
     if job.gpus:
-        if job.cpu_work is None:
-            job.cpu_work = CpuWork(len(job.gpus))
-        cpu_seconds = round(job.cpu_work.add(cpu_seconds, time.monotonic()), 2)
+        if job.heartbeat.cpu_work is None:
+            job.heartbeat.cpu_work = CpuWork(len(job.gpus))
+        cpu_seconds = round(job.heartbeat.cpu_work.add(cpu_seconds, time.monotonic()), 2)
     return ActivityReport(
         job.id,
         job.attempt,
@@ -42,7 +44,9 @@ def _preparation(job: LocalJob) -> bytes | None:
     """What a job waits for before it starts, as its progress. The report of its start withdraws that."""
     if job.started_ms is None and job.preparing:
         return json.dumps({PREPARING: job.preparing}).encode()
-    return b"null" if job.prepared and not job.start_reported and not job.progress_mtime_ms else None
+    return (
+        b"null" if job.prepared and not job.heartbeat.start_reported and not job.heartbeat.progress_mtime_ms else None
+    )
 
 
 def gpu_use_of(allocations: Allocations) -> dict[Key, float]:
@@ -67,22 +71,27 @@ def changed_progress(jobs: list[LocalJob], samples: dict[Key, ActivitySample]) -
         sample = samples.get(job.key)
         if sample is None:
             continue
-        warning = "; ".join(filter(None, [job.checkpoint_problem, job.snapshot_problem, job.unprotected_warning]))
-        problem_changed = warning != job.reported_checkpoint_problem
-        if sample.progress_mtime_ms <= job.progress_mtime_ms and not problem_changed:
+        warning = "; ".join(
+            filter(
+                None,
+                [job.heartbeat.checkpoint_problem, job.heartbeat.snapshot_problem, job.heartbeat.unprotected_warning],
+            )
+        )
+        problem_changed = warning != job.heartbeat.reported_warning
+        if sample.progress_mtime_ms <= job.heartbeat.progress_mtime_ms and not problem_changed:
             continue
         try:
             body = read_json(job.folder / "progress.json", MAX_PROGRESS_BYTES)
         except ValueError as problem:
-            if job.progress_bad_mtime_ms != sample.progress_mtime_ms:
-                job.progress_bad_mtime_ms = sample.progress_mtime_ms
+            if job.heartbeat.progress_bad_mtime_ms != sample.progress_mtime_ms:
+                job.heartbeat.progress_bad_mtime_ms = sample.progress_mtime_ms
                 continue
             body = json.dumps({"error": str(problem)}).encode()
         body = body and job.mask.json(body)
-        if body is not None and sample.progress_mtime_ms > job.progress_mtime_ms:
+        if body is not None and sample.progress_mtime_ms > job.heartbeat.progress_mtime_ms:
             progress_log.add(job.folder, sample.progress_mtime_ms, body)
         if body is not None or problem_changed:
-            job.progress_mtime_ms, job.reported_checkpoint_problem = sample.progress_mtime_ms, warning
+            job.heartbeat.progress_mtime_ms, job.heartbeat.reported_warning = sample.progress_mtime_ms, warning
             changed[job.key] = _with_problem(body or b"null", warning)
     return changed
 

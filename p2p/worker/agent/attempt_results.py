@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import time
 from collections import Counter
 from collections.abc import Mapping
 from functools import partial
@@ -15,8 +14,7 @@ from coordination import job_warnings
 from coordination.causes import IDLE, SERVICE_EXITED, STOPPED_EARLY
 from coordination.queue.commands import SETUP_FAILED, UNSPENT, AttemptDone, AttemptLog
 from coordination.scheduling.cuda_oom import TAIL_BYTES, is_cuda_oom
-from p2p.features.experiments.metric_watch import NO_REPORTS, NOTHING, SLICE_SECONDS, Collected, MetricWatch
-from p2p.features.interactive import idle
+from coordination.wording import span
 from p2p.runner.client import AttemptReport, RunnerClient
 from p2p.runner.logs import tail
 from p2p.system.job_user import acting
@@ -29,19 +27,14 @@ from p2p.worker.agent.logs.job_logs import JobLogs, is_long
 from p2p.worker.agent.logs.pending_logs import LogSource
 from p2p.worker.agent.outputs import missing_files
 from p2p.worker.agent.resume_reports import ResumeReports
-from p2p.worker.allocations import (
-    CHECKPOINT_FILE,
-    MAX_CHECKPOINT_BYTES,
-    MAX_RESULT_BYTES,
-    Allocations,
-    Key,
-    LocalJob,
-    read_end,
-    read_json,
-)
+from p2p.worker.allocations import Allocations
+from p2p.worker.folder_layout import CHECKPOINT_FILE
+from p2p.worker.hooks import NOTHING, Collected, Hooks
 from p2p.worker.inspection import python_stack
 from p2p.worker.job_folders import note_end
+from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.reports import progress_log
+from p2p.worker.reports.small_files import MAX_CHECKPOINT_BYTES, MAX_RESULT_BYTES, read_end, read_json
 
 REPORT_BATCH = 500
 REPORT_BYTES = 4 << 20  # of results and checkpoints in one report
@@ -68,13 +61,13 @@ class ResultOutbox:
         dispatcher: DispatcherClient,
         allocations: Allocations,
         stats: Counter[str],
+        hooks: Hooks,
         files: JobFiles | None = None,
         logs: JobLogs | None = None,
-        metrics: MetricWatch | None = None,
         resumes: ResumeReports | None = None,
     ) -> None:
         self._dispatcher, self._allocations, self._stats = dispatcher, allocations, stats
-        self._files, self._logs, self._metrics, self._resumes = files, logs, metrics, resumes
+        self._files, self._logs, self._hooks, self._resumes = files, logs, hooks, resumes
         self._logs_seen: set[Key] = set()
         # Results that wait for their logs. The report is here once it waits for nothing else.
         self._awaiting_logs: dict[Key, AttemptReport | None] = {}
@@ -100,7 +93,7 @@ class ResultOutbox:
         """Reports the attempts that a SIGTERM from outside has stopped as drained, so that they are not counted."""
         for report in list(filter(_was_terminated, self._reports.values())):
             self._reports[report.key] = report._replace(reason="drained", error="it received SIGTERM")
-            self._allocations.jobs[report.key].stop_reason = why
+            self._allocations.jobs[report.key].outcome.stop_reason = why
 
     def _save_files(self, files: JobFiles, report: AttemptReport) -> None:
         """Defers the result until the attempt's files are stored."""
@@ -132,42 +125,21 @@ class ResultOutbox:
         if self._resumes is not None:
             self._resumes.update(job for _, job in ended)
         for _, job in ended:
-            job.has_folder = job.spec.folder or os.access(job.directory, os.F_OK)
-            if job.has_folder and job.mask:
+            job.outcome.has_folder = job.spec.folder or os.access(job.directory, os.F_OK)
+            if job.outcome.has_folder and job.mask:
                 mask_report_files(job)
-        with_folder = [(job, report) for report, job in ended if job.has_folder]
+        with_folder = [(job, report) for report, job in ended if job.outcome.has_folder]
         left = {job.key: report for job, report in with_folder if files is not None and files.has_left(job, report)}
-        metrics, unread = self._read_metrics(with_folder, left)  # before the logs are stored, which include the curves
+        # Before the logs are stored, which include the curves.
+        metrics, unread = self._hooks.metrics.collect([(job, ran_to_end(report)) for job, report in with_folder], left)
         unseen = [(job, report) for job, report in with_folder if job.key in metrics and job.key not in self._logs_seen]
         sources, empty = logs.note(unseen) if logs is not None else ([], [])
-        urgent = {job.key for job, report in unseen if job.key in left or job.outputs or is_long(report)}
+        urgent = {job.key for job, report in unseen if job.key in left or job.outcome.outputs or is_long(report)}
         urgent &= {source.key for source in sources}
         waiting = {*left, *urgent, *unread, *list(self._awaiting_logs)}
         ready = [(report, job) for report, job in ended if job.key not in waiting]
         items = collect_results(self._allocations, ready, metrics)
         return _Looked(list(left.values()), sources, empty, urgent, items, unread)
-
-    def _read_metrics(
-        self, ended: list[tuple[LocalJob, AttemptReport]], with_outputs: Mapping[Key, object]
-    ) -> tuple[dict[Key, Collected], list[Key]]:
-        """Returns the metrics of the attempts that could be read in one slice of time, and the other attempts in the
-        order in which to continue."""
-        if self._metrics is None:
-            return {job.key: NOTHING for job, _ in ended}, []
-        found: dict[Key, Collected] = {}
-        skipped: list[Key] = []
-        interrupted: list[Key] = []
-        until = time.monotonic() + SLICE_SECONDS
-        for job, report in ended:
-            if not self._metrics.may_have_any(job, has_outputs=job.key in with_outputs or job.outputs is not None):
-                found[job.key] = NO_REPORTS
-            elif interrupted:
-                skipped.append(job.key)
-            elif (collected := self._metrics.finish(job, until, completed=ran_to_end(report))) is None:
-                interrupted.append(job.key)
-            else:
-                found[job.key] = collected
-        return found, skipped + interrupted
 
     async def deliver(self, runner: RunnerClient) -> None:
         """Reports a batch to the leader, then acknowledges it to the runner. On any error it stays in the outbox."""
@@ -183,7 +155,7 @@ class ResultOutbox:
         for key in filter(self._reports.__contains__, looked.unread):
             self._reports[key] = self._reports.pop(key)  # behind the others
         items = looked.items
-        if self._metrics is not None and any(item.metrics for item in items) and not self._metrics.is_stored():
+        if any(item.metrics for item in items) and not self._hooks.metrics.is_stored():
             items = tuple(item._replace(metrics=None) for item in items)
         keys = [(item.id, item.attempt) for item in items]
         if not keys:
@@ -199,8 +171,7 @@ class ResultOutbox:
         for key in keys:
             if files is not None:
                 files.snapshots.reported(self._allocations.jobs[key])
-            if self._metrics is not None:
-                self._metrics.forget(key)
+            self._hooks.metrics.forget(key)
             self._logs_seen.discard(key)
             del self._reports[key]
             del self._allocations.jobs[key]
@@ -225,16 +196,18 @@ def result_of(
     allocations: Allocations, report: AttemptReport, job: LocalJob, metrics: Collected = NOTHING
 ) -> AttemptDone:
     """Builds an attempt's result. Reads ``result.json``, and ``checkpoint.json`` if the attempt did not complete."""
-    ok = completed(report) and not job.storage_failure
+    outcome = job.outcome
+    ok = completed(report) and not outcome.storage_failure
     if report.reason == STOPPED_EARLY:  # how the process took the signal is not a result of the job
         report = report._replace(error=None, exit_code=None, signal=None)
     if report.reason == IDLE:
-        report = report._replace(error=idle.error_of(job), exit_code=None, signal=None)
-    error = job.storage_failure or report.error
+        why = f"it was stopped because it was idle for {span(job.spec.idle_seconds or 0)} (--idle-timeout)"
+        report = report._replace(error=why, exit_code=None, signal=None)
+    error = outcome.storage_failure or report.error
     result: bytes | None = None
     checkpoint: bytes | None = None
     warnings: list[str] = []
-    if report.started_ms is not None and job.has_folder:
+    if report.started_ms is not None and outcome.has_folder:
         try:
             result = read_json(f"{job.directory}/result.json", MAX_RESULT_BYTES, warnings)
         except ValueError as problem:
@@ -257,13 +230,13 @@ def result_of(
         error = f"{error}; submit it with a folder to see what it prints"
     if report.reason == "timeout" and python_stack.kept(job.folder):
         error = f"{error}; for its stack trace: p2pctl logs ID --stack"
-    if job.stop_reason is not None and report.reason != "exit":
-        error = f"{error}: {job.stop_reason}"
+    if outcome.stop_reason is not None and report.reason != "exit":
+        error = f"{error}: {outcome.stop_reason}"
     over_mb = report.usage.get("over_memory_mb", 0)
     if over_mb and report.reason != "memory_limit":
         excess = f"it used {over_mb:.0f} MB of memory, more than its limit"
         error = f"{error}; {excess}" if error else excess
-    cause = OUTPUTS_NOT_STORED if job.storage_failure else report.reason or "exit"
+    cause = OUTPUTS_NOT_STORED if outcome.storage_failure else report.reason or "exit"
     if cause == "exit" and not ok and _ran_out_of_gpu_memory(job, error or ""):
         cause = "cuda_oom"
     if not ok and cause in ("exit", "spawn_failed", SETUP_FAILED):
@@ -272,9 +245,16 @@ def result_of(
         with acting(job.user):
             warnings += input_notes.warnings(job.folder, None if ok else report.error)
     error = job_warnings.joined(
-        [error, *warnings, job.outputs_problem, job.logs_problem, job.saved_problem, job.image_warning]
+        [
+            error,
+            *warnings,
+            outcome.outputs_problem,
+            outcome.logs_problem,
+            outcome.restore_warning,
+            outcome.image_warning,
+        ]
     )
-    if job.has_folder:
+    if outcome.has_folder:
         note_end(job.directory, failed=not ok and cause not in NO_FAILURE)
     code = report.exit_code if report.exit_code is not None else (-report.signal if report.signal else None)
     return AttemptDone(
@@ -290,8 +270,8 @@ def result_of(
         cause=cause,
         gpu_memory_mb=allocations.smallest_gpu_mb(job),
         checkpoint=checkpoint and job.mask.json(checkpoint),
-        outputs=job.outputs or None,
-        saved=job.saved or None,
+        outputs=outcome.outputs or None,
+        saved=outcome.saved or None,
         metrics=None if job.rank else metrics.summary(result),
     )
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -34,9 +34,9 @@ class CapacityReporter:
         self._reported_gpus: tuple[GpuOffer, ...] = ()
         self._features = features.of_node(())
 
-    def set_runner(self, start_fields: Collection[str]) -> None:
-        """Advertises the features of this machine, and those that a runner with these `StartSpec` fields supports."""
-        self._features = features.of_node(start_fields) | self._allocations.images.features
+    def set_features(self, start_fields: Collection[str], more: Iterable[frozenset[str]]) -> None:
+        """Advertises the features that a runner with these `StartSpec` fields supports, and `more`."""
+        self._features = features.of_node(start_fields).union(*more)
 
     def report(self) -> None:
         free, total = self._allocations.free(), self._allocations.total

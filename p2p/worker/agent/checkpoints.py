@@ -14,7 +14,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from coordination.queue.commands import Began
-from p2p.worker.allocations import CHECKPOINT_FILE, MAX_CHECKPOINT_BYTES, Key, LocalJob, read_json
+from p2p.worker.folder_layout import CHECKPOINT_FILE
+from p2p.worker.local_job import Key, LocalJob
+from p2p.worker.reports.small_files import MAX_CHECKPOINT_BYTES, read_json
 
 log = logging.getLogger(__name__)
 
@@ -79,12 +81,12 @@ class Checkpoints:
             # A file that is unchanged and still invalid is not half-written, so the problem is reported.
             if sent.bad == stamp != sent.seen:
                 log.warning("job %s, attempt %d: its checkpoint is rejected: %s", *job.key, problem)
-                job.checkpoint_problem, sent.seen = str(problem), stamp
+                job.heartbeat.checkpoint_problem, sent.seen = str(problem), stamp
             sent.bad = stamp
             return None
         if body is None or _stamp(path) != stamp:
             return None  # being written
-        job.checkpoint_problem, body = "", job.mask.json(body)
+        job.heartbeat.checkpoint_problem, body = "", job.mask.json(body)
         if body == sent.body:
             sent.seen = stamp
             return None

@@ -14,7 +14,8 @@ from p2p.system.tasks import wait_for_event
 from p2p.worker.agent.activity import activity_of, changed_progress, gpu_use_of
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.agent.progress_outbox import ProgressOutbox
-from p2p.worker.allocations import Allocations, Key, LocalJob
+from p2p.worker.allocations import Allocations
+from p2p.worker.local_job import Key, LocalJob
 
 BEAT_GAP_SECONDS = 0.05  # starts within this time are reported together
 LOOK_SECONDS = 0.5  # between checks of what jobs wait for before they start
@@ -74,7 +75,10 @@ class Heartbeats:
                     await self.send(list(self._allocations.jobs.values()), samples, first=False, whole=True)
                 else:
                     started = [j for j in self._allocations.jobs.values() if j.started_ms is not None and not j.ended]
-                    if unreported := [job for job in started if not job.start_reported] + self._newly_preparing():
+                    if (
+                        unreported := [job for job in started if not job.heartbeat.start_reported]
+                        + self._newly_preparing()
+                    ):
                         await self.send(unreported, {}, first=False)
             except (Refused, OutcomeUnknown, Overloaded) as error:
                 self._on_error(error)
@@ -115,7 +119,7 @@ class Heartbeats:
             self._renewed_at = sent_at
             self._renewed.set()
         for job in jobs:
-            job.start_reported = job.start_reported or job.started_ms is not None
+            job.heartbeat.start_reported = job.heartbeat.start_reported or job.started_ms is not None
         for reason, attempts in (("stale", stale), ("cancelled", cancelled)):
             await self._stop([Notice(*attempt, reason) for attempt in attempts])
 

@@ -9,16 +9,14 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
-from typing import Any
 
 from coordination import job_warnings
 from coordination.causes import STOPPED_EARLY
 from coordination.leader.older_voters import held_progress
-from coordination.queue.commands import SETUP_FAILED, UNSPENT
+from coordination.queue.commands import UNSPENT
 from coordination.queue.tables.files import Outputs
-from p2p.features.environments.worker import SetupFailed
 from p2p.filestore.node_files import Copies, NodeFiles
 from p2p.filestore.store import BadPart, Missing
 from p2p.runner.client import AttemptReport
@@ -30,14 +28,15 @@ from p2p.transfer.tree import BadTree
 from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
 from p2p.worker.agent.job_snapshots import STOPPED_FOR, JobSnapshots
 from p2p.worker.agent.outputs.job_outputs import outputs_of
-from p2p.worker.agent.outputs.session_files import is_session
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles, output_flag
-from p2p.worker.allocations import Key, LocalJob
+from p2p.worker.hooks import CannotStart, Hooks
+from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.snapshots.capture import Changed
 from p2p.worker.snapshots.watcher import Final
 
 log = logging.getLogger(__name__)
 
+FILES_MISSING = "files_missing"  # the cause of a failed attempt
 AGAIN_SECONDS = 5.0  # between retries to store outputs on a full disk
 TRIES_WITHOUT_ROOM = 7
 UPGRADE_CHECK_SECONDS = 0.5
@@ -48,23 +47,27 @@ class JobFiles:
     """Not thread-safe. A job has at most one task here at a time: before it starts, or after it has finished."""
 
     def __init__(
-        self, files: NodeFiles, work: WorkFolders, snapshots: JobSnapshots, undeclared: UndeclaredFiles | None = None
+        self,
+        files: NodeFiles,
+        work: WorkFolders,
+        snapshots: JobSnapshots,
+        hooks: Hooks,
+        undeclared: UndeclaredFiles | None = None,
     ) -> None:
         self.undeclared = snapshots.undeclared = undeclared or UndeclaredFiles()
-        self._files, self.snapshots, self.work = files, snapshots, work
+        self._files, self.snapshots, self.work, self._hooks = files, snapshots, work, hooks
         self._tasks: dict[Key, asyncio.Task[None]] = {}
-        self.fetch_secrets: Callable[[LocalJob], Awaitable[str]]  # set by the worker; see `JobSecrets.fetch`
-        self.pull_image: Callable[[LocalJob], Awaitable[str]]  # set by the worker; see `Images.pull`
+        self.fetch_secrets: Callable[[LocalJob], Awaitable[None]]  # set by the worker; see `JobSecrets.fetch`
         self.record_resume: Callable[[LocalJob], Awaitable[None]]  # set by the worker; see `resuming.record`
 
     # -- before a job starts -----------------------------------------------------------------------------------------
 
-    def prepare(self, job: LocalJob, ready: Callable[[LocalJob, str], Awaitable[None]]) -> None:
-        """Gets the job's secrets and builds its folder in the background, then calls `ready` with an error or ""."""
+    def prepare(self, job: LocalJob, ready: Callable[[LocalJob, CannotStart | None], Awaitable[None]]) -> None:
+        """Gets the job's secrets and builds its folder in the background, then calls `ready` with any error."""
         if job.key not in self._tasks:
             self._begin(job, self._prepare(job, ready))
 
-    def _begin(self, job: LocalJob, work: Any) -> None:
+    def _begin(self, job: LocalJob, work: Coroutine[None, None, None]) -> None:
         job.moves_files = True
         task = self._tasks[job.key] = asyncio.create_task(work, name=f"files-of-{job.id}")
 
@@ -77,26 +80,24 @@ class JobFiles:
 
         task.add_done_callback(ended)
 
-    async def _prepare(self, job: LocalJob, ready: Callable[[LocalJob, str], Awaitable[None]]) -> None:
-        problem = ""
+    async def _prepare(self, job: LocalJob, ready: Callable[[LocalJob, CannotStart | None], Awaitable[None]]) -> None:
+        problem = None
         try:
-            if job.spec.secrets:  # first, because the job's setup needs them
-                problem = await self.fetch_secrets(job)
-            if not problem and job.spec.image:
-                problem = await self.pull_image(job)
-            if not problem and (job.spec.has_work_folder or job.spec.may_be_restored):
+            if job.spec.secrets:  # first, because the job's image and setup need them
+                await self.fetch_secrets(job)
+            for hook in self._hooks.attempts:
+                await hook.prepare(job)
+            if job.spec.has_work_folder or job.spec.may_be_restored:
                 await self._make_folder(job)
-            job.prepared = not problem
-        except SetupFailed as error:
-            job.unprepared_cause, problem = SETUP_FAILED, str(error)
+            job.prepared = True
+        except CannotStart as error:
+            problem = error
         except (NotPrepared, Unavailable, Missing, OSError) as error:
-            problem = f"its files could not be prepared on the node: {error}"
+            problem = CannotStart(f"its files could not be prepared on the node: {error}", FILES_MISSING)
         except Exception as error:
             log.exception("the files of job %s", job.id)
-            problem = (
-                "its files could not be prepared on the node, because of an internal error: "
-                f"{type(error).__name__}: {error}"
-            )
+            why = f"because of an internal error: {type(error).__name__}: {error}"
+            problem = CannotStart(f"its files could not be prepared on the node, {why}", FILES_MISSING)
         await ready(job, problem)
 
     async def _make_folder(self, job: LocalJob) -> None:
@@ -117,12 +118,12 @@ class JobFiles:
 
     def has_left(self, job: LocalJob, report: AttemptReport) -> bool:
         """Whether a finished attempt has files that are not stored yet. Blocks."""
-        if job.outputs is not None or not _is_worth_reading(job, report):
+        if job.outcome.outputs is not None or not _is_worth_reading(job, report):
             return False
         return self.snapshots.has_files(job) or (_publishes(job, report, None) and self.undeclared.has_any(job))
 
     def save(self, job: LocalJob, report: AttemptReport, saved: Callable[[], None]) -> None:
-        """Stores the job's files in the background, then sets `job.outputs` and calls `saved`."""
+        """Stores the job's files in the background, then sets `job.outcome.outputs` and calls `saved`."""
         if job.key not in self._tasks:
             self._begin(job, self._save(job, report, saved))
 
@@ -137,20 +138,20 @@ class JobFiles:
             self._files.on_change()
             if (copies := await self._files.replicate(outputs.root)).refusals:
                 warnings.append(_too_few_copies(copies))
-        job.outputs_problem = job_warnings.joined(warnings) or ""
-        job.outputs = outputs.packed() if outputs is not None else b""
+        job.outcome.outputs_problem = job_warnings.joined(warnings) or ""
+        job.outcome.outputs = outputs.packed() if outputs is not None else b""
         saved()
 
     async def _await_upgrade(self, job: LocalJob) -> None:
         """Waits until every voter can record files. Until then a leader would store the result without them. The files
         stay in the attempt's folder, and the runner keeps the result."""
         while voters := self._files.peers.voters_without_files():
-            if job.held_progress is None:
+            if job.heartbeat.held_progress is None:
                 log.warning("the result of job %s waits for an upgrade of %s", job.id, ", ".join(voters))
-            job.held_progress = held_progress(voters)
+            job.heartbeat.held_progress = held_progress(voters)
             await asyncio.sleep(UPGRADE_CHECK_SECONDS)
-        if job.held_progress is not None:
-            job.held_progress = b"null"
+        if job.heartbeat.held_progress is not None:
+            job.heartbeat.held_progress = b"null"
 
     async def _take_patiently(self, job: LocalJob, report: AttemptReport) -> tuple[Outputs | None, list[str]]:
         """Retries for a while if the disk is full, unless the job continues elsewhere."""
@@ -179,7 +180,7 @@ class JobFiles:
         log.warning("the outputs of job %s cannot be stored: %s", job.id, problem)
         if not completed(report):
             return [f"{job_warnings.OUTPUTS_DROPPED}{problem}"]
-        job.storage_failure = f"its process succeeded, but its outputs could not be stored: {problem}"
+        job.outcome.storage_failure = f"its process succeeded, but its outputs could not be stored: {problem}"
         return []
 
     async def _take(self, job: LocalJob, report: AttemptReport) -> tuple[Outputs | None, list[str]]:
@@ -189,14 +190,14 @@ class JobFiles:
             final = await self.snapshots.finish(job, report, completed=completed(report))
             if final.interruption and report.reason == STOPPED_EARLY:
                 warnings.append(f"{job_warnings.STOPPED_IN_SAVE}{final.interruption}")
-            elif final.interruption and (final.resumes or report.reason in STOPPED_FOR) and not is_session(job):
+            elif final.interruption and (final.resumes or report.reason in STOPPED_FOR) and not job.is_session:
                 warnings.append(f"{job_warnings.SAVE_INTERRUPTED}{final.interruption}")
                 log.warning("job %s, attempt %d: %s", *job.key, warnings[0])
         if not _publishes(job, report, final):
             return None, warnings
         choose = partial(outputs_of, job, final, self.undeclared, self._files.store, completed=ran_to_end(report))
         outputs, more = await self._files.run(choose)
-        if outputs is not None and report.reason in UNSPENT and not is_session(job):
+        if outputs is not None and report.reason in UNSPENT and not job.is_session:
             advice = "" if warnings else f"; to continue from them next time, submit with {output_flag(job)}"
             fetch = f"p2pctl fetch --attempt {job.attempt} {job.id}"
             warnings.append(f"{job_warnings.NOT_RESTORED}{fetch} downloads them{advice}")
@@ -221,12 +222,6 @@ def _too_few_copies(copies: Copies) -> str:
     )
 
 
-def has_files(job: LocalJob) -> bool:
-    """Whether its folder must be prepared, or its secrets fetched, before it starts."""
-    spec = job.spec
-    return not job.prepared and bool(spec.has_work_folder or spec.may_be_restored or spec.secrets or spec.image)
-
-
 def completed(report: AttemptReport) -> bool:
     return ran_to_end(report) or report.reason == STOPPED_EARLY
 
@@ -238,13 +233,13 @@ def ran_to_end(report: AttemptReport) -> bool:
 def _is_worth_reading(job: LocalJob, report: AttemptReport) -> bool:
     """The directory of an attempt that never started may be half restored. After a power cut it lacks the last writes,
     so its declared outputs are worth less than their snapshot."""
-    is_protected = bool((job.spec.output_paths or is_session(job)) and job.spec.snapshot)
+    is_protected = bool((job.spec.output_paths or job.is_session) and job.spec.snapshot)
     return report.started_ms is not None and not (report.reason == "machine_restarted" and is_protected)
 
 
 def _publishes(job: LocalJob, report: AttemptReport, final: Final | None) -> bool:
     """Whether an attempt's result includes outputs. A preempted attempt publishes only what its snapshot lacks. A stale
     one publishes nothing, except in a gang, whose members become stale when one of them fails."""
-    if report.reason in UNSPENT and not is_session(job):
+    if report.reason in UNSPENT and not job.is_session:
         return final is None or bool(final.interruption) or not final.written
     return report.reason != "stale" or job.nodes > 1

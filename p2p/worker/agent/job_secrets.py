@@ -20,8 +20,10 @@ from p2p.runner.masking import Mask
 from p2p.system.job_user import acting
 from p2p.transfer.content import read_fully
 from p2p.worker.agent.dispatcher_client import DispatcherClient
-from p2p.worker.allocations import CHECKPOINT_FILE, NO_MASK, Key, LocalJob
+from p2p.worker.folder_layout import CHECKPOINT_FILE
+from p2p.worker.hooks import CannotStart
 from p2p.worker.job_spec import ClaimedSpec
+from p2p.worker.local_job import NO_MASK, Key, LocalJob
 from p2p.worker.reports import progress_log, report_file
 
 log = logging.getLogger(__name__)
@@ -39,14 +41,12 @@ class JobSecrets:
     def __init__(self, node: str, dispatcher: DispatcherClient, runner: RunnerClient, until_answered: Retrying) -> None:
         self._node, self._dispatcher, self._runner, self._until_answered = node, dispatcher, runner, until_answered
 
-    async def fetch(self, job: LocalJob) -> str:
-        """Sets the job's `secrets` and `mask`, or returns why it cannot start. Waits for a leader."""
+    async def fetch(self, job: LocalJob) -> None:
+        """Sets the job's `secrets` and `mask`. Waits for a leader. Raises CannotStart."""
         found = await self._until_answered(lambda: self._ask(job))
         if isinstance(found, Refused):
-            job.unprepared_cause = SECRET_MISSING if found.status == 404 else "stale"
-            return found.detail
+            raise CannotStart(found.detail, SECRET_MISSING if found.status == 404 else "stale")
         job.secrets, job.mask = found, Mask(found.values.values())
-        return ""
 
     async def recall(self, key: Key, spec: ClaimedSpec | None) -> Mask:
         """The mask of an attempt that was started before this node's restart. The leader has no `spec` of a

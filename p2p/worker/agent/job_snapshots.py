@@ -22,7 +22,6 @@ from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.monitoring.snapshot_warnings import NOT_KEPT, NOT_TAKEN
 from coordination.queue.commands import UNSPENT, Began
 from coordination.queue.tables.snapshots import COMPLETED, FAILED, STOPPED
-from p2p.features.experiments import metric_files
 from p2p.filestore.node_files import NodeFiles
 from p2p.raft.driver import Overloaded
 from p2p.runner.client import AttemptReport
@@ -31,18 +30,20 @@ from p2p.system.tasks import cancel_all
 from p2p.transfer.download import Unavailable
 from p2p.transfer.durable import delete
 from p2p.worker.agent import resuming, same_path, snapshot_restore
-from p2p.worker.agent.outputs.session_files import SessionPlaces, SessionWriters, is_session
+from p2p.worker.agent.outputs.session_files import SessionPlaces, SessionWriters
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.agent.snapshot_copies import SnapshotCopies
-from p2p.worker.allocations import CHECKPOINTS, OUTPUTS, Key, LocalJob
+from p2p.worker.folder_layout import CHECKPOINTS, OUTPUTS
+from p2p.worker.hooks import Hooks
 from p2p.worker.inspection import processes as job_processes
+from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.resume_check.checks import ResumeChecks
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.activity import Activity, End
 from p2p.worker.snapshots.capture import STAGING, Capture
-from p2p.worker.snapshots.places import Listing, Places
+from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Contents
-from p2p.worker.snapshots.watcher import Final, Metrics, Taken, Watcher
+from p2p.worker.snapshots.watcher import Final, Taken, Watcher
 from p2p.worker.snapshots.weights import is_weights
 from p2p.worker.snapshots.writers import JobWriters
 
@@ -76,15 +77,14 @@ class _Attempt:
 
 
 class JobSnapshots:
-    def __init__(self, files: NodeFiles, node: str) -> None:
-        self._files, self._node = files, node
+    def __init__(self, files: NodeFiles, node: str, hooks: Hooks) -> None:
+        self._files, self._node, self._hooks = files, node, hooks
         self._attempts: dict[Key, _Attempt] = {}
         self._running: Collection[LocalJob] = ()
         self._tasks: set[asyncio.Task[None]] = set()
         self._leader_clock = 0.0  # seconds that the leader's clock is ahead of this node's
         self.runner_pid: Callable[[], int | None] = lambda: None
         self.undeclared = UndeclaredFiles()  # set by `JobFiles`
-        self.metrics: Callable[[LocalJob, Listing], Metrics] = lambda job, listing: Metrics()  # set by the worker
         self.resume_checks = ResumeChecks()
         files.old.is_in_use = self._is_in_use
         delete(files.store.folder / STAGING)
@@ -95,12 +95,18 @@ class JobSnapshots:
     async def _attempt(self, job: LocalJob) -> _Attempt:
         if job.key not in self._attempts:
             borrowed = await self._files.run(snapshot_restore.read_borrowed, job) if job.nodes > 1 else {}
-            places = SessionPlaces(job, self.undeclared) if is_session(job) else Places(job)
+            places = SessionPlaces(job, self.undeclared) if job.is_session else Places(job)
             writers = (SessionWriters if job.spec.interactive else JobWriters)(lambda: self._processes(job))
             started = time.monotonic() if job.started_ms is None else _monotonic(job.started_ms)
             activity = Activity(places, writers, started=started, borrowed=borrowed)
             capture = Capture(places, self._files.store, lambda size: self._files.make_room(size))  # noqa: PLW0108 - it is set later
-            watcher = Watcher(activity, capture, writers, in_gang=job.nodes > 1, metrics=partial(self.metrics, job))
+            watcher = Watcher(
+                activity,
+                capture,
+                writers,
+                in_gang=job.nodes > 1,
+                metrics=partial(self._hooks.metrics.for_snapshot, job),
+            )
             self._attempts.setdefault(job.key, _Attempt(job, watcher, SnapshotCopies(self._files, job)))
         return self._attempts[job.key]
 
@@ -131,17 +137,17 @@ class JobSnapshots:
             contents = await snapshot_restore.restore(self._files, job, others)
             if initial is not None:
                 await self._files.run(resuming.set_arguments, job, contents, initial)
-            await self._files.run(metric_files.record_start, job, contents)
+            await self._files.run(self._hooks.metrics.record_start, job, contents)
             await self._keep_path(job, contents)
-            await self._files.run(self.resume_checks.start, job, contents, self._files.store)
+            await self._files.run(self.resume_checks.start, job, contents, self._files.store, self._hooks.metrics)
             await self._files.run((await self._attempt(job)).watcher.start_from, contents)
 
     async def _keep_path(self, job: LocalJob, contents: Contents) -> None:
-        unsaved = [one.job for one in self._attempts.values() if one.job.outputs is None]
+        unsaved = [one.job for one in self._attempts.values() if one.job.outcome.outputs is None]
         at_work = {other.key for other in (*unsaved, *(one for one in self._running if not one.ended))} - {job.key}
         is_alone = all(other != job.id for other, _ in at_work)
         warning = await self._files.run(partial(same_path.arrange, job, contents, is_alone=is_alone))
-        job.saved_problem = job_warnings.joined([job.saved_problem, warning]) or ""
+        job.outcome.restore_warning = job_warnings.joined([job.outcome.restore_warning, warning]) or ""
 
     # -- while it runs -------------------------------------------------------------------------------------------------
 
@@ -166,7 +172,7 @@ class JobSnapshots:
 
     def has_files(self, job: LocalJob) -> bool:
         """Whether a job has something to keep. A member of a gang must also report having nothing. Blocks."""
-        if job.key in self._attempts or job.nodes > 1 or job.spec.output_paths or is_session(job):
+        if job.key in self._attempts or job.nodes > 1 or job.spec.output_paths or job.is_session:
             return True
         return _has_entries(f"{job.directory}/{OUTPUTS}") or _has_entries(f"{job.directory}/{CHECKPOINTS}")
 
@@ -184,8 +190,8 @@ class JobSnapshots:
         problem = attempt.copy_problem or attempt.watcher.problem
         if not problem and attempt.job.nodes > 1 and now - attempt.copies.waits_since >= GANG_OVERDUE_SECONDS:
             problem = "the newest files are in no snapshot yet, because the members are not all between two saves"
-        if problem != attempt.job.snapshot_problem:
-            attempt.job.snapshot_problem = problem
+        if problem != attempt.job.heartbeat.snapshot_problem:
+            attempt.job.heartbeat.snapshot_problem = problem
             if problem:
                 log.warning("job %s, attempt %d: %s", *attempt.job.key, problem)
 
@@ -230,7 +236,7 @@ class JobSnapshots:
         for attempt in attempts:
             job, saved = attempt.job, attempt.copies.as_checkpoint()
             if job.ended:
-                job.saved = saved
+                job.outcome.saved = saved
             elif saved is not None:
                 items.append(Began(*job.key, job.started_ms or 0, None, saved))
         if items:

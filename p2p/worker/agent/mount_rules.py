@@ -7,7 +7,7 @@ from pathlib import Path
 from coordination.jobs.limits import INPUT_MODE
 from p2p.transfer.tree import Tree
 from p2p.worker import overlays
-from p2p.worker.allocations import LocalJob
+from p2p.worker.local_job import LocalJob
 
 MOUNTS = "mounts"  # in an attempt's folder: the scratch directories of its overlays
 
@@ -17,7 +17,7 @@ def mode_of(job: LocalJob) -> str:
 
 
 def next_scratch(job: LocalJob) -> Path:
-    return job.folder / MOUNTS / str(len(job.mounts))
+    return job.folder / MOUNTS / str(len(job.launch.mounts))
 
 
 def obstacle_in_job(job: LocalJob, mode: str) -> str:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 
-from p2p.worker.allocations import Key
+from p2p.worker.local_job import Key
 
 MOST_BYTES = 1 << 20  # of repeated reports in one heartbeat; the others follow in the next ones
 

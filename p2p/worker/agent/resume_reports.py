@@ -12,7 +12,8 @@ from coordination.queue.commands import AttemptDone, ResumeCheck
 from coordination.reads import resume_warnings
 from p2p.raft.driver import Overloaded
 from p2p.worker.agent.dispatcher_client import DispatcherClient
-from p2p.worker.allocations import Allocations, Key, LocalJob
+from p2p.worker.allocations import Allocations
+from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.resume_check.checks import ResumeChecks
 
 log = logging.getLogger(__name__)
@@ -70,14 +71,18 @@ class ResumeReports:
         return [one for job in worth_sending if (one := self._report_of(job)) != self._sent.get(job.key)]
 
     def _has_finding(self, job: LocalJob) -> bool:
-        has_lost_checkpoint = job.replaced_unread and self._checks.details(job).has_checkpoint
-        return bool(has_lost_checkpoint or job.steps_restarted or (job.has_read_restored and job.nodes > 1))
+        has_lost_checkpoint = job.resumption.replaced_unread and self._checks.details(job).has_checkpoint
+        return bool(
+            has_lost_checkpoint
+            or job.resumption.steps_restarted
+            or (job.resumption.has_read_restored and job.nodes > 1)
+        )
 
     def _report_of(self, job: LocalJob) -> ResumeCheck:
         restored_from, checkpoint, saved, has_checkpoint = self._checks.details(job)
-        texts = (checkpoint, saved if has_checkpoint else "", job.steps_restarted)
+        texts = (checkpoint, saved if has_checkpoint else "", job.resumption.steps_restarted)
         checkpoint, saved, steps = (job.mask.text(text)[: resume_warnings.MOST_CHARS] for text in texts)
-        return ResumeCheck(*job.key, bool(job.has_read_restored), saved, steps, restored_from, checkpoint)
+        return ResumeCheck(*job.key, bool(job.resumption.has_read_restored), saved, steps, restored_from, checkpoint)
 
     def _waits_for_gang(self, check: ResumeCheck) -> bool:
         key = (check.id, check.attempt)

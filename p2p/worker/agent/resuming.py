@@ -15,7 +15,7 @@ from coordination.jobs.ids import id_time_ms
 from p2p.system.job_user import acting
 from p2p.transfer.content import hash_file
 from p2p.worker.agent.dispatcher_client import DispatcherClient
-from p2p.worker.allocations import LocalJob
+from p2p.worker.local_job import LocalJob
 from p2p.worker.reports.report_file import opened
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Contents
@@ -48,12 +48,12 @@ def _content(path: bytes, *, is_file: bool) -> bytes:
 
 
 def set_arguments(job: LocalJob, contents: Contents, initial: Mapping[bytes, bytes]) -> None:
-    """Sets `job.resume_arguments`, or else adds a warning to `job.saved_problem`. Blocks."""
+    """Sets `job.launch.resume_arguments`, or else adds a warning to `job.outcome.restore_warning`. Blocks."""
     saved = _saved_files(job, contents, initial)
-    job.resume_arguments, lacks = choose(job.spec.resume_with, job.spec.output_paths, job.spec.cwd, saved)
+    job.launch.resume_arguments, lacks = choose(job.spec.resume_with, job.spec.output_paths, job.spec.cwd, saved)
     if lacks and not job.rank:
         warning = f"{job_warnings.NOT_RESUMED_WITH}the restored snapshot has {lacks}"
-        job.saved_problem = job_warnings.joined([job.saved_problem, warning]) or ""
+        job.outcome.restore_warning = job_warnings.joined([job.outcome.restore_warning, warning]) or ""
 
 
 def _saved_files(job: LocalJob, contents: Contents, initial: Mapping[bytes, bytes]) -> SavedFiles:
@@ -73,11 +73,11 @@ def _saved_files(job: LocalJob, contents: Contents, initial: Mapping[bytes, byte
 
 async def record(dispatcher: DispatcherClient, job: LocalJob) -> None:
     """Has the queue record how the attempt resumes, before it starts. Raises the errors of a call to the leader."""
-    if job.rank or not (job.resume_arguments or job.saved_problem):
+    if job.rank or not (job.launch.resume_arguments or job.outcome.restore_warning):
         return
-    arguments = [job.mask.text(_printable(word)) for word in job.resume_arguments]
+    arguments = [job.mask.text(_printable(word)) for word in job.launch.resume_arguments]
     try:
-        await dispatcher.note_resume(*job.key, arguments, job.mask.text(_printable(job.saved_problem)))
+        await dispatcher.note_resume(*job.key, arguments, job.mask.text(_printable(job.outcome.restore_warning)))
     except Refused as error:
         if error.status not in (404, 422):  # the attempt can run without the record
             raise

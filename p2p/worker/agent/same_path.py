@@ -18,8 +18,10 @@ from coordination.jobs.limits import INPUT_MODE
 from p2p.system.job_user import acting
 from p2p.worker import folder_paths, overlays
 from p2p.worker.agent import mount_rules
-from p2p.worker.allocations import CHECKPOINT_FILE, LocalJob, read_end
+from p2p.worker.folder_layout import CHECKPOINT_FILE
 from p2p.worker.folder_paths import View
+from p2p.worker.local_job import LocalJob
+from p2p.worker.reports.small_files import read_end
 from p2p.worker.resume_check import roles
 from p2p.worker.snapshots import mentions
 from p2p.worker.snapshots.places import Places, user_path
@@ -30,9 +32,9 @@ ASIDE = ".earlier"  # the suffix of an earlier attempt's directory that a link h
 
 
 def arrange(job: LocalJob, contents: Contents, *, is_alone: bool) -> str:
-    """Sets `job.view`. Returns a warning or "". `is_alone`: no earlier attempt of the job is still at work on this
-    node. Raises OSError."""
-    job.view = None
+    """Sets `job.launch.view`. Returns a warning or "". `is_alone`: no earlier attempt of the job is still at work on
+    this node. Raises OSError."""
+    job.launch.view = None
     with acting(job.user):
         named = _named_paths(job, contents)
     if not named:
@@ -42,18 +44,18 @@ def arrange(job: LocalJob, contents: Contents, *, is_alone: bool) -> str:
         with acting(job.user):
             (job.folder / mount_rules.MOUNTS).mkdir(exist_ok=True)
             folder_paths.write(job.folder, [view.paths[0], job.directory, *own])
-        job.view = view
+        job.launch.view = view
         return ""
     with acting(job.user):
         folder_paths.write(job.folder, [job.directory, *own])
-        linked = tuple(path for path in own if is_alone and job.image is None and _link(job, Path(path)))
+        linked = tuple(path for path in own if is_alone and job.launch.container is None and _link(job, Path(path)))
     path, file = next(iter(named.items()))
     if path in linked:
-        job.view = View(job.directory, linked, is_mounted=False)
+        job.launch.view = View(job.directory, linked, is_mounted=False)
     effect = (
         "Links lead from there to the files, but a program that resolves links, as Lightning does, may lose track of "
         "its earlier checkpoints"
-        if job.view is not None
+        if job.launch.view is not None
         else "A program that uses the stored path may start again, or write files that are not kept"
     )
     return (
@@ -84,9 +86,12 @@ def _named_paths(job: LocalJob, contents: Contents) -> dict[str, str]:
 
 def _obstacle(job: LocalJob, view: View) -> str:
     """Why the folder cannot be mounted at these paths, or ""."""
-    if job.image is not None:  # the engine would create the mount point on the host, and as root
+    if job.launch.container is not None:  # the engine would create the mount point on the host, and as root
         shared = (
-            top for top in (job.directory, *job.image.shared) for one in view.paths if Path(one).is_relative_to(top)
+            top
+            for top in (job.directory, *job.launch.container.shared)
+            for one in view.paths
+            if Path(one).is_relative_to(top)
         )
         return next((f"its container shares {top} with the host" for top in shared), "")
     if (mode := mount_rules.mode_of(job)) == "copy":

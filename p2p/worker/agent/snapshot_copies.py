@@ -16,7 +16,7 @@ from coordination.queue.tables.files import Saved
 from coordination.queue.tables.snapshots import Snapshot
 from p2p.filestore.node_files import NodeFiles
 from p2p.transfer.download import Unavailable
-from p2p.worker.allocations import LocalJob
+from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.watcher import Taken
 
 OFFERED = 4  # snapshots of a gang's member, among which the leader looks for one that all members share

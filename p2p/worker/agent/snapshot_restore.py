@@ -17,7 +17,7 @@ from p2p.filestore.store import Missing
 from p2p.system.job_user import acting
 from p2p.transfer.download import Unavailable
 from p2p.transfer.tree import BadTree
-from p2p.worker.allocations import LocalJob
+from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.activity import Borrowed
 from p2p.worker.snapshots.places import Place, Places, user_path
 from p2p.worker.snapshots.restore import Contents, Restore, checkpoint_contents, contents_of
@@ -42,8 +42,8 @@ def _sources(job: LocalJob) -> Iterator[_Source]:
 
 
 async def restore(files: NodeFiles, job: LocalJob, others: Collection[LocalJob]) -> Contents:
-    """Returns what was restored, and sets `job.saved_problem`. `others` are the jobs that run on this node. Waits for
-    nodes that are away for a moment. Raises OSError, and Unavailable if a gang's members could differ."""
+    """Returns what was restored, and sets the job's `restore_warning`. `others` are the jobs that run on this node.
+    Waits for nodes that are away for a moment. Raises OSError, and Unavailable if a gang's members could differ."""
     contents, sources = Contents(), list(_sources(job))
     await files.run(_make_folders, job)
     for n, source in enumerate(sources):
@@ -55,11 +55,11 @@ async def restore(files: NodeFiles, job: LocalJob, others: Collection[LocalJob])
                 raise Unavailable(f"other members of the gang may have its newest snapshot: {error}") from None
             continue
         older = f"{job_warnings.SNAPSHOT_RESTORED}from an older snapshot, because no node had the newest" if n else ""
-        job.saved_problem = job_warnings.joined([older, *warnings]) or ""
+        job.outcome.restore_warning = job_warnings.joined([older, *warnings]) or ""
         break
     else:
         if sources:
-            job.saved_problem = f"{job_warnings.CHECKPOINT_LOST}because no node had its checkpoints any more"
+            job.outcome.restore_warning = f"{job_warnings.CHECKPOINT_LOST}because no node had its checkpoints any more"
     if job.nodes > 1:
         await files.run(_write_borrowed, job, contents)
     return contents

@@ -11,8 +11,9 @@ import logging
 import time
 from collections.abc import Awaitable, Callable
 
-from p2p.worker.allocations import Allocations, Key, LocalJob
+from p2p.worker.allocations import Allocations
 from p2p.worker.inspection import python_stack
+from p2p.worker.local_job import Key, LocalJob
 
 log = logging.getLogger(__name__)
 

@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from p2p.worker.allocations import read_end
+from p2p.worker.reports.small_files import read_end
 
 FILE = ".stack.txt"
 MOST_BYTES = 256 << 10  # of all stacks of an attempt

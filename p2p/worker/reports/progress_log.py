@@ -16,8 +16,8 @@ from typing import Any, NamedTuple
 
 from coordination.jobs.experiments.number_text import with_numbers
 from coordination.reads.experiments.curves import Sample, has_too_many, numbers_of
-from p2p.worker.allocations import MAX_PROGRESS_BYTES, read_json
 from p2p.worker.reports.report_file import FLAGS, TICK_SECONDS, TOO_LARGE, TOO_MANY, ReportFiles, Window, gaps_in
+from p2p.worker.reports.small_files import MAX_PROGRESS_BYTES, read_json
 
 FILE = ".progress.jsonl"
 MOST_BYTES = 1 << 20

@@ -1,4 +1,4 @@
-"""Keeps `LocalJob.has_read_restored` and `LocalJob.replaced_unread` up to date for the attempts of a node."""
+"""Keeps `LocalJob.resumption` up to date for the attempts of a node."""
 
 from __future__ import annotations
 
@@ -14,12 +14,11 @@ from typing import NamedTuple
 import msgpack
 
 from coordination.jobs.grids import param_text
-from p2p.features.experiments.metrics import history
-from p2p.features.experiments.metrics.file_sources import is_metric_file
 from p2p.filestore.store import Missing, Store
 from p2p.system.job_user import acting
 from p2p.transfer.content import read_fully
-from p2p.worker.allocations import Key, LocalJob
+from p2p.worker.hooks import MetricReader
+from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.reports.report_file import FLAGS, opened
 from p2p.worker.resume_check import roles
 from p2p.worker.resume_check.first_access import FirstAccess
@@ -61,14 +60,14 @@ class ResumeChecks:
         self._events = FirstAccess()
         self._checks: dict[Key, _Check] = {}
 
-    def start(self, job: LocalJob, contents: Contents, store: Store) -> None:
+    def start(self, job: LocalJob, contents: Contents, store: Store, metrics: MetricReader) -> None:
         """Call this after the node's last read of the restored files, and before `Watcher.start_from`. An interactive
         job is not checked, because a person decides what it reads. Nor is one that resumes from ``checkpoint.json``."""
         if job.attempt == 1 or not contents.entries or job.spec.interactive or job.spec.checkpoint is not None:
             return
         places, uploaded = Places(job), _uploaded(job, store)
         listing = places.list()
-        checkpoints = _checkpoints(job, contents, listing, uploaded)
+        checkpoints = _checkpoints(job, contents, listing, uploaded, metrics)
         captured = {
             path
             for path, stamp in checkpoints.items()
@@ -82,11 +81,12 @@ class ResumeChecks:
             versions = check.files.versions
             restored_from = job.spec.snapshots[0]["attempt"] if job.spec.snapshots else 0
             paths = [one.path for one in versions]
-            has_checkpoint = roles.has_checkpoint(paths, is_training=_is_training(job, contents))
+            is_training = bool(job.spec.resume_with) or metrics.has_series(contents)
+            has_checkpoint = roles.has_checkpoint(paths, is_training=is_training)
             option = _option(job, paths) if has_checkpoint else ""
             check.details = Details(restored_from, option, has_checkpoint=has_checkpoint)
-            job.has_read_restored = False if versions else None
-            _write(job, [check.details, job.has_read_restored, 0.0, list(listing), versions])
+            job.resumption.has_read_restored = False if versions else None
+            _write(job, [check.details, job.resumption.has_read_restored, 0.0, list(listing), versions])
             if not versions:
                 _close(check)
 
@@ -102,7 +102,7 @@ class ResumeChecks:
                     self._update(job, check)
             except Exception:  # the result of the job must not wait for this
                 log.exception("whether job %s, attempt %d has resumed is unknown", *job.key)
-                job.has_read_restored = None
+                job.resumption.has_read_restored = None
                 _close(check)
 
     def _update(self, job: LocalJob, check: _Check) -> None:
@@ -130,8 +130,11 @@ class ResumeChecks:
             versions = [Version(path, Stamp(*map(int, stamp)), bytes(tail), at) for path, stamp, tail, at in rows]
             if versions and all(places.of(version.path) for version in versions):
                 check.files = RestoredFiles(places, self._events, set(present), versions)
-            check.details, job.replaced_unread = details, bool(saved)
-            job.has_read_restored, job.read_checkpoint_at = None if has_read is None else bool(has_read), float(read_at)
+            check.details, job.resumption.replaced_unread = details, bool(saved)
+            job.resumption.has_read_restored, job.resumption.read_checkpoint_at = (
+                None if has_read is None else bool(has_read),
+                float(read_at),
+            )
 
     def is_pending(self, job: LocalJob) -> bool:
         """Whether `update` may change anything."""
@@ -165,26 +168,20 @@ def _uploaded(job: LocalJob, store: Store) -> set[tuple[bytes, bytes]]:
     return set()
 
 
-def _checkpoints(job: LocalJob, contents: Contents, listing: Listing, uploaded: set[tuple[bytes, bytes]]) -> Listing:
+def _checkpoints(
+    job: LocalJob, contents: Contents, listing: Listing, uploaded: set[tuple[bytes, bytes]], metrics: MetricReader
+) -> Listing:
     """The restored files whose reading shows that the program resumes. The node itself reads those with metrics."""
     found = {}
     for path, entry in contents.entries.items():
         name, stamp = path.rpartition(b"/")[2], listing.get(path)
         if stamp is None or not (stamp.is_file and stamp.size) or (name, entry.content) in uploaded:
             continue
-        if roles.may_be_checkpoint(path) and not is_metric_file(os.fsdecode(name)):
+        if roles.may_be_checkpoint(path) and not metrics.is_metric_file(os.fsdecode(name)):
             found[path] = stamp
     if job.spec.service and roles.WEIGHTS not in map(roles.likelihood, found):
         return {}  # a server rewrites its status files at every start
     return found
-
-
-def _is_training(job: LocalJob, contents: Contents) -> bool:
-    """Whether the job is meant to resume, or has reported a series of values."""
-    with suppress(ValueError):
-        if any(len(metric.points) > 1 for metric in history.unpacked(contents.history).values()):
-            return True
-    return bool(job.spec.resume_with)
 
 
 def _option(job: LocalJob, newest_first: list[bytes]) -> str:
@@ -201,8 +198,8 @@ def _option(job: LocalJob, newest_first: list[bytes]) -> str:
 def _settle(job: LocalJob, check: _Check, verdict: Verdict) -> None:
     if verdict.saved:
         check.details = check.details._replace(saved=user_path(verdict.saved))
-    job.read_checkpoint_at = verdict.read_at
-    job.has_read_restored, job.replaced_unread = verdict.has_read, bool(verdict.saved)
+    job.resumption.read_checkpoint_at = verdict.read_at
+    job.resumption.has_read_restored, job.resumption.replaced_unread = verdict.has_read, bool(verdict.saved)
     _write(job, [check.details, verdict.has_read, verdict.read_at, [], []])
     _close(check)
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from coordination.jobs.values.output_paths import outermost
 from p2p.system.job_user import acting
 from p2p.transfer.sending.choose import MADE_ANEW, MARKS, OF_A_NODE
-from p2p.worker.allocations import LocalJob
+from p2p.worker.local_job import LocalJob
 
 OUTPUTS, CHECKPOINTS, DECLARED = b"outputs", b"checkpoints", b"declared"
 HISTORY = b"metrics"  # beside them in the tree of a snapshot: `p2p.features.experiments.metrics.history`

@@ -25,7 +25,7 @@ from p2p.api.server.context import answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import Link, operation
 from p2p.api.server.policy import NODE, Policy, Routes
-from p2p.worker.allocations import MAX_CHECKPOINT_BYTES, MAX_PROGRESS_BYTES, MAX_RESULT_BYTES
+from p2p.worker.reports.small_files import MAX_CHECKPOINT_BYTES, MAX_PROGRESS_BYTES, MAX_RESULT_BYTES
 
 routes = Routes()
 

@@ -26,7 +26,7 @@ from p2p.features.experiments.metrics.patterns import Matcher, Patterns
 from p2p.features.experiments.metrics.series import Point, Series
 from p2p.features.experiments.metrics.source import Source, Unreadable
 from p2p.system.job_user import acting, as_node
-from p2p.worker.allocations import LocalJob
+from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.places import Places
 
 log = logging.getLogger(__name__)
@@ -150,15 +150,15 @@ class Collector:
         job = self._job
         has_checkpoint = bool(job.spec.checkpoint or job.spec.checkpoints or job.spec.snapshots)
         repeats_files = any(one.skipped for one in self._restored.values())  # then their values are only in the history
-        replaced = job.replaced_unread and not repeats_files
-        has_read = job.spec.checkpoint is not None or job.has_read_restored
+        replaced = job.resumption.replaced_unread and not repeats_files
+        has_read = job.spec.checkpoint is not None or job.resumption.has_read_restored
         return Start(
             job.attempt > 1,
             self.has_history,
             has_checkpoint,
             has_read,
             replaced,
-            job.read_checkpoint_at,
+            job.resumption.read_checkpoint_at,
             bool(self._replaced_best),
         )
 
@@ -169,11 +169,11 @@ class Collector:
                 self._replaced_best = best_files.replaced(Places(self._job), self._best)
 
     def draw(self) -> None:
-        """Updates the curves, and `LocalJob.steps_restarted`. The attempt's own reports are drawn from their files."""
+        """Updates the curves, and the job's `steps_restarted`. Its own reports are drawn from their files."""
         start, drawn, self._drawn_at = self._start, {}, time.monotonic()
         for name, metric in self._metrics.items():
             values = metric.values(start)
-            self._job.steps_restarted = self._job.steps_restarted or values.restart
+            self._job.resumption.steps_restarted = self._job.resumption.steps_restarted or values.restart
             if metric.is_drawn:
                 points = values.points[: values.inherited] if metric.kind == OwnReports.kind else values.points
                 drawn[name] = Drawn(metric.axis or "step", points, values.inherited)

@@ -9,7 +9,7 @@ from coordination.job_warnings import NOT_COMPARED
 from coordination.jobs.experiments import halving
 from coordination.jobs.experiments.metric_patterns import similar
 from p2p.features.experiments.metrics.collector import Collector
-from p2p.worker.allocations import LocalJob
+from p2p.worker.local_job import LocalJob
 
 PATIENCE_SECONDS = 600.0
 MOST_NAMED = 20

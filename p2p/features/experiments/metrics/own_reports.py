@@ -13,9 +13,9 @@ from typing import Any
 from coordination.jobs.experiments.number_text import unread_in, with_numbers
 from coordination.reads.experiments.curves import TOTALS, Sample, numbers_of, step_name
 from p2p.features.experiments.metrics.source import TOO_LONG, Lines
-from p2p.worker.allocations import MAX_PROGRESS_BYTES, read_json
 from p2p.worker.reports import progress_log
 from p2p.worker.reports.report_file import REPORTS, looks_valid, parse
+from p2p.worker.reports.small_files import MAX_PROGRESS_BYTES, read_json
 
 
 class OwnReports:

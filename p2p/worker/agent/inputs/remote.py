@@ -26,8 +26,8 @@ from p2p.transfer.download import Unavailable
 from p2p.worker.agent.inputs import url_scope
 from p2p.worker.agent.inputs.url_download import DownloadFailed, download
 from p2p.worker.agent.inputs.url_helpers import Errands, Helpers
-from p2p.worker.allocations import LocalJob
 from p2p.worker.job_spec import Input
+from p2p.worker.local_job import LocalJob
 
 log = logging.getLogger(__name__)
 

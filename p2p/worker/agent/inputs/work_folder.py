@@ -15,11 +15,7 @@ from contextlib import ExitStack, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 
-from config.settings import Settings
 from coordination import job_warnings
-from p2p.features.environments.placer import EnvironmentPlacer
-from p2p.features.environments.result import Prepared
-from p2p.features.environments.worker import JobSetup
 from p2p.filestore.keeper import NoRoom
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.remote_fetch import is_remote, shown
@@ -38,8 +34,10 @@ from p2p.worker.agent.inputs.copies import InputCopies, disk_bytes
 from p2p.worker.agent.inputs.input_paths import PathBlocked, make_parents, remove_conflicts
 from p2p.worker.agent.inputs.remote import RemoteInputs
 from p2p.worker.agent.outputs.changes import start_folder
-from p2p.worker.allocations import Allocations, LocalJob
+from p2p.worker.allocations import Allocations
+from p2p.worker.hooks import Hooks
 from p2p.worker.input_notes import InputNotes
+from p2p.worker.local_job import LocalJob
 
 log = logging.getLogger(__name__)
 
@@ -53,19 +51,9 @@ class NotPrepared(Exception):
 class WorkFolders:
     """Use on the event loop. The synchronous methods block, and may run on any thread."""
 
-    def __init__(self, files: NodeFiles, cache: TreeCache, allocations: Allocations, settings: Settings) -> None:
-        self._files, self._allocations = files, allocations
+    def __init__(self, files: NodeFiles, cache: TreeCache, allocations: Allocations, hooks: Hooks) -> None:
+        self._files, self.cache, self._allocations, self._hooks = files, cache, allocations, hooks
         self.copies = InputCopies(files.store, allocations.folder, lambda: {job.folder.name for job in self._running()})
-        self._placer = EnvironmentPlacer(files.store, self.copies, allocations)
-        self._setup = JobSetup(
-            files,
-            cache,
-            (settings.data_dir / "setup").resolve(),
-            settings.work,
-            environment=lambda job: allocations.environment_of(job, str(job.work)),
-            copy_result=self._placer.copy,
-            place_inputs=partial(self._place_inputs, stop=threading.Event()),
-        )
         cache.in_use.append(self._roots_in_use)
         self._remote = RemoteInputs(files, cache)
         self._large = asyncio.Semaphore(LARGE_AT_ONCE)
@@ -75,7 +63,7 @@ class WorkFolders:
         return [job for job in list(self._allocations.jobs.values()) if not job.ended]
 
     async def make(self, job: LocalJob) -> None:
-        """Builds `job.work` if the job has a working directory or inputs, and sets `job.mounts`."""
+        """Builds `job.work` if the job has a working directory or inputs, and sets `job.launch.mounts`."""
         root = job.spec.working_dir
         if job.user is not None:
             _check_urls(job)
@@ -96,8 +84,7 @@ class WorkFolders:
             stop = threading.Event()
             try:
                 await self._files.run(self._lay_out, job, root)
-                if (prepared := await self._setup.prepare(job, inputs)) is not None:
-                    await self._files.run(self._install, job, prepared, stop)
+                await self._hooks.setup.install(job, inputs, stop)
                 if STEP_OUTPUT in job.spec.not_sent:
                     await self._files.run(_make_output_folders, job)
                 if in_place:
@@ -105,14 +92,14 @@ class WorkFolders:
                         await self._files.run(self._merge_sources, job, in_place, stop)
                 if inputs:
                     async with self._large if self._has_large(inputs) else nullcontext():
-                        await self._files.run(self._place_inputs, job, inputs, stop)
+                        await self._files.run(self.place_inputs, job, inputs, stop)
                 return
             except Missing:  # some of it was corrupt on this disk, and only that is fetched again
                 if not more_tries:
                     raise
             finally:
                 stop.set()  # cancelling this task does not stop its thread
-                self._setup.release(job)
+                self._hooks.setup.release(job)
 
     def _has_large(self, inputs: Mapping[str, str]) -> bool:
         roots = set(inputs.values())
@@ -122,7 +109,7 @@ class WorkFolders:
         store, work = self._files.store, job.work
         delete(work)  # of a start that was interrupted
         job.make_folder()
-        job.mounts, job.variables = [], {}
+        job.launch.mounts, job.launch.variables = [], {}
         with acting(job.user):
             (job.folder / input_notes.FILE).unlink(missing_ok=True)
         if root is None:
@@ -131,15 +118,6 @@ class WorkFolders:
             return
         with store.using(root) as tree, acting(job.user):
             unpack(tree, work, store.copy_object)
-
-    def _install(self, job: LocalJob, prepared: Prepared, stop: threading.Event) -> None:
-        try:
-            self._placer.place(job, prepared, stop)
-        except BaseException as error:
-            delete(job.work)  # a partial copy may be large
-            if isinstance(error, PathBlocked | NoRoom):
-                raise NotPrepared(f"its environment cannot be placed: {error}") from None
-            raise
 
     def _merge_sources(self, job: LocalJob, roots: Mapping[str, str], stop: threading.Event) -> None:
         """Copies the outputs of the sources at ``.`` over the working directory. `roots` are by job. Later jobs do not
@@ -161,7 +139,7 @@ class WorkFolders:
                 raise NotPrepared(f"the outputs of its sources cannot be placed: {error}") from None
             raise
 
-    def _place_inputs(self, job: LocalJob, inputs: Mapping[str, str], stop: threading.Event) -> None:
+    def place_inputs(self, job: LocalJob, inputs: Mapping[str, str], stop: threading.Event) -> None:
         with acting(job.user):
             notes = input_notes.read(job.folder)
         for path, root in inputs.items():
@@ -200,7 +178,7 @@ class WorkFolders:
             log.warning("job %s: the input %s", job.id, notes.warnings[-1])
 
     def _mount(self, job: LocalJob, tree: Tree, target: Path) -> str:
-        """Adds an overlay to `job.mounts`. Returns why this host cannot mount one, or "". Blocks."""
+        """Adds an overlay to `job.launch.mounts`. Returns why this host cannot mount one, or "". Blocks."""
         lower, scratch = self._files.store.shared_folder(tree).resolve(), mount_rules.next_scratch(job)
         problem = overlays.probe(lower, scratch)
         delete(scratch)
@@ -211,7 +189,7 @@ class WorkFolders:
             target.touch()
         else:
             target.mkdir(exist_ok=True)
-        job.mounts.append(overlays.Mount(str(lower), str(target), str(scratch)))
+        job.launch.mounts.append(overlays.Mount(str(lower), str(target), str(scratch)))
         return ""
 
     def _reusing(self, job: LocalJob) -> str | None:
@@ -220,7 +198,7 @@ class WorkFolders:
 
     def _roots_in_use(self) -> set[str]:
         """The trees that running jobs have mounted, also since before this node's start. Blocks."""
-        roots = self._setup.roots_in_use()
+        roots = self._hooks.setup.roots_in_use()
         for job in self._running():
             if job.user is None and (job.spec.inputs or job.spec.working_dir):
                 roots.update(input_notes.read(job.folder).mounted.values())
@@ -228,8 +206,7 @@ class WorkFolders:
 
     def tidy(self) -> None:
         """Deletes the remains of builds and unused copies, and marks mounted trees as used. Blocks."""
-        self._setup.tidy()
-        self._placer.tidy()
+        self._hooks.setup.tidy()
         for root in self._roots_in_use():
             self._files.store.touch(root)
         try:

@@ -28,7 +28,8 @@ from p2p.runner.client import AttemptReport
 from p2p.system.tasks import wait_for_event
 from p2p.worker.agent.logs.empty_logs import EmptyLogs
 from p2p.worker.agent.logs.pending_logs import LogSource, PendingLogs
-from p2p.worker.allocations import Allocations, Key, LocalJob
+from p2p.worker.allocations import Allocations
+from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.log_trees import TreeWriter, Written, written_in
 
 log = logging.getLogger(__name__)
@@ -234,7 +235,9 @@ class JobLogs:
         for one in batch:
             job = self._allocations.jobs.get(one.task.source.key)
             if job is not None and one.files and one.task.waiters:
-                job.logs_problem = f"{job_warnings.FEW_LOG_COPIES}{problem}. To free space, see p2pctl files usage"
+                job.outcome.logs_problem = (
+                    f"{job_warnings.FEW_LOG_COPIES}{problem}. To free space, see p2pctl files usage"
+                )
 
     def _postpone(self, batch: list[_Found]) -> list[_Found]:
         """Schedules a retry and releases the waiting results. Returns the attempts that are given up."""

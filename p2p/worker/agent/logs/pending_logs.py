@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.worker.allocations import Key
+from p2p.worker.local_job import Key
 
 log = logging.getLogger(__name__)
 

@@ -20,8 +20,8 @@ import msgpack
 
 from p2p.system.portable import READ_NO_FOLLOW
 from p2p.transfer.sending.choose import MADE_ANEW, MARKS, OF_A_NODE
-from p2p.worker.allocations import LocalJob
 from p2p.worker.folder_layout import JUPYTER
+from p2p.worker.local_job import LocalJob
 
 MANIFEST = "work.manifest"
 TICK_SECONDS, MAX_TICK_WAITS = 0.001, 20  # the kernel's clock for file times advances at least every 10 ms

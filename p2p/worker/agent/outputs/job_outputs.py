@@ -12,9 +12,8 @@ from coordination import job_warnings
 from coordination.queue.tables.files import Outputs
 from p2p.filestore.store import Store
 from p2p.transfer.tree import BadTree, tree_of
-from p2p.worker.agent.outputs.session_files import is_session
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles, may_fall_back
-from p2p.worker.allocations import LocalJob
+from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.capture import merged
 from p2p.worker.snapshots.places import DECLARED, OUTPUTS, Places, user_path
 from p2p.worker.snapshots.watcher import Final, summary
@@ -25,7 +24,7 @@ def outputs_of(
 ) -> tuple[Outputs | None, list[str]]:
     """Stores the outputs, and returns them with the warnings. `final` is None if the job has no snapshot files. Raises
     BadTree, BadPart if a file changes meanwhile, and OSError if the disk is full."""
-    warnings = _unwritten(job, final) if completed and not is_session(job) else []
+    warnings = _unwritten(job, final) if completed and not job.is_session else []
     if os.path.lexists(job.outputs_folder) and not _can_read_outputs(job):
         problem = "$P2P_OUTPUT_DIR is not a readable directory"
         if final is None or not final.outputs.entries:
@@ -35,15 +34,11 @@ def outputs_of(
         warnings.append(job_warnings.SOME_OUTPUTS_DROPPED + job_warnings.first_of(final.skipped))
     if final is not None and final.outside_links:
         warnings.append(job_warnings.FILES_NOT_KEPT + job_warnings.first_of(final.outside_links))
-    if (
-        final is not None
-        and not is_session(job)
-        and any(path.startswith((OUTPUTS, DECLARED)) for path in final.written)
-    ):
+    if final is not None and not job.is_session and any(path.startswith((OUTPUTS, DECLARED)) for path in final.written):
         return summary(final.outputs), [*warnings, *undeclared.left_behind(job)]
     scanned, more = undeclared.collect(job)
     tree = final.outputs if final is not None else tree_of(())  # placeholders, such as out/.gitkeep
-    if is_session(job):  # its snapshot has some of the files that were collected
+    if job.is_session:  # its snapshot has some of the files that were collected
         twice = set(undeclared.below_start(job))
         tree = tree_of(entry for entry in tree.entries if entry.path not in twice)
     if final is not None and final.taken is not None and may_fall_back(job):

@@ -28,8 +28,9 @@ from p2p.transfer.sending.omitted import (
     directory_of,
 )
 from p2p.worker import folder_paths
-from p2p.worker.allocations import LocalJob, read_end
 from p2p.worker.job_spec import ClaimedSpec
+from p2p.worker.local_job import LocalJob
+from p2p.worker.reports.small_files import read_end
 
 TAIL_BYTES, TAIL_LINES = 16_384, 40  # of each stream
 MAX_LINE_CHARS = 2_000

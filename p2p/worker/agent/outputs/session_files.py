@@ -13,14 +13,9 @@ from contextlib import contextmanager, suppress
 from p2p.system.job_user import acting
 from p2p.worker.agent.outputs.changes import start_folder
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
-from p2p.worker.allocations import LocalJob
+from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.places import DECLARED, Listing, Place, Places, Stamp, list_place
 from p2p.worker.snapshots.writers import JobWriters
-
-
-def is_session(job: LocalJob) -> bool:
-    """Whether a person works in the job's private working directory."""
-    return bool(job.spec.interactive) and job.spec.has_work_folder and job.cwd.is_relative_to(job.work)
 
 
 class SessionPlaces(Places):

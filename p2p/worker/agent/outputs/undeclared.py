@@ -23,8 +23,8 @@ from p2p.system.job_user import acting, as_node
 from p2p.transfer.sending.scan import Scanned, scan
 from p2p.transfer.tree import MAX_ENTRIES, shown
 from p2p.worker.agent.outputs.changes import Change, changes, record_start, start_folder, strays
-from p2p.worker.allocations import LocalJob
 from p2p.worker.job_folders import protect
+from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.weights import is_weights
 
 log = logging.getLogger(__name__)

@@ -7,7 +7,8 @@ import time
 from collections.abc import Iterable
 
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
-from p2p.worker.allocations import Allocations, LocalJob
+from p2p.worker.allocations import Allocations
+from p2p.worker.local_job import LocalJob
 
 CHECK_SECONDS = 15.0  # the shortest interval, and the age at which a job is first checked
 CPU_SHARE = 0.0025  # of one core, for all jobs of the node: large directories lengthen the interval
@@ -26,5 +27,5 @@ def check(undeclared: UndeclaredFiles, jobs: Iterable[LocalJob]) -> float:
     cpu_before, started_by_ms = time.thread_time(), (time.time() - CHECK_SECONDS) * 1000
     for job in jobs:
         if job.started_ms is not None and job.started_ms <= started_by_ms and not job.ended:
-            job.unprotected_warning = undeclared.unprotected(job)
+            job.heartbeat.unprotected_warning = undeclared.unprotected(job)
     return max(CHECK_SECONDS, (time.thread_time() - cpu_before) / CPU_SHARE)

@@ -26,9 +26,12 @@ from p2p.runner.protocol import ActivitySample, AttemptReport
 from p2p.worker.agent import activity
 from p2p.worker.agent.activity import activity_of, gpu_use_of
 from p2p.worker.agent.attempt_results import result_of
-from p2p.worker.allocations import Allocations, LocalJob
+from p2p.worker.allocations import Allocations
 from p2p.worker.gpu.accounting import identify
 from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
+from p2p.worker.hooks import Hooks
+from p2p.worker.local_job import LocalJob
+from p2p.worker.start_specs import StartSpecs
 from tests.support.patience import HUNG
 
 GPU = Gpu(uuid="G1", model="NVIDIA A40", memory_mb=46_000, utilization=0.0)
@@ -59,10 +62,11 @@ class GpuNode:
         self.bus, self.dispatcher, self.runner = EventBus(), FakeDispatcher(), Runner()
         self.alerts = AlertBook(self.bus)
         self.reading = Reading(gpus=(GPU,))
-        self.place = Allocations("n1", Offer(node="n1", cpus=8), folder, "http://x", 4, gpus=lambda: self.reading)
+        self.place = Allocations("n1", Offer(node="n1", cpus=8), folder, 4, gpus=lambda: self.reading)
         self.worker = WorkerPullLoop(
             self.dispatcher,  # type: ignore[arg-type]
-            self.place, folder / "runner", WorkerSettings(), heartbeat_seconds=5, lease_seconds=30,
+            self.place, StartSpecs(self.place, Hooks(), "http://x"),
+            folder / "runner", WorkerSettings(), heartbeat_seconds=5, lease_seconds=30,
         )  # fmt: skip
         self.worker.runner = self.runner  # type: ignore[assignment]
         self.worker._synced = True

@@ -23,9 +23,13 @@ from p2p.loops import worker_pull
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.runner.client import ActivitySample, AttemptReport, RunnerUnavailable, StartSpec
 from p2p.runner.protocol import VERSION
+from p2p.system.tasks import cancel_all
 from p2p.worker.agent.activity import changed_progress
 from p2p.worker.agent.attempt_results import result_of
-from p2p.worker.allocations import Allocations, Key
+from p2p.worker.allocations import Allocations
+from p2p.worker.hooks import AttemptHook, Hooks
+from p2p.worker.local_job import Key
+from p2p.worker.start_specs import StartSpecs
 from tests.support.patience import HUNG
 
 
@@ -150,9 +154,15 @@ class FakeDispatcher:
 class Worker:
     def __init__(self, folder: Path) -> None:
         self.dispatcher = FakeDispatcher()
-        place = Allocations("n1", Offer(node="n1", cpus=64), folder, "http://127.0.0.1:1", 64)
+        place = Allocations("n1", Offer(node="n1", cpus=64), folder, 64)
         self.loop = WorkerPullLoop(
-            self.dispatcher, place, folder, WorkerSettings(), heartbeat_seconds=3_600, lease_seconds=30
+            self.dispatcher,
+            place,
+            StartSpecs(place, Hooks(), "http://127.0.0.1:1"),
+            folder,
+            WorkerSettings(),
+            heartbeat_seconds=3_600,
+            lease_seconds=30,
         )
         self.runner = FakeRunner(self.loop)
         self.loop.runner = self.runner  # type: ignore[assignment]
@@ -456,7 +466,7 @@ GPUS = (GpuOffer(uuid="GPU-a", memory_mb=80_000), GpuOffer(uuid="GPU-b", memory_
 async def test_gpu_out_of_memory_failure_is_recognised(
     tmp_path: Path, error: str, stderr: str, gpus: list[str], cause: str, memory: int
 ) -> None:
-    place = Allocations("n1", Offer(node="n1", gpus=GPUS), tmp_path, "http://127.0.0.1:1", 64)
+    place = Allocations("n1", Offer(node="n1", gpus=GPUS), tmp_path, 64)
     job = place.add({"id": "j", "attempt": 1, "gpus": gpus})
     job.folder.mkdir()
     (job.folder / "stderr").write_text(stderr)
@@ -466,7 +476,7 @@ async def test_gpu_out_of_memory_failure_is_recognised(
 
 
 def test_preempted_attempt_is_not_classified_as_out_of_memory(tmp_path: Path) -> None:
-    place = Allocations("n1", Offer(node="n1", gpus=GPUS), tmp_path, "http://127.0.0.1:1", 64)
+    place = Allocations("n1", Offer(node="n1", gpus=GPUS), tmp_path, 64)
     job = place.add({"id": "j", "attempt": 1, "gpus": ["GPU-b"]})
     report = AttemptReport(job="j", attempt=1, state="exited", started_ms=5, signal=15, reason="preempted", error=OOM)
     assert result_of(place, report, job).cause == "preempted"
@@ -474,7 +484,7 @@ def test_preempted_attempt_is_not_classified_as_out_of_memory(tmp_path: Path) ->
 
 def test_progress_file_that_stays_unreadable_is_reported(tmp_path: Path) -> None:
     """It may be half-written at the first read, so it is reported only if it is unchanged at the second."""
-    place = Allocations("n1", Offer(node="n1"), tmp_path, "http://127.0.0.1:1", 64)
+    place = Allocations("n1", Offer(node="n1"), tmp_path, 64)
     job = place.add({"id": "j", "attempt": 1})
     job.folder.mkdir()
     path = job.folder / "progress.json"
@@ -493,10 +503,10 @@ def test_progress_file_that_stays_unreadable_is_reported(tmp_path: Path) -> None
     assert look(6) is None
     path.write_text('{"step": 1}')
     assert look(7) == b'{"step":1}'
-    job.checkpoint_problem = "it is too large"
+    job.heartbeat.checkpoint_problem = "it is too large"
     assert look(7) == b'{"step":1,"checkpoint_error":"it is too large"}'
     assert look(7) is None
-    job.checkpoint_problem = ""
+    job.heartbeat.checkpoint_problem = ""
     assert look(7) == b'{"step":1}'
 
 
@@ -532,3 +542,25 @@ async def test_node_keeps_leaving_after_its_runner_reconnects(worker: Worker) ->
     await worker.until(lambda: len(worker.dispatcher.leaves) == 2)
     leaving.cancel()
     await asyncio.gather(leaving, return_exceptions=True)
+
+
+async def test_hook_runs_with_the_worker_and_sees_each_attempt_start(tmp_path: Path) -> None:
+    seen: list[str] = []
+
+    class Hook(AttemptHook):
+        def watch(self, job: Any) -> None:
+            seen.append(job.id)
+
+        async def run(self) -> None:
+            seen.append("run")
+
+    worker = Worker(tmp_path)
+    worker.loop.hooks.attempts.append(Hook())
+    turn = asyncio.create_task(worker.loop.turn())
+    try:
+        await worker.holds("a")
+        assert seen == ["run"]
+        worker.loop._on_report([AttemptReport(job="a", attempt=1, state="running", started_ms=n) for n in (1, 1)])
+        assert seen == ["run", "a"]
+    finally:
+        await cancel_all([turn])

@@ -13,8 +13,11 @@ import pytest
 from config.settings import WorkerSettings
 from coordination.scheduling.fit import Offer
 from p2p.worker import allocations
-from p2p.worker.allocations import Allocations, read_json
+from p2p.worker.allocations import Allocations
 from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
+from p2p.worker.hooks import Hooks
+from p2p.worker.reports.small_files import read_json
+from p2p.worker.start_specs import StartSpecs
 
 LIMIT = 10_000
 
@@ -77,7 +80,7 @@ def test_worker_with_a_full_disk_takes_no_jobs_until_there_is_space(
     def full(*_: Any) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 
-    place = Allocations("n", Offer(node="n", cpus=1), tmp_path, "http://x", 4)
+    place = Allocations("n", Offer(node="n", cpus=1), tmp_path, 4)
     monkeypatch.setattr(allocations, "SCARCE_MB", 1 << 40)
     with monkeypatch.context() as while_full:
         while_full.setattr("os.posix_fallocate", full)
@@ -97,7 +100,7 @@ def reading(**changes: Any) -> Reading:
 
 
 def place_of(tmp_path: Path, told: list[Reading]) -> Allocations:
-    return Allocations("n", Offer(node="n", cpus=8), tmp_path, "http://x", 4, gpus=lambda: told[0])
+    return Allocations("n", Offer(node="n", cpus=8), tmp_path, 4, gpus=lambda: told[0])
 
 
 def with_gpu(place: Allocations, job: str = "j", **requires: Any) -> None:
@@ -141,11 +144,13 @@ def test_gpus_that_appear_while_the_node_runs_are_offered(tmp_path: Path) -> Non
 
 
 def test_process_group_is_signalled_only_on_request(tmp_path: Path) -> None:
-    place = Allocations("n1", Offer(node="n1", cpus=4), tmp_path, "", 8)
+    place = Allocations("n1", Offer(node="n1", cpus=4), tmp_path, 8)
     told = [
         {"id": f"j{n}", "attempt": 1, "command": ["true"], **more} for n, more in enumerate(({}, {"signal": "group"}))
     ]
-    assert [place.start_spec(place.add(job), WorkerSettings()).signal_group for job in told] == [False, True]
+    assert [
+        StartSpecs(place, Hooks(), "http://x").of(place.add(job), WorkerSettings()).signal_group for job in told
+    ] == [False, True]
 
 
 @pytest.mark.parametrize(
@@ -166,36 +171,38 @@ def test_job_gets_its_gpus_by_uuid_or_by_index(tmp_path: Path, gpus: list[str], 
     there = Reading(gpus=(Gpu(uuid="G1", index=0), Gpu(uuid="G2", index=3), Gpu(uuid="MIG-1", parent="G3")))
     place = place_of(tmp_path, [there])
     job = place.add({"id": "j", "attempt": 1, "command": ["true"], "gpus": gpus, "cuda_devices": how})
-    env = place.start_spec(job, WorkerSettings()).env
+    env = StartSpecs(place, Hooks(), "http://x").of(job, WorkerSettings()).env
     assert {name: value for name, value in env.items() if name.startswith("CUDA_") or "GPU" in name} == told
 
 
 def test_job_gets_its_cpus_and_memory_in_the_environment(tmp_path: Path) -> None:
-    place = Allocations("n2", Offer(node="n2", cpus=4), tmp_path, "", 8)
+    place = Allocations("n2", Offer(node="n2", cpus=4), tmp_path, 8)
 
     def told(**requires: float) -> tuple[str | None, str | None]:
         job = place.add({"id": "j", "attempt": len(place.jobs), "command": ["true"], "requires": requires})
-        env = place.start_spec(job, WorkerSettings()).env
+        env = StartSpecs(place, Hooks(), "http://x").of(job, WorkerSettings()).env
         return env.get("P2P_CPUS"), env.get("P2P_MEMORY_MB")
 
     assert [told(), told(cpus=0.5), told(cpus=2, memory_mb=4000)] == [("1", None), ("0.5", None), ("2", "4000")]
 
 
 def test_gang_member_gets_the_addresses_of_the_others(tmp_path: Path) -> None:
-    place = Allocations("n2", Offer(node="n2", cpus=4), tmp_path, "", 8)
+    place = Allocations("n2", Offer(node="n2", cpus=4), tmp_path, 8)
     gang = {"rank": 1, "members": ["n3", "n2"], "master_addr": "10.0.0.3", "master_port": 29_500, "key": "k"}
-    env = place.start_spec(
-        place.add({"id": "j", "attempt": 1, "command": ["true"], "gang": gang}), WorkerSettings()
-    ).env
+    env = (
+        StartSpecs(place, Hooks(), "http://x")
+        .of(place.add({"id": "j", "attempt": 1, "command": ["true"], "gang": gang}), WorkerSettings())
+        .env
+    )
     assert (env["P2P_GANG_NODES"], env["RANK"], env["MASTER_ADDR"]) == ("n3,n2", "1", "10.0.0.3")
     assert env["P2P_GANG_KEY"] == "k"
 
 
 def test_job_gets_numbers_addresses_and_a_local_rank(tmp_path: Path) -> None:
     def variables(*names: str, **fields: object) -> list[str | None]:
-        place = Allocations("n2", Offer(node="n2", cpus=4), tmp_path, "", 8)
+        place = Allocations("n2", Offer(node="n2", cpus=4), tmp_path, 8)
         job = place.add({"id": "j", "attempt": 1, "command": ["true"], **fields})
-        return list(map(place.start_spec(job, WorkerSettings()).env.get, names))
+        return list(map(StartSpecs(place, Hooks(), "http://x").of(job, WorkerSettings()).env.get, names))
 
     numbers, local = ("P2P_JOB_NUMBER", "P2P_ARRAY_NUMBER"), ("LOCAL_RANK", "LOCAL_WORLD_SIZE")
     gang = {"rank": 1, "members": ["n3", "n2"], "master_addr": "a", "master_port": 1, "addresses": ["a", "b"]}

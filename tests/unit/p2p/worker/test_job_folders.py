@@ -20,7 +20,7 @@ KB = 1 << 10
 
 
 def test_prune_keeps_running_and_recent_attempts(tmp_path: Path) -> None:
-    place = Allocations("n", Offer(node="n", cpus=1), tmp_path, "http://x", 4)
+    place = Allocations("n", Offer(node="n", cpus=1), tmp_path, 4)
     running = place.add({"id": "runs", "attempt": 1, "requires": {}})
     old = time.time() - 1_000
     for name in (running.folder.name, "old.1", "older.1", "young.1"):
@@ -110,7 +110,7 @@ def test_finish_time_and_failure_are_recorded_on_the_folder(
     tmp_path: Path, reason: str, exit_code: int | None, failed: bool
 ) -> None:
     """A folder's age counts from when its job finished, not from when the files were created."""
-    place = Allocations("n", Offer(node="n", cpus=1), tmp_path, "http://x", 4)
+    place = Allocations("n", Offer(node="n", cpus=1), tmp_path, 4)
     job = place.add({"id": "long", "attempt": 1, "requires": {}})
     job.folder.mkdir()
     os.utime(job.folder, (1, 1))

@@ -13,10 +13,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from p2p.features.experiments.metric_watch import MetricWatch
 from p2p.transfer.tree import Entry
 from p2p.worker.agent.resume_reports import ResumeReports
-from p2p.worker.allocations import LocalJob
 from p2p.worker.job_spec import ClaimedSpec
+from p2p.worker.local_job import LocalJob
 from p2p.worker.resume_check import checks, restored, roles
 from p2p.worker.resume_check.checks import ResumeChecks
 from p2p.worker.resume_check.first_access import FirstAccess
@@ -40,7 +41,9 @@ class Attempt:
             size = (self.out / path).stat().st_size
             contents.add(Entry(b"declared/out/" + path.encode(), 0o100644, size, b"digest"), n * 10**9)
         tree = SimpleNamespace(entries=[Entry(path.encode(), 0o100644, 2, b"digest") for path in uploaded])
-        self.checks.start(self.job, contents, SimpleNamespace(using=lambda root: nullcontext(tree)))
+        self.checks.start(
+            self.job, contents, SimpleNamespace(using=lambda root: nullcontext(tree)), MetricWatch(None, None, 1)
+        )
         self.job.started_ms = 1
 
     def write(self, path, text="1\n"):
@@ -83,11 +86,11 @@ class Attempt:
     def restart(self):
         self.checks.forget([self.job.key])
         self.checks = ResumeChecks()
-        self.job.has_read_restored, self.job.replaced_unread = None, False
+        self.job.resumption.has_read_restored, self.job.resumption.replaced_unread = None, False
 
     def look(self):
         self.checks.update(self.job)
-        return self.job.has_read_restored, self.job.replaced_unread
+        return self.job.resumption.has_read_restored, self.job.resumption.replaced_unread
 
 
 @pytest.fixture
@@ -254,7 +257,7 @@ def test_suggested_path_is_the_last_checkpoint(files, option):
 def test_time_of_the_checkpoint_that_was_read_is_noted(tmp_path, read, saved_at):
     attempt = Attempt(tmp_path, "vocabulary", "epoch-4.pt", "best.pt")
     attempt.do(f"read {read}, look, restart, look")
-    assert attempt.job.read_checkpoint_at == saved_at
+    assert attempt.job.resumption.read_checkpoint_at == saved_at
 
 
 def test_suggested_path_suits_every_member_of_a_grid(tmp_path):

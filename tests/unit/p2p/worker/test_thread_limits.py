@@ -10,8 +10,8 @@ import pytest
 from coordination.jobs.kinds import Kind, Kinds
 from coordination.leader.rounds import for_worker
 from coordination.reads.specs import Stored, body_of
-from p2p.worker import thread_limits
 from p2p.worker.job_spec import ClaimedSpec
+from p2p.worker.start_specs import thread_limits
 from tests.unit.coordination.leader.submitting.test_submission import submit
 
 ONE = Kind.model_validate({"requires": {"cpus": 1}})
@@ -22,7 +22,7 @@ def threads(body: dict[str, Any]) -> str | None:
     (job,) = submit(body, kinds=KINDS)
     unset = dict.fromkeys(("array_seq", "seq", "attempt", "token", "checkpoint", "saved", "snapshots"))
     claimed: Any = SimpleNamespace(**job._asdict(), **unset)
-    return thread_limits.variables(ClaimedSpec(for_worker(claimed, ()))).get("OMP_NUM_THREADS")
+    return thread_limits(ClaimedSpec(for_worker(claimed, ()))).get("OMP_NUM_THREADS")
 
 
 @pytest.mark.parametrize(

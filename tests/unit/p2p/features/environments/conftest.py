@@ -5,17 +5,19 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
-from types import SimpleNamespace
 
 import pytest
 
 from config.settings import WorkerSettings
 from coordination.scheduling.fit import Offer
+from p2p.features.environments.worker import JobSetup
 from p2p.filestore.tree_cache import TreeCache
 from p2p.transfer.sending.scan import scan
 from p2p.worker import job_environment
 from p2p.worker.agent.inputs.work_folder import WorkFolders
 from p2p.worker.allocations import Allocations
+from p2p.worker.hooks import Hooks
+from p2p.worker.start_specs import StartSpecs
 from tests.unit.p2p.filestore.on_threads import CacheLeader, FilesOnThreads
 
 
@@ -25,16 +27,17 @@ class Node:
     def __init__(self, folder, leader, name):
         self.folder, self.files = folder, FilesOnThreads(folder / "files", leader, name)
         commands = job_environment.make_commands(folder / "bin", os.environ)
-        self.allocations = Allocations(
-            name, Offer(node=name, cpus=1), folder / "jobs", "http://x", 99, commands=commands
-        )
+        self.allocations = Allocations(name, Offer(node=name, cpus=1), folder / "jobs", 99)
+        self.commands = commands
         self.project, self.count = {"train.py": "print(1)"}, 0
         self.restart()
 
     def restart(self, **work):
-        settings = SimpleNamespace(data_dir=self.folder, work=WorkerSettings(**work))
+        hooks = Hooks()
+        self.start_specs = StartSpecs(self.allocations, hooks, "http://x", self.commands)
         self.cache = TreeCache(self.files)
-        self.work = WorkFolders(self.files, self.cache, self.allocations, settings)
+        self.work = WorkFolders(self.files, self.cache, self.allocations, hooks)
+        hooks.setup = JobSetup(self.files, self.work, self.start_specs, self.folder / "setup", WorkerSettings(**work))
 
     def put(self, content):
         shutil.rmtree(source := self.folder / "source", ignore_errors=True)
@@ -54,7 +57,7 @@ class Node:
 
     async def start(self, job):
         await self.work.make(job)
-        spec = self.allocations.start_spec(job, WorkerSettings())
+        spec = self.start_specs.of(job, WorkerSettings())
         cwd = spec.cwd or spec.directory
         done = subprocess.run(spec.argv, cwd=cwd, env=dict(spec.env), capture_output=True, text=True, check=False)
         job.ended = True

@@ -14,8 +14,8 @@ from coordination.jobs.experiments import halving
 from p2p.features.experiments.early_stops import EarlyStops, rungs_of
 from p2p.features.experiments.metric_watch import MetricWatch
 from p2p.features.experiments.metrics.series import Point
-from p2p.worker.allocations import LocalJob
 from p2p.worker.job_spec import ClaimedSpec
+from p2p.worker.local_job import LocalJob
 
 NAN = math.nan
 
@@ -54,7 +54,7 @@ class Worker:
 
     def __init__(self, folder):
         self.folder, self.has_leader, self.losers, self.sent, self.stopped = folder, True, set(), [], set()
-        self.metrics = MetricWatch(SimpleNamespace(jobs={}), self)
+        self.metrics = MetricWatch(SimpleNamespace(jobs={}), self, 1)
         self.saving, self.trends = set(), {}
         self.stops = EarlyStops(self.metrics, self, self.stop, lambda job: job.id in self.saving)
 

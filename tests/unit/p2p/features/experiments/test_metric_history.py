@@ -37,14 +37,14 @@ def test_values_after_random_interruptions_are_those_of_an_undisturbed_run(node,
         if earlier is not None:
             shutil.copytree(earlier.outputs_folder, job.outputs_folder, dirs_exist_ok=True)
         metric_files.record_start(job, Contents(history=stored))
-        job.has_read_restored = attempt > 1
+        job.resumption.has_read_restored = attempt > 1
         trainer = Trainer(source, values, *style, out=job.outputs_folder, job_dir=job.folder)
         trainer.print = lambda line: node.print(f"{line}\n")
         for position in trainer.run():
             if rng.random() < 0.3:
                 node.series("val")
             if rng.random() < 0.1:
-                node.watch = metric_watch.MetricWatch(node.allocations, node)  # the node restarts
+                node.watch = metric_watch.MetricWatch(node.allocations, node, 1)  # the node restarts
             if position >= stop:
                 break
         stored = node.watch.for_snapshot(job, Places(job).list()).history
@@ -53,7 +53,7 @@ def test_values_after_random_interruptions_are_those_of_an_undisturbed_run(node,
     summary = node.end()[0]["val"]
     assert "incomplete" not in summary or ("step" not in source and "after a checkpoint" in summary.pop("incomplete"))
     assert summary == {"last": values[-1], "min": min(values), "max": max(values), "step": 9}
-    assert job.steps_restarted == ""
+    assert job.resumption.steps_restarted == ""
     if source != "reports":  # which are drawn over time
         curves = of_job([*samples[:-1], progress_log.read(job.folder).samples])
         assert next(curve.points for curve in curves if curve.name == "val") == list(enumerate(values, 1))
@@ -138,7 +138,7 @@ def test_best_model_that_is_replaced_without_an_improvement_is_reported(node, va
     )
     contents.add(Entry(b"outputs/best.keras", 0o100644, 5, digest_of(b"first")), 1)
     metric_files.record_start(job, contents)
-    job.has_read_restored = True
+    job.resumption.has_read_restored = True
     node.print(f"val {value}\n")
     node.write("outputs/best.keras", model)
     summary, warnings = node.end()

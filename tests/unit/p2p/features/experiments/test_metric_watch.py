@@ -23,10 +23,10 @@ from p2p.features.experiments.metrics import matching, patterns, source, tensorb
 from p2p.runner.client import AttemptReport
 from p2p.runner.masking import Mask
 from p2p.runner.stream import Cut, Stream
-from p2p.worker.agent import attempt_results
 from p2p.worker.agent.attempt_results import ResultOutbox
 from p2p.worker.agent.outputs import changes
 from p2p.worker.allocations import Allocations
+from p2p.worker.hooks import Hooks
 from p2p.worker.reports import progress_log
 
 SAMPLES = Path(__file__).parents[4] / "data/metrics"
@@ -38,8 +38,8 @@ class Node:
     """A worker without a runner, and its leader."""
 
     def __init__(self, folder):
-        self.allocations = Allocations("w", Offer(node="w", cpus=1, memory_mb=1, disk_mb=1), folder / "jobs", "", 9)
-        self.watch, self.results = MetricWatch(self.allocations, self), []
+        self.allocations = Allocations("w", Offer(node="w", cpus=1, memory_mb=1, disk_mb=1), folder / "jobs", 9)
+        self.watch, self.results = MetricWatch(self.allocations, self, 1), []
 
     def start(self, id="a", uploaded=None, **fields):
         job = self.job = self.allocations.add({"id": id, "attempt": 1, **fields})
@@ -284,7 +284,7 @@ def test_restarted_node_reads_everything_once(node):
     shutil.copy(CSV, node.start().outputs_folder)
     node.series("val_loss")
     before = progress_log.read(node.job.folder).samples
-    node.watch = MetricWatch(node.allocations, node)
+    node.watch = MetricWatch(node.allocations, node, 1)
     assert node.values("val_loss") == [1, 0.5]
     assert len(progress_log.read(node.job.folder).samples) == len(before)
 
@@ -428,10 +428,10 @@ def test_invalid_patterns_are_rejected(fields, words):
 
 @pytest.mark.parametrize("is_stored", [True, False], ids=["upgraded", "older voter"])
 async def test_result_waits_for_its_metrics_without_delaying_other_results(node, monkeypatch, is_stored):
-    monkeypatch.setattr(attempt_results, "SLICE_SECONDS", 0)
+    monkeypatch.setattr(metric_watch, "SLICE_SECONDS", 0)
     monkeypatch.setattr(source, "BLOCK_BYTES", 100)
-    node.watch.is_stored = lambda: is_stored
-    outbox = ResultOutbox(node, node.allocations, Counter(), metrics=node.watch)
+    node.watch.voters_are_upgraded = lambda: is_stored
+    outbox = ResultOutbox(node, node.allocations, Counter(), Hooks(metrics=node.watch))
     for id, file, text in (
         ("long", "reports.jsonl", '{"loss": 1}\n' * 100),
         ("short", "reports.jsonl", '{"loss": 3}\n'),

@@ -10,9 +10,12 @@ import pytest
 
 from config.settings import WorkerSettings
 from coordination.scheduling.fit import Offer
-from p2p.features.experiments.trackers import variables
-from p2p.worker.allocations import Allocations, LocalJob
+from p2p.features.experiments.trackers import Trackers
+from p2p.worker.allocations import Allocations
+from p2p.worker.hooks import Hooks
 from p2p.worker.job_spec import ClaimedSpec
+from p2p.worker.local_job import LocalJob
+from p2p.worker.start_specs import StartSpecs
 
 GANG = {"rank": 1, "members": ["a", "b"], "master_addr": "a", "master_port": 20_000}
 ARRAY = {"id": "1m85", "index": 7, "size": 9}
@@ -30,15 +33,15 @@ ARRAY = {"id": "1m85", "index": 7, "size": 9}
     ids=["a bare job", "a name is text", "a name too long for W&B", "of an array", "of a gang"],
 )
 def test_runs_are_named_tagged_and_grouped(more: dict[str, Any], found: dict[str, str], tags: dict[str, str]) -> None:
-    told = variables(LocalJob(id="1m85.7", attempt=2, spec=ClaimedSpec(more), directory=""))
+    told = Trackers().variables(LocalJob(id="1m85.7", attempt=2, spec=ClaimedSpec(more), directory=""))
     assert json.loads(told.pop("MLFLOW_RUN_CONTEXT")) == {"p2p.job": "1m85.7", "p2p.attempt": "2", **tags}
     assert told == found
 
 
 def test_variables_of_the_job_and_the_node_take_precedence(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("WANDB_RUN_GROUP", "of the node")
-    place = Allocations("n1", Offer(node="n1", cpus=4), tmp_path, "", 8)
+    place = Allocations("n1", Offer(node="n1", cpus=4), tmp_path, 8)
     job = {"id": "j", "attempt": 1, "command": ["true"], "name": "mine", "array": ARRAY, "env": {"WANDB_NAME": "own"}}
-    env = place.start_spec(place.add(job), WorkerSettings()).env
+    env = StartSpecs(place, Hooks([Trackers()]), "").of(place.add(job), WorkerSettings()).env
     assert (env["WANDB_NAME"], env["WANDB_RUN_GROUP"]) == ("own", "of the node")
     assert (env["P2P_JOB_NAME"], env["P2P_JOB_GROUP"]) == ("mine", "default")

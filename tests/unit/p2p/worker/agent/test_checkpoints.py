@@ -13,15 +13,17 @@ from coordination.errors import Refused
 from coordination.queue.commands import Began
 from coordination.scheduling.fit import Offer
 from p2p.worker.agent.checkpoints import BATCH_BYTES, INTERVAL_SECONDS, Checkpoints
-from p2p.worker.allocations import MAX_CHECKPOINT_BYTES, Allocations, LocalJob
+from p2p.worker.allocations import Allocations
 from p2p.worker.job_spec import ClaimedSpec
+from p2p.worker.local_job import LocalJob
+from p2p.worker.reports.small_files import MAX_CHECKPOINT_BYTES
 
 
 class Node:
     """A node's jobs, with a manual clock and a leader that records what it receives."""
 
     def __init__(self, folder: Path) -> None:
-        self.place = Allocations("n1", Offer(node="n1", cpus=64), folder, "http://127.0.0.1:1", 64)
+        self.place = Allocations("n1", Offer(node="n1", cpus=64), folder, 64)
         self.now = 1_000.0
         self.entries: list[dict[str, Any]] = []
         self.refuses = False
@@ -83,10 +85,10 @@ def test_half_written_checkpoint_is_not_sent(node: Node) -> None:
 def test_oversized_checkpoint_is_reported_once_it_stops_changing(node: Node) -> None:
     job = node.run("a")
     save(job, json.dumps("x" * MAX_CHECKPOINT_BYTES))
-    assert (node.look(), job.checkpoint_problem) == ([], "")
-    assert (node.look(5), job.checkpoint_problem) == ([], "checkpoint.json is larger than 65536 bytes")
+    assert (node.look(), job.heartbeat.checkpoint_problem) == ([], "")
+    assert (node.look(5), job.heartbeat.checkpoint_problem) == ([], "checkpoint.json is larger than 65536 bytes")
     save(job, "1")
-    assert (node.look(5), job.checkpoint_problem) == ([{"a": 1}], "")
+    assert (node.look(5), job.heartbeat.checkpoint_problem) == ([{"a": 1}], "")
 
 
 def test_checkpoint_of_the_previous_attempt_is_not_sent_again(node: Node) -> None:

@@ -24,6 +24,7 @@ from p2p.worker.agent.attempt_results import ResultOutbox
 from p2p.worker.agent.logs import empty_logs, job_logs
 from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.allocations import Allocations
+from p2p.worker.hooks import Hooks
 
 
 class Worker:
@@ -36,9 +37,9 @@ class Worker:
         self.copies = Copies(["other", "w"], 2, [])
         self.errors: list[str | None] = []  # of the results
         self.on_change = self.make_room = lambda *_: None
-        self.allocations = Allocations("w", Offer(node="w", cpus=1, memory_mb=1, disk_mb=1), folder / "jobs", "", 9)
+        self.allocations = Allocations("w", Offer(node="w", cpus=1, memory_mb=1, disk_mb=1), folder / "jobs", 9)
         self.logs = JobLogs(self, self.allocations, self.record, lambda: is_possible)
-        self.outbox = ResultOutbox(self, self.allocations, Counter(), None, self.logs)
+        self.outbox = ResultOutbox(self, self.allocations, Counter(), Hooks(), None, self.logs)
 
     async def run(self, work, *arguments):
         return work(*arguments)

@@ -22,6 +22,7 @@ from p2p.worker.agent.attempt_results import result_of
 from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.agent.job_snapshots import JobSnapshots
 from p2p.worker.allocations import Allocations
+from p2p.worker.hooks import Hooks
 from p2p.worker.snapshots import rhythm
 from tests.unit.p2p.worker.snapshots.attempt import read
 
@@ -38,8 +39,8 @@ class Node:
         self.old = self.peers = self.leader = self
         self.away, self.takes, self.older_voters, self.refusal = set(), ["n2"], [], None
         self.copied, self.discarded, self.entries, self.checkpoints = [], set(), [], []
-        self.allocations = Allocations("n1", Offer(node="n1", cpus=64), folder / "jobs", "http://127.0.0.1:1", 64)
-        self.snapshots = JobSnapshots(self, "n1")
+        self.allocations = Allocations("n1", Offer(node="n1", cpus=64), folder / "jobs", 64)
+        self.snapshots = JobSnapshots(self, "n1", Hooks())
 
     run, node = staticmethod(asyncio.to_thread), "n1"
 
@@ -106,7 +107,7 @@ class Node:
         await asyncio.gather(*self.snapshots._tasks)
 
     async def end(self, job, **how):
-        files, done, job.ended = JobFiles(self, None, self.snapshots), asyncio.Event(), True
+        files, done, job.ended = JobFiles(self, None, self.snapshots, Hooks()), asyncio.Event(), True
         fields = {"job": job.id, "attempt": 1, "state": "exited", "reason": "exit", "exit_code": 1, "started_ms": 5}
         report = AttemptReport(**fields | how)
         if files.has_left(job, report):
@@ -137,11 +138,11 @@ async def test_a_snapshot_is_offered_only_once_another_node_has_it(node):
     await node.save(job, name="step-1")
     await node.turn()
     problem = "the newest snapshot is not kept: no other node accepts a copy (n2: its disk is full)"
-    assert (node.entries, job.snapshot_problem) == ([], problem)
+    assert (node.entries, job.heartbeat.snapshot_problem) == ([], problem)
     node.takes = ["n3"]
     await node.save(job, name="step-1")
     await node.turn()
-    assert ([one.name for one in node.recorded], job.snapshot_problem) == (["step-1"], "")
+    assert ([one.name for one in node.recorded], job.heartbeat.snapshot_problem) == (["step-1"], "")
 
 
 async def test_the_jobs_of_a_node_share_one_entry_which_is_repeated_until_a_leader_takes_it(node):
@@ -173,8 +174,8 @@ async def test_the_newest_snapshot_that_some_node_has_is_restored(node, away, fo
     job = node.add("a", snapshots=await node.inherited("step-1", "step-2"))
     node.away = {one.whole.root for one in node.recorded[::-1][:away]}
     await node.snapshots.restore(job)
-    assert (sorted(read(job.checkpoints_folder)), bool(job.saved_problem)) == (found, bool(warning))
-    assert warning in job.saved_problem
+    assert (sorted(read(job.checkpoints_folder)), bool(job.outcome.restore_warning)) == (found, bool(warning))
+    assert warning in job.outcome.restore_warning
 
 
 async def test_a_member_of_a_gang_does_not_fall_back_to_an_older_snapshot_alone(node):
@@ -198,7 +199,7 @@ async def test_beside_an_older_voter_the_checkpoint_directory_is_recorded(node, 
     await node.turn()
     (job.checkpoints_folder / "step-2").write_text("step-2")
     await node.end(job)
-    assert [(one.name, one.files) for one in (*node.checkpoints, Saved.unpacked(job.saved))] == [
+    assert [(one.name, one.files) for one in (*node.checkpoints, Saved.unpacked(job.outcome.saved))] == [
         ("step-1", 1),
         ("step-2", 2),
     ]
@@ -209,7 +210,7 @@ async def test_a_result_with_files_waits_until_every_voter_can_record_them(node,
     job, node.older_voters = node.add("a"), ["n2"]
     (job.checkpoints_folder / "step").write_text("1")
     ending = asyncio.create_task(node.end(job))
-    while job.held_progress is None and not ending.done():
+    while job.heartbeat.held_progress is None and not ending.done():
         await asyncio.sleep(0)
     assert b"after an upgrade of n2" in activity_of(job, None, None, None).progress
     node.older_voters = []
@@ -233,7 +234,7 @@ async def test_files_kept_of_an_attempt_depend_on_its_outcome(node, how, endings
     (job.checkpoints_folder / "step").write_text("1")
     (job.outputs_folder / "model").write_text("1")
     await node.end(job, **how)
-    assert ([one.ending for one in node.recorded], bool(job.outputs)) == (endings, has_outputs)
+    assert ([one.ending for one in node.recorded], bool(job.outcome.outputs)) == (endings, has_outputs)
 
 
 async def test_a_placeholder_in_a_declared_output_does_not_hide_the_files_written_elsewhere(node):
@@ -244,8 +245,8 @@ async def test_a_placeholder_in_a_declared_output_does_not_hide_the_files_writte
     job.started_ms = 5
     (job.work / "model.pt").write_text("weights")
     await node.end(job, exit_code=0)
-    kept = [entry.path for entry in node.store.tree(Outputs.unpacked(job.outputs).root).entries]
-    assert (kept, job.outputs_problem) == (
+    kept = [entry.path for entry in node.store.tree(Outputs.unpacked(job.outcome.outputs).root).entries]
+    assert (kept, job.outcome.outputs_problem) == (
         [b"checkpoints/.gitkeep", b"model.pt"],
         "it did not write a declared output: 'checkpoints'",
     )
@@ -254,7 +255,7 @@ async def test_a_placeholder_in_a_declared_output_does_not_hide_the_files_writte
 async def test_checkpoints_are_the_outputs_of_a_job_that_has_no_others(node):
     (node.add("a").checkpoints_folder / "model").write_text("1")
     await node.end(job := node.allocations.jobs["a", 1], exit_code=0)
-    assert [entry.path for entry in node.store.tree(Outputs.unpacked(job.outputs).root).entries] == [b"model"]
+    assert [entry.path for entry in node.store.tree(Outputs.unpacked(job.outcome.outputs).root).entries] == [b"model"]
 
 
 async def test_job_completes_with_a_warning_if_no_node_takes_a_copy_of_its_outputs(node):

@@ -12,8 +12,8 @@ from coordination.queue import commands as c
 from coordination.reads import resume_warnings
 from p2p.cli import follow
 from p2p.worker.agent.resume_reports import ResumeReports
-from p2p.worker.allocations import LocalJob
 from p2p.worker.job_spec import ClaimedSpec
+from p2p.worker.local_job import LocalJob, Resumption
 from p2p.worker.resume_check.checks import Details, ResumeChecks
 from tests.unit.coordination.drive import dump
 from tests.unit.coordination.leader.test_new_leader import leading
@@ -92,7 +92,7 @@ async def test_invalid_report_is_rejected(leader):
 
 async def test_beside_an_older_voter_the_result_carries_the_warning(leader, monkeypatch):
     monkeypatch.setattr(leader.dispatcher, "level", lambda: c.RESUMING - 1)
-    job = LocalJob(id="a", attempt=2, spec=ClaimedSpec({}), directory="", steps_restarted=STEPS)
+    job = LocalJob(id="a", attempt=2, spec=ClaimedSpec({}), directory="", resumption=Resumption(steps_restarted=STEPS))
     dispatcher = SimpleNamespace(keep_resume_checks=lambda items: leader.dispatcher.reports.keep_resume_checks(items))
     monkeypatch.setattr(ResumeChecks, "details", lambda self, job: Details(restored_from=1))
     reports = ResumeReports(ResumeChecks(), SimpleNamespace(jobs={job.key: job}), dispatcher)

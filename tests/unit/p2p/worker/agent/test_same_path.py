@@ -24,10 +24,12 @@ from p2p.worker import folder_paths, job_folders, overlays
 from p2p.worker.agent import same_path
 from p2p.worker.agent.job_snapshots import JobSnapshots
 from p2p.worker.allocations import Allocations
+from p2p.worker.hooks import Hooks
 from p2p.worker.snapshots import mentions
 from p2p.worker.snapshots.manifest import Manifest
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.writers import JobWriters
+from p2p.worker.start_specs import StartSpecs
 from tests.unit.p2p.worker.agent.test_job_snapshots import Node
 
 pytestmark = pytest.mark.system
@@ -47,18 +49,18 @@ class Hosts:
     async def prepare(self, host, script, **fields):
         self.attempt += 1
         (jobs := self.folder / host / "jobs").mkdir(parents=True, exist_ok=True)
-        self.allocations = Allocations(host, Offer(node=host, cpus=1), jobs, "http://x", 9, user=self.user)
+        self.allocations = Allocations(host, Offer(node=host, cpus=1), jobs, 9, user=self.user)
         snapshots = [Recorded(1, 0, {0: one}).for_worker() for one in self.node.recorded[-1:]]
         description = {"command": ["sh", "-ec", script], "output_paths": ["out"], "snapshots": snapshots, **fields}
         job = self.allocations.add({"id": "job", "attempt": self.attempt, **description})
-        self.node.snapshots = JobSnapshots(self.node, host)
+        self.node.snapshots = JobSnapshots(self.node, host, Hooks())
         await self.node.snapshots.restore(job)
         for folder in (job.outputs_folder, job.checkpoints_folder):
             folder.mkdir(exist_ok=True)
         return job
 
     def start(self, job):
-        spec, pipe = self.allocations.start_spec(job, WorkerSettings()), subprocess.PIPE
+        spec, pipe = StartSpecs(self.allocations, Hooks(), "http://x").of(job, WorkerSettings()), subprocess.PIPE
         cwd = spec.cwd or spec.directory
         return subprocess.Popen(spec.argv, cwd=cwd, env=dict(spec.env), stdin=pipe, stdout=pipe, text=True)
 
@@ -112,7 +114,7 @@ async def test_every_later_attempt_has_the_paths_of_the_first(hosts):
     assert (hosts.out, attempts(first)) == (paths, ["1"])
     shutil.rmtree(hosts.folder / "a")
     last = await hosts.run("b", f"{RESUMES}; {PATHS}")
-    assert (hosts.out, attempts(last), last.saved_problem) == (paths, ["1", "2", "3"], "")
+    assert (hosts.out, attempts(last), last.outcome.restore_warning) == (paths, ["1", "2", "3"], "")
     assert not first.folder.exists()
 
 
@@ -138,7 +140,7 @@ async def test_overlay_is_inside_the_moved_folder(hosts, tmp_path):
         pytest.skip("no overlay mounts here")
     job = await hosts.prepare("b", 'cat "$(cat out/state)/data/file"')
     (job.work / "data").mkdir()
-    job.mounts = [overlays.Mount(str(tmp_path / "lower"), str(job.work / "data"), str(job.folder / "mounts/0"))]
+    job.launch.mounts = [overlays.Mount(str(tmp_path / "lower"), str(job.work / "data"), str(job.folder / "mounts/0"))]
     with hosts.start(job) as process:
         assert process.communicate()[0] == "input"
 
@@ -189,7 +191,7 @@ async def test_path_is_kept_only_if_the_restored_state_names_it(hosts, monkeypat
     file.symlink_to(data) if isinstance(data, Path) else file.write_bytes(data)
     await hosts.node.end(first)
     job = await hosts.prepare("b", ":")
-    assert (job.view is not None, job.saved_problem) == (is_named, "")
+    assert (job.launch.view is not None, job.outcome.restore_warning) == (is_named, "")
 
 
 @pytest.mark.parametrize("hosts_after", ["aa", "bb"])
@@ -201,7 +203,9 @@ async def test_without_a_mount_links_lead_to_the_new_files_and_the_job_is_warned
     for host in hosts_after:
         job = await hosts.run(host, f'{RESUMES}; echo "$P2P_OUTPUT_DIR"')
     assert (attempts(job), hosts.out) == (["1", "2", "3"], f"{first.outputs_folder}\n")
-    assert all(part in job.saved_problem for part in (first.directory, "'out/state'", "not permitted", "Links lead"))
+    assert all(
+        part in job.outcome.restore_warning for part in (first.directory, "'out/state'", "not permitted", "Links lead")
+    )
     job_folders.note_end(first.folder, failed=True)
     hosts.allocations.make_room(1 << 60)
     assert first.work.is_symlink()
@@ -210,13 +214,13 @@ async def test_without_a_mount_links_lead_to_the_new_files_and_the_job_is_warned
 async def test_folder_of_another_node_is_never_replaced_by_links(hosts):
     first = await hosts.run("a", SAVES)
     job = await hosts.prepare("b", ":", env=COPY)
-    assert (job.view, first.work.is_symlink()) == (None, False)
-    assert f"{INPUT_MODE}=copy. A program that uses the stored path may start again" in job.saved_problem
+    assert (job.launch.view, first.work.is_symlink()) == (None, False)
+    assert f"{INPUT_MODE}=copy. A program that uses the stored path may start again" in job.outcome.restore_warning
 
 
 async def test_script_that_needs_the_host_gets_no_namespace(hosts):
     await hosts.run("a", f"{SAVES}; echo 'sudo nvidia-smi -pm 1' > out/run.sh")
-    assert "the command uses sudo" in (await hosts.prepare("b", "sh out/run.sh")).saved_problem
+    assert "the command uses sudo" in (await hosts.prepare("b", "sh out/run.sh")).outcome.restore_warning
 
 
 def test_manifest_keeps_only_paths_that_can_be_those_of_an_attempt():

@@ -13,7 +13,7 @@ from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
 
 def rows(*gpus: Gpu, jobs: dict[str, dict[str, Any]] | None = None) -> list[dict[str, Any]]:
     """Return the rows shown for these GPUs while these jobs run."""
-    allocations = Allocations("n1", Offer(node="n1", cpus=8, memory_mb=1, disk_mb=1), Path("/data/jobs"), "", 8)
+    allocations = Allocations("n1", Offer(node="n1", cpus=8, memory_mb=1, disk_mb=1), Path("/data/jobs"), 8)
     for name, described in (jobs or {}).items():
         allocations.add({"id": name, "attempt": 1, **described})
     return gpu_rows(Reading(gpus=gpus), list(allocations.jobs.values()), allocations.gpu_grants())

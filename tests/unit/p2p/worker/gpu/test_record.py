@@ -9,12 +9,13 @@ import pytest
 
 from coordination.scheduling.fit import Offer
 from p2p.loops.gpu_recorder import GpuRecorderLoop
-from p2p.worker.allocations import Allocations, LocalJob
+from p2p.worker.allocations import Allocations
 from p2p.worker.gpu import bars as gpu_bars
 from p2p.worker.gpu import record as gpu_record
 from p2p.worker.gpu.devices import Gpu, Reading
 from p2p.worker.gpu.record import HOUR_MS, GpuRecord, Piece
 from p2p.worker.job_spec import ClaimedSpec
+from p2p.worker.local_job import LocalJob
 
 NOON = 1_800_000_000_000 // HOUR_MS * HOUR_MS
 MINUTE = 60_000
@@ -30,7 +31,7 @@ class RecordingNode:
     def restart(self) -> None:
         self.record = GpuRecord(self.folder / "gpus.db")
         offer = Offer(node="n1", cpus=8, memory_mb=1, disk_mb=1)
-        self.jobs = Allocations("n1", offer, self.folder, "", 99)
+        self.jobs = Allocations("n1", offer, self.folder, 99)
         self.loop = GpuRecorderLoop(self.record, self.jobs, self.reading, now_ms=lambda: self.now)
 
     def reading(self) -> Reading:
@@ -38,11 +39,11 @@ class RecordingNode:
 
     def claim(self, id: str, **described: Any) -> LocalJob:
         job = self.jobs.add({"id": id, "attempt": 1, "gpus": ["G1"], "group": "g", "user": "zoë", **described})
-        job.given_ms = self.now
+        job.gpu_use.given_ms = self.now
         return job
 
     def end(self, job: LocalJob) -> None:
-        job.ended, job.ended_ms = True, self.now
+        job.ended, job.gpu_use.ended_ms = True, self.now
         self.jobs.gave_back.append(job)
         del self.jobs.jobs[job.key]
 

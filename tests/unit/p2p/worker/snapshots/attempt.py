@@ -8,8 +8,8 @@ from contextlib import contextmanager
 
 from coordination.queue.tables.snapshots import FAILED
 from p2p.filestore.store import Store
-from p2p.worker.allocations import LocalJob
 from p2p.worker.job_spec import ClaimedSpec
+from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.activity import Activity, End
 from p2p.worker.snapshots.capture import Capture
 from p2p.worker.snapshots.places import Places

@@ -9,8 +9,8 @@ import pytest
 from coordination.jobs.values.resume_arguments import appended
 from p2p.transfer.tree import Entry
 from p2p.worker.agent import resuming
-from p2p.worker.allocations import LocalJob
 from p2p.worker.job_spec import ClaimedSpec
+from p2p.worker.local_job import LocalJob
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.resume_choice import SavedFiles, choose
 
@@ -94,6 +94,6 @@ def test_file_that_is_older_than_the_job_does_not_count_in_a_directory_of_the_ho
     description = {"cwd": str(tmp_path), "output_paths": ["out"], "resume_with": ["out/*"]}
     job = LocalJob(id="000000010" + "a" * 12, attempt=2, spec=ClaimedSpec(description), directory=str(tmp_path / "job"))
     resuming.set_arguments(job, Contents(newest={b"declared/out/trial.pt": 31_000_000}), {})
-    assert (job.resume_arguments, job.saved_problem) == ([], "")
+    assert (job.launch.resume_arguments, job.outcome.restore_warning) == ([], "")
     resuming.set_arguments(job, Contents(newest={b"declared/out/own.pt": 33_000_000}), {})
-    assert job.resume_arguments == ["out/own.pt"]
+    assert job.launch.resume_arguments == ["out/own.pt"]

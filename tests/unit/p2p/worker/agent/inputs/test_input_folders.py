@@ -10,7 +10,6 @@ import sys
 import threading
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -18,13 +17,17 @@ import pytest
 from config.settings import WorkerSettings
 from coordination.jobs.limits import INPUT_MODE
 from coordination.scheduling.fit import Offer
+from p2p.features.environments.worker import JobSetup
 from p2p.filestore.tree_cache import TreeCache
 from p2p.transfer.sending.scan import scan
 from p2p.worker import input_notes, overlays
 from p2p.worker.agent.inputs import copies
 from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
-from p2p.worker.allocations import Allocations, LocalJob
+from p2p.worker.allocations import Allocations
+from p2p.worker.hooks import Hooks
 from p2p.worker.job_folders import INPUT_COPIES
+from p2p.worker.local_job import LocalJob
+from p2p.worker.start_specs import StartSpecs
 from tests.unit.p2p.filestore.on_threads import FilesOnThreads
 from tests.unit.p2p.transfer.trees import look, written
 
@@ -51,15 +54,16 @@ class Node:
     def __init__(self, folder: Path) -> None:
         self.folder, self.files = folder, Files(folder / "a,b:c/files")
         self.files.store._clones = False  # as on ext4, wherever the tests run
-        self.allocations = Allocations("n", Offer(node="n", cpus=1), folder / "a,b:c/jobs", "http://x", 9)
+        self.allocations = Allocations("n", Offer(node="n", cpus=1), folder / "a,b:c/jobs", 9)
         self.count = 0
         self.restart()
         self.data = self.put(DATA)
 
     def restart(self) -> None:
         files: Any = self.files
-        settings = SimpleNamespace(data_dir=self.folder, work=WorkerSettings())
-        self.work = WorkFolders(files, TreeCache(files), self.allocations, settings)
+        self.start_specs = StartSpecs(self.allocations, hooks := Hooks(), "http://x")
+        self.work = WorkFolders(files, TreeCache(files), self.allocations, hooks)
+        hooks.setup = JobSetup(files, self.work, self.start_specs, self.folder / "setup", WorkerSettings())
 
     def put(self, content: dict[str, bytes] | bytes) -> str:
         self.count += 1
@@ -78,7 +82,7 @@ class Node:
         return job
 
     def start(self, job: LocalJob) -> subprocess.CompletedProcess[str]:
-        spec = self.allocations.start_spec(job, WorkerSettings())
+        spec = self.start_specs.of(job, WorkerSettings())
         cwd = spec.cwd or spec.directory
         return subprocess.run(spec.argv, cwd=cwd, env=dict(spec.env), capture_output=True, text=True, check=False)
 
@@ -147,7 +151,7 @@ def count_copies(node: Node, monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
 async def test_input_is_a_directory_of_regular_files(node: Node, mode: str) -> None:
     job = await node.job(mode, "find . -type f; find . -type l", {"data": node.data, "in/one": node.put(b"1")})
     assert sorted(node.run(job).split()) == sorted(["./in/one", *(f"./data/{path}" for path in DATA)])
-    assert (len(job.mounts), warnings_of(job)) == (2 if mode == "overlay" else 0, "")
+    assert (len(job.launch.mounts), warnings_of(job)) == (2 if mode == "overlay" else 0, "")
 
 
 @pytest.mark.parametrize("accident", ACCIDENTS)
@@ -230,7 +234,7 @@ async def test_large_input_is_mounted_and_small_one_is_copied(node: Node, monkey
 async def test_launcher_does_not_change_the_process(node: Node, overlay: str) -> None:
     script = "env | cut -d= -f1 | sort; grep SigIgn /proc/$$/status; id -u; id -g; ls /proc/$$/fd"
     for name in ("LC_ALL", "LC_CTYPE"):  # without these, Python adds LC_CTYPE
-        node.allocations._environment.pop(name, None)
+        node.start_specs._environment.pop(name, None)
     jobs = [await node.job(mode, script, env={INPUT_MODE: mode, "LANG": "C"}) for mode in ("copy", overlay)]
     assert node.run(jobs[0]) == node.run(jobs[1])
 
@@ -274,7 +278,7 @@ async def test_forced_copy_is_reported_and_a_reused_one_is_not(node: Node, monke
 
 async def test_command_with_docker_gets_a_copy(node: Node) -> None:
     job = await node.job("auto", "cd . && docker run -v $PWD:/w image")
-    assert not job.mounts and "the command uses docker" in warnings_of(job)
+    assert not job.launch.mounts and "the command uses docker" in warnings_of(job)
 
 
 async def test_reflinks_are_preferred_to_an_overlay(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -282,7 +286,7 @@ async def test_reflinks_are_preferred_to_an_overlay(node: Node, monkeypatch: pyt
     monkeypatch.setattr(node.files.store, "_clone", lambda source, into: os.sendfile(into, source, 0, 99) > 0)
     copied = count_copies(node, monkeypatch)
     job = await node.job("auto", "cat data/b.bin")
-    assert (node.run(job), job.mounts, warnings_of(job), copied) == ("weights", [], "", [b"empty"])
+    assert (node.run(job), job.launch.mounts, warnings_of(job), copied) == ("weights", [], "", [b"empty"])
 
 
 # -- copies ----------------------------------------------------------------------------------------------------------

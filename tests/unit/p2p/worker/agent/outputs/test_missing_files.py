@@ -13,8 +13,8 @@ from coordination.leader.retry_decision import missing
 from coordination.queue.commands import AttemptDone
 from p2p.worker.agent.outputs import missing_files
 from p2p.worker.agent.outputs.missing_files import Failure
-from p2p.worker.allocations import LocalJob
 from p2p.worker.job_spec import ClaimedSpec
+from p2p.worker.local_job import LocalJob
 
 NOT_SENT = {
     ".gitignore:1:data/": ["data/"],

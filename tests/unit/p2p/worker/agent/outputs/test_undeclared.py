@@ -18,8 +18,8 @@ from p2p.worker.agent.activity import changed_progress
 from p2p.worker.agent.outputs import unprotected_files
 from p2p.worker.agent.outputs.changes import MANIFEST
 from p2p.worker.agent.outputs.undeclared import KEEP_SCRIPT, LARGE_BYTES, UndeclaredFiles
-from p2p.worker.allocations import LocalJob
 from p2p.worker.job_spec import ClaimedSpec
+from p2p.worker.local_job import LocalJob
 
 POLICY = UndeclaredFiles(node="n1", host="box", limit_bytes=1_000)
 
@@ -137,7 +137,7 @@ def test_only_large_files_outside_the_declared_outputs_cause_warnings(tmp_path: 
 
 def test_running_job_has_the_warning_in_its_progress_until_the_files_are_gone(tmp_path: Path) -> None:
     job = started(tmp_path)
-    job.started_ms, job.checkpoint_problem = 1, "checkpoint.json is not JSON"
+    job.started_ms, job.heartbeat.checkpoint_problem = 1, "checkpoint.json is not JSON"
 
     def reported() -> str:
         unprotected_files.check(POLICY, [job])

@@ -1,0 +1,132 @@
+"""How features take part in an attempt. Each adds itself to `WorkerPullLoop.hooks`, in its ``node.py``.
+
+An attempt goes through these steps, in this order:
+
+1. Its secrets are fetched, and then `AttemptHook.prepare` is called.
+2. Its working directory is unpacked, `Setup.install` is called, and its inputs are placed.
+3. Its snapshot is restored, and `MetricReader.record_start` is called.
+4. Its process starts with the `AttemptHook.variables`, and `AttemptHook.watch` is called.
+5. After the exit, `MetricReader.collect` is called. Only then are its logs stored and its result reported.
+
+The methods here do nothing, which is what a node without the feature needs.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from coordination.jobs.experiments import metric_summary
+from coordination.jobs.experiments.metric_summary import Extent
+from coordination.reads.experiments.metrics import result_numbers
+from p2p.worker.local_job import Key, LocalJob
+from p2p.worker.snapshots.places import Listing
+from p2p.worker.snapshots.restore import Contents
+from p2p.worker.snapshots.watcher import Metrics
+
+
+class CannotStart(Exception):
+    """Fails an attempt that is being prepared. The message is for the job's author."""
+
+    def __init__(self, message: str, cause: str) -> None:
+        super().__init__(message)
+        self.cause = cause
+
+
+class AttemptHook:
+    """A subclass keeps its own state for each attempt. Its methods are called on the event loop, except `variables`."""
+
+    def node_features(self) -> frozenset[str]:
+        """What the node advertises for this hook. Call `WorkerPullLoop.report_features` when that changes."""
+        return frozenset()
+
+    async def prepare(self, job: LocalJob) -> None:
+        """Called only for a job that `needs_preparation`. Raises CannotStart."""
+
+    def variables(self, job: LocalJob) -> dict[str, str]:
+        """Defaults, which the node's and the job's own variables override."""
+        return {}
+
+    def watch(self, job: LocalJob) -> None:
+        """The attempt has started, or has been adopted."""
+
+    async def run(self) -> None:
+        """Runs while the worker is connected to the runner, and again after each reconnect."""
+
+
+class Setup:
+    """Puts a job's packages, and the result of its `setup`, into its working directory."""
+
+    async def install(self, job: LocalJob, inputs: Mapping[str, str], stop: threading.Event) -> None:
+        """`inputs` are roots by path, and are in the store. Raises CannotStart, NotPrepared and Missing."""
+
+    def release(self, job: LocalJob) -> None:
+        """The job's directory is complete, or has been given up."""
+
+    def roots_in_use(self) -> set[str]:
+        """The trees that must stay in the store. Thread-safe."""
+        return set()
+
+    def tidy(self) -> None:
+        """Deletes what is no longer needed. Blocks."""
+
+
+class Collected(NamedTuple):
+    """The metrics of a finished attempt, and the warnings about them."""
+
+    extents: Mapping[str, Extent] = {}
+    warnings: Sequence[str] = ()
+    may_have_reports: bool = True  # False saves looking for its report files again
+
+    def summary(self, result: bytes | None) -> bytes | None:
+        """The value of `AttemptDone.metrics`."""
+        if result is None or len(result) <= metric_summary.READ_RESULT_BYTES:
+            return metric_summary.packed(self.extents)
+        extents = dict(self.extents)
+        metric_summary.add_result(extents, result_numbers(result))
+        return metric_summary.packed(extents)
+
+
+NOTHING, NO_REPORTS = Collected(), Collected(may_have_reports=False)
+
+
+class MetricReader:
+    """Reads the metrics of attempts. All methods but `is_stored` and `forget` may block."""
+
+    def is_metric_file(self, name: str) -> bool:
+        """Whether the node itself reads files of this name."""
+        return False
+
+    def has_series(self, contents: Contents) -> bool:
+        """Whether a restored snapshot has several values of a metric."""
+        return False
+
+    def record_start(self, job: LocalJob, contents: Contents) -> None:
+        """Notes what was restored. Raises OSError."""
+
+    def for_snapshot(self, job: LocalJob, listing: Listing) -> Metrics:
+        """The values that the job had reported when its files were listed."""
+        return Metrics()
+
+    def collect(
+        self, ended: Sequence[tuple[LocalJob, bool]], with_outputs: Collection[Key]
+    ) -> tuple[dict[Key, Collected], list[Key]]:
+        """Takes finished attempts, each with whether it ran to its end. Returns the metrics of those that could be read
+        in one slice of time, and the other attempts in the order in which to continue."""
+        return {job.key: NOTHING for job, _ in ended}, []
+
+    def is_stored(self) -> bool:
+        """Whether all voters can read a result that has metrics."""
+        return True
+
+    def forget(self, key: Key) -> None:
+        """The attempt's result has been reported."""
+
+
+@dataclass
+class Hooks:
+    attempts: list[AttemptHook] = field(default_factory=list)
+    setup: Setup = field(default_factory=Setup)
+    metrics: MetricReader = field(default_factory=MetricReader)

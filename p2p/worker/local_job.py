@@ -1,0 +1,205 @@
+"""One attempt on this node, and the state that each part of the worker keeps for it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Protocol, cast
+
+from coordination.leader.job_secrets import SecretValues
+from coordination.scheduling.fit import with_defaults
+from p2p.access.job_credentials import Claim
+from p2p.runner.masking import Mask
+from p2p.system.job_user import JobUser
+from p2p.worker import folder_paths, job_environment, overlays
+from p2p.worker.folder_layout import CHECKPOINTS, OUTPUTS
+from p2p.worker.gpu.accounting import CpuWork
+from p2p.worker.job_spec import ClaimedSpec, Shape
+
+Key = tuple[str, int]
+NO_MASK = Mask()
+
+
+class Container(Protocol):
+    """The pulled image of a job (`p2p.features.containers`)."""
+
+    @property
+    def shared(self) -> Sequence[str]:
+        """The host's paths that the job uses, apart from its folder."""
+
+    def base_environment(self, job: LocalJob, node: Mapping[str, str]) -> Mapping[str, str]:
+        """What the job gets in place of the environment that other jobs share."""
+
+    def main_process(
+        self, job: LocalJob, command: Sequence[str], env: Mapping[str, str], cwd: str, limit_mb: int
+    ) -> tuple[list[str], dict[str, str], str]:
+        """The command line and the environment that run `command` in a container, and the container's name."""
+
+
+@dataclass(slots=True)
+class Launch:
+    """What the preparation has decided about the job's process. `start_specs` applies it."""
+
+    mounts: list[overlays.Mount] = field(default_factory=list)  # of its inputs and its environment
+    view: folder_paths.View | None = None  # the earlier paths of its folder, if its restored files name any
+    variables: dict[str, str] = field(default_factory=dict)  # that activate its prepared environment
+    command: list[str] | None = None  # replaces its own, if its prepared environment needs other options
+    resume_arguments: Sequence[str] = ()  # chosen from `resume_with`, and appended to its command
+    gang_interface: dict[str, str] = field(default_factory=dict)  # see `p2p.worker.gang_interface`
+    container: Container | None = None
+
+
+@dataclass(slots=True)
+class GpuUse:
+    given_ms: int | None = None  # None if the attempt was adopted after a restart
+    ended_ms: int | None = None
+    unattributed_mb: dict[str, int] = field(default_factory=dict)  # see `devices.unattributed_mb`; at the claim
+
+
+@dataclass(slots=True)
+class Heartbeat:
+    """What heartbeats report of the attempt besides its own progress, and what they have reported (`activity`)."""
+
+    checkpoint_problem: str = ""  # why the current file is rejected
+    snapshot_problem: str = ""  # why its newest files are in no snapshot
+    unprotected_warning: str = ""  # about large files in its working directory that no snapshot covers
+    held_progress: bytes | None = None  # JSON: why its files cannot be stored yet, shown as its progress
+    start_reported: bool = False
+    reported_warning: str = ""  # the problems that the leader knows
+    progress_mtime_ms: int = 0
+    progress_bad_mtime_ms: int = 0  # of a file that could not be read
+    cpu_work: CpuWork | None = None  # of a job with GPUs
+    memory_excess_logged: bool = False
+
+
+@dataclass(slots=True)
+class Resumption:
+    """Whether the attempt continues from its restored files (`resume_check`)."""
+
+    has_read_restored: bool | None = None  # None if no checkpoint was restored, or reads cannot be seen
+    read_checkpoint_at: float = 0.0  # when the checkpoint that it has read was saved, if that is known
+    replaced_unread: bool = False  # it has replaced restored checkpoints without having read any
+    steps_restarted: str = ""  # such as "its epoch went back from 7 to 1"
+
+
+@dataclass(slots=True)
+class Outcome:
+    """What the node adds to the attempt's result (`attempt_results`)."""
+
+    stop_reason: str | None = None  # a message, if this node stops the attempt itself
+    has_folder: bool = True  # False if it was given none (`spec.folder`) and its process created none
+    outputs: bytes | None = None  # set once its outputs are stored; empty if there are none
+    saved: bytes | None = None  # its last $P2P_CHECKPOINT_DIR, while some voter predates snapshots
+    storage_failure: str = ""  # why it fails although its process succeeded
+    outputs_problem: str = ""
+    logs_problem: str = ""  # why its final logs are not on two nodes
+    restore_warning: str = ""  # from the restoration of its snapshot
+    image_warning: str = ""  # why the image may be outdated
+
+
+@dataclass(slots=True, kw_only=True)
+class LocalJob:
+    id: str
+    attempt: int
+    spec: ClaimedSpec
+    directory: str  # a string, because building a Path costs a tenth of the node's work for a short job
+    user: JobUser | None = None  # that it runs as, unless that is the node's; its files are accessed as this user
+    secrets: SecretValues | None = None  # once the leader has sent them
+    mask: Mask = NO_MASK  # of its secrets, for everything that the node reads from the job
+    # How far it has come.
+    preparing: str = ""  # what it waits for before it starts, such as "running its setup"
+    prepared: bool = False  # its files are in its folder
+    started_ms: int | None = None
+    pid: int | None = None  # of its main process
+    stop_requested: bool = False  # over the current connection to the runner
+    ended: bool = False
+    moves_files: bool = False  # its start or its result is waiting for a file transfer
+
+    launch: Launch = field(default_factory=Launch)
+    gpu_use: GpuUse = field(default_factory=GpuUse)
+    heartbeat: Heartbeat = field(default_factory=Heartbeat)
+    resumption: Resumption = field(default_factory=Resumption)
+    outcome: Outcome = field(default_factory=Outcome)
+    # Cached, because they are read whenever any job starts or finishes.
+    key: Key = field(init=False)
+    shape: Shape = field(init=False)
+    gpus: tuple[str, ...] = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.key, self.gpus = (self.id, self.attempt), tuple(self.spec.gpus)
+        self.shape = cast("Shape", with_defaults(self.spec.requires))
+
+    @property
+    def folder(self) -> Path:
+        return Path(self.directory)
+
+    def make_folder(self) -> None:
+        """Blocks. Raises OSError."""
+        self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+        if self.user is not None:
+            self.user.make_folder(self.folder)
+
+    @property
+    def home(self) -> str | None:
+        """The meaning of ``~``, or None for the home of the node's user."""
+        return None if self.user is None else self.user.home
+
+    @property
+    def work(self) -> Path:
+        """The private working directory of a job with uploaded files."""
+        return self.folder / "work"
+
+    @property
+    def cwd(self) -> Path:
+        """The directory in which the job's process starts. Its `output_paths` are relative to it."""
+        return Path(self.chosen_cwd() or (self.directory if self.spec.folder else self.home or job_environment.home()))
+
+    def chosen_cwd(self) -> str | None:
+        """`cwd` as text, or None if no field of the job determines it."""
+        spec = self.spec
+        cwd = job_environment.folder(spec.cwd, self.home)
+        if spec.working_dir:
+            return str(self.work / (cwd or ""))
+        if cwd is None and (spec.inputs or spec.sources or spec.output_paths):
+            return str(self.work)
+        return cwd
+
+    @property
+    def claim(self) -> Claim:
+        """What its credential states."""
+        return Claim(self.id, self.attempt, self.spec.token, self.spec.user)
+
+    @property
+    def outputs_folder(self) -> Path:
+        return self.folder / OUTPUTS
+
+    @property
+    def checkpoints_folder(self) -> Path:
+        return self.folder / CHECKPOINTS
+
+    @property
+    def gpus_since_ms(self) -> int | None:
+        """When it got its GPUs, or None if that is unknown."""
+        return self.gpu_use.given_ms or self.started_ms
+
+    @property
+    def needs_preparation(self) -> bool:
+        """Whether it must get secrets, an image or files before it starts."""
+        spec = self.spec
+        return not self.prepared and bool(spec.has_work_folder or spec.may_be_restored or spec.secrets or spec.image)
+
+    @property
+    def is_session(self) -> bool:
+        """Whether a person works in the job's private working directory."""
+        return self.spec.interactive and self.spec.has_work_folder and self.cwd.is_relative_to(self.work)
+
+    @property
+    def rank(self) -> int:
+        """The rank among the members of a gang; 0 for any other job."""
+        return self.spec.gang["rank"] if self.spec.gang else self.spec.rank
+
+    @property
+    def nodes(self) -> int:
+        """The number of members of a gang; 1 for any other job."""
+        return len(self.spec.gang["members"] if self.spec.gang else self.spec.members) or 1

@@ -1,0 +1,73 @@
+"""Reads the small files that a job leaves in its folder, where it may have put anything. Blocks."""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+import stat
+from pathlib import Path
+
+from coordination.jobs.validation import MAX_DEPTH, nested_deeper
+from p2p.system.portable import READ_NO_FOLLOW
+
+MAX_RESULT_BYTES = 1 << 20
+MAX_PROGRESS_BYTES = 64 << 10
+MAX_CHECKPOINT_BYTES = 64 << 10
+
+
+def read_end(path: Path, max_bytes: int) -> str:
+    """The last bytes of a plain file as text; empty if it cannot be read."""
+    try:
+        handle = os.open(path, READ_NO_FOLLOW)
+    except OSError:
+        return ""
+    try:
+        status = os.fstat(handle)
+        if not stat.S_ISREG(status.st_mode):
+            return ""
+        return os.pread(handle, max_bytes, max(status.st_size - max_bytes, 0)).decode(errors="replace")
+    except OSError:
+        return ""
+    finally:
+        os.close(handle)
+
+
+def read_json(path: str | Path, limit: int, notes: list[str] | None = None) -> bytes | None:
+    """Returns the file as compact JSON, or None if it is missing. Changed values are reported in `notes`. Raises
+    ValueError if the content is invalid or too large."""
+    try:
+        # Neither blocks nor follows links: a job may leave a pipe or a link of that name.
+        handle = os.open(path, READ_NO_FOLLOW)
+    except FileNotFoundError:
+        return None
+    except OSError as error:
+        raise ValueError(f"{Path(path).name} cannot be read: {error.strerror}") from None
+    try:
+        if not stat.S_ISREG(os.fstat(handle).st_mode):
+            raise ValueError(f"{Path(path).name} is not a file")
+        raw = b""
+        while len(raw) <= limit and (chunk := os.read(handle, limit + 1 - len(raw))):
+            raw += chunk
+    finally:
+        os.close(handle)
+    if len(raw) > limit:
+        raise ValueError(f"{Path(path).name} is larger than {limit} bytes")
+    replaced: list[str] = []
+
+    def finite(text: str) -> float | None:
+        """Python's own json writes NaN and Infinity, which are not JSON, and reads 1e999 as infinity."""
+        if math.isfinite(number := float(text)):
+            return number
+        replaced.append(text)
+        return None
+
+    try:
+        value = json.loads(raw, parse_constant=finite, parse_float=finite)
+    except (ValueError, RecursionError) as error:
+        raise ValueError(f"{Path(path).name} is not JSON: {error}") from None
+    if notes is not None and replaced:
+        notes.append(f"{Path(path).name} has {replaced[0][:40]}, which is not finite and was replaced with null")
+    if nested_deeper(value, MAX_DEPTH):
+        raise ValueError(f"{Path(path).name} is nested more than {MAX_DEPTH} levels deep")
+    return json.dumps(value, separators=(",", ":"), allow_nan=False).encode()
