@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from p2p.features.experiments.chart import COLOURS, Style, draw, figure
+from coordination.wording import figure
+from p2p.features.experiments.chart import COLOURS, Style, draw
 
 DOWN = [(0.0, 3.0), (3.0, 0.0)]
 UP = [(0.0, 0.0), (3.0, 3.0)]
