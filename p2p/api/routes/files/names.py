@@ -15,9 +15,9 @@ from coordination.access.callers import CALLER
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.field_types import Root, ShortWord, StrictModel, Whole
 from coordination.jobs.records import MissingTree
+from coordination.jobs.training_loops import name_of
 from coordination.jobs.values.file_names import NAME as FILE_NAME
 from coordination.jobs.values.file_names import check_name, split_version
-from coordination.leader.auto_submit.iterations import name_of
 from coordination.leader.files.lost import LOST
 from coordination.leader.files.reports import all_missing
 from coordination.queue import commands as c
