@@ -7,6 +7,7 @@ voters compare, so they never change. The descriptions are added when a reason i
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from typing import Any
 
 RETRY = "retry: "  # before the cause, if another attempt follows
@@ -71,7 +72,7 @@ def broken_dependency_in(reason: str) -> str | None:
     return found[1] if (found := _BROKEN_DEPENDENCY.match(reason)) else None
 
 
-def was_lost(job: dict[str, Any], attempt: int) -> bool:
+def was_lost(job: Mapping[str, Any], attempt: int) -> bool:
     """Whether a job's record shows that this attempt was lost with its machine and did not resume."""
     for row in reversed(job.get("history", ())):
         reason = (row["reason"] or "").removeprefix(RETRY)

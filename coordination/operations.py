@@ -23,7 +23,23 @@ from coordination.daemon_types import DaemonState, DaemonType
 from coordination.errors import InvalidInput, Refused
 from coordination.health import QueueFigures, judge, with_dead_nodes
 from coordination.jobs.field_types import WORD
-from coordination.jobs.records import StateCounts
+from coordination.jobs.records import (
+    ArrayRecord,
+    ArrayRow,
+    Found,
+    HowFar,
+    Ids,
+    JobNotification,
+    JobRecord,
+    Jobs,
+    MemberToCome,
+    Named,
+    RetentionFields,
+    Rows,
+    StateCounts,
+    Submitted,
+    SubmittedBatch,
+)
 from coordination.jobs.schedules import ScheduleRecord
 from coordination.jobs.states import JobState
 from coordination.leader.auto_submit.schedules import Scheduler
@@ -39,7 +55,7 @@ from coordination.reads import notifications
 from coordination.reads.ended_jobs import Mark
 from coordination.reads.error_groups import MOST_NAMED, ErrorGroup, error_groups
 from coordination.reads.failed_attempts import by_node
-from coordination.reads.job_list import FIRST, Place
+from coordination.reads.job_list import FIRST, Place, Row
 from coordination.reads.job_names import NameSearch
 from coordination.reads.masking import masked
 from coordination.reads.progress import Report, how_far, seconds_left
@@ -297,24 +313,28 @@ class Operations:
             await asyncio.sleep(0)  # checking a thousand nodes takes a while, and other requests wait
         return sorted(waiting.values(), key=lambda reason: -reason["jobs"])
 
-    async def job(self, id: str) -> dict[str, Any]:
+    async def job(self, id: str) -> Found:
         """The whole record of a job, with its history and, while it is pending, `why_pending`. Raises Refused (404)."""
-        kept: dict[str, Any] = {}
         limit = self._dispatcher.retention.count_limit
 
-        def read(reader: QueueReader) -> tuple[dict[str, Any] | None, int | None]:
-            record = reader.job(id)
-            kept.update(reader.retention.fields(id))
-            if sent := reader.notifications.of_job(id, notifications.MOST_OF_JOB):
-                kept["notifications"] = [notifications.shown(one) for one in sent]
+        def read(reader: QueueReader) -> tuple[JobRecord | None, int | None, RetentionFields, list[JobNotification]]:
+            job, ahead = reader.job(id), None
+            if job is not None and job["state"] == "pending":
+                ahead = reader.ahead(job["priority"], job["number"])
+            kept = reader.retention.fields(id)
             if limit is not None and any(j.has_unfetched and not j.is_pinned for j in reader.retention.finished([id])):
                 kept["files_expire_after_jobs"] = limit
-            pending = record is not None and record["state"] == "pending"
-            return record, reader.ahead(record["priority"], record["number"]) if record and pending else None
+            sent = reader.notifications.of_job(id, notifications.MOST_OF_JOB)
+            return job, ahead, kept, [notifications.shown(one) for one in sent]
 
-        record, ahead = await self._dispatcher.ask(read)
-        record = await self._array(id) if record is None else self._annotate(record, ahead)
-        record |= kept
+        job, ahead, kept, sent = await self._dispatcher.ask(read)
+        record = await self._array(id) if job is None else self._annotate({**job, **kept}, ahead)
+        if "pinned" in kept:  # the only one of these that an array can have
+            record["pinned"] = True
+        if "warnings" not in record:  # a member to come
+            return record
+        if sent:
+            record["notifications"] = sent
         if missing := await missing_of_job(self._dispatcher, id):
             record["missing_files"] = [one.as_json() for one in missing]
             record["warnings"] += dict.fromkeys(one.warning() for one in missing)
@@ -322,7 +342,7 @@ class Operations:
             record["warnings"] += warnings
         return record
 
-    async def _array(self, id: str) -> dict[str, Any]:
+    async def _array(self, id: str) -> ArrayRecord | MemberToCome:
         """The summary of an array, or of an array member that has not been created yet."""
         record = await self._dispatcher.ask(lambda reader: reader.array(id) or reader.member_to_come(id))
         if record is None:
@@ -339,17 +359,17 @@ class Operations:
                 record["why_pending"] = why
         return masked(record)
 
-    async def ids(self, prefix: str, limit: int, user: str | None = None) -> dict[str, Any]:
+    async def ids(self, prefix: str, limit: int, user: str | None = None) -> Ids:
         """``{"ids": [{id, number, name, kind, state}], "more"}``: jobs and arrays by id prefix, newest first."""
         found, more = await self._dispatcher.ask(lambda reader: reader.ids(prefix, limit, user))
         return {"ids": found, "more": more}
 
-    async def numbered(self, number: int, prefix: str = "", user: str | None = None) -> dict[str, Any]:
+    async def numbered(self, number: int, prefix: str = "", user: str | None = None) -> Ids:
         """Like `ids`, for the one job, array or member with this number."""
         found = await self._dispatcher.ask(lambda reader: reader.numbered(number, user))
         return {"ids": [one for one in found if one["id"].startswith(prefix)], "more": False}
 
-    async def named(self, search: NameSearch) -> dict[str, Any]:
+    async def named(self, search: NameSearch) -> Named:
         """Runs a search by name to its end."""
         while await self._dispatcher.ask(lambda reader: reader.search_names(search)):
             pass
@@ -367,7 +387,7 @@ class Operations:
         before: int | None,
         array: str | None = None,
         text: str | None = None,
-    ) -> dict[str, Any]:
+    ) -> Jobs:
         """A page of jobs: ``{"jobs", "cursor"}``. The cursor is null on the last page."""
         found, cursor = await self._dispatcher.ask(
             lambda reader: reader.jobs(filters=filters, limit=limit, before=before, array=array, text=text)
@@ -382,7 +402,7 @@ class Operations:
         array: str | None = None,
         q: str | None = None,
         **filters: Any,
-    ) -> dict[str, Any]:
+    ) -> Jobs:
         """Like `jobs`, with the parameters of ``GET /jobs``."""
         columns = {"state": "state", "kind": "kind", "group": "grp", "worker": "worker", "user": "user"}
         for name in filters:
@@ -398,7 +418,7 @@ class Operations:
 
     async def ended(
         self, after: Mark, limit: int, *, filters: dict[str, str], ids: Collection[str] | None = None
-    ) -> dict[str, Any]:
+    ) -> Jobs:
         """A page of the jobs that finished after the mark, with the next mark as its cursor. Raises Refused (404) for
         an unknown id."""
         try:
@@ -410,18 +430,18 @@ class Operations:
         await self._annotate_all(found)
         return {"jobs": found, "cursor": str(mark)}
 
-    async def job_list(self, filters: dict[str, str], limit: int, after: Place = FIRST) -> dict[str, Any]:
+    async def job_list(self, filters: dict[str, str], limit: int, after: Place = FIRST) -> Rows:
         """A page of `coordination.reads.job_list`: ``{"jobs", "cursor"}``. An array with no running member includes the
         reason why its next member is pending. One user's jobs may lie behind large sweeps of others, so a page of them
         takes up to USER_SCANS scans, between which other queries run."""
-        found: list[dict[str, Any]] = []
+        found: list[Row] = []
 
-        def read(reader: QueueReader) -> tuple[list[dict[str, Any]], Place | None, dict[str, dict[str, Any]]]:
+        def read(reader: QueueReader) -> tuple[list[Row], Place | None, dict[str, JobRecord]]:
             rows, next_ = reader.list.page(filters, limit - len(found), after)
             still = [row["id"] for row in rows if "counts" in row and not _has_in_progress(row)]
             return rows, next_, {id: head for id in still if (head := reader.next_member(id)) is not None}
 
-        heads: dict[str, dict[str, Any]] = {}
+        heads: dict[str, JobRecord] = {}
         for _ in range(USER_SCANS if "user" in filters else 1):
             rows, next_, their_heads = await self._dispatcher.ask(read)
             listed = {row["id"] for row in found}  # a job may have changed its state between two scans
@@ -438,7 +458,7 @@ class Operations:
                 row["why_pending"] = heads[row["id"]]["why_pending"]
         return {"jobs": found, "cursor": str(next_) if next_ else None}
 
-    async def _annotate_all(self, found: list[dict[str, Any]]) -> None:
+    async def _annotate_all(self, found: list[JobRecord]) -> None:
         known_reasons: dict[str, list[Any]] = {}  # identical jobs wait for the same reasons
         for record in found:
             count = len(known_reasons)
@@ -447,8 +467,8 @@ class Operations:
                 await asyncio.sleep(0)  # checking a thousand nodes takes a while, and other requests wait
 
     def _annotate(
-        self, record: dict[str, Any], ahead: int | None = None, known_reasons: dict[str, list[Any]] | None = None
-    ) -> dict[str, Any]:
+        self, record: JobRecord, ahead: int | None = None, known_reasons: dict[str, list[Any]] | None = None
+    ) -> JobRecord:
         """Adds the fields that only the leader's memory has: pending reason, progress and last activity."""
         masked(record)
         for step in record.get("history", ()):
@@ -483,7 +503,7 @@ class Operations:
         env: Mapping[str, str] | None = None,
         user: str | None = None,
         indirect: bool = False,
-    ) -> dict[str, Any]:
+    ) -> Submitted | SubmittedBatch:
         """Submits one job, or several with `batch`. `user` is the default for jobs that name none. Returns ``{"id",
         "number", "created"}``, or ``{"ids", "created": [bool]}`` for a batch. Arrays add their size as ``"count"``,
         or as ``"counts"`` with null for a job that is not an array."""
@@ -491,34 +511,39 @@ class Operations:
         if not batch and isinstance(body, dict) and set(body) == {"jobs"}:  # as ``POST /jobs`` takes it
             batch, body = True, body["jobs"]
         bodies: AsyncIterable[Any] | Iterable[Any] = body if batch else [body]
-        answer = cast(
-            dict[str, Any],
-            await self._dispatcher.submitter.submit(
-                bodies, batch=batch, key=key, digest=digest, env=env, user=user, check_quota=True, indirect=indirect
-            ),
+        answer: SubmittedBatch = await self._dispatcher.submitter.submit(
+            bodies, batch=batch, key=key, digest=digest, env=env, user=user, check_quota=True, indirect=indirect
         )
         if batch:
             return answer
         id = answer["ids"][0]
-        result = {"id": id, "number": await self._dispatcher.submitter.number_of(id), "created": answer["created"][0]}
-        result |= {name: answer[name] for name in ("notify_channels", "warnings") if name in answer}
+        result: Submitted = {
+            "id": id,
+            "number": await self._dispatcher.submitter.number_of(id),
+            "created": answer["created"][0],
+        }
+        for name in ("notify_channels", "warnings"):
+            if name in answer:
+                result[name] = answer[name]
         if "cached" in answer:
             result["cached"] = answer["cached"][0]
-        return {**result, "count": answer["counts"][0]} if "counts" in answer else result
+        if "counts" in answer and (count := answer["counts"][0]) is not None:
+            result["count"] = count
+        return result
 
-    async def cancel(self, id: str, reason: Any = "operator", *, key: str = "") -> dict[str, Any]:
+    async def cancel(self, id: str, reason: Any = "operator", *, key: str = "") -> Found:
         await self._dispatcher.operator.cancel([id], CALLER.get().signed(check_text("reason", reason)), key=key)
         return await self.job(id)
 
-    async def release(self, id: str, reason: Any = "operator", *, key: str = "") -> dict[str, Any]:
+    async def release(self, id: str, reason: Any = "operator", *, key: str = "") -> Found:
         await self._dispatcher.operator.release([id], CALLER.get().signed(check_text("reason", reason)), key=key)
         return await self.job(id)
 
-    async def retry(self, id: str, *, key: str = "") -> dict[str, Any]:
+    async def retry(self, id: str, *, key: str = "") -> Found:
         await self._dispatcher.operator.retry(id, key=key)
         return await self.job(id)
 
-    async def rerun(self, id: str, *, key: str = "") -> dict[str, Any]:
+    async def rerun(self, id: str, *, key: str = "") -> Found:
         """Like `retry`, but also for a job that has completed."""
         await self._dispatcher.operator.retry(id, key=key, completed=True)
         return await self.job(id)
@@ -679,12 +704,12 @@ class Operations:
             await self._leader_events.is_shared(SHARE_SECONDS)
 
 
-def _has_in_progress(array: dict[str, Any]) -> bool:
+def _has_in_progress(array: ArrayRow) -> bool:
     return bool(array["counts"]["running"] or array["counts"]["claimed"])
 
 
-def _how_far(lease: Lease, progress: Any, now: int) -> dict[str, Any] | None:
-    """``{"share", "says", "seconds_left"}``, if the job reports progress. The rate is measured between the first and
+def _how_far(lease: Lease, progress: Any, now: int) -> HowFar | None:
+    """None unless the job reports progress. The rate is measured between the first and
     the latest report, because the job may have resumed from a checkpoint."""
     far = how_far(progress)
     if far is None:
@@ -693,7 +718,7 @@ def _how_far(lease: Lease, progress: Any, now: int) -> dict[str, Any] | None:
     if first is None:  # the first report had no measurable progress
         lease.first_progress, lease.first_progress_at, first = lease.progress, lease.progress_at, far
     left = seconds_left(Report(lease.first_progress_at, first.share), Report(lease.progress_at, far.share), now)
-    return {**far._asdict(), "seconds_left": left}
+    return {"share": far.share, "says": far.says, "seconds_left": left}
 
 
 def _shown_schedule(row: ScheduleRecord) -> ScheduleRecord:
@@ -752,7 +777,7 @@ def _stuck_row(verdict: Verdict, now_ms: int, name: str | None) -> results.Stuck
     }
 
 
-def _why_waiting(record: dict[str, Any], now_ms: int) -> str:
+def _why_waiting(record: JobRecord, now_ms: int) -> str:
     if record["unfinished_dependencies"]:
         n = record["unfinished_dependencies"]
         return f"waits for {n} unfinished dependenc{'ies' if n > 1 else 'y'}"

@@ -45,7 +45,6 @@ class AnyRecord(_Sources, total=False):
     resumed_with: list[str]
     published: int
     outputs: list[LeftFiles]
-    files_expire_after_jobs: int
     files_deleted: FilesDeleted
     depends_on: list[str]
     unique_key: str | None
@@ -121,6 +120,7 @@ class AnyRecord(_Sources, total=False):
     checkpoints: list[SavedFiles]
     pinned: bool
     fetched_at: float
+    files_expire_after_jobs: int
     files_expire_at: float
     samples: int
     seed: int

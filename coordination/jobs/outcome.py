@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import re
-from typing import Any
 
 from coordination import job_warnings
 from coordination.jobs.experiments.objective import Objective
+from coordination.jobs.received import AnyRecord
+from coordination.jobs.states import FINISHED
 from coordination.wording import last_line, plain, span
 
 NO_CODE, CANCELLED, TOO_LATE = 120, 121, 124
-FINISHED = ("completed", "failed", "cancelled")
 MOST_SHOWN = 500  # characters of the line that explains a failure
 # The start of an error that continues with the end of the job's stderr (`p2p.runner.attempts.failure_sentence`).
 _HOW_IT_ENDED = re.compile(r"(?:rank \d+ on \S+: )?(?:exit code \d+|killed by [^\n]{1,200}?): ")
@@ -18,15 +18,13 @@ _HOW_IT_ENDED = re.compile(r"(?:rank \d+ on \S+: )?(?:exit code \d+|killed by [^
 _SIGNALS = """HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP TSTP TTIN TTOU
 URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS""".split()  # noqa: SIM905
 
-JsonObject = dict[str, Any]
 
-
-def is_over(record: JsonObject) -> bool:
+def is_over(record: AnyRecord) -> bool:
     """Whether a job or an array has finished."""
     return record.get("state") in FINISHED
 
 
-def exit_code(record: JsonObject) -> int:
+def exit_code(record: AnyRecord) -> int:
     """0 if it completed; the job's own exit code if it failed with one; 128 + N for signal N, as in shells; 120 if it
     failed without one (and for an array with failed members); 121 if it was cancelled."""
     match record["state"]:
@@ -40,7 +38,7 @@ def exit_code(record: JsonObject) -> int:
     return int(code) if code > 0 else 128 - int(code)
 
 
-def sentence(record: JsonObject) -> str:
+def sentence(record: AnyRecord) -> str:
     """``ID completed on n1 after 3.2 s``, ``ID failed: exit code 3: …``."""
     text = f"{record['id']} {record['state']}"
     if "counts" in record:
@@ -53,7 +51,7 @@ def sentence(record: JsonObject) -> str:
     return plain(f"{text}: {why(record)}")
 
 
-def why(record: JsonObject) -> str:
+def why(record: AnyRecord) -> str:
     """Why a job has not completed. Of a traceback, only the exception line is shown."""
     code, error, reason = record.get("exit_code"), cause(record), record.get("reason")
     if record["state"] == "cancelled":
@@ -71,35 +69,35 @@ def _in_one_line(error: str) -> str:
     return how.group() + (line if len(line) <= MOST_SHOWN else f"{line[:MOST_SHOWN]}…")
 
 
-def is_shortened(record: JsonObject) -> bool:
+def is_shortened(record: AnyRecord) -> bool:
     """Whether `why` shows only a part of the job's error."""
     error = cause(record).strip()
     return _in_one_line(error) != error
 
 
-def cause(record: JsonObject) -> str:
+def cause(record: AnyRecord) -> str:
     """The error of the job's newest failed attempt, without warnings; empty if there is none."""
     return _split(record).cause
 
 
-def warnings(record: JsonObject) -> list[str]:
+def warnings(record: AnyRecord) -> list[str]:
     """What was dropped or changed of the results of a job, or of an array's members."""
     # A leader of an earlier release sends no "warnings", but has them in "error".
     return list(record.get("warnings") or _split(record).warnings)
 
 
-def warning_lines(record: JsonObject) -> list[str]:
+def warning_lines(record: AnyRecord) -> list[str]:
     """``warning: ID: …`` for each warning. Those of an array name their member already."""
     whose = "" if "counts" in record else f"{record['id']}: "
     return [plain(f"warning: {whose}{warning}") for warning in warnings(record)]
 
 
-def not_resumed_lines(record: JsonObject) -> list[str]:
+def not_resumed_lines(record: AnyRecord) -> list[str]:
     """The `warning_lines` about attempts that did not resume (`coordination.reads.resume_warnings`)."""
     return [line for line in warning_lines(record) if " did not resume: " in line]
 
 
-def choices(record: JsonObject) -> list[str]:
+def choices(record: AnyRecord) -> list[str]:
     """``'model' is from ID.3, which has the lowest val: 0.25``, for each best member that a job or an array took."""
     lines = []
     for path, one in (record.get("from") or {}).items():
@@ -109,7 +107,7 @@ def choices(record: JsonObject) -> list[str]:
     return lines
 
 
-def _split(record: JsonObject) -> job_warnings.Split:
+def _split(record: AnyRecord) -> job_warnings.Split:
     return job_warnings.split(record.get("error"), completed=record.get("state") == "completed")
 
 
@@ -122,13 +120,13 @@ def code_name(code: int | None) -> str | None:
     return f"signal {-code} (SIG{_SIGNALS[-code - 1]})" if -code <= len(_SIGNALS) else f"signal {-code}"
 
 
-def array_result(record: JsonObject) -> str:
+def array_result(record: AnyRecord) -> str:
     """The `counts` of a finished array. If it was cancelled before it had members, only its own reason says why."""
     has_reason = record.get("made") == 0 and record.get("reason")
     return f"{counts(record)} ({record['reason']})" if has_reason else counts(record)
 
 
-def counts(record: JsonObject) -> str:
+def counts(record: AnyRecord) -> str:
     """The members of an array by state: ``9 completed, 3 failed``."""
     notes = {"completed": f" ({stopped} stopped early)"} if (stopped := record.get("stopped_early_count")) else {}
     parts = [f"{n} {state}{notes.get(state, '')}" for state, n in record["counts"].items() if n]

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 if TYPE_CHECKING:
     from coordination.jobs.job import JobSpec
 
 LEVEL = 12  # the first `commands.LEVEL` whose leader accepts the fields `git` and `rerun_of`
-INDIRECT = "indirect"  # in a job's spec: another job or a schedule submitted it, so `last` skips it
-TEMPLATE = "template"  # in a job's spec: the fields that `params` have changed, as they were submitted
+INDIRECT: Final = "indirect"  # in a job's spec: another job or a schedule submitted it, so `last` skips it
+TEMPLATE: Final = "template"  # in a job's spec: the fields that `params` have changed, as they were submitted
 
 
 def template_of(spec: JobSpec, values: Mapping[str, Any]) -> dict[str, Any]:

@@ -19,6 +19,7 @@ State = Annotated[str, GetPydanticSchema(lambda _, schema_of: schema_of(JobState
 DeliveryState = Literal["pending", "sent", "failed"]
 
 
+@final
 class Submitted(TypedDict):
     """The response to the submission of one job."""
 
@@ -33,6 +34,7 @@ class Submitted(TypedDict):
     warnings: NotRequired[Annotated[list[str], says("problems that did not prevent the submission")]]
 
 
+@final
 class SubmittedBatch(TypedDict):
     """The response to a batch of jobs, all of which were accepted."""
 
@@ -245,6 +247,9 @@ class SavedFields(TypedDict):
 class RetentionFields(TypedDict):
     pinned: NotRequired[Annotated[bool, says("only if it or its array is pinned against automatic deletion")]]
     fetched_at: NotRequired[Annotated[At, says("only if its final result was fetched")]]
+    files_expire_after_jobs: NotRequired[
+        Annotated[int, says("only with unfetched results: `queue.keep_finished`, if that is set")]
+    ]
     files_expire_at: NotRequired[Annotated[At, says("the earliest deletion of unfetched outputs, if planned")]]
 
 
@@ -283,9 +288,6 @@ class _QueuedJob(TypedDict):
     ]
     published: NotRequired[Annotated[int, says("the version of the name `publish` that holds its outputs")]]
     outputs: Annotated[list[LeftFiles], says("outputs of each attempt, newest first")]
-    files_expire_after_jobs: NotRequired[
-        Annotated[int, says("only with unfetched results: `queue.keep_finished`, if that is set")]
-    ]
     files_deleted: NotRequired[Annotated[FilesDeleted, says("only if its files were deleted")]]
     depends_on: list[str]
     unique_key: str | None
@@ -396,13 +398,20 @@ class ArrayRow(_QueuedArray, MemberFields, PipelineFields):
     """An array in a list, in place of its members."""
 
 
-@final
-class ArrayRecord(ArrayRow):
-    """An array. Each member is a separate job with the id `<id>.<index>`."""
-
+class GridFields(TypedDict):
     grid: NotRequired[
         Annotated[dict[str, list[str] | str] | list[dict[str, str]], says("the submitted `grid`, with values as text")]
     ]
+
+
+class ArraySummary(ArrayRow, GridFields):
+    """What can be read of an array without visiting its members."""
+
+
+@final
+class ArrayRecord(ArraySummary):
+    """An array. Each member is a separate job with the id `<id>.<index>`."""
+
     left: LeftByMembers
     notifications: NotRequired[Annotated[list[JobNotification], says("the 10 newest, if any; omitted in lists")]]
     pinned: NotRequired[Annotated[bool, says("only if the array is pinned against automatic deletion")]]
@@ -426,26 +435,28 @@ class MemberToCome(TypedDict):
     attempt: int
     worker: None
     finished_at: At | None
+    pinned: NotRequired[Annotated[bool, says("only if its array is pinned against automatic deletion")]]
     as_of: NotRequired[AsOf]
 
 
 Found = JobRecord | ArrayRecord | MemberToCome  # what an id may name
 
 
-class JobPage(TypedDict):
-    """A page of jobs, newest first."""
-
+class Jobs(TypedDict):
     jobs: list[JobRecord]
     cursor: Annotated[
         str | None,
         says("`cursor` for the next page, or null on the last; earlier pages may be empty"),
     ]
+
+
+class JobPage(Jobs):
+    """A page of jobs, newest first."""
+
     as_of: AsOf
 
 
-class JobList(TypedDict):
-    """A list of jobs for display, in which an array is one row."""
-
+class Rows(TypedDict):
     jobs: Annotated[
         list[JobRecord | ArrayRow],
         says("running, then waiting, then finished jobs, newest first; only arrays have `counts`"),
@@ -454,6 +465,11 @@ class JobList(TypedDict):
         str | None,
         says("`cursor` for the next page, or null on the last; earlier pages may be empty"),
     ]
+
+
+class JobList(Rows):
+    """A list of jobs for display, in which an array is one row."""
+
     as_of: AsOf
 
 
@@ -467,11 +483,14 @@ class KnownId(TypedDict):
     state: State
 
 
-class KnownIds(TypedDict):
-    """The jobs and arrays whose ids start with a prefix."""
-
+class Ids(TypedDict):
     ids: Annotated[list[KnownId], says("newest first; an array is listed without its members")]
     more: Annotated[bool, says("whether more ids match")]
+
+
+class KnownIds(Ids):
+    """The jobs and arrays whose ids start with a prefix."""
+
     as_of: AsOf
 
 
@@ -487,9 +506,12 @@ class NamedJob(TypedDict):
     created_at: Annotated[float, says("unix seconds")]
 
 
-class NamedJobs(TypedDict):
-    """The result of a search by name."""
-
+class Named(TypedDict):
     jobs: Annotated[list[NamedJob], says("newest first; an array is listed without its members")]
     complete: Annotated[bool, says("false if the search stopped at its limit, so that older jobs may match too")]
+
+
+class NamedJobs(Named):
+    """The result of a search by name."""
+
     as_of: AsOf

@@ -151,7 +151,7 @@ class Attempts:
         """The claim responses of a restarted worker's attempts. Superseded attempts are omitted."""
         self._leader.check_leads()
 
-        def read(reader: QueueReader) -> list[dict[str, Any] | None]:
+        def read(reader: QueueReader) -> list[Mapping[str, Any] | None]:
             return [reader.job(job, history=False) for job, _ in keys]
 
         found = {}

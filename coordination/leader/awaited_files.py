@@ -15,6 +15,7 @@ from typing import Any
 from coordination import job_warnings
 from coordination.jobs.experiments.objective import Notation, Objective
 from coordination.jobs.limits import MAX_JOB_BYTES
+from coordination.jobs.records import ArrayRow, JobRecord, LeftFiles
 from coordination.jobs.states import FINISHED
 from coordination.jobs.values.indexes import MAX_ARRAY_BYTES
 from coordination.leader.core import LeaderCore
@@ -105,8 +106,8 @@ class _Sources:
         and gets the newest version."""
         if "published_by" not in input:
             return {}
-        name, records = input["name"], [self._reader.job(id, history=False) or {} for id in input["published_by"]]
-        versions = [one["published"] for one in records if one.get("publish") == name and "published" in one]
+        name, records = input["name"], [self._reader.job(id, history=False) for id in input["published_by"]]
+        versions = [one["published"] for one in records if one and one["publish"] == name and "published" in one]
         found = self._reader.files.find(name, max(versions, default=0))
         if found is None and versions:
             raise NoFiles(f"{name}@{max(versions)} was dropped")
@@ -122,17 +123,17 @@ class _Sources:
         if array["state"] not in FINISHED:
             raise _Unfinished
         # A job that is submitted or retried after the cancellation of an array is meant to use what is there.
-        was_cancelled = array["reason"] and array["finished_at"] * 1000 > job.since_ms
+        was_cancelled = array["reason"] and (array["finished_at"] or 0) * 1000 > job.since_ms
         if not array["counts"]["completed"] or (was_cancelled and array["state"] != "completed"):
             raise _Abandoned(f"dependency {id} {array['state']}")
         if (id, best) not in self._of_arrays:
             self._of_arrays[id, best] = self._best(array, best) if best else self._members(array)
         return self._of_arrays[id, best]
 
-    def _single(self, job: Unbound, record: JsonObject) -> JsonObject:
+    def _single(self, job: Unbound, record: JobRecord) -> JsonObject:
         if record["state"] == "completed":
             return _placed({"": record})
-        if json.loads(job.spec).get("interactive"):
+        if specs.parsed(job.spec).get("interactive"):
             return _last_files(record)
         if not record["service"]:
             raise NoFiles(f"{record['id']} did not complete")
@@ -140,7 +141,7 @@ class _Sources:
             raise _Unfinished
         return _state_of(record)
 
-    def _record(self, id: str, *, any_end: bool = False) -> JsonObject:
+    def _record(self, id: str, *, any_end: bool = False) -> JobRecord:
         record = self._reader.job(id, history=False)
         if record is None:
             raise NoFiles(f"the record of {id} was deleted")
@@ -150,7 +151,7 @@ class _Sources:
             raise NoFiles(f"{id} did not complete")
         return record
 
-    def _members(self, array: JsonObject) -> JsonObject:
+    def _members(self, array: ArrayRow) -> JsonObject:
         ids = self._reader.sources.completed_members(array["number"], array["count"]).values()
         if len(ids) < array["counts"]["completed"]:
             raise NoFiles(f"the records of some members of {array['id']} were deleted")
@@ -168,7 +169,7 @@ class _Sources:
             warnings.append(f"has no folder for {stopped} stopped early before saving any outputs")
         return placed | ({"warning": "; ".join(warnings)} if warnings else {})
 
-    def _best(self, array: JsonObject, best: str) -> JsonObject:
+    def _best(self, array: ArrayRow, best: str) -> JsonObject:
         goal, size, completed = Objective.parse(best), array["count"], array["counts"]["completed"]
         members = self._reader.runs.members(array["id"])
         runs = [run for run in members if run["state"] == "completed"]
@@ -197,7 +198,7 @@ class _Sources:
         return chosen
 
 
-def _placed(records: Mapping[str, JsonObject]) -> JsonObject:
+def _placed(records: Mapping[str, JobRecord]) -> JsonObject:
     """The trees of completed jobs, by folder and rank. `rank_folders` is as in
     `p2p.transfer.fetching.results.left_by`."""
     some = next(iter(records.values()))
@@ -205,16 +206,16 @@ def _placed(records: Mapping[str, JsonObject]) -> JsonObject:
     return trees | ({"rank_folders": True} if some["nodes"] > 1 and not some["output_paths"] else {})
 
 
-def _stopped_without_files(record: JsonObject) -> bool:
+def _stopped_without_files(record: JobRecord) -> bool:
     has_files = any(one["files"] for one in record["outputs"] if one["attempt"] == record["attempt"])
     return record["stopped_early"] and not has_files and "files_deleted" not in record
 
 
-def _state_of(service: JsonObject) -> JsonObject:
+def _state_of(service: JobRecord) -> JsonObject:
     """The files with which a failed or cancelled service would restart. Its published files may have half a save."""
-    if not _in_snapshot(service):
+    if (snapshot := service["snapshot"]) is None or not _in_snapshot(service):
         return _last_files(service)
-    placed, snapshot = _last_files(service | {"outputs": []}), service["snapshot"]
+    placed = _last_files(service | {"outputs": []})
     if not snapshot["final"]:
         when = time.strftime("%Y-%m-%d at %H:%M:%S UTC", time.gmtime(snapshot["at"]))
         placed["warning"] = (
@@ -223,23 +224,24 @@ def _state_of(service: JsonObject) -> JsonObject:
     return placed
 
 
-def _in_snapshot(record: JsonObject) -> list[JsonObject]:
+def _in_snapshot(record: JobRecord) -> list[LeftFiles]:
     """The outputs in the newest snapshot of a job, in the form of those that it has published."""
-    snapshot = record.get("snapshot") or {}
+    if (snapshot := record["snapshot"]) is None:
+        return []
     return [
-        {**one["outputs"], "attempt": snapshot["attempt"], "rank": one["rank"]}
-        for one in snapshot.get("members", ())
+        {**one["outputs"], "attempt": snapshot["attempt"], "rank": one["rank"], "ok": False}
+        for one in snapshot["members"]
         if one["outputs"]
     ]
 
 
-def _last_files(record: JsonObject) -> JsonObject:
+def _last_files(record: JobRecord) -> JsonObject:
     """What the newest attempt of a failed or cancelled job left."""
     left = [*_in_snapshot(record), *record["outputs"]]  # an attempt's published files replace its snapshot
     return _placed({"": record | {"outputs": left, "attempt": max((one["attempt"] for one in left), default=0)}})
 
 
-def _trees(record: JsonObject) -> dict[str, str]:
+def _trees(record: JobRecord) -> dict[str, str]:
     left = [one for one in record["outputs"] if one["attempt"] == record["attempt"]]
     if any(one["files"] for one in left):
         return {str(one["rank"]): one["root"] for one in left}

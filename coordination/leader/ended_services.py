@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-import json
-from collections.abc import Iterable, Mapping
-from typing import Any, NamedTuple
+from collections.abc import Iterable
+from typing import NamedTuple
 
 from coordination.job_warnings import first_of
+from coordination.jobs.records import JobRecord
 from coordination.jobs.values.output_paths import is_on_host
 from coordination.leader.core import LeaderCore
 from coordination.queue import traits
 from coordination.queue.commands import NewJob
+from coordination.queue.specs import StoredSpec, parsed
 from coordination.reads.reader import QueueReader
 from coordination.scheduling.wall_time import ENDS_SLACK_MS
-
-JsonObject = Mapping[str, Any]
 
 
 class Exits(NamedTuple):
@@ -30,11 +29,11 @@ class Exits(NamedTuple):
         now = leader.now_ms() / 1000
         return cls(frozenset(leader.rounds.endings), now, now - leader.led_for_seconds())
 
-    def has(self, record: JsonObject) -> bool:
+    def has(self, record: JobRecord) -> bool:
         """A new leader does not know whether a process has exited, so it assumes the whole grace period."""
-        if record["finished_at"] >= self.led_since:
+        if (finished_at := record["finished_at"] or 0.0) >= self.led_since:
             return record["number"] in self.numbers
-        until: float = record["finished_at"] + record["grace_seconds"] + ENDS_SLACK_MS / 1000
+        until = finished_at + record["grace_seconds"] + ENDS_SLACK_MS / 1000
         return record["worker"] is not None and self.now < until
 
 
@@ -43,14 +42,14 @@ def warnings(jobs: Iterable[NewJob], exits: Exits, reader: QueueReader) -> list[
     found = []
     for job in jobs:
         if traits.is_service(job.max_attempts) and job.unique_key is not None:
-            spec = json.loads(job.spec)
+            spec = parsed(job.spec)
             earlier = [record for id in reader.ended_services(job.unique_key) if (record := reader.job(id))]
             if old := _left_behind(spec, earlier, exits):
                 found.append(_warning(spec, old))
     return list(filter(None, found))
 
 
-def _left_behind(spec: JsonObject, earlier: list[dict[str, Any]], exits: Exits) -> JsonObject | None:
+def _left_behind(spec: StoredSpec, earlier: list[JobRecord], exits: Exits) -> JobRecord | None:
     """The newest of the `earlier` services that has saved files, unless the new one gets them. One that started empty
     by mistake does not count if the new one names an older service."""
     ids = {record["id"] for record in earlier}
@@ -58,17 +57,19 @@ def _left_behind(spec: JsonObject, earlier: list[dict[str, Any]], exits: Exits) 
     for record in earlier:
         if record["id"] in named:
             return None
-        has_outputs = record["output_paths"] and ((record["snapshot"] or {}).get("files") or exits.has(record))
+        has_outputs = record["output_paths"] and (
+            (record["snapshot"] and record["snapshot"]["files"]) or exits.has(record)
+        )
         if (has_outputs or record["checkpoints"]) and (not named or ids & _sources(record)):
             return record
     return None
 
 
-def _sources(job: JsonObject) -> set[str]:
+def _sources(job: JobRecord | StoredSpec) -> set[str]:
     return {source["job"] for source in job.get("from", {}).values()}
 
 
-def _warning(spec: JsonObject, old: JsonObject) -> str:
+def _warning(spec: StoredSpec, old: JobRecord) -> str:
     id, cwd = old["id"], spec.get("cwd") or ""
     saved = first_of([path[:80] for path in old["output_paths"]]) or "$P2P_CHECKPOINT_DIR"
     problem = f"the service {spec['name']} replaces {id}, but does not get its files ({saved})"

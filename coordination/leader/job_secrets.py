@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Protocol
 
 from coordination.errors import InvalidInput, Refused
+from coordination.jobs.records import JobRecord
 from coordination.jobs.states import IN_PROGRESS
 
 Wanted = Mapping[tuple[str | None, str], str]  # (a job's user, the name of a secret) -> a field that names it
@@ -40,7 +41,7 @@ class NoSecrets:
         pass
 
 
-async def for_worker(store: SecretStore, job: Mapping[str, Any] | None, attempt: int, worker: str) -> SecretValues:
+async def for_worker(store: SecretStore, job: JobRecord | None, attempt: int, worker: str) -> SecretValues:
     """The values for the job with this record. Raises Refused: 409 unless that worker holds that attempt, and 404 if a
     secret is missing or unreadable."""
     if job is None or job["attempt"] != attempt or job["state"] not in IN_PROGRESS:

@@ -1,21 +1,71 @@
-"""Reads and changes the parts of a stored spec that pipelines use. Pure."""
+"""The type of a stored spec, which is the JSON in `NewJob.spec`, and functions that read and change one. Pure."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, Final, cast
 
+import msgpack
+from typing_extensions import TypedDict
+
+from coordination.jobs.records import ArrayPlace, GridFields, Input, ReceivedSource
+from coordination.jobs.stored import SpecFields
 from coordination.jobs.values.indexes import PLACEHOLDER
+from coordination.queue.commands import NewJob
 
-AWAITS = "awaits"
+AWAITS: Final = "awaits"
 _AWAITS = b'"awaits":['  # searching for it saves parsing the specs of other jobs
 _LAST = "depends_on_list"  # `Dependencies.forget` reads only the end of a spec
 
 
+class Resumed(TypedDict):
+    attempt: int
+    arguments: list[str]
+    warnings: str
+
+
+class Publisher(TypedDict):
+    user: str
+    only_own: bool
+
+
+_Sources = TypedDict("_Sources", {"from": dict[str, ReceivedSource]}, total=False)
+
+
+class StoredSpec(SpecFields, GridFields, _Sources, total=False):
+    """A field that has its default is omitted. These keys are not stored as they were submitted, or are no fields."""
+
+    command: list[str]
+    inputs: dict[str, Input]
+    slurm: dict[str, Any]
+    samples: int
+    seed: int
+    array: ArrayPlace  # of a member, without the array's number
+    depends_on: list[str]
+    depends_on_list: int  # see `dependencies`
+    awaits: list[str]  # see `gates`
+    publisher: Publisher
+    published: int
+    resumed: Resumed  # see `tables.resume_notes`
+    template: dict[str, list[str]]  # this and `indirect`: see `coordination.jobs.provenance`
+    indirect: bool
+    own_limit: bool  # the time limit is not that of its kind
+    one_cpu: bool  # see `coordination.jobs.lane`
+
+
+def parsed(spec: bytes) -> StoredSpec:
+    return cast(StoredSpec, json.loads(spec))
+
+
+def of_template(template: bytes) -> StoredSpec:
+    """The spec in the column `template` of an array."""
+    return parsed(NewJob(*msgpack.unpackb(template, use_list=False)).spec)
+
+
 def awaited(spec: bytes) -> list[str] | None:
     """The ids of the jobs and arrays whose files this job awaits, or None if it need not be bound (see `gates`)."""
-    return json.loads(spec).get(AWAITS) if _AWAITS in spec else None
+    return parsed(spec).get(AWAITS) if _AWAITS in spec else None
 
 
 def changed(spec: bytes, changes: Mapping[str, Any]) -> bytes:

@@ -13,9 +13,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-import msgpack
-
-from coordination.queue.commands import NewJob
+from coordination.queue.specs import of_template
 
 BLOCK = 2_048  # numbers
 MOST_READ = 20 * BLOCK  # numbers that one search may read, because other queries wait for it
@@ -100,7 +98,7 @@ class Dependents:
         for seq, named in self._execute(_JOBS, (block.next, last)).fetchall():
             groups[named].append(seq)
         for seq, template in self._execute(_ARRAYS, (block.next, last)).fetchall():
-            spec = json.loads(NewJob(*msgpack.unpackb(template)).spec)
+            spec = of_template(template)
             groups[json.dumps([spec.get("depends_on"), None])].append(seq)
         for named, group in groups.items():
             steps = set(map(step_of, listed(self._execute, *json.loads(named))))

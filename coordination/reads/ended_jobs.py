@@ -16,6 +16,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from heapq import merge
 from typing import Any, NamedTuple
 
+from coordination.jobs.records import JobRecord
 from coordination.reads.owners import condition
 
 STATES = ("completed", "failed", "cancelled")
@@ -24,7 +25,6 @@ PAGE_BYTES = 2 << 20  # of specs and results per page
 MARK = r"^([0-9]{1,11}(\.[0-9]{1,9})?|[0-9]{1,16}-[0-9]{1,16}-[0-9]{1,19})$"
 
 Execute = Callable[[str, Any], Any]
-Record = dict[str, Any]
 
 
 class Mark(NamedTuple):
@@ -50,7 +50,7 @@ def mark_of(text: str) -> Mark:
 class EndedJobs:
     """Queries through `execute`, on the thread of its `QueueReader`. `job` builds a job's record."""
 
-    def __init__(self, execute: Execute, job: Callable[[str], Record | None]) -> None:
+    def __init__(self, execute: Execute, job: Callable[[str], JobRecord | None]) -> None:
         self._execute, self._job = execute, job
 
     def page(
@@ -60,13 +60,13 @@ class EndedJobs:
         *,
         filters: Mapping[str, str] | None = None,
         spans: Sequence[tuple[int, int]] | None = None,
-    ) -> tuple[list[Record], Mark]:
+    ) -> tuple[list[JobRecord], Mark]:
         """Up to `limit` records, and the next mark. `filters` maps kind, grp, state, worker or user to a value. `spans`
         are sorted (first, last) ranges of job numbers. A page examines at most SCAN_LIMIT jobs, so it may be empty
         although the mark has advanced."""
         filters = filters or {}
         states = [state for state in STATES if filters.get("state") in (None, state)]
-        found: list[Record] = []
+        found: list[JobRecord] = []
         last, size = self._checked(after, states), 0
         for looked_at, (at_ms, seq, id, hit, weight) in enumerate(self._rows(last, states, filters)):
             if looked_at == SCAN_LIMIT or len(found) == limit or size >= PAGE_BYTES:

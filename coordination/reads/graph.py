@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import heapq
-import json
 from collections.abc import Callable
 from itertools import count
 from typing import Annotated, Any, Literal, NamedTuple, NotRequired, cast
 
-import msgpack
 from typing_extensions import TypedDict
 
-from coordination.jobs.records import StateCounts
+from coordination.jobs.records import ArrayRow, StateCounts
 from coordination.jobs.states import JobState
-from coordination.queue.commands import NewJob
+from coordination.queue.specs import of_template, parsed
 from coordination.reads.dependents import Dependents, listed, step_of
 from coordination.responses import says
 
@@ -68,7 +66,7 @@ class _Step(NamedTuple):
 class Graphs:
     """Runs on the thread of its `QueueReader`. `array_row` returns the record of an array."""
 
-    def __init__(self, execute: Callable[[str, Any], Any], array_row: Callable[[str], dict[str, Any] | None]) -> None:
+    def __init__(self, execute: Callable[[str, Any], Any], array_row: Callable[[str], ArrayRow | None]) -> None:
         self._execute, self._array_row, self._dependents = execute, array_row, Dependents(execute)
 
     def around(self, id: str, last_number: int) -> Graph | None:
@@ -107,12 +105,12 @@ class Graphs:
         shown: GraphStep = {"id": id, "number": None, "name": None, "state": "deleted", "omitted": 0}
         if rows := self._execute("SELECT seq, state, spec FROM jobs WHERE id = ?", (id,)).fetchall():
             ((number, state, text),) = rows
-            spec = json.loads(text)
+            spec = parsed(text)
             shown |= {"number": number, "name": spec.get("name"), "state": state}
         elif (array := self._array_row(id)) is not None:
             ((template,),) = self._execute("SELECT template FROM arrays WHERE id = ?", (id,)).fetchall()
-            spec = json.loads(NewJob(*msgpack.unpackb(template)).spec)
-            shown |= {"number": array["number"], "name": array["name"], "state": array["state"]}
+            spec = of_template(template)
+            shown |= {"number": array["number"], "name": array["name"], "state": JobState(array["state"])}
             shown |= {"array": array["array"], "count": array["count"], "counts": array["counts"]}
         else:
             return _Step(shown, [], {})

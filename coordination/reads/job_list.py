@@ -13,6 +13,7 @@ from heapq import merge
 from operator import itemgetter
 from typing import Any, NamedTuple
 
+from coordination.jobs.records import ArrayRow, ArraySummary, JobRecord
 from coordination.queue.arrays import STATES, standing
 from coordination.reads.owners import condition, owners
 
@@ -25,7 +26,7 @@ CURSOR = r"^[0-2]\.[0-9]{1,16}\.[0-9]{1,16}$"
 LAST = 10**16 - 1  # greater than every time and number
 
 Execute = Callable[[str, Any], Any]
-Record = dict[str, Any]
+Row = JobRecord | ArrayRow
 
 
 class Place(NamedTuple):
@@ -67,15 +68,15 @@ class JobList:
     """Queries through `execute`, on the thread of its `QueueReader`."""
 
     def __init__(
-        self, execute: Execute, job: Callable[[str], Record | None], array: Callable[[str], Record | None]
+        self, execute: Execute, job: Callable[[str], JobRecord | None], array: Callable[[str], ArraySummary | None]
     ) -> None:
         self._execute, self._job, self._array = execute, job, array
 
-    def page(self, filters: Mapping[str, str], limit: int, after: Place = FIRST) -> tuple[list[Record], Place | None]:
+    def page(self, filters: Mapping[str, str], limit: int, after: Place = FIRST) -> tuple[list[Row], Place | None]:
         """Up to `limit` records of jobs and arrays, and the cursor of the next page, or None at the end. `filters` maps
         state, kind, grp or user to a value. An array matches the state of any of its members. A page examines at most
         SCAN_LIMIT jobs per state, so it may be short or empty and still have a cursor."""
-        found: list[Record] = []
+        found: list[Row] = []
         size, last = 0, after
         for place, array_id in self._rows(filters, after):
             if array_id is None:
@@ -83,10 +84,11 @@ class JobList:
             if len(found) == limit or size >= PAGE_BYTES:
                 return found, last
             last = place
+            record: Row | None
             if array_id:
-                record, weight = self._array(array_id), 1_000
-                if record is not None:
-                    record.pop("grid", None)  # it may have thousands of rows
+                record, weight = (summary := self._array(array_id)), 1_000
+                if summary is not None:
+                    summary.pop("grid", None)  # it may have thousands of rows
             else:
                 query = "SELECT id, length(spec) + coalesce(length(result), 0) FROM jobs WHERE seq = ?"
                 id, weight = self._execute(query, (place.seq,)).fetchone()

@@ -10,19 +10,18 @@ import json
 import re
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from typing import Any
-
-import msgpack
+from typing import Any, NamedTuple
 
 from coordination.jobs.provenance import INDIRECT
+from coordination.jobs.records import Named, NamedJob
+from coordination.jobs.states import FINISHED
 from coordination.queue.arrays import STATES, standing
-from coordination.queue.commands import NewJob
+from coordination.queue.specs import of_template
 
 SLICE = 10_000  # jobs and arrays examined per query
 MOST_SLICES = 25
 MOST_LISTED = 6  # of the newest jobs with one name, and of the unfinished ones
 MOST_NAMES = 500
-FINISHED = ("completed", "failed", "cancelled")
 _AS_STORED = re.compile(r"[!#-\[\]-~]+")  # characters that JSON never escapes
 _PLACEHOLDER = "{array_index}"
 _JOBS = (
@@ -36,7 +35,12 @@ _ARRAYS = (
 )
 
 Execute = Callable[[str, Any], Any]
-Record = dict[str, Any]
+
+
+class _Candidate(NamedTuple):
+    job: NamedJob
+    names: tuple[str | None, ...]  # an array is found by its name as submitted, and as lists show it
+    is_indirect: bool
 
 
 @dataclass(slots=True)
@@ -47,23 +51,23 @@ class NameSearch:
     user: str | None
     name: str | None = None
     last: bool = False
-    _found: dict[Any, Record] = field(default_factory=dict)
+    _found: dict[str, NamedJob] = field(default_factory=dict)
     _unfinished: int = 0
     _before: int = 1 << 62
     _slices: int = 0
     _is_complete: bool = False
 
     @property
-    def result(self) -> Record:
+    def result(self) -> Named:
         return {"jobs": list(self._found.values()), "complete": self._is_complete}
 
     def step(self, execute: Execute) -> bool:
         """Examines the next slice, on the thread of a `QueueReader`. Returns whether another one should follow."""
         self._slices += 1
         needle = max(_AS_STORED.findall(self.name or self.user or ""), key=len, default='"').encode()
-        for examined, (number, record) in enumerate(_newest(execute, self._before, needle), 1):
+        for examined, (number, found) in enumerate(_newest(execute, self._before, needle), 1):
             self._before = number
-            if record is not None and self.user in (None, record["user"]) and self._add(record):
+            if found is not None and self.user in (None, found.job["user"]) and self._add(*found):
                 self._is_complete = self.last or self.name is not None
                 return False
             if examined == SLICE:
@@ -71,9 +75,8 @@ class NameSearch:
         self._is_complete = True
         return False
 
-    def _add(self, record: Record) -> bool:
+    def _add(self, record: NamedJob, names: tuple[str | None, ...], is_indirect: bool) -> bool:
         """Keeps the record if it matches. Returns whether no more are needed."""
-        is_indirect, names = record.pop(INDIRECT), record.pop("names")
         if self.last:
             self._found = {} if is_indirect else {record["id"]: record}
             return not is_indirect
@@ -89,25 +92,30 @@ class NameSearch:
         return self._unfinished == MOST_LISTED
 
 
-def _newest(execute: Execute, before: int, needle: bytes) -> Iterator[tuple[int, Record | None]]:
+def _newest(execute: Execute, before: int, needle: bytes) -> Iterator[tuple[int, _Candidate | None]]:
     """(number, record) of the jobs and arrays below number `before`. A job whose spec lacks `needle` has no record."""
     for seq, size, id, indexes, created_ms, template, state, blockers, *counts in execute(_ARRAYS, (before,)):
         yield from _jobs(execute, seq + size, before, needle)
-        spec = json.loads(NewJob(*msgpack.unpackb(template, use_list=False)).spec)
-        state_now = standing(state, blockers, dict(zip(STATES, counts, strict=True)))
-        record = _record(seq, id, state_now, created_ms, [spec.get(key) for key in ("name", "user", INDIRECT)])
-        shown = record["name"] and record["name"].replace(_PLACEHOLDER, indexes)  # as lists show it
-        yield seq, record | {"array": indexes, "name": shown, "names": (record["name"], shown)}
+        spec = of_template(template)
+        state_now, name = standing(state, blockers, dict(zip(STATES, counts, strict=True))), spec.get("name")
+        shown = name and name.replace(_PLACEHOLDER, indexes)
+        job = _named(seq, id, state_now, created_ms, shown, spec.get("user"), indexes)
+        yield seq, _Candidate(job, (name, shown), spec.get("indirect", False))
         before = seq
     yield from _jobs(execute, 0, before, needle)
 
 
-def _jobs(execute: Execute, after: int, before: int, needle: bytes) -> Iterator[tuple[int, Record | None]]:
+def _jobs(execute: Execute, after: int, before: int, needle: bytes) -> Iterator[tuple[int, _Candidate | None]]:
     for seq, fields in execute(_JOBS, (needle, f"$.{INDIRECT}", after, before)):
-        yield seq, _record(seq, *json.loads(fields)) if fields else None
+        if fields:
+            id, state, created_ms, (name, user, is_indirect) = json.loads(fields)
+            yield seq, _Candidate(_named(seq, id, state, created_ms, name, user, None), (name,), is_indirect)
+        else:
+            yield seq, None
 
 
-def _record(seq: int, id: str, state: str, created_ms: int, of_spec: list[Any]) -> Record:
-    name, user, is_indirect = of_spec
-    shown = {"id": id, "number": seq, "name": name, "user": user, "state": state, "array": None}
-    return shown | {"created_at": created_ms / 1000, "names": (name,), INDIRECT: is_indirect}
+def _named(
+    seq: int, id: str, state: str, created_ms: int, name: str | None, user: str | None, array: str | None
+) -> NamedJob:
+    at = created_ms / 1000
+    return {"id": id, "number": seq, "name": name, "user": user, "state": state, "array": array, "created_at": at}

@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import re
-from typing import Any
+from collections.abc import Mapping
+from typing import Any, TypeVar, cast
 
 from config.urls import without_passwords
 from coordination.access.callers import CALLER, Role
 
 _SECRET = re.compile(r"KEY|TOKEN|SECRET|PASSW|CREDENTIAL|AUTH", re.IGNORECASE)
 _WITH_URLS = ("command", "setup", "params", "grid", "env", "error", "from", "resume_with", "resumed_with")
+Job = TypeVar("Job", bound=Mapping[str, Any])
 
 
-def masked(job: dict[str, Any]) -> dict[str, Any]:
+def masked(shown: Job) -> Job:
     """Masks variables whose name suggests a secret and passwords in URLs, and returns the job. A user sees no values of
     another user's environment, where any name may hold a credential. Nested values are replaced, not modified, because
     several records may share them."""
+    job = cast(dict[str, Any], shown)  # a record or a submitted body; masking keeps the type of each value
     for field in _WITH_URLS:
         if job.get(field):
             job[field] = _masked_value(job[field], is_url=False)
@@ -25,7 +28,7 @@ def masked(job: dict[str, Any]) -> dict[str, Any]:
         caller = CALLER.get()
         is_foreign = caller.via in ("token", "job") and caller.role < Role.ADMIN and job.get("user") != caller.name
         job["env"] = {name: "***" if is_foreign or _SECRET.search(name) else text for name, text in job["env"].items()}
-    return job
+    return shown
 
 
 def masked_body(body: dict[str, Any], owner: str | None) -> tuple[dict[str, Any], list[str]]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from coordination.jobs import outcome
+from coordination.jobs.received import as_record
 from coordination.jobs.records import JobNotification
 from coordination.jobs.values import notify
 from coordination.queue.commands import ResumeCheck
@@ -41,9 +42,9 @@ def summary(one: Notification) -> str:
     if facts.get("started_ms") and facts["event"] != notify.BEGIN:
         text += f" after {span(max(one.at_ms - facts['started_ms'], 0) / 1000)}"
     if "counts" in facts:
-        text += f": {outcome.counts(facts)}" + (f" ({facts['reason']})" if facts["reason"] else "")
+        text += f": {outcome.counts(as_record(facts))}" + (f" ({facts['reason']})" if facts["reason"] else "")
     elif facts["state"] in ("failed", "cancelled"):
-        text += f": {masked_text(outcome.why(facts))[:MAX_REASON_CHARS]}"
+        text += f": {masked_text(outcome.why(as_record(facts)))[:MAX_REASON_CHARS]}"
     return plain("; ".join([text, *_choices(facts)]))
 
 
@@ -51,7 +52,7 @@ def _choices(facts: dict[str, Any]) -> list[str]:
     """The best members that a pipeline's step took, and the warnings about them."""
     sources = facts.get("from", {}).items()
     doubts = [f"warning: {path!r} {one['warning']}" for path, one in sources if "member" in one and "warning" in one]
-    return [masked_text(one)[:MAX_REASON_CHARS] for one in (*outcome.choices(facts), *doubts)]
+    return [masked_text(one)[:MAX_REASON_CHARS] for one in (*outcome.choices(as_record(facts)), *doubts)]
 
 
 def next_step(one: Notification) -> str:

@@ -5,13 +5,10 @@ There is no index, because it would slow down every submission. A filter costs a
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
-import msgpack
-
-from coordination.queue.commands import NewJob
+from coordination.queue.specs import of_template
 
 USER = "json_extract(CAST(spec AS TEXT), '$.user')"  # of a row of ``jobs``
 _COLUMNS = {"state": "state", "kind": "kind", "grp": "grp", "worker": "worker", "user": USER}
@@ -28,8 +25,7 @@ def condition(filters: Mapping[str, str]) -> str:
 
 def owner_of_template(template: bytes) -> str | None:
     """The owner of an array, from its column ``template``."""
-    user: str | None = json.loads(NewJob(*msgpack.unpackb(template, use_list=False)).spec).get("user")
-    return user
+    return of_template(template).get("user")
 
 
 def owners(execute: Execute, ids: Iterable[str]) -> dict[str, str | None]:

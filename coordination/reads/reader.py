@@ -4,6 +4,9 @@ The reader has its own thread and read-only connection, so a slow listing never 
 records are unix seconds.
 """
 
+# `extra-checks` would reject ``**fields`` in a TypedDict that has other optional keys.
+# mypy: extra-checks=False
+
 from __future__ import annotations
 
 import heapq
@@ -25,11 +28,25 @@ from coordination.causes import STOPPED_EARLY_REASON
 from coordination.jobs import grids
 from coordination.jobs.fields import IN_ARRAY, with_defaults
 from coordination.jobs.lane import shown_hints, shown_requires
+from coordination.jobs.records import (
+    ArrayRecord,
+    ArrayRow,
+    ArraySummary,
+    Found,
+    GridFields,
+    JobFields,
+    JobRecord,
+    KnownId,
+    MemberFields,
+    MemberToCome,
+    StateCounts,
+)
 from coordination.jobs.schedules import ScheduleRecord
 from coordination.jobs.values.indexes import parse
 from coordination.queue.arrays import STATES, standing
 from coordination.queue.commands import NewJob
 from coordination.queue.dependencies import LIST
+from coordination.queue.specs import StoredSpec, parsed
 from coordination.queue.sql import statements
 from coordination.queue.tables import audit as audit_table
 from coordination.queue.tables import resume_checks as resume_check_table
@@ -78,13 +95,10 @@ def _pattern(text: str) -> str:
     return "%".join(["", *_AS_STORED.findall(text), ""])
 
 
-def says(record: Mapping[str, Any], needle: str) -> bool:
+def says(record: JobRecord, needle: str) -> bool:
     """Whether a job's id, name, kind, group, worker, command line or error has this text, which is in lower case."""
-    fields = (
-        *(record[name] for name in ("id", "name", "kind", "group", "worker", "error")),
-        " ".join(record["command"]),
-    )
-    return any(needle in field.lower() for field in fields if field)
+    fields = (record["id"], record["name"], record["kind"], record["group"], record["worker"], record["error"])
+    return any(needle in field.lower() for field in (*fields, " ".join(record["command"])) if field)
 
 
 class HeldRow(NamedTuple):
@@ -232,17 +246,17 @@ class QueueReader:
 
     # -- one job ---------------------------------------------------------------------------------------------------
 
-    def job(self, job_id: str, *, history: bool = True) -> dict[str, Any] | None:
+    def job(self, job_id: str, *, history: bool = True) -> JobRecord | None:
         """The whole record of a job, or None."""
         row = self._one("job_record", (job_id,))
         if row is None:
             return None
-        record = _record(row)
-        self._add_list(record)
-        if record["array"]:
-            record["array"]["number"] = self.numbers.of(record["array"]["id"])
+        record = self._record(row)
+        seq = record["number"]
+        if (place := record["array"]) and (number := self.numbers.of(place["id"])) is not None:
+            place["number"] = number
         if record["stop_early"]:
-            record["rungs"] = rung_table.of_job(self._execute, row[0])
+            record["rungs"] = rung_table.of_job(self._execute, seq)
         if record["nodes"] > 1:
             record["members"] = [
                 {
@@ -252,27 +266,74 @@ class QueueReader:
                     "state": state,
                     "started_at": _seconds(started),
                 }
-                for rank, attempt, worker, gpus, state, started in self._all("members", (row[0],))
+                for rank, attempt, worker, gpus, state, started in self._all("members", (seq,))
                 if attempt == record["attempt"]
             ]
         if record["attempt"] > 1:
-            record["warnings"][:0] = resume_warnings.of_job(self._execute, row[0])
+            record["warnings"][:0] = resume_warnings.of_job(self._execute, seq)
         record["warnings"] += self.files.superseded_inputs(record)
-        record["outputs"] = [{**left._asdict(), "ok": bool(left.ok)} for left in self.files.left_by(cast(int, row[0]))]
-        record |= self.files.saved_by(cast(int, row[0]), record["attempt"], completed=record["state"] == "completed")
-        record |= self.files.deletion(cast(int, row[0]))
+        if deleted := self.files.deletion(seq):
+            record["files_deleted"] = deleted
         if history:
             record["history"] = [
                 {"at": at / 1000, "state": state, "attempt": attempt, "worker": worker, "reason": reason}
-                for _, at, state, attempt, worker, reason in self._all("job_history", (row[0],))
+                for _, at, state, attempt, worker, reason in self._all("job_history", (seq,))
             ]
         return record
 
-    def _add_list(self, record: dict[str, Any]) -> None:
+    def _record(self, row: tuple[Any, ...]) -> JobRecord:
+        (seq, job_id, kind, group, state, priority, requires, attempt, failures, max_attempts, *rest) = row
+        (backoff, timeout, blockers, ready, created, claimed, started, finished, worker, gpus, *rest) = rest
+        (unique_key, reason, error, exit_code, token, spec, result, no_retry, asked, checkpoint) = rest
+        carried = _shown_spec(spec)
+        required = shown_requires(asked or requires)
+        hints = shown_hints(requires)
+        record: JobRecord = {
+            "id": job_id,
+            "number": seq,
+            "kind": kind,
+            "state": state,
+            "priority": priority,
+            "group": group,
+            **cast(JobFields, with_defaults(carried)),
+            "requires": required,
+            "placement_hints": hints,
+            "worker": worker,
+            "attempt": attempt,
+            "failed_attempts": failures,
+            "max_attempts": max_attempts,
+            "retry_backoff_seconds": backoff / 1000,
+            "timeout_seconds": timeout / 1000 if timeout else None,
+            "array": carried.get("array"),
+            "no_retry_exit_codes": no_retry.split(",") if no_retry else [],
+            "token": token,
+            "gpus": json.loads(gpus) if gpus else [],
+            "depends_on": carried.get("depends_on", []),
+            **shown_pipeline(carried, blockers),
+            "unique_key": unique_key,
+            "not_before": _seconds(ready) if ready else None,
+            "created_at": created / 1000,
+            "claimed_at": _seconds(claimed),
+            "started_at": _seconds(started),
+            "finished_at": _seconds(finished),
+            "reason": reason,
+            "stopped_early": state == "completed" and (reason or "").startswith(STOPPED_EARLY_REASON),
+            "error": error,
+            "warnings": job_warnings.split(error, completed=state == "completed").warnings if error else [],
+            "exit_code": exit_code,
+            "result": _json(result),
+            "checkpoint": _json(checkpoint),
+            "outputs": [left.as_json() for left in self.files.left_by(seq)],
+            **self.files.saved_by(seq, attempt, completed=state == "completed"),
+        }
+        if "published" in carried:
+            record["published"] = carried["published"]
+        if "depends_on_list" in carried:
+            self._add_list(record, carried["depends_on_list"])
+        return resume_notes.show(record, carried)
+
+    def _add_list(self, record: JobRecord, number: int) -> None:
         """The dependencies of a job that names a list of them, see `coordination.queue.dependencies`."""
-        number = record.pop("depends_on_list")
-        if number is None:
-            return
         row = self._one("ids_of_list", (number,))
         assert row is not None, f"job {record['id']} names list {number}"
         record["depends_on"] = json.loads(row[0])
@@ -280,7 +341,7 @@ class QueueReader:
             left = self._one("left_of_list", (LIST + number,))
             record["unfinished_dependencies"] = max(left[0] if left else 0, 1)
 
-    def array(self, id: str) -> dict[str, Any] | None:
+    def array(self, id: str) -> ArrayRecord | None:
         """The summary of an array, or None."""
         record = self.array_row(id)
         if record is None:
@@ -291,8 +352,10 @@ class QueueReader:
         warnings += self.files.superseded_inputs(record)
         if record["stop_early"]:
             warnings += rung_table.warnings(self._execute, record["number"], record["count"], record["stop_early"])
-        record |= self.files.deletion(members[0])
-        return {**record, "left": self.files.left_between(*members), "warnings": warnings}
+        whole: ArrayRecord = {**record, "left": self.files.left_between(*members), "warnings": warnings}
+        if deleted := self.files.deletion(members[0]):
+            whole["files_deleted"] = deleted
+        return whole
 
     def _failure_hints(self, first: int, last: int) -> list[str]:
         """What the working directory of the first failed members lacked. Members usually have the same hint."""
@@ -310,7 +373,7 @@ class QueueReader:
             warnings.append(f"{total:,} members have warnings; to list them: p2pctl jobs --array {array} --limit 0")
         return warnings
 
-    def array_row(self, id: str) -> dict[str, Any] | None:
+    def array_row(self, id: str) -> ArraySummary | None:
         """Like `array`, but without the members' outputs and warnings, which are slow to collect for a large array."""
         row = self._one("array_record", (id,))
         if row is None:
@@ -318,9 +381,10 @@ class QueueReader:
         record = _array_record(row)
         if record["stop_early"]:
             record["stopped_early_count"] = rung_table.count_stopped(self._execute, row[0], row[2])
-        return {**record, "seconds_left": self._seconds_left(record, row[0] + 1, row[0] + row[2])}
+        record["seconds_left"] = self._seconds_left(record, row[0] + 1, row[0] + row[2])
+        return record
 
-    def _seconds_left(self, array: dict[str, Any], first: int, last: int) -> float | None:
+    def _seconds_left(self, array: ArrayRow, first: int, last: int) -> float | None:
         """Estimates an array's remaining time from its recently completed members and its current concurrency. None if
         no member is running or none has completed."""
         counts = array["counts"]
@@ -331,13 +395,13 @@ class QueueReader:
         rounds = (counts["waiting"] + counts["pending"] + array["to_come"]) / at_once
         return float(row[0] / 1000 * (rounds + 0.5))  # on average, the running members are half done
 
-    def next_member(self, array: str) -> dict[str, Any] | None:
+    def next_member(self, array: str) -> JobRecord | None:
         """The pending member of an array that is the first in line."""
         first, last = self._members(array)
         row = self._one("pending_member", (first, last))
         return self.job(row[0], history=False) if row is not None else None
 
-    def member_to_come(self, job_id: str) -> dict[str, Any] | None:
+    def member_to_come(self, job_id: str) -> MemberToCome | None:
         """A short record of an array member that has not been created yet, or None for any other id."""
         id, _, index = job_id.rpartition(".")
         row = self._one("array_record", (id,)) if index.isascii() and index.isdigit() and len(index) <= 8 else None
@@ -362,7 +426,7 @@ class QueueReader:
             "finished_at": array["finished_at"] if over else None,
         }
 
-    def last_of_loop(self, group: str) -> dict[str, Any] | None:
+    def last_of_loop(self, group: str) -> JobRecord | None:
         """The last job of the iteration that a training loop has submitted last
         (`coordination.leader.auto_submit.iterations`)."""
         row = self._one("last_of_loop", (group,))
@@ -387,11 +451,11 @@ class QueueReader:
         found = self._db.executemany(self._q["unfinished_by_key"], [(key,) for key in keys])
         return {cast(str, key): cast(str, id) for id, key in found}
 
-    def ids(self, prefix: str, limit: int, user: str | None = None) -> tuple[list[dict[str, Any]], bool]:
+    def ids(self, prefix: str, limit: int, user: str | None = None) -> tuple[list[KnownId], bool]:
         """``[{id, number, name, kind, state}]`` for jobs and arrays with this prefix, newest first, and whether there
         are more. An array's members are skipped. With `user`, the search for that user's jobs stops after
         SEARCH_SECONDS, and then reports that there may be more."""
-        found: list[dict[str, Any]] = []
+        found: list[KnownId] = []
         until = time.monotonic() + SEARCH_SECONDS
         with self._db:
             at = self._id_before(prefix + _BEHIND_ALL)
@@ -405,7 +469,7 @@ class QueueReader:
                 at = self._id_before(at)
         return found, at is not None and at.startswith(prefix)
 
-    def numbered(self, number: int, user: str | None = None) -> list[dict[str, Any]]:
+    def numbered(self, number: int, user: str | None = None) -> list[KnownId]:
         """Like `ids`, for the one job, array or member with this number."""
         id = self.numbers.id_of(number)
         if id is None or (user is not None and self.owners([id]).get(id) != user):
@@ -426,7 +490,7 @@ class QueueReader:
         before: int | None,
         array: str | None = None,
         text: str | None = None,
-    ) -> tuple[list[dict[str, Any]], int | None]:
+    ) -> tuple[list[JobRecord], int | None]:
         """A page of jobs, newest first, and the cursor of the next page (None at the end).
 
         `filters` maps state, kind, grp, worker or user to a value. `array` selects the members of an array, and `text`
@@ -447,7 +511,7 @@ class QueueReader:
             "before": min(before if before is not None else 1 << 62, last_of),
             "after": first,
         }
-        found: list[dict[str, Any]] = []
+        found: list[JobRecord] = []
         seen, size, last = 0, 0, None
         needle, until = (text or "").lower(), time.monotonic() + SEARCH_SECONDS
         with self._db:
@@ -465,7 +529,7 @@ class QueueReader:
 
     def ended(
         self, after: Mark, limit: int, *, filters: Mapping[str, str], ids: Collection[str] | None = None
-    ) -> tuple[list[dict[str, Any]], Mark]:
+    ) -> tuple[list[JobRecord], Mark]:
         """The jobs that finished after the mark; see `EndedJobs.page`. `ids` selects jobs and the members of arrays,
         and the scan then starts at their earliest submission. Raises KeyError for an unknown id."""
         if ids is None:
@@ -592,7 +656,7 @@ class QueueReader:
         """The newest completed jobs, newest first."""
         return [CompletedJob(*row) for row in self._all("done_since", (since_ms, limit))]
 
-    def next_in_line(self, shapes: int) -> list[tuple[int, dict[str, Any]]]:
+    def next_in_line(self, shapes: int) -> list[tuple[int, JobRecord]]:
         """The shapes with the most pending jobs: for each (how many, the record of the one that is next)."""
         found = []
         for shape, n in heapq.nlargest(shapes, self.shapes(), key=lambda row: row[1]):
@@ -682,66 +746,25 @@ class QueueReader:
         return [NodeMark(*row) for row in self._all("nodes")]
 
 
-def _shown_spec(spec: bytes) -> dict[str, Any]:
+def _shown_spec(spec: bytes) -> StoredSpec:
     """A spec without the text and environment of a batch script, which are large and private. Only workers get them."""
-    carried: dict[str, Any] = json.loads(spec)
+    carried = parsed(spec)
     if "slurm" in carried:
         del carried["slurm"]["script"], carried["slurm"]["environment"]
     return carried
 
 
-def _known_id(record: dict[str, Any]) -> dict[str, Any]:
-    return {name: record[name] for name in ("id", "number", "name", "kind", "state")}
-
-
-def _record(row: tuple[Any, ...]) -> dict[str, Any]:
-    (seq, job_id, kind, group, state, priority, requires, attempt, failures, max_attempts, *rest) = row
-    (backoff, timeout, blockers, ready, created, claimed, started, finished, worker, gpus, *rest) = rest
-    (unique_key, reason, error, exit_code, token, spec, result, no_retry, asked, checkpoint) = rest
-    carried = _shown_spec(spec)
-    required = shown_requires(asked or requires)
-    hints = shown_hints(requires)
-    record = {
-        "id": job_id,
-        "number": seq,
-        "kind": kind,
-        "state": state,
-        "priority": priority,
-        "group": group,
-        **with_defaults(carried),
-        "requires": required,
-        "placement_hints": hints,
-        "worker": worker,
-        "attempt": attempt,
-        "failed_attempts": failures,
-        "max_attempts": max_attempts,
-        "retry_backoff_seconds": backoff / 1000,
-        "timeout_seconds": timeout / 1000 if timeout else None,
-        "array": carried.get("array"),
-        "no_retry_exit_codes": no_retry.split(",") if no_retry else [],
-        "token": token,
-        "gpus": json.loads(gpus) if gpus else [],
-        "depends_on": carried.get("depends_on", []),
-        "depends_on_list": carried.get("depends_on_list"),
-        **shown_pipeline(carried, blockers),
-        "unique_key": unique_key,
-        "not_before": _seconds(ready) if ready else None,
-        "created_at": _seconds(created),
-        "claimed_at": _seconds(claimed),
-        "started_at": _seconds(started),
-        "finished_at": _seconds(finished),
-        "reason": reason,
-        "stopped_early": state == "completed" and (reason or "").startswith(STOPPED_EARLY_REASON),
-        "error": error,
-        "warnings": job_warnings.split(error, completed=state == "completed").warnings if error else [],
-        "exit_code": exit_code,
-        "result": _json(result),
-        "checkpoint": _json(checkpoint),
+def _known_id(found: Found | ArrayRow) -> KnownId:
+    return {
+        "id": found["id"],
+        "number": found["number"],
+        "name": found["name"],
+        "kind": found["kind"],
+        "state": found["state"],
     }
-    return resume_notes.show(record, carried)
 
 
-def _array_record(row: tuple[Any, ...]) -> dict[str, Any]:
+def _array_record(row: tuple[Any, ...]) -> ArraySummary:
     (seq, id, size, indexes, kind, group, unique_key, state, reason, finished, blockers, closed, made, *rest) = row
     (_parked, _pruned, *counted, created, template) = rest
     counts = dict(zip(STATES, counted, strict=True))
@@ -756,20 +779,21 @@ def _array_record(row: tuple[Any, ...]) -> dict[str, Any]:
         "state": standing(state, blockers, counts),
         "array": indexes,
         "count": size,
-        "counts": {**counts, "cancelled": counts["cancelled"] + (size - made - to_come)},
+        "counts": cast(StateCounts, {**counts, "cancelled": counts["cancelled"] + (size - made - to_come)}),
         "made": made,
         "to_come": to_come,
         "at_once": parse(indexes).at_once or None,
         "priority": job.priority,
-        **with_defaults(carried, IN_ARRAY),
-        **{key: carried[key] for key in grids.KEYS if key in carried},
+        **cast(MemberFields, with_defaults(carried, IN_ARRAY)),
+        **cast(GridFields, {key: value for key, value in carried.items() if key in grids.KEYS}),
         "requires": shown_requires(job.requires),
         "depends_on": carried.get("depends_on", []),
         **shown_pipeline(carried, blockers),
         "unique_key": unique_key,
         "max_attempts": job.max_attempts,
         "timeout_seconds": job.timeout_ms / 1000 if job.timeout_ms else None,
-        "created_at": _seconds(created),
+        "created_at": created / 1000,
         "finished_at": _seconds(finished),
         "reason": reason,
+        "seconds_left": None,
     }

@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
 import msgpack
 
+from coordination.jobs.records import PipelineFields
 from coordination.jobs.values import services
 from coordination.queue import gates, traits
 from coordination.queue.commands import NewJob
-from coordination.queue.specs import AWAITS
+from coordination.queue.specs import StoredSpec, of_template, parsed
 from coordination.reads.numbers import JobNumbers
 
 
@@ -51,7 +52,7 @@ class SourceReads:
     def patterns(self, array: str) -> list[str]:
         """The names in the field `metrics` of an array."""
         rows = self._run("SELECT template FROM arrays WHERE id = ?", (array,)).fetchall()
-        return [name for (template,) in rows for name in json.loads(_spec_of(template)).get("metrics", ())]
+        return [name for (template,) in rows for name in of_template(template).get("metrics", ())]
 
     def is_service(self, id: str) -> bool:
         query = "SELECT 1 FROM jobs WHERE id = ? AND max_attempts = ?"
@@ -76,7 +77,7 @@ class SourceReads:
         query = "SELECT {} FROM {} WHERE id = ? AND state <> 'completed'"
         found = [spec for (spec,) in self._run(query.format("spec", "jobs"), (id,))]
         found = found or [_spec_of(one) for (one,) in self._run(query.format("template", "arrays"), (id,))]
-        carried = json.loads(found[0]) if found else {}
+        carried = parsed(found[0] if found else b"{}")
         for (ids,) in self._run("SELECT ids FROM lists WHERE list = ?", (carried.get("depends_on_list"),)).fetchall():
             carried["depends_on"] = json.loads(ids)
         return carried.get("publish", ""), carried.get("depends_on", [])
@@ -86,8 +87,10 @@ def _spec_of(template: bytes) -> bytes:
     return NewJob(*msgpack.unpackb(template, use_list=False)).spec
 
 
-def shown_pipeline(carried: Mapping[str, Any], blockers: int) -> dict[str, Any]:
+def shown_pipeline(carried: StoredSpec, blockers: int) -> PipelineFields:
     """The fields of a job's or an array's record that connect it with other jobs. `carried` is its spec."""
-    unfinished = max(blockers - (AWAITS in carried), 0)  # the gate is not a dependency
-    later = {key: carried[key] for key in (AWAITS, "published") if key in carried}
-    return {"unfinished_dependencies": unfinished, "from": carried.get("from", {}), **later}
+    unfinished = max(blockers - ("awaits" in carried), 0)  # the gate is not a dependency
+    fields: PipelineFields = {"unfinished_dependencies": unfinished, "from": carried.get("from", {})}
+    if "awaits" in carried:
+        fields["awaits"] = carried["awaits"]
+    return fields

@@ -22,9 +22,11 @@ from coordination.jobs.kinds import Kinds
 from coordination.jobs.lane import ONE_CPU, shown_requires
 from coordination.jobs.limits import IDLE_SECONDS
 from coordination.jobs.provenance import TEMPLATE
+from coordination.jobs.records import Input
 from coordination.jobs.values import sources
 from coordination.jobs.values.indexes import PLACEHOLDER, parse
 from coordination.queue.commands import NewJob
+from coordination.queue.specs import parsed
 from coordination.queue.tables import deleted_files
 from coordination.reads import trace
 from coordination.reads.files.names import FileReads
@@ -70,20 +72,20 @@ class StoredJobs:
         return Stored(job, None, self._deleted(seq, job))
 
     def _deleted(self, seq: int, job: NewJob) -> dict[str, str]:
-        carried, found = json.loads(job.spec), {}
+        carried, found = parsed(job.spec), {}
         if (root := carried.get("working_dir")) and not self._files.needed([root]):
-            deletion = self._files.deletion(seq).get("files_deleted")
+            deletion = self._files.deletion(seq)
             found["working_dir"] = f"its code was {deleted_files.describe(deletion) if deletion else 'deleted'}"
         for path, one in carried.get("inputs", {}).items():
             if "root" in one:
                 version = self._files.find(one["name"], one["version"])
                 if version is None or version.root != one["root"]:  # a dropped name starts again at version 1
                     found[f"inputs.{path}"] = f"its input {one['name']}@{one['version']} was deleted"
-        for path, one in carried.get("from", {}).items():
-            source = one.get("member", one["job"])
+        for path, received in carried.get("from", {}).items():
+            source = received.get("member", received["job"])
             if (row := self._run(_NUMBER, (source,)).fetchone()) is None:
                 found[f"from.{path}"] = f"the record of {source} was deleted"
-            elif deletion := self._files.deletion(row[0]).get("files_deleted"):
+            elif deletion := self._files.deletion(row[0]):
                 found[f"from.{path}"] = f"the outputs of {source} were {deleted_files.describe(deletion)}"
         return found
 
@@ -91,8 +93,8 @@ class StoredJobs:
 def body_of(stored: Stored, kinds: Kinds) -> dict[str, Any]:
     """The body that submits the same job again, with the same versions of its inputs. It has no owner, no earliest
     start and no field that has its default. An array member becomes an array with one member."""
-    job, carried = stored.job, json.loads(stored.job.spec)
-    values = {name: carried.get(key, fields.DEFAULTS[name]) for key, name in fields.STORED.items()}
+    job, carried = stored.job, parsed(stored.job.spec)
+    values: dict[str, Any] = {name: carried.get(key, fields.DEFAULTS[name]) for key, name in fields.STORED.items()}
     values |= carried.get(TEMPLATE, {}) | {
         "kind": job.kind,
         "group": job.group,
@@ -131,10 +133,10 @@ def body_of(stored: Stored, kinds: Kinds) -> dict[str, Any]:
     return {name: values[name] for name in JobSpec.model_fields if values.get(name) not in (None, defaults.get(name))}
 
 
-def _input(stored: Mapping[str, Any]) -> str:
+def _input(stored: Input) -> str:
     if "url" in stored:
-        return str(stored["url"])
-    return f"{stored['name']}@{stored['version']}" if stored["version"] else str(stored["name"])
+        return stored["url"]
+    return f"{stored['name']}@{stored['version']}" if stored["version"] else stored["name"]
 
 
 def _source(stored: Mapping[str, Any]) -> dict[str, str]:
@@ -158,4 +160,4 @@ def _has_command_of_kind(values: Mapping[str, Any], kinds: Kinds) -> bool:
 
 def input_roots(stored: Stored) -> dict[str, str]:
     """The root of each named input, by path."""
-    return {path: one["root"] for path, one in json.loads(stored.job.spec).get("inputs", {}).items() if "root" in one}
+    return {path: one["root"] for path, one in parsed(stored.job.spec).get("inputs", {}).items() if "root" in one}

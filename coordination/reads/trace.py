@@ -13,10 +13,13 @@ import hashlib
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from coordination.causes import RETRY
 from coordination.jobs.ids import id_time_ms
+
+if TYPE_CHECKING:
+    from coordination.jobs.records import JobRecord, Transition
 
 VARIABLE = "TRACEPARENT"
 ENDS = frozenset({"completed", "failed", "cancelled"})
@@ -68,7 +71,7 @@ def for_process(job: str, attempt: int, env: Mapping[str, str]) -> str:
     return Context(start.trace, _run_id(job, attempt), start.sampled).traceparent()
 
 
-def spans_of(record: Mapping[str, Any]) -> list[Span]:
+def spans_of(record: JobRecord) -> list[Span]:
     """The spans of a finished job since its submission or last manual retry. They never contain its command,
     environment or output."""
     story = record["history"]
@@ -109,7 +112,7 @@ def spans_of(record: Mapping[str, Any]) -> list[Span]:
     return spans + _steps(job, root, rows)
 
 
-def _steps(job: str, root: str, rows: Sequence[Mapping[str, Any]]) -> list[Span]:
+def _steps(job: str, root: str, rows: Sequence[Transition]) -> list[Span]:
     """Waiting, queueing and attempts, one after the other."""
     spans: list[Span] = []
     n = 0
@@ -132,14 +135,19 @@ def _steps(job: str, root: str, rows: Sequence[Mapping[str, Any]]) -> list[Span]
     return spans
 
 
-def _attempt(job: str, root: str, rows: Sequence[Mapping[str, Any]]) -> list[Span]:
+def _attempt(job: str, root: str, rows: Sequence[Transition]) -> list[Span]:
     """The spans of one attempt. `rows`: claimed, running (or either alone), and the state that followed."""
     first, after = rows[0], rows[-1]
     attempt = first["attempt"]
     failed = _why(after) if after["state"] == "failed" or str(after["reason"]).startswith(RETRY) else None
     outcome = after["state"] if after["state"] in ENDS else after["reason"] or after["state"]
     worker = first["worker"] or ""
-    attributes = {"p2p.job.id": job, "p2p.attempt": attempt, "p2p.worker": worker, "p2p.outcome": outcome}
+    attributes: dict[str, str | int] = {
+        "p2p.job.id": job,
+        "p2p.attempt": attempt,
+        "p2p.worker": worker,
+        "p2p.outcome": outcome,
+    }
     own = _hash(8, "attempt", job, attempt)
     spans = [
         Span(
@@ -162,7 +170,7 @@ def _attempt(job: str, root: str, rows: Sequence[Mapping[str, Any]]) -> list[Spa
     return spans
 
 
-def _why(row: Mapping[str, Any]) -> str:
+def _why(row: Transition) -> str:
     return str(row["reason"] or "failed").removeprefix(RETRY)
 
 

@@ -12,6 +12,8 @@ from dataclasses import replace
 from typing import Any
 from urllib.parse import quote, urlencode
 
+from coordination.jobs.received import AnyRecord, records_in
+
 DEADLINE_SECONDS = 0.5
 MAX_OFFERED = 100
 STATES = ("waiting", "pending", "claimed", "running", "completed", "failed", "cancelled")
@@ -67,14 +69,14 @@ def _jobs(client: Any, prefix: str) -> Iterable[tuple[str, str]]:
         yield word, _harmless(f"{row['state']} {row.get('name') or row['kind']}")
 
 
-def _members(client: Any, array: str) -> list[dict[str, Any]]:
+def _members(client: Any, array: str) -> list[AnyRecord]:
     from p2p.cli.ids import full_id
     from p2p.system.errors import CliError
 
     try:
         with redirect_stderr(io.StringIO()):  # a note on which job was chosen would garble the prompt
             id = full_id(client, array, suggest=False)
-        return list(client.get(f"/jobs?{urlencode({'array': id, 'limit': MAX_OFFERED})}")["jobs"])
+        return records_in(client.get(f"/jobs?{urlencode({'array': id, 'limit': MAX_OFFERED})}"))
     except CliError:  # the dot may be part of a name
         return []
 
@@ -91,7 +93,7 @@ def _kinds(client: Any, prefix: str) -> Iterable[tuple[str, str]]:
 
 
 def _groups(client: Any, prefix: str) -> Iterable[tuple[str, str]]:
-    for group in {job["group"] for job in client.get(f"/jobs?limit={MAX_OFFERED}")["jobs"]}:
+    for group in {job["group"] for job in records_in(client.get(f"/jobs?limit={MAX_OFFERED}"))}:
         yield group, ""
 
 

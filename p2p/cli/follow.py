@@ -11,7 +11,6 @@ from __future__ import annotations
 import re
 import threading
 import time
-import urllib.parse
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
@@ -23,6 +22,7 @@ from coordination.errors import CoordinationError, NodeUnreachable, Refused
 from coordination.http.connection import TRANSIENT, concerns_another_node
 from coordination.http.logs import LogStream
 from coordination.jobs import outcome
+from coordination.jobs.received import AnyRecord, as_record, get_record, job_path
 from p2p.cli.client import Client, cli_error
 from p2p.cli.output import jobs as show_jobs
 from p2p.system.errors import CliError, Failed
@@ -55,7 +55,7 @@ class WaitNotice:
         self._say, self._since = say, time.monotonic()
         self._shown: set[str] = set()
 
-    def update(self, record: JsonObject) -> None:
+    def update(self, record: AnyRecord) -> None:
         if record.get("state") not in ("waiting", "pending") or "counts" in record:
             self._since = time.monotonic()
             self._shown.clear()
@@ -74,7 +74,7 @@ class ResumeNotice:
         self._say = say
         self._shown: set[str] = set()
 
-    def update(self, record: JsonObject) -> None:
+    def update(self, record: AnyRecord) -> None:
         for line in () if outcome.is_over(record) else outcome.warning_lines(record):
             if (found := _NOT_RESUMED.match(line)) and found[0] not in self._shown:
                 self._shown.add(found[0])
@@ -85,7 +85,7 @@ class LaterJobs:
     """While a command waits for one job, passes the records of those that it waits for next to `on_record`. It
     requests one record every LOOK_SECONDS."""
 
-    def __init__(self, client: Client, ids: Iterable[str], on_record: Callable[[JsonObject], None]) -> None:
+    def __init__(self, client: Client, ids: Iterable[str], on_record: Callable[[AnyRecord], None]) -> None:
         self._client, self._ids, self._on_record = client, deque(ids), on_record
         self._looked = time.monotonic()
 
@@ -95,7 +95,7 @@ class LaterJobs:
         if self._ids and time.monotonic() - self._looked >= LOOK_SECONDS:
             id = self._ids.popleft()
             with suppress(CliError):  # the command reports it when it waits for that job
-                self._on_record(record := self._client.get(f"/jobs/{urllib.parse.quote(id, safe='')}"))
+                self._on_record(record := get_record(self._client.get, id))
                 if outcome.is_over(record):
                     return
             self._ids.append(id)
@@ -123,9 +123,9 @@ class Contact:
         time.sleep(AGAIN_SECONDS)
 
 
-def job_record(client: Client, job_id: str, contact: Contact, until: float | None = None) -> JsonObject:
+def job_record(client: Client, job_id: str, contact: Contact, until: float | None = None) -> AnyRecord:
     """The job's record. Raises as `get_with_retries` does."""
-    return get_with_retries(client, f"/jobs/{urllib.parse.quote(job_id, safe='')}", contact, until)
+    return as_record(get_with_retries(client, job_path(job_id), contact, until))
 
 
 def get_with_retries(client: Client, path: str, contact: Contact, until: float | None = None) -> JsonObject:
@@ -158,8 +158,8 @@ def wait(
     contact: Contact,
     *,
     until: float | None = None,
-    on_record: Callable[[JsonObject], None] = lambda record: None,
-) -> JsonObject:
+    on_record: Callable[[AnyRecord], None] = lambda record: None,
+) -> AnyRecord:
     """Poll a job or array until it finishes, or until `until` (monotonic seconds). Passes each record to
     `on_record`."""
     began = time.monotonic()
@@ -203,7 +203,7 @@ class Output:
         self._client, self._id, self._sinks, self._say, self._part = client, job_id, sinks, say, part
         self._contact = Contact(say)
         self._changed = threading.Condition()
-        self._record: JsonObject = {}
+        self._record: AnyRecord = {}
         self._ended: dict[Source, int] = {}  # the last attempt whose log has been copied to its end
         self._error: Exception | None = None
         self._last_output = 0.0  # when output last came, in monotonic seconds
@@ -233,9 +233,9 @@ class Output:
         *,
         strict: bool,
         until: float | None = None,
-        record: JsonObject | None = None,
+        record: AnyRecord | None = None,
         notice: WaitNotice | None = None,
-    ) -> JsonObject:
+    ) -> AnyRecord:
         """Write output until the job or the selected attempt finishes, or until `until` (monotonic seconds), and return
         the job's record. Unless `strict`, missing output is only reported. Pass `record` if it was just fetched.
         `notice` reports the job's state. Raises Failed, Unreachable or Closed."""
@@ -370,7 +370,7 @@ class Output:
             self._writing.discard(source)
 
 
-def _reason(record: JsonObject, attempt: int) -> str:
+def _reason(record: AnyRecord, attempt: int) -> str:
     """Why this attempt was followed by another."""
     rows = [row for row in record.get("history", ()) if row["attempt"] == attempt and row["reason"]]
     reason = rows[-1]["reason"] if rows else record.get("error") or "no reason is known"

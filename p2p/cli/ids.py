@@ -15,6 +15,7 @@ import urllib.parse
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
+from coordination.jobs.received import AnyRecord, as_record, records_in
 from coordination.jobs.values import services
 from coordination.jobs.values.sources import CONDITIONS
 from p2p.cli import job_names
@@ -92,13 +93,13 @@ def service_path(text: str) -> str | None:
     return f"/services/{name}{'?' + urllib.parse.urlencode({'user': user}) if user else ''}"
 
 
-def find_service(client: Client, text: str, *, ask: Ask | None = None) -> JsonObject | None:
+def find_service(client: Client, text: str, *, ask: Ask | None = None) -> AnyRecord | None:
     """The record of the service with this name. None if the text is no name, or the cluster has no support for
     services. Raises Failed (404) or the request's error."""
     if (path := service_path(text)) is None:
         return None
     try:
-        return (ask or client.get)(path)
+        return as_record((ask or client.get)(path))
     except Failed as error:
         if error.status != 404:
             raise
@@ -141,7 +142,7 @@ def _numbered(ask: Ask, number: int) -> str | None:
     except Failed as error:
         if error.field != "number":
             raise
-        rows = ask(f"/jobs?cursor={number + 1}&limit=1")["jobs"]  # an older leader, whose cursors are numbers
+        rows = records_in(ask(f"/jobs?cursor={number + 1}&limit=1"))  # an older leader, whose cursors are numbers
     return next((row["id"] for row in rows if row.get("number") == number), None)
 
 

@@ -13,7 +13,8 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Mapping
-from typing import Any
+
+from coordination.jobs.received import AnyRecord
 
 CHARS = 10
 _ALPHABET = "0123456789abcdefghjkmnpqrstvwxyz"  # of `coordination.jobs.ids.new_ids`
@@ -21,36 +22,34 @@ _MEMBER = re.compile(r"^([0-9a-z]+)_([0-9]+)$")
 _LONG = re.compile(r"([1-9][0-9]{13})(?:([0-9]{5,7})|[._]([0-9]{1,20}))?")
 _NUMBER = re.compile(r"([0-9]+)(?:[._]([0-9]+))?")
 
-Record = Mapping[str, Any]  # a job, an array, a row of a list or a submit response
 
-
-def number_of(record: Record) -> str:
+def number_of(record: AnyRecord) -> str:
     """``123``, or ``123_4`` for a member of an array."""
     index = record["id"].partition(".")[2]
     return f"{array_number_of(record)}{'_' * bool(index)}{index}"
 
 
-def short_id(record: Record) -> str:
+def short_id(record: AnyRecord) -> str:
     """``123``, or ``123.4`` for a member of an array. The id, if the record lacks that number."""
-    id = str(record["id"])
+    id = record["id"]
     _, dot, index = id.partition(".")
     holder = record.get("array") if dot else record
     number = holder.get("number") if isinstance(holder, Mapping) else None
     return f"{number}{dot}{index}" if isinstance(number, int) else id
 
 
-def shown_id(record: Record) -> str:
+def shown_id(record: AnyRecord) -> str:
     """`short_id` on a terminal. Scripts read ids from a pipe."""
-    return short_id(record) if sys.stdout.isatty() else str(record["id"])
+    return short_id(record) if sys.stdout.isatty() else record["id"]
 
 
-def own_number_of(record: Record) -> int:
+def own_number_of(record: AnyRecord) -> int:
     """Slurm's ``SLURM_JOB_ID``, which differs for each member of an array."""
     index = record["id"].partition(".")[2]
     return int(record.get("number") or f"{_long_number(record['id'])}{index and index.zfill(5)}")
 
 
-def array_number_of(record: Record) -> int:
+def array_number_of(record: AnyRecord) -> int:
     """Slurm's ``SLURM_ARRAY_JOB_ID`` for a member of an array, and otherwise the record's own number."""
     holder = (record.get("array") or {}) if "." in record["id"] else record
     return int(holder.get("number") or _long_number(record["id"]))

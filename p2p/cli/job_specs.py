@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 import re
 from typing import Any, NamedTuple
-from urllib.parse import quote
 
+from coordination.jobs.received import job_path
 from p2p.cli.client import Client
 from p2p.cli.ids import full_id
 from p2p.system.errors import Failed
@@ -39,7 +39,7 @@ class Spec(NamedTuple):
 def read(client: Client, text: str) -> Spec:
     """The job with this id or prefix, unmasked if the caller owns it. Raises CliError."""
     id = full_id(client, text, ask=client.read)
-    path = f"/jobs/{quote(id, safe='')}"
+    path = job_path(id)
     try:
         found = client.read(f"{path}/spec?unmasked=1")
     except Failed as error:

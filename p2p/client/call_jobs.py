@@ -22,6 +22,7 @@ from typing import Any
 from weakref import WeakSet
 
 from coordination.errors import Refused
+from coordination.jobs.received import AnyRecord
 from p2p.client.calls import ROUNDS, Function, PackedCall, dumps, name_of, split
 from p2p.client.fields import Fields
 from p2p.client.futures import Call, Record, settle, take_finished
@@ -163,7 +164,7 @@ class CallJobs:
             self._sent_at = time.monotonic()
         self._client.watcher.add(id, partial(self._ended, set(jobs)))
 
-    def _ended(self, jobs: set[str], record: Record) -> bool:
+    def _ended(self, jobs: set[str], record: AnyRecord) -> bool:
         for job, finished in take_finished(jobs, record, self._client):
             if finished.get("reason") == WITHDRAWN:
                 with self._requests:  # `withdraw` does this too, unless the response to its request was lost

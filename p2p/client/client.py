@@ -22,7 +22,7 @@ from hashlib import sha256
 from itertools import repeat
 from operator import length_hint
 from pathlib import Path
-from typing import Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 from urllib.parse import quote, urlencode
 
 from typing_extensions import Unpack
@@ -34,6 +34,7 @@ from coordination.http.logs import LogStream
 from coordination.http.target import resolve
 from coordination.jobs import exposure
 from coordination.jobs.experiments import result_rows
+from coordination.jobs.received import AnyRecord, as_submitted, get_record
 from p2p.client.calls import ROUNDS, Function, PackedCall, dumps, import_paths, packed, python_command, split
 from p2p.client.executor import Executor
 from p2p.client.fetching import fetch
@@ -48,6 +49,8 @@ from p2p.transfer.fetching.job_changes import members_of
 from p2p.transfer.fetching.results import Choice
 from p2p.transfer.fetching.selection import Selection
 
+if TYPE_CHECKING:
+    from coordination.jobs.records import Submitted
 T = TypeVar("T")
 Named = str | Job[Any] | Map[Any]  # a job, or its id
 Futures = futures.Future[T] | Map[T] | Iterable[futures.Future[T]]
@@ -225,7 +228,7 @@ class Client:
         *,
         key: str | None = None,
         array: bool = False,
-    ) -> Record:
+    ) -> Submitted:
         """Submits one job, or an array with a job for each of `members`. Returns the response."""
         key, start = key or new_key(), self.in_folder(folder)
         top, cwd = (self.working_dir or Path()).resolve(), start.get("cwd", "")
@@ -275,7 +278,7 @@ class Client:
             self._started = (time.monotonic(), {})
         known = self._started[1]
         if job not in known or (fresh and not known[job]):
-            known[job] = self.connection.get(f"/jobs/{quote(job, safe='')}")["attempt"] > 0
+            known[job] = get_record(self.connection.get, job)["attempt"] > 0
         return known[job]
 
     def places(self, wanted: Record) -> int:
@@ -288,10 +291,10 @@ class Client:
             self._places[key] = (time.monotonic(), max(sum(int(offer / cpus) for offer in offers), 1))
         return self._places[key][1]
 
-    def _post_job(self, body: Record, key: str | None) -> Record:
+    def _post_job(self, body: Record, key: str | None) -> Submitted:
         if body.get("outputs") and "working_dir" in body and (folder := self._folder()):
             folder.check_outputs(body)
-        response = self.connection.post("/jobs", body, key=key)
+        response = as_submitted(self.connection.post("/jobs", body, key=key))
         if response.get("cached"):
             log.info("the job is unchanged, so %s is reused", response["id"])
         for warning in response.get("warnings", ()):
@@ -317,7 +320,7 @@ class Client:
             raise InvalidInput("id", "is empty; an executor's future has a job only once a worker has taken its call")
         if (call := call_of(id)) is not None:
             return Job(self, id, is_call=True).following(call)
-        record = self.connection.get(f"/jobs/{quote(id, safe='')}")
+        record = get_record(self.connection.get, id)
         if "counts" not in record:
             return self._followed(record["id"], is_call=record["command"][:1] == ["p2p-call"])
         if "grid" in record:
@@ -326,7 +329,7 @@ class Client:
             return runs
         return self._followed_map(record["id"], int(record["env"].get(CALLS, record["count"])), record["count"])
 
-    def members(self, array: str) -> Iterator[Record]:
+    def members(self, array: str) -> Iterator[AnyRecord]:
         """The records of the array's members that have been created so far."""
         return members_of(self.connection.get, array)
 
@@ -364,7 +367,7 @@ class Client:
             if not (follow and source.cut_off):
                 return
             attempt = source.attempt + 1
-            while (record := self.connection.get(f"/jobs/{quote(id, safe='')}"))["attempt"] < attempt:
+            while (record := get_record(self.connection.get, id))["attempt"] < attempt:
                 if record["finished_at"] is not None:
                     return
                 time.sleep(AGAIN_SECONDS)

@@ -8,9 +8,10 @@ from pathlib import Path
 
 from coordination.http.connection import Connection
 from coordination.jobs import outcome
+from coordination.jobs.received import AnyRecord, get_record
 from p2p.transfer.download import Unavailable
 from p2p.transfer.fetching.fetch_record import FinalResult, final_result, request_bodies
-from p2p.transfer.fetching.job_changes import JobChanges, JsonObject, record_of
+from p2p.transfer.fetching.job_changes import JobChanges
 from p2p.transfer.fetching.landing import land
 from p2p.transfer.fetching.results import (
     TRIES,
@@ -51,7 +52,7 @@ def fetch(
 
 def _fetch_job(
     connection: Connection,
-    record: JsonObject,
+    record: AnyRecord,
     folder: Path,
     choice: Choice,
     selection: Selection,
@@ -69,7 +70,7 @@ def _fetch_job(
             )
         except Unavailable:
             tried, tries_left = left, tries_left - 1
-            left = left_by(record_of(connection.get, left.job), folder, choice)
+            left = left_by(get_record(connection.get, left.job), folder, choice)
             if not tries_left or (left is not None and left.parts == tried.parts):
                 raise
             continue

@@ -16,9 +16,9 @@ from concurrent.futures import Future, InvalidStateError
 from contextlib import suppress
 from functools import partial
 from typing import Any, Generic, TypeVar
-from urllib.parse import quote
 
 from coordination.job_warnings import explains_failure
+from coordination.jobs.received import AnyRecord, get_record
 from coordination.reads.ended_jobs import STATES
 from p2p.client.calls import CallBroken, Failed, outcomes_of, value_of
 from p2p.client.protocol import JobClient
@@ -32,7 +32,7 @@ FEWEST_FOR_PROGRESS = 2
 class JobFailed(Failed):
     """A job has failed or was cancelled. `record` is the job's record."""
 
-    def __init__(self, record: Record) -> None:
+    def __init__(self, record: AnyRecord) -> None:
         what = f"job {record.get('id')} {record['state']}" if record["state"] != "gone" else f"job {record.get('id')}"
         super().__init__(f"{what}: {record.get('error') or record.get('reason') or 'no reason is known'}")
         self.record = record
@@ -94,9 +94,9 @@ class Job(Call[T]):
     def __repr__(self) -> str:
         return f"<Job {self.id}>"
 
-    def record(self) -> Record:
+    def record(self) -> AnyRecord:
         """The job's current record."""
-        return self._client.connection.get(f"/jobs/{quote(self.id, safe='')}")
+        return get_record(self._client.connection.get, self.id)
 
     def reports(self) -> list[Record]:
         """The job's reports (`p2p.report`) since the previous call: ``[{"at", "attempt", "numbers"}]``."""
@@ -118,7 +118,7 @@ class Job(Call[T]):
         call.add_done_callback(lambda _: Call.cancel(self) if self._cancels else self.settle(call.result))
         return self
 
-    def ended(self, record: Record) -> bool:
+    def ended(self, record: AnyRecord) -> bool:
         """Receives the record of the finished job."""
         if self._cancels and record["state"] == "cancelled":
             super().cancel()
@@ -174,7 +174,7 @@ class Map(Sequence[T], Generic[T]):
         if call.cancelled() and all(one.cancelled() for one in self._members[job]):
             self._client.cancel(job)
 
-    def ended(self, record: Record) -> bool:
+    def ended(self, record: AnyRecord) -> bool:
         """Receives the record of a finished member or of the whole array. Returns whether all members have finished."""
         for job, finished in take_finished(self._unfinished, record, self._client):
             settle(list(self._members[job]), finished, self._client)
@@ -190,7 +190,7 @@ class Runs(Map[Any]):
     def __repr__(self) -> str:
         return f"<Runs {self.id}: {len(self)} runs>"
 
-    def ended(self, record: Record) -> bool:
+    def ended(self, record: AnyRecord) -> bool:
         for job, finished in take_finished(self._unfinished, record, self._client):
             (run,) = self._members[job]
             if finished["state"] == "completed":
@@ -200,7 +200,7 @@ class Runs(Map[Any]):
         return not self._unfinished
 
 
-def take_finished(jobs: set[str], record: Record, client: JobClient) -> Iterator[tuple[str, Record]]:
+def take_finished(jobs: set[str], record: AnyRecord, client: JobClient) -> Iterator[tuple[str, AnyRecord]]:
     """Removes and yields the `jobs` that have finished according to the record of a job or of their whole array."""
     members = client.members(record["id"]) if "counts" in record else ()
     for one in (*members, record):
@@ -211,7 +211,7 @@ def take_finished(jobs: set[str], record: Record, client: JobClient) -> Iterator
         yield jobs.pop(), record
 
 
-def settle(calls: list[Call[Any]], record: Record, client: JobClient) -> None:
+def settle(calls: list[Call[Any]], record: AnyRecord, client: JobClient) -> None:
     """Gives each call of a finished job its outcome. Empties the list as it goes, so that it keeps no result alive."""
     try:
         outcomes = [] if all(call.done() for call in calls) else _outcomes(record, client, len(calls))
@@ -225,7 +225,7 @@ def settle(calls: list[Call[Any]], record: Record, client: JobClient) -> None:
         calls.pop().settle(find)
 
 
-def value_in_job(outcome: Record, record: Record, *, as_pool: bool) -> Any:
+def value_in_job(outcome: Record, record: AnyRecord, *, as_pool: bool) -> Any:
     """The value of a call. If the call raised, the exception has a note for each file that its job was missing."""
     try:
         return value_of(outcome, as_pool=as_pool)
@@ -237,7 +237,7 @@ def value_in_job(outcome: Record, record: Record, *, as_pool: bool) -> Any:
         raise
 
 
-def _result_of_calls(record: Record, client: JobClient) -> Any:
+def _result_of_calls(record: AnyRecord, client: JobClient) -> Any:
     """The value of a job's only call. For an executor's worker that ran several, the list of their values."""
     if record["state"] == "completed" and record.get("result") == NOT_KEPT:
         raise Failed(
@@ -248,7 +248,7 @@ def _result_of_calls(record: Record, client: JobClient) -> Any:
     return values[0] if len(values) == 1 else values
 
 
-def _outcomes(record: Record, client: JobClient, count: int | None = None) -> list[Record]:
+def _outcomes(record: AnyRecord, client: JobClient, count: int | None = None) -> list[Record]:
     """The outcome of each call of a finished job, of which there must be `count`. Raises Failed."""
     if record.get("result") is None:
         has_run = record["state"] in ("completed", "failed") and record.get("attempt")

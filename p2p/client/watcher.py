@@ -11,12 +11,12 @@ import logging
 import threading
 import time
 from collections.abc import Callable
-from typing import Any
-from urllib.parse import quote, urlencode
+from urllib.parse import urlencode
 
 from coordination.errors import CoordinationError, Refused
 from coordination.http.connection import Connection, Interrupted
 from coordination.jobs import outcome
+from coordination.jobs.received import AnyRecord, get_record, records_in
 from coordination.reads.ended_jobs import STATES
 
 log = logging.getLogger(__name__)
@@ -28,9 +28,8 @@ AGAIN_SECONDS = 1.0
 GATHER_SECONDS = 0.02  # jobs that are submitted together are requested together
 NOT_FOUND = 404
 
-Record = dict[str, Any]
-Ended = Callable[[Record], bool]  # receives a finished job, member or array; returns whether to stop watching
-GONE: Record = {"state": "gone", "error": "the cluster has deleted its record"}
+Ended = Callable[[AnyRecord], bool]  # receives a finished job, member or array; returns whether to stop watching
+GONE: AnyRecord = {"state": "gone", "error": "the cluster has deleted its record"}
 
 
 class Watcher:
@@ -104,11 +103,11 @@ class _Lane:
                 raise
             self._look_at_each(ids)  # one of them has been deleted
             return mark
-        for record in page["jobs"]:
+        for record in records_in(page):
             for id in {record["id"], record["id"].partition(".")[0]}.intersection(ids):
                 self._deliver(id, record)
-        is_late = wait and not page["jobs"] and time.monotonic() - self._looked_at > LOOK_SECONDS
-        cancelled = {record["id"].partition(".")[0] for record in page["jobs"] if record["state"] == "cancelled"}
+        is_late = wait and not records_in(page) and time.monotonic() - self._looked_at > LOOK_SECONDS
+        cancelled = {record["id"].partition(".")[0] for record in records_in(page) if record["state"] == "cancelled"}
         self._look_at_each([id for id in ids if is_late or id in cancelled])
         if is_late:
             self._looked_at = time.monotonic()
@@ -120,7 +119,7 @@ class _Lane:
             if id not in self._wanted:
                 continue
             try:
-                record = self._connection.get(f"/jobs/{quote(id, safe='')}")
+                record = get_record(self._connection.get, id)
             except Refused as refusal:
                 if refusal.status != NOT_FOUND:
                     raise
@@ -128,7 +127,7 @@ class _Lane:
             if record["state"] in (*STATES, "gone"):
                 self._deliver(id, record)
 
-    def _deliver(self, id: str, record: Record) -> None:
+    def _deliver(self, id: str, record: AnyRecord) -> None:
         with self._lock:
             ended = self._wanted.get(id)
         if ended is not None and id not in self._warned and (lines := outcome.not_resumed_lines(record)):

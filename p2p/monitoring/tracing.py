@@ -15,7 +15,6 @@ import threading
 import time
 from collections import Counter, deque
 from collections.abc import Callable, Sequence
-from typing import Any
 from urllib.parse import urlsplit
 
 from opentelemetry.exporter.otlp.proto.http.trace_exporter import OTLPSpanExporter
@@ -28,6 +27,7 @@ from opentelemetry.trace import SpanContext, SpanKind, Status, StatusCode, Trace
 from config.settings import TracingSettings
 from coordination.events import Event
 from coordination.events import EventType as E
+from coordination.jobs.records import JobRecord
 from coordination.reads import trace
 
 log = logging.getLogger(__name__)
@@ -44,7 +44,7 @@ FLUSH_SECONDS = 2.0
 ENDINGS = ("sent", "dropped", "failed")
 _SAMPLED, _SCOPE = TraceFlags(TraceFlags.SAMPLED), InstrumentationScope("p2p_orchestrator")
 
-Records = Callable[[Sequence[str]], list[dict[str, Any]]]
+Records = Callable[[Sequence[str]], list[JobRecord]]
 
 
 class Tracer:
@@ -118,7 +118,7 @@ class Tracer:
         while self._waiting and self._waiting[0][0] < before:
             self._waiting.popleft()
 
-    def _export(self, records: list[dict[str, Any]]) -> None:
+    def _export(self, records: list[JobRecord]) -> None:
         spans: list[ReadableSpan] = []
         traces = 0
         for record in records:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Sequence
-from typing import Any
 
 from coordination.event_log import EventLog
+from coordination.jobs.records import JobRecord
 from p2p.loops import alert_watch
 from p2p.monitoring.alerting.delivery.notifier import AlertNotifier
 from p2p.monitoring.prometheus import Parts
@@ -77,7 +77,7 @@ def start_tracing(node: NodeParts) -> None:
             f"tracing.otlp_endpoint: traces need a package that is not installed: {install}, or leave it out"
         ) from None
 
-    def records(jobs: Sequence[str]) -> list[dict[str, Any]]:
+    def records(jobs: Sequence[str]) -> list[JobRecord]:
         return node.read(lambda reader: [record for job in jobs if (record := reader.job(job)) is not None]).result()
 
     tracer = Tracer(tracing, node.settings.node_id, version(), leads=lambda: node.dispatcher.leads, records=records)

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
-from typing import Any, NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol, TypeVar
 
 from coordination.errors import Refused
 from coordination.job_warnings import FEW_LOG_COPIES
-from coordination.jobs.records import MissingTree
+from coordination.jobs.records import ArrayRecord, JobRecord, MissingTree
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.files.lost import LOST, Absence
 from coordination.queue.commands import KEEPING
@@ -65,7 +65,7 @@ async def missing_of_job(leader: Leader, id: str) -> list[MissingFiles]:
     return _missing(leader.files, await leader.ask(lambda reader: reader.files.owners.of_job(id)))
 
 
-async def single_log_copies(leader: Leader, record: dict[str, Any], now_ms: int) -> list[str]:
+async def single_log_copies(leader: Leader, record: JobRecord | ArrayRecord, now_ms: int) -> list[str]:
     """Warnings for the record of a finished job whose logs should be on several nodes and are on one. The result of a
     short job is reported before its logs are stored, so it cannot contain this warning."""
     files, finished_at = leader.files, record.get("finished_at")

@@ -21,6 +21,7 @@ from coordination.leader.submitting import partial_arrays
 from coordination.queue import commands as c
 from coordination.queue import publishing, specs
 from coordination.queue.dependencies import renamed, split
+from coordination.queue.specs import StoredSpec, parsed
 from coordination.reads.cached import Earlier
 from coordination.reads.reader import QueueReader
 
@@ -51,7 +52,7 @@ class Reuse:
         for n, given in enumerate(self._jobs):
             job = renamed(given, self._instead)
             if n in self._positions:
-                spec = json.loads(job.spec)
+                spec = parsed(job.spec)
                 key = cache_keys.key_of(spec, job.array)
                 earlier, is_held = await self._leader.ask(partial(self._look_up, key, job))
                 if earlier is not None and (notes := await self._adopt(earlier, job)) is not None:
@@ -124,14 +125,14 @@ class Reuse:
                 problem = "it is being cancelled, or another array of the same step is unfinished"
                 raise Refused(409, f"{earlier.id} cannot be completed, because {problem}; submit again later")
 
-    async def _not_notified(self, earlier: Earlier, spec: JsonObject) -> str:
+    async def _not_notified(self, earlier: Earlier, spec: StoredSpec) -> str:
         """A warning if the user may wait for a notification that an unfinished job will not send."""
         if (earlier.is_finished and earlier.id not in self._retried) or "notify" not in spec:
             return ""
-        record = await self._leader.ask(lambda reader: reader.job(earlier.id) or reader.array_row(earlier.id) or {})
-        return "" if record.get("notify") == spec["notify"] else "it keeps its own `notify`"
+        record = await self._leader.ask(lambda reader: reader.job(earlier.id) or reader.array_row(earlier.id))
+        return "" if record and record["notify"] == spec["notify"] else "it keeps its own `notify`"
 
-    async def _publish(self, id: str, spec: JsonObject) -> None:
+    async def _publish(self, id: str, spec: StoredSpec) -> None:
         """Makes the outputs of a reused job the newest version of the name, unless the job has yet to do that."""
         command = await self._leader.ask(partial(_publication, id, spec, self._leader.now_ms()))
         if command is not None:
@@ -139,11 +140,11 @@ class Reuse:
             self._published[id] = {"name": command.name, "version": made["version"], "root": command.root}
 
 
-def _publication(id: str, spec: JsonObject, now_ms: int, reader: QueueReader) -> c.PutFiles | None:
+def _publication(id: str, spec: StoredSpec, now_ms: int, reader: QueueReader) -> c.PutFiles | None:
     """Raises Refused if the job cannot publish this name."""
-    name, record = spec["publish"], reader.job(id, history=False) or {}
-    if record.get("state") != "completed":
-        if record.get("publish") != name:
+    name, record = spec["publish"], reader.job(id, history=False)
+    if record is None or record["state"] != "completed":
+        if record is None or record["publish"] != name:
             raise Refused(
                 409, f"the same step is queued or running as {id}, without {name}; wait for it", field="publish"
             )

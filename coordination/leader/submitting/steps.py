@@ -5,7 +5,6 @@ It rejects what can be known to fail, and marks the jobs that `binding` has to c
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -22,6 +21,7 @@ from coordination.jobs.values.sources import MAX_FOLDERS, is_in_place
 from coordination.queue import specs, traits
 from coordination.queue.commands import NewJob
 from coordination.queue.dependencies import no_job, split
+from coordination.queue.specs import parsed
 from coordination.reads.reader import QueueReader
 
 MOST_WARNINGS = 10
@@ -94,9 +94,9 @@ class Steps:
             raise InvalidInput(field, f"{job[:20]!r} is not a job of this batch")
         if (at := self._in_batch(job)) is not None:
             size = parse(self._jobs[at].array).size if self._jobs[at].array else 0
-            outputs = json.loads(self._jobs[at].spec).get("output_paths", ())
+            outputs = parsed(self._jobs[at].spec).get("output_paths", [])
         elif (record := reader.array_row(job) or reader.job(job, history=False)) is not None:
-            size, outputs = record.get("count", 0), record["output_paths"]
+            size, outputs = record["count"] if "counts" in record else 0, record["output_paths"]
         else:
             to_come = reader.member_to_come(job)
             raise InvalidInput(field, no_job(job, to_come["array"]["id"] if to_come else None))
@@ -125,7 +125,7 @@ class Steps:
 
     def _check_metric(self, reader: QueueReader, source: Mapping[str, Any], field: str) -> None:
         if (at := self._in_batch(source["job"])) is not None:
-            patterns = json.loads(self._jobs[at].spec).get("metrics", ())
+            patterns = list(parsed(self._jobs[at].spec).get("metrics", ()))
         else:
             patterns = reader.sources.patterns(source["job"])
         self.warnings += misspelled(field, Objective.parse(source["best"]).metric, patterns)

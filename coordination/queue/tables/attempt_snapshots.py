@@ -11,6 +11,8 @@ import json
 from collections.abc import Callable, Mapping
 from typing import Any
 
+from coordination.jobs.records import DroppedSnapshot, JobSnapshot
+
 LATEST, LONGEST = 2, 2  # kept per job: the latest attempts, and of the others those that ran longest
 MAX_DROPPED = 100  # reasons per job
 OVER_LIMIT = f"a job keeps only those of its {LATEST} latest attempts, and of the {LONGEST} others that ran longest"
@@ -77,12 +79,9 @@ def _take_trees(run: Callable[..., Any], seq: int, attempt: int) -> set[str]:
     return {root for (root,) in rows}
 
 
-def fields_of(run: Callable[..., Any], seq: int, attempt: int) -> dict[str, Any]:
-    """The fields ``earlier_snapshots`` and ``dropped_snapshots``, unless empty. `attempt` is the job's newest."""
+def earlier(run: Callable[..., Any], seq: int, attempt: int) -> tuple[list[JobSnapshot], list[DroppedSnapshot]]:
+    """The last snapshots of the attempts before `attempt`: those that are kept, and those that were dropped."""
     query = "SELECT attempt, body, dropped FROM attempt_snapshots WHERE seq = ? AND attempt < ? ORDER BY attempt DESC"
     rows = run(query, (seq, attempt)).fetchall() if attempt > 1 else []
-    fields = {
-        "earlier_snapshots": [json.loads(body) for _, body, dropped in rows if dropped is None],
-        "dropped_snapshots": [{"attempt": number, "reason": dropped} for number, _, dropped in rows if dropped],
-    }
-    return {name: value for name, value in fields.items() if value}
+    kept = [json.loads(body) for _, body, dropped in rows if dropped is None]
+    return kept, [{"attempt": number, "reason": dropped} for number, _, dropped in rows if dropped]

@@ -6,9 +6,10 @@ Only the queue's references are deleted here. The nodes delete a tree once nothi
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from coordination.jobs.records import FilesDeleted
 from coordination.queue import commands as c
 from coordination.queue.arrays import ArrayTable
 from coordination.queue.gates import awaited_by
@@ -91,15 +92,15 @@ def reset(run: Callable[..., Any], arrays: ArrayTable, seq: int) -> None:
     run("DELETE FROM deleted_files WHERE seq IN (?, ?)", _with_array(arrays, seq))
 
 
-def field_of(run: Callable[..., Any], seq: int) -> dict[str, Any]:
-    """The field ``files_deleted`` of a job's or an array's record. Empty if nothing was deleted."""
+def field_of(run: Callable[..., Any], seq: int) -> FilesDeleted | None:
+    """The field ``files_deleted`` of a job's or an array's record. None if nothing was deleted."""
     row = run("SELECT at_ms, reason, logs, inputs FROM deleted_files WHERE seq = ?", (seq,)).fetchone()
-    if row is None:
-        return {}
-    return {"files_deleted": {"at": row[0] / 1000, "reason": row[1], "logs": bool(row[2]), "inputs": bool(row[3])}}
+    return (
+        None if row is None else {"at": row[0] / 1000, "reason": row[1], "logs": bool(row[2]), "inputs": bool(row[3])}
+    )
 
 
-def describe(files_deleted: Mapping[str, Any]) -> str:
+def describe(files_deleted: FilesDeleted) -> str:
     """``deleted on 2026-01-31 at 12:00 UTC: requested by ada``."""
     when = time.strftime("%Y-%m-%d at %H:%M UTC", time.gmtime(files_deleted["at"]))
     return f"deleted on {when}: {files_deleted['reason']}"

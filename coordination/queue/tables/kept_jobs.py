@@ -9,6 +9,7 @@ import json
 from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
+from coordination.jobs.records import RetentionFields
 from coordination.jobs.states import FINISHED
 from coordination.queue import commands as c
 from coordination.queue.dependencies import HELD
@@ -152,9 +153,9 @@ class RetentionReads:
         query = f"SELECT count(*) FROM jobs j WHERE state = 'failed' AND finished_ms < ? AND {IS_PINNED}"  # noqa: S608
         return int(self._run(query, (before_ms,)).fetchall()[0][0])
 
-    def fields(self, id: str) -> dict[str, Any]:
+    def fields(self, id: str) -> RetentionFields:
         """Those of ``pinned``, ``fetched_at`` and ``files_expire_at`` that apply to a job or an array."""
-        found: dict[str, Any] = {}
+        found: RetentionFields = {}
         query = (
             "SELECT k.pinned, CASE WHEN k.fetched_ms >= j.finished_ms THEN k.fetched_ms END, "
             "CASE WHEN k.warned_ms >= j.finished_ms THEN k.warned_ms END FROM jobs j JOIN kept_jobs k USING (seq) "

@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import Any
+from collections.abc import Callable
+from typing import Any, Final
 
 from coordination import job_warnings
+from coordination.jobs.records import JobRecord
 from coordination.queue import commands as c
 from coordination.queue import specs
 
-KEY = "resumed"
+KEY: Final = "resumed"
 
 
 def add(run: Callable[..., Any], command: c.NoteResume) -> None:
@@ -19,7 +20,7 @@ def add(run: Callable[..., Any], command: c.NoteResume) -> None:
         run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(row[1], {KEY: note}), row[0]))
 
 
-def show(record: dict[str, Any], spec: Mapping[str, Any]) -> dict[str, Any]:
+def show(record: JobRecord, spec: specs.StoredSpec) -> JobRecord:
     """Adds the note to the job's record, unless a later attempt has been claimed. Returns the record."""
     note = spec.get(KEY)
     if note is not None and note["attempt"] == record["attempt"]:

@@ -15,6 +15,7 @@ from typing import Any
 
 from coordination.causes import STOPPED_EARLY_REASON
 from coordination.jobs.experiments import direction, halving
+from coordination.jobs.records import Rung
 from coordination.queue import commands as c
 from coordination.queue.arrays import Array, ArrayTable
 
@@ -96,7 +97,7 @@ def forget_stop(run: Run, seq: int) -> None:
     run("DELETE FROM rungs WHERE seq = ? AND reason IS NOT NULL", (seq,))
 
 
-def of_job(run: Run, seq: int) -> list[dict[str, Any]]:
+def of_job(run: Run, seq: int) -> list[Rung]:
     """The rungs that a job has reached, as its record shows them."""
     rows = run("SELECT reports, value, reason IS NULL FROM rungs WHERE seq = ? AND reports ORDER BY reports", (seq,))
     return [{"reports": reports, "value": value, "passed": bool(passed)} for reports, value, passed in rows]

@@ -11,6 +11,7 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Any, NamedTuple, Self
 
+from coordination.jobs.records import FileTree, JobSnapshot
 from coordination.queue import commands as c
 from coordination.queue.tables import attempt_snapshots
 from coordination.queue.tables.files import KEPT, MAX_SAVED_NAME, Outputs
@@ -84,7 +85,7 @@ class Recorded(NamedTuple):
         ]
         return {"attempt": self.attempt, "at": self.at_ms / 1000, "members": roots}
 
-    def as_json(self) -> dict[str, Any]:
+    def as_json(self) -> JobSnapshot:
         members = self.members.values()
         trees = [tree for member in members for tree in {member.outputs, member.checkpoints} if tree is not None]
         return {
@@ -94,10 +95,14 @@ class Recorded(NamedTuple):
             "size": sum(tree.size for tree in trees),
             "files": sum(tree.files for tree in trees),
             "members": [
-                {"rank": rank, **{part: (tree := member.trees.get(part)) and tree._asdict() for part in PARTS[1:]}}
+                {"rank": rank, "outputs": _shown(member.outputs), "checkpoints": _shown(member.checkpoints)}
                 for rank, member in self.members.items()
             ],
         }
+
+
+def _shown(tree: Outputs | None) -> FileTree | None:
+    return None if tree is None else {"root": tree.root, "size": tree.size, "files": tree.files}
 
 
 class _Row(NamedTuple):

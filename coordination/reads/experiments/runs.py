@@ -17,6 +17,7 @@ from config import json_text
 from coordination import job_warnings
 from coordination.jobs import grids
 from coordination.jobs.experiments.metric_summary import RunMetric, Summary
+from coordination.jobs.records import ArraySummary
 from coordination.jobs.states import JobState
 from coordination.jobs.values.indexes import PLACEHOLDER, parse
 from coordination.queue.tables import resume_checks as resume_check_table
@@ -74,7 +75,7 @@ class Span(NamedTuple):
 
     first: int
     last: int
-    array: Mapping[str, Any] | None
+    array: ArraySummary | None
 
 
 class Stored(NamedTuple):
@@ -99,7 +100,7 @@ class Attempt(NamedTuple):
 class RunReads:
     """Runs on the thread of its `QueueReader`."""
 
-    def __init__(self, execute: Callable[[str, Any], Any], array: Callable[[str], dict[str, Any] | None]) -> None:
+    def __init__(self, execute: Callable[[str, Any], Any], array: Callable[[str], ArraySummary | None]) -> None:
         self._execute, self._array, self._numbers = execute, array, JobNumbers(execute)
 
     def spans(self, ids: Iterable[str]) -> list[Span]:
@@ -165,7 +166,7 @@ class RunReads:
         return range(0), JobState.WAITING
 
 
-def runs_to_come(array: Mapping[str, Any], numbers: range, state: JobState) -> Iterator[Run]:
+def runs_to_come(array: ArraySummary, numbers: range, state: JobState) -> Iterator[Run]:
     """The runs of members that have not been created. Drawing many samples of a grid is slow."""
     indexes = parse(array["array"])
     grid = grids.Grid(array["grid"], array.get("samples"), array.get("seed")) if array.get("grid") else None

@@ -9,6 +9,15 @@ from typing import Annotated, Any, NamedTuple, NotRequired
 from typing_extensions import TypedDict
 
 from coordination import job_warnings
+from coordination.jobs.records import (
+    ArrayRow,
+    FilesDeleted,
+    JobRecord,
+    LeftByMembers,
+    LeftFiles,
+    SavedFields,
+    SavedFiles,
+)
 from coordination.queue.tables import attempt_snapshots, deleted_files
 from coordination.queue.tables import logs as log_table
 from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
@@ -76,6 +85,10 @@ class Left(NamedTuple):
     files: int
     ok: int
 
+    def as_json(self) -> LeftFiles:
+        attempt, rank, root, size, files, ok = self
+        return {"attempt": attempt, "rank": rank, "root": root, "size": size, "files": files, "ok": bool(ok)}
+
 
 class SavedBy(NamedTuple):
     """A checkpoint with weights that a job has saved for its next attempt."""
@@ -87,7 +100,7 @@ class SavedBy(NamedTuple):
     attempt: int
     at_ms: int
 
-    def as_json(self) -> dict[str, Any]:
+    def as_json(self) -> SavedFiles:
         return {
             "name": self.name,
             "root": self.root,
@@ -147,13 +160,13 @@ class FileReads:
         """The owners of those names that have one."""
         return {name: user for name in names if (user := owner_of(self._run, name))}
 
-    def superseded_inputs(self, record: dict[str, Any]) -> list[str]:
+    def superseded_inputs(self, record: JobRecord | ArrayRow) -> list[str]:
         """Warnings about the inputs of a job or array with dependencies, if they got a newer version while it waited.
         The user may have expected the version that a dependency stores. Also about sources of which it got a part."""
         sources = record["from"].items()
         warnings = [f"{job_warnings.INPUTS}{path!r} {one['warning']}" for path, one in sources if "warning" in one]
         since = record["created_at"] * 1000
-        until = (record.get("claimed_at") or record["finished_at"] or math.inf) * 1000  # an array is never claimed
+        until = ((None if "counts" in record else record["claimed_at"]) or record["finished_at"] or math.inf) * 1000
         for path, one in record["inputs"].items() if record["depends_on"] else ():
             if "name" in one and "published_by" not in one:
                 rows = self._run(
@@ -197,7 +210,7 @@ class FileReads:
         )
         return [Left(*row) for row in rows]
 
-    def left_between(self, first: int, last: int) -> dict[str, int]:
+    def left_between(self, first: int, last: int) -> LeftByMembers:
         """The totals of the outputs of completed attempts, for the jobs between these numbers."""
         row = self._run(
             "SELECT count(DISTINCT seq), sum(files), sum(size) FROM outputs WHERE seq > ? AND seq < ? AND ok",
@@ -205,23 +218,28 @@ class FileReads:
         ).fetchone()
         return {"jobs": row[0], "files": row[1] or 0, "size": row[2] or 0}
 
-    def saved_by(self, seq: int, attempt: int, *, completed: bool) -> dict[str, Any]:
+    def saved_by(self, seq: int, attempt: int, *, completed: bool) -> SavedFields:
         """The fields about snapshots and checkpoints in the record of job number `seq`."""
         snapshots = recorded(self._run, seq)
         if completed:
             snapshots = [snapshot for snapshot in snapshots[:1] if snapshot.has_final_checkpoints]
         query = "SELECT name, root, size, files, attempt, at_ms FROM saved_files WHERE seq = ? ORDER BY n DESC"
         saved = _checkpoints(snapshots) if snapshots else [SavedBy(*row) for row in self._run(query, (seq,))]
-        return {
+        fields: SavedFields = {
             "snapshot": snapshots[0].as_json() if snapshots else None,
             "checkpoints": [one.as_json() for one in saved],
-            **attempt_snapshots.fields_of(self._run, seq, attempt),
         }
+        kept, dropped = attempt_snapshots.earlier(self._run, seq, attempt)
+        if kept:
+            fields["earlier_snapshots"] = kept
+        if dropped:
+            fields["dropped_snapshots"] = dropped
+        return fields
 
     def spare_snapshots(self) -> list[Spare]:
         return spare_snapshots(self._run)
 
-    def deletion(self, seq: int) -> dict[str, Any]:
+    def deletion(self, seq: int) -> FilesDeleted | None:
         """The field ``files_deleted`` in the record of job or array number `seq`, if it has one."""
         return deleted_files.field_of(self._run, seq)
 

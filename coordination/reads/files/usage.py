@@ -8,10 +8,9 @@ from heapq import nlargest
 from operator import itemgetter
 from typing import Annotated, Any, Literal, NamedTuple
 
-import msgpack
 from typing_extensions import TypedDict
 
-from coordination.queue.commands import NewJob
+from coordination.queue.specs import of_template
 from coordination.queue.tables.attempt_snapshots import EARLIER_TREES
 from coordination.queue.tables.snapshots import COMPLETED, Snapshot
 from coordination.responses import says
@@ -131,7 +130,7 @@ def _by_job(run: Callable[..., Any], parts: list[tuple[int, _Part, int]]) -> lis
     owners: dict[int, JobUsage] = {}  # by number; the members of an array share one
     found: dict[str, JobUsage] = {}
     for seq, id, state, template in run("SELECT seq, id, state, template FROM arrays", ()):
-        spec = json.loads(NewJob(*msgpack.unpackb(template, use_list=False)).spec)
+        spec = of_template(template)
         owners[seq] = found[id] = _empty(id, spec.get("name"), spec.get("user"), state or "running")
     for seq, id, state, labels in run(_JOBS, (json.dumps(sorted({seq for seq, _, _ in parts})),)):
         name, user = json.loads(labels)

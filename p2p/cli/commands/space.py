@@ -7,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from coordination.jobs.received import as_record
 from coordination.wording import size_of
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
@@ -59,7 +60,7 @@ def rm(
 def _is_deleted(client: Client, id: str, *, inputs: bool) -> bool:
     """Whether everything that ``rm`` would delete of this job is gone already."""
     try:
-        deleted = client.get(f"/jobs/{id}").get("files_deleted")
+        deleted = as_record(client.get(f"/jobs/{id}")).get("files_deleted")
     except Failed:  # the deletion itself reports it
         return False
     return bool(deleted and deleted["logs"] and (deleted["inputs"] or not inputs))

@@ -14,8 +14,9 @@ from typing import Annotated
 import typer
 
 from coordination.jobs import outcome
+from coordination.jobs.received import AnyRecord, get_record
 from p2p.cli import transfers
-from p2p.cli.call import Answer, Call, JsonObject, command
+from p2p.cli.call import Answer, Call, command
 from p2p.cli.client import Client, add_other_nodes
 from p2p.cli.complete import a_job
 from p2p.cli.fetch import best_run
@@ -27,7 +28,7 @@ from p2p.cli.jobs.logs import Interrupted, say
 from p2p.cli.output import terminal
 from p2p.system.errors import CliError, Failed, Usage
 from p2p.transfer.fetching.fetch_record import FinalResult, final_result, is_among, request_bodies
-from p2p.transfer.fetching.job_changes import Ask, JobChanges, record_of
+from p2p.transfer.fetching.job_changes import Ask, JobChanges
 from p2p.transfer.fetching.landing import Landed, Wanted
 from p2p.transfer.fetching.results import TRIES, Choice, Left, Place, folder_of, left_by, places, snapshot_of
 from p2p.transfer.fetching.selection import Selection
@@ -160,7 +161,7 @@ def fetch(
 def _wait_for(ask: Ask, ids: list[str]) -> None:
     with terminal.progress("waiting", None) as bar:
         for id in ids:
-            while not outcome.is_over(record := record_of(ask, id)):
+            while not outcome.is_over(record := get_record(ask, id)):
                 bar.say(outcome.counts(record) if "counts" in record else record["state"])
                 time.sleep(LOOK_SECONDS)
 
@@ -244,7 +245,7 @@ class _Fetching:
             found |= sorted(members.items(), key=lambda member: (len(member[0]), member[0]))
         return [left for left in found.values() if left and self._fetched.get(left.job) != left.version]
 
-    def _choose(self, record: JsonObject) -> Left | None:
+    def _choose(self, record: AnyRecord) -> Left | None:
         left = left_by(record, self._folders[record["id"]], self._choice)
         self._report.saw(record, left)
         self._note_checkpoints(record, left)
@@ -256,7 +257,7 @@ class _Fetching:
         """A snapshot may be deleted while it is downloaded. Then the job's newest files are fetched instead."""
         for _ in range(TRIES):
             superseded = self._download(found)
-            found = [left for one in superseded if (left := self._choose(record_of(self._ask, one.job)))]
+            found = [left for one in superseded if (left := self._choose(get_record(self._ask, one.job)))]
         for left in found:
             text = f"{left.job} replaces its snapshots faster than they download; skip large files with --exclude"
             self._report.failed(left, CliError(text))
@@ -300,14 +301,14 @@ class _Fetching:
     def _is_superseded(self, left: Left) -> bool:
         """Runs on the thread of a failed transfer. If the node is down, the request also makes a watch fail over."""
         with suppress(CliError):
-            newest = left_by(record_of(self._client.get, left.job), self._folders[left.job], self._choice)
+            newest = left_by(get_record(self._client.get, left.job), self._folders[left.job], self._choice)
             return newest is None or newest.parts != left.parts
         return False
 
-    def _note_checkpoints(self, record: JsonObject, left: Left | None) -> None:
+    def _note_checkpoints(self, record: AnyRecord, left: Left | None) -> None:
         outputs = {part.rank: part.root for part in left.parts} if left else {}
         snapshot, attempt = snapshot_of(record, self._choice.attempt), self._choice.attempt
-        members = snapshot.get("members", ()) if attempt in (None, snapshot.get("attempt")) else ()
+        members = snapshot["members"] if snapshot and attempt in (None, snapshot["attempt"]) else []
         roots = [(one["checkpoints"]["root"], outputs.get(one["rank"])) for one in members if one["checkpoints"]]
         self._with_checkpoints.pop(record["id"], None)
         is_skipped = left is None and (

@@ -8,6 +8,8 @@ from collections import Counter
 
 from coordination.job_warnings import drops_results
 from coordination.jobs import outcome
+from coordination.jobs.received import AnyRecord
+from coordination.jobs.states import FINISHED
 from coordination.wording import files_of, size_of
 from p2p.cli.call import Answer, JsonObject
 from p2p.cli.jobs.logs import say
@@ -34,7 +36,7 @@ class FetchReport:
         self._dropped = False
         self.best: JsonObject | None = None  # the run that --best has chosen
 
-    def saw(self, record: JsonObject, left: Left | None) -> None:
+    def saw(self, record: AnyRecord, left: Left | None) -> None:
         """Notes a job's record, and what will be fetched of it."""
         id = record["id"]
         if left is None:
@@ -105,7 +107,7 @@ class FetchReport:
                 say(f"{named(partial)}: the fetched files are not a final result")
             if skipped := [left for left, _ in self._fetched.values() if left.skips_end]:
                 first = skipped[0]
-                option = "--failed" if first.state in outcome.FINISHED else f"--attempt {first.attempt}"
+                option = "--failed" if first.state in FINISHED else f"--attempt {first.attempt}"
                 say(
                     f"{named([left.job for left in skipped])}: the files are from the last consistent snapshot; "
                     f"for those at the end of the attempt: p2pctl fetch {option} {first.job}"

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import time
 from typing import Annotated, Any, get_args
-from urllib.parse import quote, urlencode
+from urllib.parse import urlencode
 
 import typer
 import typer.core
 
 from coordination.jobs import outcome
+from coordination.jobs.received import AnyRecord, as_record, get_record, job_path, records_in
 from p2p.cli import owner_options
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
@@ -142,7 +143,7 @@ def job(
     client = call.client()
     if spec:
         return _as_file(client, id)
-    record = client.read(_path(full_id(client, id, ask=client.read)))
+    record = get_record(client.read, full_id(client, id, ask=client.read))
     shown = record | {"reason": errors} if (errors := _member_errors(client, record)) else record
     return Answer(record, show_jobs.job(shown, time.time(), _node_trouble(client, record)))
 
@@ -156,11 +157,11 @@ def _as_file(client: Client, id: str) -> Answer:
     return Answer(body, [*(f"# {terminal.plain(warning)}" for warning in warnings), *job_specs.as_yaml(body)])
 
 
-def _member_errors(client: Client, record: JsonObject) -> str:
+def _member_errors(client: Client, record: AnyRecord) -> str:
     """The most common errors of a failed array's members. Empty for any other job."""
     if record["state"] != "failed" or "counts" not in record:
         return ""
-    members = client.read(f"/jobs?{urlencode({'array': record['id'], 'state': 'failed', 'limit': 100})}")["jobs"]
+    members = records_in(client.read(f"/jobs?{urlencode({'array': record['id'], 'state': 'failed', 'limit': 100})}"))
     ids: dict[str, list[str]] = {}
     for member in members:
         ids.setdefault(outcome.why(member), []).append(member["id"])
@@ -179,7 +180,7 @@ def why(call: Call, id: Id) -> Answer:
     shows what the processes are doing or waiting for, and the last lines of output.
     """
     client = call.client()
-    record = client.read(_path(full_id(client, id, ask=client.read)))
+    record = get_record(client.read, full_id(client, id, ask=client.read))
     trouble = _node_trouble(client, record)
     why = show_jobs.why(record, time.time()) + (f"; but {trouble}" if trouble else "")
     why += f"; {errors}" if (errors := _member_errors(client, record)) else ""
@@ -227,7 +228,7 @@ def stack(
     return Answer(found, processes.stack(found))
 
 
-def _node_trouble(client: Client, record: JsonObject) -> str:
+def _node_trouble(client: Client, record: AnyRecord) -> str:
     """A warning if the job's node is dead or suspect, otherwise empty. The queue shows such a job as in progress until
     its lease expires."""
     if record["state"] not in ("claimed", "running") or "counts" in record:
@@ -348,10 +349,10 @@ def _for_each(call: Call, ids: list[str], verb: str, body: JsonObject) -> Answer
     """Resolve all ids, then send the request for each job in turn. Stop at the first error, and add to its message the
     jobs that were already changed."""
     client = call.client()
-    done: list[JsonObject] = []
+    done: list[AnyRecord] = []
     for id in full_ids(client, ids, changes=True):
         try:
-            done.append(client.post_once(f"{_path(id)}/{verb}", body))
+            done.append(as_record(client.post_once(f"{job_path(id)}/{verb}", body)))
         except CliError as error:
             if done:
                 error.sentence += f"; already done: {', '.join(one['id'] for one in done)}"
@@ -360,9 +361,5 @@ def _for_each(call: Call, ids: list[str], verb: str, body: JsonObject) -> Answer
     return Answer(data, [show_jobs.line(_state(record)) for record in done])
 
 
-def _path(id: str) -> str:
-    return f"/jobs/{quote(id, safe='')}"
-
-
-def _state(record: JsonObject) -> str:
+def _state(record: AnyRecord) -> str:
     return outcome.sentence(record) if outcome.is_over(record) else f"{record['id']} is {record['state']}"

@@ -6,6 +6,7 @@ from typing import Annotated
 
 import typer
 
+from coordination.jobs.received import as_record
 from p2p.cli.call import Answer, Call, command
 from p2p.cli.ids import full_ids
 from p2p.cli.jobs.command import Ids
@@ -35,7 +36,7 @@ def keep(
         raise Failed(f"there is no job {', '.join(unknown)}", f"{verb}: {', '.join(done)}" if done else hint)
     lines = []
     for id in done:
-        record = client.get(f"/jobs/{id}") if not undo or "." in id else {}
+        record = as_record(client.get(f"/jobs/{id}")) if not undo or "." in id else {}
         if undo and record.get("pinned"):
             lines.append(plain(f"{id} is still pinned by its array"))
         elif not undo and "files_deleted" in record:

@@ -7,12 +7,12 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any
-from urllib.parse import quote
 
 from coordination.jobs import outcome
+from coordination.jobs.received import AnyRecord
 from coordination.wording import last_line
 from p2p.cli.client import Client
-from p2p.cli.follow import Contact, Output, Part, Say, Sink, Source, get_with_retries
+from p2p.cli.follow import Contact, Output, Part, Say, Sink, Source, get_with_retries, job_record
 from p2p.cli.jobs.pages import pages
 from p2p.system.errors import CliError
 
@@ -21,7 +21,7 @@ JsonObject = dict[str, Any]
 SinksOf = Callable[[int, int], Mapping[Source, Sink]]  # (the index of a member, the width of the longest) -> its sinks
 
 
-def show(client: Client, array: JsonObject, part: Part, sinks_of: SinksOf, say: Say, *, follow: bool) -> None:
+def show(client: Client, array: AnyRecord, part: Part, sinks_of: SinksOf, say: Say, *, follow: bool) -> None:
     """Write each member's output in index order, or with `follow`, as each member finishes. If a log is unavailable,
     write the others before raising the first error."""
     contact, shown = Contact(say), set[int]()
@@ -41,7 +41,7 @@ def show(client: Client, array: JsonObject, part: Part, sinks_of: SinksOf, say: 
         if not follow or outcome.is_over(array):
             break
         time.sleep(min(max(LOOK_SECONDS, 3 * (time.monotonic() - began)), LONGEST_SECONDS))
-        array = get_with_retries(client, f"/jobs/{quote(array['id'], safe='')}", contact)
+        array = job_record(client, array["id"], contact)
     if missing is not None:
         raise missing
 

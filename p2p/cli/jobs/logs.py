@@ -8,13 +8,13 @@ import sys
 import time
 from collections.abc import Sequence
 from typing import Annotated
-from urllib.parse import quote
 
 import typer
 
 from coordination.http.connection import TRANSIENT
 from coordination.jobs import outcome
-from p2p.cli.call import Answer, Call, JsonObject, command
+from coordination.jobs.received import AnyRecord, get_record
+from p2p.cli.call import Answer, Call, command
 from p2p.cli.client import Client
 from p2p.cli.follow import (
     Closed,
@@ -162,17 +162,17 @@ def _pattern(text: str | None) -> re.Pattern[bytes] | None:
         raise Usage(f"--grep: {text!r} is not a valid regular expression: {error}") from None
 
 
-def _record(client: Client, id: str, *, follow: bool) -> JsonObject:
+def _record(client: Client, id: str, *, follow: bool) -> AnyRecord:
     """The job's record, or an empty dict if it is unavailable. Logs can be read without a leader."""
     try:
-        return job_record(client, id, Contact(say)) if follow else client.get(f"/jobs/{quote(id, safe='')}")
+        return job_record(client, id, Contact(say)) if follow else get_record(client.get, id)
     except Failed as error:
         if error.status not in TRANSIENT:
             raise
         return {}
 
 
-def _ranks(record: JsonObject, part: Part, *, follow: bool) -> list[int]:
+def _ranks(record: AnyRecord, part: Part, *, follow: bool) -> list[int]:
     """The gang members whose logs are interleaved. Empty for a single log, and for an earlier attempt, whose nodes are
     unknown. Raises Usage."""
     count = record.get("nodes", 1)
@@ -228,7 +228,7 @@ def until_over(client: Client, ids: Sequence[str], within: float | None = None) 
             for number, id in enumerate(ids):
                 notice = WaitNotice(say)
 
-                def on_record(record: JsonObject, notice: WaitNotice = notice) -> None:
+                def on_record(record: AnyRecord, notice: WaitNotice = notice) -> None:
                     bar.say(f"{record['id']}: {outcome.counts(record) if 'counts' in record else record['state']}")
                     notice.update(record)
                     resumed.update(record)
@@ -260,7 +260,7 @@ def _interrupted(ids: Sequence[str]) -> Interrupted:
     return Interrupted(f"interrupted; {goes}", f"to cancel: p2pctl cancel {some}; to wait again: p2pctl wait {some}")
 
 
-def sinks_of(record: JsonObject) -> dict[Source, Sink]:
+def sinks_of(record: AnyRecord) -> dict[Source, Sink]:
     """The destinations of a job's output, or of each gang member's, while the command waits."""
     count = 1 if record.get("slurm") else record.get("nodes", 1)  # srun collects all output on the first node
     if count > MOST_MEMBERS:

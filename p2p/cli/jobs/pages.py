@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Protocol
 from urllib.parse import urlencode
 
+from coordination.jobs.received import AnyRecord, records_in
 from p2p.cli.client import Client
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
@@ -28,7 +29,7 @@ JsonObject = dict[str, Any]
 class Printer(Protocol):
     """Prints the pages. `page` returns False once the output is closed. Either `end` or `fail` is called last."""
 
-    def page(self, jobs: list[JsonObject]) -> bool: ...
+    def page(self, jobs: list[AnyRecord]) -> bool: ...
     def end(self, *, more: bool) -> None: ...
     def fail(self, error: CliError) -> None: ...
 
@@ -52,7 +53,7 @@ def show(client: Client, filters: dict[str, str], limit: int, printer: Printer, 
 
 def pages(
     ask: Callable[[str], JsonObject], filters: dict[str, str], limit: int, *, path: str = JOBS
-) -> Iterator[tuple[list[JsonObject], bool]]:
+) -> Iterator[tuple[list[AnyRecord], bool]]:
     """Yield (jobs, whether more follow) for each page, which may be empty. Falls back to ``/jobs`` on older nodes."""
     left, cursor = limit, None
     while True:
@@ -66,14 +67,14 @@ def pages(
             path = JOBS
             continue
         left, cursor = left - len(response["jobs"]), response["cursor"]
-        yield response["jobs"], cursor is not None
+        yield records_in(response), cursor is not None
         if cursor is None or (limit and left <= 0):
             return
 
 
 def of_user(
     ask: Callable[[str], JsonObject], filters: dict[str, str], user: str | None, *, path: str = JOBS
-) -> Iterator[JsonObject]:
+) -> Iterator[AnyRecord]:
     """Yield all matching jobs of this user, or the caller's if it is None. If the leader lacks that filter or does
     not know the caller, the jobs are filtered here, and the login name stands for the caller."""
     owner = {"mine": "1"} if user is None else {"user": user}
@@ -96,7 +97,7 @@ class AsTable:
         self._may_show_users, self._shows_users = users, False
         self._shown, self._has_arrays = 0, False
 
-    def page(self, jobs: list[JsonObject]) -> bool:
+    def page(self, jobs: list[AnyRecord]) -> bool:
         if not jobs:
             return True
         self._shown += len(jobs)
@@ -124,7 +125,7 @@ class AsDocument:
     def __init__(self) -> None:
         self._shown = 0
 
-    def page(self, jobs: list[JsonObject]) -> bool:
+    def page(self, jobs: list[AnyRecord]) -> bool:
         if not jobs:
             return True
         before = "," if self._shown else '{\n  "jobs": ['

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Any
 from urllib.parse import quote, urlencode
 
+from coordination.jobs.received import AnyRecord
 from coordination.wording import size_of, span
 from p2p.cli.client import Client
 from p2p.cli.job_numbers import shown_id
@@ -22,7 +23,7 @@ MOST_ROWS = 15
 RUNS_NOT = 409  # HTTP status if the job is not running
 
 
-def ask(client: Client, record: JsonObject) -> list[JsonObject]:
+def ask(client: Client, record: AnyRecord) -> list[JsonObject]:
     """The response or error of each node that runs the job. Gang members are queried concurrently."""
     path = f"/jobs/{quote(record['id'], safe='')}/processes"
     members = [one for one in record.get("members") or () if one["state"] != "ended"][:MOST_MEMBERS]
@@ -72,7 +73,7 @@ def stack_path(id: str, *, rank: int | None = None, attempt: int | None = None) 
     return f"/jobs/{quote(id, safe='')}/stack{'?' * bool(query)}{query}"
 
 
-def stack_hint(client: Client, record: JsonObject) -> list[str | Table]:
+def stack_hint(client: Client, record: AnyRecord) -> list[str | Table]:
     """A hint about the trace saved for a job that was terminated for inactivity. A timeout's error has its own hint."""
     if all("no_sign_of_life" not in str(row["reason"]) for row in record.get("history") or ()):
         return []

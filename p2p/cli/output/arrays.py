@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any
 
+from coordination.jobs.received import AnyRecord
 from p2p.cli.output.cluster import span
 from p2p.cli.output.shapes import number, table, whole
 
@@ -54,7 +54,7 @@ class Members:
         return ", ".join(parts)
 
 
-def members(record: Mapping[str, Any]) -> Members | None:
+def members(record: AnyRecord) -> Members | None:
     """Summarize an array's record. None for a single job."""
     if "counts" not in record:
         return None
@@ -71,12 +71,12 @@ def members(record: Mapping[str, Any]) -> Members | None:
     return Members(counts, whole(record.get("count")), number(record.get("seconds_left")), stopped)
 
 
-def name_of(record: Mapping[str, Any]) -> str:
+def name_of(record: AnyRecord) -> str:
     """The name of a job. For an array, ``{array_index}`` is replaced by its index range."""
     return str(record.get("name") or "").replace("{array_index}", str(record.get("array")))
 
 
-def grid_of(record: Mapping[str, Any]) -> str:
+def grid_of(record: AnyRecord) -> str:
     """``lr=1e-3,1e-2 bs=32,64``, with the samples and their seed. Empty unless the record is that of a grid."""
     grid = record.get("grid")
     if not grid:

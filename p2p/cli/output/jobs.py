@@ -9,11 +9,12 @@ import time
 from collections.abc import Iterator
 from itertools import groupby
 from operator import itemgetter
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from coordination.jobs import outcome, provenance
 from coordination.jobs.experiments.objective import Objective
 from coordination.jobs.names import shortened_list
+from coordination.jobs.received import AnyRecord
 from coordination.jobs.values.sources import is_in_place
 from coordination.reads.progress import PREPARING, WAITS_FOR_UPGRADE
 from coordination.wording import clock, files_of, last_line, size_of, span
@@ -23,7 +24,8 @@ from p2p.cli.output.cluster import age
 from p2p.cli.output.terminal import Table, plain
 from p2p.transfer.fetching.results import deletion
 
-JsonObject = dict[str, Any]
+if TYPE_CHECKING:
+    from coordination.jobs.records import Input, JobNotification, LeftFiles, ReceivedSource, Rung
 _HEAD = ("ID", "STATE", "KIND", "NODE", "USER", "AGE", "TIME", "TRY", "FILES", "NAME", "COMMAND", "DETAILS")
 SILENT_SECONDS = 60.0  # shorter pauses are usual
 _NOWHERE = re.compile(r"^fits on (?:no node|none of \d+ nodes?), even when idle: ")
@@ -31,7 +33,7 @@ _DELIVERY = {"sent": "sent", "pending": "not delivered yet", "failed": "not deli
 _SPARE = ("KIND", "TRY", "FILES", "AGE", "COMMAND", "TIME", "NODE", "USER")
 
 
-def table(jobs: list[JsonObject], now: float, *, users: bool = False) -> Table:
+def table(jobs: list[AnyRecord], now: float, *, users: bool = False) -> Table:
     """A row for each job or array. `users` adds the column USER."""
     rows = [
         [
@@ -60,7 +62,7 @@ def table(jobs: list[JsonObject], now: float, *, users: bool = False) -> Table:
     )
 
 
-def _attempts(job: JsonObject) -> str:
+def _attempts(job: AnyRecord) -> str:
     if "attempt" not in job:
         return "-"
     if not job.get("max_attempts") or _has_uncounted_attempts(job):
@@ -68,18 +70,18 @@ def _attempts(job: JsonObject) -> str:
     return f"{job['attempt']} of {job['max_attempts']}"
 
 
-def _has_uncounted_attempts(job: JsonObject) -> bool:
+def _has_uncounted_attempts(job: AnyRecord) -> bool:
     """Whether an earlier attempt ended without counting against `max_attempts`, as after a spot notice."""
     return "failed_attempts" in job and bool(job["attempt"] > job["failed_attempts"] + 1)
 
 
-def _attempt_details(job: JsonObject) -> str:
+def _attempt_details(job: AnyRecord) -> str:
     if job.get("max_attempts") and _has_uncounted_attempts(job):
         return f"{job['attempt']} ({job['failed_attempts']} of {job['max_attempts']} allowed failures used)"
     return _attempts(job)
 
 
-def details(record: JsonObject) -> str:
+def details(record: AnyRecord) -> str:
     """The DETAILS column: progress, or why the job is queued or has failed."""
     all_ = members(record)
     if all_ is None:
@@ -96,19 +98,19 @@ def details(record: JsonObject) -> str:
     return f"{all_.bar()} {all_.in_words()}{waits and f'; {waits}'}"
 
 
-def _ready(record: JsonObject) -> str:
+def _ready(record: AnyRecord) -> str:
     """The readiness of a running service. Otherwise empty."""
     if "ready" not in record or record["state"] != "running":
         return ""
     return f"ready on port {record['ready_port']}" if record["ready"] else f"not ready: {why_not_ready(record)}"
 
 
-def why_not_ready(record: JsonObject) -> str:
+def why_not_ready(record: AnyRecord) -> str:
     """Why a service takes no connections."""
     return plain(record["why_not_ready"] if record["state"] == "running" else why(record, time.time()))
 
 
-def _service(record: JsonObject) -> str:
+def _service(record: AnyRecord) -> str:
     if not record.get("service"):
         return ""
     if outcome.is_over(record):
@@ -116,13 +118,13 @@ def _service(record: JsonObject) -> str:
     return f"{_ready(record) or 'not ready'}; p2pctl jobs port-forward {record['name']}"
 
 
-def _interactive(record: JsonObject) -> str:
+def _interactive(record: AnyRecord) -> str:
     if not record.get("interactive"):
         return ""
-    return f"stops after {span(record['idle_seconds'])} idle" if record.get("idle_seconds") else "no idle limit"
+    return f"stops after {span(idle)} idle" if (idle := record.get("idle_seconds")) else "no idle limit"
 
 
-def _held(record: JsonObject) -> str:
+def _held(record: AnyRecord) -> str:
     """What the node of a job does before it starts, or why its result waits for an upgrade. Otherwise empty."""
     progress = record.get("progress")
     if not isinstance(progress, dict):
@@ -132,23 +134,19 @@ def _held(record: JsonObject) -> str:
     return str(progress.get(WAITS_FOR_UPGRADE, ""))
 
 
-def far(record: JsonObject) -> str:
+def far(record: AnyRecord) -> str:
     """``step 1635 of 4000, 12 min left``. Empty if the job reports no progress."""
     progress = record.get("how_far")
     if not progress:
         return ""
-    return (
-        f"{progress['says']}, {time_left(progress['seconds_left'])}"
-        if progress.get("seconds_left")
-        else str(progress["says"])
-    )
+    return f"{progress['says']}, {time_left(left)}" if (left := progress.get("seconds_left")) else str(progress["says"])
 
 
-def fits_nowhere(record: JsonObject) -> bool:
+def fits_nowhere(record: AnyRecord) -> bool:
     return bool(_NOWHERE.match(record.get("why_pending") or ""))
 
 
-def short_why(record: JsonObject) -> str:
+def short_why(record: AnyRecord) -> str:
     """A short reason why a job is queued or has failed, for lists. For a job awaiting a retry, the previous error."""
     state = record.get("state")
     if state in ("running", "claimed", "completed"):
@@ -161,12 +159,13 @@ def short_why(record: JsonObject) -> str:
     return _NOWHERE.sub("fits nowhere: ", last_line(text))
 
 
-def job(record: JsonObject, now: float, node_trouble: str = "") -> list[str | Table]:
+def job(record: AnyRecord, now: float, node_trouble: str = "") -> list[str | Table]:
     """All details of a job. `node_trouble` is a warning about its node."""
     over = outcome.is_over(record)
     head = f"{record['id']} is {record['state']}"
     if record.get("reason") and not over:
-        head += f" ({(record.get('history') or [{}])[-1].get('says') or record['reason']})"
+        says = history[-1].get("says") if (history := record.get("history")) else None
+        head += f" ({says or record['reason']})"
     lines = [line(head), *_facts(record, now)]
     if outcome.is_over(record) and record["state"] != "completed":
         lines.append(_fact("why", outcome.why(record)))
@@ -214,13 +213,13 @@ def job(record: JsonObject, now: float, node_trouble: str = "") -> list[str | Ta
     return shown
 
 
-def _unfetched(record: JsonObject) -> str:
-    if any(member["checkpoints"] for member in (record.get("snapshot") or {}).get("members", ())):
+def _unfetched(record: AnyRecord) -> str:
+    if (snapshot := record.get("snapshot")) and any(member["checkpoints"] for member in snapshot["members"]):
         return "its results, which include checkpoints (fetch --checkpoints), were not all fetched"
     return "its outputs were never fetched"
 
 
-def _facts(record: JsonObject, now: float) -> list[str]:
+def _facts(record: AnyRecord, now: float) -> list[str]:
     key = None if record.get("service") else record.get("unique_key")
     facts: list[tuple[str, Any]] = [
         ("number", shown_id(record) if shown_id(record) != record["id"] else None),
@@ -243,7 +242,7 @@ def _facts(record: JsonObject, now: float) -> list[str]:
         ("secrets", " ".join(to if to == name else f"{to}={name}" for to, name in record.get("secrets", {}).items())),
         ("cwd", record.get("cwd")),
         ("working dir", (record.get("working_dir") or "")[:12]),
-        ("git", provenance.in_words(record["git"]) if record.get("git") else None),
+        ("git", provenance.in_words(git) if (git := record.get("git")) else None),
         ("rerun of", record.get("rerun_of")),
         ("links", ", ".join(f"{path} -> {target}" for path, target in (record.get("links") or {}).items())),
         ("environment", record.get("environment")),
@@ -263,7 +262,7 @@ def _facts(record: JsonObject, now: float) -> list[str]:
         ("node", record.get("worker")),
         ("gpus", " ".join(record.get("gpus") or ())),
         ("attempt", _attempt_details(record) if "number" in record else None),
-        ("time limit", span(record["timeout_seconds"]) if record.get("timeout_seconds") else None),
+        ("time limit", span(limit) if (limit := record.get("timeout_seconds")) else None),
         ("cache key" if str(key).startswith("cache:") else "unique key", key),
         ("submitted", _when(record.get("created_at"), now)),
         ("started", _when(record.get("started_at"), now)),
@@ -273,17 +272,17 @@ def _facts(record: JsonObject, now: float) -> list[str]:
     return [_fact(name, value) for name, value in facts if value not in (None, "", [])]
 
 
-def _resumed(record: JsonObject) -> str:
+def _resumed(record: AnyRecord) -> str:
     added = record.get("resumed_with")
     return f"attempt {record['attempt']} got {shlex.join(added)}" if added else ""
 
 
-def _rung(rung: JsonObject) -> str:
+def _rung(rung: Rung) -> str:
     value = "NaN" if rung["value"] is None else f"{rung['value']:.4g}"
     return f"{value} at report {rung['reports']}"
 
 
-def _snapshot(record: JsonObject, now: float) -> str:
+def _snapshot(record: AnyRecord, now: float) -> str:
     """The age and size of the latest snapshot. A completed job has its result instead."""
     if "snapshot" not in record or record["state"] == "completed":  # arrays and older nodes have no such field
         return ""
@@ -297,7 +296,7 @@ def _snapshot(record: JsonObject, now: float) -> str:
     return f"{', '.join(parts)}: p2pctl fetch {shown_id(record)}"
 
 
-def _earlier_snapshots(record: JsonObject) -> Iterator[str]:
+def _earlier_snapshots(record: AnyRecord) -> Iterator[str]:
     for one in record.get("earlier_snapshots", ()):
         if one["files"]:
             size, attempt = f"{files_of(one['files'])}, {size_of(one['size'])}", one["attempt"]
@@ -307,14 +306,14 @@ def _earlier_snapshots(record: JsonObject) -> Iterator[str]:
         yield f"the last snapshot of attempt {attempts} was dropped, because {reason}"
 
 
-def result_of(record: JsonObject) -> list[JsonObject]:
+def result_of(record: AnyRecord) -> list[LeftFiles]:
     """The outputs of the completed attempt, one per gang member that has any. Failed attempts are excluded."""
     if record["state"] != "completed":
         return []
     return [one for one in record.get("outputs") or () if one["attempt"] == record["attempt"]]
 
 
-def files_left(record: JsonObject) -> Iterator[str]:
+def files_left(record: AnyRecord) -> Iterator[str]:
     """One line for the outputs of the completed attempt, and one for those of all other attempts."""
     if record.get("left", {}).get("files"):
         left = record["left"]
@@ -330,7 +329,7 @@ def files_left(record: JsonObject) -> Iterator[str]:
             yield f"{files_of(count)}, {size_of(size)}{by}: p2pctl fetch{flag} {shown_id(record)}"
 
 
-def _inputs(inputs: JsonObject) -> str:
+def _inputs(inputs: dict[str, Input]) -> str:
     """``data/images@3``, followed by its path if that differs from the name."""
     shown = []
     for path, one in inputs.items():
@@ -339,7 +338,7 @@ def _inputs(inputs: JsonObject) -> str:
     return ", ".join(shown)
 
 
-def _source(path: str, source: JsonObject) -> str:
+def _source(path: str, source: ReceivedSource) -> str:
     """``ID.3 at model (lowest val: 0.25; lr=1e-3)``."""
     text = f"{source.get('member', source['job'])} at {path}"
     if "best" not in source:
@@ -349,7 +348,7 @@ def _source(path: str, source: JsonObject) -> str:
     return f"{text} ({'; '.join(filter(None, [f'{goal}{score}', _named(source.get('params')), source.get('note')]))})"
 
 
-def why(record: JsonObject, now: float) -> str:
+def why(record: AnyRecord, now: float) -> str:
     """Why the job is in its state; for one that is tried again, also the previous error."""
     reason = _why(record, now)
     return (
@@ -357,14 +356,14 @@ def why(record: JsonObject, now: float) -> str:
     )
 
 
-def stderr_hint(record: JsonObject) -> str:
+def stderr_hint(record: AnyRecord) -> str:
     """The command that shows the rest of a failed job's error, if `why` shows only its last line."""
     shortened = record["state"] == "failed" and outcome.is_shortened(record)
     stream = "" if record.get("slurm") else " --stream stderr"  # a batch script's stderr usually goes to its stdout
     return f"p2pctl logs {shown_id(record)}{stream}" if shortened else ""
 
 
-def _why(record: JsonObject, now: float) -> str:
+def _why(record: AnyRecord, now: float) -> str:
     match record["state"]:
         case "completed" if record.get("stopped_early"):
             return f"it was {record['reason']}"
@@ -382,7 +381,7 @@ def _why(record: JsonObject, now: float) -> str:
             silent = record.get("last_sign_of_life_seconds") or 0.0
             quiet = f"; no activity for {span(silent)}" if silent > SILENT_SECONDS else ""
             quiet = f"; {_ready(record)}" if _ready(record) else quiet
-            since = age(now - record["started_at"])
+            since = age(now - (record["started_at"] or now))
             return f"{record['worker']} runs attempt {record['attempt']}, started {since}{whose}{quiet}"
     if "counts" in record:
         waits = f"; the next member {record['why_pending']}" if record.get("why_pending") else ""
@@ -390,23 +389,23 @@ def _why(record: JsonObject, now: float) -> str:
     return str(record.get("why_pending") or record.get("reason") or "the reason is unknown")
 
 
-def has_run(record: JsonObject) -> bool:
+def has_run(record: AnyRecord) -> bool:
     """Whether `taken` is known. A job that awaits a retry, or was cancelled while queued, has only a start time."""
     if record["state"] == "cancelled":
         return bool(record.get("started_at") and (record.get("worker") or record.get("nodes", 1) > 1))
     return bool(record.get("started_at")) and record["state"] not in ("waiting", "pending", "claimed")
 
 
-def taken(record: JsonObject, now: float) -> float:
+def taken(record: AnyRecord, now: float) -> float:
     """Seconds from the job's start to its end, or until now. Only for a job that `has_run`."""
-    return max(float(record.get("finished_at") or now) - float(record["started_at"]), 0.0)
+    return max((record.get("finished_at") or now) - (record["started_at"] or now), 0.0)
 
 
-def command(record: JsonObject) -> str:
+def command(record: AnyRecord) -> str:
     return shlex.join(record.get("command") or ())
 
 
-def delivery(notification: JsonObject) -> str:
+def delivery(notification: JobNotification) -> str:
     """``sent (e-mail to ann@example.org); not delivered yet (webhook 1 (example.org)): it responded with 503``."""
     parts = [
         _DELIVERY[one["state"]] + f" ({one['to']})" * (one["to"] != "-") + (f": {one['error']}" if one["error"] else "")
@@ -424,7 +423,7 @@ def _fact(name: str, value: Any) -> str:
     return plain(f"  {name + ':':<12} {value}")
 
 
-def _named(values: JsonObject | None) -> str:
+def _named(values: dict[str, Any] | None) -> str:
     return " ".join(
         f"{name}={value if isinstance(value, str) else json.dumps(value)}" for name, value in (values or {}).items()
     )

@@ -17,9 +17,9 @@ from functools import cached_property
 from pathlib import Path
 
 from coordination.job_warnings import first_of
+from coordination.jobs.received import AnyRecord
 from coordination.wording import files_of, size_of
 from p2p.cli import job_specs, transfers
-from p2p.cli.call import JsonObject
 from p2p.cli.client import Client
 from p2p.cli.job_numbers import array_number_of
 from p2p.cli.run.earlier_runs import program_of
@@ -49,7 +49,7 @@ class _Only(Selection):
 class Destination:
     """The project at `top`, for the job or array with this record. Paths of outputs are relative to `start`."""
 
-    def __init__(self, client: Client, top: Path, job: JsonObject, say: Callable[[str], None]) -> None:
+    def __init__(self, client: Client, top: Path, job: AnyRecord, say: Callable[[str], None]) -> None:
         self._client, self._job, self._say, self._ledger = client, job, say, Ledger(top)
         cwd = (job_specs.read(client, job["id"]).body if "counts" in job else job).get("cwd") or ""
         self._place = cwd if job.get("working_dir") and "{" not in cwd else ""
@@ -57,7 +57,7 @@ class Destination:
         self.start = top / self._place
         self.own_folder = self.start / RUNS / self._number
 
-    def bring(self, record: JsonObject) -> None:
+    def bring(self, record: AnyRecord) -> None:
         """Brings back the files of a job or of a member. Raises CliError."""
         left = left_by(record, self.start, Choice())
         if left is None or not self._job.get("output_paths"):

@@ -11,12 +11,13 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated, Any, get_args
+from typing import TYPE_CHECKING, Annotated, Any, get_args
 
 import typer
 
 from coordination.http.connection import new_key
 from coordination.jobs import outcome
+from coordination.jobs.received import as_record
 from p2p.cli import follow, local_node, short_help
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client, add_other_nodes
@@ -52,6 +53,9 @@ _Command = short_help.of(
     },
     ["p2pctl run -- python train.py", "p2pctl run --grid lr=1e-3,1e-2 -- python train.py --lr {lr}"],
 )
+
+if TYPE_CHECKING:
+    from coordination.jobs.records import Submitted
 _OTHER_HELP = {  # for the options whose defaults differ from those of submit
     "name": "Name of the job (default: the project folder's).",
     "gpus": "Number of GPUs per node (default: 1 if the cluster has any).",
@@ -99,14 +103,14 @@ def run(
     client, top, response = _submit(call, options, continues=continue_)
     if detach:
         _warn_if_it_fits_nowhere(client, response["id"])
-        say(_how_to_attach(call, array_number_of(response)))
+        say(_how_to_attach(call, array_number_of(as_record(response))))
         return Answer(response, [response["id"]])
-    return _attach(call, client, response["id"], top, within, number=array_number_of(response))
+    return _attach(call, client, response["id"], top, within, number=array_number_of(as_record(response)))
 
 
 def _warn_if_it_fits_nowhere(client: Client, id: str) -> None:
     with suppress(CliError):
-        if show_jobs.fits_nowhere(record := client.get(f"/jobs/{id}")):
+        if show_jobs.fits_nowhere(record := as_record(client.get(f"/jobs/{id}"))):
             say(f"warning: the job {record['why_pending']}")
 
 
@@ -139,7 +143,7 @@ def _with_project_file(options: dict[str, Any]) -> dict[str, Any]:
     return project_file.with_flags(from_file, options)
 
 
-def _submit(call: Call, options: dict[str, Any], *, continues: bool) -> tuple[Client, Path, JsonObject]:
+def _submit(call: Call, options: dict[str, Any], *, continues: bool) -> tuple[Client, Path, Submitted]:
     """Returns the client, the top of the project, and the response to the submission."""
     if options["file"] is not None:
         raise Usage("--file: run takes one command", "put its options into p2p.yaml, or use p2pctl submit --file")
@@ -171,7 +175,7 @@ def _submit(call: Call, options: dict[str, Any], *, continues: bool) -> tuple[Cl
         say("the program does not get this command's standard input (--stdin passes it)")
     _, response = submitting.submit_one(client, body, flags, options["idempotency_key"] or new_key())
     name = f", named {body['name']}" + " (--name)" * (options["name"] is None) if "name" in body else ""
-    say(f"this is job {array_number_of(response)}{name}")
+    say(f"this is job {array_number_of(as_record(response))}{name}")
     ledger.note_start(response["id"], top)
     return client, top, response
 

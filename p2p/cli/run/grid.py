@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 
 from coordination.jobs import outcome
+from coordination.jobs.received import AnyRecord, get_record
 from p2p.cli import follow
 from p2p.cli.call import JsonObject, Shown
 from p2p.cli.client import Client
@@ -17,14 +18,14 @@ from p2p.cli.fetch import best_run
 from p2p.cli.output import results, terminal
 from p2p.cli.run.bring_back import Destination, shown
 from p2p.system.errors import CliError
-from p2p.transfer.fetching.job_changes import JobChanges, record_of
+from p2p.transfer.fetching.job_changes import JobChanges
 
 LOOK_SECONDS = 1.0
 IDLE_FACTOR = 5  # the pause is at least this many times as long as the requests took
 SPARE_LINES = 6  # of the terminal, beside the rows of the live table
 
 
-def follow_grid(client: Client, id: str, into: Destination, say: follow.Say, until: float | None) -> JsonObject:
+def follow_grid(client: Client, id: str, into: Destination, say: follow.Say, until: float | None) -> AnyRecord:
     """Brings back each run's files when it finishes. Returns the array's record at its end, or at `until`."""
     contact, waits, resumed = follow.Contact(say), follow.WaitNotice(say), follow.ResumeNotice(say)
 
@@ -44,12 +45,12 @@ def follow_grid(client: Client, id: str, into: Destination, say: follow.Say, unt
                     if (line := _line(member)) and (not is_live or step[0] == "failed" or step[1] > 1):
                         say(line)
                     if outcome.is_over(member):
-                        into.bring(record_of(ask, member["id"]))
+                        into.bring(get_record(ask, member["id"]))
             record = changes.record
             if changes.is_over or (until is not None and time.monotonic() >= until):
                 break
             has_started = any(record["counts"].get(state) for state in ("claimed", "running"))
-            why = {"id": id, "state": "pending", "why_pending": record.get("why_pending")}
+            why: AnyRecord = {"id": id, "state": "pending", "why_pending": record.get("why_pending", "")}
             waits.update(why if why["why_pending"] and not has_started else record)
             resumed.update(record)
             redraw(record)
@@ -59,7 +60,7 @@ def follow_grid(client: Client, id: str, into: Destination, say: follow.Say, unt
     return record
 
 
-def _line(member: JsonObject) -> str:
+def _line(member: AnyRecord) -> str:
     if outcome.is_over(member):
         return outcome.sentence(member)
     again = f" (attempt {member['attempt']})" if member["attempt"] > 1 else ""
@@ -74,14 +75,14 @@ def table(client: Client, id: str, limit: int | None = None) -> Shown:
 
 
 @contextmanager
-def _live_table(client: Client, id: str, *, enabled: bool) -> Iterator[Callable[[JsonObject], None]]:
+def _live_table(client: Client, id: str, *, enabled: bool) -> Iterator[Callable[[AnyRecord], None]]:
     if not enabled:
         yield lambda record: None
         return
     from rich.live import Live
     from rich.text import Text
 
-    def redraw(record: JsonObject) -> None:
+    def redraw(record: AnyRecord) -> None:
         columns, height = shutil.get_terminal_size()
         lines = [outcome.counts(record)]
         with suppress(CliError):  # the next round tries again

@@ -6,8 +6,8 @@ import re
 import time
 
 from coordination.jobs import outcome
+from coordination.jobs.received import AnyRecord
 from p2p.cli import follow
-from p2p.cli.call import JsonObject
 from p2p.cli.client import Client
 from p2p.cli.jobs.logs import sinks_of
 from p2p.cli.output import jobs as show_jobs
@@ -24,7 +24,7 @@ class Steps(follow.WaitNotice):
         self._seen: set[tuple[int, str]] = set()
         self._worker, self._queued_at = "", time.monotonic()
 
-    def update(self, record: JsonObject) -> None:
+    def update(self, record: AnyRecord) -> None:
         super().update(record)
         attempt, worker = record["attempt"], record.get("worker") or ""
         if record["state"] == "claimed" and record.get("progress"):
@@ -45,7 +45,7 @@ class Steps(follow.WaitNotice):
             self._say(text)
 
 
-def follow_job(client: Client, record: JsonObject, say: follow.Say, until: float | None, *, quiet: bool) -> JsonObject:
+def follow_job(client: Client, record: AnyRecord, say: follow.Say, until: float | None, *, quiet: bool) -> AnyRecord:
     """Returns the job's record when it has finished, or at `until`. With `quiet`, its output is not printed."""
     output = follow.Output(client, record["id"], {} if quiet else sinks_of(record), say, follow.Part())
     record = output.follow(strict=False, until=until, record=record, notice=Steps(say))

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from coordination.http.connection import new_key
+from coordination.jobs.received import as_submitted
 from p2p.cli import short_help, units
 from p2p.cli.call import Answer, Call, command
 from p2p.cli.client import Client
@@ -26,6 +27,7 @@ from p2p.system.errors import CliError, Failed, Unknown, Usage
 from p2p.transfer.sending import git_state
 
 if TYPE_CHECKING:
+    from coordination.jobs.records import Submitted, SubmittedBatch
     from p2p.transfer.sending.working_dir import WorkingDir
 
 app = typer.Typer()
@@ -486,6 +488,7 @@ def submit(
     options = dict(locals())
     flags, seconds = flags_of(options), time_to_wait(options)
     client, has_array, names = call.client(), array is not None, list[str]()
+    response: Submitted | SubmittedBatch
     if file is not None:
         ids, response, has_array, names = _submit_file(client, file, flags, options)
     else:
@@ -620,10 +623,10 @@ def _full_ids(client: Client, depends_on: list[str] | None) -> list[str] | None:
         raise
 
 
-def submit_one(client: Client, body: dict[str, Any], flags: Mapping[str, Any], key: str) -> tuple[list[str], Any]:
+def submit_one(client: Client, body: dict[str, Any], flags: Mapping[str, Any], key: str) -> tuple[list[str], Submitted]:
     submission.warn_about_earlier_outputs([body])
     try:
-        response = submission.post_jobs(client, body, key=key)
+        response = as_submitted(submission.post_jobs(client, body, key=key))
     except Unknown as error:
         error.hint = f"to repeat it without creating a duplicate, add --idempotency-key {key}"
         raise
@@ -633,13 +636,13 @@ def submit_one(client: Client, body: dict[str, Any], flags: Mapping[str, Any], k
     submission.warn_about_open_ports([body])
     submission.hint_at_secrets([body])
     grid_options.print_seeds(client, [body], [response["id"]])
-    submission.report_reuse([body], {"ids": [response["id"]], "cached": [response.get("cached")]})
+    submission.report_reuse([body], [response["id"]], [response.get("cached", False)])
     return [response["id"]], response
 
 
 def _submit_file(
     client: Client, file: Path, flags: dict[str, Any], options: Mapping[str, Any]
-) -> tuple[list[str], Any, bool, list[str]]:
+) -> tuple[list[str], SubmittedBatch, bool, list[str]]:
     """The ids, the response, whether one of the jobs is an array, and the jobs' names if they are named steps."""
     from p2p.cli.submit import job_overrides, jobs_file, jobs_folders
 
@@ -664,7 +667,13 @@ def _submit_file(
 
 
 def wait_for(
-    call: Call, client: Client, ids: list[str], response: Any, within: float | None, *, has_array: bool
+    call: Call,
+    client: Client,
+    ids: list[str],
+    response: Submitted | SubmittedBatch,
+    within: float | None,
+    *,
+    has_array: bool,
 ) -> Answer:
     from p2p.cli.jobs.logs import show_to_the_end, until_over
 

@@ -18,10 +18,11 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import cached_property
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from config import documents, json_text
 from config.documents import Document, Unreadable
+from coordination.jobs.received import as_batch
 from p2p.cli.client import Client
 from p2p.cli.submit import job_keys, steps
 from p2p.cli.submit.job_keys import FREE, BadKey, Settings, arguments_of
@@ -30,6 +31,8 @@ from p2p.cli.submit.submission import folder_of, post_jobs, report_reuse
 from p2p.system.errors import CliError, Failed, Usage
 from p2p.transfer.tree import ROOT
 
+if TYPE_CHECKING:
+    from coordination.jobs.records import SubmittedBatch
 NOT_SENT = "0" * 64  # placeholder for the root of a folder that is not uploaded yet
 MOST_BYTES = 256 << 20  # of a file: about a million jobs
 BATCH_JOBS = 10_000
@@ -74,7 +77,7 @@ def as_written(path: Path) -> list[FileJob]:
 
 def submit(
     client: Client, jobs: Sequence[FileJob], path: Path, done: Callable[[int], None] = lambda n: None
-) -> dict[str, Any]:
+) -> SubmittedBatch:
     """Return ``{"ids", "created"}`` in the file's order. A CliError reports how many jobs were accepted before."""
     ids: list[str] = []
     created: list[bool] = []
@@ -82,19 +85,19 @@ def submit(
     for batch in batches(jobs):
         bodies = [_linked(job.body, ids) for job in batch]
         try:
-            response = post_jobs(client, {"jobs": bodies})
+            response = as_batch(post_jobs(client, {"jobs": bodies}))
         except CliError as error:
             raise _located(error, batch, len(ids), len(jobs), path) from None
         ids += response["ids"]
         created += response["created"]
         cached += response.get("cached") or [False] * len(batch)
-        report_reuse(bodies, response)
+        report_reuse(bodies, response["ids"], response.get("cached", ()))
         done(len(ids))
     order = sorted(range(len(jobs)), key=lambda at: jobs[at].step or 0)
-    columns: dict[str, Sequence[Any]] = {"ids": ids, "created": created}
+    whole: SubmittedBatch = {"ids": [ids[at] for at in order], "created": [created[at] for at in order]}
     if any(job.body.get("cache") for job in jobs):
-        columns["cached"] = cached
-    return {name: [column[at] for at in order] for name, column in columns.items()}
+        whole["cached"] = [cached[at] for at in order]
+    return whole
 
 
 def batches(jobs: Sequence[FileJob]) -> Iterator[list[FileJob]]:

@@ -13,6 +13,7 @@ import typer.core
 
 from coordination.http.connection import new_key
 from coordination.jobs import provenance
+from coordination.jobs.received import as_record, as_submitted
 from p2p.cli import job_specs
 from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
@@ -83,10 +84,10 @@ def rerun(call: Call, id: str, **options: Any) -> Answer:
     for warning in _differences(earlier, body, changes):
         _say(warning)
     if "working_dir" in body and body.get("outputs") == ["."]:  # as from `p2pctl run`
-        _say(f"to follow it and get its files: p2pctl run --attach {array_number_of(response)}")
+        _say(f"to follow it and get its files: p2pctl run --attach {array_number_of(as_record(response))}")
     if "." in earlier.id and response.get("count") == 1 and "array" not in changes:
         ids = [f"{ids[0]}.{body.get('array', 1)}"]
-        response = {"id": ids[0], "created": response["created"]}
+        response = as_submitted({"id": ids[0], "created": response["created"]})
     if not options["wait"]:
         return Answer(response, ids)
     return submitting.wait_for(call, client, ids, response, seconds, has_array="count" in response)

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from coordination.jobs.received import as_record
 from coordination.jobs.values import sources
 from p2p.cli.client import Client
 from p2p.cli.ids import full_id
@@ -21,7 +22,7 @@ def field_of(client: Client, words: Sequence[str] | None, best: str | None) -> d
         error.sentence = f"--from: {error.sentence}"
         raise
     if best is not None:
-        arrays = [source for source in found.values() if "counts" in client.get(f"/jobs/{source['job']}")]
+        arrays = [source for source in found.values() if "counts" in as_record(client.get(f"/jobs/{source['job']}"))]
         if not arrays:
             raise Usage("--best: requires an array in --from", "p2pctl submit --from ARRAY:model --best val -- …")
         for source in arrays:

@@ -90,12 +90,11 @@ def hint_at_secrets(jobs: Iterable[Mapping[str, Any]], *, in_file: bool = False)
         terminal.err(terminal.plain(f"p2pctl: {hint}"))
 
 
-def report_reuse(jobs: Sequence[Mapping[str, Any]], response: Mapping[str, Any]) -> None:
+def report_reuse(jobs: Sequence[Mapping[str, Any]], ids: list[str], is_cached: Iterable[bool]) -> None:
     """Prints which jobs of a batch were not created because of `cache`."""
-    rows = zip(jobs, response["ids"], response.get("cached", ()), strict=False)
     reused = [
         f"{job.get('name') or 'the job'} is unchanged, so {id} is reused; to refresh it: p2pctl rerun {id}"
-        for job, id, cached in rows
+        for job, id, cached in zip(jobs, ids, is_cached, strict=False)
         if cached
     ]
     if len(reused) > MOST_REUSED:

@@ -18,6 +18,7 @@ from urllib.parse import quote, urlencode
 
 from coordination.http.endpoint import NETWORK_ERRORS
 from coordination.http.target import Target
+from coordination.jobs.received import AnyRecord, as_record, get_record
 from p2p.cli.call import usage_errors
 from p2p.cli.client import OTHER_CONTEXT, Client
 from p2p.cli.output import jobs as show_jobs
@@ -275,7 +276,7 @@ class Fetcher:
 
     def _job_lines(self, client: Client, id: str) -> list[str]:
         try:
-            record = client.get(f"/jobs/{quote(id, safe='')}")
+            record = get_record(client.get, id)
             lines = _flat(show_jobs.job(record, time.time()))
             if "counts" in record:
                 return [*lines, *self._member_lines(client, id)]
@@ -289,10 +290,10 @@ class Fetcher:
 
     def _member_lines(self, client: Client, array: str) -> list[str]:
         """The members of an array, with failed and running ones first."""
-        found: list[JsonObject] = []
+        found: list[AnyRecord] = []
         for state in ("failed", "running", "claimed", "pending", "completed"):
             path = f"/jobs?array={quote(array, safe='')}&state={state}&limit={MAX_MEMBERS}"
-            found += rows(client.get(path).get("jobs"))
+            found += map(as_record, rows(client.get(path).get("jobs")))
             if len(found) >= MAX_MEMBERS:
                 break
         table = show_jobs.table(found, time.time()).without(("KIND", "AGE", "FILES", "COMMAND"))

@@ -9,6 +9,7 @@ from collections.abc import Sequence, Set
 from dataclasses import dataclass, field
 from typing import Any
 
+from coordination.jobs.received import AnyRecord, as_record
 from p2p.cli.job_numbers import short_id
 from p2p.cli.output import shapes
 from p2p.cli.output.arrays import Members, members, name_of, time_left
@@ -243,10 +244,10 @@ def jobs(page: JsonObject, now: float, nodes: Sequence[NodeRow] = ()) -> tuple[J
     """Convert the rows of ``/jobs``. `now` is Unix seconds. `nodes` identifies jobs on dead nodes, which the queue
     shows as running until their lease expires."""
     gone = {row.node for row in nodes if row.state in ("dead", "left")}
-    return tuple(_job(row, now, gone) for row in rows(page.get("jobs")))
+    return tuple(_job(as_record(row), now, gone) for row in rows(page.get("jobs")))
 
 
-def _job(row: JsonObject, now: float, gone: Set[str]) -> JobRow:
+def _job(row: AnyRecord, now: float, gone: Set[str]) -> JobRow:
     state, node = plain(row.get("state"), 12), plain(row.get("worker"), 63)
     waits = state in ("pending", "waiting")  # timed from submission: the last attempt's finish time is unknown
     since = None if waits else number(row.get("started_at"))
@@ -275,12 +276,12 @@ def _job(row: JsonObject, now: float, gone: Set[str]) -> JobRow:
     )
 
 
-def _array_why(row: JsonObject) -> str:
+def _array_why(row: AnyRecord) -> str:
     """Why no member of an array is running."""
-    return plain(short_why({"state": "pending", "why_pending": row.get("why_pending")}))
+    return plain(short_why({"state": "pending", "why_pending": row.get("why_pending", "")}))
 
 
-def progress(row: JsonObject) -> tuple[float | None, str]:
+def progress(row: AnyRecord) -> tuple[float | None, str]:
     """(fraction done or None, progress text). Uses the leader's interpretation of the job's JSON if there is one."""
     far = table(row.get("how_far"))
     share, left = number(far.get("share")), number(far.get("seconds_left"))

@@ -13,10 +13,10 @@ import threading
 import time
 from collections.abc import Collection
 from typing import Any
-from urllib.parse import quote
 
 from coordination.errors import CoordinationError
 from coordination.http.connection import Connection, is_transient
+from coordination.jobs.received import AnyRecord, get_record
 from p2p.client.call_jobs import CallJobs
 from p2p.client.calls import PackedCall
 from p2p.client.fields import Fields
@@ -255,7 +255,7 @@ class Pool(Backlog):
 
 
 def is_contended(
-    connection: Connection, worker: dict[str, Any], nodes: Collection[str], queued: Collection[str]
+    connection: Connection, worker: AnyRecord, nodes: Collection[str | None], queued: Collection[str]
 ) -> bool:
     """Whether a job of at least the priority of `worker`, which is a job record, could use what the workers on `nodes`
     hold. `queued` are the pool's own pending jobs."""
@@ -266,7 +266,7 @@ def is_contended(
                 if reason["jobs"] > len(queued):  # other jobs have the same requirements
                     return True
             elif worker["requires"].get("gpus") or _NOT_ONLY_GPUS.search(reason["why"]):
-                job = connection.get(f"/jobs/{quote(reason['next'], safe='')}")
+                job = get_record(connection.get, reason["next"])
                 if job["priority"] >= worker["priority"] and job["requires"].get("node") in (None, *nodes):
                     return True
     except CoordinationError:

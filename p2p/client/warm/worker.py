@@ -13,6 +13,7 @@ from collections import deque
 from functools import partial
 from typing import Any
 
+from coordination.jobs.received import AnyRecord
 from coordination.scheduling.cuda_oom import is_cuda_oom
 from p2p.client.calls import CallBroken, PackedCall, RemoteTraceback
 from p2p.client.fields import Fields
@@ -84,7 +85,7 @@ class Worker:
         attempt, failed = job.record["attempt"], failed if job.is_finished else job.record["failed_attempts"]
         since = time.monotonic()
         while self._is_wanted() and (job.record["state"], job.record["attempt"]) == ("running", attempt):
-            with self._backlog.connecting.setdefault(job.record["worker"], threading.Lock()):
+            with self._backlog.connecting.setdefault(job.record["worker"] or "", threading.Lock()):
                 channel = job.connect(attempt) if self._is_wanted() else None
             if channel is not None:
                 try:
@@ -219,7 +220,7 @@ class Worker:
             return NO_MODULE
         return RAISED if wire.LEFT_FILES in outcome or _misses_ignored_file(outcome["raised"], job.start) else 0
 
-    def _settle(self, outcome: Record, record: Record) -> None:
+    def _settle(self, outcome: Record, record: AnyRecord) -> None:
         find = partial(value_in_job, outcome, {**record, "result": {}}, as_pool=True)
         self._pop().settle(find)
 
@@ -256,13 +257,13 @@ class Worker:
             self._pop().fail(_crashed(record, call.failed_attempts))
         return bool(self.calls) and not job.is_finished and (self._last is not None or self._needs_same_job(record))
 
-    def _needs_same_job(self, record: Record) -> bool:
+    def _needs_same_job(self, record: AnyRecord) -> bool:
         """Whether the call needs what only the job's next attempt has. Otherwise any worker can take it immediately."""
         has_backoff = self._client.job_fields(self._fields).get("retry_backoff_seconds")
         return bool(has_backoff or record.get("checkpoint") is not None or record.get("checkpoints"))
 
 
-def _crashed(record: Record, attempts: int) -> JobCrashed:
+def _crashed(record: AnyRecord, attempts: int) -> JobCrashed:
     error = JobCrashed({**record, "state": "failed"})
     error.add_note(
         f"The call has lost its worker {'once' if attempts <= 1 else f'{attempts} times'} (see max_attempts)."

@@ -17,6 +17,7 @@ from typing import Any
 from config import units
 from coordination.errors import CoordinationError, InvalidInput, Refused
 from coordination.http.connection import is_transient
+from coordination.jobs.received import AnyRecord, as_record
 from coordination.reads.ended_jobs import STATES
 from p2p.client.calls import Function, PackedCall, dumps
 from p2p.client.fields import Fields
@@ -74,7 +75,7 @@ class WorkerJob:
             own["timeout_seconds"] = LONGEST_SECONDS
         self.start = client.in_folder(folder)
         self.id: str = client.send([[call]], folder, own, array=False)["id"]
-        self.record: Record = {"id": self.id, "state": "pending", "attempt": 0, "failed_attempts": 0}
+        self.record: AnyRecord = {"id": self.id, "state": "pending", "attempt": 0, "failed_attempts": 0}
         self._connection = client.connection.another()
         self._connection.policy = replace(
             client.connection.policy, keep_alive=False, retry=AGAIN_SECONDS, read=SILENCE_SECONDS
@@ -85,12 +86,12 @@ class WorkerJob:
     def is_finished(self) -> bool:
         return self.record["state"] in FINISHED
 
-    def refresh(self, wait: int = 0) -> Record:
+    def refresh(self, wait: int = 0) -> AnyRecord:
         """Reads the record. With `wait`, waits that many seconds for the job to finish."""
         failing_since, has_warned = time.monotonic(), False
         while True:
             try:
-                self.record = self._connection.get(f"/jobs/{self.id}?wait={wait}", wait=wait)
+                self.record = as_record(self._connection.get(f"/jobs/{self.id}?wait={wait}", wait=wait))
                 return self.record
             except CoordinationError as error:
                 if isinstance(error, Refused) and error.status == HTTPStatus.NOT_FOUND:

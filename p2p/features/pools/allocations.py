@@ -61,5 +61,6 @@ def claims(reader: QueueReader, nodes: Collection[str]) -> dict[str, int]:
 def name_of(reader: QueueReader, id: str) -> str | None:
     """The name of a job or an array, if it has one."""
     rows = reader.query(_DESCRIBED, (id,))
-    name: str | None = rows[0][0] if rows else (reader.array_row(id) or {}).get("name")
+    array = None if rows else reader.array_row(id)
+    name: str | None = rows[0][0] if rows else array["name"] if array else None
     return name

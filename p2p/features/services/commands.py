@@ -21,6 +21,7 @@ import typer.core
 
 from coordination.errors import Refused, not_owner
 from coordination.http.ports import JobPort
+from coordination.jobs.received import AnyRecord, get_record
 from p2p.cli.access.verify_login import whoami
 from p2p.cli.call import Call, JsonObject, command
 from p2p.cli.client import Client, cli_error
@@ -126,7 +127,7 @@ def _of_job(client: Client, id: str, member: int | None, port: int | None) -> tu
     return found, now
 
 
-def _service(client: Client, name: str) -> JsonObject | None:
+def _service(client: Client, name: str) -> AnyRecord | None:
     """The unfinished service with this name. Without one, the name may be that of a job."""
     try:
         return find_service(client, name)
@@ -144,7 +145,7 @@ def _check_owner(client: Client, id: str) -> None:
     if me["role"] == "viewer":
         detail = f"this needs the role member, and {me['user']} has the role viewer"
         raise cli_error(Refused(403, detail, field="Authorization"))
-    if (owner := client.read(f"/jobs/{quote(id, safe='')}").get("user")) != me["user"]:
+    if (owner := get_record(client.read, id).get("user")) != me["user"]:
         raise cli_error(not_owner(f"job {id}", owner, field="id"))
 
 
@@ -156,7 +157,7 @@ def _when_it_listens(client: Client, id: str, path: str, port: int | None) -> Jo
             return _target(client.get(path), port)
         except (NotYet, Failed) as error:
             later = isinstance(error, NotYet) or error.status in NOT_YET
-            if not later or client.get(f"/jobs/{quote(id, safe='')}")["finished_at"] is not None:
+            if not later or get_record(client.get, id)["finished_at"] is not None:
                 raise
             if not is_said:
                 terminal.err(f"p2pctl: {error.sentence}; waiting")

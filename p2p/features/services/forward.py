@@ -8,7 +8,7 @@ import time
 from collections.abc import Callable
 
 from coordination.http.ports import JobPort
-from p2p.cli.call import JsonObject
+from coordination.jobs.received import AnyRecord, as_record
 from p2p.cli.client import Client
 from p2p.cli.output.jobs import why_not_ready
 from p2p.cli.port_forward import has_hung_up, relay
@@ -85,7 +85,7 @@ class ServiceForward:
         with self._lock:
             if time.monotonic() - self._read_at >= FRESH_SECONDS:
                 try:
-                    self._note(self._client.get(self._path))
+                    self._note(as_record(self._client.get(self._path)))
                 except CliError as error:
                     if isinstance(error, Failed) and error.status in (404, *NOT_ALLOWED):
                         if must_exist:
@@ -95,12 +95,10 @@ class ServiceForward:
                 self._read_at = time.monotonic()
             return self._target
 
-    def _note(self, record: JsonObject) -> None:
+    def _note(self, record: AnyRecord) -> None:
         self._running = (record["id"], record["attempt"]) if record["state"] == "running" else None
-        if record.get("ready"):
-            self._target = JobPort(
-                record["worker"], record["id"], record["attempt"], self._port or record["ready_port"]
-            )
+        if record.get("ready") and (worker := record["worker"]) and (port := self._port or record["ready_port"]):
+            self._target = JobPort(worker, record["id"], record["attempt"], port)
         else:
             self._target = None
             self._report(f"the service {record['name']} is not ready: {why_not_ready(record)}", record["state"])

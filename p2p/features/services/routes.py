@@ -18,7 +18,7 @@ from p2p.api.routes.jobs.processes import Running, ask_its_node
 from p2p.api.server.bodies import check_query, query_int
 from p2p.api.server.context import Context, answer, context
 from p2p.api.server.errors import Problem, problem_of
-from p2p.api.server.operation import FRESHNESS, fresh, operation, string
+from p2p.api.server.operation import FRESHNESS, Json, fresh, operation, string
 from p2p.api.server.policy import LOCAL, NODE, VIEWER, Policy, Routes
 from p2p.features.services.readiness import readiness
 
@@ -29,8 +29,8 @@ USER = string("user", "the service's owner; by default the caller")
 
 
 @routes.get("/services/{name}", Policy(VIEWER))
-@operation("getService", fresh(JobRecord), query=(USER, *FRESHNESS), path=NAME, problems=(404,))
-async def service(request: web.Request) -> web.Response:
+@operation("getService", fresh(), query=(USER, *FRESHNESS), path=NAME, problems=(404,))
+async def service(request: web.Request) -> Json[JobRecord]:
     """Returns the unfinished service with this name. Each user has their own names."""
     node_context, name, user = context(request), request.match_info["name"], USER.of(request)
     as_of = await node_context.read_point(request)
@@ -42,7 +42,10 @@ async def service(request: web.Request) -> web.Response:
         others = [f"{owner}/{name}" for owner in by_user if owner is not None]
         hint = f"; other users have {shortened_list(others)}" if others else ""
         raise Refused(404, f"there is no unfinished service {name[:80]!r}{hint}", field="name")
-    return answer(request, {**await node_context.operations.job(id), "as_of": as_of}, as_of=as_of)
+    record = await node_context.operations.job(id)
+    assert "service" in record, "a service is no array"
+    record["as_of"] = as_of
+    return answer(request, record, as_of=as_of)
 
 
 async def probe(node_context: Context, lease: Lease) -> Readiness:

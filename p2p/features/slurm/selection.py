@@ -11,10 +11,10 @@ import itertools
 import re
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from urllib.parse import quote
+from typing import cast
 
+from coordination.jobs.received import AnyRecord, as_record, get_record, records_in
 from coordination.jobs.values import indexes
-from p2p.cli.call import JsonObject
 from p2p.cli.client import Client
 from p2p.cli.ids import LISTING, full_id
 from p2p.cli.job_numbers import own_number_of
@@ -29,16 +29,23 @@ _NUMBER = re.compile(r"[1-9][0-9]{0,9}")
 _MEMBERS = re.compile(r"(.+)_\[([^\]]+)\]")
 
 
+class Row(AnyRecord, total=False):
+    """A record, with two more keys if it stands for members that have not started."""
+
+    indexes: list[int]
+    is_throttled: bool
+
+
 @dataclass(slots=True)
 class Found:
     """Records of jobs and arrays by id. `only` has the selected indexes of arrays that were named."""
 
-    jobs: dict[str, JsonObject] = field(default_factory=dict)
-    arrays: dict[str, JsonObject] = field(default_factory=dict)
+    jobs: dict[str, AnyRecord] = field(default_factory=dict)
+    arrays: dict[str, AnyRecord] = field(default_factory=dict)
     only: dict[str, set[int]] = field(default_factory=dict)
     unknown: list[str] = field(default_factory=list)
 
-    def add(self, records: Iterable[JsonObject]) -> None:
+    def add(self, records: Iterable[AnyRecord]) -> None:
         for record in records:
             (self.arrays if "counts" in record else self.jobs)[record["id"]] = record
 
@@ -47,10 +54,10 @@ class Found:
         if self.unknown:
             raise Failed(f"Invalid job id specified: {self.unknown[0][:80]!r}", LISTING, status=NOT_FOUND, field="id")
 
-    def rows(self, *, merged: bool = True) -> list[JsonObject]:
+    def rows(self, *, merged: bool = True) -> list[AnyRecord]:
         """The rows in order of submission. Without `merged`, every member has its own."""
         rows = [job for job in self.jobs.values() if not job.get("array")]
-        members: dict[str, list[JsonObject]] = {id: [] for id in self.arrays}
+        members: dict[str, list[AnyRecord]] = {id: [] for id in self.arrays}
         for job in self.jobs.values():
             if job.get("array"):
                 members.setdefault(job["array"]["id"], []).append(job)
@@ -85,7 +92,7 @@ def _add(client: Client, found: Found, id: str, some: set[int] | None) -> bool:
     """Adds a job, or selects members of an array. Returns False if there are no such members."""
     id, _, index = id.partition(".")
     some = {int(index[:20])} if index.isdecimal() else set() if index else some
-    record = found.arrays.get(id) or _record(client, id)
+    record = found.arrays.get(id) or get_record(client.read, id)
     if "counts" not in record:
         found.add([record] if some is None else [])
         return some is None
@@ -96,11 +103,7 @@ def _add(client: Client, found: Found, id: str, some: set[int] | None) -> bool:
     return bool(chosen)
 
 
-def _record(client: Client, id: str) -> JsonObject:
-    return client.read(f"/jobs/{quote(id, safe='')}")
-
-
-def _members(client: Client, array: JsonObject, chosen: set[int]) -> Iterator[JsonObject]:
+def _members(client: Client, array: AnyRecord, chosen: set[int]) -> Iterator[AnyRecord]:
     """The records of an array's members with these indexes."""
     if "number" not in array:  # an older leader
         return (job for job in _of(client, {"array": array["id"]}, (), pages.JOBS) if job["array"]["index"] in chosen)
@@ -121,7 +124,7 @@ def _split(text: str) -> tuple[str, set[int] | None]:
         raise Usage(f"{text[:40]!r}: {error}") from None
 
 
-def _numbered(client: Client, numbers: set[int]) -> Iterator[JsonObject]:
+def _numbered(client: Client, numbers: set[int]) -> Iterator[AnyRecord]:
     """The jobs with these numbers. The cursor of ``/jobs`` is a number, so neighbours share a request."""
     left = sorted(numbers)
     while left:
@@ -131,7 +134,7 @@ def _numbered(client: Client, numbers: set[int]) -> Iterator[JsonObject]:
         cursor = top + 1
         while cursor > bottom:
             page = client.read(f"{pages.JOBS}?cursor={cursor}&limit={cursor - bottom}")
-            yield from (job for job in page["jobs"] if job["number"] in numbers)
+            yield from (job for job in records_in(page) if job["number"] in numbers)
             cursor = int(page["cursor"] or 0)
 
 
@@ -153,11 +156,11 @@ def listed(client: Client, states: Sequence[str], users: People, *, since: float
                 if "counts" in row:
                     found.add(_of(client, {"state": state, "array": row["id"]}, (), pages.JOBS))
     queued = {job["array"]["id"] for job in found.jobs.values() if job.get("array") and job["state"] in QUEUED}
-    found.add([_record(client, id) for id in queued - found.arrays.keys()])
+    found.add([get_record(client.read, id) for id in queued - found.arrays.keys()])
     return found
 
 
-def _of(client: Client, filters: dict[str, str], users: People, path: str) -> Iterator[JsonObject]:
+def _of(client: Client, filters: dict[str, str], users: People, path: str) -> Iterator[AnyRecord]:
     for user in users:
         yield from pages.of_user(client.read, filters, user, path=path)
     if not users:
@@ -165,15 +168,15 @@ def _of(client: Client, filters: dict[str, str], users: People, path: str) -> It
             yield from page
 
 
-def _indexes(array: JsonObject) -> Iterator[int]:
+def _indexes(array: AnyRecord) -> Iterator[int]:
     return itertools.chain(*indexes.parse(array["array"]).spans)
 
 
 def _of_array(
-    array: JsonObject | None, made: list[JsonObject], only: set[int] | None, *, merged: bool
-) -> Iterator[JsonObject]:
+    array: AnyRecord | None, made: list[AnyRecord], only: set[int] | None, *, merged: bool
+) -> Iterator[AnyRecord]:
     """The rows of one array. `array` is None if only records of members were read."""
-    shared: dict[bool, tuple[JsonObject, list[int]]] = {}  # the first job and the indexes, by whether it was cancelled
+    shared: dict[bool, tuple[AnyRecord, list[int]]] = {}  # the first job and the indexes, by whether it was cancelled
     for job in sorted(made, key=own_number_of):
         if merged and (job["state"] in QUEUED or (job["state"] == "cancelled" and not job.get("attempt"))):
             shared.setdefault(job["state"] == "cancelled", (job, []))[1].append(job["array"]["index"])
@@ -190,23 +193,22 @@ def _of_array(
             yield from records
     for job, some in shared.values():
         is_named = len(some) == 1 and only is not None and len(only) < job["array"]["size"]
-        yield {**job, **_throttle(array or {})} | ({} if is_named else {"indexes": sorted(some)})
+        row = cast(Row, dict(job))
+        if array is not None and (at_once := array.get("at_once")):  # its limit of concurrent members
+            row["at_once"] = at_once
+            row["is_throttled"] = array["counts"]["claimed"] + array["counts"]["running"] >= at_once
+        if not is_named:
+            row["indexes"] = sorted(some)
+        yield row
 
 
-def _throttle(array: JsonObject) -> JsonObject:
-    """An array's limit of concurrent members, and whether it is reached."""
-    if not array.get("at_once"):
-        return {}
-    active = sum(array["counts"].get(state, 0) for state in ("claimed", "running"))
-    return {"at_once": array["at_once"], "is_throttled": active >= array["at_once"]}
-
-
-def _without_record(array: JsonObject, member: JsonObject, index: int, position: int) -> JsonObject:
+def _without_record(array: AnyRecord, member: AnyRecord, index: int, position: int) -> AnyRecord:
     """A record for a member that the queue has not created. Another `member` supplies the fields that arrays lack."""
     first = array.get("number", 0)  # an older leader sends none
+    of_member = {name: value for name, value in member.items() if name in ("cwd", "nodes", "not_before")}
+    of_array = {name: value for name, value in array.items() if name not in ("counts", "left")}
     return {
-        **{name: member[name] for name in ("cwd", "nodes", "not_before") if name in member},
-        **{name: value for name, value in array.items() if name not in ("counts", "left")},
+        **as_record(of_member | of_array),
         "id": f"{array['id']}.{index}",
         "number": first and first + 1 + position,
         "state": "pending" if array["to_come"] else "cancelled",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from p2p.cli.call import JsonObject
+from coordination.jobs.received import AnyRecord
 from p2p.system.errors import Usage
 
 QUEUED = ("waiting", "pending")
@@ -34,12 +34,12 @@ _FAILURES = {
 _EXIT_CODES = {"TIMEOUT": (0, 0), "OUT_OF_MEMORY": (0, 125)}
 
 
-def state_of(job: JsonObject) -> str:
+def state_of(job: AnyRecord) -> str:
     cause = str(job.get("reason") or "").partition(":")[0]
     return _PLAIN.get(job["state"]) or _FAILURES.get(cause, "FAILED")
 
 
-def exit_of(job: JsonObject) -> tuple[int, int]:
+def exit_of(job: AnyRecord) -> tuple[int, int]:
     """The exit code and the signal. A job that failed without either has the exit code 1."""
     if job["state"] != "failed":
         return 0, 0

@@ -11,6 +11,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from coordination.http.link import Address
+from coordination.jobs.received import AnyRecord
 from p2p.transfer.download import Unavailable, fetch_tree
 from p2p.transfer.fetching.results import Choice, JsonObject, Left, left_by, record_batches
 from p2p.transfer.fetching.selection import Selection
@@ -30,7 +31,7 @@ class FinalResult(NamedTuple):
         return "checkpoints" if self.left.checkpoints else "outputs"
 
 
-def final_result(record: JsonObject, left: Left, selection: Selection) -> FinalResult | None:
+def final_result(record: AnyRecord, left: Left, selection: Selection) -> FinalResult | None:
     """None unless the job has finished and the download is a whole part of its last attempt's results."""
     is_last = record.get("finished_at") is not None and left.attempt == record["attempt"] and not left.is_partial
     if not is_last or not selection.is_everything:

@@ -7,25 +7,22 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from typing import Any
-from urllib.parse import quote, urlencode
+from urllib.parse import urlencode
 
 from coordination.jobs import outcome
+from coordination.jobs.received import AnyRecord, get_record, records_in
 
 PAGE = 1_000
 JsonObject = dict[str, Any]
 Ask = Callable[[str], JsonObject]
 
 
-def record_of(ask: Ask, id: str) -> JsonObject:
-    return ask(f"/jobs/{quote(id, safe='')}")
-
-
-def members_of(ask: Ask, array: str, **filters: str) -> Iterator[JsonObject]:
+def members_of(ask: Ask, array: str, **filters: str) -> Iterator[AnyRecord]:
     """The records of the array's members that have been created so far."""
     query = {"array": array, **filters, "limit": PAGE}
     while True:
         page = ask(f"/jobs?{urlencode(query)}")
-        yield from page["jobs"]
+        yield from records_in(page)
         if page["cursor"] is None:
             return
         query["cursor"] = page["cursor"]
@@ -36,7 +33,7 @@ class JobChanges:
 
     def __init__(self, ask: Ask, id: str) -> None:
         self._ask, self._id = ask, id
-        self.record: JsonObject = {}
+        self.record: AnyRecord = {}
         self._cursor = ""
         self._running: set[str] = set()
 
@@ -44,16 +41,16 @@ class JobChanges:
     def is_over(self) -> bool:
         return outcome.is_over(self.record)
 
-    def all(self) -> Iterator[JsonObject]:
+    def all(self) -> Iterator[AnyRecord]:
         """The record of the job, or of every member."""
-        self.record = record_of(self._ask, self._id)
+        self.record = get_record(self._ask, self._id)
         return members_of(self._ask, self._id) if "counts" in self.record else iter([self.record])
 
-    def changed(self) -> Iterator[JsonObject]:
+    def changed(self) -> Iterator[AnyRecord]:
         """The records that may have changed since the previous call. Of two records of a job, the later counts."""
         if self.is_over:
             return
-        self.record = record_of(self._ask, self._id)
+        self.record = get_record(self._ask, self._id)
         if "counts" not in self.record:
             yield self.record
             return
@@ -69,13 +66,13 @@ class JobChanges:
             self._running.discard(member["id"])
             yield member
         for id in stopped - self._running:
-            yield record_of(self._ask, id)
+            yield get_record(self._ask, id)
 
-    def _finished(self) -> Iterator[JsonObject]:
+    def _finished(self) -> Iterator[AnyRecord]:
         while True:
             before = self._cursor or "0"
             page = self._ask(f"/jobs?{urlencode({'ended_after': before, 'jobs': self._id, 'limit': PAGE})}")
             self._cursor = page["cursor"]
-            yield from page["jobs"]
+            yield from records_in(page)
             if not page["jobs"] or self._cursor == before:
                 return

@@ -11,14 +11,19 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from coordination.jobs import outcome
+from coordination.jobs.received import AnyRecord
+from coordination.jobs.states import FINISHED
 from coordination.wording import clock, span
 from p2p.transfer.fetching.landing import Landed, Wanted
 from p2p.transfer.fetching.selection import Selection
 
+if TYPE_CHECKING:
+    from coordination.jobs.records import FilesDeleted, FileTree, JobSnapshot
 JsonObject = dict[str, Any]
+_NO_SNAPSHOT: JobSnapshot = {"attempt": 0, "at": 0, "final": False, "size": 0, "files": 0, "members": []}
 MOST_NAMED = 3
 TRIES = 4  # downloads in a row of snapshots that are deleted before they have arrived
 
@@ -104,21 +109,21 @@ def places(ids: Iterable[str], folder: Path | None) -> list[Place]:
     return [Place(id, base if alone else base / array) for id, array in arrays.items()]
 
 
-def folder_of(record: JsonObject, folder: Path) -> Path:
+def folder_of(record: AnyRecord, folder: Path) -> Path:
     """The folder of a job, given that of its `Place`."""
     return folder if record.get("array") is None else folder / str(record["array"]["index"])
 
 
-def left_by(record: JsonObject, into: Path, choice: Choice) -> Left | None:
+def left_by(record: AnyRecord, into: Path, choice: Choice) -> Left | None:
     """The job's files to fetch, if any."""
     published = [] if choice.checkpoints else record.get("outputs") or []
-    snapshot = snapshot_of(record, choice.attempt)
-    kind = "checkpoints" if choice.checkpoints else "outputs"
-    taken = [Part(one["rank"], False, *_tree(one[kind])) for one in snapshot.get("members", ()) if one[kind]]
+    snapshot = snapshot_of(record, choice.attempt) or _NO_SNAPSHOT
+    kind: Literal["checkpoints", "outputs"] = "checkpoints" if choice.checkpoints else "outputs"
+    taken = [Part(one["rank"], False, *_tree(tree)) for one in snapshot["members"] if (tree := one[kind])]
     attempt = _attempt(record, choice, [row["attempt"] for row in published] + [snapshot["attempt"] for _ in taken])
     is_result = record["state"] == "completed" and attempt == record["attempt"]
     parts = {row["rank"]: Part(row["rank"], row["ok"], *_tree(row)) for row in published if row["attempt"] == attempt}
-    if snapshot.get("attempt") != attempt or (is_result and not choice.checkpoints):
+    if snapshot["attempt"] != attempt or (is_result and not choice.checkpoints):
         taken = []
     is_apart = not is_result and (choice.failed or choice.attempt is not None)
     is_running = attempt == record["attempt"] and record["state"] in ("claimed", "running")
@@ -147,17 +152,17 @@ def left_by(record: JsonObject, into: Path, choice: Choice) -> Left | None:
     )
 
 
-def snapshot_of(record: JsonObject, attempt: int | None) -> JsonObject:
-    """The last snapshot of this earlier attempt if it is kept, or else the job's newest. Empty if there is none."""
+def snapshot_of(record: AnyRecord, attempt: int | None) -> JobSnapshot | None:
+    """The last snapshot of this earlier attempt if it is kept, or else the job's newest."""
     earlier = (one for one in record.get("earlier_snapshots", ()) if one["attempt"] == attempt)
-    return next(earlier, record.get("snapshot") or {})
+    return next(earlier, record.get("snapshot"))
 
 
-def _tree(row: JsonObject) -> tuple[str, int, int]:
+def _tree(row: FileTree) -> tuple[str, int, int]:
     return row["root"], row["size"], row["files"]
 
 
-def _attempt(record: JsonObject, choice: Choice, with_files: list[int]) -> int | None:
+def _attempt(record: AnyRecord, choice: Choice, with_files: list[int]) -> int | None:
     if choice.completed and record["state"] != "completed":
         return None
     if choice.attempt is not None:
@@ -167,15 +172,14 @@ def _attempt(record: JsonObject, choice: Choice, with_files: list[int]) -> int |
     return None if choice.failed and not outcome.is_over(record) else max(with_files, default=None)
 
 
-def _ended_at(record: JsonObject, attempt: int) -> float | None:
+def _ended_at(record: AnyRecord, attempt: int) -> float | None:
     """None if unknown, as in a list without history. The earliest time counts, since a cancellation may be later."""
     finished = [record["finished_at"]] if attempt == record["attempt"] and record["finished_at"] is not None else []
     if finished and record["state"] != "cancelled":
         return float(finished[0])
     steps = [step for step in record.get("history", ()) if step["attempt"] == attempt]
     ends = [step["at"] for step in steps if step["state"] not in ("claimed", "running")]
-    snapshot = record.get("snapshot") or {}
-    if snapshot.get("attempt") == attempt and snapshot["final"]:
+    if (snapshot := record.get("snapshot")) and snapshot["attempt"] == attempt and snapshot["final"]:
         ends.append(snapshot["at"])
     return min(finished + ends, default=None)
 
@@ -187,12 +191,12 @@ class Nothing(NamedTuple):
     state: str
     has_left: bool
     output_paths: tuple[str, ...] = ()
-    files_deleted: JsonObject | None = None
+    files_deleted: FilesDeleted | None = None
     stopped_early: bool = False
     dropped: str | None = None  # why the snapshot of the requested attempt is not kept
 
     @classmethod
-    def of(cls, record: JsonObject, attempt: int | None = None) -> Nothing:
+    def of(cls, record: AnyRecord, attempt: int | None = None) -> Nothing:
         has_left = bool(record.get("outputs") or record.get("snapshot"))
         output_paths = tuple(record.get("output_paths") or ())
         is_stopped = bool(record.get("stopped_early"))
@@ -212,7 +216,7 @@ def why_nothing(jobs: Iterable[Nothing], choice: Choice) -> list[tuple[str, str]
 
 
 def _why(job: Nothing, choice: Choice) -> tuple[str, str]:
-    is_over = job.state in outcome.FINISHED
+    is_over = job.state in FINISHED
     if job.files_deleted and not job.has_left:
         return f"{job.state}, but its files were {deletion(job.files_deleted)}", "see its record: p2pctl job {id}"
     if job.state != "completed" and (choice.completed or (choice.failed and not is_over)):
@@ -242,7 +246,7 @@ def _why(job: Nothing, choice: Choice) -> tuple[str, str]:
     return f"{job.state}, and left no files", "see why: p2pctl why {id}"
 
 
-def deletion(files_deleted: JsonObject) -> str:
+def deletion(files_deleted: FilesDeleted) -> str:
     """When and why the files of a job were deleted."""
     return f"deleted on {clock(files_deleted['at'])} ({files_deleted['reason']})"
 

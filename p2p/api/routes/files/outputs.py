@@ -16,6 +16,7 @@ from typing_extensions import TypedDict
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.http.link import BYTES
+from coordination.jobs.received import AnyRecord
 from coordination.jobs.records import FileTree, LeftFiles
 from coordination.queue.tables import deleted_files
 from coordination.responses import At, says
@@ -113,7 +114,7 @@ async def listing(request: web.Request) -> Json[JobFiles]:
     """
     node_context = context(request)
     job = await _job(request)
-    left: list[LeftFiles] = job["outputs"]
+    left = job["outputs"]
     chosen = _chosen(request, job)
     snapshot: ListedSnapshot | None = chosen.get("snapshot") if chosen else None
     nodes = await holders(node_context, [one["root"] for one in (*left, snapshot) if one])
@@ -159,7 +160,7 @@ async def one_file(request: web.Request) -> web.StreamResponse:
     return await download(request, chosen["root"], path, added=headers)
 
 
-async def _job(request: web.Request) -> dict[str, Any]:
+async def _job(request: web.Request) -> AnyRecord:
     """The record of the job in the path. Raises Refused: 404, also if its files were deleted, and 409 for an array."""
     id = id_in_path(request)
     job = await find_job(context(request), id)
@@ -170,13 +171,13 @@ async def _job(request: web.Request) -> dict[str, Any]:
     return job
 
 
-def _chosen(request: web.Request, job: dict[str, Any]) -> dict[str, Any] | None:
+def _chosen(request: web.Request, job: AnyRecord) -> dict[str, Any] | None:
     """The requested tree, as a row of `outputs`; None if the request names none and the job has none. Raises Refused
     (404)."""
     attempt, rank, only_snapshot = ATTEMPT.of(request), RANK.of(request), SNAPSHOT.of(request)
     published, snapshots = (
         [one for one in trees if attempt in (None, one["attempt"]) and rank in (None, one["rank"])]
-        for trees in (job["outputs"], _snapshot_trees(job, attempt))
+        for trees in ([dict(one) for one in job["outputs"]], _snapshot_trees(job, attempt))
     )
     if snapshots and (only_snapshot or not published):
         return snapshots[0]
@@ -199,7 +200,7 @@ def _chosen(request: web.Request, job: dict[str, Any]) -> dict[str, Any] | None:
     return next((one for one in published if one["ok"]), published[0] if published else None)
 
 
-def _snapshot_trees(job: dict[str, Any], attempt: int | None) -> list[dict[str, Any]]:
+def _snapshot_trees(job: AnyRecord, attempt: int | None) -> list[dict[str, Any]]:
     """The outputs in the latest snapshot, or in the last of an earlier `attempt`, shaped like the rows of `outputs`."""
     snapshot = snapshot_of(job, attempt)
     if not snapshot or (job["state"] == "completed" and attempt in (None, job["attempt"])):

@@ -15,13 +15,14 @@ import re
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 from urllib.parse import quote, urlencode
 
 from aiohttp import web
 
 from coordination import causes
 from coordination.errors import InvalidInput, Refused
+from coordination.jobs.received import AnyRecord, as_record
 from coordination.queue.tables import deleted_files
 from coordination.queue.tables.logs import StoredLog
 from p2p.api.routes.jobs import stored_logs
@@ -205,7 +206,7 @@ async def logs(request: web.Request) -> web.StreamResponse:
     return await _send_local(request, wanted, _Log(job_id, attempt, node_context.settings.node_id, live, lost))
 
 
-async def _worker_of(node_context: Context, job: dict[str, Any], attempt: int, rank: int | None) -> str | None:
+async def _worker_of(node_context: Context, job: AnyRecord, attempt: int, rank: int | None) -> str | None:
     """Like `attempt_worker`, but finds the gang members of earlier attempts through their stored logs."""
     try:
         return attempt_worker(job, attempt, rank)
@@ -381,7 +382,7 @@ def id_in_path(request: web.Request) -> str:
     return job_id
 
 
-async def find_one(node_context: Context, job_id: str, what: str) -> dict[str, Any]:
+async def find_one(node_context: Context, job_id: str, what: str) -> AnyRecord:
     """Like `find_job`, but raises Refused (409) for an array, with a hint at its members' ``…/what`` path."""
     job = await find_job(node_context, job_id)
     if "counts" in job:
@@ -389,16 +390,16 @@ async def find_one(node_context: Context, job_id: str, what: str) -> dict[str, A
     return job
 
 
-async def find_job(node_context: Context, job_id: str) -> dict[str, Any]:
+async def find_job(node_context: Context, job_id: str) -> AnyRecord:
     """The job's record, from the leader, or from the copy here if there is no leader. Raises Refused (404, 503)."""
     try:
         job = await from_leader(node_context, f"/jobs/{quote(job_id, safe='')}")
     except PeerRefused as error:
         raise Refused(404, error.detail, field="id") from None
-    return job if job is not None else await node_context.operations.job(job_id)
+    return as_record(job if job is not None else await node_context.operations.job(job_id))
 
 
-def attempt_worker(job: dict[str, Any], attempt: int, rank: int | None) -> str | None:
+def attempt_worker(job: AnyRecord, attempt: int, rank: int | None) -> str | None:
     """Returns the node of an attempt or of its gang member `rank`, or None if unknown. Raises Refused (404)."""
     if rank is not None:
         members = job.get("members") or () if attempt == job["attempt"] else ()
@@ -416,7 +417,7 @@ def attempt_worker(job: dict[str, Any], attempt: int, rank: int | None) -> str |
     return str(rows[0 if rank == 0 else -1]["worker"]) if rows else None
 
 
-async def _first_attempt(request: web.Request, job: dict[str, Any]) -> dict[str, Any]:
+async def _first_attempt(request: web.Request, job: AnyRecord) -> AnyRecord:
     """Waits for a job's first attempt, so that a following client does not get an empty response."""
     node_context = context(request)
     while job["attempt"] == 0 and job["finished_at"] is None and listens(node_context, request):

@@ -16,12 +16,11 @@ from coordination.jobs.fields import CHECKED
 from coordination.jobs.job import JobSpec
 from coordination.jobs.limits import MAX_BATCH_JOBS
 from coordination.jobs.records import (
-    ArrayRecord,
+    Found,
     JobList,
     JobPage,
-    JobRecord,
+    Jobs,
     KnownIds,
-    MemberToCome,
     NamedJobs,
     Submitted,
     SubmittedBatch,
@@ -56,6 +55,7 @@ from p2p.api.server.operation import (
     KEY_RETURNED,
     WAIT,
     Header,
+    Json,
     Link,
     flag,
     fresh,
@@ -128,8 +128,8 @@ class Batch(StrictModel):
 @operation(
     "submit",
     {
-        201: fresh(Submitted | SubmittedBatch, "accepted, and stored by a majority of voters", KEY_RETURNED, LOCATION),
-        200: fresh(Submitted | SubmittedBatch, "all of these jobs already existed", KEY_RETURNED, LOCATION),
+        201: fresh("accepted, and stored by a majority of voters", KEY_RETURNED, LOCATION),
+        200: fresh("all of these jobs already existed", KEY_RETURNED, LOCATION),
     },
     reads=JobSpec | Batch,
     example={"command": ["python", "train.py"], "requires": {"gpus": 1, "gpu_memory_mb": 16000}, "priority": 60},
@@ -144,7 +144,7 @@ class Batch(StrictModel):
     ),
     beyond={"(body)": "each job is at most 1 MiB", **CHECKED},
 )
-async def submit(request: web.Request) -> web.Response:
+async def submit(request: web.Request) -> Json[Submitted | SubmittedBatch]:
     """Submits a job or a batch of jobs. The body of a batch is ``{"jobs": […]}``. Responds with 201 and the ids, or
     with 200 if all of the jobs already existed."""
     operations = context(request).operations
@@ -167,8 +167,8 @@ async def submit(request: web.Request) -> web.Response:
         if isinstance(error, Refused) and batch and error.field.startswith("depends_on"):
             error.field = f"jobs[0].{error.field}"  # the queue treats a batch of one as a single job
         raise problem_of(error, key) from error
-    created = any(submitted["created"]) if batch else submitted["created"]
-    location = {} if batch else {"Location": f"/jobs/{submitted['id']}"}
+    created = any(submitted["created"]) if "ids" in submitted else submitted["created"]
+    location = {} if "ids" in submitted else {"Location": f"/jobs/{submitted['id']}"}
     return answer(
         request,
         submitted,
@@ -226,7 +226,7 @@ def _filters(request: web.Request) -> dict[str, str]:
 @routes.get("/jobs", Policy(VIEWER))
 @operation(
     "listJobs",
-    fresh(JobPage),
+    fresh(),
     query=(
         STATE,
         KIND,
@@ -252,7 +252,7 @@ def _filters(request: web.Request) -> dict[str, str]:
     },
     links=(Link(to="listJobs", parameters={"cursor": "$response.body#/cursor"}),),
 )
-async def listing(request: web.Request) -> web.Response:
+async def listing(request: web.Request) -> Json[JobPage]:
     """Lists jobs, newest first. With `ended_after`, it lists finished jobs in the order in which they finished, and
     `wait` long-polls for the next one. To continue, pass the response's `cursor` as `ended_after`. No job is missed,
     but one may appear twice."""
@@ -275,7 +275,7 @@ async def listing(request: web.Request) -> web.Response:
     return answer(request, {**page, "as_of": as_of}, as_of=as_of)
 
 
-async def _ended(request: web.Request) -> web.Response:
+async def _ended(request: web.Request) -> Json[JobPage]:
     for other in (ARRAY, CONTAINS, CURSOR):
         if other.name in request.query:
             raise InvalidInput("ended_after", f"cannot be combined with {other.name}")
@@ -286,12 +286,12 @@ async def _ended(request: web.Request) -> web.Response:
     except ValueError as error:
         raise InvalidInput("ended_after", str(error)) from None
 
-    async def look() -> tuple[dict[str, Any], AsOf]:
+    async def look() -> tuple[Jobs, AsOf]:
         nonlocal after
         as_of = await node_context.read_point(request)
         while True:
             page = await node_context.operations.ended(after, limit, filters=filters, ids=ids)
-            before, after = after, mark_of(page["cursor"])
+            before, after = after, mark_of(page["cursor"] or "")
             if page["jobs"] or after == before:  # an empty page may still advance the cursor
                 return page, as_of
 
@@ -314,12 +314,12 @@ def _ids(text: str | None) -> list[str] | None:
 @routes.get("/job_list", Policy(VIEWER))
 @operation(
     "listForPeople",
-    fresh(JobList),
+    fresh(),
     query=(STATE, KIND, GROUP, *owner_filter.QUERY, LIMIT, PLACE, *FRESHNESS),
     beyond=owner_filter.CHECKED,
     links=(Link(to="listForPeople", parameters={"cursor": "$response.body#/cursor"}),),
 )
-async def people_list(request: web.Request) -> web.Response:
+async def people_list(request: web.Request) -> Json[JobList]:
     """Lists jobs for display, with each array as one row. Running jobs come first, then waiting ones, then finished
     ones, newest first. An array matches `state` if any member is in that state. ``/jobs?array=`` lists the members."""
     as_of = await context(request).read_point(request)
@@ -335,11 +335,11 @@ async def people_list(request: web.Request) -> web.Response:
 @routes.get("/job_ids", Policy(VIEWER))
 @operation(
     "listJobIds",
-    fresh(KnownIds),
+    fresh(),
     query=(PREFIX, NUMBER, *owner_filter.QUERY, ID_LIMIT, *FRESHNESS),
     beyond={"prefix": "it has printable characters only", **owner_filter.CHECKED},
 )
-async def ids(request: web.Request) -> web.Response:
+async def ids(request: web.Request) -> Json[KnownIds]:
     """Finds jobs and arrays by id prefix or number, newest first. All other endpoints accept only complete ids."""
     as_of = await context(request).read_point(request)
     prefix = PREFIX.of(request) or ""
@@ -354,11 +354,11 @@ async def ids(request: web.Request) -> web.Response:
 @routes.get("/job_names", Policy(VIEWER))
 @operation(
     "listJobNames",
-    fresh(NamedJobs),
+    fresh(),
     query=(NAME, LAST, *owner_filter.QUERY, *FRESHNESS),
     beyond={"name": "it has printable characters only, and is not combined with `last`", **owner_filter.CHECKED},
 )
-async def names(request: web.Request) -> web.Response:
+async def names(request: web.Request) -> Json[NamedJobs]:
     """Finds jobs and arrays by name among the newest 250,000, not counting array members. With `name`, it lists the six
     newest, and up to six unfinished ones. Without `name` and `last`, it lists the newest job of each recent name."""
     as_of = await context(request).read_point(request)
@@ -374,31 +374,32 @@ async def names(request: web.Request) -> web.Response:
 @routes.get("/jobs/{id}", Policy(VIEWER))
 @operation(
     "getJob",
-    fresh(JobRecord | ArrayRecord | MemberToCome),
+    fresh(),
     query=(WAIT, *FRESHNESS),
     path=JOB,
     problems=(404, 429),
 )
-async def record(request: web.Request) -> web.Response:
+async def record(request: web.Request) -> Json[Found]:
     """Returns a job with its history, and why it is pending. `?wait=30` waits up to 30 seconds for the job to
     finish."""
     node_context, id = context(request), request.match_info["id"]
 
-    async def look() -> tuple[dict[str, Any], AsOf]:
+    async def look() -> tuple[Found, AsOf]:
         as_of = await node_context.read_point(request)
         return await node_context.operations.job(id), as_of
 
-    def has_ended(found: tuple[dict[str, Any], AsOf]) -> bool:
+    def has_ended(found: tuple[Found, AsOf]) -> bool:
         return found[0]["state"] in ENDED_STATES
 
     job, as_of = await until(request, look, has_ended, seconds=seconds_of(request), jobs=[id])
-    return answer(request, {**job, "as_of": as_of}, as_of=as_of)
+    job["as_of"] = as_of
+    return answer(request, job, as_of=as_of)
 
 
 @routes.post("/jobs/{id}/{verb:cancel|release|retry|rerun}", Policy(MEMBER, keyed=True))
 @operation(
     "{verb}Job",
-    fresh(JobRecord | ArrayRecord | MemberToCome, "the updated job", KEY_RETURNED),
+    fresh("the updated job", KEY_RETURNED),
     body=Reason,
     headers=(KEY,),
     path=JOB,
@@ -411,7 +412,7 @@ async def record(request: web.Request) -> web.Response:
         "rerun": "Restarts a finished job, even one that completed, with a full set of attempts.",
     },
 )
-async def change(request: web.Request, body: Reason) -> web.Response:
+async def change(request: web.Request, body: Reason) -> Json[Found]:
     """Responds with the job, 403 if it is another user's, 404 if it does not exist, or 409 if its state does not allow
     the change."""
     operations = context(request).operations

@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Annotated, Any
 
 from aiohttp import web
+from typing_extensions import TypedDict
 
 from coordination.access.callers import CALLER
 from coordination.errors import Refused
 from coordination.reads import specs
 from coordination.reads.masking import masked_body
 from coordination.reads.reader import QueueReader
-from p2p.api.responses.specs import SpecOfJob
+from coordination.responses import AsOf, says
 from p2p.api.routes.jobs.records import JOB
 from p2p.api.server.context import answer, context
-from p2p.api.server.operation import FRESHNESS, flag, fresh, operation
+from p2p.api.server.operation import FRESHNESS, Json, flag, fresh, operation
 from p2p.api.server.policy import VIEWER, Policy, Routes
 
 routes = Routes()
@@ -22,9 +23,20 @@ routes = Routes()
 UNMASKED = flag("unmasked", "1: include credentials and a batch script, if the caller is the job's owner")
 
 
+class SpecOfJob(TypedDict):
+    """The submitted fields of a job, an array or an array member."""
+
+    id: str
+    spec: Annotated[dict[str, Any], says("a body for POST /jobs, without `user`, `not_before` and default values")]
+    hidden: Annotated[list[str], says("the masked or omitted parts of `spec`, such as `env.HF_TOKEN` or `slurm`")]
+    deleted: Annotated[dict[str, str], says("a message for each deleted `working_dir`, `inputs.PATH` or `from.PATH`")]
+    input_roots: Annotated[dict[str, str], says("the root of each named input, by path")]
+    as_of: AsOf
+
+
 @routes.get("/jobs/{id}/spec", Policy(VIEWER))
-@operation("getJobSpec", fresh(SpecOfJob), query=(UNMASKED, *FRESHNESS), path=JOB, problems=(404,))
-async def spec(request: web.Request) -> web.Response:
+@operation("getJobSpec", fresh(), query=(UNMASKED, *FRESHNESS), path=JOB, problems=(404,))
+async def spec(request: web.Request) -> Json[SpecOfJob]:
     """Returns the body that submits a job again, with the same code and input versions. Values are masked as in the
     job's record, unless its owner or a caller with the cluster token asks for `unmasked`."""
     node_context, id, unmasked = context(request), request.match_info["id"], UNMASKED.of(request)
@@ -34,8 +46,15 @@ async def spec(request: web.Request) -> web.Response:
     caller = CALLER.get()
     if not (unmasked and (caller.via in ("local", "cluster") or (caller.via == "token" and caller.name == owner))):
         body, hidden = masked_body(body, owner)
-    found: dict[str, Any] = {"id": id, "spec": body, "hidden": hidden, "deleted": stored.deleted}
-    return answer(request, {**found, "input_roots": specs.input_roots(stored), "as_of": as_of}, as_of=as_of)
+    found: SpecOfJob = {
+        "id": id,
+        "spec": body,
+        "hidden": hidden,
+        "deleted": stored.deleted,
+        "input_roots": specs.input_roots(stored),
+        "as_of": as_of,
+    }
+    return answer(request, found, as_of=as_of)
 
 
 def _read(reader: QueueReader, id: str) -> tuple[specs.Stored, str | None]:

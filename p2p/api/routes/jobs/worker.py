@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Annotated, Any
+from typing import Annotated, Any, cast
 
 from aiohttp import web
 from pydantic import Field
@@ -19,11 +19,11 @@ from coordination.leader.leases import ActivityReport, Notice
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue.commands import AttemptDone, Began
 from coordination.scheduling.fit import GpuOffer, Offer
-from p2p.api.responses.worker import Claimed, Finished, FinishedMany, Heard
+from p2p.api.responses.worker import Claimed, ClaimedJob, Finished, FinishedMany, FinishedOne, Heard, Order
 from p2p.api.server.bodies import read_object, validate
 from p2p.api.server.context import answer, context
 from p2p.api.server.errors import Problem
-from p2p.api.server.operation import Link, operation
+from p2p.api.server.operation import Json, Link, operation
 from p2p.api.server.policy import NODE, Policy, Routes
 from p2p.worker.reports.small_files import MAX_CHECKPOINT_BYTES, MAX_PROGRESS_BYTES, MAX_RESULT_BYTES
 
@@ -213,12 +213,11 @@ def _ms(seconds: float | None) -> int:
 @routes.post("/worker/claim", Policy(NODE, extra_seconds=60.0, held=True, lenient_json=True))  # a long poll
 @operation(
     "claim",
-    Claimed,
     body=ClaimBody,
     example={"worker": "w1", "resources": {"cpus": 4, "memory_mb": 8000}, "max_jobs": 2, "wait_seconds": 0.1},
     links=(Link(to="getJob", parameters={"id": "$response.body#/jobs/0/id"}),),
 )
-async def claim(request: web.Request, body: ClaimBody) -> web.Response:
+async def claim(request: web.Request, body: ClaimBody) -> Json[Claimed]:
     """Claims jobs for a worker. Responds as soon as there is a job to run or cancel, or after `wait_seconds`."""
     dispatcher = context(request).dispatcher
     free = replace(body.resources.offer(body.worker), features=frozenset([*body.features, EXTERNAL]) - {"secrets"})
@@ -230,22 +229,22 @@ async def claim(request: web.Request, body: ClaimBody) -> web.Response:
         return transport is None or transport.is_closing() or context(request).stopping.is_set()
 
     jobs, notices = await dispatcher.placement.claim(body.worker, wait_seconds=body.wait_seconds, gone=gone)
-    return answer(request, {"jobs": jobs, "cancel": _shown_notices(notices)})
+    claimed = cast(list[ClaimedJob], jobs)  # their keys come from the JSON of their specs
+    return answer(request, {"jobs": claimed, "cancel": _shown_notices(notices)})
 
 
-def _shown_notices(notices: list[Notice]) -> list[dict[str, Any]]:
+def _shown_notices(notices: list[Notice]) -> list[Order]:
     return [{"id": notice.job, "attempt": notice.attempt, "reason": notice.reason} for notice in notices]
 
 
 @routes.post("/worker/heartbeat", Policy(NODE, lenient_json=True))
 @operation(
     "heartbeat",
-    Heard,
     body=HeartbeatBody,
     example={"worker": "w1", "jobs": [{"id": "1m85kfb2b77y6kh4qe0b0", "attempt": 1, "cpu_seconds": 12.5}]},
     beyond={"jobs": "each progress and checkpoint is at most 64 KiB"},
 )
-async def heartbeat(request: web.Request, body: HeartbeatBody) -> web.Response:
+async def heartbeat(request: web.Request, body: HeartbeatBody) -> Json[Heard]:
     """Renews the leases of a worker's jobs. A claimed job in the heartbeat becomes running. The worker must kill the
     jobs that the response lists under `cancel` and `stale`. It must send SIGTERM to the preempted attempts under
     `make_way`, and report them as failed with the reason as `cause`. Each job's newest checkpoint is stored about once
@@ -271,7 +270,7 @@ async def heartbeat(request: web.Request, body: HeartbeatBody) -> web.Response:
     stale, cancelled = await dispatcher.heartbeats.receive(body.worker, heartbeats, first=body.first)
     dispatcher.heartbeats.end_unlisted(body.worker, heartbeats)
     await dispatcher.heartbeats.keep_some_checkpoints(body.worker, checkpoints)
-    response: dict[str, Any] = {
+    response: Heard = {
         "cancel": [attempt.job for attempt in cancelled],
         "stale": [attempt.job for attempt in stale],
     }
@@ -286,13 +285,12 @@ async def heartbeat(request: web.Request, body: HeartbeatBody) -> web.Response:
 @routes.post("/worker/complete", Policy(NODE, lenient_json=True))
 @operation(
     "complete",
-    Finished | FinishedMany,
     reads=CompleteBody | Completions,
     example={"worker": "w1", "id": "1m85kfb2b77y6kh4qe0b0", "attempt": 1, "result": {"loss": 0.1}},
     problems=(404, 409),
     beyond={"result": "it is at most 1 MiB"},
 )
-async def complete(request: web.Request) -> web.Response:
+async def complete(request: web.Request) -> Json[Finished | FinishedMany]:
     """Completes one or more attempts. The body for several is ``{"items": […]}``. A stale attempt gets 409 and changes
     nothing."""
     return await _finish(request, CompleteBody, Completions)
@@ -301,13 +299,12 @@ async def complete(request: web.Request) -> web.Response:
 @routes.post("/worker/fail", Policy(NODE, lenient_json=True))
 @operation(
     "fail",
-    Finished | FinishedMany,
     reads=FailBody | Failures,
     example={"worker": "w1", "id": "1m85kfb2b77y6kh4qe0b0", "attempt": 1, "error": "exit code 3", "exit_code": 3},
     problems=(404, 409),
     beyond={"checkpoint": "it is at most 64 KiB"},
 )
-async def fail(request: web.Request) -> web.Response:
+async def fail(request: web.Request) -> Json[Finished | FinishedMany]:
     """Fails one or more attempts. The body for several is ``{"items": […]}``. A stale attempt gets 409 and changes
     nothing."""
     return await _finish(request, FailBody, Failures)
@@ -317,7 +314,7 @@ async def _finish(
     request: web.Request,
     one: type[CompleteBody] | type[FailBody],
     many: type[Completions] | type[Failures],
-) -> web.Response:
+) -> Json[Finished | FinishedMany]:
     body = await read_object(request)
     batch = "items" in body
     reports: Sequence[CompleteBody | FailBody] = validate(many, body).items if batch else [validate(one, body)]
@@ -331,14 +328,14 @@ async def _finish(
     answers = await context(request).dispatcher.results.finish(items)
     if batch:
         results = [_shown_result(item, refused) for item, refused in zip(items, answers, strict=True)]
-        return answer(request, {"results": results})
+        return answer(request, FinishedMany(results=results))
     if answers[0] is not None:
         raise Problem(answers[0].status, answers[0].detail, field=answers[0].field)
-    return answer(request, {"id": items[0].id, "attempt": items[0].attempt, "status": 200})
+    return answer(request, Finished(id=items[0].id, attempt=items[0].attempt, status=200))
 
 
-def _shown_result(item: AttemptDone, refused: Refused | None) -> dict[str, Any]:
-    shown: dict[str, Any] = {"id": item.id, "status": refused.status if refused else 200}
+def _shown_result(item: AttemptDone, refused: Refused | None) -> FinishedOne:
+    shown: FinishedOne = {"id": item.id, "status": refused.status if refused else 200}
     if refused:
         shown["detail"] = refused.detail
     return shown

@@ -12,6 +12,7 @@ import typer
 
 from config import json_text
 from coordination.jobs.experiments import result_rows
+from coordination.jobs.received import as_record
 from p2p.cli.call import Answer, Call, JsonObject, command, warn
 from p2p.cli.client import Client
 from p2p.cli.complete import a_job
@@ -93,7 +94,7 @@ def _with_short_ids(client: Client, found: JsonObject) -> JsonObject:
 
     def shortened(run: JsonObject) -> JsonObject:
         id, is_member, _ = run["id"].partition(".")
-        return run | {"id": short_id(run | {"array": array(id) if is_member else None})}
+        return run | {"id": short_id(as_record(run | {"array": array(id) if is_member else None}))}
 
     return found | {"runs": list(map(shortened, found["runs"])), "best": found["best"] and shortened(found["best"])}
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import Annotated, Any
+from typing import Annotated
 from urllib.parse import quote, urlencode
 
 from aiohttp import web
@@ -17,6 +17,7 @@ from typing_extensions import TypedDict
 
 from config.units import LATEST
 from coordination.errors import InvalidInput, Refused
+from coordination.jobs.received import AnyRecord, as_record
 from coordination.jobs.states import JobState
 from coordination.reads.experiments.curves import Chart, Curve, Sample, has_too_many, laid_over, of_job, thinned
 from coordination.responses import AsOf, says
@@ -115,7 +116,7 @@ async def curves(request: web.Request) -> Json[Curves]:
             missing.append({"job": job["id"], "attempt": attempt, "node": node, "why": one})
     charts = await asyncio.to_thread(_charts, jobs, by_job, name, over)
     body: Curves = {
-        "jobs": [{"id": job["id"], "name": job["name"], "state": job["state"]} for job in jobs],
+        "jobs": [{"id": job["id"], "name": job["name"], "state": JobState(job["state"])} for job in jobs],
         "charts": charts,
         "missing": missing,
         "warnings": warnings,
@@ -140,12 +141,12 @@ async def progress(request: web.Request) -> web.Response:
     return answer(request, found._asdict())
 
 
-async def _jobs(node_context: Context, text: str) -> list[dict[str, Any]]:
+async def _jobs(node_context: Context, text: str) -> list[AnyRecord]:
     """The records of the jobs, and of the members of the arrays. Raises InvalidInput and Refused (404)."""
     ids = ids_in(text)
     if not ids:
         raise InvalidInput("jobs", "is needed: job ids, separated by commas")
-    found: list[dict[str, Any]] = []
+    found: list[AnyRecord] = []
     for id in ids:
         if len(found) >= MOST_JOBS:
             break
@@ -158,15 +159,16 @@ async def _jobs(node_context: Context, text: str) -> list[dict[str, Any]]:
             page = await node_context.operations.jobs(filters={}, limit=MOST_JOBS + 1, before=None, array=id)
             members = sorted(page["jobs"], key=lambda job: job["number"])
             # Lists omit the history, which names the nodes of earlier attempts.
-            found += [job if job["attempt"] < 2 else await node_context.operations.job(job["id"]) for job in members]
+            whole = [job if job["attempt"] < 2 else await node_context.operations.job(job["id"]) for job in members]
+            found += map(as_record, whole)
         else:
-            found.append(record)
+            found.append(as_record(record))
     if len(found) > MOST_JOBS or len(ids) > MOST_JOBS:
         raise InvalidInput("jobs", f"are more than {MOST_JOBS}: name some of them")
     return found
 
 
-def attempts_of(job: dict[str, Any]) -> list[tuple[int, str]]:
+def attempts_of(job: AnyRecord) -> list[tuple[int, str]]:
     """Returns (attempt, node) for the newest attempts, oldest first."""
     newest: int = job["attempt"]
     numbers = range(max(newest - MOST_ATTEMPTS, 0) + 1, newest + 1)
@@ -242,14 +244,14 @@ def _query(wanted: Window | None) -> str:
     return urlencode({"limit": wanted.limit} | ({"after": repr(wanted.after)} if wanted.after >= 0 else {}))
 
 
-def _began_at(job: dict[str, Any]) -> float:
+def _began_at(job: AnyRecord) -> float:
     """Returns the start time of the job's first attempt, or 0."""
     starts = [row["at"] for row in job.get("history", ()) if row["state"] in ("claimed", "running")]
     return float(min(starts, default=job["started_at"] or 0.0))
 
 
 def _charts(
-    jobs: Sequence[dict[str, Any]], reported: dict[str, list[Reported]], name: str | None, over: str | None
+    jobs: Sequence[AnyRecord], reported: dict[str, list[Reported]], name: str | None, over: str | None
 ) -> list[DrawnNumber]:
     """Builds the charts. Slow for many jobs."""
     drawn: dict[str, list[Curve]] = {}

@@ -67,5 +67,5 @@ async def reports(request: web.Request) -> Json[Reports]:
         else:
             missing.append({"job": id, "attempt": attempt, "node": node, "why": one})
     page, more = rows[:limit], len(rows) > limit
-    body = Reports(job=id, state=job["state"], reports=page, more=more, missing=missing, warnings=warnings)
+    body = Reports(job=id, state=JobState(job["state"]), reports=page, more=more, missing=missing, warnings=warnings)
     return answer(request, body)

@@ -16,6 +16,7 @@ import typer
 
 from coordination.http.ports import JobPort
 from coordination.jobs import outcome
+from coordination.jobs.received import AnyRecord
 from p2p.cli import follow, port_forward
 from p2p.cli.call import Call, JsonObject, command
 from p2p.cli.client import Client, add_other_nodes
@@ -73,7 +74,7 @@ def notebook(
             raise (sessions.cancelled(client, id) if job is None else _left(record)) from None
         try:
             if address is not None:
-                target = JobPort(record["worker"], id, record["attempt"], address["port"])
+                target = JobPort(record["worker"] or "", id, record["attempt"], address["port"])
                 serving = (client, listener, lambda: target, lambda problem: None)  # the browser shows the problem
                 threading.Thread(target=_serve, args=serving, daemon=True).start()
                 _announce(record, listener.getsockname()[1], address["token"], as_json=call.as_json)
@@ -143,7 +144,7 @@ def _serve(*arguments: Any) -> None:
         port_forward.serve(*arguments)
 
 
-def _announce(record: JsonObject, port: int, token: str, *, as_json: bool) -> None:
+def _announce(record: AnyRecord, port: int, token: str, *, as_json: bool) -> None:
     url = f"http://{port_forward.HERE}:{port}/lab?token={token}"
     say(f"{record['id']} runs on {record['worker']} and {sessions.lifetime(record)}. Ctrl-C leaves it running.")
     terminal.out(json.dumps({"url": url, "job": record["id"]}) if as_json else url)
@@ -161,5 +162,5 @@ def _show_log(client: Client, id: str, from_start: bool) -> None:
         follow.Output(client, id, {follow.Source("stderr"): show}, say, part).follow(strict=False)
 
 
-def _left(record: JsonObject) -> Interrupted:
+def _left(record: AnyRecord) -> Interrupted:
     return Interrupted(sessions.left_running(record, "notebook"))

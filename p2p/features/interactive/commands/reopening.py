@@ -10,6 +10,7 @@ from typing import Any
 from coordination.jobs.features import programs
 from coordination.jobs.fields import DECLARED
 from coordination.jobs.grids import param_text
+from coordination.jobs.received import AnyRecord
 from coordination.jobs.values.slurm import NOWHERE, RUN_ARGUMENTS
 from coordination.jobs.values.sources import IN_PLACE
 from p2p.features.environments import uv_run
@@ -18,7 +19,7 @@ Body = dict[str, Any]
 _NO_FILES = {"output": NOWHERE, "error": "", "input": NOWHERE, "signal": 0, "time_limit": 0, "start_by": 0}
 
 
-def shell_body(earlier: Body, record: Body) -> Body:
+def shell_body(earlier: Body, record: AnyRecord) -> Body:
     """Without the command. The job's last outputs are placed over its code. The shell has no time limit, and only a
     Slurm job keeps more than one node."""
     body: dict[str, Any] = {
@@ -38,15 +39,15 @@ def shell_body(earlier: Body, record: Body) -> Body:
     return body
 
 
-def has_files(record: Body) -> bool:
+def has_files(record: AnyRecord) -> bool:
     """Whether ``p2pctl fetch`` would find any."""
     if record["state"] == "completed":
         return any(one["files"] and one["attempt"] == record["attempt"] for one in record["outputs"])
-    members = (record["snapshot"] or {}).get("members", ())
+    members = record["snapshot"]["members"] if record["snapshot"] else []
     return any(tree and tree["files"] for tree in (*record["outputs"], *(one["outputs"] for one in members)))
 
 
-def launcher(earlier: Body, record: Body) -> list[str]:
+def launcher(earlier: Body, record: AnyRecord) -> list[str]:
     """The words before ``p2p-interactive`` that give it the earlier job's packages and array index."""
     command: Sequence[str] = earlier.get("command") or ["true"]
     if "slurm" in earlier:

@@ -11,6 +11,7 @@ from typing import Any, get_args
 
 from coordination.http.connection import new_key
 from coordination.jobs import outcome
+from coordination.jobs.received import AnyRecord
 from coordination.jobs.values.sources import is_in_place
 from coordination.wording import files_of, size_of, span
 from p2p.cli import follow
@@ -90,11 +91,11 @@ def submit(client: Client, body: JsonObject, flags: Mapping[str, Any]) -> str:
     return submitting.submit_one(client, body, flags, new_key())[0][0]
 
 
-def record_of(client: Client, id: str) -> JsonObject:
+def record_of(client: Client, id: str) -> AnyRecord:
     return follow.job_record(client, id, follow.Contact(say))
 
 
-def mode_of(record: JsonObject) -> str:
+def mode_of(record: AnyRecord) -> str:
     """The first argument of `PROGRAM`, such as "shell". Empty if the job runs another program."""
     words = record.get("command") or []
     if not record.get("interactive"):
@@ -104,7 +105,7 @@ def mode_of(record: JsonObject) -> str:
     return "".join(words[words.index(PROGRAM) + 1 :][:1]) if PROGRAM in words else ""
 
 
-def wait_for_start(client: Client, id: str, *, is_new: bool) -> JsonObject:
+def wait_for_start(client: Client, id: str, *, is_new: bool) -> AnyRecord:
     """Returns the record once the job runs or has finished. Ctrl-C cancels a job that `is_new`."""
     began, shown = time.monotonic(), set[str]()
     try:
@@ -131,12 +132,12 @@ def cancelled(client: Client, id: str) -> Interrupted:
     return Interrupted(f"interrupted; {id} is cancelled")
 
 
-def lifetime(record: JsonObject) -> str:
+def lifetime(record: AnyRecord) -> str:
     idle = record.get("idle_seconds")
     return f"stops after {span(idle)} without activity" if idle else "has no idle timeout"
 
 
-def left_running(record: JsonObject, command: str) -> str:
+def left_running(record: AnyRecord, command: str) -> str:
     id = record["id"]
     hints = f"To return: p2pctl jobs {command} {id}. To stop it: p2pctl cancel {id}"
     return f"{id} keeps running and {lifetime(record)}. {hints}"
@@ -173,19 +174,19 @@ def report_end(client: Client, id: str) -> int:
     return outcome.exit_code(record)
 
 
-def _files(record: JsonObject) -> str:
+def _files(record: AnyRecord) -> str:
     fetch = f"p2pctl fetch {record['id']}"
     if saved := record["outputs"]:
         count, size = (sum(one[name] for one in saved) for name in ("files", "size"))
         return f"saved {files_of(count)} ({size_of(size)}). To download: {fetch}"
     if record["state"] == "cancelled" and record["started_at"] and record.get("working_dir"):
         return f"its node saves the files that were changed in it. To download: {fetch}"
-    if record.get("snapshot") and any(one["outputs"] for one in record["snapshot"]["members"]):
-        return f"its last snapshot is {span(max(time.time() - record['snapshot']['at'], 0))} old. To download: {fetch}"
+    if (snapshot := record.get("snapshot")) and any(one["outputs"] for one in snapshot["members"]):
+        return f"its last snapshot is {span(max(time.time() - snapshot['at'], 0))} old. To download: {fetch}"
     return ""
 
 
-def _earlier_files(record: JsonObject) -> str:
+def _earlier_files(record: AnyRecord) -> str:
     """A job stores only its own changes, although it may have continued from others."""
     sources = [source["job"] for path, source in (record.get("from") or {}).items() if is_in_place(path)]
     if not sources:

@@ -10,7 +10,8 @@ import typer
 import typer.core
 
 from coordination.jobs import outcome
-from p2p.cli.call import Answer, Call, JsonObject, command
+from coordination.jobs.received import AnyRecord, as_record
+from p2p.cli.call import Answer, Call, command
 from p2p.cli.client import Client
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_id
@@ -99,14 +100,14 @@ def _main(argv: Sequence[str]) -> list[str]:
     return [sessions.PROGRAM, "shell", *argv]
 
 
-def _find(client: Client, text: str) -> JsonObject:
-    record = client.read(f"/jobs/{full_id(client, text, ask=client.read, changes=True)}")
+def _find(client: Client, text: str) -> AnyRecord:
+    record = as_record(client.read(f"/jobs/{full_id(client, text, ask=client.read, changes=True)}"))
     if "counts" in record:
         raise Failed(f"{record['id']} is an array", f"name a member: p2pctl jobs shell {shown_id(record)}.INDEX")
     return record
 
 
-def _enter(client: Client, record: JsonObject, argv: Sequence[str], rank: int | None) -> int:
+def _enter(client: Client, record: AnyRecord, argv: Sequence[str], rank: int | None) -> int:
     from p2p.features.interactive.client import console, keyboard
 
     id = record["id"]
@@ -117,7 +118,7 @@ def _enter(client: Client, record: JsonObject, argv: Sequence[str], rank: int | 
     return console.run(client, id, argv, terminal=keyboard.is_terminal(), rank=rank)
 
 
-def _reopen(client: Client, record: JsonObject, options: Mapping[str, Any], argv: Sequence[str]) -> str:
+def _reopen(client: Client, record: AnyRecord, options: Mapping[str, Any], argv: Sequence[str]) -> str:
     """Submits a shell in place of a finished job, and returns its id."""
     from p2p.cli import job_specs
     from p2p.cli.submit import rerun, spec_changes

@@ -8,13 +8,14 @@ from collections.abc import Sequence
 from datetime import datetime
 from functools import cache
 from pathlib import Path
-from typing import Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
 from config import documents
 from config.documents import Unreadable
 from coordination.jobs import exposure
+from coordination.jobs.received import as_record
 from coordination.jobs.values.slurm import NOWHERE, RUN_ARGUMENTS
 from p2p.cli.call import Answer, Call, command
 from p2p.cli.client import Client
@@ -27,6 +28,8 @@ from p2p.features.slurm.commands.request import request_of
 from p2p.features.slurm.commands.submit import Source, body_of, machines_of, say, submit, unknown_nodes
 from p2p.system.errors import Failed, Usage
 
+if TYPE_CHECKING:
+    from coordination.jobs.records import Submitted
 app = typer.Typer()
 AS_WRITTEN = {"ignore_unknown_options": True, "allow_interspersed_args": False, "help_option_names": ["--help"]}
 
@@ -133,7 +136,7 @@ def _in_terminal(client: Client, line: Given, command: Sequence[str]) -> int:
 
 def _submit(
     client: Client, job: Options, source: Source, arguments: Sequence[str] = (), fields: dict[str, Any] | None = None
-) -> dict[str, Any]:
+) -> Submitted:
     """Warn about differences from Slurm, submit the job with these further `fields`, and return the response. Raises
     CliError."""
     request = request_of(job, source.name, datetime.now().astimezone(), cache(lambda: machines_of(client, job)))
@@ -150,7 +153,7 @@ def _submit(
     return response
 
 
-def _submit_with_mail(client: Client, body: dict[str, Any]) -> dict[str, Any]:
+def _submit_with_mail(client: Client, body: dict[str, Any]) -> Submitted:
     """Submit a job that has `notify`. A cluster that cannot send e-mail still runs it. Raises CliError."""
     try:
         response = submit(client, body)
@@ -230,8 +233,8 @@ def _without_meaning(given: Sequence[Given], source: Source) -> list[str]:
     return notes
 
 
-def _answer(call: Call, client: Client, job: Options, response: dict[str, Any]) -> Answer:
-    number = number_of(response)
+def _answer(call: Call, client: Client, job: Options, response: Submitted) -> Answer:
+    number = number_of(as_record(response))
     data = {**response, "number": int(number)}
     line = number if job.text("parsable") is not None else f"Submitted batch job {number}"
     lines = [] if job.has("quiet") and not job.has("parsable") else [line]

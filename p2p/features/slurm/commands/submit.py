@@ -8,8 +8,9 @@ import socket
 from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
+from coordination.jobs.received import as_submitted
 from coordination.jobs.values.slurm import NOWHERE, PROGRAM, Batch
 from p2p.cli.client import Client
 from p2p.cli.ids import full_id
@@ -27,6 +28,8 @@ from p2p.features.slurm.in_job import file_names, lists, values
 from p2p.system.errors import CliError, Failed
 from p2p.transfer.sending import git_state
 
+if TYPE_CHECKING:
+    from coordination.jobs.records import Submitted
 MOST_NAMED = 1_000  # unfinished jobs of one name that --dependency=singleton waits for
 MAX_EXPORT_BYTES = 512 << 10
 OPTIONS_OF_FIELDS = {
@@ -216,10 +219,10 @@ def _unfinished(client: Client, name: str) -> list[str]:
     return [f"{id}:ended" for id in dict.fromkeys(found)][:MOST_NAMED]
 
 
-def submit(client: Client, body: dict[str, Any]) -> dict[str, Any]:
+def submit(client: Client, body: dict[str, Any]) -> Submitted:
     """Submit the job. An error about a field names the corresponding option. Raises CliError."""
     try:
-        return submission.post_jobs(client, body)
+        return as_submitted(submission.post_jobs(client, body))
     except Failed as error:
         for field, option in OPTIONS_OF_FIELDS.items():
             if re.match(rf"{re.escape(field)}(?:[.\[]|$)", error.field):

@@ -11,13 +11,16 @@ import posixpath
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import cast
 
+from coordination.jobs.received import AnyRecord
 from p2p.cli.call import JsonObject
 from p2p.cli.job_numbers import array_number_of, number_of, own_number_of
 from p2p.cli.output import jobs as show_jobs
 from p2p.features.slurm import job_copy, states
 from p2p.features.slurm.in_job import file_names
 from p2p.features.slurm.notation import CLUSTER, PARTITION, clock, date, memory, ranges
+from p2p.features.slurm.selection import Row
 
 _FAILURES = {
     "FAILED": "NonZeroExitCode",
@@ -31,7 +34,7 @@ _FAILURES = {
 class Job:
     """A row of `p2p.features.slurm.selection` at the time `now`."""
 
-    row: JsonObject
+    row: Row
     now: float
 
     def text(self, field: str) -> str:
@@ -198,7 +201,7 @@ class Job:
     @property
     def expected_end(self) -> str:
         runs = self.row["state"] == "running" and self._limit and self.started
-        return date(self.row["started_at"] + self._limit) if runs else self.ended
+        return date((self.row["started_at"] or 0) + self._limit) if runs else self.ended
 
     # Resources
 
@@ -206,7 +209,8 @@ class Job:
     def nodes(self) -> Sequence[str]:
         if self._is_queued:
             return []
-        return [one["worker"] for one in self.row.get("members") or [self.row] if one.get("worker")]
+        workers = [one.get("worker") for one in self.row.get("members", ())]
+        return list(filter(None, workers if workers else [self.row.get("worker")]))
 
     @property
     def node_list(self) -> str:
@@ -343,9 +347,9 @@ class Job:
 
     @property
     def _explanation(self) -> str:
-        return show_jobs.short_why({**self.row, "state": "pending"})
+        return show_jobs.short_why(self.row | {"state": "pending"})
 
 
-def jobs_of(rows: Sequence[JsonObject]) -> list[Job]:
+def jobs_of(rows: Sequence[AnyRecord]) -> list[Job]:
     now = time.time()
-    return [Job(row, now) for row in rows]
+    return [Job(cast(Row, row), now) for row in rows]

@@ -6,13 +6,13 @@ import re
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 from typing import Annotated
-from urllib.parse import quote
 
 import typer
 
+from coordination.jobs.received import AnyRecord, job_path
 from coordination.jobs.values.indexes import parse
 from coordination.wording import count
-from p2p.cli.call import Answer, Call, JsonObject, command
+from p2p.cli.call import Answer, Call, command
 from p2p.cli.client import Client
 from p2p.cli.complete import a_group, a_job
 from p2p.cli.ids import LISTING, full_id
@@ -120,7 +120,7 @@ class Selection:
                     found |= {f"{row['id']}.{indexes.at(at)}" for at in range(row["made"], indexes.size)}
         return sorted(found, key=lambda id: (id.partition(".")[0], int(id.partition(".")[2] or -1)))
 
-    def _rows(self, client: Client, states: Collection[str], path: str) -> Iterator[JsonObject]:
+    def _rows(self, client: Client, states: Collection[str], path: str) -> Iterator[AnyRecord]:
         for state in states:
             query = {"state": state}
             rows = (row for page, _ in pages.pages(client.read, query, 0, path=path) for row in page)
@@ -128,7 +128,7 @@ class Selection:
                 rows = (row for user in self.users for row in pages.of_user(client.read, query, user, path=path))
             yield from filter(self._matches, rows)
 
-    def _matches(self, row: JsonObject) -> bool:
+    def _matches(self, row: AnyRecord) -> bool:
         wanted = ((self.names, "name"), (self.groups, "group"))
         return all(not allowed or row.get(field) in allowed for allowed, field in wanted)
 
@@ -156,7 +156,7 @@ class _Run:
 
     def cancel(self, id: str, label: str) -> None:
         try:
-            self.client.post_once(f"{_path(id)}/cancel", {"reason": "scancel"})
+            self.client.post_once(f"{job_path(id)}/cancel", {"reason": "scancel"})
         except Failed as error:
             if error.status == NOT_FOUND and "." in id:  # the message explains a member that has no row yet
                 self._errors.append((label, error.sentence))
@@ -169,7 +169,7 @@ class _Run:
 
     def signal(self, id: str, label: str, number: int, target: str) -> None:
         try:
-            record = self.client.read(_path(id))
+            record = self.client.read(job_path(id))
             if record["state"] not in UNFINISHED:
                 self._errors.append((label, INVALID_ID))
             elif "counts" in record:
@@ -180,7 +180,7 @@ class _Run:
                 if not members:
                     self._errors.append((label, "no member of the array is running"))
             else:
-                self.client.post(f"{_path(id)}/signal", {"signal": number, "target": target})
+                self.client.post(f"{job_path(id)}/signal", {"signal": number, "target": target})
                 self._done.append(id)
         except Failed as error:
             self._note(label, error)
@@ -206,10 +206,6 @@ class _Run:
             failure = {"error": messages[0] if messages else INVALID_ID, "hint": LISTING, "exit_code": Failed.code}
             return Answer(data | failure, code=Failed.code)
         return Answer(data)
-
-
-def _path(id: str) -> str:
-    return f"/jobs/{quote(id, safe='')}"
 
 
 def _signal_number(text: str) -> int:

@@ -9,6 +9,7 @@ from typing import Annotated, Any
 
 import typer
 
+from coordination.jobs.received import AnyRecord
 from p2p.cli.call import Answer, Call
 from p2p.cli.client import Client
 from p2p.cli.complete import a_job
@@ -134,7 +135,7 @@ def squeue(
 
 def _names(client: Client, users: selection.People) -> list[str]:
     """The users' names. Only the node knows the caller's, so it is taken from one of the caller's jobs."""
-    own = next(pages.of_user(client.read, {}, None), {}) if None in users else {}
+    own = next(pages.of_user(client.read, {}, None), AnyRecord()) if None in users else AnyRecord()
     return [user or own.get("user") or "" for user in users]
 
 
