@@ -7,10 +7,8 @@ is its own. Files that were uploaded, given as inputs or restored from an earlie
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
-from pathlib import Path
-from typing import Any
 
 import msgpack
 
@@ -18,20 +16,18 @@ from p2p.features.experiments.metrics import best_files, file_sources, history
 from p2p.features.experiments.metrics.collector import MOST_FILES
 from p2p.features.experiments.metrics.file_sources import is_metric_file
 from p2p.system.job_user import acting
-from p2p.transfer.content import read_fully
-from p2p.worker.agent.outputs.changes import changes
+from p2p.worker.agent.outputs.changes import changed
+from p2p.worker.folder_scan import UNKNOWN, Stamp, read_manifest
 from p2p.worker.local_job import LocalJob
-from p2p.worker.reports.report_file import opened
 from p2p.worker.snapshots.places import DECLARED, Place, Places, list_place
 from p2p.worker.snapshots.restore import Contents
 
 MANIFEST = "metrics.manifest"  # in the attempt's folder: the files that were in its places before it started
 INHERITED = "metrics.inherited"  # likewise: the history of its snapshot, and checksums of what was restored
-MOST_BYTES = 64 << 20  # of each
 # Where Lightning and PyTorch write their logs by default, and what shows that a folder has some.
 DEFAULT_FOLDERS = {"lightning_logs": "version_*", "runs": "*/*tfevents*"}
 
-Version = tuple[int, int]  # a file's modification time and size
+Version = tuple[int, int]  # `Stamp.last_write`
 
 
 def record_start(job: LocalJob, contents: Contents | None = None) -> None:
@@ -50,7 +46,7 @@ def record_start(job: LocalJob, contents: Contents | None = None) -> None:
 def inherited(job: LocalJob) -> tuple[history.History | None, dict[str, bytes], best_files.Versions]:
     """What `record_start` has noted for the attempt's `Collector`. The history is None if there is none."""
     with acting(job.user), suppress(OSError, ValueError, TypeError, AttributeError):
-        packed, checksums, best = _read(job.folder / INHERITED)
+        packed, checksums, best = read_manifest(job.folder / INHERITED)
         versions = {bytes(path): (int(at), int(size), bytes(content)) for path, (at, size, content) in best.items()}
         return history.unpacked(packed), {os.fsdecode(path): bytes(sums) for path, sums in checksums.items()}, versions
     return None, {}, {}
@@ -62,9 +58,10 @@ def find(job: LocalJob) -> list[str]:
     if not job.spec.has_work_folder and job.cwd in (job.folder, job.work):
         places.append(Place(DECLARED, job.cwd, is_project=True))
     with acting(job.user):
-        undeclared = (os.fsencode(job.work) + b"/" + change.path for change in changes(job))
+        undeclared = ((os.fsencode(job.work) + b"/" + path, stamp) for path, stamp in changed(job))
         found = _versions(_in_places(places)) | _versions(undeclared)
-        before = _read_manifest(job) if found else {}
+        before = read_manifest(job.folder / MANIFEST) if found else None
+    before = before if isinstance(before, dict) else {}
     return _oldest_first({path: version for path, version in found.items() if version != before.get(path)})
 
 
@@ -91,31 +88,15 @@ def in_shared_directory(job: LocalJob) -> str | None:
     return None
 
 
-def _in_places(places: list[Place]) -> Iterator[bytes]:
+def _in_places(places: list[Place]) -> Iterator[tuple[bytes, Stamp]]:
     for place in places:
-        for path in list_place(place):
-            yield os.fsencode(place.path) + path[len(place.prefix) :]
+        for path, stamp in list_place(place).items():
+            yield os.fsencode(place.path) + path[len(place.prefix) :], stamp
 
 
-def _versions(paths: Iterator[bytes]) -> dict[bytes, Version]:
-    found = {}
-    for path in paths:
-        if is_metric_file(os.fsdecode(path.rpartition(b"/")[2])):
-            with suppress(OSError):
-                status = os.lstat(path)
-                found[path] = (status.st_mtime_ns, status.st_size)
-    return found
-
-
-def _read_manifest(job: LocalJob) -> dict[bytes, Version]:
-    with suppress(OSError, ValueError, TypeError):
-        return dict(_read(job.folder / MANIFEST))
-    return {}
-
-
-def _read(path: Path) -> Any:
-    """None if the file is missing. Raises OSError and ValueError."""
-    with opened(path) as handle:
-        if handle is None:
-            return None
-        return msgpack.unpackb(read_fully(handle, min(os.fstat(handle).st_size, MOST_BYTES), 0), use_list=False)
+def _versions(found: Iterable[tuple[bytes, Stamp]]) -> dict[bytes, Version]:
+    return {
+        path: stamp.last_write
+        for path, stamp in found
+        if is_metric_file(os.fsdecode(path.rpartition(b"/")[2])) and stamp is not UNKNOWN
+    }

@@ -16,20 +16,19 @@ import msgpack
 from coordination.jobs.grids import param_text
 from p2p.filestore.store import Missing, Store
 from p2p.system.job_user import acting
-from p2p.transfer.content import read_fully
+from p2p.worker.folder_scan import Stamp, read_manifest
 from p2p.worker.hooks import MetricReader
 from p2p.worker.local_job import Key, LocalJob
-from p2p.worker.reports.report_file import FLAGS, opened
+from p2p.worker.reports.report_file import FLAGS
 from p2p.worker.resume_check import roles
 from p2p.worker.resume_check.first_access import FirstAccess
 from p2p.worker.resume_check.restored import RestoredFiles, Verdict, Version
-from p2p.worker.snapshots.places import DECLARED, Listing, Places, Stamp, user_path
+from p2p.worker.snapshots.places import DECLARED, Listing, Places, user_path
 from p2p.worker.snapshots.restore import Contents
 
 log = logging.getLogger(__name__)
 
 MANIFEST = "restored.manifest"  # in the attempt's folder, so that it outlasts a restart of the node
-MOST_MANIFEST_BYTES = 64 << 20
 CPU_SHARE = 0.005  # of one core, for a running attempt without a verdict: large directories lengthen the interval
 
 
@@ -118,11 +117,9 @@ class ResumeChecks:
 
     def _load(self, job: LocalJob, check: _Check) -> None:
         """Continues after a restart of the node. The job may have put anything in the manifest's place."""
-        with opened(job.folder / MANIFEST) as handle, suppress(OSError, ValueError, TypeError, AttributeError):
-            if handle is None:
-                return
-            raw = read_fully(handle, min(os.fstat(handle).st_size, MOST_MANIFEST_BYTES), 0)
-            (restored_from, checkpoint, saved, has_checkpoint), has_read, read_at, present, rows = msgpack.unpackb(raw)
+        with suppress(OSError, ValueError, TypeError, AttributeError):
+            noted, has_read, read_at, present, rows = read_manifest(job.folder / MANIFEST)
+            restored_from, checkpoint, saved, has_checkpoint = noted
             places, details = (
                 Places(job),
                 Details(min(abs(int(restored_from)), job.attempt), str(checkpoint), str(saved), bool(has_checkpoint)),

@@ -1,7 +1,7 @@
 """Judges whether one attempt reads its restored checkpoints before it replaces them. Blocks.
 
 There are two kinds of evidence. inotify gives the order of reads and writes, and works on ``noatime`` mounts. The
-access time shows memory maps, ignores the node's own reads (`snapshots.reading`), and outlasts a restart of the node.
+access time shows memory maps, ignores the node's own reads (`open_quietly`), and outlasts a restart of the node.
 A file without either kind of evidence makes the verdict unknown, because a false alarm is worse than no warning.
 """
 
@@ -13,11 +13,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 
+from p2p.worker.folder_scan import Stamp, open_quietly
 from p2p.worker.resume_check import roles
 from p2p.worker.resume_check.first_access import Access, FirstAccess
 from p2p.worker.snapshots.growth import TAIL_BYTES, ends_with
-from p2p.worker.snapshots.places import Listing, Places, Stamp
-from p2p.worker.snapshots.reading import open_quietly
+from p2p.worker.snapshots.places import Listing, Places
 
 MOST_FILES = 500  # of an attempt are observed: the newest of those that look most like checkpoints
 MOST_HELD = 32  # descriptors of an attempt, which keep the access times of deleted files

@@ -13,10 +13,11 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from p2p.system.job_user import acting
+from p2p.worker.folder_scan import Stamp
 from p2p.worker.snapshots import half_saves, names
 from p2p.worker.snapshots.growth import Growth
 from p2p.worker.snapshots.half_saves import Sign
-from p2p.worker.snapshots.places import Listing, Places, Stamp, user_path
+from p2p.worker.snapshots.places import Listing, Places, user_path
 from p2p.worker.snapshots.rhythm import Change, Rhythm
 from p2p.worker.snapshots.weights import is_weights
 from p2p.worker.snapshots.writers import Writers

@@ -21,12 +21,12 @@ from p2p.transfer.durable import delete, write_behind
 from p2p.transfer.sending.scan import scan
 from p2p.transfer.tree import BadTree, Entry, Tree, tree_of
 from p2p.worker import folder_paths
+from p2p.worker.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots import manifest
 from p2p.worker.snapshots.growth import ends_with
 from p2p.worker.snapshots.manifest import Manifest
 from p2p.worker.snapshots.names import parent_of
-from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, HISTORY, OUTPUTS, Listing, Places, Stamp, user_path
-from p2p.worker.snapshots.reading import open_quietly
+from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, HISTORY, OUTPUTS, Listing, Places, user_path
 
 STAGING = "staging"  # in the store's folder
 PINNED = 100  # this many of the newest files are opened first, so the job can replace them during the copy

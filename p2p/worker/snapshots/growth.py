@@ -5,9 +5,8 @@ from __future__ import annotations
 import os
 from dataclasses import dataclass
 
+from p2p.worker.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots import names
-from p2p.worker.snapshots.places import Stamp
-from p2p.worker.snapshots.reading import open_quietly
 from p2p.worker.snapshots.weights import is_weights
 
 TAIL_BYTES = 64

@@ -8,10 +8,10 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator
 from typing import NamedTuple
 
+from p2p.worker.folder_scan import open_quietly
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import Listing, user_path
-from p2p.worker.snapshots.reading import open_quietly
 from p2p.worker.snapshots.weights import is_weights
 
 MOST_READ = 200  # of the changed files, the newest

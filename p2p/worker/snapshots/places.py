@@ -6,46 +6,19 @@ A path in a listing starts with the prefix of its place: ``outputs/…``, ``chec
 from __future__ import annotations
 
 import os
-import stat
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Set
 from pathlib import Path
 from typing import NamedTuple
 
 from coordination.jobs.values.output_paths import outermost
 from p2p.system.job_user import acting
-from p2p.transfer.sending.choose import MADE_ANEW, MARKS, OF_A_NODE
+from p2p.transfer.sending.choose import MADE_ANEW
+from p2p.worker.folder_scan import ENVIRONMENT_MARKS, NODE_MARKS, Stamp, walk
 from p2p.worker.local_job import LocalJob
 
 OUTPUTS, CHECKPOINTS, DECLARED = b"outputs", b"checkpoints", b"declared"
 HISTORY = b"metrics"  # beside them in the tree of a snapshot: `p2p.features.experiments.metrics.history`
 _NOT_SOURCE = frozenset(map(os.fsencode, MADE_ANEW))
-_ENVIRONMENT = frozenset(map(os.fsencode, MARKS))
-_NODE_DATA = frozenset(map(os.fsencode, OF_A_NODE))
-_GONE = (FileNotFoundError, NotADirectoryError)
-
-
-class Stamp(NamedTuple):
-    """Identifies one version of a file, link or directory."""
-
-    mode: int
-    size: int
-    mtime_ns: int
-    ctime_ns: int
-    inode: int
-
-    @classmethod
-    def of(cls, status: os.stat_result) -> Stamp:
-        return cls(status.st_mode, status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino)
-
-    @property
-    def is_file(self) -> bool:
-        return stat.S_ISREG(self.mode)
-
-    @property
-    def is_directory(self) -> bool:
-        return stat.S_ISDIR(self.mode)
-
-
 Listing = dict[bytes, Stamp]
 
 
@@ -106,38 +79,17 @@ def list_place(place: Place) -> Listing:
     except OSError:
         return {}
     is_named = place.prefix.startswith(DECLARED + b"/")
-    listing = {place.prefix: top} if is_named else {}
-    waiting = [(place.prefix, os.fsencode(place.path))] if top.is_directory else []
-    while waiting:
-        prefix, directory = waiting.pop()
-        try:
-            with os.scandir(directory) as found:
-                entries = list(found)
-        except OSError:
-            continue  # gone, or unreadable, which is reported when it is stored
-        if prefix != place.prefix and place.prefix.startswith(DECLARED) and _is_foreign(place, entries):
-            del listing[prefix]
-            continue
-        for entry in entries:
-            path = prefix + b"/" + entry.name
-            if path in place.skipped or (place.is_project and entry.name in _NOT_SOURCE):
-                continue
-            try:
-                status = entry.stat(follow_symlinks=False)
-            except _GONE:
-                continue
-            except OSError:  # its directory cannot be searched
-                listing[path] = Stamp(stat.S_IFREG, 0, 0, 0, 0)
-                continue
-            listing[path] = Stamp.of(status)
-            if stat.S_ISDIR(status.st_mode):
-                waiting.append((path, entry.path))
-    return listing
+    listing, start = {place.prefix: top} if is_named else {}, place.prefix + b"/"
 
+    def skips(path: bytes, name: bytes) -> bool:
+        return start + path in place.skipped or (place.is_project and name in _NOT_SOURCE)
 
-def _is_foreign(place: Place, entries: Iterable[os.DirEntry[bytes]]) -> bool:
-    names = {entry.name for entry in entries}
-    return names >= _NODE_DATA or (place.is_project and not names.isdisjoint(_ENVIRONMENT))
+    def is_foreign(path: bytes, names: Set[bytes]) -> bool:
+        is_environment = place.is_project and not ENVIRONMENT_MARKS.isdisjoint(names)
+        return place.prefix.startswith(DECLARED) and (is_environment or names >= NODE_MARKS)
+
+    # An unreadable directory is reported when it is stored.
+    return listing | {start + one.path: one.stamp for one in walk(place.path, skips=skips, is_foreign=is_foreign)}
 
 
 def user_path(path: bytes) -> str:

@@ -20,10 +20,11 @@ from p2p.filestore.store import Store
 from p2p.transfer.content import hash_file
 from p2p.transfer.durable import delete
 from p2p.transfer.tree import Entry, Tree, check_entry
+from p2p.worker.folder_scan import Stamp
 from p2p.worker.snapshots import manifest
 from p2p.worker.snapshots.manifest import Manifest
 from p2p.worker.snapshots.names import parent_of
-from p2p.worker.snapshots.places import CHECKPOINTS, HISTORY, Place, Places, Stamp, list_place
+from p2p.worker.snapshots.places import CHECKPOINTS, HISTORY, Place, Places, list_place
 
 ASIDE = ".p2p-replaced"  # beside an output in a directory of the host
 

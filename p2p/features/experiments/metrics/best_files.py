@@ -11,9 +11,9 @@ from collections.abc import Mapping
 from contextlib import suppress
 
 from p2p.transfer.content import hash_file
+from p2p.worker.folder_scan import open_quietly
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.places import Places, user_path
-from p2p.worker.snapshots.reading import open_quietly
 from p2p.worker.snapshots.restore import Contents
 
 MOST_FILES = 20

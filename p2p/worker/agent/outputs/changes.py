@@ -11,16 +11,18 @@ from __future__ import annotations
 import os
 import re
 import stat
+import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Set
 from pathlib import Path
 from typing import NamedTuple
 
 import msgpack
 
 from p2p.system.portable import READ_NO_FOLLOW
-from p2p.transfer.sending.choose import MADE_ANEW, MARKS, OF_A_NODE
+from p2p.transfer.sending.choose import MADE_ANEW
 from p2p.worker.folder_layout import JUPYTER
+from p2p.worker.folder_scan import ENVIRONMENT_MARKS, NODE_MARKS, UNKNOWN, Stamp, read_manifest, walk
 from p2p.worker.local_job import LocalJob
 
 MANIFEST = "work.manifest"
@@ -29,7 +31,7 @@ CACHES = MADE_ANEW | {
     "node_modules", "__pypackages__", ".eggs", ".cache", ".npm", ".nv", ".triton", ".hypothesis", "dask-worker-space",
     "dask-scratch-space",
 }  # fmt: skip
-_CACHES, _MARKS, _OF_A_NODE = (frozenset(map(os.fsencode, names)) for names in (CACHES, MARKS, OF_A_NODE))
+_CACHES = frozenset(map(os.fsencode, CACHES))
 _CACHE_SUFFIXES = (b".egg-info", b".dist-info", b".pyc")
 _CORE_NAME = re.compile(rb"core(\..+)?", re.DOTALL)
 _ELF_CORE = re.compile(rb"\x7fELF.{12}(\x04\x00|\x00\x04)", re.DOTALL)  # e_type is ET_CORE, in either byte order
@@ -52,7 +54,7 @@ def start_folder(job: LocalJob) -> bytes:
 def record_start(job: LocalJob) -> None:
     if not job.spec.has_work_folder:
         return
-    found = {path: _version(status) for path, status in _walk(job)}
+    found = {path: stamp.last_change for path, stamp in _results(job)}
     manifest = job.folder / MANIFEST
     manifest.write_bytes(msgpack.packb(found))
     # A write in the same clock tick as the copy would leave a file's ctime unchanged, so wait for the next tick.
@@ -66,17 +68,21 @@ def record_start(job: LocalJob) -> None:
 
 
 def changes(job: LocalJob) -> Iterator[Change]:
+    return (Change(path, stamp.size if stamp.is_file else 0, stamp.is_link) for path, stamp in changed(job))
+
+
+def changed(job: LocalJob) -> Iterator[tuple[bytes, Stamp]]:
     """The files and symbolic links that differ from the manifest, without core dumps."""
     if not job.spec.has_work_folder or job.started_ms is None:
         return
-    before = _read_manifest(job.folder / MANIFEST)
-    for path, status in _walk(job):
-        if before is None:  # an older release started the attempt, or the job deleted the manifest
-            is_changed = status.st_ctime_ns >= job.started_ms * 1_000_000
+    before = read_manifest(job.folder / MANIFEST, sys.maxsize)
+    for path, stamp in _results(job):
+        if not isinstance(before, dict):  # an older release started the attempt, or the job deleted the manifest
+            is_changed = stamp.ctime_ns >= job.started_ms * 1_000_000
         else:
-            is_changed = before.get(path) != _version(status)
+            is_changed = before.get(path) != stamp.last_change
         if is_changed and not _is_core_dump(job.work, path):
-            yield Change(path, status.st_size if stat.S_ISREG(status.st_mode) else 0, stat.S_ISLNK(status.st_mode))
+            yield path, stamp
 
 
 def strays(job: LocalJob) -> Iterator[Change]:
@@ -94,41 +100,22 @@ def strays(job: LocalJob) -> Iterator[Change]:
                     yield Change(os.path.relpath(path, os.fsencode(job.folder)), status.st_size, is_link=False)
 
 
-def _version(status: os.stat_result) -> tuple[int, int]:
-    return status.st_size, status.st_ctime_ns
-
-
-def _read_manifest(path: Path) -> dict[bytes, tuple[int, int]] | None:
-    try:
-        found = msgpack.unpackb(path.read_bytes(), use_list=False) if path.is_file() else None
-    except (OSError, ValueError, TypeError, msgpack.UnpackException):
-        return None
-    return found if isinstance(found, dict) else None
-
-
-def _walk(job: LocalJob) -> Iterator[tuple[bytes, os.stat_result]]:
+def _results(job: LocalJob) -> Iterator[tuple[bytes, Stamp]]:
     """Every file, symbolic link and unreadable directory that could be a result."""
-    top, excluded, start = os.fsencode(job.work) + b"/", _excluded(job), start_folder(job) + b"/"
-    waiting = [] if b"" in excluded or os.path.islink(job.work) else [b""]  # noqa: PTH114 - Path raises EACCES
-    while waiting:
-        folder = waiting.pop()
-        try:
-            with os.scandir(top + folder) as found:
-                entries = {entry.name: entry for entry in found}
-        except OSError:
-            if folder and (status := _status(top + folder[:-1])) is not None:
-                yield folder[:-1], status
-            continue
-        if not start.startswith(folder) and _is_environment(entries):
-            continue
-        for name, entry in entries.items():
-            path = folder + name
-            if name in _CACHES or name.endswith(_CACHE_SUFFIXES) or path in excluded:
-                continue
-            if entry.is_dir(follow_symlinks=False):
-                waiting.append(path + b"/")
-            elif (status := _status(entry.path)) and (stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode)):
-                yield path, status
+    excluded, start = _excluded(job), start_folder(job) + b"/"
+
+    def skips(path: bytes, name: bytes) -> bool:
+        return name in _CACHES or name.endswith(_CACHE_SUFFIXES) or path in excluded
+
+    def is_foreign(path: bytes, names: Set[bytes]) -> bool:
+        """Whether it is an environment, a tagged cache, a target of ``pip install`` or a node's data folder."""
+        is_marked = not ENVIRONMENT_MARKS.isdisjoint(names) or names >= NODE_MARKS
+        return not start.startswith(path + b"/") and (is_marked or any(name.endswith(b".dist-info") for name in names))
+
+    if b"" not in excluded and not os.path.islink(job.work):  # noqa: PTH114 - Path raises EACCES
+        for path, stamp, is_unreadable in walk(job.work, skips=skips, is_foreign=is_foreign):
+            if is_unreadable or stamp.is_link or (stamp.is_file and stamp is not UNKNOWN):
+                yield path, stamp
 
 
 def _status(path: bytes) -> os.stat_result | None:
@@ -148,12 +135,6 @@ def _excluded(job: LocalJob) -> set[bytes]:
 def _normal(path: bytes) -> bytes:
     path = os.path.normpath(path)
     return b"" if path == b"." else path
-
-
-def _is_environment(entries: dict[bytes, os.DirEntry[bytes]]) -> bool:
-    """Whether a directory is an environment, a tagged cache, a target of ``pip install`` or a node's data folder."""
-    is_marked = not _MARKS.isdisjoint(entries) or entries.keys() >= _OF_A_NODE
-    return is_marked or any(name.endswith(b".dist-info") for name in entries)
 
 
 def _is_core_dump(work: Path, path: bytes) -> bool:

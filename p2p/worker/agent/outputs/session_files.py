@@ -13,8 +13,9 @@ from contextlib import contextmanager, suppress
 from p2p.system.job_user import acting
 from p2p.worker.agent.outputs.changes import start_folder
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
+from p2p.worker.folder_scan import Stamp
 from p2p.worker.local_job import LocalJob
-from p2p.worker.snapshots.places import DECLARED, Listing, Place, Places, Stamp, list_place
+from p2p.worker.snapshots.places import DECLARED, Listing, Place, Places, list_place
 from p2p.worker.snapshots.writers import JobWriters
 
 

@@ -16,12 +16,12 @@ import pytest
 from p2p.features.experiments.metric_watch import MetricWatch
 from p2p.transfer.tree import Entry
 from p2p.worker.agent.resume_reports import ResumeReports
+from p2p.worker.folder_scan import open_quietly
 from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.local_job import LocalJob
 from p2p.worker.resume_check import checks, restored, roles
 from p2p.worker.resume_check.checks import ResumeChecks
 from p2p.worker.resume_check.first_access import FirstAccess
-from p2p.worker.snapshots.reading import open_quietly
 from p2p.worker.snapshots.restore import Contents
 
 RESUMED, UNDECIDED, RESTARTED, UNKNOWN = (True, False), (False, False), (False, True), (None, False)

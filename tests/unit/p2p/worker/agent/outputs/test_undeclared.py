@@ -10,13 +10,14 @@ import time
 from pathlib import Path
 from typing import Any
 
+import msgpack
 import pytest
 
 from coordination.job_warnings import drops_results, joined, split
 from p2p.runner.client import ActivitySample
 from p2p.worker.agent.activity import changed_progress
 from p2p.worker.agent.outputs import unprotected_files
-from p2p.worker.agent.outputs.changes import MANIFEST
+from p2p.worker.agent.outputs.changes import MANIFEST, changes
 from p2p.worker.agent.outputs.undeclared import KEEP_SCRIPT, LARGE_BYTES, UndeclaredFiles
 from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.local_job import LocalJob
@@ -185,3 +186,12 @@ def test_even_a_small_model_that_is_not_kept_is_named(tmp_path: Path, path: str)
     write(job.folder, path)
     (warning,) = UndeclaredFiles().left_behind(job)
     assert (path.removeprefix("work/") in warning, "given" in warning) == (True, False)
+
+
+def test_manifest_of_a_released_node_is_understood(tmp_path: Path) -> None:
+    job = started(tmp_path)
+    for name in ("old", "new"):
+        write(job.work, name, size=3)
+    status = (job.work / "old").stat()
+    (job.folder / MANIFEST).write_bytes(msgpack.packb({b"old": [status.st_size, status.st_ctime_ns]}))
+    assert [change.path for change in changes(job) if change.path in (b"old", b"new")] == [b"new"]

@@ -1,0 +1,117 @@
+"""Scans a job's directories, for its snapshots, its undeclared outputs and its files with metrics. Blocks."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Callable, Iterator, Set
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import msgpack
+
+from p2p.system.portable import READ_NO_FOLLOW
+from p2p.transfer.content import read_fully
+from p2p.transfer.sending.choose import MARKS, OF_A_NODE
+from p2p.worker.reports.report_file import opened
+
+MOST_MANIFEST_BYTES = 64 << 20
+ENVIRONMENT_MARKS = frozenset(map(os.fsencode, MARKS))  # any of them shows an environment or a tagged cache
+NODE_MARKS = frozenset(map(os.fsencode, OF_A_NODE))  # all of them show a node's data folder
+_GONE = (FileNotFoundError, NotADirectoryError)
+
+
+class Stamp(NamedTuple):
+    """Identifies one version of a file, link or directory. Manifests store `last_change` or `last_write`."""
+
+    mode: int
+    size: int
+    mtime_ns: int
+    ctime_ns: int
+    inode: int
+
+    @classmethod
+    def of(cls, status: os.stat_result) -> Stamp:
+        return cls(status.st_mode, status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino)
+
+    @property
+    def is_file(self) -> bool:
+        return stat.S_ISREG(self.mode)
+
+    @property
+    def is_link(self) -> bool:
+        return stat.S_ISLNK(self.mode)
+
+    @property
+    def is_directory(self) -> bool:
+        return stat.S_ISDIR(self.mode)
+
+    @property
+    def last_change(self) -> tuple[int, int]:
+        """Differs after anything was done to the file, because a program cannot set a ctime."""
+        return self.size, self.ctime_ns
+
+    @property
+    def last_write(self) -> tuple[int, int]:
+        """Stays the same if the file is only linked or gets other permissions. Sorts by age."""
+        return self.mtime_ns, self.size
+
+
+UNKNOWN = Stamp(stat.S_IFREG, 0, 0, 0, 0)  # of an entry whose directory cannot be searched
+
+
+class Found(NamedTuple):
+    path: bytes  # relative to the top
+    stamp: Stamp
+    is_unreadable: bool = False  # a directory that cannot be listed
+
+
+def walk(
+    top: Path, *, skips: Callable[[bytes, bytes], bool], is_foreign: Callable[[bytes, Set[bytes]], bool]
+) -> Iterator[Found]:
+    """Everything below `top`, with directories before their contents. No link below it is followed. An entry is left
+    out if it `skips` its path and name, and a directory also if it `is_foreign` by its path and the names in it."""
+    waiting = [(b"", UNKNOWN, os.fsencode(top))]
+    while waiting:
+        folder, folder_stamp, location = waiting.pop()
+        try:
+            with os.scandir(location) as listed:
+                entries = {entry.name: entry for entry in listed}
+        except OSError as error:
+            if folder:
+                yield Found(folder, folder_stamp, is_unreadable=not isinstance(error, _GONE))
+            continue
+        if folder:
+            if is_foreign(folder, entries.keys()):
+                continue
+            yield Found(folder, folder_stamp)
+        for name, entry in entries.items():
+            if skips(path := folder + b"/" + name if folder else name, name):
+                continue
+            try:
+                stamp = Stamp.of(entry.stat(follow_symlinks=False))
+            except _GONE:
+                continue
+            except OSError:
+                stamp = UNKNOWN
+            if stamp.is_directory:
+                waiting.append((path, stamp, entry.path))
+            else:
+                yield Found(path, stamp)
+
+
+def read_manifest(path: Path, most_bytes: int = MOST_MANIFEST_BYTES) -> Any:
+    """What the node has noted in an attempt's folder, or None. The job may have put anything in its place."""
+    with opened(path) as handle, suppress(OSError, ValueError, TypeError, msgpack.UnpackException):
+        if handle is not None:
+            return msgpack.unpackb(read_fully(handle, min(os.fstat(handle).st_size, most_bytes), 0), use_list=False)
+    return None
+
+
+def open_quietly(location: bytes) -> int:
+    """A descriptor for reading that leaves the access time to the job's own reads. Raises OSError."""
+    try:
+        return os.open(location, READ_NO_FOLLOW | os.O_NOATIME)
+    except PermissionError:  # only the file's owner may use the flag
+        return os.open(location, READ_NO_FOLLOW)
