@@ -37,7 +37,7 @@ from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.agent.job_secrets import JobSecrets
 from p2p.worker.agent.job_snapshots import TURN_SECONDS
 from p2p.worker.agent.logs.job_logs import JobLogs
-from p2p.worker.agent.outputs import unprotected_files
+from p2p.worker.agent.outputs.undeclared import watch_unprotected
 from p2p.worker.agent.resume_reports import ResumeReports
 from p2p.worker.allocations import Allocations
 from p2p.worker.hooks import CannotStart
@@ -484,7 +484,7 @@ class WorkerPullLoop(Loop):
 
     async def _warn_of_unprotected_files(self) -> None:
         if self.files is not None:
-            await unprotected_files.watch(self.files.undeclared, self.allocations)
+            await watch_unprotected(self.files.undeclared, self.allocations)
 
     async def _sample(self) -> dict[Key, ActivitySample]:
         """Samples each attempt's resource use. Returns {} if the runner is slow, so that leases are renewed in time."""

@@ -1,7 +1,17 @@
-"""A node's support for jobs with an `image`.
+"""Runs a job with an `image` in a container of Docker, Podman or Apptainer.
 
-`engines` finds Docker, Podman or Apptainer and knows their command lines, and `gpus` their ways to pass GPUs. `images`
-pulls a job's image. `launch` decides what the container gets, and builds the command of its keeper
-(`p2p.runner.containers`). `node_python` makes the node's Python, and with it ``p2pctl`` and ``p2p-engine``, work in any
-image.
+`node` registers `images.Images` as a hook of the worker (`p2p.worker.hooks`). Start there.
+
+1. `engines` finds an engine and knows its command lines, and `gpus` its way to pass GPUs. The node then advertises it.
+2. `images` pulls a job's image, after its secrets are fetched and before its folder is built.
+3. `launch` decides what the container gets, and builds the command that the runner starts. `node_python` makes the
+   node's Python, and with it ``p2pctl`` and ``p2p-engine``, work in any image.
+
+Parts elsewhere:
+
+- `coordination.jobs.values.images` has the syntax of references, and `coordination.jobs.features` keeps a job with an
+  image off the nodes without an engine.
+- `p2p.runner.containers` has the processes: the *keeper* that stands in for the command on the host, the container's
+  first process, and the removal of leftovers. They are part of the runner, because they outlive the node.
+- `p2p.features.environments` runs a `setup` in the image, and `p2p.features.interactive` enters a running container.
 """

@@ -1,6 +1,22 @@
-"""Builds a job's environment or runs its setup, and gives the result to later jobs (docs/internals/environments.md).
+"""Builds a job's `environment` or runs its `setup` once, and gives the result to later jobs.
 
-A `recipes.Recipe` is a shell script and the things that define its result. `build` runs it in a copy of the job's
-folder, while `read_tracer` records which files it opens. `capture` stores what it changed as a tree, and `install` puts
-that into a job's folder. `p2p.features.environments.worker` decides when a result can be reused.
+`node` registers `worker.JobSetup`, which the worker calls between unpacking a job's working directory and placing its
+inputs (`p2p.worker.hooks.Setup`). Start there. It goes through these steps:
+
+1. `recipes` turns the job's fields into a shell script, and `uv_run` does so for a ``uv run`` command.
+2. `reuse` decides whether an earlier `result` fits, by the files of the `project` and by the `host`.
+3. Otherwise `build` runs the script in a copy of the job's folder, with the caches of `installers`. `live_log` shows
+   its output to the jobs that wait, and `capture` stores what it changed as a tree.
+4. `placer` mounts or copies the result into the job's folder, `install` adapts it to that path, and `activation` gives
+   the job its variables.
+
+Parts elsewhere:
+
+- `coordination.jobs.values.environment_files` knows the file formats, and `coordination.jobs.locality` has the tag by
+  which placement prefers a node that has the result.
+- `p2p.filestore.tree_cache` shares results between nodes.
+- `p2p.worker.environments` has two programs that run inside a build. The runner takes no part in a build, which is a
+  `p2p.worker.side_process`, or runs in the job's image (`p2p.features.containers`).
+
+docs/internals/environments.md has the design.
 """

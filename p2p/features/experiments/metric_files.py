@@ -19,7 +19,8 @@ from p2p.system.job_user import acting
 from p2p.worker.agent.outputs.changes import changed
 from p2p.worker.folder_scan import UNKNOWN, Stamp, read_manifest
 from p2p.worker.local_job import LocalJob
-from p2p.worker.snapshots.places import DECLARED, Place, Places, list_place
+from p2p.worker.snapshots import names
+from p2p.worker.snapshots.places import DECLARED, Listing, Place, Places, list_place
 from p2p.worker.snapshots.restore import Contents
 
 MANIFEST = "metrics.manifest"  # in the attempt's folder: the files that were in its places before it started
@@ -100,3 +101,12 @@ def _versions(found: Iterable[tuple[bytes, Stamp]]) -> dict[bytes, Version]:
         for path, stamp in found
         if is_metric_file(os.fsdecode(path.rpartition(b"/")[2])) and stamp is not UNKNOWN
     }
+
+
+def last_save(listing: Listing) -> float:
+    """When a job last saved its state, as a unix time. A program without weights may resume from any file, even from a
+    log, as Optuna does."""
+    files = {path: stamp for path, stamp in listing.items() if stamp.is_file}
+    state = {path: stamp for path, stamp in files.items() if not names.is_log(path)}
+    saved = state if any(map(names.may_be_weights, state)) else files
+    return max((stamp.mtime_ns for stamp in saved.values()), default=0) / 1e9

@@ -34,7 +34,6 @@ from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.reports import progress_log, report_file
 from p2p.worker.snapshots.places import Listing
 from p2p.worker.snapshots.restore import Contents
-from p2p.worker.snapshots.save_time import last_save
 from p2p.worker.snapshots.watcher import Metrics
 
 log = logging.getLogger(__name__)
@@ -188,7 +187,7 @@ class MetricWatch(AttemptHook, MetricReader):
     def for_snapshot(self, job: LocalJob, listing: Listing) -> Metrics:
         if job.rank:
             return Metrics()
-        attempt, saved_at = self._attempt(job), last_save(listing)
+        attempt, saved_at = self._attempt(job), metric_files.last_save(listing)
         with suppress(OSError):
             saved_at = max(saved_at, (job.folder / CHECKPOINT_FILE).lstat().st_mtime)
         listed = frozenset(path for path in listing if is_metric_file(os.fsdecode(path.rpartition(b"/")[2])))

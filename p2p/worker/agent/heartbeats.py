@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.heartbeats import Beat
@@ -13,13 +13,13 @@ from p2p.runner.client import ActivitySample
 from p2p.system.tasks import wait_for_event
 from p2p.worker.agent.activity import activity_of, changed_progress, gpu_use_of
 from p2p.worker.agent.dispatcher_client import DispatcherClient
-from p2p.worker.agent.progress_outbox import ProgressOutbox
 from p2p.worker.allocations import Allocations
 from p2p.worker.local_job import Key, LocalJob
 
 BEAT_GAP_SECONDS = 0.05  # starts within this time are reported together
 LOOK_SECONDS = 0.5  # between checks of what jobs wait for before they start
 STRICT_SHARE = 0.8  # of a lease: a strict job is stopped this long after the last renewal
+REPEATED_BYTES = 1 << 20  # of repeated progress reports in one heartbeat; the others follow in the next ones
 
 
 class Heartbeats:
@@ -135,3 +135,33 @@ class Heartbeats:
         if self._dispatcher.mono_ms() - self._renewed_at >= self._lease_seconds * 1000 * STRICT_SHARE:
             strict = [job for job in self._allocations.jobs.values() if job.spec.fence == "strict"]
             await self._stop([Notice(job.id, job.attempt, "lease_lost") for job in strict])
+
+
+class ProgressOutbox:
+    """The newest progress report of each running attempt.
+
+    A leader keeps progress only in memory, and a job may not write its progress again for hours. Each report is
+    therefore sent until a heartbeat that carries it gets a response, and again to every new leader.
+    """
+
+    def __init__(self) -> None:
+        self._newest: dict[Key, bytes] = {}
+        self._unsent: set[Key] = set()
+
+    def repeat_all(self) -> None:
+        """Notes that the leader may not have any of the reports."""
+        self._unsent = set(self._newest)
+
+    def due(self, changed: Mapping[Key, bytes], running: Collection[Key]) -> dict[Key, bytes]:
+        """The reports for the next heartbeat: those that have `changed`, and earlier ones that the leader lacks."""
+        self._newest = {key: report for key, report in {**self._newest, **changed}.items() if key in running}
+        self._unsent = self._newest.keys() & self._unsent.union(changed)
+        due, room = dict(changed), REPEATED_BYTES
+        for key in self._unsent.difference(changed):
+            if (room := room - len(self._newest[key])) < 0:
+                break
+            due[key] = self._newest[key]
+        return due
+
+    def sent(self, keys: Iterable[Key]) -> None:
+        self._unsent.difference_update(keys)

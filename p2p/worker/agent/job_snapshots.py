@@ -41,10 +41,10 @@ from p2p.worker.resume_check.checks import ResumeChecks
 from p2p.worker.snapshots import names
 from p2p.worker.snapshots.activity import Activity, End
 from p2p.worker.snapshots.capture import STAGING, Capture
+from p2p.worker.snapshots.names import is_weights
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.watcher import Final, Taken, Watcher
-from p2p.worker.snapshots.weights import is_weights
 from p2p.worker.snapshots.writers import JobWriters
 
 log = logging.getLogger(__name__)

@@ -7,8 +7,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 
 from p2p.worker.snapshots import names
-from p2p.worker.snapshots.names import parent_of
-from p2p.worker.snapshots.weights import is_weights
+from p2p.worker.snapshots.names import is_weights, parent_of
 
 
 def _words(words: bytes) -> re.Pattern[bytes]:

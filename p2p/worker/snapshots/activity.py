@@ -17,9 +17,9 @@ from p2p.worker.folder_scan import Stamp
 from p2p.worker.snapshots import half_saves, names
 from p2p.worker.snapshots.growth import Growth
 from p2p.worker.snapshots.half_saves import Sign
+from p2p.worker.snapshots.names import is_weights
 from p2p.worker.snapshots.places import Listing, Places, user_path
 from p2p.worker.snapshots.rhythm import Change, Rhythm
-from p2p.worker.snapshots.weights import is_weights
 from p2p.worker.snapshots.writers import Writers
 
 # A file that stays open this long and grows more slowly than a save, such as a memory map, is not being saved.

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 from p2p.worker.folder_scan import Stamp, open_quietly
 from p2p.worker.snapshots import names
-from p2p.worker.snapshots.weights import is_weights
+from p2p.worker.snapshots.names import is_weights
 
 TAIL_BYTES = 64
 APPENDS = 3  # of whole lines, after which a file of any name is a log

@@ -10,9 +10,8 @@ from typing import NamedTuple
 
 from p2p.worker.folder_scan import open_quietly
 from p2p.worker.snapshots import names
-from p2p.worker.snapshots.names import parent_of
+from p2p.worker.snapshots.names import is_weights, parent_of
 from p2p.worker.snapshots.places import Listing, user_path
-from p2p.worker.snapshots.weights import is_weights
 
 MOST_READ = 200  # of the changed files, the newest
 ZIP_END_BYTES = 22 + 65_535  # the end record and the longest comment

@@ -5,8 +5,6 @@ from __future__ import annotations
 import re
 from functools import lru_cache
 
-from p2p.worker.snapshots.weights import is_weights
-
 _NUMBERED = re.compile(rb"[A-Za-z0-9]*[0-9][A-Za-z0-9]*(?:\.[0-9]+)*")
 _COUNTED = re.compile(rb"([A-Za-z]+)[0-9]+")
 _LOG = re.compile(
@@ -18,6 +16,9 @@ _DRAFT = re.compile(
 _ALWAYS_OPEN = re.compile(rb"(?:^|\.)lock$|\.(?:db|sqlite3?)(?:-wal|-shm|-journal)?$", re.IGNORECASE)
 _STATE = re.compile(rb"model|weight|optim|sched|scaler|rng|state|latest|index|meta|shard|rank")
 _SHARD = re.compile(rb"-of-|shard|rank|\.distcp$")
+_WEIGHTS = re.compile(
+    rb"\.(?:pt|pth|ckpt|safetensors|bin|distcp|pkl|pickle|npy|npz|keras|msgpack|joblib|onnx|zip|tar)$|\.data-\d+-of-\d+$"
+)
 
 
 def _name(path: bytes) -> bytes:
@@ -70,3 +71,8 @@ def is_always_open(path: bytes) -> bool:
 
 def parent_of(path: bytes) -> bytes:
     return path.rpartition(b"/")[0]
+
+
+def is_weights(path: bytes) -> bool:
+    """Whether it has the suffix of a format that is useless until the file is complete."""
+    return _WEIGHTS.search(path) is not None

@@ -7,12 +7,14 @@ a second job can run to turn them into its own outputs.
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 import shlex
 import socket
+import time
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
@@ -23,14 +25,17 @@ from p2p.system.job_user import acting, as_node
 from p2p.transfer.sending.scan import Scanned, scan
 from p2p.transfer.tree import MAX_ENTRIES, shown
 from p2p.worker.agent.outputs.changes import Change, changes, record_start, start_folder, strays
+from p2p.worker.allocations import Allocations
 from p2p.worker.job_folders import protect
 from p2p.worker.local_job import LocalJob
-from p2p.worker.snapshots.weights import is_weights
+from p2p.worker.snapshots.names import is_weights
 
 log = logging.getLogger(__name__)
 
 LARGE_BYTES = 5_000_000  # unkept files cause a warning from this total size; model weights always do
 KEEP_SCRIPT, KEEP_LIST = "keep-files", "keep-files.list"  # in the attempt's folder
+CHECK_SECONDS = 15.0  # the shortest interval of `watch_unprotected`, and the age at which it first checks a job
+CPU_SHARE = 0.0025  # of one core, for all jobs of the node: large directories lengthen the interval
 
 
 class Collected(NamedTuple):
@@ -223,3 +228,21 @@ def _matters(found: Sequence[Change]) -> bool:
 
 def _size(found: Sequence[Change]) -> int:
     return sum(change.size for change in found)
+
+
+async def watch_unprotected(undeclared: UndeclaredFiles, allocations: Allocations) -> None:
+    """Warns, in its progress, about a running job that writes large files which no snapshot covers."""
+    pause = CHECK_SECONDS
+    while True:
+        await asyncio.sleep(pause)
+        jobs = [job for job in allocations.jobs.values() if job.spec.has_work_folder]
+        pause = await asyncio.to_thread(check_unprotected, undeclared, jobs) if jobs else CHECK_SECONDS
+
+
+def check_unprotected(undeclared: UndeclaredFiles, jobs: Iterable[LocalJob]) -> float:
+    """Updates the warning of each job, and returns the seconds until the next check. Blocks."""
+    cpu_before, started_by_ms = time.thread_time(), (time.time() - CHECK_SECONDS) * 1000
+    for job in jobs:
+        if job.started_ms is not None and job.started_ms <= started_by_ms and not job.ended:
+            job.heartbeat.unprotected_warning = undeclared.unprotected(job)
+    return max(CHECK_SECONDS, (time.thread_time() - cpu_before) / CPU_SHARE)

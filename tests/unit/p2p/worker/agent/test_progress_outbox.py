@@ -1,6 +1,6 @@
 """Progress reports are repeated until the current leader has them."""
 
-from p2p.worker.agent.progress_outbox import MOST_BYTES, ProgressOutbox
+from p2p.worker.agent.heartbeats import REPEATED_BYTES, ProgressOutbox
 
 A, B = ("a", 1), ("b", 1)
 
@@ -23,7 +23,7 @@ def test_new_leader_gets_the_newest_reports_of_running_attempts():
 
 def test_large_reports_are_repeated_over_several_heartbeats():
     outbox = ProgressOutbox()
-    outbox.sent(outbox.due(dict.fromkeys([A, B], b"x" * MOST_BYTES), [A, B]))
+    outbox.sent(outbox.due(dict.fromkeys([A, B], b"x" * REPEATED_BYTES), [A, B]))
     outbox.repeat_all()
     outbox.sent(first := outbox.due({}, [A, B]))
     assert sorted([*first, *outbox.due({}, [A, B])]) == [A, B]

@@ -16,9 +16,8 @@ import pytest
 from coordination.job_warnings import drops_results, joined, split
 from p2p.runner.client import ActivitySample
 from p2p.worker.agent.activity import changed_progress
-from p2p.worker.agent.outputs import unprotected_files
 from p2p.worker.agent.outputs.changes import MANIFEST, changes
-from p2p.worker.agent.outputs.undeclared import KEEP_SCRIPT, LARGE_BYTES, UndeclaredFiles
+from p2p.worker.agent.outputs.undeclared import KEEP_SCRIPT, LARGE_BYTES, UndeclaredFiles, check_unprotected
 from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.local_job import LocalJob
 
@@ -141,7 +140,7 @@ def test_running_job_has_the_warning_in_its_progress_until_the_files_are_gone(tm
     job.started_ms, job.heartbeat.checkpoint_problem = 1, "checkpoint.json is not JSON"
 
     def reported() -> str:
-        unprotected_files.check(POLICY, [job])
+        check_unprotected(POLICY, [job])
         sample = ActivitySample(
             job=job.id, attempt=1, cpu_seconds=0, rss_mb=0, stdout_bytes=0, stderr_bytes=0, progress_mtime_ms=0
         )
