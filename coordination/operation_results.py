@@ -16,14 +16,17 @@ from coordination.reads.failed_attempts import FailedAttempt, NodeFailures
 from coordination.responses import AsOf, At, says
 
 
-class ActiveWorker(TypedDict):
+class WorkerCounts(TypedDict):
+    assigned: Annotated[int, says("number of jobs in progress")]
+    completed: int
+    failed: int
+
+
+class ActiveWorker(WorkerCounts):
     """A worker with a heartbeat within the last lease time."""
 
     node: str
     last_heartbeat: At
-    assigned: Annotated[int, says("number of jobs in progress")]
-    completed: int
-    failed: int
 
 
 class QueueFigures(TypedDict):
@@ -58,12 +61,9 @@ class QueueStatus(QueueFigures):
     as_of: AsOf
 
 
-class Assignment(TypedDict):
+class Assignment(WorkerCounts):
     """The job counts of one worker."""
 
-    assigned: Annotated[int, says("number of jobs in progress")]
-    completed: int
-    failed: int
     last_heartbeat: At | None
 
 

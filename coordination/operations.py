@@ -214,39 +214,21 @@ class Operations:
         return f"; {'all' if len(groups) == 1 else 'most'} of them with: {groups[0].error}"
 
     def _active_workers(self, worker_rows: list[WorkerCounts], now: int) -> list[results.ActiveWorker]:
-        leases = self._dispatcher.leases
-        by_name = {row.worker: row for row in worker_rows}
-        rows: list[results.ActiveWorker] = []
-        for worker, at in sorted(leases.seen_at.copy().items()):
-            if now - at <= leases.lease_ms:
-                row = by_name.get(worker)
-                rows.append(
-                    {
-                        "node": worker,
-                        "last_heartbeat": leases.seen_ms.get(worker, 0) / 1000,
-                        "assigned": row.assigned if row else 0,
-                        "completed": row.completed if row else 0,
-                        "failed": row.failed if row else 0,
-                    }
-                )
-        return rows
+        leases, rows = self._dispatcher.leases, {row.worker: row for row in worker_rows}
+        return [
+            {"node": worker, "last_heartbeat": leases.seen_ms.get(worker, 0) / 1000, **_counts(rows.get(worker))}
+            for worker, at in sorted(leases.seen_at.copy().items())
+            if now - at <= leases.lease_ms
+        ]
 
     async def assignment_status(self) -> dict[str, results.Assignment]:
         """The body of ``/work_assignment_status``, by worker."""
-        worker_rows = await self._dispatcher.ask(lambda reader: reader.workers())
+        rows = {row.worker: row for row in await self._dispatcher.ask(lambda reader: reader.workers())}
         seen = self._dispatcher.leases.seen_ms.copy()
-        rows: dict[str, results.Assignment] = {
-            worker: {"assigned": 0, "completed": 0, "failed": 0, "last_heartbeat": at / 1000}
-            for worker, at in seen.items()
+        return {
+            worker: {**_counts(rows.get(worker)), "last_heartbeat": seen[worker] / 1000 if worker in seen else None}
+            for worker in sorted({*seen, *rows})
         }
-        for row in worker_rows:
-            rows[row.worker] = {
-                "assigned": row.assigned,
-                "completed": row.completed,
-                "failed": row.failed,
-                "last_heartbeat": seen[row.worker] / 1000 if row.worker in seen else None,
-            }
-        return dict(sorted(rows.items()))
 
     async def history(self, minutes: Any = 60) -> History:
         """The body of ``/work_queue/history``: statistics per minute, oldest first, including the current minute.
@@ -725,6 +707,12 @@ def _shown_schedule(row: ScheduleRecord) -> ScheduleRecord:
     """The schedule, with the credentials of its job masked."""
     body = row["schedule"]
     return {**row, "schedule": {**body, "job": masked({**body["job"]})}}
+
+
+def _counts(row: WorkerCounts | None) -> results.WorkerCounts:
+    if row is None:
+        return {"assigned": 0, "completed": 0, "failed": 0}
+    return {"assigned": row.assigned, "completed": row.completed, "failed": row.failed}
 
 
 def _nest(totals: dict[tuple[str, str], int]) -> dict[str, dict[str, int]]:

@@ -228,12 +228,13 @@ async def mark(request: web.Request, body: MarkBody) -> Json[Mark]:
         raise InvalidInput("remove", f"belongs to drain, not to {verb}")
     reason = FOR_REMOVAL + body.reason if body.remove else body.reason
     marks = await node_context.operations.mark_node(node_id, verb, reason, body.deadline_seconds)
-    row: Mark = {"node": node_id, "departure": None}
+    row: Mark = {"node": node_id}
     row = {**row, **member, **marks} if (member := node_context.nodes().get(node_id)) else {**row, **marks}
     if verb == "undrain":
         await removals(node_context).readmit(node_id, new_certificate=False)
     elif body.remove and reason.endswith(DONE):
         row["lock_out"] = await lock_out_if_gone(node_context, node_id)
+    row["departure"] = None
     _add_departure(node_context, node_id, row)
     return answer(request, row)
 

@@ -8,25 +8,12 @@ from aiohttp import web
 from pydantic import Field
 
 from config.submitter import MAX_CHARS
+from coordination import operation_results as results
 from coordination.daemon_manager import DaemonRecord
 from coordination.daemon_types import DaemonType
 from coordination.health import from_a_copy
 from coordination.jobs.field_types import KindName, Number, ShortWord, StrictModel, Text, Whole
 from coordination.leader.monitoring.queue_stats import MINUTES, History
-from coordination.operation_results import (
-    Added,
-    Assignment,
-    Cleared,
-    DaemonDone,
-    Failures,
-    FailuresByNode,
-    Purged,
-    QueueStatus,
-    ReasonGroups,
-    Released,
-    Retried,
-    Stuck,
-)
 from coordination.operations import DEFAULT_STUCK_SECONDS
 from coordination.responses import AsOf
 from coordination.unified_queue_populator import PopulatorHealth
@@ -127,21 +114,21 @@ class QueueHistory(History):
     as_of: AsOf
 
 
-class StuckJobs(Stuck):
+class StuckJobs(results.Stuck):
     as_of: AsOf
 
 
-class FailureList(Failures):
+class FailureList(results.Failures):
     as_of: AsOf
 
 
-class FailedAttempts(FailuresByNode):
+class FailedAttempts(results.FailuresByNode):
     """Failed attempts, by the node on which they ran."""
 
     as_of: AsOf
 
 
-class Reasons(ReasonGroups):
+class Reasons(results.ReasonGroups):
     """Failed and pending jobs, grouped by reason."""
 
     as_of: AsOf
@@ -149,7 +136,7 @@ class Reasons(ReasonGroups):
 
 @routes.get("/work_queue_status", Policy(VIEWER, PAGE))
 @operation("queueStatus", fresh(), query=FRESHNESS)
-async def work_queue_status(request: web.Request) -> Json[QueueStatus]:
+async def work_queue_status(request: web.Request) -> Json[results.QueueStatus]:
     """Returns an overview of the queue: job counts by state and kind, workers, health and alerts."""
     as_of = await context(request).read_point(request, page=True)
     status = await context(request).operations.queue_status()
@@ -160,7 +147,7 @@ async def work_queue_status(request: web.Request) -> Json[QueueStatus]:
 
 @routes.get("/work_assignment_status", Policy(VIEWER, PAGE))
 @operation("assignmentStatus", fresh(), query=FRESHNESS)
-async def work_assignment_status(request: web.Request) -> Json[dict[str, Assignment]]:
+async def work_assignment_status(request: web.Request) -> Json[dict[str, results.Assignment]]:
     """Returns the numbers of assigned, completed and failed jobs, keyed by worker."""
     as_of = await context(request).read_point(request, page=True)
     return answer(request, await context(request).operations.assignment_status(), as_of=as_of)
@@ -215,7 +202,7 @@ async def reasons(request: web.Request) -> Json[Reasons]:
 
 @routes.post("/work_queue/clear", Policy(MEMBER))
 @operation("clearQueue", body=ClearBody, problems=(409,), beyond=OF_ONE_USER)
-async def clear(request: web.Request, body: ClearBody) -> Json[Cleared]:
+async def clear(request: web.Request, body: ClearBody) -> Json[results.Cleared]:
     """Cancels all jobs that have not started, or with `include_running` all unfinished jobs. A member cancels only
     their own."""
     cleared = await context(request).operations.clear(body.include_running, body.owner)
@@ -224,14 +211,14 @@ async def clear(request: web.Request, body: ClearBody) -> Json[Cleared]:
 
 @routes.post("/work_queue/purge_failed", Policy(ADMIN))
 @operation("purgeFailed", body=PurgeBody)
-async def purge_failed(request: web.Request, body: PurgeBody) -> Json[Purged]:
+async def purge_failed(request: web.Request, body: PurgeBody) -> Json[results.Purged]:
     """Deletes jobs that failed more than `max_age_hours` ago."""
     return answer(request, await context(request).operations.purge_failed(body.max_age_hours))
 
 
 @routes.post("/work_queue/retry_failed", Policy(MEMBER))
 @operation("retryFailed", body=RetryBody, beyond={**PRINTED, **OF_ONE_USER, "kind": "the kind exists"})
-async def retry_failed(request: web.Request, body: RetryBody) -> Json[Retried]:
+async def retry_failed(request: web.Request, body: RetryBody) -> Json[results.Retried]:
     """Retries the matching failed jobs, newest first. A member retries only their own."""
     filters = body.model_dump(exclude_none=True, exclude={"user", "mine"})
     retried = await context(request).operations.retry_failed(**filters, user=body.owner)
@@ -240,14 +227,14 @@ async def retry_failed(request: web.Request, body: RetryBody) -> Json[Retried]:
 
 @routes.post("/work_queue/clear_inactive_workers", Policy(ADMIN))
 @operation("clearInactiveWorkers", body=InactiveBody)
-async def clear_inactive_workers(request: web.Request, body: InactiveBody) -> Json[Cleared]:
+async def clear_inactive_workers(request: web.Request, body: InactiveBody) -> Json[results.Cleared]:
     """Removes workers that have sent no heartbeat for `threshold_seconds`, and requeues their jobs."""
     return answer(request, await context(request).operations.clear_inactive_workers(body.threshold_seconds))
 
 
 @routes.post("/work_queue/release_stuck", Policy(ADMIN))
 @operation("releaseStuck", body=StuckBody)
-async def release_stuck(request: web.Request, body: StuckBody) -> Json[Released]:
+async def release_stuck(request: web.Request, body: StuckBody) -> Json[results.Released]:
     """Returns stuck jobs to the queue, without counting the attempt."""
     return answer(request, await context(request).operations.release_stuck(body.threshold_seconds))
 
@@ -261,7 +248,7 @@ async def populator(request: web.Request) -> Json[PopulatorHealth]:
 
 @routes.post("/populator/populate", Policy(ADMIN))
 @operation("populate", body=PopulateBody)
-async def populate(request: web.Request, body: PopulateBody) -> Json[Added]:
+async def populate(request: web.Request, body: PopulateBody) -> Json[results.Added]:
     """Runs the populator immediately."""
     return answer(request, await context(request).operations.populate(body.force))
 
@@ -288,7 +275,7 @@ async def daemons(request: web.Request) -> Json[dict[str, DaemonRecord]] | Relay
         "stop": "Stops a daemon until it is started again.",
     },
 )
-async def daemon(request: web.Request, body: Nothing) -> Json[DaemonDone] | Relayed:
+async def daemon(request: web.Request, body: Nothing) -> Json[results.DaemonDone] | Relayed:
     """Restarts, starts or stops a background loop."""
     if (other := elsewhere(request, OF_NODE.of(request))) is not None:
         return await relay(request, other, f"{request.rel_url.raw_path}?{urlencode({'node': other})}")
