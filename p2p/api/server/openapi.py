@@ -14,7 +14,6 @@ import inspect
 import re
 import sys
 from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import replace
 from typing import Annotated, Any, NamedTuple, NotRequired, get_args, get_origin, get_type_hints
 
 from aiohttp import web
@@ -126,6 +125,7 @@ class Declared(NamedTuple):
     description: str
     operation: Operation
     policy: Policy
+    shape: Any  # the type of a JSON response
     tag: str
 
     @property
@@ -139,19 +139,13 @@ def declared(routes: Iterable[web.RouteDef]) -> Iterator[Declared]:
         found = operation_of(route.handler)
         if found is None:
             continue
-        shape = json_body(route.handler)
-        answers = {
-            status: replace(answer, shape=shape) if shape and answer.media == JSON else answer
-            for status, answer in found.answers.items()
-        }
-        found = replace(found, answers=answers)
         text = inspect.cleandoc(route.handler.__doc__ or "").replace("``", "`")
-        verbs = VERB.search(route.path)
+        verbs, policy, shape = VERB.search(route.path), policy_of(route), json_body(route.handler)
         for verb in verbs[1].split("|") if verbs else [""]:
             path, id = PATTERN.sub(r"{\1}", VERB.sub(verb, route.path)), found.id.replace("{verb}", verb)
             summary = found.verbs.get(verb) or first_sentence(text)
             yield Declared(
-                route.method, path, id, route.handler.__module__, summary, text, found, policy_of(route), tag_of(route)
+                route.method, path, id, route.handler.__module__, summary, text, found, policy, shape, tag_of(route)
             )
 
 
@@ -216,7 +210,7 @@ class _Shapes:
 
     def __init__(self, operations: list[Declared]) -> None:
         bodies = [declaration.operation.body for declaration in operations if declaration.operation.body is not None]
-        answers = [answer.shape for declaration in operations for answer in declaration.operation.answers.values()]
+        answers = [declaration.shape for declaration in operations]
         wanted: dict[tuple[str, Any], TypeAdapter[Any]] = {}
         for mode, shape in (
             *(("validation", body) for body in bodies),
@@ -289,7 +283,9 @@ def _operation(declaration: Declared, shapes: _Shapes, *, secured: bool) -> dict
         # Client generators warn about a msgpack body, so only the introduction mentions it.
         content = {JSON: {"schema": shapes.body(op.body), **example}}
         described["requestBody"] = {"required": True, "content": content}
-    described["responses"] = {str(status): _answer(op, answer, medias, shapes) for status, answer in op.answers.items()}
+    described["responses"] = {
+        str(status): _answer(declaration, answer, medias, shapes) for status, answer in op.answers.items()
+    }
     described["responses"] |= {
         str(status): {"$ref": f"#/components/responses/Problem{status}"} for status in _problems(declaration)
     }
@@ -310,7 +306,7 @@ def _parameter(place: str, name: str, about: str, schema: Any, required: bool = 
     return {"name": name, "in": place, "required": required, "description": about, "schema": dict(schema)}
 
 
-def _answer(op: Operation, answer: DeclaredAnswer, medias: tuple[str, ...], shapes: _Shapes) -> dict[str, Any]:
+def _answer(declaration: Declared, answer: DeclaredAnswer, medias: tuple[str, ...], shapes: _Shapes) -> dict[str, Any]:
     described: dict[str, Any] = {
         "description": answer.about or "done" if len(medias) > 1 else answer.about or "the current state"
     }
@@ -318,14 +314,14 @@ def _answer(op: Operation, answer: DeclaredAnswer, medias: tuple[str, ...], shap
         described["headers"] = _headers(answer.headers)
     if not answer.media:
         return described
-    if answer.shape is not None:
-        described["content"] = {media: {"schema": shapes.answer(answer.shape)} for media in medias}
+    if answer.media == JSON:
+        described["content"] = {media: {"schema": shapes.answer(declaration.shape)} for media in medias}
     else:
         form = {"format": "binary"} if answer.media == BYTES else {}
         described["content"] = {media: {"schema": {"type": "string", **form}} for media in answer.media.split(", ")}
-    if op.links:
+    if links := declaration.operation.links:
         described["links"] = {
-            _link_name(link): {"operationId": link.to, "parameters": dict(link.parameters)} for link in op.links
+            _link_name(link): {"operationId": link.to, "parameters": dict(link.parameters)} for link in links
         }
     return described
 

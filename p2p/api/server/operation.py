@@ -165,10 +165,9 @@ KEY_RETURNED = Header(name="Idempotency-Key", about="the write's key, generated 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DeclaredAnswer:
-    """A success response. `shape` is a type that pydantic can describe, or None if the body is not JSON. `media`
-    may list several types, separated by a comma and a space."""
+    """A success response. A JSON body has the type that the handler returns. `media` may list several other types,
+    separated by a comma and a space."""
 
-    shape: Any = None
     about: str = ""
     media: str = JSON
     headers: tuple[Header, ...] = ()
@@ -180,13 +179,12 @@ UNCHANGED = DeclaredAnswer(about="the client's copy is up to date", media="", he
 
 
 PLAIN = DeclaredAnswer()
+Answers = DeclaredAnswer | Mapping[int, DeclaredAnswer]  # that of status 200, or several by status
 
 
-def fresh(shape: Any = None, about: Any = "", *more: Header) -> DeclaredAnswer:
+def fresh(about: str = "", *more: Header) -> DeclaredAnswer:
     """Declares a response read from replicated state, which has the `X-P2P-*` freshness headers."""
-    if isinstance(shape, str):  # fresh(about, *more), the only form once every handler returns Json
-        shape, about, more = None, shape, (about, *more) if about else ()
-    return DeclaredAnswer(shape=shape, about=about, headers=(*AS_OF_HEADERS, *more))
+    return DeclaredAnswer(about=about, headers=(*AS_OF_HEADERS, *more))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -228,20 +226,16 @@ def first_sentence(text: str) -> str:
 
 @overload
 def operation(
-    id: str, answers: Any = PLAIN, *, body: type[Model], **more: Any
+    id: str, answers: Answers = PLAIN, *, body: type[Model], **more: Any
 ) -> Callable[[Callable[[web.Request, Model], Awaitable[web.StreamResponse]]], Handler]: ...
 @overload
-def operation(id: str, answers: Any = PLAIN, *, reads: Any = None, **more: Any) -> Callable[[Handler], Handler]: ...
+def operation(id: str, answers: Answers = PLAIN, *, reads: Any = None, **more: Any) -> Callable[[Handler], Handler]: ...
 def operation(
-    id: str, answers: Any = PLAIN, *, body: type[BaseModel] | None = None, reads: Any = None, **more: Any
+    id: str, answers: Answers = PLAIN, *, body: type[BaseModel] | None = None, reads: Any = None, **more: Any
 ) -> Callable[[Callable[..., Awaitable[web.StreamResponse]]], Handler]:
-    """Declares a handler's inputs and responses. `answers` is a `DeclaredAnswer`, a mapping of them by status, or the
-    type of a 200 body. With `body`, the handler receives the parsed model as its second argument."""
-    by_status = answers if isinstance(answers, dict) else {200: answers}
-    responses = {
-        status: answer if isinstance(answer, DeclaredAnswer) else DeclaredAnswer(shape=answer)
-        for status, answer in by_status.items()
-    }
+    """Declares a handler's inputs and responses. With `body`, the handler receives the parsed model as its second
+    argument."""
+    responses = {200: answers} if isinstance(answers, DeclaredAnswer) else answers
     declared = Operation(id=id, answers=responses, body=body or reads, **more)
     names = tuple(parameter.name for parameter in declared.query or ())
 

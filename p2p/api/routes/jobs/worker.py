@@ -19,7 +19,7 @@ from coordination.leader.leases import ActivityReport, Notice
 from coordination.leader.rounds import WorkerCapacity
 from coordination.queue.commands import AttemptDone, Began
 from coordination.scheduling.fit import GpuOffer, Offer
-from p2p.api.responses.worker import Claimed, ClaimedJob, Finished, FinishedMany, FinishedOne, Heard, Order
+from p2p.api.routes.jobs.worker_responses import Claimed, ClaimedJob, Finished, FinishedMany, FinishedOne, Heard, Order
 from p2p.api.server.bodies import read_object, validate
 from p2p.api.server.context import answer, context
 from p2p.api.server.errors import Problem

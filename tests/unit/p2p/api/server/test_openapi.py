@@ -7,14 +7,17 @@ import re
 import subprocess
 import sys
 from collections.abc import Iterator
-from typing import Any
+from types import UnionType
+from typing import Any, Union, get_args, get_origin, get_type_hints
 
 import jsonschema_rs
 import pytest
+from aiohttp import web
+from typing_extensions import TypedDict, is_typeddict
 
 from p2p.api.app import routes
-from p2p.api.server.openapi import AUTH, Declared, declared, describe
-from p2p.api.server.operation import operation_of
+from p2p.api.server.openapi import AUTH, Declared, declared, describe, json_body
+from p2p.api.server.operation import JSON, Json, Relayed, operation_of
 from p2p.features.on_node import ROUTES
 from tests.support.route_policies import INTERNAL
 
@@ -47,6 +50,45 @@ def test_every_public_route_is_declared() -> None:
     public = [route for route in routes(ROUTES) if not route.path.startswith(INTERNAL)]
     lacking = [f"{route.method} {route.path}" for route in public if operation_of(route.handler) is None]
     assert not lacking, f"these have no @operation under their route: {lacking}"
+
+
+def is_checked(handler: Any) -> bool:
+    """Whether mypy compares the handler's JSON bodies with a type that has fields."""
+    returned = get_type_hints(handler)["return"]
+    kinds = get_args(returned) if get_origin(returned) in (Union, UnionType) else (returned,)
+    others = [kind for kind in kinds if get_origin(kind) is not Json]
+    return len(kinds) - len(others) == 1 and set(others) <= {Relayed} and has_fields(json_body(handler))
+
+
+def has_fields(body: Any) -> bool:
+    if get_origin(body) is dict:
+        return has_fields(get_args(body)[1])
+    return all(map(has_fields, get_args(body))) if get_origin(body) in (Union, UnionType) else is_typeddict(body)
+
+
+def test_mypy_checks_every_json_response() -> None:
+    unchecked = [
+        route.path
+        for route in routes(ROUTES)
+        if (declaration := operation_of(route.handler)) is not None
+        and any(answer.media == JSON for answer in declaration.answers.values())
+        and not is_checked(route.handler)
+    ]
+    assert unchecked == ["/openapi.json"], "a handler must return Json[SomeTypedDict], or that | Relayed"
+
+
+class Body(TypedDict):
+    name: str
+
+
+@pytest.mark.parametrize(
+    "returned", [web.Response, Json, Json[Any], Json[dict[str, Any]], Json[Body] | web.StreamResponse]
+)
+def test_annotation_that_accepts_any_body_counts_as_unchecked(returned: Any) -> None:
+    async def handler(request): ...
+
+    handler.__annotations__["return"] = returned
+    assert not is_checked(handler)
 
 
 def test_internal_routes_are_not_described(description: dict[str, Any]) -> None:
