@@ -13,7 +13,8 @@ from typing import Any
 
 from coordination import live
 from coordination.answers import Answer, Count
-from coordination.reads.ended_jobs import STATES as ENDED
+from coordination.jobs.received import as_batch, as_record, as_submitted
+from coordination.jobs.states import FINISHED
 
 MOST = 1_000  # jobs per page
 
@@ -105,11 +106,11 @@ class WorkQueue:
 
         After OutcomeUnknown, repeat the call with the error's `idempotency_key`: the job is created at most once."""
         key = job.pop("idempotency_key", None)
-        return str(self._call("submit", body=job, key=key)["id"])
+        return as_submitted(self._call("submit", body=job, key=key))["id"]
 
     def add_jobs(self, jobs: Iterable[dict[str, Any]], *, idempotency_key: str | None = None) -> list[str]:
         """Submits several jobs atomically and returns their ids. ``"#0"`` in `depends_on` refers to the first."""
-        return list(self._call("submit", body={"jobs": list(jobs)}, key=idempotency_key)["ids"])
+        return as_batch(self._call("submit", body={"jobs": list(jobs)}, key=idempotency_key))["ids"]
 
     def list_jobs(self, limit: int | None = None, **filters: str) -> list[Answer]:
         """The jobs, the newest first; at most `limit`, or all. The filters are parameters of ``GET /jobs``: `state`,
@@ -127,10 +128,10 @@ class WorkQueue:
     def wait(self, id: str, timeout_seconds: float = math.inf) -> Answer:
         """Waits until a job or array has finished, and returns its record. Raises TimeoutError."""
         began = time.monotonic()
-        while (record := self.get_job(id))["state"] not in ENDED:
+        while (state := as_record(record := self.get_job(id))["state"]) not in FINISHED:
             waited = time.monotonic() - began
             if waited >= timeout_seconds:
-                raise TimeoutError(f"{id} is {record['state']} after {timeout_seconds:g} s")
+                raise TimeoutError(f"{id} is {state} after {timeout_seconds:g} s")
             time.sleep(min(max(waited / 10, 0.05), 1.0, timeout_seconds - waited))
         return record
 

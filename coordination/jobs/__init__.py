@@ -6,7 +6,8 @@ which nodes support it. `fields` derives the lists that the rest of the code nee
 - `requirements` and `compound_fields` declare the nested fields, and `rules` checks the fields against each other.
 - `states` and `limits` are constants, which need no pydantic.
 - `kinds` reads ``config/jobs.yaml``, which has command templates and defaults, `schedules` and `training_loops`.
-- `indexes`, `ids`, `output_paths`, `links`, `file_names` and `names` hold the syntax and rules of single values.
+- `stored` and `records` have the types of the stored fields and of records, and `received` gives them to clients.
+- `values`, `ids` and `names` hold the syntax and rules of single values.
 - `features` says what a job needs of a node's software while a cluster runs several releases.
 - `lane` encodes what placement needs to know about a job. Pending jobs with the same encoding form a *lane*.
 - `validation` turns a pydantic error into one message for the user, and `outcome` describes how a job finished.

@@ -3,13 +3,16 @@
 The queue stores each distinct text once (`shapes`) and does not interpret it. It contains the submitted requirements,
 the required `features`, the hints from failed attempts (`avoid`, `gpu_memory_above_mb`), and a `LaneKey` under
 ``lane``. The key's user is under ``user``, because earlier releases read ``lane`` as exactly four values.
+
+*Tags* stand for the cached files that a job needs, so that placement can prefer the nodes that have them.
 """
 
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from functools import lru_cache
+from hashlib import blake2b
 from typing import Any, NamedTuple
 
 from config import json_text
@@ -81,3 +84,25 @@ def shown_hints(text: str) -> dict[str, Any]:
     """The hints of failed attempts: which workers the job avoids, how large its GPUs must be."""
     lane = json.loads(text)
     return {name: lane[name] for name in HINTS if name in lane}
+
+
+def environment_tag(
+    working_dir: str | None, command: Sequence[str] | None, environment: str | None, setup: str | None, user: str | None
+) -> str:
+    """The tag of a job's environment or setup, or "" without one. The leader does not read the job's files, so the tag
+    stands for the environment that a node last used for this user and this definition."""
+    if not working_dir or not (runs_uv(command) or environment or setup):
+        return ""
+    return _tag("environment", user, environment, setup)
+
+
+def runs_uv(command: Sequence[str] | None) -> bool:
+    return list((command or ())[:2]) == ["uv", "run"]
+
+
+def url_tag(url: str) -> str:
+    return _tag("url", url)
+
+
+def _tag(*parts: str | None) -> str:
+    return blake2b(json.dumps(parts).encode(), digest_size=12).hexdigest()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping
 from itertools import product
 from typing import Any
@@ -17,6 +16,7 @@ from coordination.leader.proposals import (
     entry_slices,
 )
 from coordination.queue import commands as c
+from coordination.queue.specs import StoredSpec, parsed
 from coordination.reads.reader import HeldRow, QueueReader
 from coordination.scheduling.wall_time import ENDS_SLACK_MS
 
@@ -60,7 +60,7 @@ class Attempts:
         known = leader.leases.by_job.get(row.job)
         if known is not None and not (row.gang and known.gang and known.attempt == row.attempt):
             return  # an event that arrived in the meantime is newer
-        now, job = self._clock.mono_ms(), json.loads(row.spec)
+        now, job = self._clock.mono_ms(), parsed(row.spec)
         grace_ms = grace_ms_of(job)
         ran_ms = leader.steady_ms() - row.started_ms if row.started_ms is not None else 0
         lease = Lease(
@@ -180,6 +180,6 @@ def _lapse(verdict: Verdict) -> c.Lapse:
     )
 
 
-def grace_ms_of(job: Mapping[str, Any]) -> int:
+def grace_ms_of(job: StoredSpec) -> int:
     """A job's grace period in milliseconds."""
     return round(float(job.get("grace_seconds", DEFAULTS["grace_seconds"])) * 1000)

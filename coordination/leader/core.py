@@ -14,6 +14,7 @@ from typing import Any, Protocol, TypeVar, cast
 from coordination.clock import Clock
 from coordination.errors import Refused
 from coordination.jobs.kinds import Kinds
+from coordination.jobs.records import JobRecord
 from coordination.leader import job_secrets
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.leases import LeaseTable
@@ -48,7 +49,7 @@ class NodeSupply(Protocol):
     @property
     def may_add_nodes(self) -> bool: ...
 
-    def explain(self, reason: str, record: Mapping[str, Any]) -> str:
+    def explain(self, reason: str, record: JobRecord) -> str:
         """Extends the `reason` why a job is pending, which considers only the present nodes."""
 
 

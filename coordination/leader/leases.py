@@ -7,11 +7,12 @@ lease. Monotonic times are milliseconds of a clock that advances during a suspen
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from coordination.jobs.values.services import UNKNOWN, Probe, Readiness
+from coordination.queue.specs import StoredSpec
 from coordination.wording import span
 
 
@@ -67,9 +68,9 @@ class Lease:
         """A service that is being preempted gets no new connections."""
         return self.readiness if self.preempt_reason is None else Readiness(problem="it is being stopped")
 
-    def apply_spec(self, job: Mapping[str, Any]) -> None:
+    def apply_spec(self, job: StoredSpec) -> None:
         """Sets the fields that follow from the job's spec."""
-        self.lost_after_ms = round(float(job.get("lost_after_seconds") or 0) * 1000)
+        self.lost_after_ms = round((job.get("lost_after_seconds") or 0) * 1000)
         self.interactive = "interactive" in job
         if "service" in job:
             self.probe = Probe(job.get("port"), job.get("ready_path"))

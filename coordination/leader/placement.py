@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, NamedTuple
@@ -17,6 +16,7 @@ from coordination.leader.proposals import (
     after_events,
 )
 from coordination.leader.rounds import HUNG_UP, PlacementRounds, WorkerCapacity
+from coordination.queue.specs import parsed
 from coordination.queue.state_machine import ChangedLanes, GivenUp
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fair_share import FairShares
@@ -227,6 +227,6 @@ class Placement:
     def _still_ends(self, gone: GivenUp) -> bool:
         """Registers an attempt that an earlier leader gave up, if it may still be exiting. Returns whether it is
         new."""
-        until = gone.at_ms + grace_ms_of(json.loads(gone.spec)) + ENDS_SLACK_MS - self._leader.steady_offset
+        until = gone.at_ms + grace_ms_of(parsed(gone.spec)) + ENDS_SLACK_MS - self._leader.steady_offset
         ending = Ending(gone.job, gone.attempt, gone.worker)
         return self._clock.mono_ms() < until and self._leader.rounds.endings.add(gone.seq, ending, until)

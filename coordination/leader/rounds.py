@@ -17,7 +17,7 @@ import secrets
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from functools import lru_cache
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from config import json_text
 from coordination.jobs.features import FEATURES, GANG_KEY, needed_by
@@ -26,6 +26,7 @@ from coordination.jobs.lane import ONE_CPU, Head, lane_key
 from coordination.leader.endings import Endings
 from coordination.leader.leases import Lease, LeaseTable
 from coordination.queue import commands as c
+from coordination.queue.specs import StoredSpec
 from coordination.queue.state_machine import ChangedLanes, Claimed, ReadyLane
 from coordination.reads.reader import HeldRow
 from coordination.scheduling.fit import NO_END, Need, Offer, need_of
@@ -596,14 +597,14 @@ def _sent_requires(text: str) -> dict[str, Any]:
 
 
 @lru_cache(maxsize=1)
-def _parsed(spec: bytes) -> Any:
+def _parsed(spec: bytes) -> StoredSpec:
     """Consecutive jobs often have the same spec. They share the result, so callers must not modify it."""
-    return json_text.read(spec)
+    return cast(StoredSpec, json_text.read(spec))
 
 
 def for_worker(job: Claimed, gpus: Iterable[str]) -> dict[str, Any]:
     """A claimed job as it is sent to its worker."""
-    spec = _parsed(job.spec)
+    spec: Mapping[str, Any] = _parsed(job.spec)
     sent = {
         **ALWAYS_SENT,
         **{key: spec[key] for key in SENT if key in spec},

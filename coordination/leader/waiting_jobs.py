@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from typing import Any
 
+from coordination.jobs.records import JobRecord
 from coordination.leader import awaited_files
 from coordination.leader.core import LeaderCore
 from coordination.leader.node_maintenance import NodeMaintenance
 from coordination.queue import commands as c
-from coordination.scheduling.absent_nodes import AbsentNode
-from coordination.scheduling.pending_reasons import PendingReasons, nobody_asks
+from coordination.scheduling.pending_reasons import AbsentNode, PendingReasons, nobody_asks
 
 
 class WaitingJobs:
@@ -41,7 +41,7 @@ class WaitingJobs:
         return n
 
     def why_pending(
-        self, record: Mapping[str, Any], ahead: int | None = None, cache: dict[str, list[Any]] | None = None
+        self, record: JobRecord, ahead: int | None = None, cache: dict[str, list[Any]] | None = None
     ) -> str:
         """Explains why a pending job has not been placed. `ahead` is the number of pending jobs before it. `cache`
         shares the results of node scans between the jobs of a page."""
@@ -54,7 +54,7 @@ class WaitingJobs:
             reason = supply.explain(reason, record)
         return reason
 
-    def _why_not_placed(self, record: Mapping[str, Any], ahead: int | None, cache: dict[str, list[Any]]) -> str:
+    def _why_not_placed(self, record: JobRecord, ahead: int | None, cache: dict[str, list[Any]]) -> str:
         leader = self._leader
         planner = leader.rounds.planner
         present = [node for name, node in planner.candidates.nodes.items() if leader.is_present(name)]

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any, NamedTuple
+from collections.abc import Sequence
+from typing import NamedTuple
 
 from coordination.jobs.names import shortened_list
+from coordination.jobs.records import JobRecord
 from coordination.pools.backlog import POPULATOR
 from coordination.pools.facts import Room, Waiting
 from coordination.pools.limits import Headroom
@@ -29,7 +30,7 @@ class Outlook(NamedTuple):
     coming: Sequence[tuple[Machine, str]]
 
 
-def explain(reason: str, record: Mapping[str, Any], outlooks: Sequence[Outlook]) -> str:
+def explain(reason: str, record: JobRecord, outlooks: Sequence[Outlook]) -> str:
     """`reason` considers only the present nodes."""
     if not outlooks or reason.startswith(OVER_QUOTA) or record.get("user") == POPULATOR:
         return reason

@@ -25,6 +25,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from hashlib import blake2b
 from typing import Any, NamedTuple, cast
 
+from coordination.jobs.states import FINISHED
 from coordination.queue import specs
 from coordination.queue.arrays import ArrayTable
 from coordination.queue.commands import NewJob
@@ -40,7 +41,6 @@ UNSETTLED = UNREAD + 1
 UNBOUND = UNREAD + 2
 HELD = 1 << 51
 _NAMES_LIST = re.compile(rb',"depends_on_list":([0-9]+)}$')  # the end of a job's spec, see `naming`
-_OVER = ("completed", "failed", "cancelled")
 _ENDS = {"ended": ANY_END, "failed": NO_SUCCESS}
 DID_NOT_FAIL = "did not fail"
 TOGETHER = 10  # this many dependencies or more are looked up in one statement
@@ -84,7 +84,7 @@ def renamed(job: NewJob, instead: Mapping[str, str]) -> NewJob:
 
 def seen_as(end: str, state: str) -> str:
     """A job's state as seen by dependents with this condition. "completed" releases them."""
-    if not end or state not in _OVER:
+    if not end or state not in FINISHED:
         return state
     return "completed" if end == "ended" or state != "completed" else DID_NOT_FAIL
 
@@ -258,7 +258,7 @@ class Dependencies:
 
     def named(self, spec: bytes) -> Found:
         """Resolves the dependencies in a spec."""
-        carried = json.loads(spec)
+        carried = specs.parsed(spec)
         number = carried.get("depends_on_list")
         return self.of(carried.get("depends_on", ())) if number is None else self.of_list(number, self._listed(number))
 
@@ -341,7 +341,7 @@ class Dependencies:
             id, state = array.id, array.state
         else:
             id, state = self._run("SELECT id, state FROM jobs WHERE seq = ?", (number,)).fetchone()
-        return Dependency(seq, id, seen_as(end, state)) if state in _OVER else None
+        return Dependency(seq, id, seen_as(end, state)) if state in FINISHED else None
 
     def is_awaited(self, seq: int) -> bool:
         """Whether this job or array has finished but still has unreleased dependents."""
@@ -373,4 +373,4 @@ class Dependencies:
             spec = self._arrays.template(self._arrays.at(seq)).spec
         else:
             (spec,) = self._run("SELECT spec FROM jobs WHERE seq = ?", (seq,)).fetchone()
-        return cast(list[str], json.loads(spec).get("depends_on", []))
+        return specs.parsed(spec).get("depends_on", [])

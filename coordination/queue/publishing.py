@@ -5,7 +5,6 @@ This is part of the entry that completes the job. It therefore happens exactly o
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Iterable
 from typing import Any
 
@@ -23,7 +22,7 @@ def publish(run: Callable[..., Any], files: FileTable, seq: int, item: c.Attempt
     """Publishes the outputs of a successful attempt, and notes the version in its job's spec. Returns the result to
     record: `item`, or a failure without a retry if nothing could be published."""
     (spec,) = run("SELECT spec FROM jobs WHERE seq = ?", (seq,)).fetchone()
-    job = json.loads(spec)
+    job = specs.parsed(spec)
     if (name := job.get("publish")) is None:
         return item
     problem = "it left no outputs"

@@ -5,8 +5,8 @@ state machine. A caller passes a function to `Dispatcher.ask`, and that function
 result reflects the entries that this node has applied. The API layer decides whether that is recent enough.
 
 - `job_list`, `ended_jobs` and `failed_attempts` list and count jobs.
-- `files`, `file_owners` and `file_usage` report stored files.
-- `curves`, `progress`, `trace` and `error_groups` compute reports from records, without any I/O.
+- `files` reports stored files, and `experiments` metrics and results.
+- `progress`, `trace` and `error_groups` compute reports from records, without any I/O.
 - `tries` defines the records by which `coordination.scheduling.blame` judges nodes.
 
 Read next: `coordination.operations` combines these reads into responses.

@@ -1,7 +1,8 @@
-"""Finds jobs and arrays by name, and a user's last submission.
+"""Finds jobs, arrays and services by name, and a user's last submission.
 
-Names have no index, because it would slow down every submission. A search reads the newest jobs in slices, so that
-other queries can run in between. It skips the members of arrays, which are addressed through their array.
+Only a service's name has an index, because one for all jobs would slow down every submission. A search reads the
+newest jobs in slices, so that other queries can run in between. It skips the members of arrays, which are addressed
+through their array.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from typing import Any, NamedTuple
 from coordination.jobs.provenance import INDIRECT
 from coordination.jobs.records import Named, NamedJob
 from coordination.jobs.states import FINISHED
+from coordination.jobs.values import services
 from coordination.queue.arrays import STATES, standing
 from coordination.queue.specs import of_template
 
@@ -35,6 +37,17 @@ _ARRAYS = (
 )
 
 Execute = Callable[[str, Any], Any]
+MOST_ENDED = 10  # the newest services of one name
+# The range of keys repeats the condition of the partial index, so that SQLite uses it.
+_ENDED = (
+    "SELECT id FROM jobs WHERE unique_key = ? AND unique_key >= 'service:' AND unique_key < 'service;' "
+    "AND max_attempts = ? AND finished_ms IS NOT NULL ORDER BY finished_ms DESC, seq DESC LIMIT ?"
+)
+_NAMED = (
+    "SELECT unique_key, id FROM jobs INDEXED BY jobs_unique WHERE unique_key IS NOT NULL "
+    "AND state IN ('waiting', 'pending', 'claimed', 'running') AND max_attempts = ?2 "
+    "AND unique_key >= ?1 AND unique_key < ?1 || char(1114111) AND substr(unique_key, -length(?3)) = ?3"
+)
 
 
 class _Candidate(NamedTuple):
@@ -119,3 +132,14 @@ def _named(
 ) -> NamedJob:
     at = created_ms / 1000
     return {"id": id, "number": seq, "name": name, "user": user, "state": state, "array": array, "created_at": at}
+
+
+def services_named(execute: Execute, name: str) -> dict[str | None, str]:
+    """The ids of the unfinished services with this name, by user."""
+    rows = execute(_NAMED, (services.KEY_PREFIX, services.UNLIMITED, f"/{name}"))
+    return {key.removeprefix(services.KEY_PREFIX).removesuffix(f"/{name}") or None: id for key, id in rows}
+
+
+def ended_services(execute: Execute, key: str) -> list[str]:
+    """The ids of the failed and cancelled services with this unique key, starting with the last to end."""
+    return [id for (id,) in execute(_ENDED, (key, services.UNLIMITED, MOST_ENDED))]

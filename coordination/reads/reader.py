@@ -55,7 +55,7 @@ from coordination.queue.tables import rungs as rung_table
 from coordination.queue.tables.access import AccessReads
 from coordination.queue.tables.kept_jobs import RetentionReads
 from coordination.queue.tables.notifications import NotificationReads
-from coordination.reads import resume_warnings, services
+from coordination.reads import resume_warnings
 from coordination.reads.cached import CachedReads
 from coordination.reads.ended_jobs import EndedJobs, Mark
 from coordination.reads.error_groups import FailedJob, Failure, error_key
@@ -65,7 +65,7 @@ from coordination.reads.failed_attempts import FailedAttempt, failed_attempts
 from coordination.reads.files.names import FileReads
 from coordination.reads.graph import Graphs
 from coordination.reads.job_list import JobList
-from coordination.reads.job_names import NameSearch
+from coordination.reads.job_names import NameSearch, ended_services, services_named
 from coordination.reads.numbers import JobNumbers
 from coordination.reads.owners import OwnedJobs, condition, owners
 from coordination.reads.sources import SourceReads, shown_pipeline
@@ -161,8 +161,8 @@ class QueueReader:
         self.files = FileReads(self._execute)
         self.stored = StoredJobs(self._execute, self.files)
         self.audit = partial(audit_table.newest, self._execute)
-        self.services_named = partial(services.named, self._execute)
-        self.ended_services = partial(services.ended, self._execute)
+        self.services_named = partial(services_named, self._execute)
+        self.ended_services = partial(ended_services, self._execute)
         self.resume_check = partial(resume_check_table.of_attempt, self._execute)
         self.access = AccessReads(self._execute)
         self.notifications = NotificationReads(self._execute)
@@ -253,8 +253,8 @@ class QueueReader:
             return None
         record = self._record(row)
         seq = record["number"]
-        if (place := record["array"]) and (number := self.numbers.of(place["id"])) is not None:
-            place["number"] = number
+        if place := record["array"]:
+            place["number"] = cast(int, self.numbers.of(place["id"]))
         if record["stop_early"]:
             record["rungs"] = rung_table.of_job(self._execute, seq)
         if record["nodes"] > 1:
@@ -621,7 +621,7 @@ class QueueReader:
         return [
             {
                 "id": job_id,
-                "name": json.loads(spec).get("name"),
+                "name": parsed(spec).get("name"),
                 "kind": kind,
                 "worker": worker,
                 "attempt": attempt,

@@ -4,13 +4,13 @@ and its reservation. Only reads the leader's planner. `reasons` explains why a n
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Mapping, Sequence, Set
+from collections.abc import Callable, Iterable, Sequence, Set
 from typing import Any, NamedTuple
 
 from coordination.jobs.features import needed_by
+from coordination.jobs.records import JobRecord
 from coordination.reads.reader import NodeMark
-from coordination.scheduling.absent_nodes import AbsentNode, waits_for
-from coordination.scheduling.fit import Node, need_of, without_hints
+from coordination.scheduling.fit import Need, Node, Offer, need_of, without_hints
 from coordination.scheduling.late_features import LateFeatures
 from coordination.scheduling.planner import NEVER, SPARED_AFTER, Planner
 from coordination.scheduling.reasons import tally
@@ -18,6 +18,8 @@ from coordination.scheduling.wall_time import bound_ms_of, may_run
 from coordination.wording import count, span
 
 NEVER_FITS = "even when idle"  # marks the reason of a job that no current node can ever run
+ABSENT_MS = 3_600_000  # a node that has not responded for longer is not expected back
+MOST_NAMED = 3
 
 
 def nobody_asks(marked: Sequence[NodeMark], known: int, any_there: bool) -> str:
@@ -29,7 +31,7 @@ def nobody_asks(marked: Sequence[NodeMark], known: int, any_there: bool) -> str:
     return "no worker has asked for work yet"
 
 
-def shape_of(record: Mapping[str, Any], more_features: Set[str] = frozenset()) -> str:
+def shape_of(record: JobRecord, more_features: Set[str] = frozenset()) -> str:
     """A job's requirements, as `need_of` reads them."""
     features, hints = sorted({*needed_by(record), *more_features}), record.get("placement_hints", {})
     shape = {**record["requires"], **hints, "nodes": record.get("nodes", 1), "features": features}
@@ -47,7 +49,7 @@ class PendingReasons(NamedTuple):
     late_features: LateFeatures
     absent: Callable[[], Iterable[AbsentNode]]
 
-    def why(self, record: Mapping[str, Any], ahead: int | None, cache: dict[str, list[Any]]) -> str:
+    def why(self, record: JobRecord, ahead: int | None, cache: dict[str, list[Any]]) -> str:
         """The reason for one job; see `WaitingJobs.why_pending`."""
         text = shape_of(record, self.late_features.of_job(record))
         need = need_of(text)  # interned, because nodes cache `admits` by identity
@@ -82,7 +84,7 @@ class PendingReasons(NamedTuple):
             room = f"waits for resources: {many}{words}{excluded}{self._what_stays(record)}"
         return "; ".join(filter(None, [room, self._whose_turn(record, ahead), self._what_is_kept(record)]))
 
-    def _what_stays(self, record: Mapping[str, Any]) -> str:
+    def _what_stays(self, record: JobRecord) -> str:
         """Names the lower-priority work that cannot be preempted: gangs, because stopping one member stops all, and
         jobs that are temporarily exempt after repeated preemptions."""
         least = record["priority"] - self.planner.policy.preempt_gap
@@ -101,7 +103,7 @@ class PendingReasons(NamedTuple):
             text += f"more, and {is_left} exempt for another {span((min(spared) - self.now_ms) / 1000)}"
         return text
 
-    def _whose_turn(self, record: Mapping[str, Any], ahead: int | None) -> str:
+    def _whose_turn(self, record: JobRecord, ahead: int | None) -> str:
         """The job's position in the queue, and its group's and user's shares of the usage."""
         line = ""
         if ahead is not None:
@@ -115,7 +117,7 @@ class PendingReasons(NamedTuple):
             own = f"{user} has {part:.0%} of the group's recent usage, and at equal priority users with less go first"
         return "; ".join(filter(None, [line, share, own]))
 
-    def _what_is_kept(self, record: Mapping[str, Any]) -> str:
+    def _what_is_kept(self, record: JobRecord) -> str:
         """The reservation for the job."""
         reservation = next((r for r in self.planner.reservations.values() if r.seq == record.get("number")), None)
         if reservation is None:
@@ -133,3 +135,42 @@ class PendingReasons(NamedTuple):
 
 
 __all__ = ["PendingReasons", "nobody_asks"]
+
+
+class AbsentNode(NamedTuple):
+    """A node that is expected back: it is unresponsive, cordoned or draining, or has not asked this leader for work
+    yet. A job that could run there must not be reported as fitting on no node, which advises the user to cancel it.
+
+    `total` is the node's last reported capacity, if any. `silent_ms` is the time since its last request, or 0 if
+    that was within a lease period."""
+
+    name: str
+    total: Offer | None
+    silent_ms: int
+    mark: NodeMark | None
+
+    def could_run(self, need: Need) -> bool:
+        if self.silent_ms > ABSENT_MS:
+            return False
+        return need.node == self.name if self.total is None else Node.of(self.total).admits(need) is not None
+
+    def describe(self) -> str:
+        if self.silent_ms and self.total is not None:
+            state = f"has not responded for {span(self.silent_ms / 1000)}"
+        elif self.mark is not None:
+            state = "is draining" if self.mark.draining else "is cordoned"
+        else:
+            state = "has not asked the leader for work yet"
+        return f"{self.name}, which {state}"
+
+
+def waits_for(need: Need, missing: int, absent: Iterable[AbsentNode]) -> str:
+    """The reason of a job that lacks `missing` nodes, or "" if the absent nodes would not be enough either."""
+    useful = [node for node in absent if node.could_run(need)]
+    if len(useful) < missing:
+        return ""
+    if len(useful) == 1:
+        return f"waits for node {useful[0].describe()}"
+    named = "; ".join(node.describe() for node in useful[:MOST_NAMED])
+    more = f"; and {len(useful) - MOST_NAMED} more" if len(useful) > MOST_NAMED else ""
+    return f"waits for {missing} of these nodes: {named}{more}"

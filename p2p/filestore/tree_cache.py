@@ -38,7 +38,7 @@ class Wanted(NamedTuple):
     label: str  # for people, such as "environment requirements.txt"
     shared: bool  # whether the nodes take it from each other
     accept: Callable[[Cached], bool] = lambda cached: True  # does not block
-    tag: str = ""  # see `coordination.jobs.locality`
+    tag: str = ""  # see `coordination.jobs.lane`
     on_wait: Callable[[str], None] = lambda what: None  # such as "waiting for node n2 to prepare it"
     replaces: bool = False  # whether the entry replaces the other entries of its key on this node
 

@@ -19,7 +19,7 @@ class Listing(NamedTuple):
     """An entry of a node's cache. One that is not shared has only `id` and `tags`."""
 
     id: str  # the same on all nodes
-    tags: tuple[str, ...]  # see `coordination.jobs.locality`
+    tags: tuple[str, ...]  # see `coordination.jobs.lane`
     key: str = ""
     root: str = ""
     note: bytes = b""

@@ -7,13 +7,13 @@ are looked up in their order, because the key of each includes the ids that its 
 
 from __future__ import annotations
 
-import json
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import Any
 
 from coordination.errors import Refused
 from coordination.jobs import cache_keys
+from coordination.jobs.records import Input
 from coordination.jobs.values.indexes import parse
 from coordination.leader.core import LeaderCore
 from coordination.leader.files.lost import LOST
@@ -40,7 +40,7 @@ class Reuse:
         self._instead: dict[str, str] = {}  # the id that a job would have had -> the id that stands for it
         self._first: dict[str, str] = {}  # key -> the job of this submission that is created with it
         self._reused: dict[int, str] = {}  # by position
-        self._published: dict[str, JsonObject] = {}  # by reused job: the version that now has its outputs
+        self._published: dict[str, Input] = {}  # by reused job: the version that now has its outputs
         self._retried: dict[str, tuple[Earlier, c.NewJob]] = {}  # the reused arrays of which members run again
         self._warnings: dict[int, list[str]] = {}  # about reused jobs, by position
         self._passed_over: list[str] = []  # warnings about arrays that have results, but are not reused
@@ -162,11 +162,11 @@ def _publication(id: str, spec: StoredSpec, now_ms: int, reader: QueueReader) ->
     )
 
 
-def _with_versions(job: c.NewJob, published: Mapping[str, JsonObject]) -> c.NewJob:
+def _with_versions(job: c.NewJob, published: Mapping[str, Input]) -> c.NewJob:
     """Pins the inputs that only reused jobs publish. The versions in the records of those jobs may be gone."""
     if not published or not job.depends_on:
         return job
-    inputs, roots = json.loads(job.spec).get("inputs", {}), []
+    inputs, roots = parsed(job.spec).get("inputs", {}), []
     for path, one in inputs.items():
         if (by := one.get("published_by")) and all(id in published for id in by):
             inputs[path] = max((published[id] for id in by), key=lambda version: version["version"])

@@ -7,7 +7,9 @@ from __future__ import annotations
 
 import re
 import secrets
-from collections.abc import Mapping
+import shlex
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 from typing import Any
 
 from config import json_text
@@ -17,11 +19,17 @@ from coordination.jobs.grids import KEYS, MAX_NAME_CHARS, Grid, fill, names_in, 
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
 from coordination.jobs.limits import MAX_JOB_BYTES
-from coordination.jobs.values import output_paths, placeholders
+from coordination.jobs.values import output_paths
 from coordination.jobs.values.indexes import PLACEHOLDER
 
 MAX_COMPARED = 5_000  # members whose output paths are compared; a larger grid in one directory needs {array_index}
 _NOT_IN_PATHS = re.compile(r"[*?$\[\]{}]|^~|(?:^|/)\.{0,2}(?:/|\Z)")
+MAX_SCRIPT_CHARS = 10_000  # read from a shell script, because `shlex` is slow
+_SHELLS = frozenset({"sh", "bash", "dash", "ksh", "zsh"})
+_WITH_OWN_BRACES = frozenset({"awk", "gawk", "mawk", "nawk", "jq", "yq", "perl", "sed", "xargs"})
+_SCRIPT_FLAG = re.compile(r"-[a-z]*c")
+_CODE = re.compile(r"""[\s"'();]""")
+_PLACEHOLDER = re.compile(r"(?<![$%@^\\{])\{([A-Za-z_][A-Za-z0-9_.-]*)\}")  # not ${HOME}, %{http_code} or @{u}
 
 
 class GridJob:
@@ -62,7 +70,7 @@ class GridJob:
                 raise InvalidInput("grid", f"{problem}; put {{{unused[0]}}} in {where}, or remove it")
             self.warnings.append(f"grid: {problem}; unused columns only label the runs, in their params and results")
         filled = {*names, *filter(str.isidentifier, spec.params), "array_index"}
-        meant = dict.fromkeys(placeholders.meant_in(spec.command or ()))
+        meant = dict.fromkeys(placeholders_meant_in(spec.command or ()))
         if left := [f"{{{name[:64]}}}" for name in meant if name not in filled]:
             self.warnings.append(
                 f"grid: nothing fills {first_of(left)} in the command, so the runs receive the braces as written; "
@@ -134,3 +142,33 @@ class GridJob:
 def _unfilled(*names: str) -> dict[str, str]:
     """Params that leave the placeholders of these names as they are."""
     return {name: f"{{{name}}}" for name in names}
+
+
+def placeholders_meant_in(command: Iterable[str]) -> Iterator[str]:
+    """The names in plain arguments, including those of the commands in ``sh -c SCRIPT``, but not the braces of other
+    languages. This is a heuristic for warnings, which prefers missing a placeholder to reporting code."""
+    is_shell, before = False, ""
+    for word in command:
+        program = word.rpartition("/")[2]
+        if program in _WITH_OWN_BRACES:
+            return
+        if is_shell and _SCRIPT_FLAG.fullmatch(before):
+            for inner in _commands(word):
+                yield from placeholders_meant_in(inner)
+        elif not _CODE.search(word):
+            yield from _PLACEHOLDER.findall(word)
+        is_shell, before = is_shell or program in _SHELLS, word
+
+
+def _commands(script: str) -> list[list[str]]:
+    """The words of each command of a shell script, up to its first here-document or quoting error."""
+    lexer = shlex.shlex(script[:MAX_SCRIPT_CHARS].partition("<<")[0], posix=True, punctuation_chars=";|&\n")
+    lexer.whitespace, lexer.whitespace_split = " \t", True
+    commands: list[list[str]] = [[]]
+    with suppress(ValueError):
+        for word in lexer:
+            if word and not word.strip(";|&\n"):
+                commands.append([])
+            else:
+                commands[-1].append(word)
+    return commands

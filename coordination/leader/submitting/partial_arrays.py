@@ -14,6 +14,7 @@ from coordination.jobs import cache_keys
 from coordination.jobs.values.indexes import parse
 from coordination.leader.proposals import entry_slices
 from coordination.queue import commands as c
+from coordination.queue.specs import parsed
 from coordination.reads.cached import Earlier
 from coordination.reads.reader import QueueReader
 
@@ -45,7 +46,7 @@ def commands(earlier: Earlier, job: c.NewJob, now_ms: int) -> Iterator[c.RetryAr
 
 def _settings(job: c.NewJob) -> tuple[str, str, int, str, int, int, int, str]:
     """The last fields of `commands.RetryArray`."""
-    spec = json.loads(job.spec)
+    spec = parsed(job.spec)
     changes = json.dumps({key: spec.get(key) for key in cache_keys.SETTINGS})
     return (
         job.array,

@@ -12,6 +12,7 @@ from typing import Any
 from coordination.jobs import cache_keys
 from coordination.jobs.compound_fields import Source
 from coordination.queue.commands import NewJob
+from coordination.queue.specs import parsed
 from coordination.reads.reader import QueueReader
 
 
@@ -20,7 +21,7 @@ def with_keys(jobs: Sequence[NewJob], positions: Iterable[int], reader: QueueRea
     keyed = list(jobs)
     for n in positions:
         job = jobs[n]
-        stored = reader.stored.find(json.loads(job.spec)["rerun_of"])
+        stored = reader.stored.find(parsed(job.spec)["rerun_of"])
         key = stored and cache_keys.step_of(stored.job.unique_key)
         if stored and key and _identity(stored.job) == _identity(job):
             keyed[n] = job._replace(unique_key=cache_keys.beside(key, job.id))

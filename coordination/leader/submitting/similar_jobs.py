@@ -14,8 +14,8 @@ import orjson
 from coordination.jobs.features import of_command
 from coordination.jobs.fields import DEFAULTS, PER_REQUEST
 from coordination.jobs.job import JobSpec
+from coordination.jobs.lane import runs_uv
 from coordination.jobs.limits import MAX_JOB_BYTES
-from coordination.jobs.locality import runs_uv
 from coordination.queue.commands import NewJob
 
 MAX_CHARS = 64 << 10  # of a command; a longer one might exceed a limit

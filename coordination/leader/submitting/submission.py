@@ -24,9 +24,8 @@ from coordination.jobs.grids import fill
 from coordination.jobs.ids import new_ids
 from coordination.jobs.job import JobSpec
 from coordination.jobs.kinds import Kinds
-from coordination.jobs.lane import ONE_CPU, LaneKey, beside_files, lane_text, with_features
+from coordination.jobs.lane import ONE_CPU, LaneKey, beside_files, environment_tag, lane_text, url_tag, with_features
 from coordination.jobs.limits import IDLE_SECONDS, MAX_BATCH_JOBS, MAX_JOB_BYTES
-from coordination.jobs.locality import environment_tag, url_tag
 from coordination.jobs.names import NameIndex
 from coordination.jobs.validation import first_problem, join
 from coordination.jobs.values import links, output_paths, resume_arguments, services, sources

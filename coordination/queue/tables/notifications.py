@@ -12,8 +12,6 @@ import json
 from collections.abc import Callable, Collection, Iterable
 from typing import Any, Final, NamedTuple
 
-import msgpack
-
 from coordination.events import Event
 from coordination.events import EventType as E
 from coordination.jobs.records import DeliveryState
@@ -21,6 +19,7 @@ from coordination.jobs.values import notify
 from coordination.jobs.values.indexes import PLACEHOLDER
 from coordination.queue import commands as c
 from coordination.queue.arrays import Array
+from coordination.queue.specs import of_template, parsed
 
 PENDING: Final = "pending"
 SENT: Final = "sent"
@@ -60,7 +59,7 @@ class NotificationTable:
     def watch(self, first_seq: int, jobs: Iterable[c.NewJob]) -> None:
         """Registers those of these new jobs and arrays that have `notify`. Their numbers are consecutive."""
         for seq, job in enumerate(jobs, first_seq):
-            if _MARK in job.spec and (spec := json.loads(job.spec)).get("notify"):
+            if _MARK in job.spec and (spec := parsed(job.spec)).get("notify"):
                 name = spec.get("name") and spec["name"].replace(PLACEHOLDER, job.array or PLACEHOLDER)
                 facts = {"id": job.id, "name": name, "user": spec.get("user"), "notify": spec["notify"]}
                 self._run("INSERT INTO watched (seq, id, facts) VALUES (?, ?, ?)", (seq, job.id, json.dumps(facts)))
@@ -166,10 +165,10 @@ class NotificationReads:
 
     def _facts(self, seq: int, stored: str) -> dict[str, Any]:
         """The stored facts, and the job's field `from` while it has a record."""
-        specs = [spec for (spec,) in self._run("SELECT spec FROM jobs WHERE seq = ?", (seq,))]
+        specs = [parsed(spec) for (spec,) in self._run("SELECT spec FROM jobs WHERE seq = ?", (seq,))]
         for (template,) in self._run("SELECT template FROM arrays WHERE seq = ?", (seq,)).fetchall():
-            specs.append(c.NewJob(*msgpack.unpackb(template, use_list=False)).spec)
-        return {**json.loads(stored), "from": json.loads(specs[0]).get("from", {}) if specs else {}}
+            specs.append(of_template(template))
+        return {**json.loads(stored), "from": specs[0].get("from", {}) if specs else {}}
 
     def _rows(self, condition: str, *values: Any) -> list[Notification]:
         rows = self._run(f"SELECT {_COLUMNS} FROM notifications WHERE {condition}", values)  # noqa: S608 - constants

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import inspect
 import shlex
 from collections.abc import Callable, Mapping
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -11,11 +13,11 @@ from config.documents import Unreadable
 from p2p.cli import units
 from p2p.cli.output import terminal
 from p2p.cli.submit import grid_options
-from p2p.cli.submit.flag_fields import FIELDS, REPEATABLE
+from p2p.cli.submit.command import submit as submit_command
+from p2p.cli.submit.flag_fields import FIELDS, REPEATABLE, field_of
 from p2p.system.errors import Usage
 
 NAME = "p2p.yaml"
-_NO_FLAG = ("links", "not_sent", "git", "rerun_of", "slurm", "user")
 _FLAG_OF = {path: flag for flag, (path, _) in FIELDS.items()}
 _ADDED_TO = ("output", "not_node", "depends_on", "from_")
 
@@ -116,7 +118,7 @@ def _read(path: Path) -> dict[str, Any]:
     try:
         settings.read(jobs[0].body, path.parent)
         fields = job_keys.normalized(settings.fields)
-        if name := next((name for name in _NO_FLAG if fields.get(name)), None):
+        if name := next((name for name in _without_flag() if fields.get(name)), None):
             raise job_keys.BadKey(name, "works only with `p2pctl submit --file`")
     except job_keys.BadKey as error:
         raise jobs_file.problem_of(jobs[0]._replace(spelled=settings.spelled), 0, 1, *error.args) from None
@@ -127,6 +129,16 @@ def _read(path: Path) -> dict[str, Any]:
         raise Unreadable("from: several `best` metrics work only with `p2pctl submit --file`", jobs[0].line_of("from"))
     flags = _as_flags(fields) | dict.fromkeys(["best"] * len(metrics), *metrics) | settings.modifiers
     return {"from_" if flag == "from" else flag.replace("-", "_"): value for flag, value in flags.items()}
+
+
+@cache
+def _without_flag() -> list[str]:
+    """The fields that no flag of ``submit`` sets."""
+    from coordination.jobs.job import JobSpec
+
+    flags = (name.rstrip("_").replace("_", "-") for name in inspect.signature(submit_command).parameters)
+    with_flag = {field_of(flag)[0].partition(".")[0] for flag in flags}
+    return [name for name in JobSpec.model_fields if name not in with_flag]
 
 
 def _as_flags(fields: dict[str, Any]) -> dict[str, Any]:
@@ -143,7 +155,7 @@ def _as_flags(fields: dict[str, Any]) -> dict[str, Any]:
             flags[flag] = [_word(flag, name, item) for name, item in value.items()]
         elif flag in REPEATABLE:
             flags[flag] = list(map(str, value))
-        elif path not in _NO_FLAG:
+        elif path not in _without_flag():
             is_parsed = flag in FIELDS and FIELDS[flag][1] is not None and flag != "grid-file"
             flags[flag] = str(value) if is_parsed else value
     return {flag: value for flag, value in flags.items() if value != []}

@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from config.settings import WorkerSettings
-from coordination.jobs.locality import environment_tag
+from coordination.jobs.lane import environment_tag
 from coordination.queue.commands import SETUP_FAILED
 from p2p.features.environments import installers, recipes
 from p2p.features.environments.build import LOG, Build, BuildFailed, Site

@@ -6,13 +6,12 @@ An iteration gathers facts, lets `coordination.pools.decision` decide, commits t
 from __future__ import annotations
 
 import logging
-from collections.abc import Mapping
 from dataclasses import replace
-from typing import Any
 
 from coordination.alert_catalogue import POOL_FAILING
 from coordination.alerts import AlertBook
 from coordination.errors import Refused
+from coordination.jobs.records import JobRecord
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.departures import FOR_REMOVAL
 from coordination.pools import limits, names
@@ -65,7 +64,7 @@ class PoolsLoop(Loop):
     def may_add_nodes(self) -> bool:
         return bool(self._outlooks)
 
-    def explain(self, reason: str, record: Mapping[str, Any]) -> str:
+    def explain(self, reason: str, record: JobRecord) -> str:
         return explain(reason, record, self._outlooks)
 
     def describe(self, stored: Stored) -> report.PoolList:

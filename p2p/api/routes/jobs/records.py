@@ -25,11 +25,10 @@ from coordination.jobs.records import (
     Submitted,
     SubmittedBatch,
 )
-from coordination.jobs.states import JobState
+from coordination.jobs.states import FINISHED, JobState
 from coordination.operations import check_text
 from coordination.reads import trace
 from coordination.reads.ended_jobs import MARK, mark_of
-from coordination.reads.ended_jobs import STATES as ENDED_STATES
 from coordination.reads.job_list import CURSOR as CURSOR_PATTERN
 from coordination.reads.job_list import FIRST, place_of
 from coordination.reads.job_names import NameSearch
@@ -389,7 +388,7 @@ async def record(request: web.Request) -> Json[Found]:
         return await node_context.operations.job(id), as_of
 
     def has_ended(found: tuple[Found, AsOf]) -> bool:
-        return found[0]["state"] in ENDED_STATES
+        return found[0]["state"] in FINISHED
 
     job, as_of = await until(request, look, has_ended, seconds=seconds_of(request), jobs=[id])
     job["as_of"] = as_of

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
 
-from coordination.jobs.locality import url_tag
+from coordination.jobs.lane import url_tag
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.remote_fetch import NOT_FOUND, UNREACHABLE, shown
 from p2p.filestore.shared_work import SharedWork

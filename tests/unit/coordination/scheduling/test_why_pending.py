@@ -15,8 +15,8 @@ from coordination.leader.monitoring.work_alerts import work_alerts
 from coordination.leader.rounds import WorkerCapacity
 from coordination.operations import Operations
 from coordination.queue import commands as c
-from coordination.scheduling.absent_nodes import ABSENT_MS
 from coordination.scheduling.fit import Offer
+from coordination.scheduling.pending_reasons import ABSENT_MS
 from coordination.scheduling.planner import SPARED_AFTER
 from tests.support.patience import HUNG
 from tests.unit.coordination.drive import T0, new_job

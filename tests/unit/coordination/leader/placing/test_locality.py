@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coordination.jobs.locality import environment_tag, url_tag
+from coordination.jobs.lane import environment_tag, url_tag
 from coordination.leader.files.cached_trees import CacheReport, Listing
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.submitting.submission import MOST_TAGGED
