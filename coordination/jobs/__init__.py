@@ -1,9 +1,9 @@
 """The job model: what users may submit, and what the values mean. Nothing here knows the queue or the cluster.
 
-Start with `job`. Its `JobSpec` declares every field of a job once: the type, the default, where the value goes and
-which nodes support it. `fields` derives the lists that the rest of the code needs from these declarations.
+Start with `job_fields`. It declares every field of a job once: the type, the default, where the value goes and which
+nodes support it. `fields` derives the lists that the rest of the code needs from these declarations.
 
-- `requirements` and `compound_fields` declare the nested fields, and `rules` checks the fields against each other.
+- `requirements` and `compound_fields` declare the nested fields. `job` has `JobSpec`, which validates a job.
 - `states` and `limits` are constants, which need no pydantic.
 - `kinds` reads ``config/jobs.yaml``, which has command templates and defaults, `schedules` and `training_loops`.
 - `stored` and `records` have the types of the stored fields and of records, and `received` gives them to clients.

@@ -1,4 +1,4 @@
-"""The vocabulary in which `coordination.jobs.job` declares the fields of a job.
+"""The vocabulary in which `coordination.jobs.job_fields` declares the fields of a job.
 
 `job_field` is pydantic's ``Field`` plus a `Declaration`, which says how the cluster handles the value.
 `coordination.jobs.fields` reads the declarations.
@@ -53,7 +53,7 @@ class Declaration:
     stored_as: str | None = None  # its name in the spec, if that differs
     checked: str = ""  # for the API description: the checks that the JSON schema cannot express
     per_request: bool = False  # the meaning depends on the time or the batch, so `similar_jobs` must not reuse it later
-    needs: tuple[str, str] | None = None  # a field without which this one is rejected, and the message (see `rules`)
+    needs: tuple[str, str] | None = None  # a field without which this one is rejected, and the message (see `job`)
     affects: Affects = Affects.RESULT
     in_array: bool = False  # the record of an array shows it; the records of its members show all fields
     in_shell: bool = False  # a shell that reopens a finished job keeps it

@@ -1,33 +1,44 @@
-"""The rules between the fields of a job. Each error starts with the name of the field to which it is attributed."""
+"""A job as it is submitted: the fields of `job_fields`, and the rules between them.
+
+`JobSpec` is the body of ``POST /jobs``. It rejects unknown fields, so that a misspelling is never ignored. Files that
+people write are validated with ``strict=False``, which converts between text and numbers. The error of a rule starts
+with the field to which it is attributed.
+
+`kinds` supplies defaults, and `coordination.queue.state_machine` handles a job once it is accepted.
+"""
 
 from __future__ import annotations
 
 from functools import cache
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+from pydantic import model_validator
 
 from coordination.jobs.declaration import declarations
 from coordination.jobs.grids import Grid
+from coordination.jobs.job_fields import DeclaredFields
 from coordination.jobs.limits import ENV_NAME, INPUT_MODE, RESERVED_ENV
 from coordination.jobs.values import environment_files, images, output_paths, services
 from coordination.jobs.values.sources import is_in_place
 
-if TYPE_CHECKING:
-    from coordination.jobs.job import JobSpec
 
+class JobSpec(DeclaredFields, defer_build=False):
+    """A job as submitted. A field that is ``null`` takes the default of the job's kind."""
 
-def check(job: JobSpec) -> None:
-    """Raises ValueError for the first rule that the job breaks."""
-    _check_pipeline(job)
-    _check_cache(job)
-    _check_grid(job)
-    _check_variables(job)
-    _check_folders(job)
-    _check_command(job)
-    _check_environment(job)
-    _check_image(job)
-    _check_stop_early(job)
-    _check_service(job)
-    _check_interactive(job)
+    @model_validator(mode="after")
+    def _check_rules(self) -> JobSpec:
+        _check_pipeline(self)
+        _check_cache(self)
+        _check_grid(self)
+        _check_variables(self)
+        _check_folders(self)
+        _check_command(self)
+        _check_environment(self)
+        _check_image(self)
+        _check_stop_early(self)
+        _check_service(self)
+        _check_interactive(self)
+        return self
 
 
 def _check_pipeline(job: JobSpec) -> None:
@@ -188,17 +199,17 @@ def _check_interactive(job: JobSpec) -> None:
 def _check_needs(job: JobSpec, *needed: str) -> None:
     """Rejects the fields that are declared to need one of these, unless that one is set too."""
     values = vars(job)
-    for name, default, other, message in _needing(type(job), needed):
+    for name, default, other, message in _needing(needed):
         if values[name] != default and not values[other]:
             raise ValueError(f"{name}: {message}")
 
 
 @cache
-def _needing(model: type[JobSpec], needed: tuple[str, ...]) -> list[tuple[str, Any, str, str]]:
+def _needing(needed: tuple[str, ...]) -> list[tuple[str, Any, str, str]]:
     return [
-        (name, model.model_fields[name].get_default(call_default_factory=True), *field.needs)
+        (name, JobSpec.model_fields[name].get_default(call_default_factory=True), *field.needs)
         for other in needed
-        for name, field in declarations(model).items()
+        for name, field in declarations(JobSpec).items()
         if field.needs and field.needs[0] == other
     ]
 

@@ -1,11 +1,7 @@
-"""The fields of a job.
+"""The fields of a job. This is the only place where one is declared (see docs/internals/queue.md).
 
-`JobSpec` is the body of ``POST /jobs``, and the only place where a field is declared (see docs/internals/queue.md). It
-rejects unknown fields, so that a misspelling is never ignored. Sizes, times and lists have the same syntax as in flags
-(`config.units`). Files that people write are validated with ``strict=False``, which converts between text and numbers.
-
-`rules` checks the fields against each other, and `kinds` supplies defaults. `coordination.queue.state_machine` handles
-a job once it is accepted.
+Sizes, times and lists have the same syntax as in flags (`config.units`). `job` adds the rules between the fields, and
+`fields` and `stored` derive lists and types from the declarations.
 """
 
 from __future__ import annotations
@@ -17,13 +13,11 @@ from pydantic import (
     AfterValidator,
     BeforeValidator,
     Field,
-    model_validator,
 )
 
 from config import secret_names
 from config.submitter import MAX_CHARS as MAX_USER_CHARS
 from config.units import LATEST, listed
-from coordination.jobs import rules
 from coordination.jobs.compound_fields import GitState, SlurmBatch, SourceField, SourcePath
 from coordination.jobs.declaration import Affects, Feature, Route, job_field
 from coordination.jobs.experiments import metric_patterns
@@ -92,8 +86,8 @@ _SETUP = "shell command that prepares `working_dir`, once per node"
 _SUBMITTER = "the submitter: a login name, `populator`, `schedule NAME` or `loop NAME`"
 
 
-class JobSpec(StrictModel):
-    """A job as submitted. A field that is ``null`` takes the default of the job's kind."""
+class DeclaredFields(StrictModel, defer_build=True):
+    """The base of `JobSpec`, which is the one that validates."""
 
     kind: KindName = job_field(
         "a kind from jobs.yaml, or one of its aliases; `command` runs any command line",
@@ -587,8 +581,3 @@ class JobSpec(StrictModel):
         """The paths in the job's folder at which files are placed: those of `inputs` and of `from`. Sources at ``.``
         are left out, because their files become part of the working directory."""
         return [*self.inputs, *(path for path in getattr(self, "from") if not is_in_place(path))]
-
-    @model_validator(mode="after")
-    def _check_rules(self) -> JobSpec:
-        rules.check(self)
-        return self

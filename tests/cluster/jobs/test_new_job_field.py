@@ -20,7 +20,7 @@ from tests.support.nodes import PROGRAM, ROOT, NodeProcess
 
 NAME = "example_threads"  # replaces the name in the docs, in case that becomes a real field
 EDITS = [  # the file, and the start of the line before which the snippet is inserted
-    ("coordination/jobs/job.py", "    folder: bool = job_field("),
+    ("coordination/jobs/job_fields.py", "    folder: bool = job_field("),
     ("p2p/cli/submit/command.py", "    within: Annotated["),
     ("p2p/worker/start_specs.py", "        if spec.name:"),
 ]

@@ -34,7 +34,7 @@ def sources():
 @pytest.mark.parametrize("name", ["setup_depends", "cuda_devices"])
 def test_field_is_named_only_by_its_declaration_its_flag_and_its_use(name):
     naming = {file for file, text in sources().items() if name in text and re.search(rf"\b{name}\b", text)}
-    assert len(naming - {"coordination/jobs/job.py", "p2p/cli/submit/command.py"}) == 1, naming
+    assert len(naming - {"coordination/jobs/job_fields.py", "p2p/cli/submit/command.py"}) == 1, naming
 
 
 def test_no_module_lists_many_fields():
