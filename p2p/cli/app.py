@@ -8,7 +8,7 @@ from typing import Annotated, Any
 
 import typer
 
-from p2p.cli.call import AsJson, Call, ContextName, Timeout, TokenFile, Url
+from p2p.cli.call import AsJson, Call, ContextName, Timeout, TokenFile, Url, flag
 from p2p.cli.lazy import Place, group_of
 
 EXIT_CODES = (
@@ -192,7 +192,7 @@ def shared_flags(
     context: ContextName = None,
     timeout: Timeout = None,
     as_json: AsJson = False,
-    version: Annotated[bool, typer.Option("--version", callback=_version, help="Print the version and exit.")] = False,
+    version: Annotated[bool, flag("--version", "Print the version and exit.", callback=_version)] = False,
 ) -> None:
     call = ctx.obj
     assert isinstance(call, Call)

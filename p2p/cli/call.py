@@ -103,6 +103,20 @@ def a_context(incomplete: str) -> list[str]:
         return []
 
 
+def option(names: str, metavar: str, help: str, complete: Any = None, **more: Any) -> Any:
+    """Declares an option with a value. `names` are separated by spaces, and `complete` is from `p2p.cli.complete`."""
+    return typer.Option(*names.split(), metavar=metavar, help=help, autocompletion=complete, **more)
+
+
+def flag(names: str, help: str, **more: Any) -> Any:
+    """Declares an option without a value."""
+    return typer.Option(*names.split(), help=help, **more)
+
+
+def argument(metavar: str, help: str, complete: Any = None) -> Any:
+    return typer.Argument(metavar=metavar, help=help, autocompletion=complete)
+
+
 def _seconds(value: float | None) -> float | None:
     if value is not None and not 0 < value <= 600:
         raise typer.BadParameter("must be greater than 0 and at most 600 seconds")
@@ -111,44 +125,44 @@ def _seconds(value: float | None) -> float | None:
 
 Url = Annotated[
     str | None,
-    typer.Option(
+    option(
         "--url",
-        metavar="URL",
-        help="URL of any node, or several separated by commas for failover "
+        "URL",
+        "URL of any node, or several separated by commas for failover "
         f"(default: P2P_URL, the current context, or http://127.0.0.1:{DEFAULT_PORT}).",
         rich_help_panel=PANEL,
     ),
 ]
 TokenFile = Annotated[
     Path | None,
-    typer.Option(
+    option(
         "--token-file",
-        metavar="FILE",
-        help="File that contains the token. Only its owner may have read access.",
+        "FILE",
+        "File that contains the token. Only its owner may have read access.",
         rich_help_panel=PANEL,
     ),
 ]
 ContextName = Annotated[
     str | None,
-    typer.Option(
+    option(
         "--context",
-        metavar="NAME",
-        help="Context to use, as stored by `p2pctl login` (default: P2P_CONTEXT, or the current context).",
-        autocompletion=a_context,
+        "NAME",
+        "Context to use, as stored by `p2pctl login` (default: P2P_CONTEXT, or the current context).",
+        a_context,
         rich_help_panel=PANEL,
     ),
 ]
 Timeout = Annotated[
     float | None,
-    typer.Option(
+    option(
         "--timeout",
-        metavar="SECONDS",
+        "SECONDS",
+        "Timeout of each request in seconds (default: 10 for reads, 90 for writes).",
         callback=_seconds,
-        help="Timeout of each request in seconds (default: 10 for reads, 90 for writes).",
         rich_help_panel=PANEL,
     ),
 ]
-AsJson = Annotated[bool, typer.Option("--json", help="Print JSON instead of a table.", rich_help_panel=PANEL)]
+AsJson = Annotated[bool, flag("--json", "Print JSON instead of a table.", rich_help_panel=PANEL)]
 SHARED: dict[str, tuple[Any, Any]] = {
     "url": (Url, None),
     "token_file": (TokenFile, None),

@@ -15,11 +15,12 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from coordination.causes import RETRY, in_words
 from coordination.errors import CoordinationError, NodeUnreachable, Refused
 from coordination.http.connection import TRANSIENT, concerns_another_node
+from coordination.http.endpoint import JsonObject
 from coordination.http.logs import LogStream
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record, get_record, job_path
@@ -38,7 +39,6 @@ NOT_FOUND = 404
 
 _NOT_RESUMED = re.compile(r"warning: \S+ attempt \d+ did not resume: ")  # see `coordination.reads.resume_warnings`
 _NUMBER = re.compile(r"[0-9.]+")
-JsonObject = dict[str, Any]
 Sink = Callable[[bytes], None]
 Say = Callable[[str], None]
 

@@ -13,8 +13,9 @@ from __future__ import annotations
 import re
 import urllib.parse
 from collections.abc import Callable, Iterable
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
+from coordination.http.endpoint import JsonObject
 from coordination.jobs.received import AnyRecord, as_record, records_in
 from coordination.jobs.values import services
 from coordination.jobs.values.sources import CONDITIONS
@@ -32,7 +33,6 @@ LISTING = "list the jobs with p2pctl jobs"
 
 _WHOLE = re.compile(r"[0-9a-hjkmnp-tv-z]{21}(\.[0-9]+)?")  # see `coordination.jobs.ids.new_ids`
 
-JsonObject = dict[str, Any]
 Ask = Callable[[str], JsonObject]
 
 

@@ -8,12 +8,12 @@ import shlex
 import time
 from collections.abc import Callable
 from difflib import get_close_matches
-from typing import Any
 from urllib.parse import urlencode
 
+from coordination.http.endpoint import JsonObject
 from coordination.jobs import outcome
-from coordination.wording import plain, span
-from p2p.cli.output import terminal
+from coordination.wording import span
+from p2p.cli.output.terminal import say
 from p2p.cli.owner_options import login_name
 from p2p.system.errors import CliError, Failed
 
@@ -22,7 +22,6 @@ MOST_NAMED = 5
 MAX_CHARS = 200  # of a job's name
 _MEMBER = re.compile(r"(.+)[._]([0-9]{1,8})")
 
-JsonObject = dict[str, Any]
 Ask = Callable[[str], JsonObject]
 
 
@@ -52,7 +51,7 @@ def find(ask: Ask, text: str, *, changes: bool) -> str | None:
         _check_is_only_one(name, found, "" if index is None else f".{index}")
     if name == LAST or older:
         which = "your last job" if name == LAST else f"your newest job named {name!r}"
-        terminal.err(plain(f"p2pctl: {which} is {_described(newest, with_name=name == LAST)}"))
+        say(f"{which} is {_described(newest, with_name=name == LAST)}")
     return str(newest["id"]) if index is None else f"{newest['id']}.{index}"
 
 

@@ -12,6 +12,7 @@ from p2p.cli import state_folder
 from p2p.cli.call import Call
 from p2p.cli.client import Client
 from p2p.cli.output import terminal
+from p2p.cli.output.terminal import say
 from p2p.startup.import_path import isolated_command
 from p2p.startup.start_line import is_fleet_node
 from p2p.system import portable
@@ -65,4 +66,4 @@ def _start() -> None:
         reason = (done.stderr or done.stdout).strip().removeprefix("scripts/start: ").replace("\n", " ")
         raise CliError(f"no cluster is configured, and a local node did not start: {reason}")
     started = f"no cluster is configured, so a local node was started in {folder()}"
-    terminal.err(terminal.plain(f"p2pctl: {started} (to stop it: p2pctl node stop)"))
+    say(f"{started} (to stop it: p2pctl node stop)")

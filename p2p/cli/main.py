@@ -131,7 +131,7 @@ def _fail(error: CliError, *, as_json: bool) -> int:
     if as_json and not error.in_document:
         document = {"error": error.sentence, "hint": error.hint, "exit_code": error.code}
         terminal.out(json.dumps(document | ({"each": error.each} if error.each else {})))
-    terminal.err(f"p2pctl: {terminal.plain(error.sentence)}")
+    terminal.say(error.sentence)
     for sentence in error.each.values():
         terminal.err(f"  {terminal.plain(sentence)}")
     if error.hint:

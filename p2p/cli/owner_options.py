@@ -6,13 +6,12 @@ import os
 from collections.abc import Iterable
 from typing import Annotated, Any
 
-import typer
-
 from config import submitter
+from p2p.cli.call import flag, option
 from p2p.system.errors import Usage
 
-User = Annotated[str | None, typer.Option("--user", "-u", metavar="NAME", help="Only jobs of this user.")]
-Mine = Annotated[bool, typer.Option("--mine", help="Only your own jobs.")]
+User = Annotated[str | None, option("--user -u", "NAME", "Only jobs of this user.")]
+Mine = Annotated[bool, flag("--mine", "Only your own jobs.")]
 
 
 def as_fields(user: str | None, mine: bool) -> dict[str, Any]:

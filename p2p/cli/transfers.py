@@ -21,8 +21,8 @@ from coordination.leader.files.lost import reports_loss
 from p2p.cli.client import Client
 from p2p.cli.follow import BRIEF_SECONDS, Contact
 from p2p.cli.interrupts import WAKE_SECONDS
-from p2p.cli.output import terminal
 from p2p.cli.output.byte_bar import Bytes, counting
+from p2p.cli.output.terminal import say
 from p2p.system.errors import CliError, Failed, Unreachable, Usage
 from p2p.transfer.download import Denied, Unavailable
 from p2p.transfer.fetching.landing import Landed, Wanted, land
@@ -57,10 +57,6 @@ def errors() -> Iterator[None]:
         raise Unreachable(str(error), "run the command again to resume") from None
 
 
-def _report(message: str) -> None:
-    terminal.err(f"p2pctl: {terminal.plain(message)}")
-
-
 @contextmanager
 def sending(client: Client) -> Iterator[Sender]:
     """A sender that reports on stderr. Its errors leave the block as CliError. If no node listens, it fails before it
@@ -71,7 +67,7 @@ def sending(client: Client) -> Iterator[Sender]:
         return client.address()
 
     with errors():
-        yield Sender(address=address, info=_report, warn=_report, meter=partial(counting, quiet=client.quiet))
+        yield Sender(address=address, info=say, warn=say, meter=partial(counting, quiet=client.quiet))
 
 
 def fetch(client: Client, wanted: Wanted) -> Landed:
@@ -127,7 +123,7 @@ def fetch_all(
                 if not isinstance(result, Landed | CliError):
                     raise result
                 for warning in result.warnings if isinstance(result, Landed) else ():
-                    _report(f"warning: {one.into}: {warning}")
+                    say(f"warning: {one.into}: {warning}")
                 came(one, result)
                 if len(wanted) > 1:
                     bar.say(f"{number + 1:,} of {len(wanted):,}")
@@ -152,7 +148,7 @@ def _fetch(
         contact.answered()
         bar.add(size)
 
-    contact = Contact(_report, patience)
+    contact = Contact(say, patience)
     while True:
         try:
             with errors():

@@ -1,5 +1,5 @@
 """Parses values of flags: pairs such as ``NAME=VALUE``, and the sizes and times of `config.units`. Callers add the
-flag's name to the errors."""
+flag's name to an InvalidValue."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from config import secret_names
 from config.documents import plain
 from config.units import InvalidValue, listed, mib, moment, seconds
 from config.urls import without_passwords
+from p2p.system.errors import Usage
 
 __all__ = ["InvalidValue", "environment", "listed", "mib", "moment", "pairs", "scalars", "seconds"]
 
@@ -83,3 +84,11 @@ def _scalar(text: str) -> str | bool | int | float:
     """A number, true or false, if the text is exactly how that value is written; see `config.documents`."""
     value = plain(text)
     return value if value is not None else text
+
+
+def time_of(flag: str, text: str | None) -> float | None:
+    """The flag's value in seconds. Raises Usage."""
+    try:
+        return None if text is None else seconds(text)
+    except InvalidValue as error:
+        raise Usage(f"--{flag}: {error}") from None

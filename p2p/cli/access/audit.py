@@ -10,7 +10,7 @@ import typer
 
 from config import units
 from coordination.wording import clock
-from p2p.cli.call import Answer, Call, JsonObject, command
+from p2p.cli.call import Answer, Call, JsonObject, argument, command, option
 from p2p.cli.output.terminal import Table
 from p2p.system.errors import Usage
 
@@ -23,14 +23,13 @@ CREDENTIALS = {"cluster": " (cluster token)", "job": " (job)"}
 def audit(
     call: Call,
     text: Annotated[
-        str | None, typer.Argument(metavar="TEXT", help="Show only writes that mention this text, such as a job's id.")
+        str | None, argument("TEXT", "Show only writes that mention this text, such as a job's id.")
     ] = None,
-    user: Annotated[str | None, typer.Option("--user", metavar="NAME", help="Show only this user's writes.")] = None,
+    user: Annotated[str | None, option("--user", "NAME", "Show only this user's writes.")] = None,
     since: Annotated[
-        str | None,
-        typer.Option("--since", metavar="WHEN", help="An age such as 2h, or a time such as 2026-01-31T08:00."),
+        str | None, option("--since", "WHEN", "An age such as 2h, or a time such as 2026-01-31T08:00.")
     ] = None,
-    limit: Annotated[int, typer.Option("--limit", "-n", metavar="N", help="Maximum number of writes.")] = 50,
+    limit: Annotated[int, option("--limit -n", "N", "Maximum number of writes.")] = 50,
 ) -> Answer:
     """List the latest writes with their user, address and target. Needs the role admin.
 

@@ -10,7 +10,7 @@ import typer
 from config import contexts
 from config.access import SettingsError
 from coordination.http import authority
-from p2p.cli.call import Answer, Call, a_context, command, listing, usage_errors, warn
+from p2p.cli.call import Answer, Call, a_context, argument, command, flag, listing, usage_errors, warn
 from p2p.cli.output.terminal import Table
 from p2p.system.errors import Usage
 
@@ -44,10 +44,8 @@ def _listed() -> Answer:
 @command(app, "use", remote=False)
 def use(
     call: Call,
-    name: Annotated[
-        str | None, typer.Argument(metavar="NAME", help="Name of the context.", autocompletion=a_context)
-    ] = None,
-    none: Annotated[bool, typer.Option("--none", help="Use no context, and so the node on this machine.")] = False,
+    name: Annotated[str | None, argument("NAME", "Name of the context.", a_context)] = None,
+    none: Annotated[bool, flag("--none", "Use no context, and so the node on this machine.")] = False,
 ) -> Answer:
     """Make a context the current one, for p2pctl and for the Python client."""
     if (name is not None) == none:

@@ -23,7 +23,7 @@ from coordination.http import authority
 from coordination.http.endpoint import Endpoint
 from p2p.cli.access import verify_login
 from p2p.cli.access.contexts import warn_of_variables
-from p2p.cli.call import Answer, Call, a_context, command, usage_errors
+from p2p.cli.call import Answer, Call, a_context, argument, command, flag, option, usage_errors
 from p2p.cli.output import terminal
 from p2p.cli.output.plain import plain
 from p2p.system.errors import Usage
@@ -48,31 +48,26 @@ def login(
     call: Call,
     addresses: Annotated[
         list[str] | None,
-        typer.Argument(
-            metavar="URL[,URL…]", help=f"URLs of the cluster's nodes, or their hosts (default port: {DEFAULT_PORT})."
-        ),
+        argument("URL[,URL…]", f"URLs of the cluster's nodes, or their hosts (default port: {DEFAULT_PORT})."),
     ] = None,
     fingerprints: Annotated[
         list[str] | None,
-        typer.Option(
+        option(
             "--ca-fingerprint",
-            metavar="sha256:HEX",
-            help="Fingerprint of the cluster's CA. Can be repeated while the CA is being replaced.",
+            "sha256:HEX",
+            "Fingerprint of the cluster's CA. Can be repeated while the CA is being replaced.",
         ),
     ] = None,
     ca_file: Annotated[
-        Path | None, typer.Option("--ca", metavar="FILE", help="File with the cluster's CA, which is then not fetched.")
+        Path | None, option("--ca", "FILE", "File with the cluster's CA, which is then not fetched.")
     ] = None,
     token: Annotated[
-        str | None,
-        typer.Option("--token", metavar="TOKEN", help="Your token (default: read from stdin, or from a prompt)."),
+        str | None, option("--token", "TOKEN", "Your token (default: read from stdin, or from a prompt).")
     ] = None,
     keep_token: Annotated[
-        bool, typer.Option("--keep-token", help="Keep the context's token, and change its URLs or its CA.")
+        bool, flag("--keep-token", "Keep the context's token, and change its URLs or its CA.")
     ] = False,
-    name: Annotated[
-        str | None, typer.Option("--name", metavar="NAME", help="Name of the context (default: the first host).")
-    ] = None,
+    name: Annotated[str | None, option("--name", "NAME", "Name of the context (default: the first host).")] = None,
 ) -> Answer:
     """Log in to a cluster, and make it the current context.
 
@@ -111,10 +106,7 @@ def login(
 @command(app, "logout", remote=False)
 def logout(
     call: Call,
-    name: Annotated[
-        str | None,
-        typer.Argument(metavar="[NAME]", help="Context to delete (default: the one in use).", autocompletion=a_context),
-    ] = None,
+    name: Annotated[str | None, argument("[NAME]", "Context to delete (default: the one in use).", a_context)] = None,
 ) -> Answer:
     """Delete a context and its token from this machine. The token stays valid until it expires or is revoked."""
     with usage_errors():

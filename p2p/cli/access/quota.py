@@ -8,21 +8,20 @@ from urllib.parse import quote
 
 import typer
 
-from p2p.cli.call import Answer, Call, JsonObject, command, listing
-from p2p.cli.output import terminal
-from p2p.cli.output.terminal import Table
+from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, listing, option
+from p2p.cli.output.terminal import Table, say
 from p2p.system.errors import Usage
 
 app = typer.Typer(help="Limit the GPUs, CPUs and running jobs of each user.")
 RESOURCES = ("gpus", "cpus", "jobs")
 DEFAULT, UNLIMITED = "*", "unlimited"
 
-User = Annotated[str | None, typer.Argument(metavar="USER", help="Name of the user.")]
-Default = Annotated[bool, typer.Option("--default", help="The default quota, which applies to each user separately.")]
+User = Annotated[str | None, argument("USER", "Name of the user.")]
+Default = Annotated[bool, flag("--default", "The default quota, which applies to each user separately.")]
 
 
 def _limit(name: str, what: str) -> Any:
-    return typer.Option(name, metavar="N", help=f"Maximum number of {what}, or `unlimited`.")
+    return option(name, "N", f"Maximum number of {what}, or `unlimited`.")
 
 
 @listing(app)
@@ -85,7 +84,7 @@ def _amount(resource: str, text: str) -> float | str:
 
 def _shown(response: JsonObject) -> Answer:
     if warning := response.get("warning"):
-        terminal.err(terminal.plain(f"p2pctl: {warning}"))
+        say(warning)
     rows = [
         [
             row["user"],

@@ -12,7 +12,7 @@ import typer
 
 from config import secret_names
 from coordination.wording import clock
-from p2p.cli.call import Answer, Call, JsonObject, command, listing
+from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, listing, option
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
 from p2p.system.errors import Usage
@@ -20,9 +20,9 @@ from p2p.system.errors import Usage
 app = typer.Typer(help="Manage the secrets that jobs get with --secret.")
 
 MOST_READ = 4 * secret_names.MAX_VALUE_BYTES  # enough for the largest value in UTF-16 with Windows line endings
-Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the secret.")]
-Shared = Annotated[bool, typer.Option("--shared", help="The secret that every member's jobs may use (admins only).")]
-User = Annotated[str | None, typer.Option("--user", metavar="USER", help="Owner, if that is not you (admins only).")]
+Name = Annotated[str, argument("NAME", "Name of the secret.")]
+Shared = Annotated[bool, flag("--shared", "The secret that every member's jobs may use (admins only).")]
+User = Annotated[str | None, option("--user", "USER", "Owner, if that is not you (admins only).")]
 
 
 @listing(app)

@@ -17,11 +17,11 @@ from config import contexts
 from config.access import SettingsError, read_token, with_home
 from coordination.wording import clock
 from p2p.access.private_file import write_private
-from p2p.cli.call import Answer, Call, JsonObject, command
+from p2p.cli.call import Answer, Call, JsonObject, command, flag, option
 from p2p.cli.client import Client, ask_until
-from p2p.cli.jobs.logs import say, time_of
 from p2p.cli.output import terminal
-from p2p.cli.output.terminal import plain
+from p2p.cli.output.terminal import plain, say
+from p2p.cli.units import time_of
 from p2p.system.errors import CliError, Failed, Usage
 
 app = typer.Typer(help="Rotate the cluster token.", no_args_is_help=True)
@@ -39,12 +39,8 @@ def token() -> None:
 @command(app, "rotate")
 def rotate(
     call: Call,
-    grace: Annotated[
-        str, typer.Option("--grace", metavar="TIME", help="How long the old token stays valid. Use 0 after a leak.")
-    ] = "1h",
-    stdout: Annotated[
-        bool, typer.Option("--stdout", help="Print the new token, and change no token file or context.")
-    ] = False,
+    grace: Annotated[str, option("--grace", "TIME", "How long the old token stays valid. Use 0 after a leak.")] = "1h",
+    stdout: Annotated[bool, flag("--stdout", "Print the new token, and change no token file or context.")] = False,
 ) -> Answer | None:
     """Replace the cluster token without downtime.
 

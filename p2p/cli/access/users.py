@@ -12,7 +12,7 @@ import typer
 
 from coordination.wording import clock, count
 from p2p.cli import units
-from p2p.cli.call import Answer, Call, JsonObject, command, listing
+from p2p.cli.call import Answer, Call, JsonObject, argument, command, listing, option
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
 from p2p.system.errors import Usage
@@ -23,10 +23,9 @@ MOST_URLS = 5
 UNFINISHED = ("waiting", "pending", "claimed", "running")
 ROLE_HELP = "Role of the user: viewer (reads jobs and logs), member (also runs own jobs) or admin (does everything)."
 RoleName = Literal["viewer", "member", "admin"]
-Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the user.")]
+Name = Annotated[str, argument("NAME", "Name of the user.")]
 Expires = Annotated[
-    str | None,
-    typer.Option("--expires", metavar="TIME", help="Lifetime of the token, such as 12h or 90d (default: unlimited)."),
+    str | None, option("--expires", "TIME", "Lifetime of the token, such as 12h or 90d (default: unlimited).")
 ]
 
 
@@ -57,7 +56,7 @@ def _list(call: Call) -> Answer:
 def add(
     call: Call,
     name: Name,
-    role: Annotated[RoleName, typer.Option("--role", metavar="ROLE", help=ROLE_HELP)] = "member",
+    role: Annotated[RoleName, option("--role", "ROLE", ROLE_HELP)] = "member",
     expires: Expires = None,
 ) -> Answer:
     """Create a user, and print the user's token.
@@ -69,9 +68,7 @@ def add(
 
 
 @command(app, "set")
-def set_role(
-    call: Call, name: Name, role: Annotated[RoleName, typer.Option("--role", metavar="ROLE", help=ROLE_HELP)]
-) -> Answer:
+def set_role(call: Call, name: Name, role: Annotated[RoleName, option("--role", "ROLE", ROLE_HELP)]) -> Answer:
     """Change a user's role. The user's tokens stay valid."""
     response = call.client().post(_path(name), {"role": role})
     return Answer(response, [f"{name} has the role {role}"])
@@ -102,9 +99,7 @@ def token(call: Call, name: Name, expires: Expires = None) -> Answer:
 def revoke(
     call: Call,
     name: Name,
-    id: Annotated[
-        str | None, typer.Argument(metavar="[ID]", help="Id of a token, as `users list` shows it (default: all).")
-    ] = None,
+    id: Annotated[str | None, argument("[ID]", "Id of a token, as `users list` shows it (default: all).")] = None,
 ) -> Answer:
     """Revoke one or all of a user's tokens. Every node rejects them within seconds, and closes their streams."""
     if id == "":
@@ -147,10 +142,7 @@ def _is_loopback(url: str) -> bool:
 
 
 def _lifetime(text: str | None) -> float | None:
-    try:
-        seconds = None if text is None else units.seconds(text)
-    except units.InvalidValue as error:
-        raise Usage(f"--expires: {error}") from None
+    seconds = units.time_of("expires", text)
     if seconds is not None and seconds <= 0:
         raise Usage("--expires: must be greater than 0", "omit it for a token that does not expire")
     return seconds

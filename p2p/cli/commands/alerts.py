@@ -6,11 +6,11 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import Answer, Call, command, listing
+from p2p.cli.call import Answer, Call, argument, command, listing, option
 from p2p.cli.output import queue as show_queue
 
 app = typer.Typer(help="List, raise and clear alerts.")
-Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the alert.")]
+Name = Annotated[str, argument("NAME", "Name of the alert.")]
 
 
 @listing(app)
@@ -24,9 +24,9 @@ def alerts(call: Call) -> Answer:
 def raise_alert(
     call: Call,
     name: Name,
-    message: Annotated[str, typer.Argument(metavar="MESSAGE", help="Text that describes the alert.")] = "",
+    message: Annotated[str, argument("MESSAGE", "Text that describes the alert.")] = "",
     severity: Annotated[
-        str, typer.Option("--severity", metavar="SEVERITY", help="Alert severity: info, warning or critical.")
+        str, option("--severity", "SEVERITY", "Alert severity: info, warning or critical.")
     ] = "warning",
 ) -> Answer:
     """Raise a manual alert. Has no effect if the alert is already active."""

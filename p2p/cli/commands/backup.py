@@ -16,7 +16,7 @@ import typer
 from config.settings import NODE_ID
 from coordination.http.link import Links
 from coordination.wording import clock, size_of
-from p2p.cli.call import Answer, Call, JsonObject, command
+from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, option
 from p2p.cli.client import Client
 from p2p.cli.commands import cluster_requests
 from p2p.cli.output import cluster as show
@@ -59,16 +59,15 @@ def _is_same(first: str | None, second: str) -> bool:
 @command(app, "backup")
 def backup(
     call: Call,
-    dest: Annotated[str, typer.Argument(metavar="DEST", help="A folder, or an fsspec URL such as s3://bucket/prefix.")],
+    dest: Annotated[str, argument("DEST", "A folder, or an fsspec URL such as s3://bucket/prefix.")],
     verify: Annotated[
-        bool, typer.Option("--verify", help="Also read the objects that DEST already has, and replace corrupt ones.")
+        bool, flag("--verify", "Also read the objects that DEST already has, and replace corrupt ones.")
     ] = False,
     keep: Annotated[
-        int | None,
-        typer.Option("--keep", metavar="N", min=1, help="Number of backups to keep in DEST (default: all)."),
+        int | None, option("--keep", "N", "Number of backups to keep in DEST (default: all).", min=1)
     ] = None,
     take_over: Annotated[
-        bool, typer.Option("--take-over", help="Take DEST over from another cluster, which loses its use.")
+        bool, flag("--take-over", "Take DEST over from another cluster, which loses its use.")
     ] = False,
 ) -> Answer:
     """Back up the running cluster: the queue, schedules, named files, outputs and logs.
@@ -151,22 +150,19 @@ def _listed(problems: dict[str, str], trees: dict[str, str]) -> list[JsonObject]
 @command(app, "restore", remote=False)
 def restore(
     call: Call,
-    source: Annotated[str, typer.Argument(metavar="SOURCE", help="The folder or URL of a backup or an archive.")],
-    data_dir: Annotated[Path, typer.Option("--data-dir", metavar="DIR", help="The new, empty data directory.")],
+    source: Annotated[str, argument("SOURCE", "The folder or URL of a backup or an archive.")],
+    data_dir: Annotated[Path, option("--data-dir", "DIR", "The new, empty data directory.")],
     node_id: Annotated[
-        str | None,
-        typer.Option(
-            "--node-id", metavar="ID", help="Id of the new node (default: ID if DIR is data/ID, else the hostname)."
-        ),
+        str | None, option("--node-id", "ID", "Id of the new node (default: ID if DIR is data/ID, else the hostname).")
     ] = None,
     number: Annotated[
-        int | None, typer.Option("--number", metavar="N", help="Number of the backup to restore (default: the newest).")
+        int | None, option("--number", "N", "Number of the backup to restore (default: the newest).")
     ] = None,
     queue_only: Annotated[
-        bool, typer.Option("--queue-only", help="Restore only the queue, for a node whose archive.url is SOURCE.")
+        bool, flag("--queue-only", "Restore only the queue, for a node whose archive.url is SOURCE.")
     ] = False,
     take_over: Annotated[
-        bool, typer.Option("--take-over", help="Make the new cluster the owner of SOURCE, so that it can write there.")
+        bool, flag("--take-over", "Make the new cluster the owner of SOURCE, so that it can write there.")
     ] = False,
 ) -> Answer:
     """Create the data directory of a new one-node cluster from a backup.

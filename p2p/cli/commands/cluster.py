@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import Answer, Call, JsonObject, command
+from p2p.cli.call import Answer, Call, JsonObject, command, flag, option
 from p2p.cli.commands import cluster_requests
 from p2p.cli.output import archive_status
 from p2p.cli.output import cluster as show
@@ -50,10 +50,10 @@ def transfer(
     call: Call,
     to: Annotated[
         str | None,
-        typer.Option(
+        option(
             "--to",
-            metavar="NODE",
-            help="Node to make leader, one of `p2pctl cluster voters` (default: the leader's preferred successor).",
+            "NODE",
+            "Node to make leader, one of `p2pctl cluster voters` (default: the leader's preferred successor).",
         ),
     ] = None,
 ) -> Answer:
@@ -65,18 +65,12 @@ def transfer(
 @command(app, "recover", remote=False)
 def recover(
     call: Call,
-    data_dir: Annotated[
-        Path, typer.Option("--data-dir", metavar="DIR", help="Data directory of the stopped node, data/<node-id>.")
-    ],
+    data_dir: Annotated[Path, option("--data-dir", "DIR", "Data directory of the stopped node, data/<node-id>.")],
     node_id: Annotated[
-        str | None,
-        typer.Option("--node-id", metavar="ID", help="Expected node id, checked against the data directory."),
+        str | None, option("--node-id", "ID", "Expected node id, checked against the data directory.")
     ] = None,
     accepted: Annotated[
-        bool,
-        typer.Option(
-            "--i-accept-data-loss", help="Perform the recovery. Without this flag, only show what may be lost."
-        ),
+        bool, flag("--i-accept-data-loss", "Perform the recovery. Without this flag, only show what may be lost.")
     ] = False,
 ) -> Answer:
     """Create a new cluster from one surviving voter (queue replica) after permanent loss of quorum. May lose data.

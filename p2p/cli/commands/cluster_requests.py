@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import time
-from typing import Any
 
+from coordination.http.endpoint import JsonObject
 from coordination.removal import is_down, is_released, is_removed
 from p2p.cli.client import Client
 from p2p.cli.output.cluster import gone_for
 from p2p.system.errors import CliError, Failed
-
-JsonObject = dict[str, Any]
 
 
 def voters(node: Client) -> JsonObject:

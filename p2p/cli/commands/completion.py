@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import Answer, Call, command
+from p2p.cli.call import Answer, Call, argument, command
 from p2p.cli.output import terminal
 from p2p.system.errors import Usage
 
@@ -20,9 +20,7 @@ ZSH_BEGINS = "(( $+functions[compdef] )) || { autoload -Uz compinit && compinit 
 @command(app, "completion", remote=False)
 def completion(
     call: Call,
-    shell: Annotated[
-        str, typer.Argument(metavar="SHELL", help="Shell name: bash, zsh, fish, powershell or pwsh.")
-    ] = "bash",
+    shell: Annotated[str, argument("SHELL", "Shell name: bash, zsh, fish, powershell or pwsh.")] = "bash",
 ) -> Answer:
     """Print a shell completion script. No file is changed.
 

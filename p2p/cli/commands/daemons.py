@@ -7,14 +7,12 @@ from urllib.parse import quote
 
 import typer
 
-from p2p.cli.call import Answer, Call, command, listing
+from p2p.cli.call import Answer, Call, argument, command, listing
 from p2p.cli.complete import a_daemon
 from p2p.cli.output import queue as show_queue
 
 app = typer.Typer(help="List, restart, start and stop a node's background loops.")
-Type = Annotated[
-    str, typer.Argument(metavar="TYPE", help="Name of the loop, such as queue_populator.", autocompletion=a_daemon)
-]
+Type = Annotated[str, argument("TYPE", "Name of the loop, such as queue_populator.", a_daemon)]
 
 
 @listing(app)

@@ -15,14 +15,14 @@ from coordination.errors import CoordinationError
 from coordination.http.connection import is_transient
 from coordination.http.endpoint import NETWORK_ERRORS
 from coordination.http.events import Event, EventStream
-from p2p.cli.call import Call, JsonObject, command
+from p2p.cli.call import Call, JsonObject, command, flag, option
 from p2p.cli.client import READ_SECONDS, Client, cli_error, cli_errors
 from p2p.cli.complete import a_job
 from p2p.cli.follow import Contact
 from p2p.cli.ids import full_id
-from p2p.cli.jobs.logs import say
 from p2p.cli.output import queue as show_queue
 from p2p.cli.output import terminal
+from p2p.cli.output.terminal import say
 from p2p.system.errors import Unreachable, Usage
 
 app = typer.Typer()
@@ -35,21 +35,15 @@ OF_A_MEMBER = ("job", "attempt", "worker", "exit_code", "ran_ms", "started_ms", 
 @command(app, "events")
 def events(
     call: Call,
-    follow: Annotated[bool, typer.Option("--follow", "-f", help="Keep printing new events as they occur.")] = False,
-    last: Annotated[int, typer.Option("--last", metavar="N", help="Number of recent events to print.")] = 20,
-    after: Annotated[
-        int | None, typer.Option("--after", metavar="N", help="Print the retained events after event number N.")
-    ] = None,
+    follow: Annotated[bool, flag("--follow -f", "Keep printing new events as they occur.")] = False,
+    last: Annotated[int, option("--last", "N", "Number of recent events to print.")] = 20,
+    after: Annotated[int | None, option("--after", "N", "Print the retained events after event number N.")] = None,
     type: Annotated[
-        list[str] | None,
-        typer.Option("--type", metavar="EVENT", help="Event type to show, such as WORK_FAILED. Repeatable."),
+        list[str] | None, option("--type", "EVENT", "Event type to show, such as WORK_FAILED. Repeatable.")
     ] = None,
-    job: Annotated[
-        str | None, typer.Option("--job", metavar="ID", help="Show only events of this job.", autocompletion=a_job)
-    ] = None,
+    job: Annotated[str | None, option("--job", "ID", "Show only events of this job.", a_job)] = None,
     of: Annotated[
-        str | None,
-        typer.Option("--of", metavar="SORT", help="Event category: `jobs`, or `nodes` (includes leaders and alerts)."),
+        str | None, option("--of", "SORT", "Event category: `jobs`, or `nodes` (includes leaders and alerts).")
     ] = None,
 ) -> None:
     """Print a node's recent events, and follow new ones with -f. A node retains the last 2,000 job events.

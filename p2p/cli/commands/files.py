@@ -13,13 +13,12 @@ import typer
 from coordination.jobs.values.file_names import split_version
 from coordination.wording import files_of, size_of
 from p2p.cli import transfers
-from p2p.cli.call import Answer, Call, JsonObject, command, listing
+from p2p.cli.call import Answer, Call, JsonObject, argument, command, listing, option
 from p2p.cli.client import Client
 from p2p.cli.commands.space import WHEN_FREED, freed_lines, usage
 from p2p.cli.complete import a_file
-from p2p.cli.jobs.logs import say
 from p2p.cli.output.cluster import age
-from p2p.cli.output.terminal import Table, plain
+from p2p.cli.output.terminal import Table, plain, say
 from p2p.system.errors import Usage
 from p2p.transfer.fetching.landing import Wanted
 from p2p.transfer.fetching.results import differing
@@ -28,11 +27,7 @@ app = typer.Typer(help="Manage named files that jobs use as inputs.")
 PAGE = 1_000
 Name = Annotated[
     str,
-    typer.Argument(
-        metavar="NAME",
-        help="Name in the cluster, such as models/best, or one version of it, such as models/best@3.",
-        autocompletion=a_file,
-    ),
+    argument("NAME", "Name in the cluster, such as models/best, or one version of it, such as models/best@3.", a_file),
 ]
 NEWEST = ("latest", "newest")
 _WINDOWS = re.compile(r"[A-Za-z]:[\\/]|.*\\")
@@ -47,9 +42,7 @@ def files(call: Call) -> Answer:
 @command(app, "list")
 def list_them(
     call: Call,
-    prefix: Annotated[
-        str, typer.Argument(metavar="PREFIX", help="List only names with this prefix.", autocompletion=a_file)
-    ] = "",
+    prefix: Annotated[str, argument("PREFIX", "List only names with this prefix.", a_file)] = "",
 ) -> Answer:
     """List named files with their newest version, size and the nodes that store them."""
     return _list(call, prefix.removeprefix("./"))
@@ -149,18 +142,12 @@ def _versions(client: Client, text: str) -> JsonObject:
 @command(app, "put")
 def put(
     call: Call,
-    path: Annotated[Path, typer.Argument(metavar="PATH", help="Local file or folder to upload.")],
+    path: Annotated[Path, argument("PATH", "Local file or folder to upload.")],
     name: Name,
-    kind: Annotated[
-        str, typer.Option("--kind", metavar="KIND", help="Category of the content, such as model.")
-    ] = "data",
-    tag: Annotated[
-        list[str] | None, typer.Option("--tag", metavar="WORD", help="Tag for this version. Repeatable.")
-    ] = None,
-    copies: Annotated[
-        int, typer.Option("--copies", metavar="N", help="Number of replicas (0: cluster setting, -1: all nodes).")
-    ] = 0,
-    keep: Annotated[int, typer.Option("--keep", metavar="N", help="Number of versions to keep (0: all).")] = 0,
+    kind: Annotated[str, option("--kind", "KIND", "Category of the content, such as model.")] = "data",
+    tag: Annotated[list[str] | None, option("--tag", "WORD", "Tag for this version. Repeatable.")] = None,
+    copies: Annotated[int, option("--copies", "N", "Number of replicas (0: cluster setting, -1: all nodes).")] = 0,
+    keep: Annotated[int, option("--keep", "N", "Number of versions to keep (0: all).")] = 0,
 ) -> Answer:
     """Upload a file or folder under a name, which jobs can use with --input NAME.
 
@@ -185,8 +172,7 @@ def get(
     call: Call,
     name: Name,
     target: Annotated[
-        Path | None,
-        typer.Argument(metavar="[PATH]", help="Destination (default: a new file or folder in the current directory)."),
+        Path | None, argument("[PATH]", "Destination (default: a new file or folder in the current directory).")
     ] = None,
 ) -> Answer:
     """Download a named file or folder.

@@ -10,7 +10,7 @@ from typing import Annotated, Literal
 
 import typer
 
-from p2p.cli.call import Answer, Call, command
+from p2p.cli.call import Answer, Call, command, flag, option
 from p2p.cli.client import Client
 from p2p.cli.output import gpu_timeline as draw_gpus
 from p2p.cli.output import gpus as show_gpus
@@ -19,15 +19,14 @@ from p2p.system.errors import Usage
 app = typer.Typer()
 
 Order = Annotated[
-    Literal["held", "node"],
-    typer.Option("--by", metavar="ORDER", help="Sort order: held (longest allocation first) or node."),
+    Literal["held", "node"], option("--by", "ORDER", "Sort order: held (longest allocation first) or node.")
 ]
-Timeline = Annotated[bool, typer.Option("--timeline", help="Draw a timeline of recent GPU allocations.")]
-Hours = Annotated[int, typer.Option("--hours", metavar="N", help="Hours that --timeline covers, up to 720.")]
-Days = Annotated[int, typer.Option("--days", metavar="N", help="Days that --usage covers, up to 30.")]
+Timeline = Annotated[bool, flag("--timeline", "Draw a timeline of recent GPU allocations.")]
+Hours = Annotated[int, option("--hours", "N", "Hours that --timeline covers, up to 720.")]
+Days = Annotated[int, option("--days", "N", "Days that --usage covers, up to 30.")]
 SumBy = Annotated[
     Literal["group", "kind", "user"] | None,
-    typer.Option("--usage", metavar="OF", help="Sum allocated and busy GPU hours by group, kind or user."),
+    option("--usage", "OF", "Sum allocated and busy GPU hours by group, kind or user."),
 ]
 
 

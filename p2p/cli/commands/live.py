@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import Answer, Call, command
+from p2p.cli.call import Answer, Call, command, flag, option
 from p2p.cli.output import terminal
 from p2p.cli.owner_options import Mine, User, as_query
 from p2p.system.errors import Usage
@@ -39,10 +39,9 @@ def doctor(call: Call) -> Answer:
 @command(app, "top")
 def top(
     call: Call,
-    once: Annotated[bool, typer.Option("--once", help="Print the current state once and exit.")] = False,
+    once: Annotated[bool, flag("--once", "Print the current state once and exit.")] = False,
     interval: Annotated[
-        float,
-        typer.Option("--interval", metavar="SECONDS", help="Seconds between refreshes; longer if a refresh is slow."),
+        float, option("--interval", "SECONDS", "Seconds between refreshes; longer if a refresh is slow.")
     ] = 2.0,
     user: User = None,
     mine: Mine = False,

@@ -9,7 +9,7 @@ import typer
 
 from coordination import removal
 from coordination.wording import clock
-from p2p.cli.call import Answer, Call, command, listing
+from p2p.cli.call import Answer, Call, command, flag, listing
 from p2p.cli.client import ask_until
 from p2p.cli.commands.nodes import Node, drain
 from p2p.cli.output import queue as show_queue
@@ -31,8 +31,7 @@ def remove(
     call: Call,
     node: Node,
     now: Annotated[
-        bool,
-        typer.Option("--now", help="Do not wait for a running node to hand over its jobs and files. May lose data."),
+        bool, flag("--now", "Do not wait for a running node to hand over its jobs and files. May lose data.")
     ] = False,
 ) -> Answer:
     """Remove a node from the cluster and lock it out.
@@ -83,8 +82,7 @@ def readmit(
     call: Call,
     node: Node,
     new_certificate: Annotated[
-        bool,
-        typer.Option("--new-certificate", help="Keep the old certificate locked out. Use it for another machine."),
+        bool, flag("--new-certificate", "Keep the old certificate locked out. Use it for another machine.")
     ] = False,
 ) -> Answer:
     """Let a removed node, or another machine with its id, join the cluster again."""

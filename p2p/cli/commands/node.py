@@ -18,7 +18,7 @@ from config.access import SettingsError
 from config.settings import Settings, load, log_file, parser
 from coordination.http.endpoint import Endpoint
 from p2p.cli import local_node
-from p2p.cli.call import Answer, Call, command
+from p2p.cli.call import Answer, Call, argument, command, flag, option
 from p2p.startup.import_path import isolated_command
 from p2p.startup.start_line import FLEET_HINT, FROM_INVENTORY, is_fleet_node
 from p2p.system.errors import CliError, Usage
@@ -27,9 +27,7 @@ from p2p.system.syscalls import ProcessHandle
 app = typer.Typer(help="Start, inspect and stop the local node.")
 Flags = Annotated[
     list[str] | None,
-    typer.Argument(
-        metavar="[FLAGS]…", help="Node options such as --node-id, --port and --peers; see p2pctl node start --flags."
-    ),
+    argument("[FLAGS]…", "Node options such as --node-id, --port and --peers; see p2pctl node start --flags."),
 ]
 PASSED_ON = {"ignore_unknown_options": True, "help_option_names": ["--help"]}
 STOP_SECONDS = 60.0
@@ -103,8 +101,8 @@ def status(call: Call, flags: Flags = None) -> Answer:
 def logs(
     call: Call,
     flags: Flags = None,
-    lines: Annotated[int, typer.Option("--lines", "-n", metavar="N", min=0, help="Number of lines to print.")] = 50,
-    follow: Annotated[bool, typer.Option("--follow", "-f", help="Keep printing new log lines.")] = False,
+    lines: Annotated[int, option("--lines -n", "N", "Number of lines to print.", min=0)] = 50,
+    follow: Annotated[bool, flag("--follow -f", "Keep printing new log lines.")] = False,
 ) -> Answer:
     """Print the log of the local node."""
     flags = _or_local(flags)

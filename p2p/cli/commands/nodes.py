@@ -10,14 +10,14 @@ import typer
 
 from coordination import removal
 from coordination.wording import count, size_of
-from p2p.cli.call import Answer, Call, JsonObject, command
+from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, option
 from p2p.cli.client import Client
 from p2p.cli.complete import a_node
 from p2p.cli.follow import Contact
-from p2p.cli.jobs.logs import say, time_of
 from p2p.cli.output import queue as show_queue
 from p2p.cli.output import terminal
-from p2p.cli.output.terminal import plain
+from p2p.cli.output.terminal import plain, say
+from p2p.cli.units import time_of
 from p2p.system.errors import CliError, Failed, Usage
 
 app = typer.Typer()
@@ -25,8 +25,8 @@ LOOK_SECONDS = 0.5
 BLOCKED, TOO_LATE = 1, 124
 REPORT_SECONDS = 10.0
 
-Node = Annotated[str, typer.Argument(metavar="NODE", help="Id of the node.", autocompletion=a_node)]
-Reason = Annotated[str, typer.Option("--reason", metavar="TEXT", help="Reason to show with the node and in the log.")]
+Node = Annotated[str, argument("NODE", "Id of the node.", a_node)]
+Reason = Annotated[str, option("--reason", "TEXT", "Reason to show with the node and in the log.")]
 
 
 @command(app, "drain")
@@ -34,26 +34,21 @@ def drain(
     call: Call,
     node: Node,
     deadline: Annotated[
-        str | None,
-        typer.Option(
-            "--deadline", metavar="TIME", help="Time after which jobs that still run are stopped and requeued."
-        ),
+        str | None, option("--deadline", "TIME", "Time after which jobs that still run are stopped and requeued.")
     ] = None,
-    wait: Annotated[bool, typer.Option("--wait", help="Wait until no job runs on the node.")] = False,
+    wait: Annotated[bool, flag("--wait", "Wait until no job runs on the node.")] = False,
     within: Annotated[
-        str | None,
-        typer.Option("--within", metavar="TIME", help="Longest wait for --wait or --remove; then exit with 124."),
+        str | None, option("--within", "TIME", "Longest wait for --wait or --remove; then exit with 124.")
     ] = None,
     remove: Annotated[
         bool,
-        typer.Option(
+        flag(
             "--remove",
-            help="Also move the node's files and queue replica to other nodes, and wait until it is safe to stop.",
+            "Also move the node's files and queue replica to other nodes, and wait until it is safe to stop.",
         ),
     ] = False,
     gone: Annotated[
-        bool,
-        typer.Option("--gone", help="With --remove: the node is down and will not return. Lists the lost files."),
+        bool, flag("--gone", "With --remove: the node is down and will not return. Lists the lost files.")
     ] = False,
     reason: Reason = "operator",
 ) -> Answer:
@@ -180,11 +175,9 @@ def undrain(call: Call, node: Node, reason: Reason = "operator") -> Answer:
 @command(app, "clean")
 def clean(
     call: Call,
-    node: Annotated[
-        str | None, typer.Argument(metavar="NODE", help="Node to clean (default: the node at --url).")
-    ] = None,
+    node: Annotated[str | None, argument("NODE", "Node to clean (default: the node at --url).")] = None,
     caches: Annotated[
-        bool, typer.Option("--caches", help="Delete all caches that are not in use, even if enough space is free.")
+        bool, flag("--caches", "Delete all caches that are not in use, even if enough space is free.")
     ] = False,
 ) -> Answer:
     """Delete caches and finished jobs' directories to free disk space on a node.

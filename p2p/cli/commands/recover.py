@@ -10,10 +10,10 @@ from __future__ import annotations
 
 import time
 from pathlib import Path
-from typing import Any
 
 import apsw
 
+from coordination.http.endpoint import JsonObject
 from coordination.queue import commands
 from coordination.wording import clock
 from p2p.cli.output import cluster as show
@@ -28,8 +28,6 @@ from p2p.system.ids import Index, NodeId, node_of
 
 FLAG = "--i-accept-data-loss"
 WISH = "voter.wish"  # see `p2p.cluster.cluster`
-
-JsonObject = dict[str, Any]
 
 
 def recover(folder: Path, *, node: str | None, accepted: bool) -> JsonObject:

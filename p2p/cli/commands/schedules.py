@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import typer
 
-from p2p.cli.call import Answer, Call, command, listing
+from p2p.cli.call import Answer, Call, argument, command, flag, listing, option
 from p2p.cli.client import Client
 from p2p.cli.complete import a_kind, a_schedule
 from p2p.cli.output import queue as show_queue
@@ -18,7 +18,7 @@ from p2p.cli.submit.command import job_of
 from p2p.system.errors import Usage
 
 app = typer.Typer(help="Manage recurring jobs.")
-Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the schedule.", autocompletion=a_schedule)]
+Name = Annotated[str, argument("NAME", "Name of the schedule.", a_schedule)]
 
 
 @listing(app)
@@ -42,35 +42,22 @@ def _list(call: Call) -> Answer:
 def put(
     call: Call,
     name: Name,
-    command: Annotated[list[str] | None, typer.Argument(metavar="-- COMMAND…", help="Command to run.")] = None,
+    command: Annotated[list[str] | None, argument("-- COMMAND…", "Command to run.")] = None,
     cron: Annotated[
-        str | None,
-        typer.Option("--cron", metavar="CRON", help="Cron expression: minute, hour, day of month, month, day of week."),
+        str | None, option("--cron", "CRON", "Cron expression: minute, hour, day of month, month, day of week.")
     ] = None,
-    timezone: Annotated[
-        str, typer.Option("--timezone", metavar="ZONE", help="Time zone, such as Europe/Berlin.")
-    ] = "UTC",
-    kind: Annotated[
-        str | None,
-        typer.Option("--kind", metavar="KIND", help="Job template from config/jobs.yaml.", autocompletion=a_kind),
-    ] = None,
+    timezone: Annotated[str, option("--timezone", "ZONE", "Time zone, such as Europe/Berlin.")] = "UTC",
+    kind: Annotated[str | None, option("--kind", "KIND", "Job template from config/jobs.yaml.", a_kind)] = None,
     secret: Annotated[
-        list[str] | None,
-        typer.Option("--secret", metavar="[VARIABLE=]NAME", help="Secret to pass in the environment. Repeatable."),
+        list[str] | None, option("--secret", "[VARIABLE=]NAME", "Secret to pass in the environment. Repeatable.")
     ] = None,
-    file: Annotated[
-        Path | None, typer.Option("--file", metavar="FILE", help="YAML or JSON file that defines the job.")
-    ] = None,
-    overlap: Annotated[
-        bool, typer.Option("--overlap", help="Allow a run to start before the previous one has finished.")
-    ] = False,
+    file: Annotated[Path | None, option("--file", "FILE", "YAML or JSON file that defines the job.")] = None,
+    overlap: Annotated[bool, flag("--overlap", "Allow a run to start before the previous one has finished.")] = False,
     catch_up: Annotated[
-        bool, typer.Option("--catch-up/--no-catch-up", help="Whether to submit one run in place of missed runs.")
+        bool, flag("--catch-up/--no-catch-up", "Whether to submit one run in place of missed runs.")
     ] = True,
-    enabled: Annotated[bool, typer.Option("--enabled/--disabled", help="Whether the schedule submits jobs.")] = True,
-    yes: Annotated[
-        bool, typer.Option("--yes", help="Upload a working_dir larger than 1 GiB without confirmation.")
-    ] = False,
+    enabled: Annotated[bool, flag("--enabled/--disabled", "Whether the schedule submits jobs.")] = True,
+    yes: Annotated[bool, flag("--yes", "Upload a working_dir larger than 1 GiB without confirmation.")] = False,
 ) -> Answer:
     """Create or replace a schedule.
 

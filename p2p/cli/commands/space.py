@@ -9,7 +9,7 @@ import typer
 
 from coordination.jobs.received import as_record
 from coordination.wording import size_of
-from p2p.cli.call import Answer, Call, JsonObject, command
+from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, option
 from p2p.cli.client import Client
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_ids
@@ -25,14 +25,10 @@ WHEN_FREED = "after files.keep_unused_hours without use, or after an hour if a n
 @command(app, "rm")
 def rm(
     call: Call,
-    ids: Annotated[
-        list[str],
-        typer.Argument(metavar="ID…", help="Finished jobs, arrays or members (ARRAY.INDEX).", autocompletion=a_job),
-    ],
-    force: Annotated[bool, typer.Option("--force", help="Delete the files of pinned jobs too.")] = False,
+    ids: Annotated[list[str], argument("ID…", "Finished jobs, arrays or members (ARRAY.INDEX).", a_job)],
+    force: Annotated[bool, flag("--force", "Delete the files of pinned jobs too.")] = False,
     inputs: Annotated[
-        bool,
-        typer.Option("--inputs", help="Also delete the working directory and inputs. The job then cannot be retried."),
+        bool, flag("--inputs", "Also delete the working directory and inputs. The job then cannot be retried.")
     ] = False,
 ) -> Answer:
     """Delete the outputs, checkpoints and logs of finished jobs on all nodes, including copies saved while they ran.
@@ -78,9 +74,7 @@ def freed_lines(action: str, response: JsonObject) -> list[str]:
 
 def usage(
     call: Call,
-    limit: Annotated[
-        int, typer.Option("--limit", metavar="N", min=1, max=1_000, help="Number of rows in each table.")
-    ] = 10,
+    limit: Annotated[int, option("--limit", "N", "Number of rows in each table.", min=1, max=1_000)] = 10,
 ) -> Answer:
     """Show storage usage by job, user, name and node."""
     response = call.client().read(f"/file-usage?limit={limit}")

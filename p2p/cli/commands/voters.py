@@ -6,13 +6,13 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import Answer, Call, command, listing
+from p2p.cli.call import Answer, Call, argument, command, listing
 from p2p.cli.commands import cluster_requests
 from p2p.cli.complete import a_node
 from p2p.cli.output import cluster as show
 
 app = typer.Typer(help="List, add and remove voters, the nodes that replicate the queue and elect the leader.")
-Node = Annotated[str, typer.Argument(metavar="NODE", help="Id of the node.", autocompletion=a_node)]
+Node = Annotated[str, argument("NODE", "Id of the node.", a_node)]
 
 
 @listing(app)

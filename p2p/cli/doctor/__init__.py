@@ -14,13 +14,12 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from config.access import SettingsError, read_token
 from coordination.http.endpoint import Endpoint
 from coordination.http.target import Target
 from coordination.troubles import place
-from p2p.cli.call import Call
+from p2p.cli.call import Call, JsonObject
 from p2p.cli.client import Client
 from p2p.cli.doctor import asking, judge_cluster, judge_machine, judge_work
 from p2p.cli.doctor.asking import Progress, ask_cluster, is_this_machine
@@ -30,7 +29,6 @@ from p2p.cli.doctor.machine import MachineFacts, inspect_machine, token_source
 from p2p.cli.parallel import at_once
 from p2p.system.errors import Usage
 
-JsonObject = dict[str, Any]
 MACHINE_SECONDS = 5.0
 
 
@@ -127,6 +125,3 @@ def _target(call: Call, env: Mapping[str, str], folder: Path) -> Target:
         with suppress(SettingsError):
             return replace(target, token=read_token({}, default.path))
     return target
-
-
-__all__ = ["examine", "exit_code", "judged", "DEFAULT_PORT", "plain", "Usage"]

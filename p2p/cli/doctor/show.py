@@ -5,12 +5,11 @@ from __future__ import annotations
 import contextlib
 import sys
 from collections.abc import Callable, Iterator
-from typing import Any
 
+from coordination.http.endpoint import JsonObject
 from p2p.cli.doctor.findings import Level
 from p2p.cli.output import terminal
 
-JsonObject = dict[str, Any]
 WORDS = {Level.OK: "ok", Level.WARNING: "warning", Level.PROBLEM: "PROBLEM"}
 _COLOURS = {Level.OK: "green", Level.WARNING: "yellow", Level.PROBLEM: "bold red"}
 _INDENT = 9

@@ -10,6 +10,7 @@ from p2p.cli import job_specs, transfers
 from p2p.cli.call import Answer
 from p2p.cli.client import Client
 from p2p.cli.output import terminal
+from p2p.cli.output.terminal import say
 from p2p.system.errors import Failed
 from p2p.transfer.fetching.landing import Wanted
 from p2p.transfer.fetching.results import differing
@@ -34,7 +35,7 @@ def fetch_code(client: Client, id: str, folder: Path | None, selection: Selectio
     if landed.differing:
         warnings.append(f"not overwritten without --overwrite, because it differs: {differing(landed)}")
     for warning in warnings:
-        terminal.err(terminal.plain(f"p2pctl: {warning}"))
+        say(warning)
     what = f"{files_of(landed.files)}, {size_of(landed.size)}" if landed.is_new else "no new files"
     line = f"{landed.path}: the code of {id}, {what}" + (f"; {provenance.in_words(git)}" if git else "")
     data = {"id": id, "path": str(landed.path), "root": root, "git": git, "new_files": landed.files}

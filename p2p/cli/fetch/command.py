@@ -16,7 +16,7 @@ import typer
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, get_record
 from p2p.cli import transfers
-from p2p.cli.call import Answer, Call, command
+from p2p.cli.call import Answer, Call, argument, command, flag, option
 from p2p.cli.client import Client, add_other_nodes
 from p2p.cli.complete import a_job
 from p2p.cli.fetch import best_run
@@ -24,8 +24,9 @@ from p2p.cli.fetch.report import FetchReport
 from p2p.cli.follow import BRIEF_SECONDS, PATIENCE_SECONDS, Contact, get_with_retries
 from p2p.cli.ids import full_id, is_whole
 from p2p.cli.job_numbers import split_number
-from p2p.cli.jobs.logs import Interrupted, say
+from p2p.cli.jobs.logs import Interrupted
 from p2p.cli.output import terminal
+from p2p.cli.output.terminal import say
 from p2p.system.errors import CliError, Failed, Usage
 from p2p.transfer.fetching.fetch_record import FinalResult, final_result, is_among, request_bodies
 from p2p.transfer.fetching.job_changes import Ask, JobChanges
@@ -46,63 +47,53 @@ def fetch(
     call: Call,
     words: Annotated[
         list[str],
-        typer.Argument(
-            metavar="ID… [FOLDER]",
-            help="Jobs, arrays or members (ARRAY.INDEX), and the destination folder. Write ./NAME for a folder that "
+        argument(
+            "ID… [FOLDER]",
+            "Jobs, arrays or members (ARRAY.INDEX), and the destination folder. Write ./NAME for a folder that "
             "looks like an id.",
-            autocompletion=a_job,
+            a_job,
         ),
     ],
     watch: Annotated[
-        bool,
-        typer.Option(
-            "--watch", "-w", help="Keep downloading the outputs as running jobs save them, until all jobs finish."
-        ),
+        bool, flag("--watch -w", "Keep downloading the outputs as running jobs save them, until all jobs finish.")
     ] = False,
     include: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--include", metavar="PATTERN", help="Fetch only files that match (.gitignore syntax). Repeatable."
-        ),
+        list[str] | None, option("--include", "PATTERN", "Fetch only files that match (.gitignore syntax). Repeatable.")
     ] = None,
     exclude: Annotated[
-        list[str] | None,
-        typer.Option("--exclude", metavar="PATTERN", help="Skip files that match (.gitignore syntax). Repeatable."),
+        list[str] | None, option("--exclude", "PATTERN", "Skip files that match (.gitignore syntax). Repeatable.")
     ] = None,
     checkpoints: Annotated[
-        bool, typer.Option("--checkpoints", help="Fetch the files of $P2P_CHECKPOINT_DIR instead of the outputs.")
+        bool, flag("--checkpoints", "Fetch the files of $P2P_CHECKPOINT_DIR instead of the outputs.")
     ] = False,
-    completed: Annotated[bool, typer.Option("--completed", help="Skip jobs that have not completed.")] = False,
+    completed: Annotated[bool, flag("--completed", "Skip jobs that have not completed.")] = False,
     failed: Annotated[
-        bool,
-        typer.Option(
-            "--failed", help="Put the files of failed and cancelled jobs into attempt-N; skip unfinished jobs."
-        ),
+        bool, flag("--failed", "Put the files of failed and cancelled jobs into attempt-N; skip unfinished jobs.")
     ] = False,
     attempt: Annotated[
         int | None,
-        typer.Option(
+        option(
             "--attempt",
-            metavar="N",
-            help="Fetch the outputs or the last snapshot of this attempt, into attempt-N unless it completed.",
+            "N",
+            "Fetch the outputs or the last snapshot of this attempt, into attempt-N unless it completed.",
         ),
     ] = None,
     overwrite: Annotated[
-        bool, typer.Option("--overwrite", help="Replace local files that differ, even if you changed or created them.")
+        bool, flag("--overwrite", "Replace local files that differ, even if you changed or created them.")
     ] = False,
     best: Annotated[
         str | None,
-        typer.Option(
+        option(
             "--best",
-            metavar="METRIC",
-            help="Fetch only the completed run with the lowest value of this metric, or with the highest for "
+            "METRIC",
+            "Fetch only the completed run with the lowest value of this metric, or with the highest for "
             "METRIC:max. METRIC:last and METRIC:last:max compare the last values. With --watch, wait until all runs "
             "have finished.",
         ),
     ] = None,
-    desc: Annotated[bool, typer.Option("--desc", help="With --best, choose the highest value.")] = False,
+    desc: Annotated[bool, flag("--desc", "With --best, choose the highest value.")] = False,
     code: Annotated[
-        bool, typer.Option("--code", help="Fetch the directory that --working-dir uploaded instead of the outputs.")
+        bool, flag("--code", "Fetch the directory that --working-dir uploaded instead of the outputs.")
     ] = False,
 ) -> Answer:
     """Download the outputs of jobs: their --output paths and the contents of $P2P_OUTPUT_DIR.

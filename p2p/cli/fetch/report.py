@@ -12,8 +12,8 @@ from coordination.jobs.received import AnyRecord
 from coordination.jobs.states import FINISHED
 from coordination.wording import files_of, size_of
 from p2p.cli.call import Answer, JsonObject
-from p2p.cli.jobs.logs import say
 from p2p.cli.output import terminal
+from p2p.cli.output.terminal import say
 from p2p.system.errors import CliError, Failed
 from p2p.transfer.fetching.landing import Landed
 from p2p.transfer.fetching.results import Choice, Left, Nothing, Part, conflicts, differing, named, why_nothing

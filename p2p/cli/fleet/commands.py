@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import inspect
-import os
 import shlex
 import shutil
 import sys
@@ -22,7 +21,7 @@ from typing import Annotated, Any
 import typer
 
 from coordination import removal
-from p2p.cli.call import Answer, Call, command
+from p2p.cli.call import Answer, Call, argument, command, flag, option
 from p2p.cli.fleet import invites, output
 from p2p.cli.output import cluster as show
 from p2p.cli.output import terminal
@@ -37,30 +36,20 @@ from p2p.system.errors import Usage
 
 app = typer.Typer(help="Install, start, upgrade and stop nodes on many hosts over SSH.")
 
-Wait = Annotated[
-    float, typer.Option("--wait", metavar="SECONDS", min=1, max=3_600, help="Time limit for a node to become ready.")
-]
+Wait = Annotated[float, option("--wait", "SECONDS", "Time limit for a node to become ready.", min=1, max=3_600)]
 PackageName = Annotated[
-    str | None,
-    typer.Option("--package", metavar="WHAT", help="Wheel or checkout to install (default: the running p2pctl)."),
+    str | None, option("--package", "WHAT", "Wheel or checkout to install (default: the running p2pctl).")
 ]
 Wheelhouse = Annotated[
-    Path | None,
-    typer.Option("--wheelhouse", metavar="DIR", help="Folder of wheels to use instead of a package index."),
+    Path | None, option("--wheelhouse", "DIR", "Folder of wheels to use instead of a package index.")
 ]
 AcceptPause = Annotated[
     bool,
-    typer.Option(
-        "--accept-pause", help="Proceed if only one or two nodes replicate the queue. Writes pause while one restarts."
-    ),
+    flag("--accept-pause", "Proceed if only one or two nodes replicate the queue. Writes pause while one restarts."),
 ]
-Drain = Annotated[bool, typer.Option("--drain", help="Start no new jobs, and wait for running jobs to finish.")]
-DrainSeconds = Annotated[
-    float, typer.Option("--drain-seconds", metavar="SECONDS", min=1, help="Time limit for draining the nodes.")
-]
-KillJobs = Annotated[
-    bool, typer.Option("--kill-jobs", help="Terminate running jobs: SIGTERM, then SIGKILL after the grace period.")
-]
+Drain = Annotated[bool, flag("--drain", "Start no new jobs, and wait for running jobs to finish.")]
+DrainSeconds = Annotated[float, option("--drain-seconds", "SECONDS", "Time limit for draining the nodes.", min=1)]
+KillJobs = Annotated[bool, flag("--kill-jobs", "Terminate running jobs: SIGTERM, then SIGKILL after the grace period.")]
 WAIT_SECONDS = 120.0
 
 
@@ -71,19 +60,19 @@ class Hosts:
     call: Call
     file: Annotated[
         Path | None,
-        typer.Option(
+        option(
             "--inventory",
-            metavar="FILE",
-            help="File that lists the hosts (default: config/hosts.yaml, or else ~/.config/p2p/fleet/hosts.yaml).",
+            "FILE",
+            "File that lists the hosts (default: config/hosts.yaml, or else ~/.config/p2p/fleet/hosts.yaml).",
         ),
     ] = None
-    limit: Annotated[str | None, typer.Option("--limit", metavar="HOST,HOST", help="Act only on these hosts.")] = None
-    skip: Annotated[str | None, typer.Option("--skip", metavar="HOST,HOST", help="Leave out these hosts.")] = None
-    parallel: Annotated[
-        int, typer.Option("--parallel", metavar="N", min=1, max=256, help="Number of hosts to act on concurrently.")
-    ] = DEFAULT_PARALLEL
+    limit: Annotated[str | None, option("--limit", "HOST,HOST", "Act only on these hosts.")] = None
+    skip: Annotated[str | None, option("--skip", "HOST,HOST", "Leave out these hosts.")] = None
+    parallel: Annotated[int, option("--parallel", "N", "Number of hosts to act on concurrently.", min=1, max=256)] = (
+        DEFAULT_PARALLEL
+    )
     accept_new: Annotated[
-        bool, typer.Option("--accept-new-host-keys", help="Trust and record SSH host keys that are not in known_hosts.")
+        bool, flag("--accept-new-host-keys", "Trust and record SSH host keys that are not in known_hosts.")
     ] = False
 
     @cached_property
@@ -146,17 +135,12 @@ def fleet() -> None:
 def up(
     hosts: Hosts,
     destinations: Annotated[
-        list[str] | None,
-        typer.Argument(
-            metavar="[HOST]…", help="Hosts to add to the inventory, as HOST, USER@HOST:PORT or an ssh alias."
-        ),
+        list[str] | None, argument("[HOST]…", "Hosts to add to the inventory, as HOST, USER@HOST:PORT or an ssh alias.")
     ] = None,
     package_: PackageName = None,
     wheelhouse: Wheelhouse = None,
     wait: Wait = WAIT_SECONDS,
-    readmit: Annotated[
-        str | None, typer.Option("--readmit", metavar="HOST,HOST", help="Removed hosts that may join again.")
-    ] = None,
+    readmit: Annotated[str | None, option("--readmit", "HOST,HOST", "Removed hosts that may join again.")] = None,
 ) -> Answer:
     """Create a cluster: install the package, write the settings, start the nodes and log in. Safe to repeat.
 
@@ -235,13 +219,10 @@ def down(
     drain_seconds: DrainSeconds = 86_400.0,
     kill_jobs: KillJobs = False,
     keep_jobs: Annotated[
-        bool, typer.Option("--keep-jobs", help="Leave the jobs running. The nodes adopt them again after `up`.")
+        bool, flag("--keep-jobs", "Leave the jobs running. The nodes adopt them again after `up`.")
     ] = False,
     accept_pause: Annotated[
-        bool,
-        typer.Option(
-            "--accept-pause", help="Proceed even if the queue becomes unavailable because most of its replicas stop."
-        ),
+        bool, flag("--accept-pause", "Proceed even if the queue becomes unavailable because most of its replicas stop.")
     ] = False,
 ) -> Answer:
     """Stop the nodes and disable their start at boot. Data, the queue and releases are kept for the next `up`."""
@@ -257,20 +238,19 @@ def down(
 @fleet_command(without=("limit", "skip"))
 def remove(
     hosts: Hosts,
-    names: Annotated[str, typer.Argument(metavar="HOST,HOST", help="Hosts to remove.")],
+    names: Annotated[str, argument("HOST,HOST", "Hosts to remove.")],
     drain: Drain = False,
     drain_seconds: DrainSeconds = 86_400.0,
     kill_jobs: KillJobs = False,
     force: Annotated[
         bool,
-        typer.Option(
+        flag(
             "--force",
-            help="Stop the nodes even if moving their files and queue replicas to other nodes fails. May lose data.",
+            "Stop the nodes even if moving their files and queue replicas to other nodes fails. May lose data.",
         ),
     ] = False,
     erase: Annotated[
-        bool,
-        typer.Option("--erase", help="Also delete stored files, job folders and logs, if the hand-over is complete."),
+        bool, flag("--erase", "Also delete stored files, job folders and logs, if the hand-over is complete.")
     ] = False,
 ) -> Answer:
     """Remove hosts from the cluster permanently, including hosts that are already gone.
@@ -298,9 +278,7 @@ def remove(
 @fleet_command(context_settings={"ignore_unknown_options": True})
 def run(
     hosts: Hosts,
-    command: Annotated[
-        list[str], typer.Argument(metavar="CMD…", help="Command to run, after --. A single word is run by the shell.")
-    ],
+    command: Annotated[list[str], argument("CMD…", "Command to run, after --. A single word is run by the shell.")],
     seconds: Annotated[float, typer.Option("--seconds", min=1, help="Time limit for the command.")] = 600.0,
 ) -> Answer:
     """Run a command on every host, and prefix each output line with the host's name. Exits with 1 if any run fails."""
@@ -377,7 +355,7 @@ class _Progress:
 
     @contextmanager
     def shown(self) -> Iterator[None]:
-        if self._silent or self._quiet or not terminal.is_terminal(sys.stderr) or os.environ.get("TERM") == "dumb":
+        if self._silent or self._quiet or not terminal.can_redraw():
             yield
             return
         from rich.live import Live

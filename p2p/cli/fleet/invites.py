@@ -14,7 +14,7 @@ import yaml
 
 from coordination.wording import clock
 from p2p.cli import transfers, units
-from p2p.cli.call import Answer, Call, JsonObject, command, listing
+from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, listing, option
 from p2p.cli.fleet.output import KEPT, linked_folders
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
@@ -27,33 +27,31 @@ from p2p.system.errors import Failed, Usage
 app = typer.Typer(help="List and revoke the invites for new machines.")
 
 LONGEST_SECONDS = 7 * 86_400
-Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the node.")]
+Name = Annotated[str, argument("NAME", "Name of the node.")]
 
 
 def invite(
     call: Call,
     name: Name,
-    expires: Annotated[str, typer.Option("--expires", metavar="TIME", help="Lifetime of the invite, up to 7d.")] = "1h",
+    expires: Annotated[str, option("--expires", "TIME", "Lifetime of the invite, up to 7d.")] = "1h",
     keys: Annotated[
         list[str] | None,
-        typer.Option(
-            "--set", metavar="KEY=VALUE", help="Host key as in the inventory, such as advertise=HOST:PORT. Repeatable."
-        ),
+        option("--set", "KEY=VALUE", "Host key as in the inventory, such as advertise=HOST:PORT. Repeatable."),
     ] = None,
     package_: Annotated[
-        str | None,
-        typer.Option("--package", metavar="WHAT", help="Wheel or checkout to install (default: the running p2pctl)."),
+        str | None, option("--package", "WHAT", "Wheel or checkout to install (default: the running p2pctl).")
     ] = None,
-    file: Annotated[
-        Path | None, typer.Option("--inventory", metavar="FILE", help="File with the hosts' defaults and settings.")
-    ] = None,
+    file: Annotated[Path | None, option("--inventory", "FILE", "File with the hosts' defaults and settings.")] = None,
 ) -> Answer:
     """Print a command that makes a machine a node, without SSH. The command works once, and must be kept secret.
 
     The machine needs curl, Python 3.11 or newer, and access to a node's port. Its node accepts no connections unless
     you set `advertise`, so it works behind NAT. On the machine of an existing node, the command upgrades that node.
     """
-    seconds, what = _lifetime(expires), package.find(package_)
+    seconds = units.time_of("expires", expires)
+    if not seconds or not 0 < seconds <= LONGEST_SECONDS:
+        raise Usage("--expires: must be greater than 0 and at most 7d")
+    what = package.find(package_)
     if what.requirement is not None:
         raise Usage("--package: an invite needs a wheel or a checkout")
     inventory, plan = inventories.load_with(inventories.find(file), name, _host_keys(keys or []))
@@ -80,9 +78,7 @@ def invite(
 
 def leave(
     call: Call,
-    force: Annotated[
-        bool, typer.Option("--force", help="Proceed even if the node is still a member. May lose files.")
-    ] = False,
+    force: Annotated[bool, flag("--force", "Proceed even if the node is still a member. May lose files.")] = False,
 ) -> Answer:
     """Stop this machine's node and jobs, and delete its credentials and its copy of the queue.
 
@@ -141,16 +137,6 @@ def _notes(issued: JsonObject) -> list[str]:
         notes.append(f"{node} was removed; the line readmits it with a new certificate")
     until = clock(issued["expires_at"])
     return [*notes, f"Run this line on {node}. It works once, until {until}, and reveals the cluster token:"]
-
-
-def _lifetime(text: str) -> float:
-    try:
-        seconds = units.seconds(text)
-    except units.InvalidValue as error:
-        raise Usage(f"--expires: {error}") from None
-    if not 0 < seconds <= LONGEST_SECONDS:
-        raise Usage("--expires: must be greater than 0 and at most 7d")
-    return seconds
 
 
 def _host_keys(pairs: list[str]) -> dict[str, Any]:

@@ -12,7 +12,7 @@ import typer.core
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record, get_record, job_path, records_in
 from p2p.cli import owner_options
-from p2p.cli.call import Answer, Call, JsonObject, command
+from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, option
 from p2p.cli.client import Client
 from p2p.cli.complete import a_group, a_job, a_node, a_state
 from p2p.cli.ids import full_id, full_ids
@@ -23,7 +23,7 @@ from p2p.cli.output import failures as show_failures
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
 from p2p.cli.output.cluster import gone_for
-from p2p.cli.output.terminal import Table
+from p2p.cli.output.terminal import Table, plain, say
 from p2p.cli.owner_options import Mine, User
 from p2p.system.errors import CliError, Failed, Usage
 
@@ -31,20 +31,11 @@ app = typer.Typer()
 FAILED_SHOWN = 20  # attempts, below the jobs of a node
 
 Id = Annotated[
-    str,
-    typer.Argument(
-        metavar="ID",
-        help="Name, number or id of a job or array, or `last`. ARRAY.INDEX selects an array member.",
-        autocompletion=a_job,
-    ),
+    str, argument("ID", "Name, number or id of a job or array, or `last`. ARRAY.INDEX selects an array member.", a_job)
 ]
 Ids = Annotated[
     list[str],
-    typer.Argument(
-        metavar="ID…",
-        help="Names, numbers or ids of jobs or arrays, or `last`. ARRAY.INDEX selects an array member.",
-        autocompletion=a_job,
-    ),
+    argument("ID…", "Names, numbers or ids of jobs or arrays, or `last`. ARRAY.INDEX selects an array member.", a_job),
 ]
 
 
@@ -53,42 +44,26 @@ def jobs(
     call: Call,
     state: Annotated[
         str | None,
-        typer.Option(
+        option(
             "--state",
-            metavar="STATE",
-            help="Only jobs in this state: waiting, pending, claimed, running, completed, failed or cancelled.",
-            autocompletion=a_state,
+            "STATE",
+            "Only jobs in this state: waiting, pending, claimed, running, completed, failed or cancelled.",
+            a_state,
         ),
     ] = None,
     kind: queue.Kind = None,
-    group: Annotated[
-        str | None, typer.Option("--group", metavar="GROUP", help="Only jobs of this group.", autocompletion=a_group)
-    ] = None,
+    group: Annotated[str | None, option("--group", "GROUP", "Only jobs of this group.", a_group)] = None,
     user: User = None,
     mine: Mine = False,
     node: Annotated[
-        str | None,
-        typer.Option(
-            "--node",
-            metavar="NODE",
-            help="Only jobs that run, or last ran, on this node.",
-            autocompletion=a_node,
-        ),
+        str | None, option("--node", "NODE", "Only jobs that run, or last ran, on this node.", a_node)
     ] = None,
-    array: Annotated[
-        str | None,
-        typer.Option("--array", metavar="ID", help="Only the members of this array.", autocompletion=a_job),
-    ] = None,
+    array: Annotated[str | None, option("--array", "ID", "Only the members of this array.", a_job)] = None,
     search: Annotated[
-        str | None,
-        typer.Option(
-            "--search", "-q", metavar="TEXT", help="Only jobs whose id, name, command, node or error contains TEXT."
-        ),
+        str | None, option("--search -q", "TEXT", "Only jobs whose id, name, command, node or error contains TEXT.")
     ] = None,
-    members: Annotated[
-        bool, typer.Option("--members", help="List each array member in its own row, newest jobs first.")
-    ] = False,
-    limit: Annotated[int, typer.Option("--limit", metavar="N", help="Maximum number of rows (0: no limit).")] = 100,
+    members: Annotated[bool, flag("--members", "List each array member in its own row, newest jobs first.")] = False,
+    limit: Annotated[int, option("--limit", "N", "Maximum number of rows (0: no limit).")] = 100,
 ) -> None:
     """List jobs: running, then queued, then finished, newest first.
 
@@ -134,7 +109,7 @@ def _failed_there(client: Client, node: str) -> list[str | Table]:
 def job(
     call: Call,
     id: Id,
-    spec: Annotated[bool, typer.Option("--spec", help="Print the job as a file for `p2pctl submit --file`.")] = False,
+    spec: Annotated[bool, flag("--spec", "Print the job as a file for `p2pctl submit --file`.")] = False,
 ) -> Answer:
     """Show the requirements, state and history of a job or array.
 
@@ -153,7 +128,7 @@ def _as_file(client: Client, id: str) -> Answer:
 
     body, warnings = job_specs.for_file(job_specs.read(client, id))
     for warning in warnings:
-        terminal.err(terminal.plain(f"p2pctl: {warning}"))
+        say(warning)
     return Answer(body, [*(f"# {terminal.plain(warning)}" for warning in warnings), *job_specs.as_yaml(body)])
 
 
@@ -185,20 +160,20 @@ def why(call: Call, id: Id) -> Answer:
     why = show_jobs.why(record, time.time()) + (f"; but {trouble}" if trouble else "")
     why += f"; {errors}" if (errors := _member_errors(client, record)) else ""
     data: JsonObject = {"id": record["id"], "state": record["state"], "user": record.get("user"), "why": why}
-    lines: list[str | Table] = [show_jobs.line(f"{data['id']} is {data['state']}: {data['why']}")]
-    lines += [show_jobs.line(f"  {choice}") for choice in outcome.choices(record)]
+    lines: list[str | Table] = [plain(f"{data['id']} is {data['state']}: {data['why']}")]
+    lines += [plain(f"  {choice}") for choice in outcome.choices(record)]
     data["warnings"] = outcome.warnings(record)
-    lines += [show_jobs.line(f"  warning: {warning}") for warning in data["warnings"]]
+    lines += [plain(f"  warning: {warning}") for warning in data["warnings"]]
     if hint := show_jobs.stderr_hint(record):
-        lines.append(show_jobs.line(f"  details: {hint}"))
+        lines.append(plain(f"  details: {hint}"))
     if record["state"] in ("claimed", "running") and "counts" not in record:
         if record["state"] == "running" and not trouble:
             data["processes"] = doing = processes.ask(client, record)
             lines += processes.show(record["id"], doing)
         notes: list[str] = []
         data["last_lines"] = said = last_lines(client, record["id"], notes.append)
-        lines += [show_jobs.line(f"  last {stream}: {text}") for stream, text in said.items()]
-        lines += [show_jobs.line(f"  warning: {note}") for note in notes]
+        lines += [plain(f"  last {stream}: {text}") for stream, text in said.items()]
+        lines += [plain(f"  warning: {note}") for note in notes]
         data["warnings"] += notes
     lines += processes.stack_hint(client, record)
     return Answer(data, lines)
@@ -208,9 +183,7 @@ def why(call: Call, id: Id) -> Answer:
 def stack(
     call: Call,
     id: Id,
-    member: Annotated[
-        int | None, typer.Option("--member", "--rank", metavar="N", help="Rank of the member, for a multi-node job.")
-    ] = None,
+    member: Annotated[int | None, option("--member --rank", "N", "Rank of the member, for a multi-node job.")] = None,
 ) -> Answer:
     """Show the Python stack trace of a running job, and save it with the attempt. The job keeps running.
 
@@ -243,10 +216,7 @@ def _node_trouble(client: Client, record: AnyRecord) -> str:
 
 
 IdsUnlessBulk = Annotated[list[str] | None, get_args(Ids)[1]]
-Reason = Annotated[
-    str | None,
-    typer.Option("--reason", metavar="TEXT", help="Reason to record in the job's history (default: operator)."),
-]
+Reason = Annotated[str | None, option("--reason", "TEXT", "Reason to record in the job's history (default: operator).")]
 
 
 @command(app, "cancel")
@@ -255,7 +225,7 @@ def cancel(
     ids: IdsUnlessBulk = None,
     reason: Reason = None,
     queued: Annotated[
-        bool, typer.Option("--queued", help="Cancel all jobs that have not started, after asking for confirmation.")
+        bool, flag("--queued", "Cancel all jobs that have not started, after asking for confirmation.")
     ] = False,
     include_running: queue.IncludeRunning = False,
     user: User = None,
@@ -296,7 +266,7 @@ class _Retry(typer.core.TyperCommand):
 def retry(
     call: Call,
     ids: IdsUnlessBulk = None,
-    failed: Annotated[bool, typer.Option("--failed", help="Requeue all failed jobs, and print how many.")] = False,
+    failed: Annotated[bool, flag("--failed", "Requeue all failed jobs, and print how many.")] = False,
     kind: queue.Kind = None,
     group: queue.Group = None,
     array: queue.Array = None,
@@ -326,13 +296,13 @@ def release(
     call: Call,
     ids: IdsUnlessBulk = None,
     reason: Reason = None,
-    stuck: Annotated[bool, typer.Option("--stuck", help="Requeue all jobs in progress that show no activity.")] = False,
+    stuck: Annotated[bool, flag("--stuck", "Requeue all jobs in progress that show no activity.")] = False,
     threshold: Annotated[
         float | None,
-        typer.Option(
+        option(
             "--threshold",
-            metavar="SECONDS",
-            help="With --stuck, only jobs in progress for at least this many seconds (default: 3600).",
+            "SECONDS",
+            "With --stuck, only jobs in progress for at least this many seconds (default: 3600).",
         ),
     ] = None,
 ) -> Answer:
@@ -358,7 +328,7 @@ def _for_each(call: Call, ids: list[str], verb: str, body: JsonObject) -> Answer
                 error.sentence += f"; already done: {', '.join(one['id'] for one in done)}"
             raise
     data: Any = {"jobs": done}
-    return Answer(data, [show_jobs.line(_state(record)) for record in done])
+    return Answer(data, [plain(_state(record)) for record in done])
 
 
 def _state(record: AnyRecord) -> str:

@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from coordination.jobs.received import as_record
-from p2p.cli.call import Answer, Call, command
+from p2p.cli.call import Answer, Call, command, flag
 from p2p.cli.ids import full_ids
 from p2p.cli.jobs.command import Ids
 from p2p.cli.output.terminal import plain
@@ -18,9 +18,7 @@ app = typer.Typer()
 
 
 @command(app, "keep")
-def keep(
-    call: Call, ids: Ids, undo: Annotated[bool, typer.Option("--undo", help="Remove the pins.")] = False
-) -> Answer:
+def keep(call: Call, ids: Ids, undo: Annotated[bool, flag("--undo", "Remove the pins.")] = False) -> Answer:
     """Pin jobs, so that their records, files and logs are never deleted automatically.
 
     The pin of an array covers all its members. A job can be pinned before it finishes.

@@ -6,7 +6,6 @@ import re
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import Any
 
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord
@@ -17,7 +16,6 @@ from p2p.cli.jobs.pages import pages
 from p2p.system.errors import CliError
 
 LOOK_SECONDS, LONGEST_SECONDS = 0.5, 10.0
-JsonObject = dict[str, Any]
 SinksOf = Callable[[int, int], Mapping[Source, Sink]]  # (the index of a member, the width of the longest) -> its sinks
 
 

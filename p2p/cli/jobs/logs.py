@@ -14,7 +14,7 @@ import typer
 from coordination.http.connection import TRANSIENT
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, get_record
-from p2p.cli.call import Answer, Call, command
+from p2p.cli.call import Answer, Call, command, flag, option
 from p2p.cli.client import Client
 from p2p.cli.follow import (
     Closed,
@@ -36,8 +36,9 @@ from p2p.cli.jobs import log_lines, processes
 from p2p.cli.jobs.command import Id, Ids
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
+from p2p.cli.output.terminal import say
 from p2p.cli.sinks import both, documents, matching, of_array_member, of_members
-from p2p.cli.units import InvalidValue, seconds
+from p2p.cli.units import time_of
 from p2p.system.errors import CliError, Failed, Usage
 
 app = typer.Typer()
@@ -51,53 +52,30 @@ class Interrupted(CliError):
     code = 130
 
 
-def say(text: str) -> None:
-    """Prints a message of p2pctl on stderr, beside the job's output."""
-    terminal.err(f"p2pctl: {terminal.plain(text)}")
-
-
 @command(app, "logs")
 def logs(
     call: Call,
     id: Id,
-    follow: Annotated[
-        bool, typer.Option("--follow", "-f", help="Stream the output, across retries, until the job finishes.")
-    ] = False,
-    stream: Annotated[
-        str, typer.Option("--stream", metavar="STREAM", help="Stream to print: stdout, stderr or both.")
-    ] = "both",
-    tail: Annotated[int | None, typer.Option("--tail", metavar="N", help="Start with the last N lines.")] = None,
-    offset: Annotated[
-        int | None, typer.Option("--offset", metavar="BYTES", help="Number of bytes to skip. Requires --stream.")
-    ] = None,
+    follow: Annotated[bool, flag("--follow -f", "Stream the output, across retries, until the job finishes.")] = False,
+    stream: Annotated[str, option("--stream", "STREAM", "Stream to print: stdout, stderr or both.")] = "both",
+    tail: Annotated[int | None, option("--tail", "N", "Start with the last N lines.")] = None,
+    offset: Annotated[int | None, option("--offset", "BYTES", "Number of bytes to skip. Requires --stream.")] = None,
     limit: Annotated[
-        int | None,
-        typer.Option("--limit", metavar="BYTES", help="Maximum number of bytes to print. Requires --stream."),
+        int | None, option("--limit", "BYTES", "Maximum number of bytes to print. Requires --stream.")
     ] = None,
     attempt: Annotated[
-        int | None, typer.Option("--attempt", metavar="N", help="Attempt whose output to print (default: the latest).")
+        int | None, option("--attempt", "N", "Attempt whose output to print (default: the latest).")
     ] = None,
-    member: Annotated[
-        int | None, typer.Option("--member", "--rank", metavar="N", help="Rank of the member, for a multi-node job.")
-    ] = None,
-    node: Annotated[
-        str | None, typer.Option("--node", metavar="NODE", help="Node of the member, for a multi-node job.")
-    ] = None,
+    member: Annotated[int | None, option("--member --rank", "N", "Rank of the member, for a multi-node job.")] = None,
+    node: Annotated[str | None, option("--node", "NODE", "Node of the member, for a multi-node job.")] = None,
     grep: Annotated[
         str | None,
-        typer.Option(
-            "--grep",
-            "-g",
-            metavar="PATTERN",
-            help="Print only lines that match this regular expression, ignoring case.",
-        ),
+        option("--grep -g", "PATTERN", "Print only lines that match this regular expression, ignoring case."),
     ] = None,
     stack: Annotated[
-        bool, typer.Option("--stack", help="Print the saved Python stack trace instead; see `p2pctl jobs stack`.")
+        bool, flag("--stack", "Print the saved Python stack trace instead; see `p2pctl jobs stack`.")
     ] = False,
-    raw: Annotated[
-        bool, typer.Option("--raw", help="Pass control characters through to the terminal unfiltered.")
-    ] = False,
+    raw: Annotated[bool, flag("--raw", "Pass control characters through to the terminal unfiltered.")] = False,
 ) -> Answer | None:
     """Print a job's stdout to stdout and its stderr to stderr.
 
@@ -189,8 +167,7 @@ def wait_for(
     call: Call,
     ids: Ids,
     within: Annotated[
-        str | None,
-        typer.Option("--within", metavar="TIME", help="Maximum time to wait (5m, 1h30m) before exiting with 124."),
+        str | None, option("--within", "TIME", "Maximum time to wait (5m, 1h30m) before exiting with 124.")
     ] = None,
 ) -> Answer:
     """Wait for jobs or arrays to finish, and return the job's exit code.
@@ -207,14 +184,6 @@ def wait_for(
     until = None if given is None else time.monotonic() + given
     known = [full_id(client, id, ask=lambda path: get_with_retries(client, path, contact, until)) for id in ids]
     return until_over(client, known, given)
-
-
-def time_of(flag: str, text: str | None) -> float | None:
-    """The flag's value in seconds. Raises Usage."""
-    try:
-        return None if text is None else seconds(text)
-    except InvalidValue as error:
-        raise Usage(f"--{flag}: {error}") from None
 
 
 def until_over(client: Client, ids: Sequence[str], within: float | None = None) -> Answer:

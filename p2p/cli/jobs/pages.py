@@ -10,9 +10,10 @@ import json
 import sys
 import time
 from collections.abc import Callable, Iterator
-from typing import Any, Protocol
+from typing import Protocol
 from urllib.parse import urlencode
 
+from coordination.http.endpoint import JsonObject
 from coordination.jobs.received import AnyRecord, records_in
 from p2p.cli.client import Client
 from p2p.cli.output import jobs as show_jobs
@@ -22,8 +23,6 @@ from p2p.system.errors import CliError, Failed
 
 PAGE = 1_000
 JOBS, FOR_PEOPLE = "/jobs", "/job_list"
-
-JsonObject = dict[str, Any]
 
 
 class Printer(Protocol):

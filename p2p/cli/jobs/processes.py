@@ -5,9 +5,9 @@ from __future__ import annotations
 import time
 from contextlib import suppress
 from functools import partial
-from typing import Any
 from urllib.parse import quote, urlencode
 
+from coordination.http.endpoint import JsonObject
 from coordination.jobs.received import AnyRecord
 from coordination.wording import size_of, span
 from p2p.cli.client import Client
@@ -16,7 +16,6 @@ from p2p.cli.output.terminal import Table, plain
 from p2p.cli.parallel import at_once
 from p2p.system.errors import CliError
 
-JsonObject = dict[str, Any]
 ASK_SECONDS = 8.0
 MOST_MEMBERS = 64  # of a gang
 MOST_ROWS = 15

@@ -10,14 +10,14 @@ from urllib.parse import urlencode
 
 import typer
 
+from coordination.wording import count
 from p2p.cli import owner_options
-from p2p.cli.call import Answer, Call, JsonObject, command
+from p2p.cli.call import Answer, Call, JsonObject, command, flag, option
 from p2p.cli.complete import a_group, a_job, a_kind, a_node
 from p2p.cli.ids import full_id
 from p2p.cli.output import failures as show_failures
 from p2p.cli.output import queue as show_queue
 from p2p.cli.output import terminal
-from p2p.cli.output.cluster import count
 from p2p.cli.owner_options import Mine, User
 from p2p.system.errors import Failed, Usage
 
@@ -25,26 +25,14 @@ app = typer.Typer()
 HOUR = 3_600.0
 
 Kind = Annotated[
-    str | None,
-    typer.Option(
-        "--kind",
-        metavar="KIND",
-        help="Only jobs of this kind (a job template in config/jobs.yaml).",
-        autocompletion=a_kind,
-    ),
+    str | None, option("--kind", "KIND", "Only jobs of this kind (a job template in config/jobs.yaml).", a_kind)
 ]
-Group = Annotated[
-    str | None, typer.Option("--group", metavar="GROUP", help="Only jobs of this group.", autocompletion=a_group)
-]
-Array = Annotated[
-    str | None, typer.Option("--array", metavar="ID", help="Only members of this array.", autocompletion=a_job)
-]
-MaxAge = Annotated[
-    float | None, typer.Option("--max-age", metavar="HOURS", help="Only jobs that failed within this many hours.")
-]
-Limit = Annotated[int | None, typer.Option("--limit", metavar="N", help="Maximum number of jobs, newest first.")]
-IncludeRunning = Annotated[bool, typer.Option("--include-running", help="Also cancel jobs that are in progress.")]
-Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
+Group = Annotated[str | None, option("--group", "GROUP", "Only jobs of this group.", a_group)]
+Array = Annotated[str | None, option("--array", "ID", "Only members of this array.", a_job)]
+MaxAge = Annotated[float | None, option("--max-age", "HOURS", "Only jobs that failed within this many hours.")]
+Limit = Annotated[int | None, option("--limit", "N", "Maximum number of jobs, newest first.")]
+IncludeRunning = Annotated[bool, flag("--include-running", "Also cancel jobs that are in progress.")]
+Yes = Annotated[bool, flag("--yes -y", "Do not ask for confirmation.")]
 
 
 def is_bulk(flag: str, given: bool, ids: list[str] | None, **options: object) -> bool:
@@ -71,8 +59,7 @@ def stats(call: Call) -> Answer:
 def stuck(
     call: Call,
     threshold: Annotated[
-        float | None,
-        typer.Option("--threshold", metavar="SECONDS", help="Only jobs in progress for at least this many seconds."),
+        float | None, option("--threshold", "SECONDS", "Only jobs in progress for at least this many seconds.")
     ] = None,
 ) -> Answer:
     """List jobs in progress that show no activity, with the reason for each."""
@@ -85,15 +72,9 @@ def stuck(
 def failures(
     call: Call,
     node: Annotated[
-        str | None,
-        typer.Option(
-            "--node",
-            metavar="NODE",
-            help="List the attempts that failed on this node in the last day.",
-            autocompletion=a_node,
-        ),
+        str | None, option("--node", "NODE", "List the attempts that failed on this node in the last day.", a_node)
     ] = None,
-    limit: Annotated[int, typer.Option("--limit", metavar="N", help="Maximum number of rows.")] = 20,
+    limit: Annotated[int, option("--limit", "N", "Maximum number of rows.")] = 20,
 ) -> Answer:
     """List the most recent failed jobs with their errors, and count failed attempts by node.
 
@@ -136,8 +117,7 @@ def retry_failed(
 def release_stuck(
     call: Call,
     threshold: Annotated[
-        float,
-        typer.Option("--threshold", metavar="SECONDS", help="Only jobs in progress for at least this many seconds."),
+        float, option("--threshold", "SECONDS", "Only jobs in progress for at least this many seconds.")
     ] = HOUR,
 ) -> Answer:
     """Requeue jobs in progress that show no activity. This does not use up an attempt."""
@@ -152,7 +132,7 @@ def release_stuck(
 def purge_failed(
     call: Call,
     max_age: Annotated[
-        float, typer.Option("--max-age", metavar="HOURS", help="Only jobs that failed more than this many hours ago.")
+        float, option("--max-age", "HOURS", "Only jobs that failed more than this many hours ago.")
     ] = 24.0,
 ) -> Answer:
     """Permanently delete the records of old failed jobs."""
@@ -164,9 +144,7 @@ def purge_failed(
 @command(app, "clear-inactive-workers")
 def clear_inactive_workers(
     call: Call,
-    threshold: Annotated[
-        float, typer.Option("--threshold", metavar="SECONDS", help="Seconds without a heartbeat.")
-    ] = 300.0,
+    threshold: Annotated[float, option("--threshold", "SECONDS", "Seconds without a heartbeat.")] = 300.0,
 ) -> Answer:
     """Remove workers that have stopped sending heartbeats, and requeue their jobs."""
     response = call.client().post("/work_queue/clear_inactive_workers", {"threshold_seconds": threshold})
@@ -210,7 +188,7 @@ def confirm(question: str) -> None:
 def populate(
     call: Call,
     force: Annotated[
-        bool, typer.Option("--force", help="Run even if automatic filling of the queue is disabled or not due.")
+        bool, flag("--force", "Run even if automatic filling of the queue is disabled or not due.")
     ] = False,
 ) -> Answer:
     """Fill the queue to the targets in config/jobs.yaml now, and print how many jobs were added."""

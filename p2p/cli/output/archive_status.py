@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from p2p.cli.output.cluster import span
+from coordination.wording import span
 from p2p.cli.output.plain import plain
 
 

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from coordination.jobs.received import AnyRecord
-from p2p.cli.output.cluster import span
+from coordination.wording import span
 from p2p.cli.output.shapes import number, table, whole
 
 MARKS = {"completed": "=", "running": ">", "pending": ".", "cancelled": "-", "failed": "x"}

@@ -5,7 +5,6 @@ Any thread may count bytes, and one thread displays the count. Nothing is shown 
 
 from __future__ import annotations
 
-import os
 import sys
 import threading
 import time
@@ -60,7 +59,7 @@ def counting(what: str, *, quiet: bool = False) -> Iterator[Bytes]:
 def _show(count: Bytes, over: threading.Event) -> None:
     if over.wait(SHOWN_AFTER_SECONDS):
         return
-    if terminal.is_terminal(sys.stderr) and os.environ.get("TERM") != "dumb":
+    if terminal.can_redraw():
         _draw(count, over)
         return
     began, before = time.monotonic() - SHOWN_AFTER_SECONDS, 0

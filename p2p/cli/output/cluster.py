@@ -5,14 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
+from coordination.http.endpoint import JsonObject
 from coordination.removal import departures, removed_lines
 from coordination.troubles import lasting
-from coordination.wording import clock
-from coordination.wording import count as count
-from coordination.wording import span as span
+from coordination.wording import clock, count, span
 from p2p.cli.output.terminal import Table, plain
 
-JsonObject = dict[str, Any]
 MOST_TROUBLES = 3
 FRESH_SECONDS = 1.0  # maximum age of an up-to-date follower's copy
 

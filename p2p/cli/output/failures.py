@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any
-
-from p2p.cli.output.cluster import age, count
+from coordination.http.endpoint import JsonObject
+from coordination.wording import count
+from p2p.cli.output.cluster import age
 from p2p.cli.output.terminal import Table, plain
 
-JsonObject = dict[str, Any]
 MOST_NODES = 10
 
 

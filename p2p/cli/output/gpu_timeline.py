@@ -9,13 +9,12 @@ import string
 import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
-from typing import Any
 
-from p2p.cli.output.cluster import span
+from coordination.http.endpoint import JsonObject
+from coordination.wording import span
 from p2p.cli.output.gpus import indexes, unasked
 from p2p.cli.output.terminal import NOTHING, Table, plain
 
-JsonObject = dict[str, Any]
 IDLE, ABSENT, OTHERS = "·", " ", "#="  # OTHERS marks jobs without a letter: busy, idle
 IDLE_BELOW = 5  # per cent
 LEAST_CELLS, MOST_CELLS = 24, 160

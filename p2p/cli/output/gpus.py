@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from p2p.cli.output.cluster import count, span
+from coordination.http.endpoint import JsonObject
+from coordination.wording import count, span
 from p2p.cli.output.terminal import NOTHING, Table, plain
 
-JsonObject = dict[str, Any]
 Shown = list[str | Table]
 HEAD = ("NODE", "GPU", "FOR", "BUSY", "MEMORY", "USER", "JOB", "NAME", "GROUP", "MODEL")
 SPARE = ("MODEL", "GROUP", "MEMORY", "USER")

@@ -166,7 +166,7 @@ def job(record: AnyRecord, now: float, node_trouble: str = "") -> list[str | Tab
     if record.get("reason") and not over:
         says = history[-1].get("says") if (history := record.get("history")) else None
         head += f" ({says or record['reason']})"
-    lines = [line(head), *_facts(record, now)]
+    lines = [plain(head), *_facts(record, now)]
     if outcome.is_over(record) and record["state"] != "completed":
         lines.append(_fact("why", outcome.why(record)))
     elif record.get("stopped_early"):
@@ -412,11 +412,6 @@ def delivery(notification: JobNotification) -> str:
         for one in notification["deliveries"]
     ]
     return "; ".join(parts) or _DELIVERY[notification["state"]]
-
-
-def line(text: str) -> str:
-    """The text on one line, safe for a terminal."""
-    return plain(text)
 
 
 def _fact(name: str, value: Any) -> str:

@@ -7,13 +7,13 @@ import re
 import time
 from typing import Any
 
+from coordination.http.endpoint import JsonObject
 from coordination.removal import departures, is_released, is_removed, removed_lines
 from coordination.troubles import worst_first
 from coordination.wording import clock, count, last_line, span
 from p2p.cli.output.cluster import age, copy_age, gone_for
 from p2p.cli.output.terminal import Table, plain
 
-JsonObject = dict[str, Any]
 Shown = list[str | Table]
 _STATES = ("waiting", "pending", "claimed", "running", "completed", "failed", "cancelled")
 

@@ -72,6 +72,11 @@ def is_terminal(stream: TextIO) -> bool:
     return bool(stream.isatty())
 
 
+def can_redraw() -> bool:
+    """Whether stderr is a terminal on which progress can be drawn in place."""
+    return is_terminal(sys.stderr) and os.environ.get("TERM") != "dumb"
+
+
 def open_closed() -> None:
     """Replaces streams that were closed (``p2pctl jobs >&-``), for which Python has None, by /dev/null. Characters that
     a stream cannot encode (on a latin-1 terminal) are written as ``\\u2026``."""
@@ -90,6 +95,11 @@ def out(text: str) -> bool:
 
 def err(text: str) -> None:
     write(text, sys.stderr)
+
+
+def say(text: str) -> None:
+    """Print a message of p2pctl on stderr. The text may be untrusted."""
+    err(f"p2pctl: {plain(text)}")
 
 
 def write(text: str, to: TextIO, *, end: str = "\n") -> bool:
@@ -265,7 +275,7 @@ class Bar:
 @contextmanager
 def progress(what: str, total: int | None) -> Iterator[Bar]:
     """Shows the progress of something that may take longer than a second. It disappears at the end."""
-    if not is_terminal(sys.stderr) or os.environ.get("TERM") == "dumb":
+    if not can_redraw():
         yield Bar()
         return
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, SpinnerColumn, TextColumn, TimeElapsedColumn
@@ -296,7 +306,7 @@ def into_a_file(what: str) -> Iterator[Bar]:
 @contextmanager
 def busy(what: str) -> Iterator[None]:
     """Show a spinner if the block takes longer than a second."""
-    if not is_terminal(sys.stderr) or os.environ.get("TERM") == "dumb":
+    if not can_redraw():
         yield
         return
     over = threading.Event()

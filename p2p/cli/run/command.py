@@ -19,17 +19,19 @@ from coordination.http.connection import new_key
 from coordination.jobs import outcome
 from coordination.jobs.received import as_record
 from p2p.cli import follow, local_node, short_help
-from p2p.cli.call import Answer, Call, JsonObject, command
+from p2p.cli.call import Answer, Call, JsonObject, command, flag, option
 from p2p.cli.client import Client, add_other_nodes
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import array_number_of
-from p2p.cli.jobs.logs import Interrupted, say, time_of
+from p2p.cli.jobs.logs import Interrupted
 from p2p.cli.output import jobs as show_jobs
+from p2p.cli.output.terminal import say
 from p2p.cli.run import defaults, earlier_runs, grid, ledger, project, single
 from p2p.cli.run.bring_back import Destination
 from p2p.cli.submit import command as submitting
 from p2p.cli.submit import project_file, submission, working_folder
+from p2p.cli.units import time_of
 from p2p.system import portable
 from p2p.system.errors import CliError, Usage
 from p2p.transfer.sending import git_state
@@ -67,15 +69,12 @@ _OTHER_HELP = {  # for the options whose defaults differ from those of submit
     "within": "Maximum time to wait (5m, 1h30m) before exiting with 124.",
     "file": "Not supported. Use p2p.yaml, or `p2pctl submit --file`.",
 }
-Detach = Annotated[bool, typer.Option("--detach", "-d", help="Print the job's id and return immediately.")]
+Detach = Annotated[bool, flag("--detach -d", "Print the job's id and return immediately.")]
 Attach = Annotated[
-    str | None,
-    typer.Option(
-        "--attach", metavar="JOB", help="Earlier run to follow, and whose files to bring back.", autocompletion=a_job
-    ),
+    str | None, option("--attach", "JOB", "Earlier run to follow, and whose files to bring back.", a_job)
 ]
 Continue = Annotated[
-    bool, typer.Option("--continue", help="Upload the files of this program's earlier runs, so that it can resume.")
+    bool, flag("--continue", "Upload the files of this program's earlier runs, so that it can resume.")
 ]
 
 
@@ -254,12 +253,12 @@ def _with_number(id: str, number: int) -> Callable[[str], None]:
 def _register() -> None:
     """Gives `run` all parameters of ``submit``, after its own."""
     call, *options = inspect.signature(submitting.submit, eval_str=True).parameters.values()
-    for at, option in enumerate(options):
-        if option.name in _OTHER_HELP:
-            kind, declared, *_ = get_args(option.annotation)
+    for at, one in enumerate(options):
+        if one.name in _OTHER_HELP:
+            kind, declared, *_ = get_args(one.annotation)
             changed = copy.copy(declared)
-            changed.help = _OTHER_HELP[option.name]
-            options[at] = option.replace(annotation=Annotated[kind, changed])
+            changed.help = _OTHER_HELP[one.name]
+            options[at] = one.replace(annotation=Annotated[kind, changed])
     _, *own, _ = inspect.signature(run, eval_str=True).parameters.values()
     run.__signature__ = inspect.Signature([call, *own, *options])  # type: ignore[attr-defined]
     command(app, "run", cls=_Command, context_settings={"allow_interspersed_args": False})(run)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import sys
 import time
@@ -33,7 +32,7 @@ def follow_grid(client: Client, id: str, into: Destination, say: follow.Say, unt
         return follow.get_with_retries(client, path, contact)
 
     changes, seen = JobChanges(ask, id), dict[str, tuple[str, int]]()
-    is_live = terminal.is_terminal(sys.stderr) and os.environ.get("TERM") != "dumb"
+    is_live = terminal.can_redraw()
     say(f"each run's files go to {shown(into.own_folder)}INDEX; to see a run's output: p2pctl logs {id}.INDEX")
     with _live_table(client, id, enabled=is_live) as redraw:
         while True:

@@ -15,11 +15,12 @@ import typer
 from coordination.http.connection import new_key
 from coordination.jobs.received import as_submitted
 from p2p.cli import short_help, units
-from p2p.cli.call import Answer, Call, command
+from p2p.cli.call import Answer, Call, argument, command, flag, option
 from p2p.cli.client import Client
 from p2p.cli.complete import a_file, a_group, a_job, a_kind, a_node
 from p2p.cli.ids import dependency
 from p2p.cli.output import terminal
+from p2p.cli.output.terminal import say
 from p2p.cli.submit import grid_options, submission
 from p2p.cli.submit.flag_fields import field_of
 from p2p.cli.units import listed
@@ -67,38 +68,21 @@ _Command = short_help.of(
 @command(app, "submit", cls=_Command, context_settings={"allow_interspersed_args": False})
 def submit(
     call: Call,
-    command: Annotated[
-        list[str] | None,
-        typer.Argument(metavar="-- COMMAND…", help="Command and arguments, run without a shell."),
-    ] = None,
-    wait: Annotated[bool, typer.Option("--wait", help="Stream the job's output and return its exit code.")] = False,
+    command: Annotated[list[str] | None, argument("-- COMMAND…", "Command and arguments, run without a shell.")] = None,
+    wait: Annotated[bool, flag("--wait", "Stream the job's output and return its exit code.")] = False,
     file: Annotated[
         Path | None,
-        typer.Option(
-            "--file", metavar="FILE", help="Job file: YAML, JSON, or one command per line. Other options override it."
-        ),
+        option("--file", "FILE", "Job file: YAML, JSON, or one command per line. Other options override it."),
     ] = None,
     array: Annotated[
-        str | None,
-        typer.Option(
-            "--array", metavar="RANGE", help="Array indexes: 1-100, 1-100:2 or 1,5,9-20. Add %5 to run 5 at a time."
-        ),
+        str | None, option("--array", "RANGE", "Array indexes: 1-100, 1-100:2 or 1,5,9-20. Add %5 to run 5 at a time.")
     ] = None,
-    name: Annotated[
-        str | None, typer.Option("--name", metavar="TEXT", help="Name of the job or service."), SHELL
-    ] = None,
+    name: Annotated[str | None, option("--name", "TEXT", "Name of the job or service."), SHELL] = None,
     kind: Annotated[
-        str | None,
-        typer.Option(
-            "--kind",
-            metavar="KIND",
-            help="Job template from config/jobs.yaml, which sets defaults.",
-            autocompletion=a_kind,
-        ),
+        str | None, option("--kind", "KIND", "Job template from config/jobs.yaml, which sets defaults.", a_kind)
     ] = None,
     param: Annotated[
-        list[str] | None,
-        typer.Option("--param", metavar="NAME=VALUE", help="Value for {NAME} in the command. Repeatable."),
+        list[str] | None, option("--param", "NAME=VALUE", "Value for {NAME} in the command. Repeatable.")
     ] = None,
     grid: Annotated[
         list[str] | None,
@@ -446,8 +430,7 @@ def submit(
         SHELL,
     ] = None,
     within: Annotated[
-        str | None,
-        typer.Option("--within", metavar="TIME", help="Maximum time for --wait (5m, 1h30m) before exiting with 124."),
+        str | None, option("--within", "TIME", "Maximum time for --wait (5m, 1h30m) before exiting with 124.")
     ] = None,
 ) -> Answer:
     """Submit a job, a job array or a file of jobs, and print the ids.
@@ -501,7 +484,7 @@ def submit(
             body = job_of(flags, started)
             git_state.add_to([body])
             if not no_cwd and (note := submission.note_on_inputs(body)):
-                terminal.err(terminal.plain(f"p2pctl: {note}"))
+                say(note)
         else:
             body = with_folder(client, flags, started, working_dir, no_cwd=no_cwd, yes=yes)
         ids, response = submit_one(client, body, flags, idempotency_key or new_key())
@@ -537,9 +520,7 @@ def resolve(client: Client, flags: dict[str, Any], options: Mapping[str, Any]) -
 
 def time_to_wait(options: Mapping[str, Any]) -> float | None:
     """The seconds of ``--within``, which are validated before anything is submitted. Raises Usage."""
-    from p2p.cli.jobs.logs import time_of
-
-    seconds = time_of("within", options["within"])
+    seconds = units.time_of("within", options["within"])
     if seconds is not None and not options["wait"]:
         raise Usage("--within: requires --wait")
     return seconds
@@ -548,14 +529,14 @@ def time_to_wait(options: Mapping[str, Any]) -> float | None:
 def job_of(flags: Mapping[str, Any], command: Sequence[str], *, uploaded: Path | None = None) -> dict[str, Any]:
     """The body of one job. `uploaded` is its working directory, if it has one. Raises Usage naming the flag."""
     body: dict[str, Any] = {}
-    for flag, given in flags.items():
-        where, read = field_of(flag)
+    for key, given in flags.items():
+        where, read = field_of(key)
         if given is None or given == []:
             continue
         try:
             value = read(given) if read is not None else given
         except units.InvalidValue as error:
-            raise Usage(f"--{flag}: {error}") from None
+            raise Usage(f"--{key}: {error}") from None
         into = body
         *outer, last = where.split(".")
         for name in outer:
@@ -573,11 +554,11 @@ def job_of(flags: Mapping[str, Any], command: Sequence[str], *, uploaded: Path |
 def _in_flags(error: Failed, flags: Mapping[str, Any]) -> Failed:
     """The same error, naming the flag instead of the field."""
     field = error.field
-    for flag in sorted(flags, key=lambda flag: flags[flag] in (None, [])):  # two flags may set the same field
-        where, _ = field_of(flag)
+    for key in sorted(flags, key=lambda key: flags[key] in (None, [])):  # two flags may set the same field
+        where, _ = field_of(key)
         if field and (field == where or field.startswith((f"{where}.", f"{where}["))):
             more = field[len(where) :].lstrip(".")
-            name = f"--{flag} {more}" if more and not more.startswith("[") else f"--{flag}"
+            name = f"--{key} {more}" if more and not more.startswith("[") else f"--{key}"
             return Failed(f"{name}: {error.sentence}", error.hint, status=error.status)
     return error
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from p2p.cli.client import Client
-from p2p.cli.output import terminal
+from p2p.cli.output.terminal import say
 from p2p.cli.units import InvalidValue
 from p2p.system.errors import CliError
 
@@ -34,7 +34,7 @@ def rows(path: Path | list[dict[str, str]]) -> list[dict[str, str]]:
     from p2p.cli.submit import grid_file
 
     try:
-        return grid_file.read(path, lambda note: terminal.err(terminal.plain(f"p2pctl: {path}: {note}")))
+        return grid_file.read(path, lambda note: say(f"{path}: {note}"))
     except Unreadable as error:
         raise InvalidValue(error.at(path)) from None
     except OSError as error:
@@ -48,4 +48,4 @@ def print_seeds(client: Client, bodies: Iterable[Mapping[str, Any]], ids: Sequen
             text = f"`p2pctl job {id}` shows the seed of the samples"
             with suppress(CliError, KeyError):  # the job is submitted, so its id must still be printed
                 text = f"the samples of {id} were drawn with seed {client.get(f'/jobs/{id}')['seed']}"
-            terminal.err(terminal.plain(f"p2pctl: {text}"))
+            say(text)

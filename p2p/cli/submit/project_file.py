@@ -11,7 +11,7 @@ from typing import Any
 
 from config.documents import Unreadable
 from p2p.cli import units
-from p2p.cli.output import terminal
+from p2p.cli.output.terminal import say
 from p2p.cli.submit import grid_options
 from p2p.cli.submit.command import submit as submit_command
 from p2p.cli.submit.flag_fields import FIELDS, REPEATABLE, field_of
@@ -37,7 +37,7 @@ def flags_in(folder: Path) -> dict[str, Any]:
     path = folder / NAME
     if not path.exists():
         if path.with_suffix(".yml").exists():
-            _note(f"p2p.yml is not read; rename it to {NAME}")
+            say(f"p2p.yml is not read; rename it to {NAME}")
         return {}
     try:
         return _read(path)
@@ -101,17 +101,13 @@ def _without(key: str, words: list[str], names: set[str]) -> list[str]:
     return [word for word in words if not _names(key, [word]) & names]
 
 
-def _note(text: str) -> None:
-    terminal.err(terminal.plain(f"p2pctl: {text}"))
-
-
 def _read(path: Path) -> dict[str, Any]:
     from p2p.cli.submit import job_keys, jobs_file
 
     jobs = jobs_file.as_written(path)
     if len(jobs) > 1:
         submit = f"p2pctl submit --wait --file {shlex.quote(str(path))}"
-        _note(f"{NAME} is not used, because it has {len(jobs)} jobs; to run them: {submit}")
+        say(f"{NAME} is not used, because it has {len(jobs)} jobs; to run them: {submit}")
     if len(jobs) != 1:
         return {}
     settings = job_keys.Settings()

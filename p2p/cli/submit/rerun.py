@@ -15,12 +15,12 @@ from coordination.http.connection import new_key
 from coordination.jobs import provenance
 from coordination.jobs.received import as_record, as_submitted
 from p2p.cli import job_specs
-from p2p.cli.call import Answer, Call, JsonObject, command
+from p2p.cli.call import Answer, Call, JsonObject, argument, command
 from p2p.cli.client import Client
 from p2p.cli.complete import a_job
 from p2p.cli.job_numbers import array_number_of
 from p2p.cli.job_specs import Spec
-from p2p.cli.output import terminal
+from p2p.cli.output.terminal import say
 from p2p.cli.submit import command as submitting
 from p2p.cli.submit import spec_changes, submission
 from p2p.system.errors import CliError, Failed, Usage
@@ -28,10 +28,7 @@ from p2p.transfer.sending import git_state
 
 app = typer.Typer()
 CALLS = "calls/"  # `p2p.Client` stores large function arguments under such a name, and drops it after the submission
-Id = Annotated[
-    str,
-    typer.Argument(metavar="ID", help="Job, array or array member (ARRAY.INDEX) to run again.", autocompletion=a_job),
-]
+Id = Annotated[str, argument("ID", "Job, array or array member (ARRAY.INDEX) to run again.", a_job)]
 
 
 class _Command(typer.core.TyperCommand):
@@ -82,9 +79,9 @@ def rerun(call: Call, id: str, **options: Any) -> Answer:
         message = f"nothing was submitted, because the unfinished job {ids[0]} has the same unique key"
         raise Failed(message, "wait for that job, or give another --unique-key")
     for warning in _differences(earlier, body, changes):
-        _say(warning)
+        say(warning)
     if "working_dir" in body and body.get("outputs") == ["."]:  # as from `p2pctl run`
-        _say(f"to follow it and get its files: p2pctl run --attach {array_number_of(as_record(response))}")
+        say(f"to follow it and get its files: p2pctl run --attach {array_number_of(as_record(response))}")
     if "." in earlier.id and response.get("count") == 1 and "array" not in changes:
         ids = [f"{ids[0]}.{body.get('array', 1)}"]
         response = as_submitted({"id": ids[0], "created": response["created"]})
@@ -149,7 +146,7 @@ def _check_params(earlier: Spec, body: JsonObject, changes: JsonObject) -> None:
         problem = f"--param: the command of {earlier.id} has no {{{name}}}"
         if len(changes) == 1 or (name not in earlier.body.get("params", {}) and "command" not in changes):
             raise Usage(problem, f"give the command again after --, with {{{name}}} in it")
-        _say(f"{problem}, so the param only labels the job")
+        say(f"{problem}, so the param only labels the job")
 
 
 @contextmanager
@@ -189,10 +186,6 @@ def _differences(earlier: Spec, body: JsonObject, changes: JsonObject) -> Iterat
             yield f"the input {path} is a URL, so its content may differ"
     if "." in earlier.id and "array" in body and "array" not in changes and "slurm" not in body:
         yield "the new job has the same index, but P2P_ARRAY_SIZE is 1"
-
-
-def _say(text: str) -> None:
-    terminal.err(terminal.plain(f"p2pctl: {text}"))
 
 
 def _register() -> None:

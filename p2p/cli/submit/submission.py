@@ -15,7 +15,7 @@ from config import secret_names
 from config.documents import Unreadable, decode
 from coordination.jobs import exposure
 from p2p.cli.client import Client
-from p2p.cli.output import terminal
+from p2p.cli.output.terminal import say
 from p2p.system import portable
 from p2p.system.errors import CliError, Failed, Usage
 
@@ -28,6 +28,9 @@ _IN_JOB_FOLDER = (
     "the new job starts in this job's folder, which exists only on this node and is deleted later; "
     "add --working-dir . to upload it, or use `p2pctl submit --no-cwd`"
 )
+
+
+_say_once = functools.cache(say)
 
 
 def post_jobs(client: Client, body: dict[str, Any], **options: str) -> dict[str, Any]:
@@ -49,7 +52,7 @@ def declared_outputs(paths: Sequence[str], cwd: str | None, command: Sequence[st
         return output_options.relative_to(Path(cwd).expanduser() if cwd is not None else None, paths)
     outputs = output_options.relative_to(uploaded / (cwd or ""), paths)
     if warning := output_options.absolute_path_warning(paths, outputs, command):
-        terminal.err(terminal.plain(f"p2pctl: {warning}"))
+        say(warning)
     return outputs
 
 
@@ -87,7 +90,7 @@ def hint_at_secrets(jobs: Iterable[Mapping[str, Any]], *, in_file: bool = False)
     if name := next((name for name, value in variables if secret_names.is_credential(str(name), str(value))), None):
         use = f"`secrets: [{name}]`" if in_file else f"--secret {name}"
         hint = f"{name} looks like a credential and is stored in clear; use `p2pctl jobs secrets set {name}` and {use}"
-        terminal.err(terminal.plain(f"p2pctl: {hint}"))
+        say(hint)
 
 
 def report_reuse(jobs: Sequence[Mapping[str, Any]], ids: list[str], is_cached: Iterable[bool]) -> None:
@@ -101,7 +104,7 @@ def report_reuse(jobs: Sequence[Mapping[str, Any]], ids: list[str], is_cached: I
         reused = [f"{len(reused):,} of {len(jobs):,} jobs are unchanged, so earlier ones are reused"]
         reused[0] += "; to refresh one: p2pctl rerun ID"
     for line in reused:
-        terminal.err(terminal.plain(f"p2pctl: {line}"))
+        say(line)
 
 
 def warn_about_earlier_outputs(jobs: Iterable[Mapping[str, Any]]) -> None:
@@ -110,7 +113,7 @@ def warn_about_earlier_outputs(jobs: Iterable[Mapping[str, Any]]) -> None:
         from p2p.transfer.sending import earlier_outputs
 
         if warning := earlier_outputs.on_host(jobs):
-            terminal.err(terminal.plain(f"p2pctl: {warning}"))
+            say(warning)
 
 
 def warn_about_missing_folder(client: Client, jobs: Iterable[Mapping[str, Any]]) -> None:
@@ -121,12 +124,12 @@ def warn_about_missing_folder(client: Client, jobs: Iterable[Mapping[str, Any]])
         with suppress(CliError):  # an older node cannot tell
             if client.get(f"/directory?path={quote(os.fsencode(folder))}").get("exists") is False:
                 fix = "upload it with --working-dir . or `p2pctl run`, or start elsewhere with --cwd DIR or --no-cwd"
-                terminal.err(terminal.plain(f"p2pctl: warning: the job starts in {folder}, which no node has; {fix}"))
+                say(f"warning: the job starts in {folder}, which no node has; {fix}")
 
 
 def warn_about_open_ports(jobs: Iterable[Mapping[str, Any]]) -> None:
     if warning := exposure.warning(jobs):
-        terminal.err(terminal.plain(f"p2pctl: {warning}"))
+        say(warning)
 
 
 def standard_input(command: Sequence[str], *, wanted: bool | str, source: IO[bytes]) -> str | None:
@@ -180,7 +183,7 @@ def folder_of(cwd: str | None, *, no_cwd: bool, has_command: bool) -> str | None
     except FileNotFoundError:
         raise Usage("--cwd: the current folder is gone", "change to another directory, or use --no-cwd") from None
     if is_in_job_folder(start):
-        _notify_once(_IN_JOB_FOLDER)
+        _say_once(_IN_JOB_FOLDER)
     return str(start)
 
 
@@ -188,11 +191,6 @@ def is_in_job_folder(path: str | Path) -> bool:
     """Whether this process is part of a job, and `path` is in that job's own folder."""
     folder = os.environ.get("P2P_JOB_DIR")
     return bool(folder and Path(os.path.realpath(path)).is_relative_to(os.path.realpath(folder)))
-
-
-@functools.cache
-def _notify_once(text: str) -> None:
-    terminal.err(terminal.plain(f"p2pctl: {text}"))
 
 
 def note_on_inputs(body: Mapping[str, Any]) -> str | None:

@@ -15,6 +15,7 @@ from coordination.wording import size_of
 from p2p.cli import transfers
 from p2p.cli.client import Client
 from p2p.cli.output import terminal
+from p2p.cli.output.terminal import say
 from p2p.system.errors import Usage
 from p2p.system.portable import with_slashes
 from p2p.transfer.sending import earlier_outputs
@@ -82,7 +83,7 @@ class WorkingFolder(WorkingDir):
     def send(self, client: Client, jobs: Iterable[Mapping[str, Any]] = (), *, yes: bool) -> dict[str, Any]:
         """Uploads the directory for these jobs, and returns the fields of a job that runs in it."""
         if warning := earlier_outputs.in_upload(self.chosen, jobs):
-            terminal.err(terminal.plain(f"p2pctl: {warning}"))
+            say(warning)
         try:
             with transfers.sending(client) as sender:
                 return sender.send_working_dir(self, (lambda size: None) if yes else _confirm)

@@ -11,9 +11,10 @@ import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import NamedTuple
 from urllib.parse import quote
 
+from coordination.http.endpoint import JsonObject
 from coordination.wording import size_of
 from p2p.cli.client import Client, ask_until
 from p2p.cli.interrupts import WAKE_SECONDS
@@ -25,8 +26,6 @@ MOST_AT_ONCE = 16
 PATIENCE_SECONDS = 60.0  # how long an unresponsive node is retried
 AGAIN_SECONDS = 1.0
 REPORT_SECONDS = 6.0  # time for a new leader to learn which nodes have a file
-
-JsonObject = dict[str, Any]
 
 
 class Model(NamedTuple):

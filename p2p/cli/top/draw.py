@@ -14,8 +14,8 @@ from typing import Any, NamedTuple
 from rich.cells import cell_len
 from rich.text import Text
 
+from coordination.wording import span
 from p2p.cli.output.arrays import CELLS, MARKS, Members
-from p2p.cli.output.cluster import span
 from p2p.cli.output.terminal import is_terminal
 from p2p.cli.output.widths import shorten_distinctly
 from p2p.cli.owner_options import names_others

@@ -19,7 +19,7 @@ from urllib.parse import quote, urlencode
 from coordination.http.endpoint import NETWORK_ERRORS
 from coordination.http.target import Target
 from coordination.jobs.received import AnyRecord, as_record, get_record
-from p2p.cli.call import usage_errors
+from p2p.cli.call import JsonObject, usage_errors
 from p2p.cli.client import OTHER_CONTEXT, Client
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
@@ -48,7 +48,6 @@ WHICH = {  # job filter -> its states, in display order
     "completed": ("completed",),
 }
 STATES = tuple(WHICH)
-JsonObject = dict[str, Any]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -9,6 +9,7 @@ from collections.abc import Sequence, Set
 from dataclasses import dataclass, field
 from typing import Any
 
+from coordination.http.endpoint import JsonObject
 from coordination.jobs.received import AnyRecord, as_record
 from p2p.cli.job_numbers import short_id
 from p2p.cli.output import shapes
@@ -19,7 +20,6 @@ from p2p.cli.output.shapes import MAX_ITEMS, name, names, number, rows, table, w
 
 MINUTES = 60
 UNHEARD = "unheard"  # a voter that the queried node has not heard from since it started
-JsonObject = dict[str, Any]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 import typer
 
 from coordination.wording import clock, plain
-from p2p.cli.call import Answer, Call, command
+from p2p.cli.call import Answer, Call, command, flag, option
 from p2p.cli.output.jobs import delivery
 from p2p.cli.output.terminal import Table
 from p2p.system.errors import Usage
@@ -19,13 +19,9 @@ app = typer.Typer()
 @command(app, "notify")
 def notify(
     call: Call,
-    email: Annotated[
-        str | None, typer.Option("--email", metavar="ADDRESS", help="Address to store for your notifications.")
-    ] = None,
-    no_email: Annotated[bool, typer.Option("--no-email", help="Delete the stored address.")] = False,
-    user: Annotated[
-        str | None, typer.Option("--user", metavar="NAME", help="User to act for, as an admin (default: you).")
-    ] = None,
+    email: Annotated[str | None, option("--email", "ADDRESS", "Address to store for your notifications.")] = None,
+    no_email: Annotated[bool, flag("--no-email", "Delete the stored address.")] = False,
+    user: Annotated[str | None, option("--user", "NAME", "User to act for, as an admin (default: you).")] = None,
 ) -> Answer:
     """Show or set where your notifications go, and list their delivery.
 

@@ -23,7 +23,7 @@ from coordination.errors import Refused, not_owner
 from coordination.http.ports import JobPort
 from coordination.jobs.received import AnyRecord, get_record
 from p2p.cli.access.verify_login import whoami
-from p2p.cli.call import Call, JsonObject, command
+from p2p.cli.call import Call, JsonObject, argument, command, option
 from p2p.cli.client import Client, cli_error
 from p2p.cli.complete import a_job
 from p2p.cli.ids import find_service, full_id, service_path
@@ -61,20 +61,12 @@ class _Command(typer.core.TyperCommand):
 @command(app, "port-forward", cls=_Command)
 def port_forward(
     call: Call,
-    id: Annotated[
-        str,
-        typer.Argument(metavar="ID|NAME", help="Job, or service (NAME or USER/NAME).", autocompletion=a_job),
-    ],
+    id: Annotated[str, argument("ID|NAME", "Job, or service (NAME or USER/NAME).", a_job)],
     port: Annotated[
-        str | None,
-        typer.Argument(metavar="[[HERE:]PORT]", help="Port of the job, optionally preceded by a different local port."),
+        str | None, argument("[[HERE:]PORT]", "Port of the job, optionally preceded by a different local port.")
     ] = None,
-    words: Annotated[
-        list[str] | None, typer.Argument(metavar="[-- COMMAND…]", help="Command to run while the port is forwarded.")
-    ] = None,
-    member: Annotated[
-        int | None, typer.Option("--member", "--rank", metavar="N", help="Rank of the member, for a multi-node job.")
-    ] = None,
+    words: Annotated[list[str] | None, argument("[-- COMMAND…]", "Command to run while the port is forwarded.")] = None,
+    member: Annotated[int | None, option("--member --rank", "N", "Rank of the member, for a multi-node job.")] = None,
 ) -> None:
     """Forward a local port to a running job or a service, such as TensorBoard, Jupyter or an inference server.
 

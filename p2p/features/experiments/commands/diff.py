@@ -12,11 +12,12 @@ import typer
 
 from coordination.jobs.grids import param_text
 from p2p.cli import job_specs, transfers
-from p2p.cli.call import Answer, Call, JsonObject, command
+from p2p.cli.call import Answer, Call, JsonObject, argument, command
 from p2p.cli.client import Client
 from p2p.cli.complete import a_job
 from p2p.cli.job_specs import Spec
 from p2p.cli.output import terminal
+from p2p.cli.output.terminal import say
 from p2p.features.experiments.commands import code_diff
 from p2p.system.errors import CliError
 
@@ -30,8 +31,8 @@ _HELP = "Job, array or array member (ARRAY.INDEX)."
 @command(app, "diff")
 def diff(
     call: Call,
-    old: Annotated[str, typer.Argument(metavar="OLD", help=_HELP, autocompletion=a_job)],
-    new: Annotated[str, typer.Argument(metavar="NEW", help=_HELP, autocompletion=a_job)],
+    old: Annotated[str, argument("OLD", _HELP, a_job)],
+    new: Annotated[str, argument("NEW", _HELP, a_job)],
 ) -> Answer:
     """Show how two jobs differ: fields, params, environment, input versions, git state and code.
 
@@ -49,7 +50,7 @@ def diff(
         f"{', '.join(one.hidden)} of {one.id}: private, so not compared" for one in (first, second) if one.hidden
     ]
     for warning in warnings:
-        terminal.err(terminal.plain(f"p2pctl: {warning}"))
+        say(warning)
     data = {
         "ids": [first.id, second.id],
         "fields": fields,

@@ -11,12 +11,12 @@ from urllib.parse import urlencode
 
 import typer
 
-from coordination.wording import figure
-from p2p.cli.call import Answer, Call, command
+from coordination.wording import count, figure, span
+from p2p.cli.call import Answer, Call, command, option
 from p2p.cli.ids import full_ids
 from p2p.cli.jobs.command import Ids
 from p2p.cli.output import terminal
-from p2p.cli.output.cluster import count, span
+from p2p.cli.output.terminal import say
 from p2p.features.experiments.chart import COLOURS, LETTERS, Style, draw
 from p2p.system.errors import Failed
 
@@ -36,12 +36,10 @@ def plot(
     call: Call,
     ids: Ids,
     metric: Annotated[
-        list[str] | None,
-        typer.Option("--metric", "-m", metavar="NAME", help="Metric to plot, such as loss. Repeatable."),
+        list[str] | None, option("--metric -m", "NAME", "Metric to plot, such as loss. Repeatable.")
     ] = None,
     over: Annotated[
-        str | None,
-        typer.Option("--over", metavar="NAME", help="Value for the x axis: time, or another metric such as epoch."),
+        str | None, option("--over", "NAME", "Value for the x axis: time, or another metric such as epoch.")
     ] = None,
 ) -> Answer | None:
     """Plot the metrics of jobs, such as loss and accuracy.
@@ -57,7 +55,7 @@ def plot(
     answer = client.read(f"/curves?{urlencode(query)}")
     warnings = [] if call.as_json else answer.get("warnings", [])
     for warning in warnings[:MOST_WARNINGS]:
-        terminal.err(terminal.plain(f"p2pctl: warning: {warning}"))
+        say(f"warning: {warning}")
     if len(warnings) > MOST_WARNINGS:
         terminal.err(f"p2pctl: and {count(len(warnings) - MOST_WARNINGS, 'more warning')}; --json lists all of them")
     if metric:
@@ -65,11 +63,7 @@ def plot(
     if call.as_json:
         return Answer(answer)
     for missing in answer["missing"]:
-        terminal.err(
-            terminal.plain(
-                f"p2pctl: attempt {missing['attempt']} of {missing['job']} on {missing['node']}: {missing['why']}"
-            )
-        )
+        say(f"attempt {missing['attempt']} of {missing['job']} on {missing['node']}: {missing['why']}")
     if not answer["charts"]:
         raise Failed(
             "nothing to draw: no numbers were reported",
@@ -118,7 +112,7 @@ def _show(answer: Json, *, all_of_them: bool) -> None:
             [f"{chart['name']}: {figure(line['points'][-1][1])}" for chart in still for line in chart["lines"]]
         )
     if more := [chart["name"] for chart in moving if chart not in shown]:
-        terminal.err(terminal.plain(f"p2pctl: also available with --metric: {', '.join(dict.fromkeys(more))}"))
+        say(f"also available with --metric: {', '.join(dict.fromkeys(more))}")
 
 
 def _changes(line: Json) -> bool:

@@ -13,7 +13,7 @@ import typer
 from config import json_text
 from coordination.jobs.experiments import result_rows
 from coordination.jobs.received import as_record
-from p2p.cli.call import Answer, Call, JsonObject, command, warn
+from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, option, warn
 from p2p.cli.client import Client
 from p2p.cli.complete import a_job
 from p2p.cli.fetch.best_run import parse, read
@@ -29,30 +29,24 @@ app = typer.Typer()
 @command(app, "results")
 def results(
     call: Call,
-    ids: Annotated[
-        list[str],
-        typer.Argument(metavar="ID…", help="Jobs, arrays or members (ARRAY.INDEX).", autocompletion=a_job),
-    ],
+    ids: Annotated[list[str], argument("ID…", "Jobs, arrays or members (ARRAY.INDEX).", a_job)],
     sort: Annotated[
         str | None,
-        typer.Option(
+        option(
             "--sort",
-            metavar="NAME",
-            help="Metric, parameter, `duration` or `gpu_hours` to sort by, in ascending order. A metric counts with "
+            "NAME",
+            "Metric, parameter, `duration` or `gpu_hours` to sort by, in ascending order. A metric counts with "
             "its lowest value; NAME:max sorts by its highest, and NAME:last or NAME:last:max by its last.",
         ),
     ] = None,
     desc: Annotated[
-        bool, typer.Option("--desc", help="Sort in descending order. A metric then counts with its highest value.")
+        bool, flag("--desc", "Sort in descending order. A metric then counts with its highest value.")
     ] = False,
     metric: Annotated[
-        list[str] | None,
-        typer.Option("--metric", "-m", metavar="NAME", help="Metric to show (default: all that fit). Repeatable."),
+        list[str] | None, option("--metric -m", "NAME", "Metric to show (default: all that fit). Repeatable.")
     ] = None,
-    limit: Annotated[
-        int | None, typer.Option("--limit", "-n", metavar="N", min=1, help="Maximum number of runs (default: all).")
-    ] = None,
-    as_csv: Annotated[bool, typer.Option("--csv", help="Print CSV with all columns instead of a table.")] = False,
+    limit: Annotated[int | None, option("--limit -n", "N", "Maximum number of runs (default: all).", min=1)] = None,
+    as_csv: Annotated[bool, flag("--csv", "Print CSV with all columns instead of a table.")] = False,
 ) -> Answer | None:
     """Compare runs in a table: their parameters, best and last metrics, state, duration and GPU hours.
 

@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import Call, command
+from p2p.cli.call import Call, argument, command, flag, option
 from p2p.cli.ids import full_id
 from p2p.cli.jobs.command import Id
 from p2p.features.interactive.client import console, keyboard
@@ -19,16 +19,13 @@ app = typer.Typer()
 def exec_in_job(
     call: Call,
     id: Id,
-    argv: Annotated[list[str], typer.Argument(metavar="-- COMMAND...", help="The program and its arguments.")],
-    rank: Annotated[
-        int | None, typer.Option("--rank", metavar="N", min=0, help="Rank of the member, for a multi-node job.")
-    ] = None,
+    argv: Annotated[list[str], argument("-- COMMAND...", "The program and its arguments.")],
+    rank: Annotated[int | None, option("--rank", "N", "Rank of the member, for a multi-node job.", min=0)] = None,
     terminal: Annotated[
         bool | None,
-        typer.Option(
-            "--tty/--no-tty",
-            "-t/-T",
-            help="Give the command a terminal (default: if standard input and output are one).",
+        flag(
+            "--tty/--no-tty -t/-T",
+            "Give the command a terminal (default: if standard input and output are one).",
             show_default=False,
         ),
     ] = None,

@@ -18,12 +18,13 @@ from coordination.http.ports import JobPort
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord
 from p2p.cli import follow, port_forward
-from p2p.cli.call import Call, JsonObject, command
+from p2p.cli.call import Call, JsonObject, argument, command, option
 from p2p.cli.client import Client, add_other_nodes
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_id
-from p2p.cli.jobs.logs import Interrupted, say
+from p2p.cli.jobs.logs import Interrupted
 from p2p.cli.output import terminal
+from p2p.cli.output.terminal import say
 from p2p.features.interactive import protocol
 from p2p.features.interactive.client.connection import connect
 from p2p.features.interactive.commands import sessions
@@ -39,12 +40,9 @@ _UV_PROJECT = re.compile(r"^\[(project|dependency-groups|tool\.uv[.\w]*|tool\.pi
 @sessions.with_submit_options
 def notebook(
     call: Call,
-    job: Annotated[
-        str | None, typer.Argument(metavar="[JOB]", help="Running notebook to reconnect to.", autocompletion=a_job)
-    ] = None,
+    job: Annotated[str | None, argument("[JOB]", "Running notebook to reconnect to.", a_job)] = None,
     port: Annotated[
-        int | None,
-        typer.Option("--port", metavar="PORT", min=1, max=65_535, help="Local port (default: 8888, or any free one)."),
+        int | None, option("--port", "PORT", "Local port (default: 8888, or any free one).", min=1, max=65_535)
     ] = None,
     **options: Any,
 ) -> None:

@@ -17,8 +17,9 @@ from coordination.wording import files_of, size_of, span
 from p2p.cli import follow
 from p2p.cli.call import JsonObject
 from p2p.cli.client import Client
-from p2p.cli.jobs.logs import Interrupted, say
+from p2p.cli.jobs.logs import Interrupted
 from p2p.cli.output import jobs as show_jobs
+from p2p.cli.output.terminal import say
 from p2p.cli.submit import command as submitting
 from p2p.cli.submit import submission
 from p2p.system.errors import CliError, Failed, Usage

@@ -11,12 +11,12 @@ import typer.core
 
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record
-from p2p.cli.call import Answer, Call, command
+from p2p.cli.call import Answer, Call, argument, command, flag, option
 from p2p.cli.client import Client
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import shown_id
-from p2p.cli.jobs.logs import say
+from p2p.cli.output.terminal import say
 from p2p.features.interactive.commands import sessions
 from p2p.system.errors import Failed, Usage
 
@@ -38,17 +38,13 @@ def shell(
     call: Call,
     words: Annotated[
         list[str] | None,
-        typer.Argument(
-            metavar="[JOB] [-- COMMAND…]",
-            help="Existing job, and a program to run instead of your shell.",
-            autocompletion=a_job,
-        ),
+        argument("[JOB] [-- COMMAND…]", "Existing job, and a program to run instead of your shell.", a_job),
     ] = None,
     rank: Annotated[
-        int | None, typer.Option("--rank", metavar="N", min=0, help="Rank of the member, for a running multi-node job.")
+        int | None, option("--rank", "N", "Rank of the member, for a running multi-node job.", min=0)
     ] = None,
     detach: Annotated[
-        bool, typer.Option("--detach", help="Print the new job's id once it runs, instead of attaching to it.")
+        bool, flag("--detach", "Print the new job's id once it runs, instead of attaching to it.")
     ] = False,
     **options: Any,
 ) -> Answer:

@@ -10,7 +10,7 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import Answer, Call, command, warn
+from p2p.cli.call import Answer, Call, argument, command, option, warn
 from p2p.cli.ids import full_id
 from p2p.features.interactive.client import ssh_config
 from p2p.system.errors import Usage
@@ -22,9 +22,7 @@ TOKEN_FILE = "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE"  # noqa: S105 - the name of a va
 @command(app, "ssh-config")
 def print_ssh_config(
     call: Call,
-    domain: Annotated[
-        str, typer.Option("--domain", metavar="NAME", help="Last part of the host names, to tell clusters apart.")
-    ] = "p2p",
+    domain: Annotated[str, option("--domain", "NAME", "Last part of the host names, to tell clusters apart.")] = "p2p",
 ) -> Answer:
     """Print the lines for ~/.ssh/config with which `ssh JOB.p2p` enters a running job.
 
@@ -50,13 +48,10 @@ def print_ssh_config(
 @command(app, ssh_config.PROXY)
 def ssh_proxy(
     call: Call,
-    host: Annotated[str, typer.Argument(metavar="HOST", help="JOB.p2p, or JOB.rankN.p2p for a multi-node job.")],
-    ca_file: Annotated[
-        Path | None, typer.Option("--ca-file", metavar="FILE", help="The cluster's CA (default: P2P_TLS_CA).")
-    ] = None,
+    host: Annotated[str, argument("HOST", "JOB.p2p, or JOB.rankN.p2p for a multi-node job.")],
+    ca_file: Annotated[Path | None, option("--ca-file", "FILE", "The cluster's CA (default: P2P_TLS_CA).")] = None,
     config_home: Annotated[
-        Path | None,
-        typer.Option("--config-home", metavar="DIR", help="Directory with the contexts (default: XDG_CONFIG_HOME)."),
+        Path | None, option("--config-home", "DIR", "Directory with the contexts (default: XDG_CONFIG_HOME).")
     ] = None,
 ) -> None:
     """Connect standard input and output to an ssh server inside a running job.

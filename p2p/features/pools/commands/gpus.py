@@ -7,10 +7,10 @@ from typing import Annotated, Any, Literal
 
 import typer
 
-from p2p.cli.call import Answer, Call, command
+from p2p.cli.call import Answer, Call, JsonObject, command
 from p2p.cli.client import Client
 from p2p.cli.commands import gpus as core
-from p2p.cli.output.gpus import JsonObject, Shown, period
+from p2p.cli.output.gpus import Shown, period
 from p2p.cli.output.terminal import NOTHING, Table, plain
 from p2p.system.errors import Failed
 

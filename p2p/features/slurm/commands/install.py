@@ -12,7 +12,7 @@ from typing import Annotated
 import typer
 
 from coordination.jobs.values.slurm import PROGRAMS
-from p2p.cli.call import Answer, Call, command
+from p2p.cli.call import Answer, Call, argument, command
 from p2p.startup.import_path import isolated_command
 from p2p.system import portable
 from p2p.system.errors import CliError
@@ -24,7 +24,7 @@ HEADER = b"#!/bin/sh\n# Written by `p2pctl slurm install`, which may replace thi
 @command(app, "install", remote=False)
 def install(
     call: Call,
-    folder: Annotated[Path, typer.Argument(metavar="DIR", help="Directory for the programs, created if missing.")],
+    folder: Annotated[Path, argument("DIR", "Directory for the programs, created if missing.")],
 ) -> Answer:
     """Write sbatch, srun, squeue, scancel, sinfo, sacct, sacctmgr, scontrol and sshare into a directory.
 

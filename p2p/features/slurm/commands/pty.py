@@ -10,8 +10,8 @@ from coordination.jobs.values.slurm import NOWHERE
 from p2p.cli import units
 from p2p.cli.client import Client
 from p2p.cli.ids import full_id
+from p2p.cli.output.terminal import say
 from p2p.features.slurm.commands.options import GLOBAL, OF_THE_STEP, Given, Options
-from p2p.features.slurm.commands.submit import say
 
 _ALREADY_SO = ("pty", "overlap", "preserve-env", "unbuffered", "quiet")
 _NEED_NO_TERMINAL = (

@@ -17,15 +17,16 @@ from config.documents import Unreadable
 from coordination.jobs import exposure
 from coordination.jobs.received import as_record
 from coordination.jobs.values.slurm import NOWHERE, RUN_ARGUMENTS
-from p2p.cli.call import Answer, Call, command
+from p2p.cli.call import Answer, Call, argument, command
 from p2p.cli.client import Client
 from p2p.cli.job_numbers import number_of
 from p2p.cli.output import terminal
+from p2p.cli.output.terminal import say
 from p2p.cli.submit.submission import MAX_STDIN_BYTES, hint_at_secrets, warn_about_earlier_outputs
 from p2p.features.slurm.commands import options, script
 from p2p.features.slurm.commands.options import Given, Options
 from p2p.features.slurm.commands.request import request_of
-from p2p.features.slurm.commands.submit import Source, body_of, machines_of, say, submit, unknown_nodes
+from p2p.features.slurm.commands.submit import Source, body_of, machines_of, submit, unknown_nodes
 from p2p.system.errors import Failed, Usage
 
 if TYPE_CHECKING:
@@ -39,9 +40,7 @@ def sbatch(
     call: Call,
     words: Annotated[
         list[str] | None,
-        typer.Argument(
-            metavar="SCRIPT ARGUMENTS…", help="Options, script and arguments, as for sbatch (default script: stdin)."
-        ),
+        argument("SCRIPT ARGUMENTS…", "Options, script and arguments, as for sbatch (default script: stdin)."),
     ] = None,
 ) -> Answer:
     """Submit a Slurm batch script and print its job number.
@@ -81,9 +80,7 @@ def sbatch(
 @command(app, "srun", context_settings=AS_WRITTEN)
 def srun(
     call: Call,
-    words: Annotated[
-        list[str] | None, typer.Argument(metavar="COMMAND…", help="Options followed by the command, as for srun.")
-    ] = None,
+    words: Annotated[list[str] | None, argument("COMMAND…", "Options followed by the command, as for srun.")] = None,
 ) -> Answer:
     """Run a command as a job, stream its output and return its exit code, like srun outside an allocation.
 

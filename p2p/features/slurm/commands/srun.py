@@ -9,9 +9,9 @@ from collections.abc import Sequence
 
 from config.documents import Unreadable, decode
 from p2p.cli.output import terminal
+from p2p.cli.output.terminal import say
 from p2p.cli.submit.submission import MAX_STDIN_BYTES
 from p2p.features.slurm.commands.options import OF_THE_STEP, Given
-from p2p.features.slurm.commands.submit import say
 from p2p.features.slurm.in_job.getopt import InvalidOption, Value
 from p2p.features.slurm.in_job.srun_options import StepOptions
 from p2p.system.errors import Usage

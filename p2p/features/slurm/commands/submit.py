@@ -14,7 +14,7 @@ from coordination.jobs.received import as_submitted
 from coordination.jobs.values.slurm import NOWHERE, PROGRAM, Batch
 from p2p.cli.client import Client
 from p2p.cli.ids import full_id
-from p2p.cli.output import terminal
+from p2p.cli.output.terminal import say
 from p2p.cli.submit import submission
 from p2p.cli.submit.command import job_of, with_folder
 from p2p.cli.submit.output_options import InvalidOutput
@@ -49,11 +49,6 @@ class Source(NamedTuple):
     shown: str
     path: str = ""
     stdin: str | None = None
-
-
-def say(text: str) -> None:
-    """Print a warning about a difference from Slurm."""
-    terminal.err(f"p2pctl: {terminal.plain(text)}")
 
 
 def machines_of(client: Client, job: Options) -> list[Machine]:

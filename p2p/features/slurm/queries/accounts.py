@@ -6,9 +6,8 @@ from typing import Annotated
 
 import typer
 
-from p2p.cli.call import Answer, Call
+from p2p.cli.call import Answer, Call, argument, flag, option
 from p2p.features.slurm.queries import querying
-from p2p.features.slurm.queries.querying import flag, option
 from p2p.system.errors import Usage
 
 app = typer.Typer()
@@ -20,9 +19,7 @@ Parsable = Annotated[bool, flag("--parsable2 -P", "Separate the headings with |.
 @querying.query(app, "sacctmgr")
 def sacctmgr(
     call: Call,
-    arguments: Annotated[
-        list[str] | None, typer.Argument(metavar="COMMAND…", help="The command: list user NAME format=account.")
-    ] = None,
+    arguments: Annotated[list[str] | None, argument("COMMAND…", "The command: list user NAME format=account.")] = None,
     *,
     noheader: NoHeader = False,
     parsable2: Parsable = False,

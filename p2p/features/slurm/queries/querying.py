@@ -10,7 +10,7 @@ from typing import Annotated, Any
 import typer
 import typer.core
 
-from p2p.cli.call import Answer, Call, command
+from p2p.cli.call import Answer, Call, command, flag, option
 from p2p.cli.complete import a_group
 from p2p.cli.output import terminal
 from p2p.features.slurm.notation import VERSION
@@ -38,14 +38,6 @@ def query(app: typer.Typer, name: str) -> Callable[[Callable[..., Any]], Any]:
     return command(app, name, cls=_Abbreviating, context_settings={"help_option_names": ["--help"]})
 
 
-def option(names: str, metavar: str, help: str, complete: Any = None) -> Any:
-    return typer.Option(*names.split(), metavar=metavar, help=help, autocompletion=complete)
-
-
-def flag(names: str, help: str) -> Any:
-    return typer.Option(*names.split(), help=help)
-
-
 def _print_version(wanted: bool) -> None:
     if wanted:
         terminal.out(f"slurm {VERSION}")
@@ -54,10 +46,7 @@ def _print_version(wanted: bool) -> None:
 
 Several = list[str] | None  # an option that may be repeated, with values separated by commas
 Version = Annotated[
-    bool,
-    typer.Option(
-        "--version", "-V", callback=_print_version, is_eager=True, help="Print the compatible version of Slurm."
-    ),
+    bool, flag("--version -V", "Print the compatible version of Slurm.", callback=_print_version, is_eager=True)
 ]
 Clusters = Annotated[
     str | None, option("--clusters --cluster -M", "NAMES", "Cluster names. Every name stands for the current cluster.")

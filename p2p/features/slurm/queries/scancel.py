@@ -12,14 +12,13 @@ import typer
 from coordination.jobs.received import AnyRecord, job_path
 from coordination.jobs.values.indexes import parse
 from coordination.wording import count
-from p2p.cli.call import Answer, Call, command
+from p2p.cli.call import Answer, Call, argument, command, flag, option
 from p2p.cli.client import Client
 from p2p.cli.complete import a_group, a_job
 from p2p.cli.ids import LISTING, full_id
 from p2p.cli.jobs import pages
 from p2p.cli.output import terminal
 from p2p.features.slurm.in_job.values import MAX_SIGNAL, SIGNALS
-from p2p.features.slurm.queries.querying import option
 from p2p.system.errors import Failed, Usage
 
 app = typer.Typer()
@@ -41,12 +40,9 @@ _STEP = re.compile(r"[0-9]{1,13}(_[0-9]+)?\..*")
 @command(app, "scancel", context_settings={"help_option_names": ["--help"]})
 def scancel(
     call: Call,
-    jobs: Annotated[
-        list[str] | None,
-        typer.Argument(metavar="JOB…", help="Job numbers or ids; 12_3 is an array member.", autocompletion=a_job),
-    ] = None,
+    jobs: Annotated[list[str] | None, argument("JOB…", "Job numbers or ids; 12_3 is an array member.", a_job)] = None,
     user: Annotated[str | None, option("--user -u", "USERS", "Only jobs of these users, separated by commas.")] = None,
-    me: Annotated[bool, typer.Option("--me", help="Only your own jobs.")] = False,
+    me: Annotated[bool, flag("--me", "Only your own jobs.")] = False,
     name: Annotated[
         str | None, option("--name --jobname -n", "NAMES", "Only jobs with these names, separated by commas.")
     ] = None,
@@ -59,11 +55,9 @@ def scancel(
     signal: Annotated[
         str | None, option("--signal -s", "SIGNAL", "Signal for the tasks that srun started, such as USR1 or 10.")
     ] = None,
-    batch: Annotated[bool, typer.Option("--batch", "-b", help="Signal only the batch script.")] = False,
-    full: Annotated[
-        bool, typer.Option("--full", "-f", help="Signal the batch script, its child processes and the tasks.")
-    ] = False,
-    quiet: Annotated[bool, typer.Option("--quiet", "-Q", help="Do not report unknown or finished jobs.")] = False,
+    batch: Annotated[bool, flag("--batch -b", "Signal only the batch script.")] = False,
+    full: Annotated[bool, flag("--full -f", "Signal the batch script, its child processes and the tasks.")] = False,
+    quiet: Annotated[bool, flag("--quiet -Q", "Do not report unknown or finished jobs.")] = False,
     clusters: Annotated[str, option("--clusters -M", "all", "Only `all` is accepted; see --context.")] = "all",
 ) -> Answer:
     """Cancel or signal jobs, arrays or array members, by number or by filter.

@@ -14,7 +14,7 @@ from urllib.parse import quote
 import typer
 
 from coordination.jobs.values.indexes import MAX_MEMBERS
-from p2p.cli.call import Answer, Call
+from p2p.cli.call import Answer, Call, argument, flag
 from p2p.cli.output import terminal
 from p2p.features.slurm import selection, states
 from p2p.features.slurm.notation import CLUSTER, PARTITION, VERSION, date, host_list, natural
@@ -22,7 +22,7 @@ from p2p.features.slurm.queries import node_fields, querying
 from p2p.features.slurm.queries.job_fields import Job, jobs_of
 from p2p.features.slurm.queries.job_filter import hosts
 from p2p.features.slurm.queries.node_fields import Node
-from p2p.features.slurm.queries.querying import flag, words
+from p2p.features.slurm.queries.querying import words
 from p2p.system.errors import CliError, Usage
 
 app = typer.Typer()
@@ -60,9 +60,7 @@ _FIELD = re.compile(r"\{(\w+)\|?([^}]*)\}")
 @querying.query(app, "scontrol")
 def scontrol(
     call: Call,
-    arguments: Annotated[
-        list[str] | None, typer.Argument(metavar="COMMAND…", help="The command and its arguments: show job 12.")
-    ] = None,
+    arguments: Annotated[list[str] | None, argument("COMMAND…", "The command and its arguments: show job 12.")] = None,
     *,
     oneliner: Annotated[bool, flag("--oneliner -o", "Print each record on one line.")] = False,
     every: Annotated[bool, flag("--all -a", "Include all partitions, which is the default.")] = False,

@@ -10,7 +10,7 @@ from typing import Annotated, Any
 import typer
 
 from coordination.jobs.received import AnyRecord
-from p2p.cli.call import Answer, Call
+from p2p.cli.call import Answer, Call, flag, option
 from p2p.cli.client import Client
 from p2p.cli.complete import a_job
 from p2p.cli.jobs import pages
@@ -21,7 +21,7 @@ from p2p.features.slurm.queries import columns, querying
 from p2p.features.slurm.queries.columns import Field
 from p2p.features.slurm.queries.job_fields import Job, jobs_of
 from p2p.features.slurm.queries.job_filter import matching
-from p2p.features.slurm.queries.querying import Several, flag, option, words
+from p2p.features.slurm.queries.querying import Several, words
 
 app = typer.Typer()
 USUAL = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R"
