@@ -196,7 +196,7 @@ def _of_array(
         row = cast(Row, dict(job))
         if array is not None and (at_once := array.get("at_once")):  # its limit of concurrent members
             row["at_once"] = at_once
-            row["is_throttled"] = array["counts"]["claimed"] + array["counts"]["running"] >= at_once
+            row["is_throttled"] = array["counts"].get("claimed", 0) + array["counts"].get("running", 0) >= at_once
         if not is_named:
             row["indexes"] = sorted(some)
         yield row
