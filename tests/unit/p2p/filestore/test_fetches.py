@@ -51,7 +51,7 @@ async def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
 async def test_tree_is_fetched_once_a_source_is_available(node: FetchingNode) -> None:
     both = [asyncio.create_task(node.fetches.wait(node.fetches.begin(node.root, ()))) for _ in range(2)]
     await node.asked.wait()
-    node.ways = [node.others[0].way]
+    node.ways = [node.others[0].address]
     await asyncio.wait_for(asyncio.gather(*both), HUNG)
     assert node.store.has(node.root)
     assert node.arrived == 1
@@ -70,7 +70,7 @@ async def test_fetch_continues_while_it_makes_progress(node: FetchingNode, monke
             raise ConnectionError
         return data
 
-    source.send, node.ways = one, [source.way]
+    source.send, node.ways = one, [source.address]
     await asyncio.wait_for(node.fetches.wait(node.fetches.begin(node.root, ())), HUNG)
     assert node.store.has(node.root)
     assert -9 in source.sent
@@ -79,7 +79,7 @@ async def test_fetch_continues_while_it_makes_progress(node: FetchingNode, monke
 async def test_fetch_is_cancelled_with_its_last_waiter(node: FetchingNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(fetches, "UNWANTED_SECONDS", 0.0)
     source = node.others[0]
-    source.send, node.ways = Source.hang, [source.way]
+    source.send, node.ways = Source.hang, [source.address]
     fetch = node.fetches.begin(node.root, ())
     waiting = [asyncio.create_task(node.fetches.wait(fetch)) for _ in range(2)]
     await node.asked.wait()

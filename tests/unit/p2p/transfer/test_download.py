@@ -33,7 +33,7 @@ def two(tmp_path: Path) -> Iterator[list[Source]]:
 
 
 def begin(folder: Path, source: Source) -> Incoming:
-    return Store(folder / "ours").receive(fetch_tree(source.tree.root, [source.way]))
+    return Store(folder / "ours").receive(fetch_tree(source.tree.root, [source.address]))
 
 
 def complete(arrival: Incoming) -> bool:
@@ -52,7 +52,7 @@ def test_parts_from_a_dead_node_are_fetched_from_another(two: list[Source], tmp_
     a.send = die
     arrival = begin(tmp_path, a)
     come: list[int] = []
-    Download(arrival, done=come.append).run([a.way, b.way])
+    Download(arrival, done=come.append).run([a.address, b.address])
     assert complete(arrival)
     assert sum(come) == arrival.tree.size, "nothing is counted twice"
 
@@ -64,7 +64,7 @@ def test_parts_from_a_hung_node_are_fetched_from_another(
     a, b = two
     a.send = Source.hang
     arrival = begin(tmp_path, a)
-    Download(arrival).run([a.way, b.way])
+    Download(arrival).run([a.address, b.address])
     assert complete(arrival)
 
 
@@ -79,7 +79,7 @@ def test_corrupt_parts_are_reported_to_their_node_and_fetched_from_another(two: 
         return data
 
     b.send = wait
-    thread = threading.Thread(target=Download(arrival).run, args=([a.way, b.way],))
+    thread = threading.Thread(target=Download(arrival).run, args=([a.address, b.address],))
     thread.start()
     wait_until(lambda: f"/trees/{a.tree.root}/verify" in a.asked)
     held.set()
@@ -92,10 +92,10 @@ def test_download_fails_if_the_only_copy_is_corrupt(two: list[Source], tmp_path:
     a.send = lambda source, number, data: bytes(len(data)) if number == 3 else data
     arrival = begin(tmp_path, a)
     with pytest.raises(Unavailable, match=r"a: part 3 .* arrived damaged"):
-        Download(arrival).run([a.way])
+        Download(arrival).run([a.address])
     a.send = lambda source, number, data: data
     a.sent.clear()
-    Download(arrival).run([a.way])
+    Download(arrival).run([a.address])
     assert complete(arrival)
     assert 0 not in a.sent, "received parts are not fetched again"
 
@@ -109,7 +109,7 @@ def test_full_local_disk_is_not_blamed_on_the_nodes(
     arrival = begin(tmp_path, two[0])
     monkeypatch.setattr(arrival, "write", full)
     with pytest.raises(OSError, match="No space left"):
-        Download(arrival).run([source.way for source in two])
+        Download(arrival).run([source.address for source in two])
 
 
 def test_cancelled_download_stops_even_if_its_nodes_hang(two: list[Source], tmp_path: Path) -> None:
@@ -119,7 +119,7 @@ def test_cancelled_download_stops_even_if_its_nodes_hang(two: list[Source], tmp_
 
     def fetch() -> None:
         with pytest.raises(Stopped):
-            Download(arrival, links=links).run([source.way for source in two])
+            Download(arrival, links=links).run([source.address for source in two])
         ended.set()
 
     thread = threading.Thread(target=fetch)

@@ -34,7 +34,7 @@ class Laptop:
         roots = {rank: self.node.add(files)["root"] for rank, files in enumerate(ranks)}
         self.node.sent = 0
         options = {"made_at": self._at, "owner": "job", "is_final": False, **options}
-        return land(self.node.way, Wanted(roots, self.out, **options))
+        return land(self.node.address, Wanted(roots, self.out, **options))
 
     def files(self) -> Files:
         return {

@@ -39,7 +39,7 @@ def test_interrupted_upload_does_not_resend_received_parts(
 
     broken: list[int] = []
     node.send = once
-    with Links().to(node.way) as link:
+    with Links().to(node.address) as link:
         upload(link, folder)
     assert node.arrival is not None
     assert not node.arrival.missing()
@@ -48,5 +48,5 @@ def test_interrupted_upload_does_not_resend_received_parts(
 
 def test_rejection_during_the_upload_includes_the_nodes_message(node: Source, folder: Scanned) -> None:
     node.refuses = "there is no room"
-    with Links().to(node.way) as link, pytest.raises(LinkRefused, match="there is no room"):
+    with Links().to(node.address) as link, pytest.raises(LinkRefused, match="there is no room"):
         upload(link, folder)
