@@ -6,6 +6,7 @@ from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import Any, NotRequired, TypedDict
 
+from coordination.jobs.records import ArrayPlace, Member, SavedTree
 from coordination.jobs.stored import SentFields
 from coordination.jobs.values.sources import is_in_place
 
@@ -24,13 +25,6 @@ class Shape(TypedDict):
     gpu_share: float
 
 
-class ArrayPlace(TypedDict):
-    id: str
-    number: NotRequired[int]
-    index: int
-    size: int
-
-
 class Gang(TypedDict):
     rank: int
     members: list[str]  # nodes, by rank
@@ -38,12 +32,6 @@ class Gang(TypedDict):
     master_addr: str
     master_port: int
     key: NotRequired[str]
-
-
-class Member(TypedDict):
-    rank: int
-    worker: str
-    gpus: list[str]
 
 
 class Input(TypedDict, total=False):
@@ -58,10 +46,6 @@ class Input(TypedDict, total=False):
     member: str
     params: dict[str, str | bool | int | float]
     score: float
-
-
-class SavedTree(TypedDict):
-    root: str
 
 
 class SnapshotMember(TypedDict):

@@ -3,14 +3,25 @@ ones."""
 
 from __future__ import annotations
 
+import json
+
 import pytest
 
+from config.settings import WorkerSettings
 from coordination.jobs import features
 from coordination.jobs.job import JobSpec
 from coordination.jobs.values import images
 from coordination.scheduling.fit import Node, Offer, compile_need, with_defaults
 from coordination.scheduling.reasons import tally
+from p2p.features.containers import node_python
+from p2p.features.containers.engines import Engine
 from p2p.features.containers.gpus import GpuAccess, cdi_names
+from p2p.features.containers.images import Images
+from p2p.features.containers.launch import Image, Runtime
+from p2p.runner.containers import keeper
+from p2p.worker.allocations import Allocations
+from p2p.worker.hooks import CannotStart, Hooks
+from p2p.worker.start_specs import StartSpecs
 
 VOID = ["--env", "NVIDIA_VISIBLE_DEVICES=void"]
 
@@ -57,3 +68,26 @@ def test_container_gets_only_the_gpus_of_its_job(tmp_path) -> None:
     assert cdi.options(["GPU-b"], ["1"]) == [*VOID, "--device", "nvidia.com/gpu=1"]
     assert docker.options(["GPU-a", "GPU-b"], []) == ["--gpus", '"device=GPU-a,GPU-b"']
     assert cdi.options([], []) == docker.options([], []) == VOID
+
+
+def test_pulled_image_replaces_the_command_and_the_environment_of_the_node(tmp_path, monkeypatch) -> None:
+    monkeypatch.setenv("OF_THE_NODE", "1")
+    allocations = Allocations("n", Offer(node="n", cpus=1), tmp_path, 9)
+    fields = {"image": "python", "setup": "true", "stdin": "", "signal": "group", "requires": {"memory_mb": 100}}
+    job = allocations.add({"id": "a", "attempt": 1, "command": ["train"], "env": {"OWN": "1"}, **fields})
+    engine = Engine("docker", "docker", {}, GpuAccess(), limits_memory=True)
+    job.launch.container = Image("id", "id", Runtime(engine, node_python.describe(), tmp_path, tmp_path))
+    spec = StartSpecs(allocations, Hooks(), "http://x").of(job, WorkerSettings())
+    plan = json.loads(spec.argv[-2])
+    assert (spec.argv[-1], spec.cwd, spec.container in plan["run"]) == ("train", "/", True)
+    assert (plan["stdin"], plan["signal_group"], plan["has_memory_limit"]) == (f"{job.directory}/stdin", True, True)
+    inside = {name.removeprefix(keeper.PREFIX) for name in spec.env}
+    assert {"OWN", "PYTHONUSERBASE"} <= inside and "OF_THE_NODE" not in inside
+
+
+async def test_without_an_engine_only_a_job_with_an_image_fails(tmp_path) -> None:
+    allocations, hook = Allocations("n", Offer(node="n"), tmp_path, 9), Images("none", tmp_path, tmp_path, None, print)
+    await hook.prepare(allocations.add({"id": "a", "attempt": 1}))
+    with pytest.raises(CannotStart, match="no container engine") as failed:
+        await hook.prepare(allocations.add({"id": "b", "attempt": 1, "image": "python"}))
+    assert failed.value.cause == "image_missing"
