@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import re
 import time
+from collections.abc import Sequence
 
 # Control characters (C0, DEL, C1), line and paragraph separators, and characters that change the writing direction.
 _STEERING = re.compile("[\x00-\x1f\x7f-\x9f\u2028\u2029\u200e\u200f\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
@@ -41,6 +42,12 @@ def size(mb: float) -> str:
 def count(number: int, noun: str) -> str:
     """``1 job``, ``2 jobs``."""
     return f"{number} {noun}{'s' * (number != 1)}"
+
+
+def few(items: Sequence[object], most: int = 5, *, separator: str = ", ") -> str:
+    """The first items, and how many more there are: ``a, b and 3 more``."""
+    shown = separator.join(map(str, items[:most]))
+    return shown if len(items) <= most else f"{shown} and {len(items) - most} more"
 
 
 def size_of(size: float) -> str:

@@ -11,6 +11,8 @@ import re
 from collections.abc import Iterable
 from functools import lru_cache
 
+from coordination.wording import few
+
 MOST_NAMED = 8
 _NAMES = re.compile(r"[A-Za-z0-9 _|-]+")
 _PART = re.compile(r"[A-Za-z]+|[0-9]+|[ _-]+")
@@ -49,9 +51,7 @@ def _joined(name: str) -> str:
 
 def shortened_list(names: Iterable[str]) -> str:
     """A sorted, truncated list of names, for error messages."""
-    existing = sorted(set(names) - {""})
-    more = f" and {len(existing) - MOST_NAMED} more" if len(existing) > MOST_NAMED else ""
-    return ", ".join(existing[:MOST_NAMED]) + more
+    return few(sorted(set(names) - {""}), MOST_NAMED)
 
 
 class NameIndex:

@@ -18,6 +18,7 @@ from coordination.leader.retention import HOUR_MS, PAGE
 from coordination.queue import commands as c
 from coordination.queue.tables.kept_jobs import UNWARN, WARN, WARNING_MS, FinishedJob
 from coordination.reads.reader import QueueReader
+from coordination.wording import few
 
 REPORT_SECONDS = 660.0  # every node has measured its space twice within this time
 SHOWN = 20
@@ -70,7 +71,7 @@ class FileExpiry:
         edge = await self._dispatcher.ask(lambda reader: reader.retention.behind_newest(int(count * NEAR_LIMIT)))
         ids = [job.id for job in unfetched if edge is not None and (job.finished_ms, job.seq) <= edge]
         when = f"as soon as {count:,} newer jobs have finished (queue.keep_finished)"
-        return [f"results that were never fetched will be deleted {when}: {_listed(ids)}"] if ids else []
+        return [f"results that were never fetched will be deleted {when}: {few(ids, SHOWN)}"] if ids else []
 
     def report_deletions(self, alerts: AlertBook) -> None:
         """Raises the alert about results that the count limit has deleted, and clears it a day after the last one."""
@@ -132,13 +133,9 @@ def _sizes(seq: int, reader: QueueReader) -> dict[str, int]:
     return reader.retention.sizes(seq)
 
 
-def _listed(ids: list[str]) -> str:
-    return ", ".join(ids[:SHOWN]) + (f" and {len(ids) - SHOWN} more" if len(ids) > SHOWN else "")
-
-
 def _after_a_day(ids: list[str], causes: list[str]) -> str:
     because = f", because {' and '.join(causes)}" if causes else ""
-    return f"results that were never fetched will be deleted after a day's warning{because}: {_listed(ids)}"
+    return f"results that were never fetched will be deleted after a day's warning{because}: {few(ids, SHOWN)}"
 
 
 def _deleted(count: int, last: list[str]) -> str:

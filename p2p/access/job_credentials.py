@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from config.access import JOB_TOKEN_PREFIX
-from p2p.access.private_file import write_private
+from p2p.system.disk import write_private
 
 log = logging.getLogger(__name__)
 

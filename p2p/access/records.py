@@ -20,9 +20,9 @@ from coordination.jobs.names import shortened_list
 from coordination.leader.dispatcher import Dispatcher
 from coordination.queue import commands as c
 from coordination.reads.reader import QueueReader
-from p2p.access.private_file import write_private
 from p2p.cluster.leader_tracker import Deposed, LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
+from p2p.system.disk import write_private
 from p2p.system.tasks import wait_for_event
 
 log = logging.getLogger(__name__)

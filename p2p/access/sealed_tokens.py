@@ -13,8 +13,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from p2p.access.cluster_token import ClusterToken
-from p2p.access.private_file import write_private
 from p2p.access.secret_keys import KEY_BYTES, decrypt, encrypt
+from p2p.system.disk import write_private
 
 log = logging.getLogger(__name__)
 

@@ -8,6 +8,7 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from config.settings import Settings, is_address, is_loopback
+from p2p.system.disk import write_atomically
 from p2p.system.ids import NodeId
 
 
@@ -33,9 +34,7 @@ class AddressBook:
         absent = [(node, address) for node, address in self.addresses.items() if node not in current]
         known = current | dict(absent[: max(self.KEPT - len(current), 0)])
         self.addresses = known
-        unfinished = self._path.with_suffix(".unfinished")
-        unfinished.write_text(json.dumps(known), encoding="utf-8")
-        unfinished.replace(self._path)
+        write_atomically(self._path, json.dumps(known).encode())
 
 
 def own_address(settings: Settings, port: int) -> str | None:

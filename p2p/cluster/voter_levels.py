@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
+from p2p.system.disk import write_atomically
 from p2p.system.ids import NodeId
 
 
@@ -35,6 +36,4 @@ class VoterLevels:
         """Replaces the stored levels, so that former voters are forgotten. Blocks."""
         self._levels = dict(levels)
         if self._path is not None:
-            unfinished = self._path.with_suffix(".unfinished")
-            unfinished.write_text(json.dumps(self._levels), encoding="utf-8")
-            unfinished.replace(self._path)
+            write_atomically(self._path, json.dumps(self._levels).encode())

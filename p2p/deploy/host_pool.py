@@ -18,6 +18,7 @@ from p2p.deploy.inventory import HostPlan, Inventory
 from p2p.deploy.ssh.probe import NoPython, may_get_python
 from p2p.deploy.ssh.remote import Remote
 from p2p.system.errors import CliError, Failed
+from p2p.system.tasks import cancel_all
 
 S = TypeVar("S")
 T = TypeVar("T")
@@ -101,7 +102,7 @@ class HostPool:
             task = asyncio.create_task(
                 host.order("hold", seconds=None, held=held, order=by, name=host.name, mark=mark, fresh=not rolls)
             )
-            self._stack.push_async_callback(_cancel, task)
+            self._stack.push_async_callback(cancel_all, [task])
             self._first_hold = self._first_hold or task
             waiter = asyncio.create_task(held.wait())
             await asyncio.wait({task, waiter}, return_when=asyncio.FIRST_COMPLETED)
@@ -178,11 +179,6 @@ async def spread(
         for key, thing in things.items():
             group.create_task(one(key, thing))
     return results, errors
-
-
-async def _cancel(task: asyncio.Task[Any]) -> None:
-    task.cancel()
-    await asyncio.gather(task, return_exceptions=True)
 
 
 def raise_all(errors: Mapping[str, CliError], what: str = "", hint: str = "") -> None:

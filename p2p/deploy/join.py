@@ -19,11 +19,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from p2p.access.private_file import write_private
 from p2p.deploy import service
 from p2p.deploy.onhost import erasure, inspection, installation, lifecycle, node_client, processes, service_managers
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.protocol import JsonObject, OrderError, report_progress
+from p2p.system.disk import write_private
 
 HOME = "/@home@"  # stands for the home directory in an invite
 READY_SECONDS = 120.0

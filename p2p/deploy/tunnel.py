@@ -25,7 +25,7 @@ from p2p.deploy.orders import Fleet
 from p2p.deploy.ssh.openssh import asyncssh
 from p2p.deploy.ssh.remote import CHUNK, Remote
 from p2p.system.errors import CliError, Failed, Unreachable
-from p2p.system.tasks import spawn
+from p2p.system.tasks import cancel_all, spawn
 
 POLL_SECONDS = 2.0  # between two checks of the node, and between two rounds of connection attempts
 SILENT_SECONDS = 10.0  # the tunnel moves when the node has not responded for this long
@@ -183,8 +183,7 @@ class Tunnel:
                 try:
                     await _copy(from_node, writer)
                 finally:
-                    upload.cancel()
-                    await asyncio.gather(upload, return_exceptions=True)
+                    await cancel_all([upload])
 
     async def _open_when_possible(self) -> Streams:
         """Nothing has been sent yet, so it is safe to try again on another host. Raises TimeoutError."""

@@ -6,32 +6,18 @@ import os
 from collections.abc import Collection
 from pathlib import Path
 
-from p2p.system import syscalls
+from p2p.system import disk, syscalls
 
 FEW = 16  # up to this many files are flushed one by one; for more, flushing their whole file system is faster
 
 
-def sync_files(paths: Collection[Path], near: Path) -> None:
-    """Flushes the content of these files. `near` is a folder on the same file system."""
+def sync_all(paths: Collection[Path], near: Path) -> None:
+    """Flushes the content of files, or the entries of folders. `near` is a folder on the same file system."""
     if len(paths) > FEW:
         sync_file_system(near)
         return
     for path in paths:
-        with path.open("rb") as file:
-            os.fsync(file.fileno())
-
-
-def sync_names(folders: Collection[Path], near: Path) -> None:
-    """Flushes the entries of these folders."""
-    if len(folders) > FEW:
-        sync_file_system(near)
-        return
-    for folder in folders:
-        handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            os.fsync(handle)
-        finally:
-            os.close(handle)
+        disk.sync(path)
 
 
 def sync_file_system(folder: Path) -> None:

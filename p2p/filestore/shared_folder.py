@@ -22,6 +22,7 @@ from typing import NamedTuple, Protocol
 
 import msgpack
 
+from p2p.system.disk import write_atomically
 from p2p.transfer.durable import delete, open_up
 from p2p.transfer.incoming import Missing
 from p2p.transfer.tree import Entry, Tree
@@ -93,9 +94,7 @@ class SharedFolders:
         if now and made == now:
             return made
         made = self._repair(tree, folder, made, now) if now else self._create(tree, folder)
-        draft = self._folder / f"{tree.root}.made.new"
-        draft.write_bytes(msgpack.packb(made))
-        draft.replace(self._folder / f"{tree.root}.made")
+        write_atomically(self._folder / f"{tree.root}.made", msgpack.packb(made))
         return made
 
     def doubt(self, root: str) -> None:

@@ -31,7 +31,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from p2p.filestore.cache_entries import CacheEntries
-from p2p.filestore.flush import sync_files, sync_names
+from p2p.filestore.flush import sync_all
 from p2p.filestore.shared_folder import SharedFolders
 from p2p.system.job_user import as_node
 from p2p.transfer.content import CHUNK_BYTES, chunk_length, digest_of, digests_of, object_id, read_chunks, read_fully
@@ -209,7 +209,7 @@ class Store:
         """
         waiting = {id: arrival for arrival, objects in arrivals.items() for id in objects}
         lists = [arrival.folder / "tree" for arrival in arrivals]
-        sync_files([*(arrival.folder / id for id, arrival in waiting.items()), *lists], self.folder)
+        sync_all([*(arrival.folder / id for id, arrival in waiting.items()), *lists], self.folder)
         entries = (entry for arrival in arrivals for entry in arrival.tree.entries)
         executable = {entry.object for entry in entries if entry.is_file and entry.mode & 0o111}
         changed = {self._objects / prefix for prefix in {id[:2] for id in waiting}}
@@ -224,12 +224,12 @@ class Store:
         for id in executable.difference(waiting):
             with suppress(OSError):  # another tree stored it without that permission
                 self.object_path(id).chmod(0o555)
-        sync_names(changed, self.folder)
+        sync_all(changed, self.folder)
         with self._lock:
             if self.losses != losses:
                 return False
             leftovers = [self._publish(arrival) for arrival in arrivals]
-        sync_names([self._trees], self._trees)
+        sync_all([self._trees], self._trees)
         for folder in leftovers:
             delete(folder)
         return True
@@ -396,7 +396,7 @@ class Store:
                 if held is not None:
                     self._file_of(held).unlink(missing_ok=True)
                     self._forgotten += 1
-            sync_names([self._trees], self._trees)  # before any of their objects is deleted
+            sync_all([self._trees], self._trees)  # before any of their objects is deleted
 
     def withdraw(self, arrival: Incoming, *, untouched_since: float) -> None:
         """Forgets an arrival that was rejected before any data came, so that it keeps no objects of other trees."""

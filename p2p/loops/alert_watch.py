@@ -26,6 +26,7 @@ from p2p.cluster.leader_tracker import Deposed, Leader, LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.loops.base import Loop
 from p2p.monitoring.alerting.detectors.no_leader import LOOK
+from p2p.system.disk import write_atomically
 
 log = logging.getLogger(__name__)
 
@@ -143,12 +144,14 @@ class AlertWatchLoop(Loop):
         return True
 
     async def save(self) -> None:
-        """Writes the alerts and the time of the newest leader event, if they have changed."""
+        """Writes the alerts and the time of the newest leader event, if they have changed. The file is not flushed, so
+        an alert may be sent twice after a power failure."""
         state = (self._alerts.changes, self._leader_events.newest_ms)
         if state == self._saved:
             return
+        rows = [*self._alerts.as_json(), {HEARD_KEY: state[1]}]
         try:
-            await asyncio.to_thread(_write, self._file, [*self._alerts.as_json(), {HEARD_KEY: state[1]}])
+            await asyncio.to_thread(lambda: write_atomically(self._file, json.dumps(rows).encode()))
         except OSError as error:
             self.last_error = f"{self._file}: {error.strerror}"
             return  # a full disk has its own alert, and the next iteration retries
@@ -172,10 +175,3 @@ def load(data_dir: Path) -> tuple[list[Any], int | None]:
     rows = saved if isinstance(saved, list) else []
     heard_ms = [row[HEARD_KEY] for row in rows if isinstance(row, dict) and isinstance(row.get(HEARD_KEY), int)]
     return [row for row in rows if not (isinstance(row, dict) and HEARD_KEY in row)], heard_ms[0] if heard_ms else None
-
-
-def _write(file: Path, rows: list[dict[str, Any]]) -> None:
-    """Writes atomically but without fsync, so an alert may be sent twice after a power failure."""
-    draft = file.with_suffix(".new")
-    draft.write_text(json.dumps(rows), encoding="utf-8")
-    draft.replace(file)

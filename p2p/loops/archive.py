@@ -28,6 +28,7 @@ from coordination.http.link import Links
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.holders import FileHolders
 from coordination.responses import says
+from coordination.wording import few
 from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.filestore.backup.archive import Archive, BadObject, Manifest, NotOwner
@@ -37,7 +38,7 @@ from p2p.filestore.backup.queue_copy import QueueCopy, copy_queue
 from p2p.filestore.backup.save import FolderSource, NodeSource, Saver, named_trees
 from p2p.filestore.node_files import NodeFiles
 from p2p.loops.base import Loop
-from p2p.system.tasks import in_thread
+from p2p.system.tasks import cancel_all, in_thread
 from p2p.transfer.download import Stopped, Unavailable
 from p2p.transfer.durable import delete
 
@@ -45,7 +46,6 @@ LOOK_SECONDS = 1.0
 IDLE_ROUNDS = 20  # while the queue is unchanged, the archive is checked once in this many intervals
 PRUNE_HOURS = 6.0  # an expired manifest is deleted at this age at the latest
 STALLED_SECONDS = 600.0  # a round is reported as failing after this long without a response of the store
-SHOWN = 5
 RESPONSE_SECONDS = 2.0
 
 
@@ -118,8 +118,7 @@ class ArchiveLoop(Loop):
     async def _end_round(self) -> None:
         if (task := self._round) is not None:
             self._round = None
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
+            await cancel_all([task])
 
     async def turn(self) -> None:
         if not self._dispatcher.leads:
@@ -160,10 +159,7 @@ class ArchiveLoop(Loop):
                 f"the archive cannot be written, so new data is on the nodes only: {self._error}"
             )
         if names := self._still_missing:
-            more = f" and {len(names) - SHOWN} more" if len(names) > SHOWN else ""
-            found[ARCHIVE_INCOMPLETE.name] = (
-                f"not archived, because no node provides them: {', '.join(names[:SHOWN])}{more}"
-            )
+            found[ARCHIVE_INCOMPLETE.name] = f"not archived, because no node provides them: {few(names)}"
         if self._prune_error:
             found[ARCHIVE_NOT_PRUNED.name] = f"old objects are not deleted from the archive: {self._prune_error}"
         return found

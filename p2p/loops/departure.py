@@ -22,6 +22,7 @@ from p2p.filestore.evacuation import Evacuation, Shortfall
 from p2p.filestore.node_files import NodeFiles
 from p2p.loops.base import Loop
 from p2p.loops.worker_pull import WorkerPullLoop
+from p2p.system.tasks import cancel_all
 
 log = logging.getLogger("p2p.node")
 
@@ -81,8 +82,7 @@ class DepartureLoop(Loop):
                 await self._safe.wait()
         finally:
             if own_run is not None:
-                own_run.cancel()
-                await asyncio.gather(own_run, return_exceptions=True)
+                await cancel_all([own_run])
 
     async def run(self) -> None:
         try:

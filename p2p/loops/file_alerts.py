@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import shutil
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from coordination.alert_catalogue import (
@@ -31,6 +31,7 @@ from coordination.leader.monitoring.snapshot_warnings import unprotected
 from coordination.reads.files.names import Version
 from coordination.reads.files.owners import INPUTS, LOGS, NAME, OUTPUTS, SCHEDULE, SNAPSHOT, Owner
 from coordination.scheduling.space import shortage
+from coordination.wording import few
 from p2p.filestore.node_files import NodeFiles
 from p2p.loops.base import Loop
 
@@ -40,7 +41,6 @@ PATIENCE_SECONDS = 300.0  # how long a shortage of copies or disk space may last
 UNPROTECTED_SECONDS = 30.0  # a worker has retried a failed snapshot a few times within this time
 GATHER_SECONDS = 30.0  # all nodes report their trees to a new leader within this time
 PAGE = 1_000
-SHOWN = 5
 FREE_SPACE = "p2pctl files usage shows what uses the space; p2pctl jobs rm JOB and p2pctl files drop NAME free it"
 REMEDIES = {  # by kind of owner, the most important first
     NAME: "p2pctl files drop NAME@VERSION deletes a version",
@@ -116,7 +116,7 @@ class FileAlertsLoop(Loop):
         breaches = {}
         if old := [job for job in jobs if now - since[job] >= UNPROTECTED_SECONDS]:
             breaches[SNAPSHOTS_FAILING.name] = (
-                f"an interruption would lose the recent work of {_first(old)}: {jobs[old[0]]}. {FREE_SPACE}"
+                f"an interruption would lose the recent work of {few(old)}: {jobs[old[0]]}. {FREE_SPACE}"
             )
         self._alerts.reconcile(SNAPSHOTS_FAILING.source, breaches, self._dispatcher.now_ms())
         return bool(jobs) or is_active
@@ -212,21 +212,17 @@ class FileAlertsLoop(Loop):
 def _in_words(names: list[Short], others: list[Owner]) -> str:
     lost = [one for one in names if not one.has]
     gone = "; those with 0 are lost unless their nodes come back" if lost else ""
-    return f"files have too few copies: {_first([*lost, *(one for one in names if one.has), *others])}{gone}"
+    return f"files have too few copies: {few([*lost, *(one for one in names if one.has), *others])}{gone}"
 
 
 def _loss_in_words(lost: list[MissingFiles]) -> str:
     kinds, owners = list(REMEDIES), dict[Absence, list[Owner]]()
     for owner, absence in sorted(lost, key=lambda one: kinds.index(one.owner.kind)):
         owners.setdefault(absence, []).append(owner)
-    losses = [f"{absence} ({_first(list(dict.fromkeys(map(str, some))))})" for absence, some in owners.items()]
+    losses = [f"{absence} ({few(list(dict.fromkeys(map(str, some))))})" for absence, some in owners.items()]
     present = {one.owner.kind for one in lost}
     remedies = dict.fromkeys(remedy for kind, remedy in REMEDIES.items() if kind in present)
     return (
-        f"files are {_first(losses, 3)}. p2pctl files missing lists them all. They return if such a node does; "
+        f"files are {few(losses, 3)}. p2pctl files missing lists them all. They return if such a node does; "
         f"otherwise {'; '.join(remedies)}"
     )
-
-
-def _first(items: Sequence[object], shown: int = SHOWN) -> str:
-    return ", ".join(map(str, items[:shown])) + (f" and {len(items) - shown} more" if len(items) > shown else "")

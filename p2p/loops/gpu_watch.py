@@ -14,6 +14,7 @@ from typing import Literal
 
 from coordination.alert_catalogue import GPU_ERROR, GPU_EXCESS, GPU_LEFTOVERS, GPU_UNHEALTHY, AlertName
 from coordination.alerts import AlertBook
+from coordination.wording import few
 from p2p.loops.base import Loop
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.runner.linux import processes
@@ -114,7 +115,4 @@ def _excessive(found: list[Excess]) -> dict[AlertName, str]:
 
 
 def _left(left: list[Leftover]) -> dict[AlertName, str]:
-    if not left:
-        return {}
-    more = f" and {len(left) - DETAILED} more" if len(left) > DETAILED else ""
-    return {GPU_LEFTOVERS.name: "; ".join(map(str, left[:DETAILED])) + more}
+    return {GPU_LEFTOVERS.name: few(left, DETAILED, separator="; ")} if left else {}

@@ -10,6 +10,7 @@ from dataclasses import dataclass, fields
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.leases import Lease, Verdict
 from p2p.loops.base import Loop
+from p2p.system.tasks import cancel_all
 
 LOOK_SECONDS, MOST_LOOKS = 5.0, 64  # limits on inspecting inactive attempts before they are expired
 OVERDUE_SLACK_MS = 60_000  # how long the worker has to stop an attempt after its timeout and grace period
@@ -82,10 +83,8 @@ class JobReaperLoop(Loop):
             return
         members = [lease for verdict in silent for lease in self._dispatcher.leases.members(verdict.lease.job)]
         looks = [asyncio.ensure_future(self.record_stacks(lease)) for lease in members[:MOST_LOOKS]]
-        _, late = await asyncio.wait(looks, timeout=LOOK_SECONDS)
-        for look in late:
-            look.cancel()
-        await asyncio.gather(*looks, return_exceptions=True)
+        await asyncio.wait(looks, timeout=LOOK_SECONDS)
+        await cancel_all(looks)
 
     def verdicts(self) -> list[Verdict]:
         """The attempts to expire now, one per job, oldest first."""

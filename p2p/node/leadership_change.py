@@ -18,6 +18,7 @@ from p2p.cluster.leader_tracker import LeaderTracker
 from p2p.monitoring.alerting.delivery.notifier import AlertNotifier
 from p2p.node.shutdown import Shutdown, ShutdownRequested
 from p2p.raft.driver import Driver, NotLeader, Stopped
+from p2p.system.tasks import wait_for_event
 
 log = logging.getLogger("p2p.node")  # operators search the log for this name
 
@@ -71,12 +72,8 @@ class LeadershipChange:
     async def wait_for_first(self, is_sole_voter: Callable[[], bool], shutdown: Shutdown) -> None:
         """Waits until this node is the leader, if it is the sole voter. Raises ShutdownRequested."""
         while is_sole_voter() and not self._has_led.is_set():
-            try:
-                async with asyncio.timeout(LOOK_SECONDS):
-                    await self._has_led.wait()
-            except TimeoutError:
-                if shutdown.requested:
-                    raise ShutdownRequested from None
+            if not await wait_for_event(self._has_led, LOOK_SECONDS) and shutdown.requested:
+                raise ShutdownRequested
 
     # -- alerts about nodes that the leader has cordoned for their failures -------------------------------------------
 

@@ -16,6 +16,7 @@ from typing import Protocol
 
 from config.settings import WorkerSettings
 from coordination.leader.files.departures import Remaining
+from p2p.system.tasks import cancel_all, wait_for_event
 
 log = logging.getLogger("p2p.node")  # operators search the log for this name
 
@@ -89,12 +90,7 @@ class Shutdown:
 
     async def comes_within(self, seconds: float) -> bool:
         """Returns whether a request to stop arrives within this time."""
-        try:
-            async with asyncio.timeout(seconds):
-                await self._requested.wait()
-        except TimeoutError:
-            return False
-        return True
+        return await wait_for_event(self._requested, seconds)
 
     async def drain(self, departure: Departure) -> None:
         """After a spot notice, waits until the node is safe to stop or the notice expires."""
@@ -113,6 +109,4 @@ class Shutdown:
         except TimeoutError:
             log.warning("the notice has expired; %s", departure.remaining)
         finally:
-            leaving.cancel()
-            at_once.cancel()
-            await asyncio.gather(leaving, at_once, return_exceptions=True)
+            await cancel_all([leaving, at_once])

@@ -1,4 +1,4 @@
-"""Writes a small file that only its owner can read."""
+"""Replaces small files atomically, and flushes files to the disk. Everything here blocks, and raises OSError."""
 
 from __future__ import annotations
 
@@ -8,8 +8,17 @@ import tempfile
 from pathlib import Path
 
 
-def write_private(path: Path, content: bytes) -> None:
-    """Replaces the file atomically and durably, with mode 0600. Blocks. Raises OSError."""
+def write_atomically(path: Path, content: bytes, *, mode: int | None = None) -> None:
+    """Replaces the file without flushing it, so a power failure may undo that. For one writer at a time."""
+    draft = path.with_name(f"{path.name}.new")
+    draft.write_bytes(content)
+    if mode is not None:
+        draft.chmod(mode)
+    draft.replace(path)
+
+
+def write_private(path: Path, content: bytes, *, syncs_name: bool = True) -> None:
+    """Replaces the file atomically and durably, with mode 0600. Without `syncs_name`, the caller flushes the folder."""
     handle, draft = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
     try:
         with os.fdopen(handle, "wb") as file:
@@ -19,10 +28,14 @@ def write_private(path: Path, content: bytes) -> None:
         Path(draft).replace(path)
     finally:
         Path(draft).unlink(missing_ok=True)
-    if sys.platform == "win32":
-        return  # a directory cannot be opened there
-    folder = os.open(path.parent, os.O_RDONLY)
+    if syncs_name and sys.platform != "win32":  # a directory cannot be opened there
+        sync(path.parent)
+
+
+def sync(path: Path) -> None:
+    """Makes the content of a file durable, or the names in a folder."""
+    handle = os.open(path, os.O_RDONLY)
     try:
-        os.fsync(folder)
+        os.fsync(handle)
     finally:
-        os.close(folder)
+        os.close(handle)

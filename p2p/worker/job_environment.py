@@ -22,6 +22,7 @@ from pathlib import Path
 from coordination.jobs.features import programs
 from coordination.jobs.values.slurm import PROGRAM as BATCH
 from p2p.startup import import_path
+from p2p.system.disk import write_atomically
 from p2p.worker import uv_guard
 from p2p.worker.folder_layout import STDIN_FILE
 
@@ -154,13 +155,11 @@ def make_commands(folder: Path, node: Mapping[str, str], data_dir: Path | None =
 
 
 def write_script(script: Path, body: str) -> None:
-    text, draft = f"#!/bin/sh\n{body}\n", script.with_name(f"{script.name}.new")
+    text = f"#!/bin/sh\n{body}\n"
     if script.exists() and script.read_text(encoding="utf-8", errors="replace") == text:
         return
     script.parent.mkdir(parents=True, exist_ok=True)
-    draft.write_text(text, encoding="utf-8")
-    draft.chmod(0o755)
-    draft.rename(script)
+    write_atomically(script, text.encode(), mode=0o755)
 
 
 def _cloudpickle() -> str:

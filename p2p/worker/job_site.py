@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from config.settings import Settings
 from p2p.filestore import job_storage
+from p2p.system.disk import write_atomically
 from p2p.system.job_user import JobUser, Unusable
 from p2p.worker import job_environment, user_processes
 
@@ -70,7 +71,4 @@ def copy_ca(settings: Settings, site: JobSite) -> None:
         return
     content = b"".join(found[0] + b"\n" for found in _CERTIFICATE.finditer(settings.tls_ca.read_bytes()))
     if not site.tls_ca.exists() or site.tls_ca.read_bytes() != content:
-        draft = site.tls_ca.with_suffix(".new")
-        draft.write_bytes(content)
-        draft.chmod(0o644)
-        draft.replace(site.tls_ca)
+        write_atomically(site.tls_ca, content, mode=0o644)

@@ -45,12 +45,6 @@ def see(page: str, section: str) -> str:
     return f"docs/runbooks/{page}, {section!r}"
 
 
-def few(names: list[str], most: int = 5) -> str:
-    """The first names, and how many more there are: ``a, b and 3 more``."""
-    shown = ", ".join(names[:most])
-    return shown if len(names) <= most else f"{shown} and {len(names) - most} more"
-
-
 def ago(seconds: float) -> str:
     """Format a duration in a suitable unit."""
     for unit, size in (("days", 86_400), ("h", 3_600), ("min", 60)):

@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 
 from coordination.alert_catalogue import NODE_REFUSED
+from coordination.wording import few
 from p2p.cli.doctor.facts import Clock, ClusterFacts, Member, Outcome, SelfReport
 from p2p.cli.doctor.findings import (
     DAEMONS,
@@ -17,7 +18,6 @@ from p2p.cli.doctor.findings import (
     OPERATIONS,
     Finding,
     ago,
-    few,
     problem,
     see,
     warning,

@@ -7,6 +7,7 @@ import re
 from collections import Counter
 
 from coordination.alert_catalogue import DISK_LOW, GPU_ERROR
+from coordination.wording import few
 from p2p.cli.doctor.facts import ClusterFacts, LoopFacts, Member, SelfReport
 from p2p.cli.doctor.findings import (
     DAEMONS,
@@ -17,7 +18,6 @@ from p2p.cli.doctor.findings import (
     Finding,
     Level,
     ago,
-    few,
     problem,
     see,
     warning,

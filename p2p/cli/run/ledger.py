@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from p2p.cli import state_folder
+from p2p.system.disk import write_atomically
 
 
 class Brought(NamedTuple):
@@ -54,9 +55,7 @@ class Ledger:
             try:
                 yield
             finally:
-                draft = self._file.with_suffix(".new")
-                draft.write_text(json.dumps(self.files), encoding="ascii")
-                draft.replace(self._file)
+                write_atomically(self._file, json.dumps(self.files).encode())
 
 
 def note_start(job: str, top: Path) -> None:

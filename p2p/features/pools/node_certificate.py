@@ -13,9 +13,9 @@ from typing import Any, Protocol
 
 from coordination.errors import InvalidInput
 from coordination.pools.records import Pool
-from p2p.access.private_file import write_private
 from p2p.access.secrets import UNREADABLE, Secrets
 from p2p.cluster.cluster import Cluster
+from p2p.system.disk import write_private
 from p2p.system.tls import POOL_SUBJECT, Tls, TlsError
 
 KEY = "certificate"  # in `Pool.node`: the PEM text of a key and its certificate in a request, and sealed in a record

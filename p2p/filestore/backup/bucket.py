@@ -15,6 +15,7 @@ from typing import Any, Protocol
 from config.urls import without_passwords
 from p2p.filestore.remote_fetch import install_command, shown
 from p2p.system import portable
+from p2p.system.disk import write_private
 
 
 class BucketError(Exception):
@@ -84,21 +85,12 @@ class _Folder:
                 return None
 
     def put(self, key: str, data: bytes) -> None:
-        target = self._path / key
-        draft = target.with_name(f".{secrets.token_hex(8)}")
         with self._errors():
             if not self._must_exist:
                 self._path.mkdir(mode=0o700, parents=True, exist_ok=True)
             for folder in reversed(Path(key).parents[:-1]):
                 (self._path / folder).mkdir(mode=0o700, exist_ok=True)
-            try:
-                with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-                    file.write(data)
-                    file.flush()
-                    os.fsync(file.fileno())
-                draft.replace(target)
-            finally:
-                draft.unlink(missing_ok=True)
+            write_private(self._path / key, data, syncs_name=False)
 
     def has(self, key: str) -> bool:
         with self._errors():

@@ -23,6 +23,7 @@ from typing import NamedTuple, cast
 import apsw
 
 from p2p.raft.effects import Config, SnapshotMeta
+from p2p.system.disk import sync
 from p2p.system.ids import Index, Term
 
 KEEP = 2
@@ -139,9 +140,9 @@ def _publish(unfinished: Path, final: Path, digest: str, offer: SnapshotMeta | N
         _write_durably(final.with_suffix(".meta"), _pack(offer))
     else:
         final.with_suffix(".meta").unlink(missing_ok=True)
-    _sync(unfinished)
+    sync(unfinished)
     unfinished.replace(final)
-    _sync(final.parent)
+    sync(final.parent)
     for old in listed(final.parent)[KEEP:]:
         if old.path == final:
             continue  # it was fetched to be installed, although newer ones are here
@@ -269,14 +270,14 @@ def install(incoming: Path, state: Path, marker: Path, meta: SnapshotMeta) -> No
     new_marker = marker.with_suffix(".unfinished")
     _write_durably(new_marker, _pack(meta._replace(name=incoming.name)))
     new_marker.replace(marker)
-    _sync(marker.parent)
+    sync(marker.parent)
     _replace_state(incoming, state)
 
 
 def finish_install(marker: Path) -> None:
     """Step 4: deletes the marker, durably. If it came back after a power cut, the log would be emptied again."""
     marker.unlink(missing_ok=True)
-    _sync(marker.parent)
+    sync(marker.parent)
 
 
 def pending_install(directory: Path) -> PendingInstall | None:
@@ -330,13 +331,13 @@ def reserve(file: int, size: int) -> None:
 
 def _put_in_place(incoming: Path, state: Path) -> None:
     """Deletes the old state's write-ahead log first, and durably: SQLite would apply it to the new state."""
-    _sync(incoming)
+    sync(incoming)
     for side in ("-wal", "-shm"):
         Path(f"{state}{side}").unlink(missing_ok=True)
         Path(f"{incoming}{side}").unlink(missing_ok=True)
-    _sync(state.parent)
+    sync(state.parent)
     incoming.replace(state)
-    _sync(state.parent)
+    sync(state.parent)
 
 
 # -- files ------------------------------------------------------------------------------------------------------------
@@ -407,12 +408,4 @@ def _sha256(path: Path) -> str:
 
 def _write_durably(path: Path, text: str) -> None:
     path.write_text(text, encoding="ascii")
-    _sync(path)
-
-
-def _sync(path: Path) -> None:
-    handle = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)
+    sync(path)

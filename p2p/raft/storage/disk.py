@@ -8,7 +8,6 @@ Nothing is changed until `DiskLog.load` has verified the whole store.
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -40,6 +39,7 @@ from p2p.raft.storage import (
 )
 from p2p.raft.storage.identity import place_of
 from p2p.raft.storage.verify import verify
+from p2p.system.disk import sync
 from p2p.system.histograms import WRITE_BOUNDS, Histogram
 from p2p.system.ids import ClusterId, Index, NodeId, Term
 
@@ -84,7 +84,7 @@ class DiskLog:
                     raise DiskFull(f"{path} cannot be used: {error}") from error
                 raise
         if fresh:
-            _sync_directory(path.parent)
+            sync(path.parent)  # makes the name of the new file durable
 
     # -- opening -----------------------------------------------------------------------------------------------------
 
@@ -424,12 +424,3 @@ def _translated(path: Path) -> Iterator[None]:
         raise StorageError(f"{path} cannot be used: {error}") from error
     except apsw.Error as error:
         raise CorruptLog(f"{path} is damaged: {error}. {NOTHING_CHANGED}") from error
-
-
-def _sync_directory(path: Path) -> None:
-    """Makes the name of a new file durable."""
-    handle = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(handle)
-    finally:
-        os.close(handle)

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord
 from coordination.jobs.states import FINISHED
-from coordination.wording import clock, span
+from coordination.wording import clock, few, span
 from p2p.transfer.fetching.landing import Landed, Wanted
 from p2p.transfer.fetching.selection import Selection
 
@@ -264,5 +264,4 @@ def conflicts(landed: Landed) -> str:
 
 
 def named(names: Sequence[str]) -> str:
-    more = f" and {len(names) - MOST_NAMED} more" if len(names) > MOST_NAMED else ""
-    return ", ".join(names[:MOST_NAMED]) + more
+    return few(names, MOST_NAMED)

@@ -9,9 +9,9 @@ from typing import Any
 import yaml
 
 from config.fleet_host import LOOPBACK
-from p2p.access.private_file import write_private
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.protocol import JsonObject, OrderError
+from p2p.system.disk import write_private
 
 
 def write(folder: Path, plan: JsonObject) -> tuple[LocalHost, socket.socket]:

@@ -20,6 +20,7 @@ from p2p.monitoring.alerting.delivery.command import Command
 from p2p.monitoring.alerting.delivery.mail import Mail
 from p2p.monitoring.alerting.delivery.notice import OF_ALERTS, Notice, rank
 from p2p.monitoring.alerting.delivery.webhook import Webhook
+from p2p.system.tasks import cancel_all
 
 log = logging.getLogger(__name__)
 
@@ -89,10 +90,8 @@ class AlertNotifier:
         for channel in self._channels:
             channel.finish()
         if self._tasks:
-            _, late = await asyncio.wait(self._tasks, timeout=FLUSH_SECONDS)
-            for task in late:
-                task.cancel()
-            await asyncio.gather(*self._tasks, return_exceptions=True)
+            await asyncio.wait(self._tasks, timeout=FLUSH_SECONDS)
+            await cancel_all(self._tasks)
         waiting = self.waiting()
         if waiting:
             log.warning("%d alerts could not be delivered before this node stopped", waiting)

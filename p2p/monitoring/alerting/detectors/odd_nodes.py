@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 
 from coordination.alert_catalogue import CLOCK_OFF, NODE_REFUSED, OTHER_CODE, AlertName
 from coordination.alerts import AlertBook
-from coordination.wording import span
+from coordination.wording import few, span
 from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import Member, State
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
@@ -19,7 +19,6 @@ from p2p.cluster.refused_nodes import SET_CLOCK
 from p2p.monitoring.alerting.detectors.repair_lines import RepairLines
 
 TELL_SECONDS = 2.0
-SHOWN = 5
 
 
 class OddNodes:
@@ -72,7 +71,7 @@ def other_code(members: Iterable[Member], restart: Callable[[str], str] = lambda
         odd += [node for node, (its, code) in codes.items() if its == version and code != usual]
     if not odd:
         return ""
-    named = ", ".join(sorted(odd)[:SHOWN]) + (f" and {len(odd) - SHOWN} more" if len(odd) > SHOWN else "")
+    named = few(sorted(odd))
     runs = "runs" if len(odd) == 1 else "run"
     line = restart(odd[0]) if len(odd) == 1 else ""
     return (

@@ -13,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
+from p2p.system.disk import write_atomically
 from p2p.worker.local_job import Key
 
 log = logging.getLogger(__name__)
@@ -62,6 +63,4 @@ class PendingLogs:
             if not self._listed:
                 self._path.unlink()
                 return
-            draft = self._path.with_suffix(".new")
-            draft.write_text(json.dumps(list(self._listed.values())), encoding="utf-8")
-            draft.replace(self._path)
+            write_atomically(self._path, json.dumps(list(self._listed.values())).encode())

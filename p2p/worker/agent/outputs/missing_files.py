@@ -15,6 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from coordination.job_warnings import BROKEN_LINK, LFS_POINTER, MOST_NAMED, NOT_SENT
+from coordination.wording import few
 from p2p.system.job_user import acting
 from p2p.transfer.sending.choose import OWN
 from p2p.transfer.sending.omitted import (
@@ -108,9 +109,8 @@ class Failure:
                 "content. Run `git lfs pull` and submit the job again"
             )
         if broken := self._broken_links():
-            more = f" and {len(broken) - MOST_NAMED} more" if len(broken) > MOST_NAMED else ""
             yield (
-                f"{BROKEN_LINK}{', '.join(broken[:MOST_NAMED])}{more}. The target does not exist on the node that ran "
+                f"{BROKEN_LINK}{few(broken, MOST_NAMED)}. The target does not exist on the node that ran "
                 "the job. Choose nodes that have it (--node, --label), or send the data with --input"
             )
 

@@ -303,7 +303,7 @@ def test_peers_can_read_only_finished_snapshots(tmp_path: Path, name: str, offse
 
 def test_snapshot_files_are_synced_before_the_final_rename(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     trace: list[str] = []
-    real_sync, real_replace = snapshot._sync, Path.replace
+    real_sync, real_replace = snapshot.sync, Path.replace
 
     def sync(path: Path) -> None:
         trace.append(f"sync {path.name}")
@@ -313,7 +313,7 @@ def test_snapshot_files_are_synced_before_the_final_rename(tmp_path: Path, monke
         trace.append(f"rename {path.name}")
         return real_replace(path, target)
 
-    monkeypatch.setattr(snapshot, "_sync", sync)
+    monkeypatch.setattr(snapshot, "sync", sync)
     monkeypatch.setattr(Path, "replace", replace)
     beside = ["sync state-40-1.sha256", "sync state-40-1.meta"]
     offer = offered(tmp_path / "leader")
@@ -534,7 +534,7 @@ def cut_at(n: int, monkeypatch: pytest.MonkeyPatch) -> list[str]:
         return call
 
     for owner, name in (
-        (snapshot, "_sync"),
+        (snapshot, "sync"),
         (snapshot.shutil, "copyfile"),
         (Path, "replace"),
         (Path, "unlink"),
@@ -595,7 +595,7 @@ def test_install_marker_is_synced_first_and_removed_durably_last(
 ) -> None:
     follower = Follower(tmp_path)
     trace: list[tuple[str, str]] = []
-    real_sync, real_replace, real_unlink = snapshot._sync, Path.replace, Path.unlink
+    real_sync, real_replace, real_unlink = snapshot.sync, Path.replace, Path.unlink
 
     def sync(path: Path) -> None:
         trace.append(("sync", path.name))
@@ -610,7 +610,7 @@ def test_install_marker_is_synced_first_and_removed_durably_last(
             trace.append(("unlink", path.name))
         real_unlink(path, missing_ok)
 
-    monkeypatch.setattr(snapshot, "_sync", sync)
+    monkeypatch.setattr(snapshot, "sync", sync)
     monkeypatch.setattr(Path, "replace", replace)
     monkeypatch.setattr(Path, "unlink", unlink)
     follower.install()

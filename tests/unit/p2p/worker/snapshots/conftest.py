@@ -8,5 +8,4 @@ from p2p.worker.snapshots import watcher
 def _simulated_costs(monkeypatch):
     """Make scans take no simulated time under any load, and skip syncs because no test really loses power."""
     monkeypatch.setattr(watcher, "thread_time", lambda: 0.0)
-    for name in ("sync_files", "sync_names"):
-        monkeypatch.setattr(store, name, lambda paths, near: None)
+    monkeypatch.setattr(store, "sync_all", lambda paths, near: None)
