@@ -24,7 +24,7 @@ from coordination.responses import At, says
 from p2p.access import users
 from p2p.access.cluster_token import ClusterToken, digest
 from p2p.access.records import AccessRecords, Change, Record
-from p2p.access.secret_keys import KEY_BYTES, decrypt, encrypt
+from p2p.access.secret_keys import decrypt, encrypt, key_from
 from p2p.cluster import lock_out
 
 KIND = "invite"
@@ -89,7 +89,7 @@ class Invites:
             "closed_at": None,
             "used_from": None,
             "root": release["root"],
-            "box": encrypt(_key(token), json.dumps(content).encode(), self._label()),
+            "box": encrypt(key_from(token, KIND), json.dumps(content).encode(), self._label()),
         }
         await self._tidy(replaced=node)
         await self._access.change(Change(KIND, digest(token), record, None))
@@ -110,7 +110,7 @@ class Invites:
         if record is None:
             raise Refused(401, "this cluster has no such join token; copy the whole line again, or ask for a new one")
         state = self._state(record)
-        if state == OPEN and (clear := decrypt(_key(token), record["box"], self._label())) is not None:
+        if state == OPEN and (clear := decrypt(key_from(token, KIND), record["box"], self._label())) is not None:
             return Invite(name, record, json.loads(clear))
         why = _WHY["lapsed" if state == OPEN else state] + (f" from {at}" if (at := record["used_from"]) else "")
         raise Refused(401, f"the invite for {record['node']} {why}; {AGAIN.format(node=record['node'])}")
@@ -177,10 +177,3 @@ class Invites:
 
 def _file_name(name: str) -> str:
     return FILES + name[:12]
-
-
-def _key(token: str) -> bytes:
-    from cryptography.hazmat.primitives.hashes import SHA256  # most nodes never need its memory
-    from cryptography.hazmat.primitives.kdf.hkdf import HKDF
-
-    return HKDF(SHA256(), KEY_BYTES, salt=None, info=KIND.encode()).derive(token.encode("utf-8", "surrogateescape"))

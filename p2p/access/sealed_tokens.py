@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from p2p.access.cluster_token import ClusterToken
-from p2p.access.secret_keys import KEY_BYTES, decrypt, encrypt
+from p2p.access.secret_keys import decrypt, encrypt, key_from
 from p2p.system.disk import write_private
 
 log = logging.getLogger(__name__)
@@ -30,7 +30,7 @@ def read(folder: Path, configured: str) -> list[str]:
     except (OSError, ValueError) as error:
         log.warning("%s is unreadable (%s); this node uses the token that it was started with", folder / FILE, error)
         return []
-    key = _key(configured)
+    key = key_from(configured, FILE)
     return next((json.loads(clear) for box in boxes if (clear := decrypt(key, box, FILE)) is not None), [])
 
 
@@ -45,11 +45,4 @@ async def remember(token: ClusterToken, folder: Path, new: str) -> None:
 
 def _write(folder: Path, tokens: Sequence[str]) -> None:
     clear = json.dumps(tokens).encode()
-    write_private(folder / FILE, "\n".join(encrypt(_key(token), clear, FILE) for token in tokens).encode())
-
-
-def _key(token: str) -> bytes:
-    from cryptography.hazmat.primitives.hashes import SHA256  # most nodes never need its memory
-    from cryptography.hazmat.primitives.kdf.hkdf import HKDF
-
-    return HKDF(SHA256(), KEY_BYTES, salt=None, info=FILE.encode()).derive(token.encode("utf-8", "surrogateescape"))
+    write_private(folder / FILE, "\n".join(encrypt(key_from(token, FILE), clear, FILE) for token in tokens).encode())

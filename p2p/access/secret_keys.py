@@ -49,6 +49,14 @@ def decrypt(key: bytes, text: str, label: str) -> bytes | None:
         return None
 
 
+def key_from(token: str, purpose: str) -> bytes:
+    """Derives a key from a random token. Keys for different purposes are unrelated."""
+    from cryptography.hazmat.primitives.hashes import SHA256
+    from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+
+    return HKDF(SHA256(), KEY_BYTES, salt=None, info=purpose.encode()).derive(token.encode("utf-8", "surrogateescape"))
+
+
 def default_key_file() -> Path:
     return contexts.folder() / "secrets.key"
 

@@ -17,7 +17,7 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 
-from p2p.transfer.sending.choose import MADE_ANEW, folders_above
+from p2p.transfer.sending.choose import NEVER_SENT, folders_above
 from p2p.transfer.sending.remembered import TICK_NS
 
 FEW_PATHS = 200  # comparing this many costs less than a submission, and a user has few inotify instances
@@ -77,7 +77,7 @@ class FolderWatch:
         try:
             status = os.lstat(self._top + path)
             if stat.S_ISDIR(status.st_mode):
-                return frozenset(os.listdir(os.fsdecode(self._top + path))) - MADE_ANEW  # noqa: PTH208 - faster
+                return frozenset(os.listdir(os.fsdecode(self._top + path))) - NEVER_SENT  # noqa: PTH208 - faster
         except OSError:
             return None
         return status.st_size, status.st_mtime_ns, status.st_ctime_ns, status.st_ino, status.st_mode

@@ -20,7 +20,7 @@ from p2p.client.folder_revision import Entries, Revision
 from p2p.client.folder_watch import FINE_TICK_NS, FolderWatch
 from p2p.client.own_writes import Recorder, Writes, unrecorded
 from p2p.transfer.sending import earlier_outputs
-from p2p.transfer.sending.choose import MADE_ANEW, Chosen
+from p2p.transfer.sending.choose import NEVER_SENT, Chosen
 
 log = logging.getLogger("p2p.client")
 
@@ -204,4 +204,4 @@ class ExecutorFolder:
 
 
 def _is_uploaded_kind(path: bytes) -> bool:
-    return MADE_ANEW.isdisjoint(os.fsdecode(path).split("/"))
+    return NEVER_SENT.isdisjoint(os.fsdecode(path).split("/"))

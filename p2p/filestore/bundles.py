@@ -14,7 +14,7 @@ import msgpack
 
 from coordination.http.link import Link, LinkBroken
 from p2p.filestore.store import Store
-from p2p.transfer.incoming import BadPart, Incoming, Missing, finish_together
+from p2p.transfer.incoming import BadPart, Missing, finish_together
 from p2p.transfer.parts import Parts
 from p2p.transfer.tree import BadTree, decode
 
@@ -58,14 +58,7 @@ def unpack(store: Store, bundle: bytes, roots: Collection[str], make_room: Calla
         with suppress(BadTree, BadPart, TypeError):
             tree = decode(raw)
             if tree.root in roots and not store.has(tree.root):
-                arrivals.append(_write(store.receive(tree), content))
+                arrival = store.receive(tree)
+                arrival.write_all(range(len(arrival.parts)), content)
+                arrivals.append(arrival)
     finish_together(store, arrivals)
-
-
-def _write(arrival: Incoming, content: memoryview) -> Incoming:
-    offset = 0
-    for number in range(len(arrival.parts)):
-        length = arrival.parts[number].length
-        arrival.write(number, content[offset : offset + length])
-        offset += length
-    return arrival

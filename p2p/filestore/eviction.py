@@ -9,7 +9,6 @@ from collections.abc import Callable, Collection, Iterator
 from p2p.filestore.backup.archive import Archive, BadObject, chunk_key, in_parallel, tree_key
 from p2p.filestore.backup.bucket import BucketError
 from p2p.filestore.store import Held, Missing, Store
-from p2p.transfer.content import digest_of, read_fully
 from p2p.transfer.parts import Part, Parts
 
 log = logging.getLogger(__name__)
@@ -51,9 +50,7 @@ def _verify(store: Store, archive: Archive, root: str) -> None:
         try:
             archive.chunk(part.digest)
         except BadObject as error:
-            with store.object_path(part.object).open("rb") as file:
-                data = read_fully(file.fileno(), part.length, part.offset)
-            if digest_of(data) != part.digest:
+            if (data := part.read_from(store.object_path(part.object))) is None:
                 raise Missing(f"{error}, and the local copy is damaged") from None
             log.warning("repairing the archive: %s", error)
             archive.bucket.put(chunk_key(part.digest), data)

@@ -113,17 +113,17 @@ class NodeFiles:
     ) -> None:
         """`here` is this node's local HOST:PORT."""
         self.store, self.leader, self.settings = store, leader, settings
-        self._node, self.peers = node, PeerAddresses(cluster, node=node, here=here, token=token, tls=tls)
+        self.node, self.peers = node, PeerAddresses(cluster, node=node, here=here, token=token, tls=tls)
         self._threads = ThreadPoolExecutor(THREADS, thread_name_prefix="files")
         self._ask_threads = ThreadPoolExecutor(ASK_THREADS, thread_name_prefix="files-ask")
         self._asking = Links()  # requests to other nodes that are in progress
         self._pace, self._bundles = Pace(settings.bandwidth_mb * 1e6), BundleFetches(self._fetch_bundles)
-        self._fetches = Fetches(
+        self.fetches = Fetches(
             store,
             self._pace,
             sources=self._sources,
-            make_room=self._make_room,
-            on_arrival=self._tell_change,
+            make_room=lambda size: self.make_room(size),  # noqa: PLW0108 - the loops set these two later
+            on_arrival=lambda: self.on_change(),  # noqa: PLW0108
         )
         self._soon: set[asyncio.Task[None]] = set()
         self._checks: dict[str, asyncio.Task[bool]] = {}  # verifications that are running or whose result is unclaimed
@@ -141,12 +141,6 @@ class NodeFiles:
         self.archive: Archive | None = None
         self.old = OldTrees(self, lambda roots: self.leader.needed_files(roots))  # noqa: PLW0108 - late binding
 
-    def _make_room(self, size: int) -> None:
-        self.make_room(size)
-
-    def _tell_change(self) -> None:
-        self.on_change()
-
     async def run(self, work: Callable[..., T], *arguments: Any) -> T:
         """Runs blocking work on the file threads, so that it never delays other work such as lease renewals."""
         return await asyncio.get_running_loop().run_in_executor(self._threads, work, *arguments)
@@ -155,7 +149,7 @@ class NodeFiles:
         self._asking.end()
         if self.errands is not None:
             await self.errands.stop()
-        await self._fetches.stop()
+        await self.fetches.stop()
         await self._bundles.stop()
         await cancel_all([*self._soon, *self._checks.values()])
         for pool in (self._threads, self._ask_threads):
@@ -164,19 +158,6 @@ class NodeFiles:
     async def free_bytes(self) -> int | None:
         """How many more bytes of files this node can take; None if that is not known."""
         return await self.run(self.measure_space)
-
-    @property
-    def node(self) -> str:
-        return self._node
-
-    @property
-    def left(self) -> dict[str, int]:
-        """The remaining bytes of each tree that is being fetched."""
-        return self._fetches.left
-
-    @property
-    def bytes_fetched(self) -> int:
-        return self._fetches.bytes_fetched
 
     # -- locating trees ------------------------------------------------------------------------------------------------
 
@@ -202,7 +183,7 @@ class NodeFiles:
     async def surplus(self, roots: Sequence[str], *, named: bool) -> set[str]:
         """Those of these trees of which the copy here is surplus. Empty if no leader responds, or an older one."""
         try:
-            surplus = await self.leader.surplus_files(self._node, roots, named=named)
+            surplus = await self.leader.surplus_files(self.node, roots, named=named)
         except (Refused, OutcomeUnknown):
             return set()
         return {root for root in surplus if not self.old.is_in_use(root)}
@@ -234,7 +215,7 @@ class NodeFiles:
         """Waits until this node has the tree. `hints` are nodes that may have it. Raises Unavailable or OSError."""
         if not self.store.has(root):
             async with self._explained(root):
-                await self._fetches.wait(self._fetches.begin(root, hints))
+                await self.fetches.wait(self.fetches.begin(root, hints))
 
     async def _sources(self, fetch: Fetch) -> Sequence[Address]:
         """The sources for one try of a fetch. The archive is one only if no node is known to have the tree."""
@@ -336,10 +317,10 @@ class NodeFiles:
     async def _hold(self, root: str, source: str | None) -> dict[str, Any]:
         if self.store.has(root):
             return {"has": True, "left": 0, "took": 0, "why": ""}
-        why, fetch = "", self._fetches.begin(root, [source] if source else ())
+        why, fetch = "", self.fetches.begin(root, [source] if source else ())
         try:
             async with asyncio.timeout(HOLD_SECONDS):
-                await self._fetches.wait(fetch)
+                await self.fetches.wait(fetch)
         except TimeoutError:
             pass  # the fetch continues
         except (Unavailable, OSError) as error:
@@ -374,7 +355,7 @@ class NodeFiles:
         path = f"/trees/hold?roots={','.join(roots)}"
         while True:
             try:
-                answer = await (self.hold_bundle(roots) if node == self._node else self.ask(node, path))
+                answer = await (self.hold_bundle(roots) if node == self.node else self.ask(node, path))
             except (LinkBroken, LinkRefused):
                 return set()  # also from an older release
             if answer["done"]:
@@ -388,8 +369,8 @@ class NodeFiles:
         """As `spread`, with the reasons for missing copies. A copy on a leaving node is listed but does not count."""
         risks = self.peers.staying()
         wanted = len(risks) if copies < 0 else min(copies or self.settings.copies, len(risks))
-        has = {self._node} if self.store.has(root) else set()
-        candidates = [node for node in risks if node != self._node]
+        has = {self.node} if self.store.has(root) else set()
+        candidates = [node for node in risks if node != self.node]
         if wanted > len(has & risks.keys()) and candidates:
             has |= set(await self._known_holders(root) or ()) & set(candidates)
         candidates = [node for node in candidates if node not in has]
@@ -411,7 +392,7 @@ class NodeFiles:
 
     async def give(self, root: str, node: str) -> str:
         """Asks a node to take a copy. Returns the reason for a failure, or ""."""
-        source = f"?source={quote(self._node, safe='')}" if self.store.has(root) else ""
+        source = f"?source={quote(self.node, safe='')}" if self.store.has(root) else ""
         while True:
             try:
                 answer = await self.ask(node, f"/trees/{root}/hold{source}")

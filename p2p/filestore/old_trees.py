@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
@@ -107,8 +107,5 @@ class OldTrees:
 
 
 def _ask_to_drop(address: Address, root: str) -> None:
-    link = Link(address)
-    try:
+    with closing(Link(address)) as link:
         link.post(f"/trees/{root}/drop")
-    finally:
-        link.close()

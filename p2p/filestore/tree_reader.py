@@ -7,7 +7,7 @@ from contextlib import closing, suppress
 
 from coordination.http.link import Address, Link, LinkBroken, LinkRefused
 from p2p.filestore.store import Missing, Store
-from p2p.transfer.content import digest_of, read_fully
+from p2p.transfer.content import digest_of
 from p2p.transfer.download import Unavailable, fetch_tree
 from p2p.transfer.parts import Parts
 from p2p.transfer.tree import Entry, Tree
@@ -33,8 +33,8 @@ class TreeReader:
 
     def _chunk(self, number: int) -> bytes:
         part, problems = self._parts[number], []
-        with suppress(OSError), self._store.object_path(part.object).open("rb") as file:
-            if digest_of(data := read_fully(file.fileno(), part.length, part.offset)) == part.digest:
+        with suppress(OSError):
+            if (data := part.read_from(self._store.object_path(part.object))) is not None:
                 return data
             problems.append("the copy on this node is damaged")
         for source in list(self._sources):

@@ -109,26 +109,20 @@ class ArchiveLoop(Loop):
     def _is_current(self) -> bool:
         return self._newest is not None and self._newest.applied >= self._applied()
 
-    async def run(self) -> None:
-        try:
-            await super().run()
-        finally:
-            await self._end_round()
-
-    async def _end_round(self) -> None:
+    async def clean_up(self) -> None:
         if (task := self._round) is not None:
             self._round = None
             await cancel_all([task])
 
     async def turn(self) -> None:
         if not self._dispatcher.leads:
-            await self._end_round()
+            await self.clean_up()
             self._reset()
             await self._leader_check.run(leads=False)
             return
         await self._leader_check.run(leads=True)
         if self._holders is not self._dispatcher.files:  # a new term
-            await self._end_round()
+            await self.clean_up()
             self._reset()
             self._holders = self._dispatcher.files
             self._holders.awaits_archive = True

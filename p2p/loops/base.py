@@ -73,7 +73,7 @@ class Loop(ABC):
         self._poke.set()
 
     async def run(self) -> None:
-        """Iterates until cancelled. `turn` must do its own cleanup."""
+        """Iterates until cancelled, or until an iteration fails."""
         self.is_running = True
         try:
             while True:
@@ -82,6 +82,10 @@ class Loop(ABC):
                 self._poke.clear()
         finally:
             self.is_running = False
+            await self.clean_up()
+
+    async def clean_up(self) -> None:  # noqa: B027 - most loops leave nothing behind
+        """Stops the work that iterations have left running. The loop may be started again afterwards."""
 
     async def run_once(self) -> None:
         """Runs and counts one iteration. A transient error is recorded and not raised."""

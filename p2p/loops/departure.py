@@ -15,14 +15,14 @@ from typing import Protocol
 
 from coordination.errors import Refused, in_words
 from coordination.leader.files.departures import DepartureOrder, Remaining
-from p2p.cluster.membership.member import Member
+from p2p.cluster.cluster import Cluster
 from p2p.cluster.transient import TRANSIENT_ERRORS
-from p2p.cluster.voter_admin import VoteNeeded
 from p2p.filestore.evacuation import Evacuation, Shortfall
 from p2p.filestore.node_files import NodeFiles
 from p2p.loops.base import Loop
 from p2p.loops.worker_pull import WorkerPullLoop
 from p2p.system.tasks import cancel_all
+from p2p.worker.agent.dispatcher_client import DispatcherClient
 
 log = logging.getLogger("p2p.node")
 
@@ -34,10 +34,6 @@ FLUSH_SECONDS = 1.0
 COPY_SHARE = 1 / 4  # the part of a notice period that is reserved for copying what the jobs have saved
 
 
-class Leader(Protocol):
-    async def departure(self, node: str, remaining: Remaining | None, removal_ms: int) -> DepartureOrder: ...
-
-
 class NodeInfo(Protocol):
     leaving: bool
 
@@ -46,16 +42,10 @@ class NodeInfo(Protocol):
     def worker(self) -> WorkerPullLoop | None: ...
 
 
-class Membership(Protocol):
-    def members(self) -> list[Member]: ...
-    def refresh(self) -> None: ...
-    def vote_needed(self) -> VoteNeeded: ...
-
-
 class DepartureLoop(Loop):
     name = "DepartureLoop"
 
-    def __init__(self, node: str, info: NodeInfo, cluster: Membership, leader: Leader, files: NodeFiles) -> None:
+    def __init__(self, node: str, info: NodeInfo, cluster: Cluster, leader: DispatcherClient, files: NodeFiles) -> None:
         super().__init__(IDLE_SECONDS)
         self._node, self._info, self._cluster, self._leader = node, info, cluster, leader
         self._files = files
@@ -84,11 +74,8 @@ class DepartureLoop(Loop):
             if own_run is not None:
                 await cancel_all([own_run])
 
-    async def run(self) -> None:
-        try:
-            await super().run()
-        finally:
-            await self._evacuation.stop()
+    async def clean_up(self) -> None:
+        await self._evacuation.stop()
 
     async def turn(self) -> None:
         if not self._info.leaving and not self._may_be_ordered():

@@ -14,13 +14,14 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Mapping, Set
 from dataclasses import dataclass, field
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 from coordination.leader.dispatcher import Dispatcher
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.files.lost import AWAY, LOST, UNKNOWN, Absence
 from coordination.scheduling.space import shortage
-from p2p.cluster.membership.member import Member, State
+from p2p.cluster.cluster import Cluster
+from p2p.cluster.membership.member import State
 from p2p.filestore.bulk_copies import BulkCopies
 from p2p.filestore.copy_targets import SPOT, CopyTarget, is_leaving, preference, risk_of, transience
 from p2p.filestore.node_files import NodeFiles
@@ -41,11 +42,6 @@ MOST_PER_NODE = 8
 LOOK_AHEAD = 32  # how many backlog entries may be skipped because their destinations are busy
 PAGE = 1_000
 TREES_PER_TURN = 3_000  # one iteration is skipped between surveys per this many trees, unless membership changes
-
-
-class Members(Protocol):
-    def members(self) -> list[Member]: ...
-    def last_seen_age(self, node: NodeId) -> float | None: ...
 
 
 class Nodes(NamedTuple):
@@ -81,7 +77,7 @@ class FileCopiesLoop(Loop):
         self,
         files: NodeFiles,
         dispatcher: Dispatcher,
-        cluster: Members,
+        cluster: Cluster,
         node: str,
         *,
         monotonic: Callable[[], float] = time.monotonic,
@@ -106,13 +102,7 @@ class FileCopiesLoop(Loop):
         self.short: Set[str] = frozenset()
         self.lost: Set[str] = frozenset()
 
-    async def run(self) -> None:
-        try:
-            await super().run()
-        finally:
-            await self._end_all()
-
-    async def _end_all(self) -> None:
+    async def clean_up(self) -> None:
         self._backlog.clear()
         await self._bulk.stop()
         await cancel_all(self._under_way.values())
@@ -123,7 +113,7 @@ class FileCopiesLoop(Loop):
 
     async def turn(self) -> None:
         if not self._leads:
-            await self._end_all()
+            await self.clean_up()
             self._reset()
             if not self._leads:
                 return

@@ -7,7 +7,6 @@ import shutil
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import NamedTuple
 
 import psutil
 
@@ -17,13 +16,6 @@ from p2p.worker.gpu.devices import Reading
 from p2p.worker.usage_history import INTERVAL_SECONDS, GpuUse, Sample, UsageHistory
 
 MIB = 1 << 20
-
-
-class Measurement(NamedTuple):
-    cpu_percent: float | None
-    memory_mb: int
-    memory_used_mb: int
-    disk_free_mb: int | None
 
 
 class NodeHistoryLoop(Loop):
@@ -46,21 +38,10 @@ class NodeHistoryLoop(Loop):
         self._busy: tuple[float, float] | None = None  # (busy, total) CPU seconds at the last iteration
 
     async def turn(self) -> None:
-        measured = await asyncio.to_thread(self._measure)
         gpus = {gpu.uuid: GpuUse(gpu.model, gpu.memory_mb, gpu.utilization, gpu.used_mb) for gpu in self._gpus().gpus}
-        self._history.add(
-            Sample(
-                at=time.time(),
-                cpu_percent=measured.cpu_percent,
-                memory_mb=measured.memory_mb,
-                memory_used_mb=measured.memory_used_mb,
-                disk_free_mb=measured.disk_free_mb,
-                running_jobs=self._running_jobs(),
-                gpus=gpus,
-            )
-        )
+        self._history.add(await asyncio.to_thread(self._measure, self._running_jobs(), gpus))
 
-    def _measure(self) -> Measurement:
+    def _measure(self, running_jobs: int, gpus: dict[str, GpuUse]) -> Sample:
         try:
             disk = shutil.disk_usage(self._data_dir).free // MIB
         except OSError:
@@ -70,7 +51,7 @@ class NodeHistoryLoop(Loop):
         group = cgroups.memory()
         if group is not None and group.limit_bytes < total:
             total, used = group
-        return Measurement(self._cpu_percent(), total // MIB, used // MIB, disk)
+        return Sample(time.time(), self._cpu_percent(), total // MIB, used // MIB, disk, running_jobs, gpus)
 
     def _cpu_percent(self) -> float | None:
         """CPU utilization since the last iteration, or None on the first."""

@@ -70,11 +70,8 @@ class ProcessWatchLoop(Loop):
         self._free = asyncio.Event()  # set while no read is in progress
         self._free.set()
 
-    async def run(self) -> None:
-        try:
-            await super().run()
-        finally:
-            self.final_stacks.stop()
+    async def clean_up(self) -> None:
+        self.final_stacks.stop()
 
     async def turn(self) -> None:
         try:

@@ -143,7 +143,7 @@ def _add_alert_watch(node: NodeParts, repair: RepairLines) -> None:
         votes=node.cluster.has_copy,
         leaderless=node.status.leaderless,
         now_ms=node.clock.now_ms,
-        no_leader_text=no_leader_text(node.cluster, repair),
+        no_leader_text=lambda: no_leader_text(node.cluster, repair),
         stats=node.notifier.stats,
         long_pause=lambda: node.metrics.lag.long_pause(),  # noqa: PLW0108 - the metrics are created later
     )

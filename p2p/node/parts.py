@@ -32,8 +32,7 @@ from p2p.loops.audit_log import AuditLogLoop
 from p2p.loops.base import Loop
 from p2p.loops.departure import DepartureLoop
 from p2p.monitoring.alerting.delivery.notifier import AlertNotifier
-from p2p.monitoring.prometheus import Parts
-from p2p.monitoring.prometheus.parts import AskReader
+from p2p.monitoring.prometheus.parts import AskReader, Parts
 from p2p.monitoring.status.node_info import NodeInfo
 from p2p.monitoring.status.node_status import NodeStatus
 from p2p.node.leadership_change import LeadershipChange

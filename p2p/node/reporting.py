@@ -10,7 +10,7 @@ from coordination.event_log import EventLog
 from coordination.jobs.records import JobRecord
 from p2p.loops import alert_watch
 from p2p.monitoring.alerting.delivery.notifier import AlertNotifier
-from p2p.monitoring.prometheus import Parts
+from p2p.monitoring.prometheus.parts import Parts
 from p2p.monitoring.status.node_status import NodeStatus
 from p2p.node.parts import NodeParts, StartError, log, version
 

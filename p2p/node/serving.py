@@ -17,7 +17,7 @@ from p2p.api.server.listener import listen
 from p2p.loops.archive import ArchiveLoop
 from p2p.loops.job_reaper import JobReaperLoop
 from p2p.loops.process_watch import JobView, ProcessWatchLoop
-from p2p.monitoring.prometheus import Exposition
+from p2p.monitoring.prometheus.exposition import Exposition
 from p2p.node import worker
 from p2p.node.feature import NodeFeature
 from p2p.node.parts import NodeParts

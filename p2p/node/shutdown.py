@@ -12,19 +12,12 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable
-from typing import Protocol
 
 from config.settings import WorkerSettings
-from coordination.leader.files.departures import Remaining
+from p2p.loops.departure import DepartureLoop
 from p2p.system.tasks import cancel_all, wait_for_event
 
 log = logging.getLogger("p2p.node")  # operators search the log for this name
-
-
-class Departure(Protocol):
-    remaining: Remaining
-
-    async def leave(self, seconds: float) -> None: ...
 
 
 class ShutdownRequested(Exception):
@@ -92,7 +85,7 @@ class Shutdown:
         """Returns whether a request to stop arrives within this time."""
         return await wait_for_event(self._requested, seconds)
 
-    async def drain(self, departure: Departure) -> None:
+    async def drain(self, departure: DepartureLoop) -> None:
         """After a spot notice, waits until the node is safe to stop or the notice expires."""
         if self._deadline is None:
             return

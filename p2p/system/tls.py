@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 import os
 import ssl
-from collections.abc import Container, Iterable, Mapping
+from collections.abc import Container, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -196,18 +196,14 @@ def _shake_hands(server: ssl.SSLContext, client: ssl.SSLContext) -> dict[str, An
     to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
     one = client.wrap_bio(to_client, to_server)
     other = server.wrap_bio(to_server, to_client, server_side=True)
-    done: set[ssl.SSLObject] = set()
+    unfinished = [one, other]
     for _ in range(10):
-        for side in _unfinished((one, other), done):
+        for side in list(unfinished):
             try:
                 side.do_handshake()
-                done.add(side)
+                unfinished.remove(side)
             except ssl.SSLWantReadError:
                 pass  # it is the other's turn
-        if len(done) == 2:
+        if not unfinished:
             return dict(one.getpeercert() or {})
     raise ssl.SSLError("the handshake does not finish")
-
-
-def _unfinished(sides: Iterable[ssl.SSLObject], done: set[ssl.SSLObject]) -> list[ssl.SSLObject]:
-    return [side for side in sides if side not in done]

@@ -6,11 +6,13 @@ as they arrive from any node, and equal files are stored once.
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
+from pathlib import Path
 
 from blake3 import blake3
 
-from p2p.system.portable import pread
+from p2p.system.portable import READ_NO_FOLLOW, pread
 
 CHUNK_BYTES = 4 << 20
 DIGEST_BYTES = 32
@@ -48,6 +50,15 @@ def read_fully(handle: int, length: int, offset: int) -> bytes:
     while len(data) < length and (more := pread(handle, length - len(data), offset + len(data))):
         data += more
     return data
+
+
+def read_start(path: Path, length: int) -> bytes:
+    """The first bytes of a file. Empty if it is a link or cannot be read, which is left for its upload to report."""
+    try:
+        with os.fdopen(os.open(path, READ_NO_FOLLOW), "rb") as file:
+            return file.read(length) or b""
+    except OSError:
+        return b""
 
 
 def read_chunks(handle: int) -> Iterator[tuple[int, bytes]]:

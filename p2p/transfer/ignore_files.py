@@ -102,7 +102,7 @@ class IgnoreFile:
         return None
 
     @property
-    def vain(self) -> list[str]:
+    def unmatched(self) -> list[str]:
         """The ``!`` lines that have matched nothing so far."""
         return [line.text for line in reversed(self._lines) if not line.leaves_out and line not in self._used]
 

@@ -75,11 +75,11 @@ class Incoming:
             if not self._in_place:
                 for id in begun.intersection(self.sizes).difference(gone):
                     (self.folder / id).unlink()  # it may be partial, and would replace the store's complete object
-            come = {number for id in gone if id in begun for number in self._come(id)}
+            come = {number for id in gone if id in begun for number in self._received_earlier(id)}
             self._set_missing(number for number in self.parts.of_objects(gone) if number not in come)
             self.touched_at = time.time()
 
-    def _come(self, id: str) -> list[int]:
+    def _received_earlier(self, id: str) -> list[int]:
         """The parts of a file that were received before a restart."""
         path, numbers = self.folder / id, list(self.parts.of_objects([id]))
         with path.open("rb") as file:
@@ -100,7 +100,7 @@ class Incoming:
         with self._lock:
             self._missing, self.missing_bytes = missing, size
 
-    def _has_come(self, numbers: Iterable[int]) -> None:
+    def _mark_received(self, numbers: Iterable[int]) -> None:
         with self._lock:
             assert self._missing is not None, "prepare comes first"
             for number in numbers:
@@ -141,7 +141,15 @@ class Incoming:
             if self._is_missing(number):
                 raise
             return  # another caller has written it, and the tree is complete
-        self._has_come([number])
+        self._mark_received([number])
+
+    def write_all(self, numbers: Iterable[int], data: bytes | memoryview) -> None:
+        """As `write`, for the concatenated bytes of several parts."""
+        view, at = memoryview(data), 0
+        for number in numbers:
+            length = self.parts[number].length
+            self.write(number, view[at : at + length])
+            at += length
 
     def path_of(self, id: str) -> Path:
         return self.folder / id
@@ -160,7 +168,7 @@ class Incoming:
             with self._whole:
                 if self._lacks(id):
                     os.replace(draft, target)  # noqa: PTH105 - see `_prefix`
-                    self._has_come(self.parts.of_objects([id]))
+                    self._mark_received(self.parts.of_objects([id]))
         except OSError:
             if self._lacks(id):
                 raise

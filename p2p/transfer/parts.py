@@ -9,9 +9,10 @@ import re
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
 from functools import cached_property
+from pathlib import Path
 from typing import NamedTuple
 
-from p2p.transfer.content import CHUNK_BYTES, DIGEST_BYTES, chunk_length, count_chunks
+from p2p.transfer.content import CHUNK_BYTES, DIGEST_BYTES, chunk_length, count_chunks, digest_of, read_fully
 from p2p.transfer.tree import Entry, Tree
 
 _RANGES = re.compile(r"[0-9]{1,9}(-[0-9]{1,9})?(,[0-9]{1,9}(-[0-9]{1,9})?)*")
@@ -28,6 +29,12 @@ class Part(NamedTuple):
     offset: int
     length: int
     digest: bytes
+
+    def read_from(self, path: Path) -> bytes | None:
+        """This chunk of a local file, or None if the file has other content there. Blocks. Raises OSError."""
+        with path.open("rb") as file:
+            data = read_fully(file.fileno(), self.length, self.offset)
+        return data if digest_of(data) == self.digest else None
 
 
 class Parts:

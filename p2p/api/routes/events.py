@@ -31,9 +31,9 @@ routes = Routes()
 SSE_QUEUE = 1_000
 AFTER = integer("after", "first replay the buffered events after this number; 0: all of them", least=0, most=1 << 60)
 LAST_EVENT = Header(
-    name="Last-Event-ID",
-    about="overrides `after`; browsers send it when they reconnect",
-    schema={"type": "string", "pattern": "^[0-9]{1,17}$"},
+    "Last-Event-ID",
+    "overrides `after`; browsers send it when they reconnect",
+    {"type": "string", "pattern": "^[0-9]{1,17}$"},
 )
 STREAM = DeclaredAnswer(
     media="text/event-stream",

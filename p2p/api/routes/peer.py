@@ -19,7 +19,7 @@ from p2p.api.server.context import answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import Json
 from p2p.api.server.policy import LOCAL, NODE, Policy, Routes
-from p2p.api.server.relay import relay
+from p2p.api.server.relay import listens, relay
 from p2p.cluster.membership.member import MalformedMessage, MembershipError
 from p2p.cluster.peer_client import PACKED
 from p2p.cluster.refused_nodes import MOST
@@ -206,15 +206,13 @@ async def chunk(request: web.Request) -> web.Response:
 async def dispatcher_call(request: web.Request) -> web.Response:
     """Executes a worker's call to the leader's dispatcher (`p2p.worker.agent.dispatcher_client`)."""
     check_query(request)
-    node_context, transport = context(request), request.transport
-
-    def gone() -> bool:
-        return transport is None or transport.is_closing() or node_context.stopping.is_set()
-
+    node_context = context(request)
     body = await read_object(request)
     call = request.match_info["call"]
     try:
-        result = await dispatcher_client.serve(node_context.dispatcher, call, body, gone)
+        result = await dispatcher_client.serve(
+            node_context.dispatcher, call, body, lambda: not listens(node_context, request)
+        )
     except (KeyError, TypeError, ValueError, IndexError, AttributeError) as error:
         raise Problem(
             400, f"is not a valid {call[:40]!r} for this version: {type(error).__name__}", field="(body)"

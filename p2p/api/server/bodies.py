@@ -62,7 +62,7 @@ _DECODER = json.JSONDecoder(
 )
 
 
-def _decode_text(raw: bytes) -> str:
+def decode_text(raw: bytes) -> str:
     try:
         return raw.decode("utf-8")
     except UnicodeDecodeError as error:
@@ -88,7 +88,7 @@ def decode(raw: bytes, *, packed: bool, report: bool = False) -> Any:
             raise Problem(400, f"is not msgpack: {type(error).__name__}", field="(body)") from None
     else:
         try:
-            value = (_REPORT_DECODER if report else _DECODER).decode(_decode_text(raw).strip())
+            value = (_REPORT_DECODER if report else _DECODER).decode(decode_text(raw).strip())
         except (ValueError, RecursionError) as error:
             raise _bad_json(error) from None
     if packed or raw.count(b"{") + raw.count(b"[") > MAX_DEPTH:

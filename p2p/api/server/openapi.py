@@ -81,20 +81,13 @@ PROBLEMS = {
     504: "the outcome is unknown; retry with the same Idempotency-Key",
     507: "the leader's disk is nearly full",
 }
-RETRY_AFTER = Header(name="Retry-After", about="seconds", schema={"type": "integer", "minimum": 0})
+RETRY_AFTER = Header("Retry-After", "seconds", {"type": "integer", "minimum": 0})
 PROBLEM_HEADERS = {
-    401: (Header(name="WWW-Authenticate", about="the scheme", schema={"type": "string"}),),
+    401: (Header("WWW-Authenticate", "the scheme"),),
     416: (
-        Header(name="Content-Range", about="the total size in bytes", schema={"type": "string"}),
-        Header(
-            name="X-P2P-Log-Start",
-            about="for a log, the offset of the oldest byte kept",
-            schema={"type": "integer"},
-            always=False,
-        ),
-        Header(
-            name="X-P2P-Log-Size", about="for a log, the total bytes written", schema={"type": "integer"}, always=False
-        ),
+        Header("Content-Range", "the total size in bytes"),
+        Header("X-P2P-Log-Start", "for a log, the offset of the oldest byte kept", {"type": "integer"}, always=False),
+        Header("X-P2P-Log-Size", "for a log, the total bytes written", {"type": "integer"}, always=False),
     ),
     429: (RETRY_AFTER,),
     503: (RETRY_AFTER,),

@@ -125,42 +125,40 @@ WAIT = integer(
 )
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True)
 class Header:
     """A request or response header."""
 
     name: str
     about: str
-    schema: Mapping[str, Any]
+    schema: Mapping[str, Any] = field(default_factory=lambda: {"type": "string"})
     always: bool = True  # whether every response has it
 
 
 AS_OF_HEADERS = (
-    Header(name="X-P2P-Term", about="the journal's term", schema={"type": "integer", "minimum": 0}),
+    Header("X-P2P-Term", "the journal's term", {"type": "integer", "minimum": 0}),
     Header(
-        name="X-P2P-Index",
-        about="index of the newest journal entry that the response reflects",
-        schema={"type": "integer", "minimum": 0},
+        "X-P2P-Index", "index of the newest journal entry that the response reflects", {"type": "integer", "minimum": 0}
     ),
     Header(
-        name="X-P2P-Age-Seconds",
-        about="upper bound on the age of the data, in seconds; absent if the node has no copy",
-        schema={"type": "number", "minimum": 0},
+        "X-P2P-Age-Seconds",
+        "upper bound on the age of the data, in seconds; absent if the node has no copy",
+        {"type": "number", "minimum": 0},
         always=False,
     ),
     Header(
-        name="X-P2P-Consistency",
-        about="the consistency that the read achieved",
-        schema={"type": "string", "enum": ["linearizable", "stale"]},
+        "X-P2P-Consistency",
+        "the consistency that the read achieved",
+        {"type": "string", "enum": ["linearizable", "stale"]},
     ),
 )
 KEY_SCHEMA: Mapping[str, Any] = {"type": "string", "pattern": "^[!-~]([ -~]{0,198}[!-~])?$", "maxLength": 200}
 KEY = Header(
-    name="Idempotency-Key",
-    about="a unique name for this write; a repeat with the same key only returns the original response",
-    schema=KEY_SCHEMA,
+    "Idempotency-Key",
+    "a unique name for this write; a repeat with the same key only returns the original response",
+    KEY_SCHEMA,
 )
-KEY_RETURNED = Header(name="Idempotency-Key", about="the write's key, generated if none was given", schema=KEY_SCHEMA)
+KEY_RETURNED = Header("Idempotency-Key", "the write's key, generated if none was given", KEY_SCHEMA)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -173,8 +171,8 @@ class DeclaredAnswer:
     headers: tuple[Header, ...] = ()
 
 
-ETAG = Header(name="ETag", about="changes when the content changes", schema={"type": "string"})
-IF_NONE_MATCH = Header(name="If-None-Match", about="the ETag of the client's copy", schema={"type": "string"})
+ETAG = Header("ETag", "changes when the content changes")
+IF_NONE_MATCH = Header("If-None-Match", "the ETag of the client's copy")
 UNCHANGED = DeclaredAnswer(about="the client's copy is up to date", media="", headers=(ETAG,))
 
 

@@ -75,12 +75,9 @@ class PoolsLoop(Loop):
         self._calls.forget_list(pool)
         self.poke()
 
-    async def run(self) -> None:
-        try:
-            await super().run()
-        finally:
-            await self._calls.close()
-            self._begin_term()
+    async def clean_up(self) -> None:
+        await self._calls.close()
+        self._begin_term()
 
     async def turn(self) -> None:
         self.interval_seconds = INTERVAL_SECONDS

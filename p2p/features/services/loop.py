@@ -24,12 +24,9 @@ class ServiceProbesLoop(Loop):
         self._dispatcher, self._probe = dispatcher, probe
         self._tasks: dict[int, asyncio.Task[None]] = {}  # by the identity of the lease, which the task keeps alive
 
-    async def run(self) -> None:
-        try:
-            await super().run()
-        finally:
-            tasks, self._tasks = self._tasks, {}
-            await cancel_all(list(tasks.values()))
+    async def clean_up(self) -> None:
+        tasks, self._tasks = self._tasks, {}
+        await cancel_all(list(tasks.values()))
 
     async def turn(self) -> None:
         running = {id(lease): lease for lease in self._dispatcher.leases.services() if lease.started_ms is not None}

@@ -9,7 +9,7 @@ from typing import Protocol
 
 from coordination.http.link import Address, LinkBroken, LinkRefused, Links, read_into
 from p2p.filestore.backup.archive import Archive, BadObject, chunk_key, in_parallel, tree_key
-from p2p.transfer.content import digest_of, digests_of, read_fully
+from p2p.transfer.content import digest_of, digests_of
 from p2p.transfer.download import BATCH_SPANS, MOST_BATCH_BYTES, TRIES, Stopped, Unavailable, fetch_tree
 from p2p.transfer.parts import Part, Parts, batches, ranges
 from p2p.transfer.sending.scan import Scanned
@@ -76,9 +76,7 @@ class FolderSource:
 
     def _read(self, part: Part) -> bytes:
         path = self._folder.files[part.object]
-        with path.open("rb") as file:
-            data = read_fully(file.fileno(), part.length, part.offset)
-        if digest_of(data) != part.digest:
+        if (data := part.read_from(path)) is None:
             raise Unavailable(f"{path} changed while it was read")
         return data
 

@@ -7,8 +7,3 @@ against it.
 """
 
 from __future__ import annotations
-
-from p2p.monitoring.prometheus.exposition import Exposition
-from p2p.monitoring.prometheus.parts import Parts
-
-__all__ = ["Exposition", "Parts"]

@@ -88,8 +88,8 @@ def add_files(parts: Parts, page: Renderer) -> None:
     files = parts.files
     page.add("p2p_file_trees", len(files.store.held()))
     page.add("p2p_file_store_bytes", files.store.used_bytes)
-    page.add("p2p_file_fetches", len(files.left))
-    page.add("p2p_file_fetched_bytes_total", files.bytes_fetched)
+    page.add("p2p_file_fetches", len(files.fetches.left))
+    page.add("p2p_file_fetched_bytes_total", files.fetches.bytes_fetched)
     watch = parts.node.loops.get(FileAlertsLoop.name)
     if isinstance(watch, FileAlertsLoop) and watch.short is not None and parts.node.dispatcher.leads:
         page.add("p2p_file_versions_short", watch.short)

@@ -82,6 +82,3 @@ class Parts:
 
     def __post_init__(self) -> None:
         self.counts = EventCounts(self.kinds)
-
-
-__all__ = ["AskReader", "EventCounts", "Parts", "reason_of"]

@@ -25,7 +25,7 @@ from p2p.transfer.sending.omitted import ENVIRONMENT, UNKNOWN, Collector, Ignore
 from p2p.transfer.tree import MAX_ENTRIES, BadTree, shown
 
 OWN, GITS = ".p2pignore", ".gitignore"
-MADE_ANEW = frozenset({
+NEVER_SENT = frozenset({
     ".git", ".hg", ".svn", ".jj", ".bzr", "__pycache__", ".mypy_cache", ".ruff_cache", ".pytest_cache", ".tox", ".nox",
     ".venv", ".ipynb_checkpoints", ".DS_Store",
     ".coordination.log.written", ".work_queue.log.written",  # a node rewrites these with every line of its logs
@@ -136,7 +136,7 @@ class _Choice:
             self._note(
                 *(
                     f"{path}: {line} includes nothing: the path does not exist, or is never uploaded"
-                    for line in file.vain
+                    for line in file.unmatched
                 )
             )
         return self._chosen
@@ -255,7 +255,7 @@ class _Choice:
             self._kept.append(path[:-1])
         inner = []
         for name, entry in entries.items():
-            if name in MADE_ANEW:
+            if name in NEVER_SENT:
                 if name == ".venv":
                     self._add_environment(f"{path}{name}/")
                 continue

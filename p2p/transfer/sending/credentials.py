@@ -11,7 +11,7 @@ import re
 from collections.abc import Mapping
 from pathlib import Path
 
-from p2p.system.portable import READ_NO_FOLLOW
+from p2p.transfer.content import read_start
 
 MAX_BYTES = 64 << 10
 MAX_SEARCHED = 5_000  # with more small files, only those at the top level or with a suspect name are read
@@ -50,17 +50,9 @@ def _is_credential(top: Path, path: bytes, token: str, reads_all: bool) -> bool:
     is_suspect = _SUSPECT_NAME.fullmatch(path.rpartition(b"/")[2]) is not None and not is_dotenv(path)
     if not (is_suspect or reads_all or b"/" not in path):
         return False
-    content = _read(top / os.fsdecode(path))
+    content = read_start(top / os.fsdecode(path), MAX_BYTES)
     text = content.replace(b"\0", b"")  # also finds UTF-16
     if len(token) >= (MIN_TOKEN_CHARS if is_suspect else RANDOM_TOKEN_CHARS) and token.encode() in text:
         return True
     key = _PRIVATE_KEY.search(content) if is_suspect else _PRIVATE_KEY.match(content)
     return bool(key or _USER_TOKEN.fullmatch(text) or _LOGIN_LINE.search(text))
-
-
-def _read(path: Path) -> bytes:
-    try:
-        with os.fdopen(os.open(path, READ_NO_FOLLOW), "rb") as file:
-            return file.read(MAX_BYTES)
-    except OSError:
-        return b""  # the upload reports it

@@ -30,8 +30,8 @@ def checkout_of(folder: Path) -> Path | None:
 
 def listed(folder: Path) -> tuple[list[str], list[str]]:
     """Returns (paths, warnings), including deleted tracked files and nested repositories. Raises GitFails."""
-    fields, warnings = _run(folder, ["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
-    return [path.rstrip("/") for path in fields], warnings
+    text, warnings = _call(folder, ["ls-files", "-z", "--cached", "--others", "--exclude-standard"])
+    return [path.rstrip("/") for path in text.split("\0")[:-1]], warnings
 
 
 def rules(folder: Path, paths: Sequence[str], top: Path) -> list[str | None]:
@@ -40,7 +40,7 @@ def rules(folder: Path, paths: Sequence[str], top: Path) -> list[str | None]:
     # With "./" in front, a name that starts with a colon is not read as pathspec magic.
     given = os.fsencode("".join(f"./{path.rstrip('/')}\0" for path in paths))
     arguments = ["check-ignore", "-z", "--stdin", "--verbose", "--non-matching", "--no-index"]
-    fields, _ = _run(folder, arguments, given, accepted=(0, 1))
+    fields = _call(folder, arguments, given, accepted=(0, 1))[0].split("\0")[:-1]
     if len(fields) != 4 * len(paths):
         raise GitFails("git check-ignore did not respond for every path")
     checkout, top = checkout_of(folder) or folder, top.resolve()
@@ -54,20 +54,17 @@ def rules(folder: Path, paths: Sequence[str], top: Path) -> list[str | None]:
 
 def output(folder: Path, arguments: Sequence[str], *, seconds: float | None = None) -> str:
     """What git prints for these arguments. Raises GitFails, and GitTooSlow after `seconds`."""
-    return _call(folder, arguments, b"", (0,), seconds)[0]
-
-
-def _run(
-    folder: Path, arguments: Sequence[str], given: bytes = b"", *, accepted: Sequence[int] = (0,)
-) -> tuple[list[str], list[str]]:
-    """The NUL-terminated fields that git prints, and its warnings."""
-    text, warnings = _call(folder, arguments, given, accepted, None)
-    return text.split("\0")[:-1], warnings
+    return _call(folder, arguments, seconds=seconds)[0]
 
 
 def _call(
-    folder: Path, arguments: Sequence[str], given: bytes, accepted: Sequence[int], seconds: float | None
+    folder: Path,
+    arguments: Sequence[str],
+    given: bytes = b"",
+    accepted: Sequence[int] = (0,),
+    seconds: float | None = None,
 ) -> tuple[str, list[str]]:
+    """What git prints, and its warnings."""
     environment = {name: value for name, value in os.environ.items() if name not in _ELSEWHERE}
     # The repository's config may name an fsmonitor program, which must not be run.
     command = ["git", "-c", "core.fsmonitor=false", "-C", os.fspath(folder), *arguments]

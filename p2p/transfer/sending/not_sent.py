@@ -19,8 +19,8 @@ from typing import NamedTuple
 
 from coordination.job_warnings import MOST_NAMED, first_of
 from coordination.wording import size_of
-from p2p.system.portable import READ_NO_FOLLOW
-from p2p.transfer.sending.choose import MADE_ANEW, MARKS, OF_ENVIRONMENT, OWN, Chosen
+from p2p.transfer.content import read_start
+from p2p.transfer.sending.choose import MARKS, NEVER_SENT, OF_ENVIRONMENT, OWN, Chosen
 from p2p.transfer.sending.omitted import ENVIRONMENT, LFS, STEP_OUTPUT, Collector, Ignored, Omitted, as_line
 
 LARGE_BYTES = 10_000_000
@@ -30,7 +30,7 @@ MAX_PEEKED = 200  # entries of a directory that are searched for Python files
 POINTER_START = b"version https://git-lfs.github.com/spec/"
 POINTER_BYTES = range(120, 400)  # the three required lines have about 130 bytes; extensions add a few more
 MAX_OPENED = 5_000  # files of that size
-_CACHES = MADE_ANEW | {"node_modules", ".cache", ".pixi", ".hypothesis"}
+_CACHES = NEVER_SENT | {"node_modules", ".cache", ".pixi", ".hypothesis"}
 _NOT_DATA = MARKS | {"raft.db"}  # a directory with one of these is an environment, a cache or a node's data
 
 
@@ -144,14 +144,5 @@ def _has_python_files(directory: Path) -> bool:
 
 
 def _is_pointer(path: Path) -> bool:
-    try:
-        handle = os.open(path, READ_NO_FOLLOW)
-    except OSError:
-        return False  # the upload reports it
-    try:
-        text = os.read(handle, POINTER_BYTES.stop)
-    except OSError:
-        return False
-    finally:
-        os.close(handle)
+    text = read_start(path, POINTER_BYTES.stop)
     return text.startswith(POINTER_START) and b"\noid " in text and b"\nsize " in text

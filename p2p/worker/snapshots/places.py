@@ -12,13 +12,13 @@ from typing import NamedTuple
 
 from coordination.jobs.values.output_paths import outermost
 from p2p.system.job_user import acting
-from p2p.transfer.sending.choose import MADE_ANEW
+from p2p.transfer.sending.choose import NEVER_SENT
 from p2p.worker.folder_scan import ENVIRONMENT_MARKS, NODE_MARKS, Stamp, walk
 from p2p.worker.local_job import LocalJob
 
 OUTPUTS, CHECKPOINTS, DECLARED = b"outputs", b"checkpoints", b"declared"
 HISTORY = b"metrics"  # beside them in the tree of a snapshot: `p2p.features.experiments.metrics.history`
-_NOT_SOURCE = frozenset(map(os.fsencode, MADE_ANEW))
+_NOT_SOURCE = frozenset(map(os.fsencode, NEVER_SENT))
 Listing = dict[bytes, Stamp]
 
 

@@ -37,7 +37,7 @@ log = logging.getLogger(__name__)
 routes = Routes()
 
 NODE = {"node": ("the invited node's id", {"type": "string", "minLength": 1})}
-TOKEN = Header(name="P2P-Join-Token", about="the join token", schema={"type": "string"})
+TOKEN = Header("P2P-Join-Token", "the join token")
 LONGEST_SECONDS = 7 * 86_400
 MOST_ADDRESSES = 3
 MOST_BYTES = 256 << 10

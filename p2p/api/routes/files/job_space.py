@@ -32,16 +32,13 @@ from p2p.api.server.operation import FRESHNESS, Header, Json, fresh, integer, op
 from p2p.api.server.other_nodes import AT_ONCE, gather
 from p2p.api.server.policy import LOCAL, MEMBER, NODE, VIEWER, Policy, Routes
 from p2p.cluster.releases import voters_below
+from p2p.system.tasks import spawn
 from p2p.worker.job_folders import delete_attempts
 
 routes = Routes()
 
 LIMIT = integer("limit", "maximum number of rows in each list", least=1, most=1_000, default=20)
-USER = Header(
-    name=submitter.HEADER,
-    about="the name for the jobs' records, unless a user's token gives it",
-    schema={"type": "string"},
-)
+USER = Header(submitter.HEADER, "the name for the jobs' records, unless a user's token gives it")
 LARGE_TREES = 200  # each node reports the sizes of this many trees
 JOBS_PER_ENTRY = 500
 IN_USE_SECONDS = 4.0
@@ -230,15 +227,12 @@ async def _free_everywhere(node_context: Context, wanted: _ToFree) -> dict[str, 
                     continue
         return {"bytes": 0, "complete": False}
 
-    tasks = {node: asyncio.create_task(free_on(node)) for node in (own, *_others(node_context))}
-    for task in tasks.values():
-        _FREEING.add(task)
-        task.add_done_callback(_FREEING.discard)
+    tasks = {node: spawn(_FREEING, free_on(node)) for node in (own, *_others(node_context))}
     await asyncio.wait(tasks.values(), timeout=FREE_SECONDS)
     return {node: task.result() if task.done() else {"bytes": 0, "complete": False} for node, task in tasks.items()}
 
 
-_FREEING: set[asyncio.Task[dict[str, Any]]] = set()  # the event loop keeps only weak references
+_FREEING: set[asyncio.Task[dict[str, Any]]] = set()
 
 
 def _ask_to_free(address: Address, raw: bytes) -> dict[str, Any]:

@@ -235,6 +235,6 @@ async def room(request: web.Request) -> Json[NodeFilesRoom] | Relayed:
         "trees": len(files.store.held()),
         "used_bytes": files.store.used_bytes,
         "limit_bytes": int(disk.total * files.settings.disk_share),
-        "coming_bytes": sum(files.left.values()),
+        "coming_bytes": sum(files.fetches.left.values()),
     }
     return answer(request, body)

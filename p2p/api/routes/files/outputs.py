@@ -46,20 +46,16 @@ LIMIT = integer("limit", "maximum number of entries", least=0, most=10_000, defa
 PATH = {"path": ("the path of a file in the output folder", {"type": "string", "minLength": 1})}
 
 
-def _text(name: str, about: str) -> Header:
-    return Header(name=name, about=about, schema={"type": "string"})
-
-
-RANGE = _text("Range", "byte range to return (RFC 9110 §14)")
-IF_RANGE = _text("If-Range", "ETag of the partial download; if the file has changed, all of it is returned")
+RANGE = Header("Range", "byte range to return (RFC 9110 §14)")
+IF_RANGE = Header("If-Range", "ETag of the partial download; if the file has changed, all of it is returned")
 SNAPSHOT_AT = "X-P2P-Snapshot-At"
 _FILE_HEADERS = (
-    _text("Content-Disposition", "the file name"),
-    _text("ETag", "changes when the content changes"),
+    Header("Content-Disposition", "the file name"),
+    Header("ETag", "changes when the content changes"),
     Header(
-        name=SNAPSHOT_AT,
-        about="only for a file from a snapshot: when the snapshot was taken, in unix seconds",
-        schema={"type": "number"},
+        SNAPSHOT_AT,
+        "only for a file from a snapshot: when the snapshot was taken, in unix seconds",
+        {"type": "number"},
         always=False,
     ),
 )
@@ -142,7 +138,7 @@ async def listing(request: web.Request) -> Json[JobFiles]:
         206: DeclaredAnswer(
             media=BYTES,
             about="the requested range",
-            headers=(*_FILE_HEADERS, _text("Content-Range", "the byte range of this response")),
+            headers=(*_FILE_HEADERS, Header("Content-Range", "the byte range of this response")),
         ),
     },
     query=(ATTEMPT, RANK, SNAPSHOT),

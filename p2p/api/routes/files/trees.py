@@ -112,7 +112,7 @@ async def take(request: web.Request) -> web.Response:
         raise Problem(400, f"these parts have {size} bytes, and it has {request.content_length}", field="(body)")
     with _body(request), _disk():
         for numbers, length in groups:
-            await files.run(_write, arrival, numbers, await request.content.readexactly(length))
+            await files.run(arrival.write_all, numbers, await request.content.readexactly(length))
         if await request.content.readany():
             raise Problem(400, f"is longer than the {size} bytes of these parts", field="(body)")
     return await _progress(request, arrival)
@@ -137,14 +137,6 @@ def _checked(size: int) -> int:
     if size > MOST_BYTES:
         raise Problem(413, f"these parts have {size} bytes; one request moves at most {MOST_BYTES}", field="parts")
     return size
-
-
-def _write(arrival: Incoming, numbers: list[int], data: bytes) -> None:
-    view, at = memoryview(data), 0
-    for number in numbers:
-        length = arrival.parts[number].length
-        arrival.write(number, view[at : at + length])
-        at += length
 
 
 async def _progress(request: web.Request, arrival: Incoming) -> web.Response:

@@ -58,40 +58,36 @@ FOLLOW = flag("follow", "1: stream new output; the response ends cleanly only wh
 ATTEMPT = integer("attempt", "attempt number; by default the newest", least=1, most=1 << 31)
 RANK = integer("rank", "rank of a gang member", least=0, most=1 << 20)
 NODE = string("node", "node of a gang member")
-RANGE = Header(
-    name="Range",
-    about="a range of byte offsets (RFC 9110 §14); excludes follow, tail, offset and limit",
-    schema={"type": "string"},
-)
+RANGE = Header("Range", "a range of byte offsets (RFC 9110 §14); excludes follow, tail, offset and limit")
 JOB = {"id": ("id of a job, or of an array member (<array>.<index>)", {"type": "string", "minLength": 1})}
 
 
 def _counts(name: str, about: str) -> Header:
-    return Header(name=name, about=about, schema={"type": "integer", "minimum": 0})
+    return Header(name, about, {"type": "integer", "minimum": 0})
 
 
 _LOG_HEADERS = (
     _counts("X-P2P-Attempt", "the attempt that wrote the log; 0 if the job was never placed"),
-    Header(name="X-P2P-Node", about="the node on which the log was written", schema={"type": "string"}),
+    Header("X-P2P-Node", "the node on which the log was written"),
     _counts("X-P2P-Log-Offset", "the offset of the first byte of this text"),
     _counts("X-P2P-Log-Start", "offset of the oldest byte that is still kept"),
     _counts("X-P2P-Log-Size", "total number of bytes written"),
     Header(
-        name=COPIED_AT,
-        about="only for a stored copy that may lack the end of the log: when it was made, in unix seconds",
-        schema={"type": "number"},
+        COPIED_AT,
+        "only for a stored copy that may lack the end of the log: when it was made, in unix seconds",
+        {"type": "number"},
         always=False,
     ),
     Header(
-        name=INCOMPLETE,
-        about="1 if the attempt was lost with its machine, so that the end of the log may be missing",
-        schema={"type": "integer"},
+        INCOMPLETE,
+        "1 if the attempt was lost with its machine, so that the end of the log may be missing",
+        {"type": "integer"},
         always=False,
     ),
     _counts("X-P2P-Term", "the journal's term"),
     _counts("X-P2P-Index", "index of the node's newest journal entry"),
 )
-_CONTENT_RANGE = Header(name="Content-Range", about="the byte range of this response", schema={"type": "string"})
+_CONTENT_RANGE = Header("Content-Range", "the byte range of this response")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

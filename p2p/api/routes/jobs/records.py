@@ -38,6 +38,7 @@ from p2p.api.server import older_releases, owner_filter, ownership
 from p2p.api.server.bodies import (
     SMALL_BYTES,
     decode,
+    decode_text,
     digest_of,
     each_job,
     ids_in,
@@ -68,19 +69,14 @@ routes = Routes(tag="jobs")
 
 MAX_TEXT, MOST_IDS = 200, 300
 JOB = {"id": ("id of a job, an array, or an array member (<array>.<index>)", {"type": "string", "minLength": 1})}
-LOCATION = Header(
-    name="Location", about="URL path of the job; absent for a batch", schema={"type": "string"}, always=False
-)
+LOCATION = Header("Location", "URL path of the job; absent for a batch", always=False)
 USER = Header(
-    name=submitter.HEADER,
-    about="the submitter, for jobs without a `user`; ignored with a user's token; percent-encoded UTF-8, cut to "
+    submitter.HEADER,
+    "the submitter, for jobs without a `user`; ignored with a user's token; percent-encoded UTF-8, cut to "
     f"{submitter.MAX_CHARS} characters",
-    schema={"type": "string"},
 )
 FROM_JOB = Header(
-    name=submitter.JOB_HEADER,
-    about="any value marks jobs that another job submits, which `GET /job_names?last=1` skips",
-    schema={"type": "string"},
+    submitter.JOB_HEADER, "any value marks jobs that another job submits, which `GET /job_names?last=1` skips"
 )
 # Clients add this field automatically, so a submission that is repeated after a commit or an edit is still the same.
 _GIT = re.compile(rb', ?"git": ?\{(?:"(?:commit|branch|dirty)": ?(?:"(?:[^"\\]|\\.){0,3000}+"|true|false),? ?){1,3}\}')
@@ -185,13 +181,8 @@ def _trace_of(request: web.Request) -> dict[str, str]:
 
 def _split(raw: bytes, *, packed: bool) -> tuple[bool, Any]:
     """Returns (is a batch, the job or jobs). A large JSON batch is parsed lazily."""
-    if not packed and len(raw) > SMALL_BYTES:
-        try:
-            text = raw.decode("utf-8")
-        except UnicodeDecodeError as error:
-            raise Problem(400, f"is not UTF-8: {error.reason} at byte {error.start}", field="(body)") from None
-        if is_batch_text(text):
-            return True, each_job(text)
+    if not packed and len(raw) > SMALL_BYTES and is_batch_text(text := decode_text(raw)):
+        return True, each_job(text)
     body = decode(raw, packed=packed)
     if isinstance(body, list):
         raise Problem(400, 'must be an object; a batch is {"jobs": […]}', field="(body)")

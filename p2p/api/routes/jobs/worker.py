@@ -25,6 +25,7 @@ from p2p.api.server.context import answer, context
 from p2p.api.server.errors import Problem
 from p2p.api.server.operation import Json, Link, operation
 from p2p.api.server.policy import NODE, Policy, Routes
+from p2p.api.server.relay import listens
 from p2p.worker.reports.small_files import MAX_CHECKPOINT_BYTES, MAX_PROGRESS_BYTES, MAX_RESULT_BYTES
 
 routes = Routes()
@@ -32,6 +33,9 @@ routes = Routes()
 MAX_ITEMS = 10_000
 JobId = Annotated[Text, Field(min_length=1, max_length=64)]
 Attempt = Annotated[Whole, Field(ge=1, le=1 << 31)]
+StartedAt = Annotated[
+    Number | None, Field(ge=0, le=32_503_680_000, description="start time of the process, unix seconds")
+]
 
 
 class Gpu(StrictModel):
@@ -101,9 +105,7 @@ class BeatBody(StrictModel):
     checkpoint: Any = Field(
         None, description="any JSON value; given to the next attempt, unless this one ends with another checkpoint"
     )
-    started_at: Number | None = Field(
-        None, ge=0, le=32_503_680_000, description="start time of the process, unix seconds"
-    )
+    started_at: StartedAt = None
     cpu_seconds: Number | None = Field(
         None,
         ge=0,
@@ -127,9 +129,7 @@ class CompleteBody(StrictModel):
     attempt: Attempt = Field(description="attempt number")
     worker: ShortWord = Field(description="the worker's name")
     result: Any = Field(None, description="any JSON value; kept with the job")
-    started_at: Number | None = Field(
-        None, ge=0, le=32_503_680_000, description="start time of the process, unix seconds"
-    )
+    started_at: StartedAt = None
     exit_code: Whole = Field(0, ge=0, le=0, description="exit code of the process")
 
     def done(self) -> AttemptDone:
@@ -149,9 +149,7 @@ class FailBody(StrictModel):
         None, description="exit code of the process, or the negated number of the signal that killed it"
     )
     retryable: bool = Field(True, description="whether the job may be retried")
-    started_at: Number | None = Field(
-        None, ge=0, le=32_503_680_000, description="start time of the process, unix seconds"
-    )
+    started_at: StartedAt = None
     cause: Annotated[str, Field(pattern=r"^[a-z_]{1,40}$")] = Field("exit", description="machine-readable cause")
     gpu_memory_mb: Whole = Field(
         0, ge=0, le=10_000_000, description="memory of the attempt's smallest GPU; 0 if it had none"
@@ -223,12 +221,9 @@ async def claim(request: web.Request, body: ClaimBody) -> Json[Claimed]:
     free = replace(body.resources.offer(body.worker), features=frozenset([*body.features, EXTERNAL]) - {"secrets"})
     total = body.capacity.offer(body.worker) if body.capacity else None
     dispatcher.placement.update_capacity(WorkerCapacity(free, total, body.max_jobs))
-    transport = request.transport
-
-    def gone() -> bool:
-        return transport is None or transport.is_closing() or context(request).stopping.is_set()
-
-    jobs, notices = await dispatcher.placement.claim(body.worker, wait_seconds=body.wait_seconds, gone=gone)
+    jobs, notices = await dispatcher.placement.claim(
+        body.worker, wait_seconds=body.wait_seconds, gone=lambda: not listens(context(request), request)
+    )
     claimed = cast(list[ClaimedJob], jobs)  # their keys come from the JSON of their specs
     return answer(request, {"jobs": claimed, "cancel": _shown_notices(notices)})
 

@@ -12,11 +12,13 @@ import asyncio
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from datetime import UTC, datetime
 from enum import StrEnum
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
 from coordination.alert_catalogue import NODE_DEAD, AlertName
 from coordination.alerts import AlertBook
 from coordination.leader.dispatcher import Dispatcher
+from coordination.wording import count
+from p2p.cluster.cluster import Cluster
 from p2p.cluster.membership.member import Member, State
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.monitoring.alerting.detectors.repair_lines import RepairLines
@@ -50,18 +52,6 @@ _IN_WORDS = {  # the problem and the remedy
 }
 
 
-class Members(Protocol):
-    @property
-    def given_up(self) -> Collection[tuple[str, str]]:
-        """(id, boot) of dead nodes whose vote an operator removed."""
-        ...
-
-    def members(self) -> list[Member]: ...
-    def voting(self) -> Collection[str]: ...
-    def last_seen_age(self, node: NodeId) -> float | None: ...
-    def capabilities_of(self, node: str) -> Mapping[str, Any] | None: ...
-
-
 class Death(NamedTuple):
     """`boot` identifies the node's process. It is "" if the node has not been seen since a full restart."""
 
@@ -72,7 +62,7 @@ class Death(NamedTuple):
 class DeadNodes:
     def __init__(
         self,
-        cluster: Members,
+        cluster: Cluster,
         dispatcher: Dispatcher,
         alerts: AlertBook,
         repair: RepairLines | None = None,
@@ -221,10 +211,7 @@ def _in_words(models: Iterable[str]) -> str:
     """``4 GPUs (NVIDIA H100, NVIDIA L4)``; empty if there are none."""
     found = list(models)
     named = ", ".join(sorted(set(found) - {""}))
-    return f"{len(found)} GPU{'s' if len(found) != 1 else ''}{f' ({named})' if named else ''}" if found else ""
-
-
-__all__ = ["DeadNodes", "Members"]
+    return count(len(found), "GPU") + (f" ({named})" if named else "") if found else ""
 
 
 class DeadNodeProbe:

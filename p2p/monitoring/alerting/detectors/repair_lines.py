@@ -77,6 +77,3 @@ class RepairLines:
         """Wraps the command in ssh unless the node is on this machine."""
         host, own = self._hosts.get(node), (self._address() or "").rpartition(":")[0]
         return command if host is None or host == own else f"ssh {shlex.quote(host.strip('[]'))} {shlex.quote(command)}"
-
-
-__all__ = ["RepairLines"]

@@ -20,14 +20,14 @@ from typing import NamedTuple
 import msgpack
 
 from p2p.system.portable import READ_NO_FOLLOW
-from p2p.transfer.sending.choose import MADE_ANEW
+from p2p.transfer.sending.choose import NEVER_SENT
 from p2p.worker.folder_layout import JUPYTER
 from p2p.worker.folder_scan import ENVIRONMENT_MARKS, NODE_MARKS, UNKNOWN, Stamp, read_manifest, walk
 from p2p.worker.local_job import LocalJob
 
 MANIFEST = "work.manifest"
 TICK_SECONDS, MAX_TICK_WAITS = 0.001, 20  # the kernel's clock for file times advances at least every 10 ms
-CACHES = MADE_ANEW | {
+CACHES = NEVER_SENT | {
     "node_modules", "__pypackages__", ".eggs", ".cache", ".npm", ".nv", ".triton", ".hypothesis", "dask-worker-space",
     "dask-scratch-space",
 }  # fmt: skip

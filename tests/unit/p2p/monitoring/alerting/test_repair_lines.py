@@ -67,11 +67,11 @@ class Voters:
 def test_no_leader_message_names_missing_voters_and_a_start_command() -> None:
     repair = RepairLines(lambda: "h:1", lambda _: {"pid": 1, "start": "cd /srv && p2pctl node start"})
     repair.note([member("n3", "h", caps="1")])
-    assert no_leader_text(Voters("n2", "n3"), repair)() == (
+    assert no_leader_text(Voters("n2", "n3"), repair) == (
         "there is no leader: n2 and n3 do not respond, and a majority needs 1 of them. Nothing can be submitted; "
         "running jobs continue. Start one again: cd /srv && p2pctl node start"
     )
-    assert "enough voters are reachable" in no_leader_text(Voters("n2"), repair)()
+    assert "enough voters are reachable" in no_leader_text(Voters("n2"), repair)
 
 
 class ClockReadings:
