@@ -17,7 +17,7 @@ from coordination.events import Event, EventBus
 from coordination.events import EventType as E
 from coordination.leader import quota_rules
 from coordination.leader.attempt_reports import AttemptReports
-from coordination.leader.attempts import AWAY, Attempts
+from coordination.leader.attempts import Attempts
 from coordination.leader.core import LeaderCore
 from coordination.leader.file_queries import FileQueries
 from coordination.leader.files.holders import FileHolders
@@ -34,7 +34,7 @@ from coordination.leader.waiting_jobs import WaitingJobs
 from coordination.scheduling.planner import PlanPolicy
 
 NODES_FAULT = frozenset({"exit", "spawn_failed"})  # failure causes that may be the node's fault
-LAPSES = frozenset({AWAY, "timeout", "never_started", "no_sign_of_life"})
+MUST_STOP = frozenset({"timeout", "never_started", "no_sign_of_life"})  # lapses after which no attempt is resumed
 
 
 @dataclass(kw_only=True, eq=False, repr=False)
@@ -122,7 +122,7 @@ class Dispatcher(LeaderCore):
                     for hook in self.hooks.job_completed:
                         hook(job)
             elif type is E.WORK_FAILED or type is E.WORK_RETRIED:
-                must_end = fields["cause"] in LAPSES - {AWAY} or fields["job"] in self.leases.gangs
+                must_end = fields["cause"] in MUST_STOP or fields["job"] in self.leases.gangs
                 if _may_be_the_nodes_fault(fields["cause"], self.leases.by_job.get(fields["job"])):
                     self.maintenance.ended(fields["worker"], fields["job"], well=False)
                 self.attempts.give_up(fields["job"], tell=must_end)

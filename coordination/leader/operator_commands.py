@@ -7,7 +7,6 @@ thread processes one. `state_machine` defines the effect on each job, and `coord
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
 
 from coordination.access.callers import CALLER
 from coordination.errors import Refused
@@ -65,22 +64,9 @@ class OperatorCommands:
         now = self._leader.now_ms()
         since, total = max(now - max_age_ms, 0), 0
         cursor: tuple[int, int] | None = (now, 1 << 62)
+        failed = partial(QueueReader.failed, kind=kind, group=group, array=array, error=error, user=user)
         while cursor is not None and total < limit:
-            until = cursor
-
-            def read(reader: QueueReader, until: tuple[int, int] = until) -> Any:
-                return reader.failed(
-                    kind=kind,
-                    group=group,
-                    array=array,
-                    since_ms=since,
-                    until=until,
-                    limit=RETRY_SLICE,
-                    error=error,
-                    user=user,
-                )
-
-            ids, cursor = await self._leader.ask(read)
+            ids, cursor = await self._leader.ask(partial(failed, since_ms=since, until=cursor, limit=RETRY_SLICE))
             if ids:
                 command = c.RetryMany(self._leader.now_ms(), tuple(ids[: limit - total]))
                 total += len(await self._leader.propose(command))

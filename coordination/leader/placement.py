@@ -16,8 +16,8 @@ from coordination.leader.proposals import (
     after_events,
 )
 from coordination.leader.rounds import HUNG_UP, PlacementRounds, WorkerCapacity
+from coordination.queue.pending_lanes import ChangedLanes, GivenUp
 from coordination.queue.specs import parsed
-from coordination.queue.state_machine import ChangedLanes, GivenUp
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fair_share import FairShares
 from coordination.scheduling.planner import Planner, PlanPolicy
@@ -219,9 +219,9 @@ class Placement:
     def _look(self, limit: int, since: int) -> Seen:
         """Runs on the apply thread."""
         began = self._leader.took_over_ms
-        changed = self._state.changed_lanes(limit, since)
+        changed = self._state.lanes.changed(limit, since)
         is_new = self._leader.steady_ms() - began < LONGEST_ENDING_MS
-        given_up = self._state.given_up(changed.lanes, began - LONGEST_ENDING_MS, began) if is_new else []
+        given_up = self._state.lanes.given_up(changed.lanes, began - LONGEST_ENDING_MS, began) if is_new else []
         return Seen(limit, since, changed, given_up)
 
     def _still_ends(self, gone: GivenUp) -> bool:

@@ -140,10 +140,6 @@ async def decide_retries(leader: LeaderCore, items: tuple[c.AttemptDone, ...]) -
 def _decide(leader: LeaderCore, done: c.AttemptDone, job: TriedJob, *, whole: bool) -> c.AttemptDone:
     ran_ms = leader.now_ms() - done.started_ms if done.started_ms else 0
     alone = not leader.leases.by_worker.get(done.worker, {}).keys() - {done.id}
-    return decide(done, job, _fitting(leader, job, whole=whole), ran_ms=ran_ms, alone=alone)
-
-
-def _fitting(leader: LeaderCore, job: TriedJob, *, whole: bool) -> FittingNodes:
     need, nodes = need_of(job.requires), leader.rounds.planner.candidates.nodes
     names = frozenset(name for name, node in nodes.items() if node.admits(need) is not None)
-    return FittingNodes(names, need.nodes, whole)
+    return decide(done, job, FittingNodes(names, need.nodes, whole), ran_ms=ran_ms, alone=alone)

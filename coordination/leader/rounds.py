@@ -26,8 +26,9 @@ from coordination.jobs.lane import ONE_CPU, Head, lane_key
 from coordination.leader.endings import Endings
 from coordination.leader.leases import Lease, LeaseTable
 from coordination.queue import commands as c
+from coordination.queue.pending_lanes import ChangedLanes, ReadyLane
 from coordination.queue.specs import StoredSpec
-from coordination.queue.state_machine import ChangedLanes, Claimed, ReadyLane
+from coordination.queue.state_machine import Claimed
 from coordination.reads.reader import HeldRow
 from coordination.scheduling.fit import NO_END, Need, Offer, need_of
 from coordination.scheduling.late_features import LateFeatures
@@ -632,6 +633,3 @@ def for_worker(job: Claimed, gpus: Iterable[str]) -> dict[str, Any]:
 def _resumes(job: Claimed) -> bool:
     """Whether a job continues from files that an earlier attempt has saved."""
     return bool(job.saved) or any(snapshot.resumes for snapshot in job.snapshots)
-
-
-__all__ = ["PlacementRounds", "Parked", "WorkerCapacity", "for_worker", "master_port"]

@@ -1,4 +1,4 @@
-"""Opens ``state.db`` and checkpoints its SQLite write-ahead log (WAL).
+"""Opens ``state.db``, checkpoints its SQLite write-ahead log (WAL), and loads the ``.sql`` files of this package.
 
 `state_machine` owns the rows, and `p2p.raft.journal.checkpoints` decides when to checkpoint.
 """
@@ -6,14 +6,20 @@
 from __future__ import annotations
 
 import errno
+import re
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import cache
+from importlib import resources
 from pathlib import Path
 
 import apsw
 
 KEPT_LOG_BYTES = 32 << 20  # a WAL file up to this size is reused, and a larger one is truncated
 _FAILED_SYNC = (apsw.SQLITE_IOERR_FSYNC, apsw.SQLITE_IOERR_DIR_FSYNC)
+_NAME = re.compile(r"^-- name: (\w+)", re.MULTILINE)
+_ALSO = "-- also:"
+_TO = re.compile(r"^-- to: (\d+)$", re.MULTILINE)
 
 
 class QueueFile:
@@ -117,3 +123,38 @@ def found_no_room(error: BaseException, system_errno: int) -> bool:
     if isinstance(error, apsw.IOError) and getattr(error, "extendedresult", 0) not in _FAILED_SYNC:
         return system_errno in (errno.ENOSPC, errno.EDQUOT)
     return isinstance(error, apsw.FullError)
+
+
+@cache
+def statements() -> dict[str, str]:
+    """The named statements of ``queries.sql`` (as in ``procrastinate/sql/``)."""
+    parts = _NAME.split(_script("queries.sql"))[1:]
+    named: dict[str, str] = {}
+    for name, body in zip(parts[::2], parts[1::2], strict=True):
+        _, _, statement = body.partition("\n")
+        assert name not in named, f"queries.sql names {name} twice"
+        named[name] = " ".join(statement.split())
+    return named
+
+
+@cache
+def migrations() -> dict[int, str]:
+    """The migration scripts: version -> the script that leads to it from the version before."""
+    parts = _TO.split(_script("migrations.sql").partition(_ALSO)[0])[1:]
+    return {int(version): script for version, script in zip(parts[::2], parts[1::2], strict=True)}
+
+
+@cache
+def additions() -> str:
+    """The script that creates any missing tables that were added without a new schema version."""
+    return _script("migrations.sql").partition(_ALSO)[2]
+
+
+@cache
+def schema() -> str:
+    """The script that creates an empty queue."""
+    return _script("schema.sql")
+
+
+def _script(name: str) -> str:
+    return resources.files("coordination.queue").joinpath(name).read_text(encoding="utf-8")

@@ -121,7 +121,7 @@ class PendingLanes:
 
     # -- queries from placement ----------------------------------------------------------------------------------------
 
-    def changed(self, limit: int, since: int) -> ChangedLanes:
+    def changed(self, limit: int, since: int = 0) -> ChangedLanes:
         """The lanes that changed after an earlier result's `upto`, each with its first `limit` jobs, or all non-empty
         lanes if `since` is too old. Callers keep their own position, so they do not affect each other."""
         whole = not self._forgotten < since <= self._newest

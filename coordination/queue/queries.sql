@@ -200,9 +200,9 @@ ORDER BY ready_ms, seq LIMIT ?
 -- name: next_due | when the next waiting job is due
 SELECT min(ready_ms) FROM jobs INDEXED BY jobs_due WHERE state = 'waiting' AND blockers = 0
 
--- name: wake_job | make a waiting job pending
+-- name: wake_job | make a waiting job pending, and return its `job_row` from before, without a worker
 UPDATE jobs SET state = 'pending', moves = moves + 1, reason = NULL WHERE seq = ?
-RETURNING id, kind, grp, shape, attempt, moves
+RETURNING seq, id, kind, grp, 'waiting', shape, attempt, failures, max_attempts, backoff_ms, moves - 1, NULL, ready_ms, blockers, started_ms
 
 -- name: set_blockers | set the number of unfinished dependencies
 UPDATE jobs SET blockers = ? WHERE seq = ?

@@ -47,7 +47,7 @@ class StoredSpec(SpecFields, GridFields, _Sources, total=False):
     awaits: list[str]  # see `gates`
     publisher: Publisher
     published: int
-    resumed: Resumed  # see `tables.resume_notes`
+    resumed: Resumed  # see `tables.resume_checks`
     template: dict[str, list[str]]  # this and `indirect`: see `coordination.jobs.provenance`
     indirect: bool
     own_limit: bool  # the time limit is not that of its kind

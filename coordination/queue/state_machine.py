@@ -27,14 +27,13 @@ from coordination.errors import Refused
 from coordination.events import Event
 from coordination.events import EventType as E
 from coordination.jobs.field_types import is_exit_code_of
-from coordination.jobs.lane import Head
 from coordination.jobs.states import FINISHED, IN_PROGRESS, NOT_STARTED, JobState
 from coordination.jobs.values import services
 from coordination.queue import commands as c
 from coordination.queue import publishing, retry, traits
 from coordination.queue.arrays import MOST_AT_ONCE, UNFINISHED, Array, ArrayTable
 from coordination.queue.bulk import Bulk, are_alike
-from coordination.queue.database import QueueFile, fold_in
+from coordination.queue.database import QueueFile, additions, fold_in, migrations, schema, statements
 from coordination.queue.dependencies import (
     DID_NOT_FAIL,
     LIST,
@@ -51,16 +50,12 @@ from coordination.queue.entry_events import EntryEvents
 from coordination.queue.gates import NO_FILES, Gates
 from coordination.queue.keys import REFUSED
 from coordination.queue.parts import Made, Parts, cut, is_blind, made_of, not_made, share_keys, without
-from coordination.queue.pending_lanes import ChangedLanes as ChangedLanes
-from coordination.queue.pending_lanes import GivenUp as GivenUp
 from coordination.queue.pending_lanes import PendingLanes
-from coordination.queue.pending_lanes import ReadyLane as ReadyLane
 from coordination.queue.pruning import Pruning
 from coordination.queue.rows import rows_as
-from coordination.queue.sql import additions, migrations, schema, statements
 from coordination.queue.tables import access as access_table
 from coordination.queue.tables import audit as audit_table
-from coordination.queue.tables import deleted_files, kept_jobs, resume_notes
+from coordination.queue.tables import deleted_files, kept_jobs
 from coordination.queue.tables import logs as log_table
 from coordination.queue.tables import metrics as metric_table
 from coordination.queue.tables import resume_checks as resume_check_table
@@ -226,7 +221,7 @@ class QueueState:
             c.DropSnapshots: lambda _, command: self._snapshots.drop_spare(command),
             c.KeepLogs: lambda index, command: log_table.add(self._run, command),
             c.ReachRungs: lambda _, command: rung_table.reach(self._run, self._arrays, command),
-            c.NoteResume: lambda _, command: resume_notes.add(self._run, command),
+            c.NoteResume: lambda _, command: resume_check_table.add_note(self._run, command),
             c.KeepResumeChecks: self._on_keep_resume_checks,
             c.SettleNotifications: lambda _, command: self._notifications.settle(command),
             c.Audit: lambda _, command: audit_table.add(self._run, command),
@@ -254,10 +249,10 @@ class QueueState:
         self.mark = self._mark = (0, 0)  # the newest index at a multiple of MARK_EVERY, and a digest
         # A digest of the entries' events and counters since the last mark, and the number of those entries.
         self._digest = self._digested = 0
-        self._lanes = PendingLanes(self._run, self._db.executemany, self._q, self._change_numbers)
-        self._pruning = Pruning(self._run, self._q, self._count, self._arrays, self._deps, self._lanes)
+        self.lanes = PendingLanes(self._run, self._db.executemany, self._q, self._change_numbers)
+        self._pruning = Pruning(self._run, self._q, self._count, self._arrays, self._deps, self.lanes)
         # Counters that other threads may read as hints. Each is a single integer, so a read is never torn.
-        self.pending_total = sum(self._lanes.pending.values())
+        self.pending_total = sum(self.lanes.pending.values())
         self.waiting_total = self._count("waiting")
         self.unfinished_total = sum(self._count(state) for state in (*NOT_STARTED, *IN_PROGRESS))
         self._history: list[tuple[Any, ...]] = []  # buffered until the end of the current entry
@@ -398,7 +393,7 @@ class QueueState:
         for (*jobs, _), (left,) in zip(counts, many(self._q["add_count"], counts).fetchall(), strict=True):
             if not left:
                 run("DELETE FROM counts WHERE state = ? AND kind = ? AND grp = ?", jobs)
-        self._lanes.flush()
+        self.lanes.flush()
         if self._minutes:
             many(self._q["add_minute"], [(*what, n) for what, n in self._minutes.items()])
             many(self._q["add_total"], [(*what, n) for (_, *what), n in self._minutes.items()])
@@ -435,28 +430,16 @@ class QueueState:
 
     # -- bookkeeping shared by every transition ---------------------------------------------------------------------
 
-    def _moved(
-        self,
-        *,
-        seq: int,
-        n: int,
-        old: str,
-        new: JobState,
-        kind: str,
-        group: str,
-        shape: int,
-        attempt: int,
-        worker: str | None,
-        reason: str | None,
-    ) -> None:
-        """Records one transition in the history and the counters. A transition that is not in `EDGES` is a bug."""
-        assert (old, new) in EDGES, f"job {seq}: {old} -> {new} is not a transition"
-        state = new.value
-        self._history.append((seq, n, self.now_ms, state, attempt, worker, reason))
+    def _moved_on(self, row: _Row, new: JobState, reason: str | None) -> None:
+        """Records a job's next transition in the history and the counters. One that is not in `EDGES` is a bug. `row`
+        is as it was before, except for a worker that changes with the transition."""
+        assert (row.state, new) in EDGES, f"job {row.seq}: {row.state} -> {new} is not a transition"
+        n, state = row.moves + 1, new.value
+        self._history.append((row.seq, n, self.now_ms, state, row.attempt, row.worker, reason))
         if n > MAX_HISTORY:
-            self._run(self._q["trim_history"], (seq, n - MAX_HISTORY + 10))
-        self._recount(old, state, kind, group, shape, 1)
-        self._arrays.moved(seq, old, state)
+            self._run(self._q["trim_history"], (row.seq, n - MAX_HISTORY + 10))
+        self._recount(row.state, state, row.kind, row.group, row.shape, 1)
+        self._arrays.moved(row.seq, row.state, state)
 
     def _recount(self, old: str, new: str, kind: str, group: str, shape: int, n: int) -> None:
         """Updates the counters for `n` jobs that change state."""
@@ -467,33 +450,17 @@ class QueueState:
         """Adds `n`, which may be negative, to the counters of this state."""
         self._counts[(state, kind, group)] += n
         if state == "pending":
-            self._lanes.add_pending(shape, n)
+            self.lanes.add_pending(shape, n)
             self.pending_total += n
         self.waiting_total += n * (state == "waiting")
         self.unfinished_total += n * (state not in FINISHED)
-
-    def _moved_on(self, row: _Row, new: JobState, reason: str | None) -> None:
-        """Records the next transition of a job. `row` is as it was before, except for a worker that changes with the
-        transition."""
-        self._moved(
-            seq=row.seq,
-            n=row.moves + 1,
-            old=row.state,
-            new=new,
-            kind=row.kind,
-            group=row.group,
-            shape=row.shape,
-            attempt=row.attempt,
-            worker=row.worker,
-            reason=reason,
-        )
 
     def _reshape(self, row: _Row, requires: str, *, asked: str | None, failed_on: str | None) -> _Row:
         """Changes a job's requirements. `asked` holds the submitted ones, or is None if `requires` are those. The job
         must not be pending, because pending jobs are counted by shape."""
         assert row.state != S.PENDING, f"job {row.id} is pending"
-        shape = self._lanes.add_job(requires)
-        self._lanes.remove_job(row.shape)
+        shape = self.lanes.add_job(requires)
+        self.lanes.remove_job(row.shape)
         self._run(self._q["reshape_job"], (shape, asked, failed_on, row.seq))
         return row._replace(shape=shape)
 
@@ -638,7 +605,7 @@ class QueueState:
     def _make_alike(self, jobs: Sequence[c.NewJob]) -> Made:
         """A bulk version of `_insert` and `_write_new` for the jobs of a sweep."""
         first, many, ids = jobs[0], len(jobs), [job.id for job in jobs]
-        shape = self._lanes.add_job(first.requires, many)
+        shape = self.lanes.add_job(first.requires, many)
         self._bulk.insert_alike(self._seq + 1, jobs, shape, self.now_ms)
         self._notifications.watch(self._seq + 1, jobs)
         self._seq += many
@@ -757,7 +724,7 @@ class QueueState:
             job.kind,
             job.group,
             state,
-            self._lanes.add_job(job.requires),
+            self.lanes.add_job(job.requires),
             job.priority,
             job.max_attempts,
             job.backoff_ms,
@@ -881,20 +848,6 @@ class QueueState:
         array = self._arrays.unmade(job_id)
         return no_job(job_id, array.id if array is not None else None)
 
-    # -- queries from placement ----------------------------------------------------------------------------------------
-
-    def changed_lanes(self, limit: int, since: int = 0) -> ChangedLanes:
-        """See `PendingLanes.changed`."""
-        return self._lanes.changed(limit, since)
-
-    def heads(self, shape: int, limit: int) -> list[Head]:
-        """See `PendingLanes.heads`."""
-        return self._lanes.heads(shape, limit)
-
-    def given_up(self, lanes: Iterable[ReadyLane], since_ms: int, upto_ms: int) -> list[GivenUp]:
-        """See `PendingLanes.given_up`."""
-        return self._lanes.given_up(lanes, since_ms, upto_ms)
-
     # -- claim, begin, finish ----------------------------------------------------------------------------------------
 
     def _on_claim(self, index: int, command: c.Claim, workers: list[str] | None = None) -> list[Claimed]:
@@ -920,7 +873,7 @@ class QueueState:
             ("kind", "attempt", "worker", "timeout_ms", "waited_ms", "workers"),
             _rows(jobs.id, jobs.kind, jobs.attempt, repeat(worker), jobs.timeout_ms, jobs.waited_ms, repeat(workers)),
         )
-        requires = map(self._lanes.requires.__getitem__, jobs.shape)
+        requires = map(self.lanes.requires.__getitem__, jobs.shape)
         saved = [self._files.saved_by(seq) if attempt > 1 else () for seq, attempt in _rows(jobs.seq, jobs.attempt)]
         snapshots = [
             self._snapshots.to_restore(seq, has_checkpoint=checkpoint is not None) if attempt > 1 else ()
@@ -950,7 +903,7 @@ class QueueState:
     def _member(self, row: _Row, worker: str) -> tuple[int, str] | None:
         """A worker's (rank, state) in the job's newest attempt, or None if it has no part in it. The rank is -1 for a
         job that is not a gang."""
-        if row.worker is not None and traits.may_be_gang(self._lanes.requires[row.shape]):
+        if row.worker is not None and traits.may_be_gang(self.lanes.requires[row.shape]):
             found = self._run(self._q["member_of"], (row.seq, row.attempt, worker)).fetchone()
             if found is not None:
                 return cast(tuple[int, str], found)
@@ -1071,7 +1024,7 @@ class QueueState:
             and row.worker == item.worker
             and row.state in IN_PROGRESS
             and row.moves < MAX_HISTORY - 1
-            and traits.is_ordinary(row.max_attempts, self._lanes.requires[row.shape])
+            and traits.is_ordinary(row.max_attempts, self.lanes.requires[row.shape])
         )
 
     def _finish_attempt(self, row: _Row | None, item: c.AttemptDone, command: c.Finish) -> Refused | None:
@@ -1098,7 +1051,7 @@ class QueueState:
             return None  # a repeated report
         if item.ok and row.is_service and rank <= 0:
             item = retry.as_failure(item)
-        if item.ok and traits.may_publish(self._lanes.requires[row.shape]):
+        if item.ok and traits.may_publish(self.lanes.requires[row.shape]):
             item = publishing.publish(self._run, self._files, row.seq, item, self.now_ms)
         if not item.ok and item.checkpoint is not None and (rank <= 0 or not command.inherits):
             self._run(self._q["leave_checkpoint"], (item.checkpoint, row.seq))
@@ -1248,12 +1201,12 @@ class QueueState:
     def _hint(self, row: _Row, hints: _Hints, worker: str, above_mb: int) -> _Row:
         """Adds hints to the requirements of a failed job, for its next attempt: to avoid the workers where it failed,
         and, with `above_mb`, to use GPUs of more memory than that. Placement ignores hints that no node satisfies."""
-        if not worker or len(self._lanes.requires) >= MAX_HINTED_SHAPES:
+        if not worker or len(self.lanes.requires) >= MAX_HINTED_SHAPES:
             return row
         before = json.loads(hints.failed_on) if hints.failed_on else []
         failed_on = [*(name for name in before if name != worker), worker][-MAX_AVOIDED:]
-        shape = json.loads(self._lanes.requires[row.shape])
-        asked = hints.asked or self._lanes.requires[row.shape]
+        shape = json.loads(self.lanes.requires[row.shape])
+        asked = hints.asked or self.lanes.requires[row.shape]
         shape["avoid"] = sorted(failed_on)
         if above_mb > shape.get("gpu_memory_above_mb", 0):
             shape["gpu_memory_above_mb"] = above_mb
@@ -1416,7 +1369,7 @@ class QueueState:
         return released
 
     def _is_interactive(self, row: _Row) -> bool:
-        return traits.is_interactive(self._lanes.requires[row.shape])
+        return traits.is_interactive(self.lanes.requires[row.shape])
 
     def _release(self, row: _Row, reason: str) -> None:
         """Returns a job to pending without counting its attempt. An interactive job that has started fails instead."""
@@ -1548,20 +1501,9 @@ class QueueState:
         return len(due)
 
     def _wake(self, seq: int) -> None:
-        job_id, kind, group, shape, attempt, moves = cast(Any, self._run(self._q["wake_job"], (seq,)).fetchone())
-        self._moved(
-            seq=seq,
-            n=moves,
-            old="waiting",
-            new=S.PENDING,
-            kind=kind,
-            group=group,
-            shape=shape,
-            attempt=attempt,
-            worker=None,
-            reason=None,
-        )
-        self._tell(E.WORK_QUEUED, job_id, kind, state="pending")
+        row = _Row(*cast(Any, self._run(self._q["wake_job"], (seq,)).fetchone()))
+        self._moved_on(row, S.PENDING, None)
+        self._tell(E.WORK_QUEUED, row.id, row.kind, state="pending")
 
     def _on_bind(self, index: int, command: c.Bind) -> None:
         seq, problem = command.seq, command.problem

@@ -45,12 +45,11 @@ from coordination.jobs.schedules import ScheduleRecord
 from coordination.jobs.values.indexes import parse
 from coordination.queue.arrays import STATES, standing
 from coordination.queue.commands import NewJob
+from coordination.queue.database import statements
 from coordination.queue.dependencies import LIST
 from coordination.queue.specs import StoredSpec, parsed
-from coordination.queue.sql import statements
 from coordination.queue.tables import audit as audit_table
 from coordination.queue.tables import resume_checks as resume_check_table
-from coordination.queue.tables import resume_notes
 from coordination.queue.tables import rungs as rung_table
 from coordination.queue.tables.access import AccessReads
 from coordination.queue.tables.kept_jobs import RetentionReads
@@ -330,7 +329,7 @@ class QueueReader:
             record["published"] = carried["published"]
         if "depends_on_list" in carried:
             self._add_list(record, carried["depends_on_list"])
-        return resume_notes.show(record, carried)
+        return resume_check_table.show_note(record, carried)
 
     def _add_list(self, record: JobRecord, number: int) -> None:
         """The dependencies of a job that names a list of them, see `coordination.queue.dependencies`."""

@@ -2,22 +2,28 @@
 
 The key becomes the job's `unique_key`, so the queue itself keeps two concurrent submissions from both creating it. Jobs
 are looked up in their order, because the key of each includes the ids that its dependencies have after their lookup.
-`partial_arrays` completes an array that lacks some results, and `refreshes` lets a rerun replace a result.
+
+If an array lacks the results of some members, those run again under their own ids, so later steps and early stopping
+still see one array. They get the resources and limits of the new submission, which the user may have raised because of
+the failure.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+import json
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any
 
 from coordination.errors import Refused
+from coordination.job_warnings import first_of
 from coordination.jobs import cache_keys
+from coordination.jobs.compound_fields import Source
 from coordination.jobs.records import Input
 from coordination.jobs.values.indexes import parse
 from coordination.leader.core import LeaderCore
 from coordination.leader.files.lost import LOST
-from coordination.leader.submitting import partial_arrays
+from coordination.leader.proposals import entry_slices
 from coordination.queue import commands as c
 from coordination.queue import publishing, specs
 from coordination.queue.dependencies import renamed, split
@@ -102,13 +108,13 @@ class Reuse:
             return []
         if await self._leader.ask(lambda reader: reader.cached.is_answered(self._request)):
             return []  # a repeated request starts nothing
-        if self._may_fail(job) and await self._leader.ask(partial(partial_arrays.keeps_failing, earlier, job)):
-            return [partial_arrays.stays_failed(earlier)]  # otherwise the later steps could never be reused
+        if self._may_fail(job) and await self._leader.ask(partial(_keeps_failing, earlier, job)):
+            return [_stays_failed(earlier)]  # otherwise the later steps could never be reused
         level, now_ms = self._leader.level(), self._leader.now_ms()
-        obstacle = await self._leader.ask(partial(partial_arrays.obstacle, earlier, job, level, now_ms))
+        obstacle = await self._leader.ask(partial(_obstacle, earlier, job, level, now_ms))
         if not obstacle:
             self._retried[earlier.id] = (earlier, job)
-            return [partial_arrays.runs_again(earlier, job)]
+            return [_runs_again(earlier, job)]
         if not earlier.is_finished:
             return [f"its failed and cancelled members do not run again, because {obstacle}"]
         self._passed_over.append(f"{earlier.id} is incomplete and {obstacle}, so all members run again")
@@ -120,7 +126,7 @@ class Reuse:
         return accepted and not any(array.id in job.depends_on for job in self._jobs)
 
     async def _retry(self, earlier: Earlier, job: c.NewJob) -> None:
-        for command in partial_arrays.commands(earlier, job, self._leader.now_ms()):
+        for command in _retries(earlier, job, self._leader.now_ms()):
             if not await self._leader.propose(command):
                 problem = "it is being cancelled, or another array of the same step is unfinished"
                 raise Refused(409, f"{earlier.id} cannot be completed, because {problem}; submit again later")
@@ -176,3 +182,92 @@ def _with_versions(job: c.NewJob, published: Mapping[str, Input]) -> c.NewJob:
     return job._replace(
         spec=specs.changed(job.spec, {"inputs": inputs}), files=tuple(dict.fromkeys((*job.files, *roots)))
     )
+
+
+# -- arrays that lack some results --------------------------------------------------------------------------------------
+
+
+def _obstacle(earlier: Earlier, job: c.NewJob, level: int, now_ms: int, reader: QueueReader) -> str:
+    """Why the missing members of `earlier` cannot run as `job` asks, or ""."""
+    record = reader.array_row(earlier.id)
+    if record is None or earlier.is_pruned:
+        return "the records of some members were deleted"
+    if level < c.RESUMING:
+        return "a voter runs an earlier release"
+    if (record["kind"], record["group"]) != (job.kind, job.group):
+        return "its missing members cannot move to another kind or group"
+    return "its missing members cannot wait for `not_before`" if job.not_before_ms > now_ms else ""
+
+
+def _keeps_failing(earlier: Earlier, job: c.NewJob, reader: QueueReader) -> bool:
+    """Whether `earlier` lacks only members that have failed again after a retry with the settings of `job`."""
+    stored = reader.stored.find(earlier.id)
+    if stored is None or earlier.unmade or earlier.is_pruned:
+        return False
+    return _settings(stored.job) == _settings(job) and reader.cached.failed_again(earlier.again)
+
+
+def _retries(earlier: Earlier, job: c.NewJob, now_ms: int) -> Iterator[c.RetryArray]:
+    for members in entry_slices(earlier.again) if earlier.again else [()]:
+        yield c.RetryArray(now_ms, earlier.id, members, earlier.lost, *_settings(job))
+
+
+def _settings(job: c.NewJob) -> tuple[str, str, int, str, int, int, int, str]:
+    """The last fields of `commands.RetryArray`."""
+    spec = parsed(job.spec)
+    changes = json.dumps({key: spec.get(key) for key in cache_keys.SETTINGS})
+    return (
+        job.array,
+        changes,
+        job.priority,
+        job.requires,
+        job.max_attempts,
+        job.backoff_ms,
+        job.timeout_ms,
+        job.no_retry,
+    )
+
+
+def _runs_again(earlier: Earlier, job: c.NewJob) -> str:
+    """Tells the user which members are reused and which are not."""
+    parts = [f"only {earlier.kept:,} of {parse(job.array).size:,} members have results"]
+    if earlier.again:
+        parts.append(f"{_members(earlier)} will run again (failed, cancelled, or outputs gone)")
+    if earlier.unmade:
+        parts.append(f"{earlier.unmade:,} that never started will run now")
+    return "; ".join(parts)
+
+
+def _stays_failed(earlier: Earlier) -> str:
+    retry = f"p2pctl retry {earlier.again[0]}"
+    return f"{_members(earlier)} failed again with these limits and will not run; to try once more: {retry}"
+
+
+def _members(earlier: Earlier) -> str:
+    return f"member{'s' * (len(earlier.again) > 1)} {first_of([id.rpartition('.')[2] for id in earlier.again])}"
+
+
+# -- reruns ------------------------------------------------------------------------------------------------------------
+
+
+def with_rerun_keys(jobs: Sequence[c.NewJob], positions: Iterable[int], reader: QueueReader) -> tuple[c.NewJob, ...]:
+    """Lets an unchanged rerun of a step with `cache` replace that step's result. The rerun has no `cache` itself, so
+    it always runs. It gets a key under which later lookups find it (`reads.cached`).
+
+    `positions` are those of the jobs that have `rerun_of`, and neither `cache` nor a unique key."""
+    keyed = list(jobs)
+    for n in positions:
+        job = jobs[n]
+        stored = reader.stored.find(parsed(job.spec)["rerun_of"])
+        key = stored and cache_keys.step_of(stored.job.unique_key)
+        if stored and key and _identity(stored.job) == _identity(job):
+            keyed[n] = job._replace(unique_key=cache_keys.beside(key, job.id))
+    return tuple(keyed)
+
+
+def _identity(job: c.NewJob) -> str:
+    """A key that is the same before and after the job has run. It differs from the step's own key, which has the
+    publishers of inputs in place of their content."""
+    spec: dict[str, Any] = json.loads(job.spec) | {"cache": True, "published": None}
+    spec["from"] = {path: [one.get(name) for name in Source.model_fields] for path, one in spec.get("from", {}).items()}
+    return cache_keys.key_of(spec, job.array)

@@ -17,9 +17,8 @@ from coordination.leader.proposals import (
     MOST_ITEMS,
     TOGETHER,
 )
-from coordination.leader.submitting import reruns
 from coordination.leader.submitting.batches import laid_out, parts_of
-from coordination.leader.submitting.cache import Reuse
+from coordination.leader.submitting.cache import Reuse, with_rerun_keys
 from coordination.leader.submitting.submission import Precedent, Submission
 from coordination.queue import commands as c
 from coordination.reads.files.names import Version
@@ -97,7 +96,7 @@ class Submitter:
                 503, "a voter runs an earlier version that does not support :ended and :failed; upgrade it first"
             )
         if submission.reruns:
-            jobs = await leader.ask(partial(reruns.with_keys, jobs, submission.reruns))
+            jobs = await leader.ask(partial(with_rerun_keys, jobs, submission.reruns))
         if submission.service_keys:
             exits = ended_services.Exits.of(leader)
             submission.steps.warnings += await leader.ask(partial(ended_services.warnings, jobs, exits))

@@ -2,6 +2,8 @@
 
 The reports about one attempt are merged, so their order and their repetition change nothing. The rows hold facts, which
 `coordination.reads.resume_warnings` puts into words.
+
+How the newest attempt of a job with `resume_with` was started is noted in the job's spec instead.
 """
 
 from __future__ import annotations
@@ -9,7 +11,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from coordination.queue.commands import ResumeCheck
+from coordination import job_warnings
+from coordination.jobs.records import JobRecord
+from coordination.queue import specs
+from coordination.queue.commands import NoteResume, ResumeCheck
 
 MOST_ATTEMPTS = 20  # with a warning, per job: a service may restart without end
 _FAILED = "(steps <> '' OR (saved <> '' AND NOT has_read))"
@@ -67,3 +72,20 @@ def _checks(rows: Iterable[Any]) -> list[ResumeCheck]:
         ResumeCheck._make((id, attempt, bool(has_read), *rest, None if got is None else bool(got)))
         for id, attempt, has_read, *rest, got in rows
     ]
+
+
+def add_note(run: Run, command: NoteResume) -> None:
+    row = run("SELECT seq, spec FROM jobs WHERE id = ? AND attempt = ?", (command.id, command.attempt)).fetchone()
+    if row is not None:
+        note = {"attempt": command.attempt, "arguments": command.arguments, "warnings": command.warnings}
+        run("UPDATE jobs SET spec = ? WHERE seq = ?", (specs.changed(row[1], {"resumed": note}), row[0]))
+
+
+def show_note(record: JobRecord, spec: specs.StoredSpec) -> JobRecord:
+    """Adds the note to the job's record, unless a later attempt has been claimed. Returns the record."""
+    note = spec.get("resumed")
+    if note is not None and note["attempt"] == record["attempt"]:
+        record["resumed_with"] = note["arguments"]
+        noted = job_warnings.split(note["warnings"], completed=True).warnings
+        record["warnings"] += [one for one in noted if one not in (record["error"] or "")]
+    return record

@@ -13,7 +13,7 @@ import asyncio
 from collections.abc import Callable, Collection, Coroutine
 from dataclasses import asdict, dataclass, replace
 from functools import partial
-from typing import Any, Generic, ParamSpec, TypeVar
+from typing import Any, ClassVar, Generic, ParamSpec, TypeVar
 
 from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.features import FIRST_RELEASE, SECOND_RELEASE
@@ -36,7 +36,7 @@ from p2p.cluster.leader_tracker import Deposed, LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 
 CALL_SECONDS = 3.0  # beyond what the call itself may wait
-FINISH_SECONDS = 15.0
+SLOW_CALL_SECONDS = 15.0
 MAX_WAIT_SECONDS = 60.0
 PATH = "/peer/desk"
 
@@ -75,7 +75,7 @@ class Call(Generic[P, R]):
     method: Callable[[Dispatcher], Callable[P, Coroutine[Any, Any, R]]]
     request: _Request
     response: _Response = _NOTHING
-    seconds: float = CALL_SECONDS
+    seconds: ClassVar[float] = CALL_SECONDS
 
     def __get__(self, client: DispatcherClient, owner: type) -> Callable[P, Coroutine[Any, Any, R]]:
         return partial(self._send, client)
@@ -86,6 +86,12 @@ class Call(Generic[P, R]):
         body = self.request.encode(*args, **kwargs)
         result: R = self.response.decode(await client._call(self.name, body, self.seconds, *self.response.lists), body)
         return result
+
+
+class SlowCall(Call[P, R]):
+    """A call that may wait for the journal, or for the store of secrets."""
+
+    seconds = SLOW_CALL_SECONDS
 
 
 # -- the usual messages ------------------------------------------------------------------------------------------------
@@ -236,58 +242,42 @@ class DispatcherClient:
         ),
         _Response(_encode_kills, _decode_kills, ("stale", "cancelled")),
     )
-    keep = Call(
+    keep = SlowCall(
         "keep",
         lambda d: d.heartbeats.keep_checkpoints,
         _fields(_encode_checkpoints, worker=str, saved=_each(_row(Began), tuple)),
-        seconds=FINISH_SECONDS,
     )
-    finish = Call(
-        "finish",
-        lambda d: d.results.finish,
-        _fields(_encode_results, items=_each(_row(AttemptDone), tuple)),
-        _REFUSALS,
-        FINISH_SECONDS,
+    finish = SlowCall(
+        "finish", lambda d: d.results.finish, _fields(_encode_results, items=_each(_row(AttemptDone), tuple)), _REFUSALS
     )
     describe = Call("describe", lambda d: d.attempts.describe, _fields(keys=_each(_ATTEMPT)), _JOBS)
-    secrets_of = Call(
-        "secrets", lambda d: d.attempts.secrets_of, _fields(job=str, attempt=int, worker=str), _SECRETS, FINISH_SECONDS
+    secrets_of = SlowCall(
+        "secrets", lambda d: d.attempts.secrets_of, _fields(job=str, attempt=int, worker=str), _SECRETS
     )
     leave = Call("leave", lambda d: d.placement.leave, _fields(worker=str, seconds=float))
 
     send_metrics = Call("metrics", lambda d: d.reports.note_metrics, _fields(items=_each(_row(LiveMetrics))))
-    keep_logs = Call(
-        "logs",
-        lambda d: d.reports.keep_logs,
-        _fields(worker=str, root=str, items=_each(_row(AttemptLog))),
-        seconds=FINISH_SECONDS,
+    keep_logs = SlowCall(
+        "logs", lambda d: d.reports.keep_logs, _fields(worker=str, root=str, items=_each(_row(AttemptLog)))
     )
-    reach_rungs = Call(
+    reach_rungs = SlowCall(
         "rungs",
         lambda d: d.reports.reach_rungs,
         _fields(job=str, attempt=int, values=_each(_row(Rung)), trend=_same),
         _flag("stop"),
-        FINISH_SECONDS,
     )
-    note_resume = Call(
-        "resume",
-        lambda d: d.reports.note_resume,
-        _fields(job=str, attempt=int, arguments=_each(str), warnings=str),
-        seconds=FINISH_SECONDS,
+    note_resume = SlowCall(
+        "resume", lambda d: d.reports.note_resume, _fields(job=str, attempt=int, arguments=_each(str), warnings=str)
     )
-    keep_resume_checks = Call(
-        "resume_checks",
-        lambda d: d.reports.keep_resume_checks,
-        _fields(items=_each(_row(ResumeCheck))),
-        seconds=FINISH_SECONDS,
+    keep_resume_checks = SlowCall(
+        "resume_checks", lambda d: d.reports.keep_resume_checks, _fields(items=_each(_row(ResumeCheck)))
     )
 
-    offer_snapshots = Call(
+    offer_snapshots = SlowCall(
         "snapshots",
         lambda d: d.snapshots.offer,
         _fields(offers=_each(_SNAPSHOT_OFFER)),
         _record(SnapshotReceipt, "serials", serials=_same, clock_ms=_same),
-        FINISH_SECONDS,
     )
     old_snapshots = Call(
         "old_snapshots",
@@ -297,11 +287,10 @@ class DispatcherClient:
             OldSnapshots, "superseded", "spare", superseded=_same, spare=_each(_row(Spare, _row(SpareSnapshot), tuple))
         ),
     )
-    drop_snapshots = Call(
+    drop_snapshots = SlowCall(
         "drop_snapshots",
         lambda d: d.snapshots.drop_spare,
         _fields(node=str, items=_each(_row(SpareSnapshot, str, int, int))),
-        seconds=FINISH_SECONDS,
     )
 
     report_files = Call(

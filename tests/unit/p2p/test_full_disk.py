@@ -78,7 +78,7 @@ def test_entries_that_hit_a_full_disk_change_nothing_and_can_be_reapplied(tmp_pa
     for queue in (small, whole):
         queue.submit(new_job("first"))
     db = connection(small.state)
-    seen = small.state.changed_lanes(10).upto
+    seen = small.state.lanes.changed(10).upto
     pages = db.execute("PRAGMA page_count").fetchone()
     db.execute(f"PRAGMA max_page_count={pages[0] + 4}").fetchall()  # type: ignore[index]
     jobs = [new_job(f"job{n}", requires=f'{{"cpus":{n}.0}}', spec=bytes(2_000)) for n in range(1, 40)]
@@ -94,7 +94,7 @@ def test_entries_that_hit_a_full_disk_change_nothing_and_can_be_reapplied(tmp_pa
         queue.claim("job7")
     assert dump(small.state) == dump(whole.state)
     assert small.state.pending_total == whole.state.pending_total == 39
-    assert len(small.state.changed_lanes(10, seen).lanes) == len(whole.state.changed_lanes(10).lanes)
+    assert len(small.state.lanes.changed(10, seen).lanes) == len(whole.state.lanes.changed(10).lanes)
     small.state.close()
     whole.state.close()
 

@@ -208,7 +208,9 @@ def test_queue_lists_abandoned_attempts_that_may_still_be_stopping(
     queue.begin("job", worker="w")
     queue.now += 1_000
     gives_up(queue)
-    lanes = queue.state.changed_lanes(1).lanes
-    given_up = [(gone.job, gone.attempt, gone.worker, gone.at_ms) for gone in queue.state.given_up(lanes, 0, queue.now)]
+    lanes = queue.state.lanes.changed(1).lanes
+    given_up = [
+        (gone.job, gone.attempt, gone.worker, gone.at_ms) for gone in queue.state.lanes.given_up(lanes, 0, queue.now)
+    ]
     assert given_up == ([("job", 1, "w", T0 + 1_000)] if may_still_end else [])
-    assert queue.state.given_up(lanes, queue.now + 1, queue.now + 2) == []
+    assert queue.state.lanes.given_up(lanes, queue.now + 1, queue.now + 2) == []

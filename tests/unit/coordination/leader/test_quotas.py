@@ -91,7 +91,7 @@ async def test_batch_with_a_job_that_exceeds_its_quota_is_rejected(team: Team) -
 
 async def test_lanes_name_no_user_while_a_voter_is_older(team: Team) -> None:
     def lanes() -> list[str | None]:
-        return [json.loads(lane.requires).get("user") for lane in team.state.changed_lanes(1).lanes]
+        return [json.loads(lane.requires).get("user") for lane in team.state.lanes.changed(1).lanes]
 
     team.dispatcher.level = lambda: c.TEAMS - 1
     await team.send("ann", {})

@@ -203,7 +203,7 @@ def test_each_member_gets_its_index(queue: Queue) -> None:
 def test_members_keep_the_queue_position_of_their_array(queue: Queue, few: None) -> None:
     queue.submit(new_job("before"), array("a", "1-5"), new_job("after"))
     order = []
-    while heads := [head.seq for lane in queue.state.changed_lanes(1).lanes for head in lane.heads]:
+    while heads := [head.seq for lane in queue.state.lanes.changed(1).lanes for head in lane.heads]:
         (claimed,) = queue.apply(c.Claim(queue.now, "w1", (c.Pick(heads[0], None),)))
         order.append(claimed.id)
     assert order == ["before", "a.1", "a.2", "a.3", "a.4", "a.5", "after"]

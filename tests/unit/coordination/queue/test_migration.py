@@ -15,7 +15,7 @@ from config.settings import ROOT
 from coordination.errors import Refused
 from coordination.jobs.experiments.metric_summary import Extent, packed
 from coordination.queue import commands as c
-from coordination.queue.sql import migrations
+from coordination.queue.database import migrations
 from coordination.queue.state_machine import SCHEMA_VERSION, QueueState
 from coordination.queue.tables.files import Outputs
 from coordination.queue.tables.snapshots import Snapshot

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from coordination.queue import commands as c
-from coordination.queue.sql import statements
+from coordination.queue.database import statements
 from coordination.queue.state_machine import QueueState
 from coordination.reads.reader import QueueReader
 from tests.unit.coordination.drive import T0, connection, new_job
@@ -88,7 +88,7 @@ def large() -> QueueState:
 
 
 def choose(state: QueueState) -> list[int]:
-    return [head.seq for lane in state.changed_lanes(2).lanes for head in lane.heads]
+    return [head.seq for lane in state.lanes.changed(2).lanes for head in lane.heads]
 
 
 def step(state: QueueState, command: c.Command) -> Any:

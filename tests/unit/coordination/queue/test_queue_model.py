@@ -144,7 +144,7 @@ class QueueMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.queue.state.pending_total)
     @rule(worker=WORKERS, n=st.integers(1, 4), number=NUMBERS)
     def claim_the_heads(self, worker: str, n: int, number: int) -> None:
-        heads = [head.seq for lane in self.queue.state.changed_lanes(n).lanes for head in lane.heads]
+        heads = [head.seq for lane in self.queue.state.lanes.changed(n).lanes for head in lane.heads]
         picks = [*heads[:n], number % (self.model.seq + 2)]  # and one that may be in any state or none
         answer = self.apply(c.Claim(self.queue.now, worker, tuple(c.Pick(seq, None) for seq in picks)))
         assert [(job.id, job.attempt) for job in answer] == self.model.claim(worker, picks)
@@ -374,18 +374,18 @@ class QueueMachine(RuleBasedStateMachine):
 
     @invariant()
     def heads_come_in_order(self) -> None:
-        changed = self.queue.state.changed_lanes(1_000)
+        changed = self.queue.state.lanes.changed(1_000)
         assert changed.whole
         ready = {lane.requires: (lane.shape, lane.jobs) for lane in changed.lanes}
         for requires in {*SHAPES, *ready, *(job.requires for job in self.model.jobs.values())}:
             expected = self.model.heads(requires)
             shape, n = ready.get(requires, (0, 0))
             assert n == len(expected)
-            assert [head.seq for head in self.queue.state.heads(shape, 1_000)] == expected
+            assert [head.seq for head in self.queue.state.lanes.heads(shape, 1_000)] == expected
 
     @rule()
     def a_reader_that_follows_the_changes_knows_what_there_is(self) -> None:
-        changed = self.queue.state.changed_lanes(1_000, self.followed_to)
+        changed = self.queue.state.lanes.changed(1_000, self.followed_to)
         if changed.whole:
             self.followed.clear()
         self.followed_to = changed.upto
@@ -394,8 +394,8 @@ class QueueMachine(RuleBasedStateMachine):
                 self.followed[lane.shape] = lane
             else:
                 self.followed.pop(lane.shape, None)
-        assert sorted(self.followed.values()) == self.queue.state.changed_lanes(1_000).lanes
-        assert self.queue.state.changed_lanes(1_000, changed.upto).lanes == []
+        assert sorted(self.followed.values()) == self.queue.state.lanes.changed(1_000).lanes
+        assert self.queue.state.lanes.changed(1_000, changed.upto).lanes == []
 
     @invariant()
     def sums_are_recounts(self) -> None:

@@ -431,7 +431,7 @@ def test_pruned_jobs_leave_nothing_behind(queue: Queue) -> None:
     for table in ("jobs", "history", "deps", "counts", "shape_counts", "shapes"):
         assert queue.rows(table) == [], table
     queue.submit(new_job("c", requires='{"gpus":7}'))
-    assert [lane.requires for lane in queue.state.changed_lanes(1).lanes] == ['{"gpus":7}']
+    assert [lane.requires for lane in queue.state.lanes.changed(1).lanes] == ['{"gpus":7}']
     assert queue.column("c", "seq") == 3, "numbers are not reused"
 
 
@@ -644,11 +644,11 @@ def test_counters_in_memory_survive_a_reopening(tmp_path: Path) -> None:
         queue.state.pending_total,
         queue.state.waiting_total,
         queue.state.unfinished_total,
-        queue.state.changed_lanes(9).lanes,
+        queue.state.lanes.changed(9).lanes,
     )
     queue.state.close()
     again = QueueState(str(tmp_path / "state.db"))
-    assert (again.pending_total, again.waiting_total, again.unfinished_total, again.changed_lanes(9).lanes) == was
+    assert (again.pending_total, again.waiting_total, again.unfinished_total, again.lanes.changed(9).lanes) == was
     assert was[:3] == (1, 1, 3)
     again.close()
 
