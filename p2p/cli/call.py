@@ -11,11 +11,11 @@ from __future__ import annotations
 import inspect
 import json
 import os
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, Any, NamedTuple, TypeVar
 
 import typer
 
@@ -26,10 +26,11 @@ from coordination.http.target import Target, resolve
 from p2p.cli.client import Client
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
-from p2p.system.errors import Usage
+from p2p.system.errors import CliError, Usage
 
 JsonObject = dict[str, Any]
 Shown = Sequence[str | Table]
+Action = TypeVar("Action", bound=Callable[..., "Answer | None"])
 PANEL = "Global options"
 
 
@@ -173,21 +174,32 @@ SHARED: dict[str, tuple[Any, Any]] = {
 LOCAL = ("as_json",)  # the shared options of a command that contacts no node
 
 
-def command(app: typer.Typer, name: str, *, remote: bool = True, **options: Any) -> Callable[[Callable[..., Any]], Any]:
+def command(app: typer.Typer, name: str, *, remote: bool = True, **options: Any) -> Callable[[Action], Action]:
     """Register a function as the command `name`. Its first parameter is the `Call`, and its docstring is the help."""
 
-    def add(function: Callable[..., Answer | None]) -> Callable[..., Answer | None]:
+    def add(function: Action) -> Action:
         app.command(name, **options)(_with_shared_flags(function, tuple(SHARED) if remote else LOCAL))
         return function
 
     return add
 
 
-def listing(app: typer.Typer) -> Callable[[Callable[..., Any]], Any]:
+def listing(app: typer.Typer) -> Callable[[Action], Action]:
     """Register a function as the default action of a command group, as in ``p2pctl nodes daemons``."""
 
-    def add(function: Callable[..., Answer | None]) -> Callable[..., Answer | None]:
+    def add(function: Action) -> Action:
         app.callback(invoke_without_command=True)(_with_shared_flags(function, tuple(SHARED)))
+        return function
+
+    return add
+
+
+def with_options(options: Iterable[inspect.Parameter]) -> Callable[[Action], Action]:
+    """Replace the parameter ``**options`` of a command with these parameters of another command."""
+
+    def add(function: Action) -> Action:
+        *own, _ = inspect.signature(function, eval_str=True).parameters.values()
+        function.__signature__ = inspect.Signature([*own, *options])  # type: ignore[attr-defined]
         return function
 
     return add
@@ -232,3 +244,16 @@ def print_answer(call: Call, answer: Answer | None) -> int:
     else:
         terminal.show(answer.shown)
     return answer.code
+
+
+def print_error(error: CliError, *, as_json: bool, program: str = "p2pctl") -> int:
+    """Print the error and return its exit code."""
+    if as_json and not error.in_document:
+        document = {"error": error.sentence, "hint": error.hint, "exit_code": error.code}
+        terminal.out(json.dumps(document | ({"each": error.each} if error.each else {})))
+    terminal.err(f"{program}: {terminal.plain(error.sentence)}")
+    for sentence in error.each.values():
+        terminal.err(f"  {terminal.plain(sentence)}")
+    if error.hint:
+        terminal.err(f"  {terminal.plain(error.hint)}")
+    return error.code

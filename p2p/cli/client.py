@@ -206,6 +206,16 @@ def ask_until(
 
 
 @contextmanager
+def ignoring(*statuses: int) -> Iterator[None]:
+    """Like `suppress`, for a request that is rejected with one of these HTTP statuses."""
+    try:
+        yield
+    except Failed as error:
+        if error.status not in statuses:
+            raise
+
+
+@contextmanager
 def cli_errors(path: str = "") -> Iterator[None]:
     """Apply `cli_error` to the errors of the block."""
     try:

@@ -7,7 +7,7 @@ import re
 from typing import Any, NamedTuple
 
 from coordination.jobs.received import job_path
-from p2p.cli.client import Client
+from p2p.cli.client import Client, ignoring
 from p2p.cli.ids import full_id
 from p2p.system.errors import Failed
 
@@ -40,14 +40,11 @@ def read(client: Client, text: str) -> Spec:
     """The job with this id or prefix, unmasked if the caller owns it. Raises CliError."""
     id = full_id(client, text, ask=client.read)
     path = job_path(id)
-    try:
+    with ignoring(404, 405):
         found = client.read(f"{path}/spec?unmasked=1")
-    except Failed as error:
-        if error.status not in (404, 405):
-            raise
-        client.read(path)  # raises the usual error if the job does not exist
-        raise Failed("the cluster runs an older release, which cannot return a job's spec", "upgrade it") from None
-    return Spec(id, found["spec"], found["hidden"], found["deleted"], found["input_roots"])
+        return Spec(id, found["spec"], found["hidden"], found["deleted"], found["input_roots"])
+    client.read(path)  # raises the usual error if the job does not exist
+    raise Failed("the cluster runs an older release, which cannot return a job's spec", "upgrade it")
 
 
 def for_file(spec: Spec) -> tuple[dict[str, Any], list[str]]:

@@ -5,7 +5,6 @@ There is no option for the token itself, because every user of a machine can rea
 
 from __future__ import annotations
 
-import json
 import os
 import sys
 from collections.abc import Sequence
@@ -13,9 +12,9 @@ from collections.abc import Sequence
 import typer
 
 from p2p.cli import interrupts
-from p2p.cli.call import Call
+from p2p.cli.call import Call, print_error
 from p2p.cli.output import terminal
-from p2p.system.errors import CliError, Failed
+from p2p.system.errors import CliError, Failed, Unknown, Usage
 
 INTERRUPTED = 130
 UNPROCESSABLE = 422
@@ -23,18 +22,6 @@ COMPLETING = "_P2PCTL_COMPLETE"
 # Some typer versions bundle their own click, so find the exception class through typer's public exceptions.
 _ClickException: type[Exception] = next(c for c in typer.BadParameter.__mro__ if c.__name__ == "ClickException")
 _SECRET_FLAGS = ("--token", "--auth-token", "--password")
-
-
-class _BadCommandLine(CliError):
-    """The command line does not parse."""
-
-    code = 2
-
-
-class _OutcomeUnknown(CliError):
-    """An unexpected error, after which the outcome is unknown."""
-
-    code = 4
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -48,7 +35,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return _interrupted(call) if code == INTERRUPTED else code  # typer may turn a Ctrl-C into this code
     except CliError as error:
         _name_field(error)
-        return _fail(error, as_json=call.as_json or _wants_json(argv))
+        return print_error(error, as_json=call.as_json or _wants_json(argv))
     except (KeyboardInterrupt, typer.Abort):
         return _interrupted(call)
     except BrokenPipeError:
@@ -57,7 +44,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except Exception as error:
         if os.environ.get("P2P_TRACEBACK"):
             raise
-        return _fail(_unexpected(error, call), as_json=call.as_json)
+        return print_error(_unexpected(error, call), as_json=call.as_json)
 
 
 def _interrupted(call: Call) -> int:
@@ -76,8 +63,8 @@ def _unexpected(error: Exception, call: Call) -> CliError:
             f"the server at {call.last_client.url} is not a node of this version ({type(error).__name__}: {error})",
             "correct --url or P2P_URL, or use the same version for p2pctl and the node",
         )
-        return _OutcomeUnknown(failure.sentence, failure.hint) if call.last_client.has_written else failure
-    return _OutcomeUnknown(f"a bug in p2pctl: {type(error).__name__}: {error}", "report it, with P2P_TRACEBACK=1 set")
+        return Unknown(failure.sentence, failure.hint) if call.last_client.has_written else failure
+    return Unknown(f"a bug in p2pctl: {type(error).__name__}: {error}", "report it, with P2P_TRACEBACK=1 set")
 
 
 def _run(argv: Sequence[str], call: Call) -> int:
@@ -105,14 +92,14 @@ def _bad_command_line(error: Exception, argv: Sequence[str]) -> CliError:
         message = "missing command"
     option = str(getattr(error, "option_name", "") or "")
     if option in _SECRET_FLAGS:
-        return _BadCommandLine("the token is never given on the command line", "use --token-file, or the environment")
+        return Usage("the token is never given on the command line", "use --token-file, or the environment")
     param = getattr(error, "param", None)
     if param is not None and getattr(param, "opts", None):
         flags = [opt for opt in param.opts if opt.startswith("-")]
         name = flags[0] if flags else str(getattr(param, "metavar", None) or param.name).upper()
         detail = str(getattr(error, "message", "")).rstrip(".")
         message = f"{name}: {detail}" if detail else f"{name} is missing"
-    return _BadCommandLine(terminal.plain(message).rstrip("."), hint)
+    return Usage(terminal.plain(message).rstrip("."), hint)
 
 
 def _name_field(error: CliError) -> None:
@@ -125,18 +112,6 @@ def _wants_json(argv: Sequence[str]) -> bool:
     """Whether ``--json`` was given, for a command line that does not parse."""
     before = argv[: argv.index("--")] if "--" in argv else argv
     return "--json" in before
-
-
-def _fail(error: CliError, *, as_json: bool) -> int:
-    if as_json and not error.in_document:
-        document = {"error": error.sentence, "hint": error.hint, "exit_code": error.code}
-        terminal.out(json.dumps(document | ({"each": error.each} if error.each else {})))
-    terminal.say(error.sentence)
-    for sentence in error.each.values():
-        terminal.err(f"  {terminal.plain(sentence)}")
-    if error.hint:
-        terminal.err(f"  {terminal.plain(error.hint)}")
-    return error.code
 
 
 if __name__ == "__main__":

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import codecs
 import json
-import os
 import re
 import sys
 import threading
@@ -65,21 +64,9 @@ class Lines:
                 self._write(shaped)
 
 
-def sink(stream: TextIO, *, raw: bool, ignore_closed: bool = False) -> Sink:
-    """Writes to the stream's file descriptor without its buffer, because a thread that is killed must not hold the
-    buffer's lock. When the reader has closed the stream it raises Closed, or with `ignore_closed` discards the rest."""
-    return _filtered(stream, _writer(stream, ignore_closed=ignore_closed), raw=raw)
-
-
 def members(stream: TextIO, ranks: Sequence[int], *, raw: bool, ignore_closed: bool = False) -> dict[int, Sink]:
     """A sink for each member of a gang; all write to this stream."""
-    into, lock = _writer(stream, ignore_closed=ignore_closed), threading.Lock()
-    width = len(str(max(ranks)))
-
-    def write(data: bytes) -> None:
-        with lock:
-            into(data)
-
+    write, width = _writer(stream, ignore_closed=ignore_closed), len(str(max(ranks)))
     return {rank: _filtered(stream, Lines(write, _marked(rank, width)), raw=raw) for rank in ranks}
 
 
@@ -91,7 +78,7 @@ def of_array_member(index: int, width: int, *, raw: bool = False) -> dict[Source
     """Sinks for one member of an array, with its index before each line."""
     return {
         Source(name): _filtered(stream, Lines(_writer(stream, ignore_closed=False), _marked(index, width)), raw=raw)
-        for name, stream in (("stdout", sys.stdout), ("stderr", sys.stderr))
+        for name, stream in _streams()
     }
 
 
@@ -102,11 +89,7 @@ def matching(sinks: Mapping[Source, Sink], pattern: re.Pattern[bytes]) -> dict[S
 
 def documents(ranks: Sequence[int], **more: object) -> dict[Source, Sink]:
     """Sinks that write each line to stdout as a JSON document, with the extra fields in `more`."""
-    into, lock = _writer(sys.stdout, ignore_closed=False), threading.Lock()
-
-    def write(data: bytes) -> None:
-        with lock:
-            into(data)
+    write = _writer(sys.stdout, ignore_closed=False)
 
     def as_json(source: Source) -> Callable[[bytes], bytes]:
         whose = {**more, "stream": source.stream} | ({} if source.rank is None else {"member": source.rank})
@@ -130,44 +113,42 @@ def _filtered(stream: TextIO, write: Sink, *, raw: bool) -> Sink:
 
 
 def _writer(stream: TextIO, *, ignore_closed: bool) -> Sink:
+    """Writes to the stream's file descriptor without its buffer, because a thread that is killed must not hold the
+    buffer's lock. When the reader has closed the stream it raises Closed, or with `ignore_closed` discards the rest.
+    The pieces of several threads do not mix."""
     stream.flush()
-    descriptor = stream.fileno()
+    descriptor, lock = stream.fileno(), threading.Lock()
 
     def write(data: bytes) -> None:
-        while data:
-            try:
-                data = data[os.write(descriptor, data) :]
-            except BlockingIOError:
-                _wait_until_writable(descriptor)
-            except OSError as error:
-                if not is_broken_pipe(error):
-                    raise
-                if not ignore_closed:
-                    raise Closed from None
-                terminal.silence(stream)
+        try:
+            with lock:
+                terminal.write_bytes(descriptor, data)
+        except OSError as error:
+            if not is_broken_pipe(error):
+                raise
+            if not ignore_closed:
+                raise Closed from None
+            terminal.silence(stream)
 
     return write
-
-
-def _wait_until_writable(number: int) -> None:
-    import select
-
-    select.select([], [number], [])
 
 
 def both(*, raw: bool = False, ignore_closed: bool = False) -> dict[Source, Sink]:
     """Sinks that write the job's stdout to ours, and its stderr to ours."""
     return {
-        Source("stdout"): sink(sys.stdout, raw=raw, ignore_closed=ignore_closed),
-        Source("stderr"): sink(sys.stderr, raw=raw, ignore_closed=ignore_closed),
+        Source(name): _filtered(stream, _writer(stream, ignore_closed=ignore_closed), raw=raw)
+        for name, stream in _streams()
     }
 
 
 def of_members(ranks: Sequence[int], *, raw: bool = False, ignore_closed: bool = False) -> dict[Source, Sink]:
     """Like `both`, for each of these gang members."""
-    streams = {"stdout": sys.stdout, "stderr": sys.stderr}
     return {
         Source(name, rank): into
-        for name, stream in streams.items()
+        for name, stream in _streams()
         for rank, into in members(stream, ranks, raw=raw, ignore_closed=ignore_closed).items()
     }
+
+
+def _streams() -> list[tuple[str, TextIO]]:
+    return [("stdout", sys.stdout), ("stderr", sys.stderr)]

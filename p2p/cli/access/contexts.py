@@ -21,16 +21,12 @@ OVERRIDING = ("P2P_URL", "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE", "RINGRIFT_CLUSTER_A
 @listing(app)
 def default(call: Call) -> Answer:
     """List the clusters that you have logged in to, and select one."""
-    return _listed()
+    return list_contexts(call)
 
 
 @command(app, "list", remote=False)
 def list_contexts(call: Call) -> Answer:
     """List the contexts, and mark the current one with *. --json adds the fingerprints of their CAs."""
-    return _listed()
-
-
-def _listed() -> Answer:
     with usage_errors():
         current = contexts.current_name()
         rows: list[dict[str, Any]] = [_describe(name) | {"current": name == current} for name in contexts.names()]

@@ -26,18 +26,9 @@ User = Annotated[str | None, option("--user", "USER", "Owner, if that is not you
 
 
 @listing(app)
+@command(app, "list")
 def secrets(call: Call) -> Answer:
     """List your secrets and the shared ones, without their values. Admins see those of all users."""
-    return _list(call)
-
-
-@command(app, "list")
-def list_them(call: Call) -> Answer:
-    """List your secrets and the shared ones, without their values. Admins see those of all users."""
-    return _list(call)
-
-
-def _list(call: Call) -> Answer:
     response = call.client().get("/secrets")
     found = response["secrets"]
     if not found:

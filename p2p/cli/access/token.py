@@ -17,7 +17,7 @@ from config import contexts
 from config.access import SettingsError, read_token, with_home
 from coordination.wording import clock
 from p2p.cli.call import Answer, Call, JsonObject, command, flag, option
-from p2p.cli.client import Client, ask_until
+from p2p.cli.client import Client, ask_until, ignoring
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import plain, say
 from p2p.cli.units import time_of
@@ -76,12 +76,9 @@ def rotate(
 def _repeat(client: Client, path: str, body: JsonObject) -> JsonObject:
     """Send an idempotent request until the cluster has carried it out or rejected it."""
     client.check_listens()
-    try:
+    with ignoring(404):
         return ask_until(lambda: client.post(path, body), bool, patience=PATIENCE_SECONDS)
-    except Failed as error:
-        if error.status == 404:
-            raise Failed("a node runs an older release; nothing was changed", "upgrade every node first") from None
-        raise
+    raise Failed("a node runs an older release; nothing was changed", "upgrade every node first")
 
 
 def _places(call: Call, old: str) -> Places:

@@ -30,18 +30,9 @@ Expires = Annotated[
 
 
 @listing(app)
+@command(app, "list")
 def users(call: Call) -> Answer:
     """List users with their roles and tokens."""
-    return _list(call)
-
-
-@command(app, "list")
-def list_them(call: Call) -> Answer:
-    """List users with their roles and tokens."""
-    return _list(call)
-
-
-def _list(call: Call) -> Answer:
     response = call.client().get("/users")
     if not response["users"]:
         return Answer(response, ["there are no users; add one with: p2pctl cluster users add NAME"])

@@ -10,7 +10,7 @@ from coordination.http import authority
 from coordination.http.endpoint import NOT_TLS, UNTRUSTED, Endpoint
 from coordination.http.target import Target
 from p2p.cli.call import Call, warn
-from p2p.cli.client import CONNECT_SECONDS, Client
+from p2p.cli.client import CONNECT_SECONDS, Client, ignoring
 from p2p.cli.output import terminal
 from p2p.system.errors import CliError, Failed, Unreachable
 
@@ -79,11 +79,8 @@ def identity(call: Call, urls: Sequence[str], token: str | None, ca: str | None)
 
 def whoami(client: Client) -> dict[str, Any]:
     """Like `identity`, for an existing client."""
-    try:
+    with ignoring(404):
         return client.get("/whoami")
-    except Failed as error:
-        if error.status != 404:
-            raise
     # Earlier releases do not check the token of most reads from their own machine, which may be the end of a tunnel.
     try:
         client.get("/trees/0")

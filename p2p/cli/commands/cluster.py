@@ -1,4 +1,4 @@
-"""``status``, ``leader``, ``transfer`` and ``recover``. Their requests are in `cluster_requests`."""
+"""``status``, ``leader``, ``transfer`` and ``recover``. The first two are built in `cluster_requests`."""
 
 from __future__ import annotations
 
@@ -58,8 +58,8 @@ def transfer(
     ] = None,
 ) -> Answer:
     """Transfer leadership to another voter (a node that replicates the queue), and wait for the transfer."""
-    data = cluster_requests.transfer(call.client(), to)
-    return Answer(data, show.transfer(data))
+    data = call.client().post("/admin/leadership/transfer", {"to": to} if to else {})
+    return Answer(data, [f"{data['leader']} leads term {data['term']}"])
 
 
 @command(app, "recover", remote=False)

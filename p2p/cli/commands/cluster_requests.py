@@ -1,4 +1,4 @@
-"""The requests behind ``status``, ``leader``, ``transfer`` and ``voters``. Each returns the data for ``--json``."""
+"""The requests behind ``status`` and ``leader``. Each returns the data for ``--json``."""
 
 from __future__ import annotations
 
@@ -9,20 +9,6 @@ from coordination.removal import is_down, is_released, is_removed
 from p2p.cli.client import Client
 from p2p.cli.output.cluster import gone_for
 from p2p.system.errors import CliError, Failed
-
-
-def voters(node: Client) -> JsonObject:
-    """``/admin/voters``: the voters as the leader sees them."""
-    return node.get("/admin/voters")
-
-
-def add_voter(node: Client, name: str) -> JsonObject:
-    """Return the new list of voters. Blocks until the node has caught up and can vote."""
-    return node.post("/admin/voters/add", {"node": name})
-
-
-def remove_voter(node: Client, name: str) -> JsonObject:
-    return node.post("/admin/voters/remove", {"node": name})
 
 
 def leader(node: Client) -> JsonObject:
@@ -55,11 +41,6 @@ def cut_off(status: JsonObject) -> str:
     return f"it reaches {reached} of {len(voters)} voters, and needs {needed}: cannot reach {' and '.join(missing)}"
 
 
-def transfer(node: Client, to: str | None) -> JsonObject:
-    """Returns ``{"leader", "term"}`` of the new leader."""
-    return node.post("/admin/leadership/transfer", {"to": to} if to else {})
-
-
 def _marked_nodes(node: Client, members: JsonObject, *, has_leader: bool) -> JsonObject:
     """The rows of ``/nodes``. They need the leader, so they are requested only while a node is leaving or down."""
     if not any(member.get("leaving") or (has_leader and is_down(member)) for member in members.values()):
@@ -90,44 +71,29 @@ def status(node: Client) -> JsonObject:
     removed = sorted(
         name for name, row in marked.items() if is_removed(row) and not is_released(row) and name not in rows
     )
-    nodes = []
-    for name, member in sorted(peers.items()):
-        if name in removed:
-            continue
-        row = rows.get(name)
-        nodes.append(
-            {
-                "node": name,
-                "role": "learner" if name in (node_status.get("learners") or ()) else member["role"],
-                "state": member["state"],
-                "state_for": gone_for(member) or member["state"],
-                "lag": _lag(voters_page, row),
-                "jobs": member["running_jobs"] if member["state"] in ("alive", "suspect") else None,
-                "alerts": member.get("alerts"),
-                "address": member["address"],
-                "version": member["version"],
-                "draining": bool(member.get("draining")),
-                "spot": bool(member.get("spot")),
-                "departure": marked.get(name, {}).get("departure"),
-            }
-        )
-    known = {row["node"] for row in nodes}.union(removed)
+    learners = node_status.get("learners") or ()
+    members = {name: member for name, member in sorted(peers.items()) if name not in removed}
+    for name in sorted({*rows, *(node_status.get("voters") or ()), *learners} - {*members, *removed}):
+        # A voter that is missing from the gossip membership.
+        members[name] = {"role": "voter", "state": rows[name]["state"] if name in rows else "not heard of"}
+    nodes = [
+        {
+            "node": name,
+            "role": "learner" if name in learners else member["role"],
+            "state": member["state"],
+            "state_for": gone_for(member) or member["state"],
+            "lag": _lag(voters_page, rows.get(name)),
+            "jobs": member["running_jobs"] if name in peers and member["state"] in ("alive", "suspect") else None,
+            "alerts": member.get("alerts"),
+            "address": member["address"] if name in peers else None,
+            "version": member["version"] if name in peers else None,
+            "draining": bool(member.get("draining")),
+            "spot": bool(member.get("spot")),
+            "departure": marked.get(name, {}).get("departure") if name in peers else None,
+        }
+        for name, member in members.items()
+    ]
     queue = node_status.get("work_queue") or {}
-    for name in sorted({*rows, *(node_status.get("voters") or ()), *(node_status.get("learners") or ())} - known):
-        row = rows.get(name)  # a voter that is missing from the gossip membership
-        state = row["state"] if row is not None else "not heard of"
-        role = "learner" if name in (node_status.get("learners") or ()) else "voter"
-        nodes.append(
-            {
-                "node": name,
-                "role": role,
-                "state": state,
-                "state_for": state,
-                "lag": _lag(voters_page, row),
-                "jobs": None,
-            }
-            | {"alerts": None, "address": None, "version": None, "draining": False, "spot": False, "departure": None}
-        )
     return {
         "asked": node_status["node_id"],
         "cluster": node_status.get("cluster_id"),

@@ -71,19 +71,16 @@ def events(
         if broken is not None:
             raise broken
         return
-    chosen = first if after is not None else deque((one for one in first if wanted(one)), maxlen=last)
-    for one in chosen:
-        if wanted(one):
-            _print(one, as_json=call.as_json)
+    for one in deque(filter(wanted, first), maxlen=last if after is None else None):
+        _print(one, as_json=call.as_json)
     if broken is not None and not follow:
         raise broken
     if follow:
         if broken is not None:
             say(f"{broken.sentence}; retrying")
         try:
-            for one in _new_events(client, stream):
-                if wanted(one):
-                    _print(one, as_json=call.as_json)
+            for one in filter(wanted, _new_events(client, stream)):
+                _print(one, as_json=call.as_json)
         except KeyboardInterrupt:
             raise typer.Exit(130) from None
 
@@ -103,7 +100,7 @@ class EventFilter:
 
 def _print(event: Event, *, as_json: bool) -> None:
     number, body = event
-    terminal.out(json.dumps({"number": number, **body}) if as_json else show_queue.event(number, body))
+    terminal.out(json.dumps({"number": number, **body}) if as_json else show_queue.event(body))
 
 
 def _history(client: Client, stream: EventStream) -> tuple[list[Event], Unreachable | None]:
@@ -163,11 +160,11 @@ def _once(events: Iterable[JsonObject]) -> list[str]:
         key = (body.get("event"), array) if array and index.isdigit() else number
         times = rows.pop(key, (0, {}))[0] + 1
         rows[key] = (times, body)
-    return [show_queue.event(None, body) if times == 1 else _of_many(times, body) for times, body in rows.values()]
+    return [show_queue.event(body) if times == 1 else _of_many(times, body) for times, body in rows.values()]
 
 
 def _of_many(times: int, body: JsonObject) -> str:
     """Format merged events, without the fields that differ between members."""
     array = str(body["job"]).rpartition(".")[0]
     shared = {name: value for name, value in body.items() if name not in OF_A_MEMBER}
-    return show_queue.event(None, {"array": array, **shared, "event": f"{body['event']} x{times}"})
+    return show_queue.event({"array": array, **shared, "event": f"{body['event']} x{times}"})

@@ -36,7 +36,7 @@ _WINDOWS = re.compile(r"[A-Za-z]:[\\/]|.*\\")
 @listing(app)
 def files(call: Call) -> Answer:
     """List named files with their newest version, size and the nodes that store them."""
-    return _list(call, "")
+    return list_them(call)
 
 
 @command(app, "list")
@@ -45,10 +45,7 @@ def list_them(
     prefix: Annotated[str, argument("PREFIX", "List only names with this prefix.", a_file)] = "",
 ) -> Answer:
     """List named files with their newest version, size and the nodes that store them."""
-    return _list(call, prefix.removeprefix("./"))
-
-
-def _list(call: Call, prefix: str) -> Answer:
+    prefix = prefix.removeprefix("./")
     client, found, after = call.client(), list[JsonObject](), ""
     while True:
         response = client.read(f"/files?{urlencode({'prefix': prefix, 'after': after, 'limit': PAGE})}")

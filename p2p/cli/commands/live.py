@@ -29,7 +29,7 @@ def doctor(call: Call) -> Answer:
 
     with show.progress(wanted=not call.as_json) as say:
         result = examination.examine(call, os.environ, say=say)
-    code = examination.exit_code(result)
+    code = 0 if result["well"] else 1
     if not call.as_json and terminal.is_terminal(sys.stdout):
         show.in_colour(result)
         raise typer.Exit(code)

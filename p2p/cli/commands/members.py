@@ -45,7 +45,7 @@ def remove(
     row = client.get("/nodes")["nodes"].get(node)
     is_gone = row is None or removal.is_down(row)
     if is_gone or not now:
-        drained: Answer = drain(call, node, remove=True, gone=is_gone)
+        drained = drain(call, node, remove=True, gone=is_gone)
         if is_gone or drained.code:
             return drained
     try:

@@ -11,7 +11,7 @@ import typer
 from coordination import removal
 from coordination.wording import count, size_of
 from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, option
-from p2p.cli.client import Client
+from p2p.cli.client import Client, ignoring
 from p2p.cli.complete import a_node
 from p2p.cli.follow import Contact
 from p2p.cli.output import queue as show_queue
@@ -102,11 +102,8 @@ def _remove_dead_voter(client: Client, node: str) -> None:
     table = client.get("/admin/voters")
     if any(one["node"] == node for one in (*table["voters"], *table["learners"])):
         say(plain(f"removing {node} from the voters"))
-        try:
+        with ignoring(404):  # the autopilot was faster
             client.post("/admin/voters/remove", {"node": node})
-        except Failed as error:
-            if error.status != 404:  # the autopilot was faster
-                raise
 
 
 def _lost_with(client: Client, node: str, until: float | None) -> list[JsonObject] | None:

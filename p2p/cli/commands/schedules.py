@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 from typing import Annotated, Any
 from urllib.parse import quote
@@ -22,20 +21,11 @@ Name = Annotated[str, argument("NAME", "Name of the schedule.", a_schedule)]
 
 
 @listing(app)
+@command(app, "list")
 def schedules(call: Call) -> Answer:
     """List schedules with their next run, their last job, and the reason if a run was skipped."""
-    return _list(call)
-
-
-@command(app, "list")
-def list_them(call: Call) -> Answer:
-    """List schedules with their next run, their last job, and the reason if a run was skipped."""
-    return _list(call)
-
-
-def _list(call: Call) -> Answer:
     response = call.client().read("/schedules")
-    return Answer(response, show_queue.schedules(response, time.time()))
+    return Answer(response, show_queue.schedules(response))
 
 
 @command(app, "put")
@@ -72,7 +62,7 @@ def put(
     switches = {"overlap": overlap, "catch_up": catch_up, "enabled": enabled}
     response = client.post("/schedules", {**body, **switches})
     submission.hint_at_secrets([job], in_file=True)
-    return Answer(response, show_queue.schedules({"schedules": [response]}, time.time()))
+    return Answer(response, show_queue.schedules({"schedules": [response]}))
 
 
 def _job(

@@ -1,4 +1,4 @@
-"""``voters list|add|remove``. Their requests are in `cluster_requests`."""
+"""``voters list|add|remove``."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from typing import Annotated
 import typer
 
 from p2p.cli.call import Answer, Call, argument, command, listing
-from p2p.cli.commands import cluster_requests
 from p2p.cli.complete import a_node
 from p2p.cli.output import cluster as show
 
@@ -21,29 +20,25 @@ def voters(call: Call) -> Answer:
 
     The autopilot maintains `voter_target` voters. Changes made with `add` and `remove` are remembered and override it.
     """
-    return _list(call)
+    return list_them(call)
 
 
 @command(app, "list")
 def list_them(call: Call) -> Answer:
     """List the voters, which replicate the queue and elect the leader, and the learners, which only replicate it."""
-    return _list(call)
-
-
-def _list(call: Call) -> Answer:
-    data = cluster_requests.voters(call.client())
+    data = call.client().get("/admin/voters")
     return Answer(data, show.voters(data))
 
 
 @command(app, "add")
 def add(call: Call, node: Node) -> Answer:
     """Make a node a voter, which replicates the queue and elects the leader, and wait until it has caught up."""
-    data = cluster_requests.add_voter(call.client(), node)
+    data = call.client().post("/admin/voters/add", {"node": node})
     return Answer(data, show.voters(data))
 
 
 @command(app, "remove")
 def remove(call: Call, node: Node) -> Answer:
     """Stop a node from voting in leader elections. The node remains a member of the cluster."""
-    data = cluster_requests.remove_voter(call.client(), node)
+    data = call.client().post("/admin/voters/remove", {"node": node})
     return Answer(data, show.voters(data))

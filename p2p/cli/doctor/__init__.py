@@ -97,11 +97,6 @@ def _timed_out(what: str) -> Finding:
     return Finding("doctor", Level.PROBLEM, says, "try again; if it persists, a disk or a driver may be hanging")
 
 
-def exit_code(result: JsonObject) -> int:
-    """1 if there is a problem, otherwise 0, even with warnings."""
-    return 0 if result["well"] else 1
-
-
 def _first_live(target: Target) -> tuple[Endpoint, Sequence[Endpoint]]:
     """The first of these nodes that responds, and those before it. If none responds, the first is examined."""
     nodes = Client(target).connection.nodes

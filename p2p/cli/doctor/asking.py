@@ -22,7 +22,7 @@ from coordination.http.target import is_this_machine as is_local_host
 from p2p.cli.doctor import reading
 from p2p.cli.doctor.facts import Clock, ClusterFacts, Member, Outcome, Visit
 from p2p.cli.output.plain import plain
-from p2p.cli.output.shapes import number, table
+from p2p.cli.output.shapes import number, table, whole_or_none
 from p2p.cli.parallel import at_once
 
 CONNECT_SECONDS, ANSWER_SECONDS = 1.0, 1.5
@@ -139,9 +139,7 @@ def ask_cluster(
         path.partition("?")[0]: reply if reply is not None else Reply(Outcome.SILENT)
         for path, reply in zip(pages, replies, strict=True)
     }
-    facts = reading.cluster(
-        address, visit.report, first, {path: reply.body for path, reply in by_page.items() if reply.well}
-    )
+    facts = reading.cluster(visit.report, first, {path: reply.body for path, reply in by_page.items() if reply.well})
     facts = replace(
         facts,
         on_member=is_this_machine(address),
@@ -154,8 +152,8 @@ def ask_cluster(
     members, left_out = _visited(asker, facts.members, say)
     time.sleep(max(0.0, min(begun + TWO_LOOKS_SECONDS, asker.deadline) - time.monotonic()))
     later = asker.get(address, "/status?consistency=stale")
-    term = number(later.body.get("term")) if later.well else None
-    return replace(facts, members=members, not_visited=left_out, term_later=int(term) if term is not None else None)
+    term = whole_or_none(later.body.get("term")) if later.well else None
+    return replace(facts, members=members, not_visited=left_out, term_later=term)
 
 
 def _visited(asker: Asker, members: tuple[Member, ...], say: Progress) -> tuple[tuple[Member, ...], int]:

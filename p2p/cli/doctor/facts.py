@@ -31,7 +31,6 @@ class LoopFacts:
     running: bool
     since_turn: float | None  # seconds since its last iteration began, by the node's own clock
     interval: float | None
-    runs: int = 0
     errors: int = 0
     last_error: str | None = None
     since_error: float | None = None
@@ -41,7 +40,6 @@ class LoopFacts:
 class DaemonFacts:
     state: str
     last_error: str | None = None
-    restarts: int = 0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,11 +48,9 @@ class SelfReport:
 
     node: str
     cluster: str | None = None
-    role: str = ""
     leader: str | None = None
     term: int = 0
     voters: tuple[str, ...] = ()
-    learners: tuple[str, ...] = ()
     version: str | None = None
     uptime: float = 0.0
     not_ready: str | None = None
@@ -122,15 +118,12 @@ class VoterFacts:
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VotersFacts:
     voters: tuple[VoterFacts, ...]
-    target: int
-    autopilot: str = ""
     leader_for: float | None = None  # seconds, by the local clock
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QueueFacts:
     pending: int = 0
-    in_progress: int = 0
     active_workers: int = 0
     stalled: int = 0
     healthy: bool = True
@@ -152,7 +145,6 @@ class Alert:
     severity: str
     message: str
     node: str | None = None
-    source: str = ""
     age: float | None = None
 
 
@@ -164,9 +156,8 @@ class ArchiveFacts:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ClusterFacts:
-    """All facts that were collected through the node at `url`. None: unknown."""
+    """All facts that were collected through one node. None: unknown."""
 
-    url: str
     on_member: bool  # doctor runs on a member's machine
     asked: SelfReport
     members: tuple[Member, ...] = ()

@@ -29,6 +29,12 @@ LAG_ENTRIES, SILENT_SECONDS = 1_000, 0.6
 MANY_ELECTIONS = 4
 THIS_MACHINE = "(this machine)"
 _LOOPBACK = re.compile(r"localhost|127(\.\d+){3}|\[::1\]")
+_BACK_TO_WORK = (
+    "p2pctl nodes undrain NODE or p2pctl nodes uncordon NODE lets it accept jobs again: docs/placement.md, "
+    "'Taking nodes out'"
+)
+_PORTS = see(OPERATIONS, "Ports")
+_BEHIND_NAT = see(OPERATIONS, "Nodes behind NAT")
 _WAITS_FOR = {"token": "The token", "clock": "Clocks", "cluster": "A node in the wrong cluster"}
 
 
@@ -47,7 +53,7 @@ def ready(c: ClusterFacts) -> list[Finding] | None:
     if why == "no leader":
         return None  # the check `leader` reports it
     if why == "draining":
-        return [warning("ready", "it is draining: no new jobs start there", _back_to_work(), node)]
+        return [warning("ready", "it is draining: no new jobs start there", _BACK_TO_WORK, node)]
     if "disk" in why:
         return [problem("ready", f"it is not ready: {why}", see(OPERATIONS, "A full disk"), node)]
     return [warning("ready", f"it is not ready: {why}", see(FAILOVER, "No leader"), node)]
@@ -56,13 +62,6 @@ def ready(c: ClusterFacts) -> list[Finding] | None:
 def _waiting(why: str, node: str) -> Finding:
     section = next((section for word, section in _WAITS_FOR.items() if word in why), "Start a cluster")
     return problem("ready", f"it is waiting to join a cluster: {why}", see(OPERATIONS, section), node)
-
-
-def _back_to_work() -> str:
-    return (
-        "p2pctl nodes undrain NODE or p2pctl nodes uncordon NODE lets it accept jobs again: docs/placement.md, "
-        "'Taking nodes out'"
-    )
 
 
 def alive(c: ClusterFacts) -> list[Finding]:
@@ -102,26 +101,18 @@ def address(c: ClusterFacts) -> list[Finding]:
     others = [m for m in visited if m.node != c.asked.node]
     if not c.on_member and others and all(m in unreachable for m in others) and len(others) > 1:
         says = f"none of the {len(others)} other members is reachable from this machine"
-        fix = f"this is harmless if this machine need not reach them; run p2pctl cluster doctor on a member: {_ports()}"
+        fix = f"this is harmless if this machine need not reach them; run p2pctl cluster doctor on a member: {_PORTS}"
         return [warning("address", says, fix)]
     finding = problem if c.on_member else warning
     found = [finding("address", _why_unreachable(m), _address_fix(m), m.node) for m in unreachable]
     for m, report in _reports_by_member(c):
         if report.node != m.node and report.node != "?":
             says = f"{report.node} responds at the address it advertises ({m.address})"
-            found.append(problem("address", says, f"give each node its own `advertise`: {_hidden()}", m.node))
+            found.append(problem("address", says, f"give each node its own `advertise`: {_BEHIND_NAT}", m.node))
     if c.not_visited:
         says = f"{c.not_visited} members were not checked, because the cluster is too large for one run"
         found.append(warning("address", says, "run it again through another node: p2pctl cluster doctor --url"))
     return found
-
-
-def _ports() -> str:
-    return see(OPERATIONS, "Ports")
-
-
-def _hidden() -> str:
-    return see(OPERATIONS, "Nodes behind NAT")
 
 
 def _why_unreachable(m: Member) -> str:
@@ -148,9 +139,9 @@ def _address_fix(m: Member) -> str:
         return "give all nodes a valid certificate from the same CA: docs/how-to/tls.md"
     if m.visit.outcome in (Outcome.SILENT, Outcome.NO_ROUTE):
         gone = m.state == "suspect"
-        return see(DAEMONS, "The node is down") if gone else f"open the port between the machines: {_ports()}"
+        return see(DAEMONS, "The node is down") if gone else f"open the port between the machines: {_PORTS}"
     # Also for a suspect: a node that advertises a closed port is suspected again and again.
-    return f"start it if it has just stopped; else correct `advertise`, or set it to `none` behind NAT: {_hidden()}"
+    return f"start it if it has just stopped; else correct `advertise`, or set it to `none` behind NAT: {_BEHIND_NAT}"
 
 
 def clock(c: ClusterFacts) -> list[Finding] | None:

@@ -12,7 +12,7 @@ import shutil
 import subprocess
 import sys
 from collections.abc import Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import psutil
@@ -74,7 +74,6 @@ class TokenFile:
 class Volume:
     path: str
     free_mb: int
-    total_mb: int
     free_inodes: int | None
 
 
@@ -118,19 +117,21 @@ def inspect_machine(
     token = token_source(token_file, env, folder)
     if trouble is not None and "auth token file" in trouble:
         trouble = None  # reported with the token
-    common = {
-        "port": port,
-        "python": (sys.version_info[0], sys.version_info[1]),
-        "settings_trouble": trouble,
-        "token": token,
-        "open_files": resource.getrlimit(resource.RLIMIT_NOFILE)[0] if portable.LINUX else -1,
-        "clock_synchronised": clock_synchronised() if portable.LINUX else None,
-    }
+    anywhere = MachineFacts(
+        local=False,
+        port=port,
+        python=(sys.version_info[0], sys.version_info[1]),
+        settings_trouble=trouble,
+        token=token,
+        open_files=resource.getrlimit(resource.RLIMIT_NOFILE)[0] if portable.LINUX else -1,
+        clock_synchronised=clock_synchronised() if portable.LINUX else None,
+    )
     if not (local and portable.LINUX):
-        return MachineFacts(local=False, **common)  # type: ignore[arg-type]  # a mapping of several types
+        return anywhere
     data = _data_dirs(folder, settings)
     log = _newest_log(folder / (settings.log_dir if settings is not None else "logs"))
-    return MachineFacts(
+    return replace(
+        anywhere,
         local=True,
         listener=listener(port),
         data_dirs=data,
@@ -140,7 +141,6 @@ def inspect_machine(
         log=_tail(log) if log is not None else (),
         log_path=_short(log, folder) if log is not None else None,
         driver=look_at_driver(),
-        **common,  # type: ignore[arg-type]
     )
 
 
@@ -259,7 +259,6 @@ def _volumes(paths: list[Path]) -> tuple[Volume, ...]:
                 Volume(
                     path=str(path),
                     free_mb=usage.free >> 20,
-                    total_mb=usage.total >> 20,
                     free_inodes=inner.f_favail if inner.f_files else None,
                 ),
             )

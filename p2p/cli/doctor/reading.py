@@ -22,7 +22,7 @@ from p2p.cli.doctor.facts import (
 )
 from p2p.cli.output import archive_status, shapes
 from p2p.cli.output.plain import plain
-from p2p.cli.output.shapes import MAX_ITEMS, name, names, number, rows, table, whole
+from p2p.cli.output.shapes import MAX_ITEMS, name, names, number, rows, table, whole, whole_or_none
 
 ELECTIONS_SECONDS = 600.0
 
@@ -35,15 +35,13 @@ def self_report(status: dict[str, Any], daemons: dict[str, Any]) -> SelfReport:
     return SelfReport(
         node=name(status.get("node_id")) or "?",
         cluster=name(status.get("cluster_id")),
-        role=plain(status.get("role"), 20),
         leader=name(status.get("leader_id")),
         term=whole(status.get("term")),
         voters=names(status.get("voters")),
-        learners=names(status.get("learners")),
         version=name(status.get("version")),
         uptime=number(status.get("uptime_seconds")) or 0.0,
         not_ready=plain(status.get("not_ready"), 300) or None,
-        disk_free_mb=None if (free := number(status.get("disk_free_mb"))) is None else int(free),
+        disk_free_mb=whole_or_none(status.get("disk_free_mb")),
         loops={plain(key, 60): _loop(table(row), now) for key, row in list(table(status.get("loops")).items())[:50]},
         daemons={plain(key, 60): _daemon(table(row)) for key, row in list(daemons.items())[:50]},
     )
@@ -55,7 +53,6 @@ def _loop(row: dict[str, Any], now: float) -> LoopFacts:
         running=row.get("running") is True,
         since_turn=None if turned is None else now - turned,
         interval=number(row.get("interval_seconds")),
-        runs=whole(row.get("runs")),
         errors=whole(row.get("errors")),
         last_error=plain(row.get("last_error")) or None,
         since_error=None if failed is None else now - failed,
@@ -63,20 +60,15 @@ def _loop(row: dict[str, Any], now: float) -> LoopFacts:
 
 
 def _daemon(row: dict[str, Any]) -> DaemonFacts:
-    return DaemonFacts(
-        state=plain(row.get("state"), 20),
-        last_error=plain(row.get("last_error")) or None,
-        restarts=whole(row.get("restarts")),
-    )
+    return DaemonFacts(state=plain(row.get("state"), 20), last_error=plain(row.get("last_error")) or None)
 
 
-def cluster(address: str, asked: SelfReport, status: dict[str, Any], pages: Pages) -> ClusterFacts:
-    """What the node at `address` reports about the cluster. `pages`: path -> response."""
+def cluster(asked: SelfReport, status: dict[str, Any], pages: Pages) -> ClusterFacts:
+    """What the `asked` node reports about the cluster. `pages`: path -> response."""
     marks = table(pages.get("/nodes", {}).get("nodes"))
     queue = pages.get("/work_queue_status") or table(status.get("work_queue"))
     peers = list(table(status.get("peers")).items())[:MAX_ITEMS]
     return ClusterFacts(
-        url=address,
         on_member=False,
         asked=asked,
         members=tuple(_member(plain(key, 80), table(row), table(marks.get(key))) for key, row in peers),
@@ -156,8 +148,6 @@ def _voters(page: dict[str, Any]) -> VotersFacts:
             *(one(row, learner=False) for row in rows(page.get("voters"))),
             *(one(row, learner=True) for row in rows(page.get("learners"))),
         ),
-        target=whole(page.get("voter_target"), 3),
-        autopilot=plain(page.get("autopilot"), 200),
         leader_for=None if since is None else time.time() - since,
     )
 
@@ -167,7 +157,6 @@ def _queue(page: dict[str, Any]) -> QueueFacts:
     breaches = table(table(health.get("details")).get("breaches"))
     return QueueFacts(
         pending=whole(page.get("pending")),
-        in_progress=whole(page.get("in_progress")),
         active_workers=whole(page.get("active_workers")),
         stalled=whole(page.get("stalled")),
         healthy=health.get("is_healthy") is not False,
@@ -188,7 +177,6 @@ def _alerts(page: dict[str, Any] | None, queue: dict[str, Any]) -> tuple[Alert, 
             severity=plain(row.get("severity"), 20),
             message=plain(row.get("message"), 300),
             node=name(row.get("node")),
-            source=plain(row.get("source"), 40),
             age=None if (since := number(row.get("since"))) is None else max(now - since, 0.0),
         )
         for row in found

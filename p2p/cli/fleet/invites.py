@@ -15,6 +15,7 @@ import yaml
 from coordination.wording import clock
 from p2p.cli import transfers, units
 from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, listing, option
+from p2p.cli.client import ignoring
 from p2p.cli.fleet.output import KEPT, linked_folders
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
@@ -121,12 +122,9 @@ def revoke(call: Call, name: Name) -> Answer:
 
 
 def _invites(call: Call) -> JsonObject:
-    try:
+    with ignoring(404):
         return call.client().get("/invites")
-    except Failed as error:
-        if error.status != 404:
-            raise
-        raise Failed("the cluster runs a release without invites", "first: p2pctl fleet upgrade") from None
+    raise Failed("the cluster runs a release without invites", "first: p2pctl fleet upgrade")
 
 
 def _notes(issued: JsonObject) -> list[str]:

@@ -241,8 +241,7 @@ def cancel(
         return _for_each(call, ids or [], "cancel", _because(reason))
     if reason is not None:
         raise Usage("--reason: cannot be combined with --queued")
-    answer: Answer = queue.clear(call, **options)
-    return answer
+    return queue.clear(call, **options)
 
 
 def _because(reason: str | None) -> JsonObject:
@@ -287,8 +286,7 @@ def retry(
     options |= {"max_age": max_age, "limit": limit}
     if not queue.is_bulk("--failed", failed, ids, **options):
         return _for_each(call, ids or [], "retry", {})
-    answer: Answer = queue.retry_failed(call, **options)
-    return answer
+    return queue.retry_failed(call, **options)
 
 
 @command(app, "release")
@@ -311,8 +309,7 @@ def release(
         return _for_each(call, ids or [], "release", _because(reason))
     if reason is not None:
         raise Usage("--reason: cannot be combined with --stuck")
-    answer: Answer = queue.release_stuck(call, queue.HOUR if threshold is None else threshold)
-    return answer
+    return queue.release_stuck(call, queue.HOUR if threshold is None else threshold)
 
 
 def _for_each(call: Call, ids: list[str], verb: str, body: JsonObject) -> Answer:

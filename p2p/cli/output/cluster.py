@@ -69,10 +69,6 @@ def leader(data: JsonObject) -> list[str]:
     return [f"{data['leader']} leads term {data['term']}{when}"]
 
 
-def transfer(data: JsonObject) -> list[str]:
-    return [f"{data['leader']} leads term {data['term']}"]
-
-
 def status(data: JsonObject) -> list[str | Table]:
     rows = [
         [

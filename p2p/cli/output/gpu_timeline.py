@@ -37,17 +37,13 @@ def timeline(data: JsonObject, columns: int) -> list[str | Table]:
     return [_axis(data, label, cells), *lines, "", *_legend(data["gpus"], letters), *unasked(data)]
 
 
-def _key(bar: JsonObject) -> str:
-    return str(bar["job"] or "")
-
-
 def _letters(gpus: Sequence[JsonObject]) -> Mapping[str, str]:
     """Assign letters to the jobs with the most GPU hours."""
     had: Counter[str] = Counter()
     for gpu in gpus:
         for bar in gpu["bars"]:
             if bar["job"]:
-                had[_key(bar)] += bar["hours"]
+                had[bar["job"]] += bar["hours"]
     return dict(zip([job for job, _ in had.most_common(26)], string.ascii_uppercase, strict=False))
 
 
@@ -63,7 +59,7 @@ def _line(gpu: JsonObject, data: JsonObject, cells: int, letters: Mapping[str, s
         for cell in reach(began, ended):
             line[cell] = IDLE
     for bar in gpu["bars"]:
-        letter = letters.get(_key(bar), OTHERS[0])
+        letter = letters.get(bar["job"], OTHERS[0])
         if bar["busy"] is not None and bar["busy"] < IDLE_BELOW:
             letter = letter.lower() if letter != OTHERS[0] else OTHERS[1]
         for cell in reach(bar["began"], bar["ended"]):

@@ -132,7 +132,7 @@ def daemons(data: JsonObject) -> Shown:
     ]
 
 
-def schedules(data: JsonObject, now: float) -> Shown:
+def schedules(data: JsonObject) -> Shown:
     if not data["schedules"]:
         return ["there are no schedules"]
     rows = []
@@ -232,7 +232,7 @@ def marked(data: JsonObject) -> str:
     return plain(f"{name} is cordoned: nothing new is placed there" if data.get("cordoned") else f"{name} takes work")
 
 
-def event(number: int | None, body: JsonObject) -> str:
+def event(body: JsonObject) -> str:
     """An event as a line of coordination.log."""
     when = time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(body.get("at") or 0))
     fields = " ".join(

@@ -23,6 +23,10 @@ def whole(value: Any, otherwise: int = 0) -> int:
     return otherwise if parsed is None else int(parsed)
 
 
+def whole_or_none(value: Any) -> int | None:
+    return None if number(value) is None else int(value)
+
+
 def table(value: Any) -> dict[str, Any]:
     return value if isinstance(value, dict) else {}
 

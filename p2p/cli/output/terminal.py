@@ -10,6 +10,7 @@ from __future__ import annotations
 import io
 import os
 import re
+import select
 import shutil
 import stat
 import sys
@@ -114,6 +115,16 @@ def write(text: str, to: TextIO, *, end: str = "\n") -> bool:
         silence(to)
         return False
     return True
+
+
+def write_bytes(descriptor: int, data: bytes) -> None:
+    """Blocks until all is written. Raises BrokenPipeError."""
+    left = memoryview(data)
+    while left:
+        try:
+            left = left[os.write(descriptor, left) :]
+        except BlockingIOError:
+            select.select([], [descriptor], [])
 
 
 def silence(stream: TextIO) -> None:

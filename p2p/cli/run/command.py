@@ -19,7 +19,7 @@ from coordination.http.connection import new_key
 from coordination.jobs import outcome
 from coordination.jobs.received import as_record
 from p2p.cli import follow, local_node, short_help
-from p2p.cli.call import Answer, Call, JsonObject, command, flag, option
+from p2p.cli.call import Answer, Call, JsonObject, command, flag, option, with_options
 from p2p.cli.client import Client, add_other_nodes
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_id
@@ -78,6 +78,17 @@ Continue = Annotated[
 ]
 
 
+def _with_own_help(parameter: inspect.Parameter) -> inspect.Parameter:
+    if parameter.name not in _OTHER_HELP:
+        return parameter
+    kind, declared, *_ = get_args(parameter.annotation)
+    changed = copy.copy(declared)
+    changed.help = _OTHER_HELP[parameter.name]
+    return parameter.replace(annotation=Annotated[kind, changed])
+
+
+@command(app, "run", cls=_Command, context_settings={"allow_interspersed_args": False})
+@with_options(map(_with_own_help, submitting.parameters()))
 def run(
     call: Call, detach: Detach = False, attach: Attach = None, continue_: Continue = False, **options: Any
 ) -> Answer:
@@ -248,20 +259,3 @@ def _with_number(id: str, number: int) -> Callable[[str], None]:
         say(_OWN_FAILURE.sub("", as_argument.sub(str(number), as_subject.sub(rf"\1job {number}", text))))
 
     return tell
-
-
-def _register() -> None:
-    """Gives `run` all parameters of ``submit``, after its own."""
-    call, *options = inspect.signature(submitting.submit, eval_str=True).parameters.values()
-    for at, one in enumerate(options):
-        if one.name in _OTHER_HELP:
-            kind, declared, *_ = get_args(one.annotation)
-            changed = copy.copy(declared)
-            changed.help = _OTHER_HELP[one.name]
-            options[at] = one.replace(annotation=Annotated[kind, changed])
-    _, *own, _ = inspect.signature(run, eval_str=True).parameters.values()
-    run.__signature__ = inspect.Signature([call, *own, *options])  # type: ignore[attr-defined]
-    command(app, "run", cls=_Command, context_settings={"allow_interspersed_args": False})(run)
-
-
-_register()

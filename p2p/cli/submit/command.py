@@ -5,6 +5,7 @@ A flag that is not given is left out of the request, so that the job's kind deci
 
 from __future__ import annotations
 
+import inspect
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
@@ -496,6 +497,11 @@ def submit(
     if not wait:
         return Answer(response, named or ids)
     return wait_for(call, client, ids, response, seconds, has_array=has_array)
+
+
+def parameters() -> list[inspect.Parameter]:
+    """The options of `submit`, for the commands that have them too."""
+    return list(inspect.signature(submit, eval_str=True).parameters.values())[1:]
 
 
 def flags_of(options: Mapping[str, Any]) -> dict[str, Any]:

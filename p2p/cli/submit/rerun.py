@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import inspect
 import itertools
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
@@ -15,7 +14,7 @@ from coordination.http.connection import new_key
 from coordination.jobs import provenance
 from coordination.jobs.received import as_record, as_submitted
 from p2p.cli import job_specs
-from p2p.cli.call import Answer, Call, JsonObject, argument, command
+from p2p.cli.call import Answer, Call, JsonObject, argument, command, with_options
 from p2p.cli.client import Client
 from p2p.cli.complete import a_job
 from p2p.cli.job_numbers import array_number_of
@@ -42,7 +41,9 @@ class _Command(typer.core.TyperCommand):
         return rest
 
 
-def rerun(call: Call, id: str, **options: Any) -> Answer:
+@command(app, "rerun", cls=_Command)
+@with_options(one for one in submitting.parameters() if one.name != "file")
+def rerun(call: Call, id: Id, **options: Any) -> Answer:
     """Submit a job again with the same code and input versions, and print the new id. Options change the new job.
 
     An option that is not given keeps its value from the earlier job, so the defaults shown here do not apply.
@@ -186,14 +187,3 @@ def _differences(earlier: Spec, body: JsonObject, changes: JsonObject) -> Iterat
             yield f"the input {path} is a URL, so its content may differ"
     if "." in earlier.id and "array" in body and "array" not in changes and "slurm" not in body:
         yield "the new job has the same index, but P2P_ARRAY_SIZE is 1"
-
-
-def _register() -> None:
-    """Gives `rerun` all parameters of ``submit`` except ``--file``."""
-    call, *options = inspect.signature(submitting.submit, eval_str=True).parameters.values()
-    id = inspect.Parameter("id", call.kind, annotation=Id)
-    rerun.__signature__ = inspect.Signature([call, id, *(one for one in options if one.name != "file")])  # type: ignore[attr-defined]
-    command(app, "rerun", cls=_Command)(rerun)
-
-
-_register()

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import argparse
-import json
 from collections.abc import Sequence
 from dataclasses import asdict
 from pathlib import Path
 
 from coordination.wording import size_of
-from p2p.cli.call import Answer, Call, print_answer
+from p2p.cli.call import Answer, Call, print_answer, print_error
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import Table
 from p2p.cli.sync_models import models
@@ -56,12 +55,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         return print_answer(call, _carry_out(call, asked))
     except CliError as error:
-        if asked.json:
-            terminal.out(json.dumps({"error": error.sentence, "hint": error.hint, "exit_code": error.code}))
-        terminal.err(f"sync_models: {terminal.plain(error.sentence)}")
-        if error.hint:
-            terminal.err(f"  {terminal.plain(error.hint)}")
-        return error.code
+        return print_error(error, as_json=asked.json, program="sync_models")
     except KeyboardInterrupt:
         terminal.err("sync_models: interrupted; the nodes continue their current transfers for half a minute")
         return 130

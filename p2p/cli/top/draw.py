@@ -555,10 +555,9 @@ def page(view: View, state: State, width: int, style: Style | None = None) -> li
     nodes, jobs = view.nodes(found), view.jobs(found)
     lines = header(view, state, width, found.made, style)
     columns = node_columns(style, gpus=_has_gpus(found))
-    lines += ["", *table(columns, nodes, width, None)]  # type: ignore[list-item]
-    lines += ["", *table(job_columns(style, jobs), jobs, width, None)] if jobs else []  # type: ignore[list-item]
-    made = [Text(line) if isinstance(line, str) else line for line in lines]
-    for line in made:
+    lines += [Text(""), *table(columns, nodes, width, None)]
+    lines += [Text(""), *table(job_columns(style, jobs), jobs, width, None)] if jobs else []
+    for line in lines:
         line.rstrip()
-    made[0].stylize("not reverse")
-    return made
+    lines[0].stylize("not reverse")
+    return lines

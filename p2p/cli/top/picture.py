@@ -16,7 +16,7 @@ from p2p.cli.output import shapes
 from p2p.cli.output.arrays import Members, members, name_of, time_left
 from p2p.cli.output.jobs import short_why
 from p2p.cli.output.plain import plain
-from p2p.cli.output.shapes import MAX_ITEMS, name, names, number, rows, table, whole
+from p2p.cli.output.shapes import MAX_ITEMS, name, names, number, rows, table, whole, whole_or_none
 
 MINUTES = 60
 UNHEARD = "unheard"  # a voter that the queried node has not heard from since it started
@@ -198,7 +198,6 @@ def _node(node: str, row: JsonObject, mark: JsonObject, sample: Sample | None) -
 
 
 def _gpu(row: JsonObject) -> GpuRow:
-    used = number(row.get("used_mb"))
     return GpuRow(
         uuid=plain(row.get("uuid"), 60),
         model=plain(row.get("model"), 40),
@@ -206,7 +205,7 @@ def _gpu(row: JsonObject) -> GpuRow:
         healthy=row.get("healthy") is not False,
         why=plain(row.get("why")),
         utilization=number(row.get("utilization")),
-        used_mb=None if used is None else int(used),
+        used_mb=whole_or_none(row.get("used_mb")),
     )
 
 
@@ -214,18 +213,16 @@ def sample(page: JsonObject) -> Sample | None:
     """The newest sample of ``/nodes/{id}/history``; None if the node has none yet."""
     if number(_newest(page.get("at"))) is None:
         return None
-    used, memory = number(_newest(page.get("memory_used_mb"))), number(page.get("memory_mb"))
     return Sample(
         cpu=number(_newest(page.get("cpu_percent"))),
-        memory_used_mb=None if used is None else int(used),
-        memory_mb=None if memory is None else int(memory),
+        memory_used_mb=whole_or_none(_newest(page.get("memory_used_mb"))),
+        memory_mb=whole_or_none(page.get("memory_mb")),
         gpus={plain(gpu.get("uuid"), 60): _gpu_now(gpu) for gpu in rows(page.get("gpus"))[:64]},
     )
 
 
 def _gpu_now(gpu: JsonObject) -> tuple[float | None, int | None]:
-    used = number(_newest(gpu.get("memory_used_mb")))
-    return number(_newest(gpu.get("utilization"))), None if used is None else int(used)
+    return number(_newest(gpu.get("utilization"))), whole_or_none(_newest(gpu.get("memory_used_mb")))
 
 
 def _newest(values: Any) -> Any:

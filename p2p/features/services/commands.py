@@ -24,7 +24,7 @@ from coordination.http.ports import JobPort
 from coordination.jobs.received import AnyRecord, get_record
 from p2p.cli.access.verify_login import whoami
 from p2p.cli.call import Call, JsonObject, argument, command, option
-from p2p.cli.client import Client, cli_error
+from p2p.cli.client import Client, cli_error, ignoring
 from p2p.cli.complete import a_job
 from p2p.cli.ids import find_service, full_id, service_path
 from p2p.cli.output import terminal
@@ -121,12 +121,9 @@ def _of_job(client: Client, id: str, member: int | None, port: int | None) -> tu
 
 def _service(client: Client, name: str) -> AnyRecord | None:
     """The unfinished service with this name. Without one, the name may be that of a job."""
-    try:
+    with ignoring(404):
         return find_service(client, name)
-    except Failed as error:
-        if error.status != 404:
-            raise
-        return None
+    return None
 
 
 def _check_owner(client: Client, id: str) -> None:

@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from coordination.wording import plain
 from p2p.cli.client import PAUSE_SECONDS, Client, add_other_nodes
+from p2p.cli.output.terminal import write_bytes
 from p2p.features.interactive import protocol
 from p2p.features.interactive.client import keyboard
 from p2p.features.interactive.client.connection import Connection, connect, is_temporary
@@ -118,7 +119,7 @@ class _Console:
     def _handle(self, connection: Connection, message: Message, data: bytes) -> None:
         match message["op"]:
             case "output":
-                keyboard.write(message["stream"], data)
+                write_bytes(message["stream"], data)
                 if self._offset is not None:
                     self._offset += len(data)
             case "taken":
@@ -185,7 +186,7 @@ class _Console:
 
     def _say(self, text: str) -> None:
         line = f"p2pctl: {plain(text)}"
-        keyboard.write(2, (f"\r\n{line}\r\n" if self._is_raw else f"{line}\n").encode())
+        write_bytes(2, (f"\r\n{line}\r\n" if self._is_raw else f"{line}\n").encode())
 
 
 async def _messages(connection: Connection, silence: float) -> AsyncGenerator[tuple[Message, bytes], None]:

@@ -104,13 +104,3 @@ class Escape:
                 kept.append(byte)
             self._at_start = byte in b"\r\n"
         return bytes(kept)
-
-
-def write(descriptor: int, data: bytes) -> None:
-    """Blocks until all is written. Raises BrokenPipeError."""
-    left = memoryview(data)
-    while left:
-        try:
-            left = left[os.write(descriptor, left) :]
-        except BlockingIOError:
-            select.select([], [descriptor], [])

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import os
-import select
 import sys
 import threading
 from contextlib import suppress
 
 from p2p.cli.client import Client
+from p2p.cli.output.terminal import write_bytes
 from p2p.features.interactive import protocol
 from p2p.features.interactive.client.connection import Connection, connect
 from p2p.system import portable
@@ -56,14 +56,4 @@ async def _receive(connection: Connection) -> None:
     """A write blocks only briefly, because ssh always reads from its proxy."""
     with suppress(OSError):
         while data := await connection.read():
-            unwritten = memoryview(data)
-            while unwritten:
-                unwritten = unwritten[_write(unwritten) :]
-
-
-def _write(data: memoryview) -> int:
-    try:
-        return os.write(OUTPUT, data)
-    except BlockingIOError:  # the client has given one socket as both streams, which `_send` made non-blocking
-        select.select([], [OUTPUT], [])
-        return 0
+            write_bytes(OUTPUT, data)  # if ssh gave one socket as both streams, `_send` has made it non-blocking

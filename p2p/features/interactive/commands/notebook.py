@@ -18,8 +18,8 @@ from coordination.http.ports import JobPort
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord
 from p2p.cli import follow, port_forward
-from p2p.cli.call import Call, JsonObject, argument, command, option
-from p2p.cli.client import Client, add_other_nodes
+from p2p.cli.call import Call, JsonObject, argument, command, option, with_options
+from p2p.cli.client import Client, add_other_nodes, ignoring
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_id
 from p2p.cli.jobs.logs import Interrupted
@@ -37,7 +37,7 @@ _UV_PROJECT = re.compile(r"^\[(project|dependency-groups|tool\.uv[.\w]*|tool\.pi
 
 
 @command(app, "notebook")
-@sessions.with_submit_options
+@with_options(sessions.OPTIONS)
 def notebook(
     call: Call,
     job: Annotated[str | None, argument("[JOB]", "Running notebook to reconnect to.", a_job)] = None,
@@ -114,12 +114,11 @@ def _existing(client: Client, text: str, options: Mapping[str, Any]) -> str:
 def _address(client: Client, id: str) -> JsonObject | None:
     """Waits until the server responds, and returns its port and token. Returns None if the job finishes first."""
     while not outcome.is_over(sessions.record_of(client, id)):
-        try:
-            with suppress(ValueError):  # the connection broke, or the job is stopping
-                return dict(json.loads(asyncio.run(_output(client, id, [sessions.PROGRAM, "address"]))))
-        except Failed as error:
-            if error.status != sessions.FINISHED_MEANWHILE:
-                raise
+        with (
+            ignoring(sessions.FINISHED_MEANWHILE),
+            suppress(ValueError),
+        ):  # the connection broke, or the job is stopping
+            return dict(json.loads(asyncio.run(_output(client, id, [sessions.PROGRAM, "address"]))))
         time.sleep(follow.AGAIN_SECONDS)
     return None
 

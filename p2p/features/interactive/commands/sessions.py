@@ -3,10 +3,9 @@ reporting its end."""
 
 from __future__ import annotations
 
-import inspect
 import tempfile
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any, get_args
 
 from coordination.http.connection import new_key
@@ -16,27 +15,20 @@ from coordination.jobs.values.sources import is_in_place
 from coordination.wording import files_of, size_of, span
 from p2p.cli import follow
 from p2p.cli.call import JsonObject
-from p2p.cli.client import Client
+from p2p.cli.client import Client, ignoring
 from p2p.cli.jobs.logs import Interrupted
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output.terminal import say
 from p2p.cli.submit import command as submitting
 from p2p.cli.submit import submission
-from p2p.system.errors import CliError, Failed, Usage
+from p2p.system.errors import CliError, Usage
 from p2p.transfer.sending import git_state
 
 PROGRAM = "p2p-interactive"  # see `p2p.features.interactive.in_job.main`
 EXPLAIN_SECONDS = 1.0  # before the reason for a wait is shown
 FINISHED_MEANWHILE = 409
-_SUBMIT = inspect.signature(submitting.submit, eval_str=True).parameters
+_SUBMIT = {one.name: one for one in submitting.parameters()}
 OPTIONS = [one for one in _SUBMIT.values() if submitting.SHELL in get_args(one.annotation)]
-
-
-def with_submit_options(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Replaces the parameter ``**options`` of a command with `OPTIONS`."""
-    *own, _ = inspect.signature(function, eval_str=True).parameters.values()
-    function.__signature__ = inspect.Signature([*own, *OPTIONS])  # type: ignore[attr-defined]
-    return function
 
 
 def reject_options(options: Mapping[str, Any], id: str) -> None:
@@ -81,11 +73,8 @@ def empty_folder(client: Client) -> JsonObject:
     from p2p.cli.submit import working_folder
 
     with tempfile.TemporaryDirectory() as folder:
-        return {
-            "working_dir": working_folder.WorkingFolder(working_folder.find(folder)).send(client, yes=True)[
-                "working_dir"
-            ]
-        }
+        sent = working_folder.WorkingFolder(working_folder.find(folder)).send(client, yes=True)
+    return {"working_dir": sent["working_dir"]}
 
 
 def submit(client: Client, body: JsonObject, flags: Mapping[str, Any]) -> str:
@@ -152,12 +141,10 @@ def attach(client: Client, id: str, *, is_new: bool) -> int:
     if not outcome.is_over(record):
         say(f"{id} runs on {record['worker']} and {lifetime(record)}. To detach, type Enter ~ .")
         try:
-            if console.attach(client, id).detached:
-                say(left_running(record, "shell"))
-                return 0
-        except Failed as error:
-            if error.status != FINISHED_MEANWHILE:
-                raise
+            with ignoring(FINISHED_MEANWHILE):
+                if console.attach(client, id).detached:
+                    say(left_running(record, "shell"))
+                    return 0
         except KeyboardInterrupt:
             raise Interrupted(left_running(record, "shell")) from None
     return report_end(client, id)

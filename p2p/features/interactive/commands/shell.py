@@ -11,7 +11,7 @@ import typer.core
 
 from coordination.jobs import outcome
 from coordination.jobs.received import AnyRecord, as_record
-from p2p.cli.call import Answer, Call, argument, command, flag, option
+from p2p.cli.call import Answer, Call, argument, command, flag, option, with_options
 from p2p.cli.client import Client
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_id
@@ -33,7 +33,7 @@ class _Command(typer.core.TyperCommand):
 
 
 @command(app, "shell", cls=_Command)
-@sessions.with_submit_options
+@with_options(sessions.OPTIONS)
 def shell(
     call: Call,
     words: Annotated[

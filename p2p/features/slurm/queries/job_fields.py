@@ -1,6 +1,7 @@
 """The fields of a job in Slurm's notation, for ``squeue``, ``sacct`` and ``scontrol``.
 
-Each field is a property of `Job`. It is empty if the job has no such value; each command then prints a placeholder.
+A field is a property of `Job`, or in `_DERIVED` if it is only printed. It is empty if the job has no such value; each
+command then prints a placeholder.
 """
 
 from __future__ import annotations
@@ -9,7 +10,7 @@ import math
 import os
 import posixpath
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import cast
 
@@ -38,6 +39,8 @@ class Job:
     now: float
 
     def text(self, field: str) -> str:
+        if field in _DERIVED:
+            return str(_DERIVED[field](self))
         return str(getattr(self, field)) if field else ""
 
     # Identity
@@ -69,43 +72,11 @@ class Job:
     def user(self) -> str:
         return str(self.row.get("user") or "-")
 
-    @property
-    def partition(self) -> str:
-        return str(self.row.get("group") or PARTITION)
-
-    @property
-    def cluster(self) -> str:
-        return CLUSTER
-
-    @property
-    def account(self) -> str:
-        return self._variable("SLURM_JOB_ACCOUNT")
-
-    @property
-    def qos(self) -> str:
-        return self._variable("SLURM_JOB_QOS") or "normal"
-
-    @property
-    def comment(self) -> str:
-        return self._variable("SLURM_JOB_COMMENT")
-
-    @property
-    def priority(self) -> int:
-        return int(self.row.get("priority") or 0)
-
     # State
 
     @property
     def state(self) -> str:
         return states.state_of(self.row)
-
-    @property
-    def state_code(self) -> str:
-        return states.STATES[self.state][0]
-
-    @property
-    def exit_code(self) -> str:
-        return "{}:{}".format(*states.exit_of(self.row))
 
     @property
     def restarts(self) -> int:
@@ -134,49 +105,13 @@ class Job:
         """As it was submitted. Other jobs than those of ``sbatch`` have only the ids."""
         if not self.row.get("unfinished_dependencies"):
             return ""
-        return self._variable("SLURM_JOB_DEPENDENCY") or ",".join(self.row.get("depends_on") or ())
+        return self.variable("SLURM_JOB_DEPENDENCY") or ",".join(self.row.get("depends_on") or ())
 
     # Times
 
     @property
     def seconds(self) -> int:
         return int(show_jobs.taken(self.row, self.now)) if show_jobs.has_run(self.row) else 0
-
-    @property
-    def time_used(self) -> str:
-        return clock(self.seconds)
-
-    @property
-    def elapsed(self) -> str:
-        return clock(self.seconds, padded=True)
-
-    @property
-    def time_limit(self) -> str:
-        return clock(self._limit) if self._limit else "UNLIMITED"
-
-    @property
-    def padded_limit(self) -> str:
-        return clock(self._limit, padded=True) if self._limit else "UNLIMITED"
-
-    @property
-    def limit_minutes(self) -> str:
-        return str(math.ceil(self._limit / 60) or "UNLIMITED")
-
-    @property
-    def time_left(self) -> str:
-        return clock(max(self._limit - self.seconds, 0)) if self._limit else "UNLIMITED"
-
-    @property
-    def cpu_seconds(self) -> int:
-        return self.seconds * self.cpus
-
-    @property
-    def cpu_time(self) -> str:
-        return clock(self.cpu_seconds, padded=True)
-
-    @property
-    def submitted(self) -> str:
-        return date(self.row.get("created_at"))
 
     @property
     def eligible(self) -> str:
@@ -195,13 +130,9 @@ class Job:
         return date(self.row.get("finished_at")) if self.row["state"] in states.FINISHED else ""
 
     @property
-    def expected_start(self) -> str:
-        return self.eligible if self.reason == "BeginTime" else self.started
-
-    @property
     def expected_end(self) -> str:
-        runs = self.row["state"] == "running" and self._limit and self.started
-        return date((self.row["started_at"] or 0) + self._limit) if runs else self.ended
+        runs = self.row["state"] == "running" and self.limit and self.started
+        return date((self.row["started_at"] or 0) + self.limit) if runs else self.ended
 
     # Resources
 
@@ -225,52 +156,20 @@ class Job:
         return int(self.row.get("nodes") or 1)
 
     @property
-    def allocated_nodes(self) -> int:
-        return len(self.nodes)
-
-    @property
-    def required_node(self) -> str:
-        return str(self._requires.get("node") or "")
-
-    @property
-    def features(self) -> str:
-        return "&".join(self._requires.get("labels") or ())
-
-    @property
     def cpus_per_node(self) -> int:
-        return math.ceil(float(self._requires.get("cpus", 1)))
+        return math.ceil(float(self.requires.get("cpus", 1)))
 
     @property
     def cpus(self) -> int:
         return self.cpus_per_node * self.node_count
 
     @property
-    def tasks(self) -> str:
-        return self._variable("SLURM_NTASKS") or str(self.node_count)
-
-    @property
-    def cpus_per_task(self) -> str:
-        return self._variable("SLURM_CPUS_PER_TASK") or "1"
-
-    @property
-    def memory_per_node(self) -> str:
-        return memory(self._requires.get("memory_mb", 0))
-
-    @property
     def memory(self) -> str:
-        return memory(self._requires.get("memory_mb", 0) * self.node_count)
-
-    @property
-    def disk(self) -> str:
-        return memory(self._requires.get("disk_mb", 0))
+        return memory(self.requires.get("memory_mb", 0) * self.node_count)
 
     @property
     def gpus_per_node(self) -> int:
-        return int(self._requires.get("gpus") or 0)
-
-    @property
-    def gres(self) -> str:
-        return f"gres:gpu:{self.gpus_per_node}" if self.gpus_per_node else ""
+        return int(self.requires.get("gpus") or 0)
 
     @property
     def resources(self) -> str:
@@ -285,17 +184,13 @@ class Job:
         }
         return ",".join(f"{name}={amount}" for name, amount in amounts.items() if str(amount) != "0")
 
-    @property
-    def allocated_resources(self) -> str:
-        return self.resources if self.nodes else ""
-
     # Files
 
     @property
     def command(self) -> str:
-        if not self._batch:
+        if not self.batch:
             return show_jobs.command(self.row)
-        return job_copy.script_of(self.row, self._batch.get("path") or "")
+        return job_copy.script_of(self.row, self.batch.get("path") or "")
 
     @property
     def directory(self) -> str:
@@ -315,7 +210,7 @@ class Job:
         return self._file("error") or self.stdout
 
     def _file(self, stream: str) -> str:
-        if not (pattern := self._batch.get(stream)):
+        if not (pattern := self.batch.get(stream)):
             return ""
         variables = {"SLURM_JOB_ID": self.number, "SLURM_JOB_NAME": self.name, "SLURM_JOB_USER": self.user}
         variables |= {"SLURMD_NODENAME": self.first_node or "%N", "SLURM_ARRAY_JOB_ID": self.array_number}
@@ -323,23 +218,23 @@ class Job:
             variables["SLURM_ARRAY_TASK_ID"] = self.index
         is_own = self.row["id"] == os.environ.get("P2P_JOB_ID")
         outputs = (is_own and os.environ.get("P2P_OUTPUT_DIR")) or "$P2P_OUTPUT_DIR"
-        folder = outputs if self._batch.get("into_outputs") and stream != "input" else self.directory
+        folder = outputs if self.batch.get("into_outputs") and stream != "input" else self.directory
         return posixpath.join(folder, file_names.expand(pattern, variables))
 
-    def _variable(self, name: str) -> str:
-        return str(self._batch.get("variables", {}).get(name, ""))
+    def variable(self, name: str) -> str:
+        return str(self.batch.get("variables", {}).get(name, ""))
 
     @property
-    def _batch(self) -> JsonObject:
+    def batch(self) -> JsonObject:
         return self.row.get("slurm") or {}
 
     @property
-    def _requires(self) -> JsonObject:
+    def requires(self) -> JsonObject:
         return self.row.get("requires") or {}
 
     @property
-    def _limit(self) -> int:
-        return math.ceil(self._batch.get("time_limit") or self.row.get("timeout_seconds") or 0)
+    def limit(self) -> int:
+        return math.ceil(self.batch.get("time_limit") or self.row.get("timeout_seconds") or 0)
 
     @property
     def _is_queued(self) -> bool:
@@ -348,6 +243,37 @@ class Job:
     @property
     def _explanation(self) -> str:
         return show_jobs.short_why(self.row | {"state": "pending"})
+
+
+_DERIVED: dict[str, Callable[[Job], object]] = {
+    "partition": lambda job: str(job.row.get("group") or PARTITION),
+    "cluster": lambda job: CLUSTER,
+    "account": lambda job: job.variable("SLURM_JOB_ACCOUNT"),
+    "qos": lambda job: job.variable("SLURM_JOB_QOS") or "normal",
+    "comment": lambda job: job.variable("SLURM_JOB_COMMENT"),
+    "priority": lambda job: int(job.row.get("priority") or 0),
+    "state_code": lambda job: states.STATES[job.state][0],
+    "exit_code": lambda job: "{}:{}".format(*states.exit_of(job.row)),
+    "time_used": lambda job: clock(job.seconds),
+    "elapsed": lambda job: clock(job.seconds, padded=True),
+    "time_limit": lambda job: clock(job.limit) if job.limit else "UNLIMITED",
+    "padded_limit": lambda job: clock(job.limit, padded=True) if job.limit else "UNLIMITED",
+    "limit_minutes": lambda job: str(math.ceil(job.limit / 60) or "UNLIMITED"),
+    "time_left": lambda job: clock(max(job.limit - job.seconds, 0)) if job.limit else "UNLIMITED",
+    "cpu_seconds": lambda job: job.seconds * job.cpus,
+    "cpu_time": lambda job: clock(job.seconds * job.cpus, padded=True),
+    "submitted": lambda job: date(job.row.get("created_at")),
+    "expected_start": lambda job: job.eligible if job.reason == "BeginTime" else job.started,
+    "allocated_nodes": lambda job: len(job.nodes),
+    "required_node": lambda job: str(job.requires.get("node") or ""),
+    "features": lambda job: "&".join(job.requires.get("labels") or ()),
+    "tasks": lambda job: job.variable("SLURM_NTASKS") or str(job.node_count),
+    "cpus_per_task": lambda job: job.variable("SLURM_CPUS_PER_TASK") or "1",
+    "memory_per_node": lambda job: memory(job.requires.get("memory_mb", 0)),
+    "disk": lambda job: memory(job.requires.get("disk_mb", 0)),
+    "gres": lambda job: f"gres:gpu:{job.gpus_per_node}" if job.gpus_per_node else "",
+    "allocated_resources": lambda job: job.resources if job.nodes else "",
+}
 
 
 def jobs_of(rows: Sequence[AnyRecord]) -> list[Job]:

@@ -33,7 +33,7 @@ from p2p.cli.doctor.machine import DataDir, Driver, Listener, MachineFacts, Node
 
 OK, WARNING, PROBLEM = Level.OK, Level.WARNING, Level.PROBLEM
 NODES = ("n1", "n2", "n3")
-LOOP = LoopFacts(running=True, since_turn=1.0, interval=10.0, runs=100)
+LOOP = LoopFacts(running=True, since_turn=1.0, interval=10.0)
 
 
 def report(node: str = "n1", **more: Any) -> SelfReport:
@@ -82,7 +82,6 @@ def cluster(*members: Member, **more: Any) -> ClusterFacts:
         "token_given": True,
         "voters": VotersFacts(
             voters=tuple(VoterFacts(node=n, state="alive", leads=n == "n1", lag=0, contact_age=0.1) for n in NODES),
-            target=3,
             leader_for=900.0,
         ),
         "queue": QueueFacts(active_workers=3),
@@ -98,7 +97,7 @@ def machine(**more: Any) -> MachineFacts:
         "local": True,
         "port": 8770,
         "python": (3, 11),
-        "volumes": (Volume(path="data/n1", free_mb=50_000, total_mb=90_000, free_inodes=10**6),),
+        "volumes": (Volume(path="data/n1", free_mb=50_000, free_inodes=10**6),),
         "open_files": 65_536,
         "clock_synchronised": True,
     }
@@ -267,37 +266,35 @@ CLUSTERS: dict[str, tuple[ClusterFacts, str, Level, str | None, str]] = {
         "only n1 votes, of 3 members",
     ),
     "lag": (
-        cluster(
-            voters=VotersFacts(voters=(VoterFacts(node="n2", state="alive", lag=7_000),), target=3, leader_for=99.0)
-        ),
+        cluster(voters=VotersFacts(voters=(VoterFacts(node="n2", state="alive", lag=7_000),), leader_for=99.0)),
         "voters",
         WARNING,
         "n2",
         "lacks 7000 entries",
     ),
     "another queue": (
-        cluster(voters=VotersFacts(voters=(VoterFacts(node="n2", state="alive", diverged=True),), target=3)),
+        cluster(voters=VotersFacts(voters=(VoterFacts(node="n2", state="alive", diverged=True),))),
         "voters",
         PROBLEM,
         "n2",
         "queue differs",
     ),
     "lost entries": (
-        cluster(voters=VotersFacts(voters=(VoterFacts(node="n2", state="alive", lost_entries=True),), target=3)),
+        cluster(voters=VotersFacts(voters=(VoterFacts(node="n2", state="alive", lost_entries=True),))),
         "voters",
         PROBLEM,
         "n2",
         "has lost entries",
     ),
     "an emptied disk": (
-        cluster(voters=VotersFacts(voters=(VoterFacts(node="n2", state="another disk"),), target=3)),
+        cluster(voters=VotersFacts(voters=(VoterFacts(node="n2", state="another disk"),))),
         "voters",
         WARNING,
         "n2",
         "disk is lost",
     ),
     "a voter that is not fit": (
-        cluster(voters=VotersFacts(voters=(VoterFacts(node="n2", state="alive", ready=False, lag=0),), target=3)),
+        cluster(voters=VotersFacts(voters=(VoterFacts(node="n2", state="alive", ready=False, lag=0),))),
         "voters",
         WARNING,
         "n2",
@@ -675,7 +672,7 @@ MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
         "chmod 600 config/token",
     ),
     "disk": (
-        machine(volumes=(Volume(path="data", free_mb=9, total_mb=99, free_inodes=None),)),
+        machine(volumes=(Volume(path="data", free_mb=9, free_inodes=None),)),
         None,
         "local_disk",
         PROBLEM,
@@ -683,7 +680,7 @@ MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
         "A full disk",
     ),
     "disk soon": (
-        machine(volumes=(Volume(path="data", free_mb=900, total_mb=9_000, free_inodes=None),)),
+        machine(volumes=(Volume(path="data", free_mb=900, free_inodes=None),)),
         None,
         "local_disk",
         WARNING,
@@ -691,7 +688,7 @@ MACHINES: dict[str, tuple[MachineFacts, Visit | None, str, Level, str, str]] = {
         "A full disk",
     ),
     "inodes": (
-        machine(volumes=(Volume(path="data", free_mb=90_000, total_mb=99_000, free_inodes=12),)),
+        machine(volumes=(Volume(path="data", free_mb=90_000, free_inodes=12),)),
         None,
         "local_disk",
         PROBLEM,
@@ -828,7 +825,7 @@ JUDGES: dict[str, Callable[[ClusterFacts], Any]] = {
 
 @pytest.mark.parametrize("check", JUDGES)
 def test_minimal_report_breaks_no_check(check: str) -> None:
-    bare = ClusterFacts(url="n1:8770", on_member=False, asked=SelfReport(node="?"))
+    bare = ClusterFacts(on_member=False, asked=SelfReport(node="?"))
     for finding in JUDGES[check](bare) or []:
         assert finding.says
 
