@@ -25,7 +25,7 @@ from p2p.cli.access import verify_login
 from p2p.cli.access.contexts import warn_of_variables
 from p2p.cli.call import Answer, Call, a_context, argument, command, flag, option, usage_errors
 from p2p.cli.output import terminal
-from p2p.cli.output.plain import plain
+from p2p.cli.output.shapes import plain
 from p2p.system.errors import Usage
 
 app = typer.Typer()

@@ -21,8 +21,7 @@ from coordination.http.target import NeedsTls, Target
 from coordination.http.target import is_this_machine as is_local_host
 from p2p.cli.doctor import reading
 from p2p.cli.doctor.facts import Clock, ClusterFacts, Member, Outcome, Visit
-from p2p.cli.output.plain import plain
-from p2p.cli.output.shapes import number, table, whole_or_none
+from p2p.cli.output.shapes import number, plain, table, whole_or_none
 from p2p.cli.parallel import at_once
 
 CONNECT_SECONDS, ANSWER_SECONDS = 1.0, 1.5

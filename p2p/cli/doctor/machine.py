@@ -19,7 +19,7 @@ import psutil
 
 from config.access import SettingsError, read_token
 from config.settings import Settings, load
-from p2p.cli.output.plain import plain, plain_lines
+from p2p.cli.output.shapes import plain, plain_lines
 from p2p.system import portable
 
 if portable.LINUX:  # other systems have no node to examine

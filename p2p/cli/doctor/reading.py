@@ -21,8 +21,7 @@ from p2p.cli.doctor.facts import (
     VotersFacts,
 )
 from p2p.cli.output import archive_status, shapes
-from p2p.cli.output.plain import plain
-from p2p.cli.output.shapes import MAX_ITEMS, name, names, number, rows, table, whole, whole_or_none
+from p2p.cli.output.shapes import MAX_ITEMS, name, names, number, plain, rows, table, whole, whole_or_none
 
 ELECTIONS_SECONDS = 600.0
 

@@ -14,7 +14,7 @@ from coordination.jobs.received import AnyRecord, as_record, get_record, job_pat
 from p2p.cli import owner_options
 from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, option
 from p2p.cli.client import Client
-from p2p.cli.complete import a_group, a_job, a_node, a_state
+from p2p.cli.complete import a_job, a_node, a_state
 from p2p.cli.ids import full_id, full_ids
 from p2p.cli.job_numbers import shown_id
 from p2p.cli.jobs import pages, processes, queue
@@ -52,7 +52,7 @@ def jobs(
         ),
     ] = None,
     kind: queue.Kind = None,
-    group: Annotated[str | None, option("--group", "GROUP", "Only jobs of this group.", a_group)] = None,
+    group: queue.Group = None,
     user: User = None,
     mine: Mine = False,
     node: Annotated[

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from coordination.wording import span
-from p2p.cli.output.plain import plain
+from p2p.cli.output.shapes import plain
 
 
 def describe(page: dict[str, Any]) -> str:

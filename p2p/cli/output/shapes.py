@@ -1,4 +1,5 @@
-"""Reads values from untrusted JSON. A value of an unexpected type counts as missing, and text is escaped."""
+"""Reads values from untrusted JSON. A value of an unexpected type counts as missing, and text is escaped
+and shortened. Pass such text to `rich` as `Text` objects, never as markup."""
 
 from __future__ import annotations
 
@@ -6,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from coordination.troubles import lasting
-from p2p.cli.output.plain import plain
+from p2p.cli.output import terminal
 
 MAX_ITEMS = 2_000  # of each list (members, jobs, alerts); the rest is ignored
 
@@ -49,3 +50,21 @@ def names(value: Any) -> tuple[str, ...]:
     return (
         tuple(plain(item, 80) for item in value[:MAX_ITEMS] if isinstance(item, str)) if isinstance(value, list) else ()
     )
+
+
+def plain(value: Any, most: int = 200) -> str:
+    """One line, without runs of blanks, of at most `most` characters; empty for None."""
+    if value is None:
+        return ""
+    text = " ".join(terminal.plain(str(value)[: most * 4]).split())
+    return text if len(text) <= most else f"{text[: most - 1]}…"
+
+
+def plain_lines(text: str, most: int = 200, width: int = 500) -> list[str]:
+    """The last `most` lines. Indentation is kept, because tracebacks need it."""
+    return [_indented(line.expandtabs(2), width) for line in text.splitlines()[-most:]]
+
+
+def _indented(line: str, width: int) -> str:
+    begin = len(line) - len(line.lstrip(" "))
+    return (" " * min(begin, width // 2) + plain(line, width))[:width]

@@ -34,6 +34,7 @@ STYLES = {
 GAP, MIN_WIDE = 2, 16
 MOST_PADDING = 60  # maximum padded width of a cell in a pipe
 NOTHING = "-"
+COLOURED = frozenset({"STATE", "ROLE", "SEVERITY"})  # columns whose words have `STYLES`
 NAMES = frozenset({"NAME", "NODE", "JOB", "LABELS"})  # columns whose values may differ in any part
 
 
@@ -41,7 +42,6 @@ NAMES = frozenset({"NAME", "NODE", "JOB", "LABELS"})  # columns whose values may
 class Table:
     """Rows of untrusted text under a heading. These fields refer to columns by their heading:
 
-    - `states`: columns whose words are coloured.
     - `wide`: columns that may be truncated on a terminal.
     - `least`: wide column -> the width below which spare columns are dropped instead (default: MIN_WIDE).
     - `spare`: columns to drop, first to last, if the terminal is still too narrow.
@@ -50,7 +50,6 @@ class Table:
 
     head: Sequence[str]
     rows: Sequence[Sequence[str]]
-    states: frozenset[str] = field(default_factory=lambda: frozenset({"STATE", "ROLE", "SEVERITY"}))
     wide: tuple[str, ...] = ()
     spare: tuple[str, ...] = ()
     instead: Mapping[str, str] = field(default_factory=dict)
@@ -137,7 +136,7 @@ def silence(stream: TextIO) -> None:
 def show(what: Iterable[str | Table]) -> None:
     """Write lines and tables to stdout. Control characters are escaped here, so that no command can omit that."""
     lines: list[str] = []
-    room = _columns() if is_terminal(sys.stdout) else None
+    room = _room()
     for one in what:
         if isinstance(one, Table):
             lines += aligned(one, room=room, coloured=colours(sys.stdout))
@@ -157,7 +156,7 @@ class StreamedTable:
 
     def show(self, piece: Table) -> bool:
         """Write rows to stdout. Return False if the reader has closed it."""
-        room = _columns() if is_terminal(sys.stdout) else None
+        room = _room()
         first = not self._widths
         if first and room is not None:
             self._left_out = left_out(piece, room)
@@ -209,7 +208,7 @@ def aligned(
 
         def padded(cell: str, *, is_head: bool = False) -> str:
             text = cell if _width(cell) <= width else short.get(cell) or beginning(cell, width)
-            code = _code(name, text, table, is_head) if coloured else ""
+            code = "" if not coloured else _BOLD if is_head else _style(name, text)
             pad = " " * (full - _width(text))
             return f"\x1b[{code}m{text}\x1b[0m{pad}" if code else text + pad
 
@@ -247,15 +246,14 @@ def _widths(rows: Sequence[Sequence[str]], min_widths: Sequence[int]) -> list[in
     return [max(pair) for pair in zip(found, min_widths, strict=True)] if min_widths else found
 
 
-def _code(column: str, text: str, table: Table, is_head: bool) -> str:
+def _style(column: str, text: str) -> str:
     """The SGR code of a cell (ECMA-48 §8.3.117)."""
-    if is_head:
-        return "1"
-    return STYLES.get(re.split(r"[ ,]", text, maxsplit=1)[0], "") if column in table.states else ""
+    return STYLES.get(re.split(r"[ ,]", text, maxsplit=1)[0], "") if column in COLOURED else ""
 
 
-def _columns() -> int:
-    return shutil.get_terminal_size().columns
+def _room() -> int | None:
+    """The width of stdout, or None if that is not a terminal."""
+    return shutil.get_terminal_size().columns if is_terminal(sys.stdout) else None
 
 
 def console(stream: TextIO) -> Any:

@@ -1,4 +1,4 @@
-"""The command ``run``: its options, the submission, and attaching to the job."""
+"""The command ``run``: its options, the submission, and following the job to its result."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ import typer
 
 from coordination.http.connection import new_key
 from coordination.jobs import outcome
-from coordination.jobs.received import as_record
+from coordination.jobs.received import AnyRecord, as_record
 from p2p.cli import follow, local_node, short_help
 from p2p.cli.call import Answer, Call, JsonObject, command, flag, option, with_options
 from p2p.cli.client import Client, add_other_nodes
 from p2p.cli.complete import a_job
 from p2p.cli.ids import full_id
 from p2p.cli.job_numbers import array_number_of
-from p2p.cli.jobs.logs import Interrupted
+from p2p.cli.jobs.logs import Interrupted, sinks_of
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output.terminal import say
-from p2p.cli.run import defaults, earlier_runs, grid, ledger, project, single
+from p2p.cli.run import defaults, earlier_runs, grid, ledger, project
 from p2p.cli.run.bring_back import Destination
 from p2p.cli.submit import command as submitting
 from p2p.cli.submit import project_file, submission, working_folder
@@ -76,6 +76,8 @@ Attach = Annotated[
 Continue = Annotated[
     bool, flag("--continue", "Upload the files of this program's earlier runs, so that it can resume.")
 ]
+PREPARING_SECONDS = 1.5  # most jobs start sooner
+_NUMBER = re.compile(r"[0-9][0-9.,]*")
 
 
 def _with_own_help(parameter: inspect.Parameter) -> inspect.Parameter:
@@ -231,7 +233,7 @@ def _attach(call: Call, client: Client, id: str, top: Path, within: float | None
         into, is_array = Destination(client, top, record, tell), "counts" in record
         if is_array:
             record = grid.follow_grid(client, id, into, tell, until)
-        elif outcome.is_over(record := single.follow_job(client, record, tell, until, quiet=call.as_json)):
+        elif outcome.is_over(record := _follow_job(client, record, tell, until, quiet=call.as_json)):
             into.bring(record)
         shown = grid.table(client, id) if is_array else ()
     except KeyboardInterrupt:
@@ -259,3 +261,42 @@ def _with_number(id: str, number: int) -> Callable[[str], None]:
         say(_OWN_FAILURE.sub("", as_argument.sub(str(number), as_subject.sub(rf"\1job {number}", text))))
 
     return tell
+
+
+class _Steps(follow.WaitNotice):
+    """Also prints what the job's node is preparing, and where each attempt runs."""
+
+    def __init__(self, say: follow.Say) -> None:
+        super().__init__(say)
+        self._seen: set[tuple[int, str]] = set()
+        self._worker, self._queued_at = "", time.monotonic()
+
+    def update(self, record: AnyRecord) -> None:
+        super().update(record)
+        attempt, worker = record["attempt"], record.get("worker") or ""
+        if record["state"] == "claimed" and record.get("progress"):
+            self._once(attempt, show_jobs.why(record, time.time()).partition("; before: ")[0])
+        elif record["state"] == "claimed" and time.monotonic() - self._queued_at > PREPARING_SECONDS:
+            self._once(attempt, f"{worker} is preparing the job's files and packages")
+        elif record["state"] in ("waiting", "pending"):
+            self._queued_at = time.monotonic()
+        elif record["state"] == "running" and (attempt, "") not in self._seen:
+            self._seen.add((attempt, ""))
+            has_moved = self._worker not in ("", worker)
+            self._say(f"moved from {self._worker} to {worker}" if has_moved else f"running on {worker}")
+            self._worker = worker
+
+    def _once(self, attempt: int, text: str) -> None:
+        if (step := (attempt, _NUMBER.sub("", text))) not in self._seen:
+            self._seen.add(step)
+            self._say(text)
+
+
+def _follow_job(client: Client, record: AnyRecord, say: follow.Say, until: float | None, *, quiet: bool) -> AnyRecord:
+    """Returns the job's record when it has finished, or at `until`. With `quiet`, its output is not printed."""
+    output = follow.Output(client, record["id"], {} if quiet else sinks_of(record), say, follow.Part())
+    record = output.follow(strict=False, until=until, record=record, notice=_Steps(say))
+    if outcome.is_over(record):
+        for line in (outcome.sentence(record), *outcome.choices(record), *outcome.warning_lines(record)):
+            say(line)
+    return record

@@ -519,9 +519,7 @@ def resolve(client: Client, flags: dict[str, Any], options: Mapping[str, Any]) -
     flags["stdin"] = submission.standard_input(words, wanted=options["stdin"], source=sys.stdin.buffer)
     flags["depends-on"] = _full_ids(client, options["depends_on"])
     if options["from_"] or options["best"] is not None:
-        from p2p.cli.submit import source_options
-
-        flags["from"] = source_options.field_of(client, options["from_"], options["best"])
+        flags["from"] = submission.sources_of(client, options["from_"], options["best"])
 
 
 def time_to_wait(options: Mapping[str, Any]) -> float | None:

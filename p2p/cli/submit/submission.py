@@ -14,7 +14,10 @@ from urllib.parse import quote
 from config import secret_names
 from config.documents import Unreadable, decode
 from coordination.jobs import exposure
+from coordination.jobs.received import as_record
+from coordination.jobs.values import sources
 from p2p.cli.client import Client
+from p2p.cli.ids import full_id
 from p2p.cli.output.terminal import say
 from p2p.system import portable
 from p2p.system.errors import CliError, Failed, Usage
@@ -210,3 +213,21 @@ def note_on_inputs(body: Mapping[str, Any]) -> str | None:
                 "add --working-dir . to upload the current directory"
             )
     return None
+
+
+def sources_of(client: Client, words: Sequence[str] | None, best: str | None) -> dict[str, dict[str, Any]] | None:
+    """The field `from`, for ``--from`` and ``--best``. `best` applies to each array. Raises CliError."""
+    try:
+        found = {path: {"job": full_id(client, job)} for path, job in sources.by_path(list(words or ())).items()}
+    except ValueError as error:
+        raise Usage(f"--from: {error}") from None
+    except CliError as error:
+        error.sentence = f"--from: {error.sentence}"
+        raise
+    if best is not None:
+        arrays = [source for source in found.values() if "counts" in as_record(client.get(f"/jobs/{source['job']}"))]
+        if not arrays:
+            raise Usage("--best: requires an array in --from", "p2pctl submit --from ARRAY:model --best val -- …")
+        for source in arrays:
+            source["best"] = best
+    return found or None

@@ -23,8 +23,7 @@ from p2p.cli.call import JsonObject, usage_errors
 from p2p.cli.client import OTHER_CONTEXT, Client
 from p2p.cli.output import jobs as show_jobs
 from p2p.cli.output import terminal
-from p2p.cli.output.plain import plain, plain_lines
-from p2p.cli.output.shapes import rows, table
+from p2p.cli.output.shapes import plain, plain_lines, rows, table
 from p2p.cli.output.terminal import Table
 from p2p.cli.parallel import at_once
 from p2p.cli.top import picture

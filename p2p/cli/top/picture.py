@@ -15,8 +15,7 @@ from p2p.cli.job_numbers import short_id
 from p2p.cli.output import shapes
 from p2p.cli.output.arrays import Members, members, name_of, time_left
 from p2p.cli.output.jobs import short_why
-from p2p.cli.output.plain import plain
-from p2p.cli.output.shapes import MAX_ITEMS, name, names, number, rows, table, whole, whole_or_none
+from p2p.cli.output.shapes import MAX_ITEMS, name, names, number, plain, rows, table, whole, whole_or_none
 
 MINUTES = 60
 UNHEARD = "unheard"  # a voter that the queried node has not heard from since it started

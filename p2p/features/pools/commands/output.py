@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 
 from coordination.wording import count, span
-from p2p.cli.output.plain import plain
+from p2p.cli.output.shapes import plain
 from p2p.cli.output.terminal import Table
 
 Row = Mapping[str, Any]

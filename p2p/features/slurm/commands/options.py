@@ -79,7 +79,7 @@ OF_THE_STEP = table_of("""
     unbuffered/u wait/W=
 """)
 SRUN = SBATCH | OF_THE_STEP | exact_table_of(" ".join(_SRUN_REASONS))
-SRUN |= table_of("pty jobid=") | exact_table_of("idle-timeout=")  # see `p2p.features.slurm.commands.pty`
+SRUN |= table_of("pty jobid=") | exact_table_of("idle-timeout=")  # see `p2p.features.slurm.commands.srun`
 SRUN |= {short: Option("", SRUN[name].value, abbreviated=False) for short, name in _SHORTENED.items()}
 
 # Slurm's input variables are SBATCH_ and the option's name in capitals, with these exceptions.

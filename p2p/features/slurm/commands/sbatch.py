@@ -121,11 +121,11 @@ def srun(
 def _in_terminal(client: Client, line: Given, command: Sequence[str]) -> int:
     """``srun --pty``. Returns the exit code."""
     from p2p.features.interactive.commands import sessions
-    from p2p.features.slurm.commands import pty
+    from p2p.features.slurm.commands.srun import enter, take_pty_options
 
     if "jobid" in line.values:
-        return pty.enter(client, line, command)
-    fields = pty.take_fields(line)
+        return enter(client, line, command)
+    fields = take_pty_options(line)
     source = Source(script.Script(RUN_ARGUMENTS, [], []), Path(command[0]).name, "srun")
     response = _submit(client, Options([line]), source, [sessions.PROGRAM, "shell", *command], fields)
     return sessions.attach(client, response["id"], is_new=True)

@@ -1,4 +1,5 @@
-"""Builds the batch script for ``srun`` outside an allocation, which runs the command as the job's only step."""
+"""``srun`` outside an allocation. A batch script runs the command as the job's only step. With ``--pty``, a terminal
+takes the place of that script, so its command has Slurm's variables and can start steps."""
 
 from __future__ import annotations
 
@@ -6,18 +7,35 @@ import select
 import shlex
 import sys
 from collections.abc import Sequence
+from typing import Any
 
 from config.documents import Unreadable, decode
+from coordination.jobs.values.slurm import NOWHERE
+from p2p.cli import units
+from p2p.cli.client import Client
+from p2p.cli.ids import full_id
 from p2p.cli.output import terminal
 from p2p.cli.output.terminal import say
 from p2p.cli.submit.submission import MAX_STDIN_BYTES
-from p2p.features.slurm.commands.options import OF_THE_STEP, Given
+from p2p.features.slurm.commands.options import GLOBAL, OF_THE_STEP, Given, Options
 from p2p.features.slurm.in_job.getopt import InvalidOption, Value
 from p2p.features.slurm.in_job.srun_options import StepOptions
 from p2p.system.errors import Usage
 
 INPUT_WAIT_SECONDS = 1.0  # programs often leave a pipe open on which they never write
 _HINT = "put the data in a file and use --input=FILE, or use --input=none"
+_ALREADY_SO = ("pty", "overlap", "preserve-env", "unbuffered", "quiet")
+_NEED_NO_TERMINAL = (
+    "error",
+    "input",
+    "output",
+    "label",
+    "multi-prog",
+    "epilog",
+    "prolog",
+    "task-epilog",
+    "task-prolog",
+)
 
 
 def take_step_options(line: Given) -> dict[str, str]:
@@ -64,3 +82,29 @@ def _is_readable() -> bool:
         return bool(select.select([sys.stdin], [], [], INPUT_WAIT_SECONDS)[0])
     except (OSError, ValueError):  # Windows can wait only for sockets
         return True
+
+
+def take_pty_options(line: Given) -> dict[str, Any]:
+    """Removes the options that do not describe the allocation, and returns the job's further fields. Raises Usage."""
+    for name in line.values.keys() & {*_NEED_NO_TERMINAL, "array", "requeue"}:
+        raise line.wrong(name, "cannot be combined with --pty")
+    if ignored := [f"--{name}" for name in line.values if name in OF_THE_STEP and name not in _ALREADY_SO]:
+        say(f"ignored with --pty: {', '.join(ignored)}")
+    if any(line.values.get(name, "1") != "1" for name in ("nodes", "ntasks", "ntasks-per-node")):
+        say("--pty runs the command once, on the first node; call srun there to start the tasks")
+    idle = Options([line]).read("idle-timeout", units.seconds)
+    for name in (*OF_THE_STEP, "pty", "idle-timeout"):
+        line.values.pop(name, None)
+    line.values["output"] = NOWHERE
+    return {"interactive": True} | ({} if idle is None else {"idle_seconds": idle})
+
+
+def enter(client: Client, line: Given, command: Sequence[str]) -> int:
+    """Runs the command in the job of ``--jobid``, with all its resources. Returns the exit code."""
+    from p2p.features.interactive.client import console
+
+    for name in line.values.keys() - {"jobid", *_ALREADY_SO, *GLOBAL}:
+        raise line.wrong(name, "cannot be combined with --jobid", "to choose a node: p2pctl jobs shell JOB --rank N")
+    for note in line.notes:
+        say(note)
+    return console.run(client, full_id(client, line.values["jobid"], changes=True), command, terminal=True)

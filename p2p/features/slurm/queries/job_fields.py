@@ -1,4 +1,4 @@
-"""The fields of a job in Slurm's notation, for ``squeue``, ``sacct`` and ``scontrol``.
+"""The fields of a job in Slurm's notation, for ``squeue``, ``sacct`` and ``scontrol``, and filters on them.
 
 A field is a property of `Job`, or in `_DERIVED` if it is only printed. It is empty if the job has no such value; each
 command then prints a placeholder.
@@ -10,7 +10,7 @@ import math
 import os
 import posixpath
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from typing import cast
 
@@ -19,9 +19,11 @@ from p2p.cli.call import JsonObject
 from p2p.cli.job_numbers import array_number_of, number_of, own_number_of
 from p2p.cli.output import jobs as show_jobs
 from p2p.features.slurm import job_copy, states
-from p2p.features.slurm.in_job import file_names
+from p2p.features.slurm.in_job import file_names, lists
 from p2p.features.slurm.notation import CLUSTER, PARTITION, clock, date, memory, ranges
+from p2p.features.slurm.queries.querying import Several, words
 from p2p.features.slurm.selection import Row
+from p2p.system.errors import Usage
 
 _FAILURES = {
     "FAILED": "NonZeroExitCode",
@@ -279,3 +281,19 @@ _DERIVED: dict[str, Callable[[Job], object]] = {
 def jobs_of(rows: Sequence[AnyRecord]) -> list[Job]:
     now = time.time()
     return [Job(cast(Row, row), now) for row in rows]
+
+
+def matching(jobs: Iterable[Job], nodes: Several, **fields: Several) -> list[Job]:
+    """The jobs that have one of the given values in each field, and one of the `nodes`. Raises Usage."""
+    wanted = {field: set(words(values)) for field, values in fields.items() if values}
+    found = [job for job in jobs if all(job.text(field) in values for field, values in wanted.items())]
+    names = set(hosts(nodes, "--nodelist"))
+    return [job for job in found if not names.isdisjoint(job.nodes)] if nodes else found
+
+
+def hosts(values: Several, option: str) -> list[str]:
+    """Expands host lists. Raises Usage."""
+    try:
+        return lists.hosts(",".join(values or ()))
+    except ValueError as error:
+        raise Usage(f"{option}: {error}") from None

@@ -17,8 +17,7 @@ from p2p.cli.complete import a_group, a_job
 from p2p.cli.output import terminal
 from p2p.features.slurm import selection, states
 from p2p.features.slurm.queries import querying
-from p2p.features.slurm.queries.job_fields import Job, jobs_of
-from p2p.features.slurm.queries.job_filter import matching
+from p2p.features.slurm.queries.job_fields import Job, jobs_of, matching
 from p2p.features.slurm.queries.querying import Several, words
 from p2p.system.errors import Usage
 

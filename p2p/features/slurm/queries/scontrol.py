@@ -19,8 +19,7 @@ from p2p.cli.output import terminal
 from p2p.features.slurm import selection, states
 from p2p.features.slurm.notation import CLUSTER, PARTITION, VERSION, date, host_list, natural
 from p2p.features.slurm.queries import node_fields, querying
-from p2p.features.slurm.queries.job_fields import Job, jobs_of
-from p2p.features.slurm.queries.job_filter import hosts
+from p2p.features.slurm.queries.job_fields import Job, hosts, jobs_of
 from p2p.features.slurm.queries.node_fields import Node
 from p2p.features.slurm.queries.querying import words
 from p2p.system.errors import CliError, Usage

@@ -14,7 +14,7 @@ from p2p.cli.call import Answer, Call, flag, option
 from p2p.features.slurm.notation import PARTITION, date
 from p2p.features.slurm.queries import columns, node_fields, querying
 from p2p.features.slurm.queries.columns import Field
-from p2p.features.slurm.queries.job_filter import hosts
+from p2p.features.slurm.queries.job_fields import hosts
 from p2p.features.slurm.queries.node_fields import Node
 from p2p.features.slurm.queries.querying import Several, words
 from p2p.system.errors import Usage

@@ -19,8 +19,7 @@ from p2p.features.slurm.in_job import values
 from p2p.features.slurm.notation import natural
 from p2p.features.slurm.queries import columns, querying
 from p2p.features.slurm.queries.columns import Field
-from p2p.features.slurm.queries.job_fields import Job, jobs_of
-from p2p.features.slurm.queries.job_filter import matching
+from p2p.features.slurm.queries.job_fields import Job, jobs_of, matching
 from p2p.features.slurm.queries.querying import Several, words
 
 app = typer.Typer()
