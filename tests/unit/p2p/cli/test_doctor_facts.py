@@ -41,7 +41,7 @@ def test_status_response_is_parsed() -> None:
     loop = report.loops["L"]
     assert (loop.since_turn, loop.since_error, loop.interval) == (10.0, 2.0, 5)
     assert report.daemons["scheduler"].last_error == "no\\x1b[2J"
-    facts = reading.cluster("h:1", report, STATUS, {})
+    facts = reading.cluster(report, STATUS, {})
     assert facts.queue is not None
     assert (facts.queue.healthy, facts.queue.breaches, facts.queue.pending) == (False, ("b",), 2)
     assert [gpu.healthy for gpu in facts.members[0].gpus] == [False]
@@ -53,10 +53,8 @@ def test_fields_of_the_wrong_type_are_treated_as_missing(field: str) -> None:
     pages = {"/admin/voters": {"voters": [{}]}, "/jobs": {"jobs": [{}]}, "/alerts": {"alerts": [{}]}, "/nodes": {}}
     for odd in ODD:
         status = STATUS | {field: odd}
-        reading.cluster("h:1", reading.self_report(status, {"x": odd}), status, pages)
-        reading.cluster(
-            "h:1", reading.self_report(STATUS, {}), STATUS, {path: {"jobs": odd, "voters": odd} for path in pages}
-        )
+        reading.cluster(reading.self_report(status, {"x": odd}), status, pages)
+        reading.cluster(reading.self_report(STATUS, {}), STATUS, {path: {"jobs": odd, "voters": odd} for path in pages})
 
 
 def test_leaders_of_the_last_ten_minutes_are_counted_by_term() -> None:

@@ -40,7 +40,6 @@ def report(node: str = "n1", **more: Any) -> SelfReport:
     usual: dict[str, Any] = {
         "node": node,
         "cluster": "c1",
-        "role": "leader" if node == "n1" else "follower",
         "leader": "n1",
         "term": 4,
         "voters": NODES,
@@ -73,7 +72,6 @@ def cluster(*members: Member, **more: Any) -> ClusterFacts:
     """Three healthy voters. Each of `members` replaces the voter of the same name or is added."""
     there = {node: member(node) for node in NODES} | {m.node: m for m in members}
     usual: dict[str, Any] = {
-        "url": "n1:8770",
         "on_member": True,
         "asked": report("n1"),
         "members": tuple(there.values()),

@@ -12,7 +12,7 @@ def work(tmp_path, monkeypatch):
     (tmp_path / "link").symlink_to(work.parent)
     monkeypatch.setenv("P2P_JOB_DIR", str(tmp_path / "link"))
     monkeypatch.chdir(work)
-    submission._notify_once.cache_clear()
+    submission._say_once.cache_clear()
     return work
 
 
