@@ -1,4 +1,4 @@
-"""What this feature adds to a node."""
+"""What containers add to a node: the hook that finds an engine and pulls a job's image."""
 
 from __future__ import annotations
 

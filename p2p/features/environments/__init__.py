@@ -12,7 +12,7 @@ inputs (`p2p.worker.hooks.Setup`). Start there. It goes through these steps:
 
 Parts elsewhere:
 
-- `coordination.jobs.values.environment_files` knows the file formats, and `coordination.jobs.locality` has the tag by
+- `coordination.jobs.values.environment_files` knows the file formats, and `coordination.jobs.lane` has the tag by
   which placement prefers a node that has the result.
 - `p2p.filestore.tree_cache` shares results between nodes.
 - `p2p.worker.environments` has two programs that run inside a build. The runner takes no part in a build, which is a

@@ -1,4 +1,4 @@
-"""What this feature adds to a node."""
+"""What environments add to a node: the hook that installs a job's packages."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ metrics, and sends their summary to the leader. The curves stay with the attempt
     commands/               p2pctl results, jobs plot and jobs diff ── chart.py (draws in a terminal)
 
 `coordination.jobs.experiments` has the pure rules: summaries, the best run and successive halving.
-`coordination.leader.live_metrics` and `coordination.leader.rung_keeper` receive what workers report, the tables
-``metrics`` and ``rungs`` of `coordination.queue.tables` store it, and `coordination.reads.experiments` builds results
-and curves. The files that a job writes for the cluster are part of the core (`p2p.worker.reports`).
+`coordination.leader.attempt_reports` receives what workers report, the tables ``metrics`` and ``rungs`` of
+`coordination.queue.tables` store it, and `coordination.reads.experiments` builds results and curves. The files that a
+job writes for the cluster (`p2p.worker.reports`) and the table of results (`p2p.cli.output.results`) are in the core.
 """

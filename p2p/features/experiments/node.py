@@ -1,4 +1,4 @@
-"""What this feature adds to a node."""
+"""What experiments add to a node: the routes, and the hooks that read metrics and stop attempts early."""
 
 from __future__ import annotations
 

@@ -13,5 +13,5 @@ connection, the job's node starts a process inside the job and relays a byte str
     idle.py                 warns about an idle session, and then stops it
 
 Any running job can be entered. A shell or notebook of its own is a job with the field ``interactive``, which
-`coordination.jobs.job` checks, and which `coordination.queue.restarts` never runs again.
+`coordination.jobs.job` checks, and which `coordination.queue.retry` never runs again.
 """

@@ -1,4 +1,4 @@
-"""What this feature adds to a node."""
+"""What interactive work adds to a node: the routes, and the watch for idle jobs."""
 
 from __future__ import annotations
 

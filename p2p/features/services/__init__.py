@@ -9,7 +9,7 @@ the attempt's lease. The job's record then says whether the service is ready, an
     commands.py             p2pctl jobs port-forward, for a service or any other job
        └── forward.py       follows a service to the node on which it is ready
 
-`coordination.jobs.values.services` defines the name and the probe, `coordination.queue.restarts` restarts a service,
+`coordination.jobs.values.services` defines the name and the probe, `coordination.queue.retry` restarts a service,
 `coordination.reads.job_names` finds it by name, and `coordination.leader.ended_services` passes its files to its
 replacement. The core carries the forwarded bytes (`p2p.api.routes.jobs.ports`), because the Python client needs that
 too.
