@@ -64,3 +64,17 @@ def test_source_does_not_use_asyncio_wait_for() -> None:
         or (isinstance(node, ast.ImportFrom) and node.module == "asyncio" and "wait_for" in ast.unparse(node))
     ]
     assert found == []
+
+
+async def test_a_loop_cleans_up_when_it_is_cancelled() -> None:
+    class Tidy(Counting):
+        async def clean_up(self) -> None:
+            self.stats["cleaned"] += 1
+
+    loop = Tidy()
+    task = asyncio.create_task(loop.run())
+    await asyncio.sleep(0)
+    assert not loop.stats["cleaned"]
+    task.cancel()
+    await asyncio.wait([task], timeout=HUNG)
+    assert loop.stats["cleaned"] == 1
