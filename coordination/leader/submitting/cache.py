@@ -184,7 +184,7 @@ def _with_versions(job: c.NewJob, published: Mapping[str, Input]) -> c.NewJob:
     )
 
 
-# -- arrays that lack some results --------------------------------------------------------------------------------------
+# -- arrays that lack some results -------------------------------------------------------------------------------------
 
 
 def _obstacle(earlier: Earlier, job: c.NewJob, level: int, now_ms: int, reader: QueueReader) -> str:
