@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import os
-import socket
-import struct
 from collections.abc import Iterable, Sequence
 from typing import Any, Protocol, cast
 
 from p2p.runner.environment import NOTHING
+from p2p.runner.linux.processes import peer_of
 from p2p.runner.protocol import (
     MAX_REPORTS_PER_FRAME,
     PROTOCOL,
@@ -54,9 +53,9 @@ class Session(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
-        user = _peer_user(transport.get_extra_info("socket"))
-        if user not in (0, os.getuid()):
-            self._host.log(f"rejected a connection from user {user}")
+        peer = peer_of(transport.get_extra_info("socket"))
+        if not peer.is_trusted:
+            self._host.log(f"rejected a connection from user {peer.uid}")
             self._transport.abort()
 
     def data_received(self, data: bytes) -> None:
@@ -160,8 +159,3 @@ class Session(asyncio.Protocol):
         if self._transport.get_write_buffer_size() > MAX_UNSENT_BYTES:
             self._host.log("dropped a client that does not read")
             self._transport.abort()
-
-
-def _peer_user(connection: socket.socket) -> int:
-    _, user, _ = struct.unpack("3i", connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
-    return int(user)

@@ -19,7 +19,7 @@ from p2p.runner import memory
 from p2p.runner.linux import process_tree, processes
 from p2p.runner.masker import Masker
 from p2p.startup import import_path
-from p2p.system.exit_codes import of_failed_start
+from p2p.system.exit_codes import as_shell, of_failed_start
 from p2p.system.syscalls import ProcessHandle, first_ready
 
 MEMORY_POLL_SECONDS = 0.1
@@ -98,7 +98,7 @@ def main() -> int:
     processes.signal_group(child.pid, signal.SIGKILL)  # without a subreaper, `_end_all` finds only the child itself
     code = child.wait() if exited else -signal.SIGKILL
     _end_all()
-    return code if code >= 0 else 128 - code
+    return as_shell(code)
 
 
 def _end_all() -> None:

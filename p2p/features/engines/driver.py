@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from p2p.system.exit_codes import NOT_FOUND
+from p2p.system.exit_codes import NOT_FOUND, as_shell
 
 _PYTHON = re.compile(r"(p2p-)?python[0-9.]*")
 _SCRIPT = re.compile(r"^# /// script\s*$", re.MULTILINE)  # PEP 723: inline script dependencies
@@ -86,7 +86,7 @@ def lacks(python: Sequence[str], module: str, package: str) -> tuple[int, str] |
     if code == 0:
         return None
     if code != 3:
-        return code if code > 0 else 128 - code, f"p2p-engine: {named} does not work (exit code {code})"
+        return as_shell(code), f"p2p-engine: {named} does not work (exit code {code})"
     return 1, (
         f"ModuleNotFoundError: {named} has no {module}: install {package} there, or submit "
         f"`uv run --with '{package}' …`, which brings it along"

@@ -9,7 +9,8 @@ from p2p.features.engines import driver_paths
 from p2p.features.engines.cluster import Cluster
 from p2p.features.engines.job import Member
 from p2p.features.engines.meeting import is_over, knock
-from p2p.features.engines.processes import Processes, exit_code
+from p2p.features.engines.processes import Processes
+from p2p.system.exit_codes import as_shell
 
 END_SECONDS = 10.0  # how long to wait for the queue to stop this member after rank 0 is gone
 
@@ -26,8 +27,9 @@ def join(member: Member, cluster: Cluster) -> int:
             processes.start(cluster.worker(welcome, host), environment)
             failed = processes.watch(connection.fileno())
             if failed is not None:
-                print(f"p2p-engine: {cluster.title} exited on this node with code {exit_code(failed)}", file=sys.stderr)
-                return exit_code(failed)
+                code = as_shell(failed.returncode)
+                print(f"p2p-engine: {cluster.title} exited on this node with code {code}", file=sys.stderr)
+                return code
             if is_over(connection):
                 return 0
     finally:

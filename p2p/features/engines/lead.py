@@ -15,8 +15,8 @@ from p2p.features.engines import driver_paths
 from p2p.features.engines.cluster import Cluster
 from p2p.features.engines.job import Member
 from p2p.features.engines.meeting import Door
-from p2p.features.engines.processes import Processes, exit_code
-from p2p.system.exit_codes import NOT_FOUND
+from p2p.features.engines.processes import Processes
+from p2p.system.exit_codes import NOT_FOUND, as_shell
 from p2p.system.syscalls import ProcessHandle
 
 LOOK_SECONDS = 0.05
@@ -25,9 +25,9 @@ LOOK_SECONDS = 0.05
 class Failed(Exception):
     """The engine did not start. `code` is the exit code of the process that failed."""
 
-    def __init__(self, title: str, process: subprocess.Popen[bytes]) -> None:
-        super().__init__(f"{title} did not start: it ended with code {exit_code(process)}")
-        self.code = exit_code(process) or 1
+    def __init__(self, title: str, code: int) -> None:
+        super().__init__(f"{title} did not start: it ended with code {code}")
+        self.code = code or 1
 
 
 class DriverEnded(Exception):
@@ -91,7 +91,7 @@ def _start(
         if ended == driver:
             raise DriverEnded
         if isinstance(ended, subprocess.Popen) and (ended is not expected or ended.returncode != 0):
-            raise Failed(cluster.title, ended)
+            raise Failed(cluster.title, as_shell(ended.returncode))
 
     processes.start(cluster.head(door.host), cluster.environment({}))
     while (welcome := cluster.welcome()) is None:
@@ -110,7 +110,7 @@ def _watch(cluster: Cluster, processes: Processes, driver: ProcessHandle) -> Non
     """Returns when the driver has exited. Terminates the driver if a part of the engine fails."""
     failed = processes.watch(driver)
     if failed is not None:
-        code = exit_code(failed)
+        code = as_shell(failed.returncode)
         print(f"p2p-engine: {cluster.title} exited on this node with code {code}; stopping the driver", file=sys.stderr)
         driver.send_signal(signal.SIGTERM)
         while processes.wait(driver) != driver:

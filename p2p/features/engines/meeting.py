@@ -24,8 +24,6 @@ OVER = b"over\n"
 LONGEST_LINE = 1 << 16
 HELLO_SECONDS = 10.0
 AGAIN_SECONDS = 0.2
-# Detects a vanished machine after 25 seconds.
-_KEEP_ALIVE = ((socket.TCP_KEEPIDLE, 10), (socket.TCP_KEEPINTVL, 5), (socket.TCP_KEEPCNT, 3))
 
 
 class Door:
@@ -67,15 +65,13 @@ class Door:
         assert self.listener is not None
         connection, _ = self.listener.accept()
         connection.settimeout(HELLO_SECONDS)
-        try:
+        with contextlib.suppress(OSError):
             if self._tls is not None:
                 connection = self._tls.wrap_socket(connection, server_side=True)
             if _line(connection) == self._greeting:
                 connection.sendall(json.dumps(welcome).encode() + b"\n")
                 self._inside.append(connection)
                 return True
-        except OSError:
-            pass
         connection.close()
         return False
 
@@ -96,21 +92,24 @@ def knock(member: Member) -> tuple[socket.socket, dict[str, Any]]:
     starts."""
     tls = meeting_context(member.key, server=False) if member.key else None
     while True:
-        try:
+        with contextlib.suppress(OSError):
             connection = socket.create_connection((member.address, member.port), timeout=HELLO_SECONDS)
             connection.settimeout(None)
-            connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            for option, value in _KEEP_ALIVE:
-                connection.setsockopt(socket.IPPROTO_TCP, option, value)
+            keep_alive(connection, idle_seconds=10, interval_seconds=5, probes=3)  # detects a vanished machine in 25 s
             if tls is not None:
                 connection = tls.wrap_socket(connection)
             connection.sendall(_greeting(member))
             if line := _line(connection):
                 return connection, json.loads(line)
             connection.close()
-        except OSError:
-            pass
         time.sleep(AGAIN_SECONDS)
+
+
+def keep_alive(connection: socket.socket, *, idle_seconds: int, interval_seconds: int, probes: int) -> None:
+    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, idle_seconds)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, interval_seconds)
+    connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, probes)
 
 
 def is_over(connection: socket.socket) -> bool:

@@ -79,8 +79,3 @@ class Processes:
                         return ended
                 return None
         return None
-
-
-def exit_code(process: subprocess.Popen[bytes]) -> int:
-    """The exit code as a shell reports it."""
-    return process.returncode if process.returncode >= 0 else 128 - process.returncode

@@ -99,7 +99,7 @@ def _start_in_container(job: LocalJob, module: str, name: str) -> str:
         except OSError:
             return "its container is stopping, or was started by an earlier release"
         init = Channel(connection)
-        if init.peer_uid != _uid(job):
+        if init.peer.uid != _uid(job):
             return "another user's process has taken the address of its container"
         init.send({"module": module, "argument": name})
         response = init.receive()
@@ -109,7 +109,7 @@ def _start_in_container(job: LocalJob, module: str, name: str) -> str:
 async def _accept(listener: socket.socket, job: LocalJob) -> socket.socket:
     while True:
         connection, _ = await asyncio.get_running_loop().sock_accept(listener)
-        if Channel(connection).peer_uid == _uid(job):
+        if Channel(connection).peer.uid == _uid(job):
             return connection
         connection.close()  # any user of this machine can connect
 

@@ -31,6 +31,7 @@ from p2p.cli.output import terminal
 from p2p.cli.port_forward import HERE, listen, serve
 from p2p.features.services.forward import ServiceForward
 from p2p.system.errors import CliError, Failed, Usage
+from p2p.system.exit_codes import as_shell
 
 app = typer.Typer()
 PORTS = range(1, 1 << 16)
@@ -207,8 +208,7 @@ def _run_command(command: Sequence[str], url: str) -> int:
         raise NotStarted(f"cannot start {command[0]}: {error.strerror}") from None
     for number in early:
         process.send_signal(number)
-    code = process.wait()
-    return code if code >= 0 else 128 - code
+    return as_shell(process.wait())
 
 
 def filled(command: Sequence[str], url: str) -> list[str]:

@@ -6,24 +6,16 @@ import hashlib
 import json
 import os
 import socket
-import struct
 from typing import Any
 
+from p2p.runner.linux.processes import peer_of
+
 TERM_MAIN, TERM_OTHERS = "main", "others"  # the keeper's requests for SIGTERM
-_CREDENTIALS = struct.Struct("iII")
 
 
 class Channel:
     def __init__(self, connection: socket.socket) -> None:
-        self.socket, self._buffer = connection, b""
-        self.peer_pid, self.peer_uid, _ = _CREDENTIALS.unpack(
-            connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-        )
-
-    @property
-    def is_trusted(self) -> bool:
-        """Whether the peer is this user or root. Any user can connect to an abstract socket, or take its address."""
-        return self.peer_uid in (0, os.getuid())
+        self.socket, self.peer, self._buffer = connection, peer_of(connection), b""
 
     def send(self, message: Any) -> None:
         """Ignores a closed connection, which the next `receive` reports."""

@@ -33,7 +33,7 @@ class Entrance:
         with self._listener.accept()[0] as connection:
             connection.settimeout(REQUEST_SECONDS)
             node = Channel(connection)
-            if node.is_trusted and (request := node.receive()) is not None:
+            if node.peer.is_trusted and (request := node.receive()) is not None:
                 node.send("it is exiting" if is_exiting else self._start(request["module"], request["argument"]))
 
     def _start(self, module: str, argument: str) -> str:

@@ -36,7 +36,7 @@ def main() -> int:
     connection = socket.socket(socket.AF_UNIX)
     connection.connect(address(sys.argv[1]))
     keeper = Channel(connection)
-    if not keeper.is_trusted:  # the keeper is gone, and another user has taken its address
+    if not keeper.peer.is_trusted:  # the keeper is gone, and another user has taken its address
         return 1
     streams = socket.recv_fds(connection, 1, 3)[1]
     order = keeper.receive()
@@ -49,7 +49,7 @@ def main() -> int:
 
 
 def _run(keeper: Channel, order: dict[str, Any], env: dict[str, str], streams: list[int]) -> dict[str, Any]:
-    wakeups = _listen_for_signals()
+    wakeups = processes.listen_for_signals(signal.SIGCHLD, signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
     command, cwd, kills = order["command"], order["cwd"], _oom_kills()
     try:
         os.chdir(cwd)
@@ -135,17 +135,6 @@ def signal_descendants(pid: int, number: int) -> None:
             processes.signal_exactly(stat.pid, stat.start, number)
 
 
-def _listen_for_signals() -> int:
-    """Returns a descriptor from which the numbers of SIGCHLD and SIGTERM can be read. The command gets the default
-    handling of all signals."""
-    reading, writing = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
-    signal.set_wakeup_fd(writing, warn_on_full_buffer=False)
-    for number in (signal.SIGCHLD, signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT):
-        signal.signal(number, lambda *_: None)
-    signal.pthread_sigmask(signal.SIG_SETMASK, ())
-    return reading
-
-
 def _environment(given: dict[str, str], home: str) -> dict[str, str]:
     """The image's variables, overridden by the job's."""
     of_image = processes.initial_environment()
@@ -176,8 +165,7 @@ def _not_started(program: str, error: OSError, path: str) -> dict[str, Any]:
     why = error.strerror
     if error.errno == errno.ENOENT:
         why = "the image has no such program or interpreter" + ("" if "/" in program else f" in PATH={path!r}")
-    code = of_failed_start(error)
-    return {"failure": f"cannot run {program!r}: {why}", "code": code}
+    return {"failure": f"cannot run {program!r}: {why}", "code": of_failed_start(error)}
 
 
 def _oom_kills() -> int:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 import os
-import resource
 import select
 import signal
 import socket
@@ -57,7 +56,7 @@ def main() -> int:
         sys.stderr.write(f"cannot start the container: {error}\n")
         return NOT_RUNNABLE
     if code < 0:
-        _die_of(-code)
+        processes.die_of(-code)
     return code
 
 
@@ -67,7 +66,7 @@ class Keeper:
         self._engine_env = {name: value for name, value in os.environ.items() if not name.startswith("P2P_")}
         stored = {name: value for name, value in self._engine_env.items() if not name.lower().endswith("_proxy")}
         self._record = Record(processes.boot_id(), _identity(os.getpid()) or [], plan.remove, stored)
-        self._signals = _listen_for_signals()
+        self._signals = processes.listen_for_signals(signal.SIGCHLD, signal.SIGTERM, signal.SIGUSR1)
 
     def run(self, command: list[str]) -> int:
         """Returns the exit code, or the negative number of a signal."""
@@ -113,7 +112,7 @@ class Keeper:
                 return {"code": -signal.SIGTERM}
             if listener.fileno() in ready:
                 init = Channel(listener.accept()[0])
-                if init.peer_uid == self._plan.uid and init.peer_pid:
+                if init.peer.uid == self._plan.uid and init.peer.pid:
                     return init
                 init.socket.close()  # any user of this machine can connect
         return {}
@@ -122,7 +121,7 @@ class Keeper:
         """Sends the command, passes signals on, and returns the outcome. It is empty if the init was killed."""
         plan = self._plan
         env = {name.removeprefix(PREFIX): value for name, value in os.environ.items() if name.startswith("P2P_")}
-        self._note(init=_identity(init.peer_pid))
+        self._note(init=_identity(init.peer.pid))
         with init.socket:
             socket.send_fds(init.socket, [b"\0"], streams)
             init.send({**plan._asdict(), "command": command, "env": env})
@@ -135,7 +134,7 @@ class Keeper:
                 if "pid" not in message:
                     return message
                 started = processes.read_stat(int(message["pid"]))
-                if started is not None and started.parent == init.peer_pid:  # the image may have changed the init
+                if started is not None and started.parent == init.peer.pid:  # the image may have changed the init
                     self._note(main_pid=started.pid)
 
     def _pass_on(self, numbers: bytes, init: Channel) -> None:
@@ -164,15 +163,6 @@ def _identity(pid: int) -> list[int] | None:
     return None if found is None else [found.pid, found.start]
 
 
-def _listen_for_signals() -> int:
-    reading, writing = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
-    signal.set_wakeup_fd(writing, warn_on_full_buffer=False)
-    for number in (signal.SIGCHLD, signal.SIGTERM, signal.SIGUSR1):
-        signal.signal(number, lambda *_: None)
-    signal.pthread_sigmask(signal.SIG_SETMASK, ())
-    return reading
-
-
 def _open_stdin(plan: Plan) -> int:
     """The job's user may have replaced the file with a link to one of root's."""
     if not plan.stdin:
@@ -195,10 +185,3 @@ def _hand_over(plan: Plan) -> None:
         status = os.fstat(handle)
         if stat.S_ISFIFO(status.st_mode) or (stat.S_ISREG(status.st_mode) and status.st_nlink == 1):
             os.fchown(handle, plan.uid, plan.gid)
-
-
-def _die_of(number: int) -> None:
-    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    with suppress(OSError, ValueError):  # SIGKILL has no handler
-        signal.signal(number, signal.SIG_DFL)
-    os.kill(os.getpid(), number)

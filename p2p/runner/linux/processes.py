@@ -9,8 +9,13 @@ from __future__ import annotations
 
 import ctypes
 import os
+import resource
+import signal
+import socket
+import struct
 import time
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -23,6 +28,7 @@ EXEC_LOOKS, EXEC_SECONDS = 20, 0.002  # together far longer than an exec takes
 HOST_FOLDER = "P2P_HOST_JOB_DIR"  # an attempt's folder, if the job sees it at another path than the host does
 BOOT_ID = Path("/proc/sys/kernel/random/boot_id")
 _PR_SET_NAME, _PR_SET_CHILD_SUBREAPER = 15, 36  # <linux/prctl.h>
+_CREDENTIALS = struct.Struct("iII")  # pid, uid, gid
 
 
 class Stat(NamedTuple):
@@ -48,6 +54,23 @@ class JobMark(NamedTuple):
     job: str
     attempt: int
     directory: str
+
+
+class Peer(NamedTuple):
+    """The process at the other end of a Unix socket."""
+
+    pid: int
+    uid: int
+
+    @property
+    def is_trusted(self) -> bool:
+        """Whether it runs as this user or root. Any user can connect to an abstract socket, or take its address."""
+        return self.uid in (0, os.getuid())
+
+
+def peer_of(connection: socket.socket) -> Peer:
+    pid, uid, _ = _CREDENTIALS.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size))
+    return Peer(pid, uid)
 
 
 def read_stat(pid: int | str) -> Stat | None:
@@ -170,20 +193,14 @@ def signal_exactly(pid: int, start: int, number: int) -> bool:
 
 def signal_group(group: int, number: int) -> None:
     """Safe only for a group that contains an unreaped child of this process."""
-    try:
+    with suppress(ProcessLookupError, PermissionError):  # all its processes have exited, or one is set-user-id
         os.killpg(group, number)
-    except ProcessLookupError:
-        pass  # all its processes have exited
-    except PermissionError:
-        pass  # a set-user-id program
 
 
 def signal_child(pid: int, number: int) -> None:
     """Safe only for an unreaped child of this process."""
-    try:
+    with suppress(ProcessLookupError, PermissionError):
         os.kill(pid, number)
-    except (ProcessLookupError, PermissionError):
-        pass  # as with a group
 
 
 def signal_rest(main: int, number: int) -> None:
@@ -191,6 +208,24 @@ def signal_rest(main: int, number: int) -> None:
     for stat in scan():
         if stat.group == main and stat.pid != main:
             signal_exactly(stat.pid, stat.start, number)
+
+
+def listen_for_signals(*numbers: int) -> int:
+    """Returns a descriptor from which the numbers of these signals can be read. Children get the default handling."""
+    reading, writing = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+    signal.set_wakeup_fd(writing, warn_on_full_buffer=False)
+    for number in numbers:
+        signal.signal(number, lambda *_: None)
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    return reading
+
+
+def die_of(number: int) -> None:
+    """Ends this process by the signal that killed its child, without a core dump."""
+    resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
+    with suppress(OSError, ValueError):  # SIGKILL has no handler
+        signal.signal(number, signal.SIG_DFL)
+    os.kill(os.getpid(), number)
 
 
 def adopt_orphans() -> bool:

@@ -2,5 +2,5 @@
 
 A `host.TaskHost` runs within the job on each node. Its *tasks* are therefore processes of the job: they have its user,
 files and memory limit, and end with it. A client controls them with the messages of `wire`, over any byte stream.
-`gang` connects the hosts of a multi-node job to the first one. Nothing here is specific to Slurm.
+Nothing here is specific to Slurm.
 """

@@ -11,6 +11,7 @@ from typing import Any
 
 import psutil
 
+from p2p.system.tasks import cancel_all
 from p2p.worker.steps import pipes, processes
 from p2p.worker.steps.wire import Message
 
@@ -125,9 +126,7 @@ class _Group:
         processes.signal_all(self._family, signal.SIGKILL)  # the client may give their GPUs to other tasks now
         self._finished.set_result(None)
         await asyncio.gather(*self._reading)
-        for writing in self._writing.values():
-            writing.cancel()
-        await asyncio.gather(*self._writing.values(), return_exceptions=True)
+        await cancel_all(self._writing.values())
         while self._inputs:
             os.close(self._inputs.popitem()[1])
         while self._pids:

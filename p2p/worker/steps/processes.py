@@ -1,6 +1,6 @@
 """Starts child processes, waits for them, and signals their descendants.
 
-The calling process must `adopt_orphans`. All that it starts then remains its descendant, so the runner sends those
+The calling process must call `supervise`. All that it starts then remains its descendant, so the runner sends those
 processes no SIGTERM of its own while this one lives.
 """
 
@@ -28,8 +28,12 @@ _WRAPPER = 'exec /bin/sh "$0" "$@"'
 _started: dict[int, subprocess.Popen[bytes]] = {}  # the children that `reap` collects
 
 
-def adopt_orphans() -> None:
-    """Makes this process the parent of its orphaned descendants, and has the running loop reap them."""
+def supervise(stopping: asyncio.Event, *, hang_up: bool = False) -> None:
+    """Makes this process the parent of its orphaned descendants, and has the running loop reap them.
+
+    SIGTERM sets `stopping` and is passed on to all descendants. `hang_up` adds SIGHUP, because an interactive shell
+    ignores SIGTERM. The runner kills what is left after the grace period.
+    """
     loop = asyncio.get_running_loop()
     due = False
 
@@ -47,8 +51,14 @@ def adopt_orphans() -> None:
             due = True
             loop.call_later(POLL_SECONDS, collect)
 
+    def stop() -> None:
+        stopping.set()
+        for number in (signal.SIGTERM, *([signal.SIGHUP] if hang_up else []), signal.SIGCONT):
+            signal_all(descendants, number)
+
     runner.adopt_orphans()
     loop.add_signal_handler(signal.SIGCHLD, schedule)
+    loop.add_signal_handler(signal.SIGTERM, stop)
 
 
 def start(

@@ -40,6 +40,12 @@ def encode(message: Message, data: bytes = b"") -> bytes:
     return _SIZES.pack(len(head), len(data)) + head + data
 
 
+def send(writer: asyncio.StreamWriter, message: Message, data: bytes = b"") -> None:
+    """Does not wait, and discards the message if the connection is closed."""
+    if not writer.is_closing():
+        writer.write(encode(message, data))
+
+
 class Decoder:
     """Splits a byte stream into messages."""
 

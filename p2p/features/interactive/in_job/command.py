@@ -6,13 +6,14 @@ import asyncio
 import os
 import signal
 import socket
-from contextlib import suppress
+from contextlib import closing, suppress
 
 from p2p.features.interactive import protocol
 from p2p.features.interactive.in_job import entry
-from p2p.features.interactive.in_job.process import NotStarted, Process, login_command, shell_code
+from p2p.features.interactive.in_job.process import NotStarted, Process, login_command
 from p2p.features.interactive.protocol import Terminal
-from p2p.runner.linux.processes import host_folder
+from p2p.runner.linux.processes import host_folder, peer_of
+from p2p.system.exit_codes import as_shell
 from p2p.system.tasks import cancel_all, in_thread
 from p2p.worker.steps import wire
 from p2p.worker.steps.wire import Message
@@ -36,14 +37,13 @@ async def serve(connection: socket.socket) -> None:
     if request["op"] == "attach" and await _hand_over(connection, request):
         connection.close()
         return
-    client = Client(*await asyncio.open_unix_connection(sock=connection))
-    try:
+    reader, writer = await asyncio.open_unix_connection(sock=connection)
+    client = Client(reader, writer)
+    with closing(writer):
         if request["op"] == "start":
             await client.run(request)
         else:
             await client.finish(protocol.CONNECTION_FAILED, "this job has no terminal to attach to")
-    finally:
-        client.close()
 
 
 async def _hand_over(connection: socket.socket, request: Message) -> bool:
@@ -51,7 +51,7 @@ async def _hand_over(connection: socket.socket, request: Message) -> bool:
     for _ in range(int(ATTACH_SECONDS / RETRY_SECONDS)):
         with socket.socket(socket.AF_UNIX) as terminal, suppress(ConnectionError):
             terminal.connect(protocol.terminal_address(host_folder(os.environ)))
-            if not entry.is_trusted(terminal):
+            if not peer_of(terminal).is_trusted:
                 return False
             socket.send_fds(terminal, [b"\0"], [connection.fileno()])
             terminal.sendall(wire.encode(request))
@@ -78,7 +78,7 @@ class Client:
         listening = asyncio.create_task(self._listen(process))
         helpers = [asyncio.create_task(self._feed(process)), asyncio.create_task(self._keep_alive())]
         await asyncio.gather(*(self._relay(process, stream) for stream in process.streams))
-        code = shell_code(await process.wait())
+        code = as_shell(await process.wait())
         await cancel_all([listening, *helpers])
         await self.finish(code, ENDED if entry.stopping.is_set() else "")
 
@@ -88,9 +88,6 @@ class Client:
         with suppress(OSError):
             while await self._reader.read(wire.CHUNK_BYTES):
                 pass
-
-    def close(self) -> None:
-        self._writer.close()
 
     async def _listen(self, process: Process) -> None:
         while (received := await wire.read(self._reader)) is not None:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import signal
 import socket
 import sys
 import time
@@ -17,8 +16,8 @@ from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 
-from p2p.runner.containers.channel import Channel, address
-from p2p.runner.linux.processes import children
+from p2p.runner.containers.channel import address
+from p2p.runner.linux.processes import children, peer_of
 from p2p.worker.steps import processes
 
 INPUT_FILE = ".last-input"  # in the job's folder
@@ -30,7 +29,7 @@ def run(serve: Callable[[socket.socket], Coroutine[None, None, None]]) -> int:
     """Connects to the node at the address in the first argument, and serves that connection. Returns the exit code."""
     connection = socket.socket(socket.AF_UNIX)
     connection.connect(address(sys.argv[1]))
-    if not is_trusted(connection):
+    if not peer_of(connection).is_trusted:
         return 1
     with suppress(KeyError, OSError):  # the job may have deleted it
         os.chdir(os.environ["PWD"])
@@ -38,14 +37,8 @@ def run(serve: Callable[[socket.socket], Coroutine[None, None, None]]) -> int:
     return 0
 
 
-def is_trusted(connection: socket.socket) -> bool:
-    """Whether the peer of a Unix socket is this user or root."""
-    return Channel(connection).is_trusted
-
-
 async def _serve(serve: Callable[[socket.socket], Coroutine[None, None, None]], connection: socket.socket) -> None:
-    processes.adopt_orphans()
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, _stop)
+    processes.supervise(stopping, hang_up=True)
     serving = asyncio.create_task(serve(connection))
     try:
         await asyncio.wait([serving, asyncio.create_task(stopping.wait())], return_when=asyncio.FIRST_COMPLETED)
@@ -55,13 +48,6 @@ async def _serve(serve: Callable[[socket.socket], Coroutine[None, None, None]], 
     finally:
         if serving.done():
             serving.result()
-
-
-def _stop() -> None:
-    """An interactive shell ignores SIGTERM. The runner kills what is left after the grace period."""
-    stopping.set()
-    for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGCONT):
-        processes.signal_all(processes.descendants, number)
 
 
 def note_input() -> None:

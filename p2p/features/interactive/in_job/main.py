@@ -8,7 +8,6 @@
 from __future__ import annotations
 
 import asyncio
-import signal
 import sys
 from collections.abc import Sequence
 
@@ -31,14 +30,7 @@ def main() -> int:
 
 
 async def _run(mode: str, command: Sequence[str]) -> int:
-    def stop() -> None:
-        entry.stopping.set()
-        hang_up = (signal.SIGHUP,) if mode == "shell" else ()  # an interactive shell ignores SIGTERM
-        for number in (signal.SIGTERM, *hang_up, signal.SIGCONT):
-            processes.signal_all(processes.descendants, number)
-
-    processes.adopt_orphans()
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop)
+    processes.supervise(entry.stopping, hang_up=mode == "shell")
     entry.last_input()
     warning = asyncio.create_task(terminals.show_idle_warnings())
     try:

@@ -1,6 +1,9 @@
 """Runs JupyterLab on the loopback interface, and reports work in it as input to the job.
 
 The token is created here and kept in a private file. It is in no command line, record or log.
+
+If the job's Python lacks JupyterLab, it is installed into a directory of its own. The server imports from there first
+and a kernel last, so the project's environment stays unchanged and its versions win in a notebook.
 """
 
 from __future__ import annotations
@@ -12,6 +15,7 @@ import os
 import secrets
 import shutil
 import socket
+import subprocess
 import sys
 import time
 from contextlib import closing, suppress
@@ -19,9 +23,8 @@ from pathlib import Path
 from typing import Any
 
 from p2p.features.interactive.in_job import entry, terminals
-from p2p.features.interactive.in_job.jupyter_setup import NoJupyter, server_command
-from p2p.features.interactive.in_job.process import shell_code
 from p2p.runner.linux.processes import initial_environment
+from p2p.system.exit_codes import as_shell
 from p2p.system.tasks import cancel_all, in_thread
 from p2p.worker.folder_layout import JUPYTER
 from p2p.worker.steps import pipes, processes
@@ -37,6 +40,16 @@ c.ServerApp.allow_root, c.ServerApp.open_browser, c.LabApp.open_browser = True, 
 c.ServerApp.log_level = "WARN"
 c.FileContentsManager.post_save_hook = lambda os=os, **_: os.utime({input_file!r})
 """
+_HAS_JUPYTER = "import importlib.util as u, sys; sys.exit(not (u.find_spec('jupyterlab') and u.find_spec('ipykernel')))"
+_SERVER = "import sys; sys.path[:1] = {sites!r}; from jupyterlab.labapp import main; main()"
+_KERNEL = (
+    "import sys; sys.path[:] = [*filter(None, sys.path), {site!r}]; "
+    "from ipykernel.kernelapp import launch_new_instance; launch_new_instance()"
+)
+
+
+class NoJupyter(Exception):
+    """The message is for the user."""
 
 
 def _folder() -> Path:
@@ -49,7 +62,7 @@ async def run() -> int:
     folder.mkdir(mode=0o700, exist_ok=True)
     env = initial_environment() | {"JUPYTER_RUNTIME_DIR": str(folder / "runtime")}
     try:
-        command = await in_thread(server_command, folder, env)
+        command = await in_thread(_server_command, folder, env)
         if entry.stopping.is_set():
             return 1
         config = _CONFIG.format(token=token, host=HOST, port=_free_port(), input_file=str(entry.input_file()))
@@ -79,7 +92,7 @@ async def _serve(command: list[str], env: dict[str, str], token: str) -> int:
     processes.reap(pid)
     await cancel_all([watching])
     await copying
-    return shell_code(code)
+    return as_shell(code)
 
 
 async def _copy_log(log: int, finished: asyncio.Future[None], token: str) -> None:
@@ -144,3 +157,46 @@ def print_address() -> int:
         time.sleep(START_POLL_SECONDS)
     sys.stdout.write((_folder() / ADDRESS).read_text())
     return 0
+
+
+def _server_command(folder: Path, env: dict[str, str]) -> list[str]:
+    """The command that starts JupyterLab in the job's Python. May install into `folder`, and then adds
+    variables to `env`. Blocks. Raises NoJupyter."""
+    python = shutil.which("python") or shutil.which("python3")
+    if python is None:
+        raise NoJupyter("the job has no Python; use --environment, or an --image that has one")
+    if _succeeds([python, "-c", _HAS_JUPYTER], env):
+        return [python, "-c", _SERVER.format(sites=[])]
+    site = folder / "site"
+    _install(python, site, env)
+    _write_kernel(folder / "kernels/python3", [python, "-c", _KERNEL.format(site=str(site))])
+    env["JUPYTERLAB_DIR"] = str(site / "share/jupyter/lab")
+    for name, paths in (
+        ("JUPYTER_PATH", [folder, site / "share/jupyter"]),
+        ("JUPYTER_CONFIG_PATH", [site / "etc/jupyter"]),
+    ):
+        env[name] = os.pathsep.join(filter(None, [*map(str, paths), env.get(name)]))
+    return [python, "-c", _SERVER.format(sites=[str(site)])]
+
+
+def _install(python: str, site: Path, env: dict[str, str]) -> None:
+    """pip is the second choice, for an image without uv and for an index that only pip is configured with."""
+    sys.stderr.write(f"p2p-interactive: installing JupyterLab, which {python} does not have\n")
+    sys.stderr.flush()
+    what = ["--quiet", "--target", str(site), "jupyterlab"]
+    installers = [["uv", "pip", "install", "--python", python, *what], [python, "-m", "pip", "install", *what]]
+    if not any(_succeeds(command, env | {"PIP_REQUIRE_VIRTUALENV": "0"}) for command in installers):
+        raise NoJupyter("JupyterLab cannot be installed on this node; add jupyterlab to the project or the image")
+
+
+def _succeeds(command: list[str], env: dict[str, str]) -> bool:
+    try:
+        return subprocess.run(command, env=env, stdin=subprocess.DEVNULL, check=False).returncode == 0
+    except OSError:
+        return False
+
+
+def _write_kernel(folder: Path, command: list[str]) -> None:
+    folder.mkdir(parents=True, exist_ok=True)
+    spec = {"argv": [*command, "-f", "{connection_file}"], "display_name": "Python 3", "language": "python"}
+    (folder / "kernel.json").write_text(json.dumps(spec))

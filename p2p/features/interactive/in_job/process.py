@@ -14,8 +14,9 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+from p2p.features.interactive.in_job import ssh_modes
 from p2p.features.interactive.protocol import Terminal
-from p2p.runner.linux.processes import initial_environment
+from p2p.runner.linux.processes import initial_environment, signal_group
 from p2p.system.exit_codes import of_failed_start
 from p2p.worker.steps import pipes, processes
 
@@ -32,19 +33,26 @@ class NotStarted(Exception):
 
 
 class Process:
-    """A command in a session of its own. The calling process must `processes.adopt_orphans`. Raises NotStarted.
+    """A command in a session of its own. The calling process must `processes.supervise`. Raises NotStarted.
 
-    `variables` are added to the job's. Read each of `streams` to its end, because that closes it.
+    `variables` are added to the job's, and `modes` are the terminal modes of an ssh client. Read each of `streams` to
+    its end, because that closes it.
     """
 
     def __init__(
-        self, argv: Sequence[str], terminal: Terminal | None = None, variables: Mapping[str, str] | None = None
+        self,
+        argv: Sequence[str],
+        terminal: Terminal | None = None,
+        variables: Mapping[str, str] | None = None,
+        modes: Mapping[int, int] | None = None,
     ) -> None:
         env = initial_environment() | ({"TERM": _known(terminal.name)} if terminal else {}) | dict(variables or {})
         self.has_terminal = terminal is not None
         with ExitStack() as theirs, ExitStack() as ours:
             try:
                 streams = self._open_terminal(terminal, ours, theirs) if terminal else self._open_pipes(ours, theirs)
+                if modes:  # before the command can read or change them
+                    ssh_modes.apply(modes, streams[0])
                 self.pid = processes.start(argv, env, None, streams, terminal=self.has_terminal)
             except OSError as error:
                 raise NotStarted(argv[0], error) from None
@@ -63,7 +71,7 @@ class Process:
         ours.callback(os.close, self._input)
         self.resize(terminal.rows, terminal.columns)
         modes = termios.tcgetattr(side)
-        modes[0] |= getattr(termios, "IUTF8", 0o40000)  # Backspace then erases a whole character
+        modes[0] |= ssh_modes.IUTF8  # Backspace then erases a whole character
         termios.tcsetattr(side, termios.TCSANOW, modes)
         return side, side, side
 
@@ -104,8 +112,7 @@ class Process:
     def signal(self, number: int) -> None:
         """Signals the command's process group, unless the command has exited."""
         if not self._finished.done():
-            with suppress(ProcessLookupError, PermissionError):
-                os.killpg(self.pid, number)
+            signal_group(self.pid, number)
 
     def hang_up(self) -> None:
         """Tells the command that the person has gone, as a terminal does."""
@@ -137,11 +144,6 @@ def login_command() -> list[str]:
         shells.append(pwd.getpwuid(os.getuid()).pw_shell)
     usable = (shutil.which(shell) for shell in (*shells, "bash") if shell and not shell.endswith(_NO_LOGIN))
     return [next(filter(None, usable), "/bin/sh")]
-
-
-def shell_code(code: int) -> int:
-    """An exit code of `Process.wait` as a shell reports it."""
-    return 128 - code if code < 0 else code
 
 
 def _known(name: str) -> str:

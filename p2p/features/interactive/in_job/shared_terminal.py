@@ -16,9 +16,10 @@ from contextlib import closing, suppress
 
 from p2p.features.interactive import protocol
 from p2p.features.interactive.in_job import entry
-from p2p.features.interactive.in_job.process import NotStarted, Process, login_command, shell_code
+from p2p.features.interactive.in_job.process import NotStarted, Process, login_command
 from p2p.features.interactive.protocol import Terminal
-from p2p.runner.linux.processes import host_folder
+from p2p.runner.linux.processes import host_folder, peer_of
+from p2p.system.exit_codes import TERMINATED, as_shell
 from p2p.system.tasks import cancel_all, in_thread, spawn
 from p2p.worker.steps import wire
 from p2p.worker.steps.wire import Message
@@ -27,7 +28,6 @@ SCROLLBACK_BYTES = 1 << 20
 STALL_SECONDS = 15.0  # a client that reads nothing for this long is disconnected, so that the command can continue
 FAREWELL_SECONDS = 5.0  # for the clients to receive the exit code
 REDRAW_SECONDS = 0.1
-TERMINATED = 128 + signal.SIGTERM
 
 
 class Scrollback:
@@ -66,7 +66,7 @@ class SharedTerminal:
             last = await self._exit
             await cancel_all(self._tasks)
         for client in self._clients:
-            _send(client, last)
+            wire.send(client, last)
         if self._serving:
             await asyncio.wait(self._serving, timeout=FAREWELL_SECONDS)
         return int(last["code"])
@@ -109,11 +109,11 @@ class SharedTerminal:
             self._process.resize(terminal.rows, terminal.columns)
         start, missed = self._scrollback.since(offset)
         if self._process is not None:
-            _send(client, {"op": "started", "offset": start})
+            wire.send(client, {"op": "started", "offset": start})
         if missed:
-            _send(client, {"op": "output", "stream": 1}, missed)
+            wire.send(client, {"op": "output", "stream": 1}, missed)
         if self._exit.done():
-            _send(client, self._exit.result())
+            wire.send(client, self._exit.result())
         else:
             self._clients.add(client)
 
@@ -131,10 +131,10 @@ class SharedTerminal:
             self._scrollback.add(data)
             clients = list(self._clients)
             for client in clients:
-                _send(client, {"op": "output", "stream": 1}, data)
+                wire.send(client, {"op": "output", "stream": 1}, data)
             for client in clients:
                 await _drain(client)
-        self._finish(shell_code(await process.wait()))
+        self._finish(as_shell(await process.wait()))
 
     async def _listen(self, reader: asyncio.StreamReader, client: asyncio.StreamWriter) -> None:
         typed = asyncio.Queue[bytes]()  # bounded by `protocol.INPUT_WINDOW`
@@ -155,7 +155,7 @@ class SharedTerminal:
         while self._process is not None:
             if data := await typed.get():
                 await self._process.write(data)
-                _send(client, {"op": "taken", "size": len(data)})
+                wire.send(client, {"op": "taken", "size": len(data)})
             else:
                 await self._process.close_input()
 
@@ -163,14 +163,14 @@ class SharedTerminal:
         while True:
             await asyncio.sleep(protocol.ALIVE_SECONDS)
             for client in self._clients:
-                _send(client, {"op": "alive"})
+                wire.send(client, {"op": "alive"})
 
 
 def _receive(messenger: socket.socket) -> tuple[socket.socket, Message] | None:
     """Takes a client's socket and its request from `p2p.features.interactive.in_job.command`. Blocks."""
     with messenger, suppress(OSError):
         messenger.setblocking(True)
-        if entry.is_trusted(messenger) and (descriptors := socket.recv_fds(messenger, 1, 1)[1]):
+        if peer_of(messenger).is_trusted and (descriptors := socket.recv_fds(messenger, 1, 1)[1]):
             connection = socket.socket(fileno=descriptors[0])
             with messenger.makefile("rb") as stream:
                 if (received := wire.receive(stream)) is not None:
@@ -184,11 +184,6 @@ async def _redraw(process: Process, terminal: Terminal) -> None:
     process.resize(terminal.rows + 1, terminal.columns)
     await asyncio.sleep(REDRAW_SECONDS)
     process.resize(terminal.rows, terminal.columns)
-
-
-def _send(client: asyncio.StreamWriter, message: Message, data: bytes = b"") -> None:
-    if not client.is_closing():
-        client.write(wire.encode(message, data))
 
 
 async def _drain(client: asyncio.StreamWriter) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 _INPUT, _OUTPUT, _LOCAL, _INPUT_SPEED, _OUTPUT_SPEED, _CHARACTERS = 0, 1, 3, 4, 5, 6  # the fields of `tcgetattr`
 _DISABLED = 255  # a control character that is turned off, which is 0 on Linux
-_IUTF8 = 0o40000  # `termios` has it only from Python 3.13
+IUTF8 = 0o40000  # `termios` has it only from Python 3.13
 
 
 def _opcodes(first: int, names: str) -> dict[int, int]:
@@ -21,7 +21,7 @@ _CONTROLS = _opcodes(
     "VDISCARD",
 )
 _FLAGS = {
-    _INPUT: _opcodes(30, "IGNPAR PARMRK INPCK ISTRIP INLCR IGNCR ICRNL IUCLC IXON IXANY IXOFF IMAXBEL") | {42: _IUTF8},
+    _INPUT: _opcodes(30, "IGNPAR PARMRK INPCK ISTRIP INLCR IGNCR ICRNL IUCLC IXON IXANY IXOFF IMAXBEL") | {42: IUTF8},
     _LOCAL: _opcodes(50, "ISIG ICANON XCASE ECHO ECHOE ECHOK ECHONL NOFLSH TOSTOP IEXTEN ECHOCTL ECHOKE PENDIN"),
     _OUTPUT: _opcodes(70, "OPOST OLCUC ONLCR OCRNL ONOCR ONLRET"),
 }

@@ -1,7 +1,7 @@
 """Serves one ssh connection inside a job, with no sshd and no port.
 
 The node has authenticated the caller and the cluster's TLS has authenticated the node, so every client is accepted and
-the host key is new each time. `ssh_session` runs the commands, and `ssh_files` the file transfers.
+the host key is new each time. `ssh_session` runs the commands and the file transfers.
 """
 
 from __future__ import annotations

@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import re
 import shutil
-import signal
-from collections.abc import AsyncGenerator, Mapping
-from contextlib import ExitStack, aclosing, suppress
-from typing import cast
+from collections.abc import AsyncGenerator
+from contextlib import aclosing, suppress
+from signal import Signals
+from typing import BinaryIO, cast
 
 import asyncssh
 from asyncssh.stream import SSHServerStreamSession
 
-from p2p.features.interactive.in_job import entry, ssh_modes
-from p2p.features.interactive.in_job.process import NotStarted, Process, login_command, shell_code
-from p2p.features.interactive.in_job.ssh_files import Files
+from p2p.features.interactive.in_job import entry
+from p2p.features.interactive.in_job.process import NotStarted, Process, login_command
 from p2p.features.interactive.protocol import Terminal
+from p2p.system.exit_codes import as_shell
 from p2p.system.tasks import cancel_all
 
 INPUT_BYTES = 256 << 10
@@ -54,7 +55,7 @@ class Session(SSHServerStreamSession[bytes]):
             self._process.resize(height, width)
 
     def signal_received(self, signal: str) -> None:
-        if self._process is not None and (number := _signal_named(signal)):
+        if self._process is not None and (number := Signals.__members__.get(f"SIG{signal}")):
             self._process.signal(number)
 
     def break_received(self, msec: int) -> bool:
@@ -102,7 +103,7 @@ class Session(SSHServerStreamSession[bytes]):
         if (name := channel.get_terminal_type()) is None:
             return Process(argv, None, variables)
         columns, rows, *_ = channel.get_terminal_size()
-        return _WithModes(argv, Terminal(rows, columns, name), variables, channel.get_terminal_modes())
+        return Process(argv, Terminal(rows, columns, name), variables, channel.get_terminal_modes())
 
     async def _feed(self, process: Process, stdin: asyncssh.SSHReader[bytes]) -> None:
         with suppress(asyncssh.Error, OSError):
@@ -126,26 +127,29 @@ class Session(SSHServerStreamSession[bytes]):
         relay.cancel()
 
     def _exit(self, code: int) -> None:
-        if -code in set(signal.Signals):
-            self._channel.exit_with_signal(signal.Signals(-code).name.removeprefix("SIG"))
+        if -code in set(Signals):
+            self._channel.exit_with_signal(Signals(-code).name.removeprefix("SIG"))
         else:
-            self._channel.exit(shell_code(code))
+            self._channel.exit(as_shell(code))
 
 
-class _WithModes(Process):
-    """Sets the client's terminal modes before the command can read or change them."""
+class Files(asyncssh.SFTPServer):
+    """The file access of sftp and scp, which needs no program in the job's image. Relative paths start at the job's
+    working directory. The calls block, which delays only the other channels of the same ssh connection."""
 
-    def __init__(
-        self, argv: list[str], terminal: Terminal, variables: Mapping[str, str], modes: Mapping[int, int]
-    ) -> None:
-        self._modes = modes
-        super().__init__(argv, terminal, variables)
+    def map_path(self, path: bytes) -> bytes:
+        """With the scp protocol, a shell would expand the tilde."""
+        return path if self.channel.get_subsystem() else os.path.expanduser(path)  # noqa: PTH111 - it is bytes
 
-    def _open_terminal(self, terminal: Terminal, ours: ExitStack, theirs: ExitStack) -> tuple[int, int, int]:
-        streams = super()._open_terminal(terminal, ours, theirs)
-        ssh_modes.apply(self._modes, streams[0])
-        return streams
+    def write(self, file_obj: object, offset: int, data: bytes) -> int:
+        """The base class reports a partial write, as on a full disk, as a success."""
+        file = cast(BinaryIO, file_obj)
+        file.seek(offset)
+        written = 0
+        while written < len(data):
+            written += file.write(data[written:])
+        return written
 
-
-def _signal_named(name: str) -> signal.Signals | None:
-    return signal.Signals.__members__.get(f"SIG{name}")
+    def exit(self) -> None:
+        """Without an exit code, scp reports a failure."""
+        self.channel.exit(0)

@@ -12,12 +12,12 @@ import json
 import os
 import random
 import resource
-import signal
 import socket
 import sys
 import time
 from collections.abc import Sequence
 from contextlib import closing, suppress
+from functools import partial
 from pathlib import Path
 from typing import NoReturn
 
@@ -26,8 +26,11 @@ from p2p.features.engines.job import Member
 from p2p.features.slurm.in_job import control, job_variables, lists
 from p2p.features.slurm.in_job.allocation import Allocation, Share
 from p2p.features.slurm.in_job.controller import Controller
-from p2p.features.slurm.in_job.member import TERMINATED, describe, follow, prepare, this_member
+from p2p.features.slurm.in_job.member import describe, follow, prepare, this_member
 from p2p.features.slurm.in_job.script import Script
+from p2p.runner.linux.processes import die_of
+from p2p.system.exit_codes import TERMINATED
+from p2p.system.tasks import wait_for_event
 from p2p.worker.steps import processes, wire
 from p2p.worker.steps.host import Send, TaskHost
 from p2p.worker.steps.wire import Message
@@ -142,31 +145,22 @@ class FirstNode:
                 writer.write(wire.encode({}))
 
     async def _serve_node(self, rank: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        def send(message: Message, data: bytes) -> None:
-            if not writer.is_closing():
-                writer.write(wire.encode(message, data))
-
-        send({"port": self._port, "home": os.environ.get("HOME", "")}, b"")
+        wire.send(writer, {"port": self._port, "home": os.environ.get("HOME", "")})
         if (described := await wire.read(reader)) is None or "env" not in described[0]:
             return
-        self._nodes[rank], self._hosts[rank] = described[0], send
+        self._nodes[rank], self._hosts[rank] = described[0], partial(wire.send, writer)
         self._connected.add(rank)
         self._changed.set()
         while (received := await wire.read(reader)) is not None:
             if received[0]["op"] == "stopping":
-                await self._hold()
+                await wait_for_event(self._stopping, HOLD_SECONDS)
             elif self._controller is not None:
                 self._controller.from_host(rank, *received)
-        await self._hold()
+        await wait_for_event(self._stopping, HOLD_SECONDS)
         self._connected.discard(rank)
         self._changed.set()
         if self._controller is not None:
             self._controller.lose(rank)
-
-    async def _hold(self) -> None:
-        with suppress(TimeoutError):
-            async with asyncio.timeout(HOLD_SECONDS):
-                await self._stopping.wait()
 
 
 def _free_port() -> int:
@@ -179,14 +173,7 @@ def _free_port() -> int:
 
 async def _run(protected: Sequence[str], arguments: Sequence[str]) -> NoReturn:
     member, stopping = this_member(), asyncio.Event()
-
-    def stop() -> None:
-        stopping.set()
-        for number in (signal.SIGTERM, signal.SIGCONT):
-            processes.signal_all(processes.descendants, number)
-
-    processes.adopt_orphans()
-    asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, stop)
+    processes.supervise(stopping)
     try:
         stored = json.loads((member.folder / slurm.FILE).read_bytes())
         known = {field.name for field in dataclasses.fields(slurm.Batch)}
@@ -199,10 +186,7 @@ async def _run(protected: Sequence[str], arguments: Sequence[str]) -> NoReturn:
         sys.stderr.write(f"p2p-batch: error: {error if error.filename else error.strerror or error}\n")
         code = 1
     if code < 0:  # the job ends as its script did
-        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-        with suppress(OSError):
-            signal.signal(-code, signal.SIG_DFL)
-        os.kill(os.getpid(), -code)
+        die_of(-code)
     os._exit(code)  # the node stops what the script left running
 
 

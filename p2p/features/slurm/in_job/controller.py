@@ -28,10 +28,6 @@ class _Step:
     granted: bool = False
     connected: bool = True
 
-    def tell(self, message: Message, data: bytes = b"") -> None:
-        if not self.client.is_closing():
-            self.client.write(wire.encode(message, data))
-
 
 class Controller:
     """`job` is the description for clients. `hosts` send to the task host of each node, and `stopping` tells whether
@@ -52,7 +48,7 @@ class Controller:
         self._steps[key] = step
         try:
             if not self._offer(key, step):
-                step.tell({"op": "busy"})
+                wire.send(step.client, {"op": "busy"})
             while (received := await wire.read(reader)) is not None:
                 self._to_host(key, step, *received)
         finally:
@@ -68,11 +64,14 @@ class Controller:
                 raise Impossible("Job/step already completing or completed")
             shares = self._allocation.take(key, step.request)
         except Impossible as error:
-            step.tell({"op": "refused", "reason": str(error)})
+            wire.send(step.client, {"op": "refused", "reason": str(error)})
         else:
             if shares is None:
                 return False
-            step.tell({"op": "granted", "step": next(self._numbers), "shares": [asdict(share) for share in shares]})
+            wire.send(
+                step.client,
+                {"op": "granted", "step": next(self._numbers), "shares": [asdict(share) for share in shares]},
+            )
         step.granted = True
         return True
 
@@ -81,7 +80,7 @@ class Controller:
         if message["op"] == "signal" and message["number"] == signal.SIGTERM and self._stopping():
             return  # each node sends it to its own processes
         if node in self._lost:
-            step.tell({"op": "lost", "node": node})
+            wire.send(step.client, {"op": "lost", "node": node})
             return
         if message["op"] == "start":
             step.running.add(node)
@@ -89,7 +88,7 @@ class Controller:
 
     def from_host(self, node: int, message: Message, data: bytes) -> None:
         if (step := self._steps.get(message["group"])) is not None:
-            step.tell(message | {"node": node}, data)
+            wire.send(step.client, message | {"node": node}, data)
             if message["op"] in ("done", "lost"):
                 step.running.discard(node)
                 self._end_if_over(message["group"], step)

@@ -7,7 +7,6 @@ be reachable, as for any gang.
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections.abc import Awaitable, Callable
 
 from p2p.features.engines import meeting
@@ -17,7 +16,7 @@ from p2p.features.engines.job import Member
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 CONNECT_SECONDS = 10.0
 # Keeps an idle connection open through NAT. A dead node is detected by the queue, so this tolerates 15 minutes.
-_KEEP_ALIVE = ((socket.TCP_KEEPIDLE, 30), (socket.TCP_KEEPINTVL, 30), (socket.TCP_KEEPCNT, 30))
+_KEEP_ALIVE = {"idle_seconds": 30, "interval_seconds": 30, "probes": 30}
 
 
 async def serve(
@@ -25,7 +24,7 @@ async def serve(
 ) -> asyncio.Server:
     """Accepts connections on the first node. Raises ConnectionError if the port is in use."""
     listener = meeting.listen(member)
-    _keep_alive(listener)  # accepted connections inherit it
+    meeting.keep_alive(listener, **_KEEP_ALIVE)  # accepted connections inherit it
     return await asyncio.start_server(handle, sock=listener, ssl=meeting_context(member.key, server=True))
 
 
@@ -43,11 +42,5 @@ async def connect(member: Member, slow: Callable[[str], None] = lambda reason: N
                 slow(str(error) or "timed out")
             await asyncio.sleep(meeting.AGAIN_SECONDS)
         else:
-            _keep_alive(writer.get_extra_info("socket"))
+            meeting.keep_alive(writer.get_extra_info("socket"), **_KEEP_ALIVE)
             return reader, writer
-
-
-def _keep_alive(connection: socket.socket) -> None:
-    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    for option, value in _KEEP_ALIVE:
-        connection.setsockopt(socket.IPPROTO_TCP, option, value)

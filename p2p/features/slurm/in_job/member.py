@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import secrets
-import signal
 import socket
-import struct
 import sys
 from collections.abc import Awaitable, Callable
 from contextlib import closing, suppress
@@ -16,14 +14,14 @@ from pathlib import Path
 from coordination.jobs.values.slurm import Batch
 from p2p.features.engines.job import Member, member_of
 from p2p.features.slurm.in_job import control, job_variables
+from p2p.runner.linux.processes import peer_of
+from p2p.system.exit_codes import TERMINATED
 from p2p.worker.steps import processes, wire
 from p2p.worker.steps.host import TaskHost
 from p2p.worker.steps.wire import Message
 
 Handler = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
-TERMINATED = 128 + signal.SIGTERM
 FLUSH_SECONDS = 2.0  # for the last messages to the first node
-_CREDENTIALS = struct.Struct("iII")  # pid, uid, gid
 
 
 def this_member() -> Member:
@@ -36,9 +34,8 @@ async def prepare(batch: Batch, member: Member, port: int | None, handle: Handle
     """Opens the job's `control` socket, writes its programs, and returns its environment on this node."""
 
     async def admit(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        peer = writer.get_extra_info("socket").getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
         with closing(writer):
-            if _CREDENTIALS.unpack(peer)[1] in (0, os.getuid()):
+            if peer_of(writer.get_extra_info("socket")).is_trusted:
                 await handle(reader, writer)
 
     name = control.PREFIX + secrets.token_hex(12)
@@ -72,8 +69,8 @@ async def follow(batch: Batch, member: Member, stopping: asyncio.Event) -> int:
         await asyncio.gather(_copy(reader, to_first), _copy(from_first, writer))
 
     def send(message: Message, data: bytes = b"") -> None:
-        if link is not None and not link.is_closing():
-            link.write(wire.encode(message, data))
+        if link is not None:
+            wire.send(link, message, data)
 
     async def obey() -> None:
         nonlocal link

@@ -10,6 +10,7 @@ import socket
 import sys
 import threading
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO
 
@@ -19,6 +20,7 @@ from p2p.features.slurm.in_job.getopt import InvalidOption
 from p2p.features.slurm.in_job.log_files import write_all
 from p2p.features.slurm.in_job.srun_options import StepOptions
 from p2p.features.slurm.in_job.task_streams import Inputs, Outputs
+from p2p.system.exit_codes import as_shell
 from p2p.worker.steps import wire
 from p2p.worker.steps.wire import Message
 
@@ -36,11 +38,9 @@ class _Link:
         threading.Thread(target=self._deliver, daemon=True).start()
 
     def _deliver(self) -> None:
-        try:
+        with suppress(OSError):  # `receive` reports it
             while True:
                 self._connection.sendall(self._outbox.get())
-        except OSError:
-            return  # `receive` reports it
 
     def send(self, message: Message, data: bytes = b"") -> None:
         self._outbox.put(wire.encode(message, data))
@@ -134,7 +134,7 @@ class Step:
         finally:
             self._outputs.close()
         exited = max(self._codes.values())
-        return exited if exited > 0 else 128 - worst if (worst := min(self._codes.values())) else 0
+        return exited if exited > 0 else as_shell(min(self._codes.values()))
 
     def _name(self) -> str:
         return f"{self._here['env']['SLURM_JOB_ID']}.{self._number}"
