@@ -58,10 +58,17 @@ def _absolute(path: Path, *, follow_links: bool = False) -> Path:
     return Path(os.path.realpath(full)) if follow_links else full
 
 
+def _node_name(value: str) -> str:
+    if not NODE_ID.fullmatch(value):
+        raise ValueError("use letters, digits, '.', '_' and '-', at most 63, beginning with a letter or digit")
+    return value
+
+
 # Paths are made absolute because links, jobs and the runner use them from other directories. Symlinks are resolved only
 # for directories: a link to a file may be repointed later, for example when a certificate is renewed.
 OwnPath = Annotated[Path, AfterValidator(_absolute)]
 OwnFolder = Annotated[Path, AfterValidator(lambda path: _absolute(path, follow_links=True))]
+NodeName = Annotated[str, AfterValidator(_node_name)]
 EmailAddress = Annotated[str, AfterValidator(email_address.checked)]
 Domain = Annotated[str, Field(pattern=f"^{email_address.DOMAIN}$")]
 
@@ -403,7 +410,7 @@ class ClusterSettings(Section):
 class Settings(Section):
     """The settings of one node, built by `load`. No other code reads settings from the environment."""
 
-    node_id: str = Field(description="stable name of the node, tied to its data directory; default: the hostname")
+    node_id: NodeName = Field(description="stable name of the node, tied to its data directory; default: the hostname")
     host: str = Field(description="listen address; default: 127.0.0.1 without a token, 0.0.0.0 with one")
     port: int = Field(DEFAULT_PORT, ge=0, le=65535, description="listen port; 0: any free port")
     advertise: str | None = Field(None, description="HOST:PORT at which peers reach this node; none: outbound-only")
@@ -443,13 +450,6 @@ class Settings(Section):
     files: FileSettings = FileSettings()
     archive: ArchiveSettings = ArchiveSettings()
     spot_notices: SpotNoticeSettings = SpotNoticeSettings()
-
-    @field_validator("node_id")
-    @classmethod
-    def _plain_id(cls, value: str) -> str:
-        if not NODE_ID.fullmatch(value):
-            raise ValueError("use letters, digits, '.', '_' and '-', at most 63, beginning with a letter or digit")
-        return value
 
     @field_validator("advertise")
     @classmethod

@@ -347,8 +347,3 @@ def clear_alert(name: str) -> Answer:
     Raises NodeUnreachable if no node responds.
     """
     return live.backend().call("clear_alert", name=_stable_name(name))
-
-
-def now_ms() -> int:
-    """Unix milliseconds."""
-    return time.time_ns() // 1_000_000

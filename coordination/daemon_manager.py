@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
 from typing import Annotated, Any
 
@@ -30,6 +30,7 @@ FIRST_BACKOFF_SECONDS = 1.0
 LAST_BACKOFF_SECONDS = 16.0
 QUICK_DEATH_SECONDS = 60.0
 MAX_QUICK_DEATHS = 5
+Work = Callable[[], Coroutine[Any, Any, None]]
 
 
 class DaemonRecord(TypedDict):
@@ -89,11 +90,10 @@ class Supervisor:
 
     def get(self, name: str) -> Daemon:
         """Looks up a daemon by name, ignoring case. Raises Refused (404) with the known names."""
-        daemon = self.daemons.get(name.lower())  # type: ignore[call-overload]  # a StrEnum key equals its value
+        daemon = next((one for one in self.daemons.values() if one.type == name.lower()), None)
         if daemon is None:
             known = ", ".join(sorted(self.daemons))
             raise Refused(404, f"there is no daemon {name[:60]!r}; there are: {known}", field="type")
-        assert isinstance(daemon, Daemon)
         return daemon
 
     def start(self, daemon: Daemon) -> None:
@@ -133,7 +133,7 @@ class Supervisor:
     def as_json(self) -> dict[str, DaemonRecord]:
         return {str(daemon.type): daemon.as_json() for daemon in self.daemons.values()}
 
-    async def on_loop(self, work: Callable[[], Awaitable[None]]) -> None:
+    async def on_loop(self, work: Work) -> None:
         """Runs `work` on the event loop that owns the tasks. May be called from any loop."""
         loop = self._loop or asyncio.get_running_loop()
         if loop is asyncio.get_running_loop():
@@ -142,8 +142,8 @@ class Supervisor:
             # The caller may be blocking the node's loop, so waiting for the work could deadlock.
             loop.call_soon_threadsafe(self._begin, loop, work)
 
-    def _begin(self, loop: asyncio.AbstractEventLoop, work: Callable[[], Awaitable[None]]) -> None:
-        task = loop.create_task(_run(work), name="daemon-order")
+    def _begin(self, loop: asyncio.AbstractEventLoop, work: Work) -> None:
+        task = loop.create_task(work(), name="daemon-order")
         self._commands.add(task)  # the loop itself keeps only a weak reference
         task.add_done_callback(self._commands.discard)
 
@@ -185,10 +185,6 @@ class Supervisor:
 
     def _publish(self, type: E, daemon: Daemon, **fields: Any) -> None:
         self._bus.publish([Event(type, self._clock.now_ms(), {"daemon": str(daemon.type), **fields})])
-
-
-async def _run(work: Callable[[], Awaitable[None]]) -> None:
-    await work()
 
 
 class DaemonManager:

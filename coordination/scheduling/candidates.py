@@ -179,6 +179,8 @@ class Candidates:
         if len(rank.heap) > 4 * len(self.nodes) + 64:
             rank.heap = []
             self._score_all(rank)
+        if rank.upto < self._changes:
+            self._score_changed(rank)
         return rank
 
     def _score_all(self, rank: _Rank) -> None:
@@ -238,8 +240,6 @@ class Candidates:
     def candidates(self, need: Need) -> Generator[Candidate, None, None]:
         """The open nodes that fit now, best first. Nothing may be taken from them until the iterator is closed."""
         rank = self._rank(need)
-        if rank.upto < self._changes:
-            self._score_changed(rank)
         seen: list[Candidate] = []
         try:
             while (best := self._top(rank)) is not None:
@@ -251,10 +251,7 @@ class Candidates:
 
     def best(self, need: Need) -> Candidate | None:
         """The best open node that fits now."""
-        rank = self._rank(need)
-        if rank.upto < self._changes:
-            self._score_changed(rank)
-        return self._top(rank)
+        return self._top(self._rank(need))
 
     def scan(self, need: Need, names: Iterable[str]) -> tuple[Need, list[Candidate]]:
         """Like `could` and `candidates`, but checks each of these nodes and uses neither the ranks nor their caches."""

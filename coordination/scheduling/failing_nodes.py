@@ -36,15 +36,6 @@ class _Ends:
         while self.ends and self.ends[0][0] < at:
             self._drop()
 
-    def streak(self) -> int:
-        """The number of different jobs that failed since the last success, up to `JOBS`."""
-        jobs: set[str] = set()
-        for _, job, ok in reversed(self.ends):
-            if ok or len(jobs) == JOBS:
-                break
-            jobs.add(job)
-        return len(jobs)
-
     def failed_last(self, most: int) -> list[str]:
         """The different jobs that failed since the last one that succeeded, the newest first."""
         jobs: dict[str, None] = {}
@@ -69,7 +60,7 @@ class FailingNodes:
         return not ok and self._is_black_hole(node, now)
 
     def _is_black_hole(self, node: str, now: int) -> bool:
-        return self._nodes[node].streak() == JOBS and self._others_do_better(node, now)
+        return len(self._nodes[node].failed_last(JOBS)) == JOBS and self._others_do_better(node, now)
 
     def _others_do_better(self, node: str, now: int) -> bool:
         """Whether the other nodes have a low failure rate. False if no job has finished on them."""

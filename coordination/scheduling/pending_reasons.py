@@ -12,8 +12,9 @@ from coordination.jobs.records import JobRecord
 from coordination.reads.reader import NodeMark
 from coordination.scheduling.fit import Need, Node, Offer, need_of, without_hints
 from coordination.scheduling.late_features import LateFeatures
-from coordination.scheduling.planner import NEVER, SPARED_AFTER, Planner
+from coordination.scheduling.planner import SPARED_AFTER, Planner
 from coordination.scheduling.reasons import tally
+from coordination.scheduling.running_usage import NEVER
 from coordination.scheduling.wall_time import bound_ms_of, may_run
 from coordination.wording import count, span
 
@@ -132,9 +133,6 @@ class PendingReasons(NamedTuple):
         elif reservation.until_ms < NEVER:
             when = f", in {span(max(reservation.until_ms - self.now_ms, 0) / 1000)} at the latest"
         return f"capacity is reserved for it on {names}: {count(left, 'job')} must finish there first{when}"
-
-
-__all__ = ["PendingReasons", "nobody_asks"]
 
 
 class AbsentNode(NamedTuple):

@@ -1059,22 +1059,3 @@ def _most_when_idle(node: Node, family: Need) -> Ask | None:
 def _under_way(seq: int) -> str:
     """The placeholder for the attempt of a decision, until its entry is committed."""
     return f"#{seq}"
-
-
-__all__ = [
-    "LOOK_AGAIN_MS",
-    "MAX_RESERVATIONS",
-    "NEVER",
-    "SPARED_AFTER",
-    "SPARED_MS",
-    "Assignment",
-    "StartedAttempt",
-    "Lane",
-    "Plan",
-    "PlanPolicy",
-    "Planner",
-    "Preemption",
-    "Reservation",
-    "Running",
-    "spared_until",
-]

@@ -275,6 +275,3 @@ class Shelves:
     def as_urgent_as(self, priority: int) -> bool:
         """Whether any first job has at least this priority."""
         return any(shelf.first()[0] <= -priority for shelf in self)
-
-
-__all__ = ["ALL", "START", "Ask", "Entry", "Place", "Shelf", "Shelves", "family_of"]

@@ -7,7 +7,7 @@ import socket
 from pathlib import Path
 from urllib.parse import urlsplit
 
-from config.settings import Settings, is_address, is_loopback
+from config.settings import Settings, is_address
 from p2p.system.disk import write_atomically
 from p2p.system.ids import NodeId
 
@@ -46,7 +46,7 @@ def own_address(settings: Settings, port: int) -> str | None:
     host = settings.host
     if host in ("0.0.0.0", "::"):  # noqa: S104 - a listen address
         host = _outward_address(settings.peers)
-    elif is_loopback(host) and host == "localhost":
+    elif host == "localhost":
         host = "127.0.0.1"
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 

@@ -47,6 +47,3 @@ class Clocks:
             return {}
         middle = 0.0 if len(ahead) == 2 else sorted(ahead.values())[len(ahead) // 2]
         return {node: by - middle for node, by in sorted(ahead.items()) if abs(by - middle) > WRONG_SECONDS}
-
-
-__all__ = ["Clocks"]

@@ -18,8 +18,6 @@ from concurrent.futures import Future
 from pathlib import Path
 from typing import Any, NamedTuple, cast
 
-from aiohttp import web
-
 from config.settings import Settings
 from coordination.alert_catalogue import CLONED_DISK, AlertName
 from coordination.clock import Clock
@@ -39,10 +37,10 @@ from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable, Ro
 from p2p.cluster.refused_nodes import RefusedNodes
 from p2p.cluster.snapshot_download import SnapshotDownloader
 from p2p.cluster.state_durations import StateDurations
-from p2p.cluster.transport.gossip import Gossip, JoinRefused
+from p2p.cluster.transport.gossip import Gossip
+from p2p.cluster.transport.gossip_join import JoinRefused
 from p2p.cluster.transport.links import RAFT, Links
 from p2p.cluster.transport.streams import TunnelError
-from p2p.cluster.transport.tunnel import CHANNEL as TUNNEL
 from p2p.cluster.transport.tunnel import Tunnel
 from p2p.cluster.voter_admin import TRANSFER_SECONDS, Led, Standing, VoteNeeded, VoterAdmin, Voters
 from p2p.cluster.voter_alerts import VoterAlerts
@@ -263,12 +261,6 @@ class Cluster:
             "refused": dict(self.links.refused),
             "view": str(self.view()),
         }
-
-    async def serve_link(self, request: web.Request) -> web.StreamResponse:
-        return await self.links.serve(request)
-
-    async def handle_gossip(self, body: bytes) -> bytes:
-        return await self.gossip.handle(body)
 
     # -- who leads -------------------------------------------------------------------------------------------------
 
@@ -644,7 +636,7 @@ class Cluster:
             return
         others = {node_of(v) for v in self.view().config.everyone if v != self.me} if self.has_copy() else set()
         self.links.hold(others)
-        self.links.hold(set(self.gossip.me.via), channels=(TUNNEL,))
+        self.tunnel.hold(set(self.gossip.me.via))
 
     def _notify_removed(self) -> None:
         """Notifies voters that were removed while down. They would otherwise request votes forever."""

@@ -407,11 +407,8 @@ def _state_of(voter: VoterId, member: Member | None) -> str:
 
 def announced_number(member: Member | None, key: str) -> int:
     """The number that a member announces under `key`; 1 if it announces none."""
-    return (_int(member.meta.get(key)) if member is not None else 0) or 1
-
-
-def _int(value: Any) -> int:
-    return value if isinstance(value, int) and not isinstance(value, bool) else 0
+    number = member.meta.get(key) if member is not None else None
+    return number if type(number) is int and number else 1
 
 
 def _why_no_successor(members: Iterable[autopilot_facts.Member]) -> str:

@@ -9,7 +9,6 @@ import socket
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import AsyncExitStack
 from functools import partial
-from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from p2p.deploy import uv_python
@@ -48,7 +47,7 @@ class HostPool:
         self.hosts = {plan.name: hosts[plan.name] for plan in self._plans if plan.name in hosts}
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, _: object, __: TracebackType | None) -> None:
+    async def __aexit__(self, *_: object) -> None:
         await self._stack.aclose()
 
     async def _connect(self, plan: HostPlan) -> Host:

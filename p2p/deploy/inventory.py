@@ -11,7 +11,6 @@ import ipaddress
 import os
 import re
 import secrets
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
@@ -20,7 +19,7 @@ from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, field_valida
 from config import contexts, documents, typed
 from config.access import DEFAULT_PORT, SettingsError, read_token, with_home
 from config.documents import Document, Unreadable
-from config.settings import MAX_PEERS, NODE_ID, Settings, build, is_address, plain
+from config.settings import MAX_PEERS, NODE_ID, NodeName, Settings, build, is_address, plain
 from config.typed import InvalidField, Place, nearest
 from p2p.system.errors import Usage
 from p2p.worker.resources import ResourcesFile
@@ -56,7 +55,7 @@ class _Fields(BaseModel):
     port: Port | None = Field(None, description="SSH port (default: from ~/.ssh/config, or 22)")
     user: str | None = Field(None, min_length=1, description="SSH user (default: from ~/.ssh/config, or yours)")
     key: str | None = Field(None, description="SSH private key (default: the agent's keys and ~/.ssh/id_*)")
-    node_id: str | None = Field(None, description="Node id (default: the host's name)")
+    node_id: NodeName | None = Field(None, description="Node id (default: the host's name)")
     p2p_port: Port = Field(DEFAULT_PORT, description="The node's port")
     advertise: str | None = Field(None, description="Address for other nodes, or none (default: address:p2p_port)")
     priority: int | None = Field(None, ge=-1_000, le=1_000)
@@ -93,13 +92,6 @@ class _Fields(BaseModel):
             raise ValueError("~ is the home of the host's user; use a full path for another user's home")
         if value is not None and (not _FOLDER.fullmatch(value) or ".." in value.split("/")):
             raise ValueError("use only letters, digits and . _ - + @ /, without '..'")
-        return value
-
-    @field_validator("node_id")
-    @classmethod
-    def _plain_id(cls, value: str | None) -> str | None:
-        if value is not None and not NODE_ID.fullmatch(value):
-            raise ValueError("use letters, digits, '.', '_' and '-', at most 63, beginning with a letter or digit")
         return value
 
     @field_validator("advertise")
@@ -307,7 +299,8 @@ def _inventory(path: Path, file: _File, document: Document) -> Inventory:
         lines={host.name: document.line_of("hosts", host.name) for host in hosts},
     )
     decided = DECIDED_HERE | (DECIDED_BY_TLS if file.tls else {})
-    for where, settings in (((), file.settings), (("defaults",), file.defaults.settings), *_own_settings(file)):
+    of_hosts = [(("hosts", name), own.settings) for name, own in file.hosts.items()]
+    for where, settings in [((), file.settings), (("defaults",), file.defaults.settings), *of_hosts]:
         for key in settings:
             if key in decided:
                 place = (*where, "settings", key)
@@ -323,11 +316,6 @@ def _inventory(path: Path, file: _File, document: Document) -> Inventory:
             written = next((at for at in places if document.has(*at, *error.where)), places[-1])
             raise InvalidField((*written, *error.where), f"settings of {host.name}: {error}", field=()) from None
     return inventory
-
-
-def _own_settings(file: _File) -> Iterator[tuple[tuple[str, ...], dict[str, Any]]]:
-    for name, own in file.hosts.items():
-        yield ("hosts", name), own.settings
 
 
 def _users_ssh_config() -> Path | None:

@@ -8,6 +8,7 @@ from typing import Any
 
 import yaml
 
+from config.fleet_host import LOOPBACK
 from p2p.deploy import service
 from p2p.deploy.certificates import Authority
 from p2p.deploy.inventory import HostPlan, Inventory
@@ -15,7 +16,6 @@ from p2p.deploy.onhost.protocol import JsonObject
 from p2p.deploy.service import Machine
 from p2p.startup import respawn
 
-LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1", None: "127.0.0.1"}  # noqa: S104 - where a node listens, seen from inside
 _KEEPER = Path(respawn.__file__).read_bytes()
 
 

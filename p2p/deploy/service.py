@@ -43,8 +43,7 @@ def unit_path(name: str, machine: Machine) -> str:
     )
 
 
-def unit(folder: str, machine: Machine, template: str | None = None) -> str:
-    text = template if template is not None else UNIT_FILE.read_text(encoding="utf-8")
+def unit(folder: str, machine: Machine) -> str:
     directives = {
         "User": machine.user if machine.root else None,
         "Group": None,
@@ -56,7 +55,7 @@ def unit(folder: str, machine: Machine, template: str | None = None) -> str:
         directives |= {"Wants": None, "After": None, "WantedBy": "default.target"}
     if (machine.systemd or 0) < SUBGROUPS_SINCE:
         directives |= dict.fromkeys(_NEW_KEYS) | {"RestartSec": "5"}
-    return _with_directives(text, directives)
+    return _with_directives(UNIT_FILE.read_text(encoding="utf-8"), directives)
 
 
 def _with_directives(text: str, directives: dict[str, str | None]) -> str:

@@ -18,7 +18,6 @@ from typing import Any
 from p2p.deploy.credentials import copy_missing
 from p2p.deploy.host import Host
 from p2p.deploy.inventory import HostPlan
-from p2p.deploy.layout import LOOPBACK
 from p2p.deploy.login import is_in_current_context
 from p2p.deploy.onhost.node_client import NO_RESPONSE
 from p2p.deploy.orders import Fleet
@@ -197,9 +196,8 @@ class Tunnel:
 
 async def _open(host: Host, traffic: Remote) -> Streams:
     """Opens a forwarded connection to the host's node. Raises Unreachable."""
-    address = LOOPBACK.get(host.settings.host, host.settings.host)
     try:
-        return await traffic.connection.open_connection(address, host.plan.p2p_port)
+        return await traffic.connection.open_connection(host.spec["address"], host.plan.p2p_port)
     except (OSError, asyncssh.Error) as error:
         raise Unreachable(f"{host.name}: ssh cannot forward a connection to its node: {error}") from None
 

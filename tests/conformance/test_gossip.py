@@ -13,8 +13,9 @@ import pytest
 from p2p.cluster.membership.config import MembershipConfig
 from p2p.cluster.membership.member import InvalidMeta, MalformedMessage, MembershipError, State
 from p2p.cluster.membership.message import Refuse, decode
-from p2p.cluster.transport.gossip import Gossip, GossipStopped, JoinRefused, NotJoined
+from p2p.cluster.transport.gossip import Gossip, GossipStopped
 from p2p.cluster.transport.gossip_http import ExchangeFailed
+from p2p.cluster.transport.gossip_join import JoinRefused, NotJoined
 from p2p.system.ids import ClusterId, DiskId, NodeId
 from tests.conformance.gossips import FAST, Cluster, Peer
 from tests.support.patience import HUNG
@@ -109,7 +110,7 @@ async def test_meta_and_capabilities_reach_all_nodes(cluster: Cluster) -> None:
     cluster.peers["n2"].gossip.set_meta({"role": "worker", "caps": 1})
     cluster.peers["n5"].gossip.set_meta({"caps": "a"})
     reader = cluster.peers["n3"]
-    await cluster.until(lambda: len(reader.gossip.capabilities) == 2)
+    await cluster.until(lambda: len(reader.gossip._capabilities.known) == 2)
     assert reader.gossip.capabilities_of(NodeId("n2")) == {"cpus": 64}
     assert reader.gossip.capabilities_of(NodeId("n5")) == {"asked_for": "n5"}, "an anchor responds on its behalf"
     assert all(peer.gossip.members()[NodeId("n2")].meta["role"] == "worker" for peer in peers[:3])
@@ -175,7 +176,7 @@ async def test_malformed_body_is_rejected_counted_and_changes_nothing(cluster: C
         session.post(f"http://{first.address}/peer/gossip", data=b"nonsense") as answer,
     ):
         assert answer.status == 400
-    assert first.gossip.stats["malformed"] == 5 and dict(first.gossip.members()) == before
+    assert first.gossip.metrics()[1]["malformed"] == 5 and dict(first.gossip.members()) == before
 
 
 async def test_join_retries_until_a_peer_is_reachable(cluster: Cluster) -> None:

@@ -35,7 +35,7 @@ MAX_WAIT_SECONDS = 2.0  # long-poll limit for the leader's events; the follower 
 @routes.get("/peer/link", Policy(NODE, LOCAL, held=True), allow_head=False)
 async def link(request: web.Request) -> web.StreamResponse:
     """Opens a WebSocket between two voters."""
-    return await context(request).cluster.serve_link(request)
+    return await context(request).cluster.links.serve(request)
 
 
 @routes.post("/peer/gossip", Policy(NODE, LOCAL))
@@ -43,7 +43,7 @@ async def gossip(request: web.Request) -> web.Response:
     """Handles a membership message, and responds with another."""
     check_query(request)
     try:
-        reply = await context(request).cluster.handle_gossip(await read_raw(request))
+        reply = await context(request).cluster.gossip.handle(await read_raw(request))
     except MalformedMessage as error:
         raise Problem(400, str(error), field="(body)") from None
     except MembershipError as error:  # gossip is not running, or is overloaded

@@ -4,7 +4,7 @@
 - `link_table`: which link carries which messages, and whether a node is connected (no I/O).
 - `link`: one open socket. `dialer`: when to dial and redial.
 - `handshake`: how a connection becomes a link, and the check for cloned voters.
-- `links`: all links of a node, which implement `Transport`.
+- `links`: all links of a node.
 - `tunnel`, `streams`, `headers`: HTTP to an outbound-only node, over a link that it holds open.
 
 ::
@@ -22,7 +22,7 @@ disconnected receiver loses payloads, and Raft resends them.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Literal, Protocol
+from typing import Literal
 
 from p2p.system.ids import NodeId, VoterId
 
@@ -40,24 +40,6 @@ class TransportError(Exception):
 
 class PayloadTooLarge(TransportError):
     """A payload larger than MAX_PAYLOAD_BYTES; the sender must split it."""
-
-
-class Transport(Protocol):
-    """All methods and callbacks run on one event loop; no callback runs inside `send`.
-
-    `on_receive` must be quick and must not raise. `on_link` is called once for each change.
-    """
-
-    on_receive: OnReceive
-    on_link: OnLink
-
-    async def start(self) -> None: ...
-
-    async def stop(self) -> None:
-        """Flushes the queues briefly, then closes all links. Idempotent."""
-
-    def send(self, to: VoterId, channel: Channel, payload: bytes) -> None:
-        """Never blocks; drops what cannot be sent. Raises PayloadTooLarge."""
 
 
 def ignore(*_: object) -> None:

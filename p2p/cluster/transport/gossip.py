@@ -29,7 +29,7 @@ from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponen
 
 from p2p.cluster.lock_out import REMOVED, LockOut
 from p2p.cluster.membership.config import MembershipConfig
-from p2p.cluster.membership.core import MembershipCore, Transition
+from p2p.cluster.membership.core import MembershipCore
 from p2p.cluster.membership.events import (
     Answered,
     Changed,
@@ -59,6 +59,7 @@ from p2p.cluster.membership.member import MalformedMessage, Member, MembershipEr
 from p2p.cluster.membership.message import VERSION, Join, Message, Ping, Refuse, WrongVersion, decode, encode
 from p2p.cluster.membership.probe_order import Draw
 from p2p.cluster.refused_nodes import ROTATED
+from p2p.cluster.transport import ignore
 from p2p.cluster.transport.gossip_capabilities import Capabilities
 from p2p.cluster.transport.gossip_http import ExchangeFailed, Poster
 from p2p.cluster.transport.gossip_join import JoinRefused, JoinRound, NotJoined, rounds
@@ -66,8 +67,6 @@ from p2p.system.histograms import NETWORK_BOUNDS, Histogram, HistogramSnapshot
 from p2p.system.ids import ClusterId, DiskId, NodeId
 from p2p.system.patient_loop import next_beat
 from p2p.system.tasks import cancel_all, wait_for_event
-
-__all__ = ["Gossip", "GossipBusy", "GossipStopped", "JoinRefused", "NotJoined"]
 
 log = logging.getLogger(__name__)
 
@@ -89,10 +88,6 @@ class GossipStopped(MembershipError):
 
 class GossipBusy(MembershipError):
     """Too many peer requests are in progress, so this one was not handled."""
-
-
-def ignore(*_: object) -> None:
-    """The default callback."""
 
 
 class Gossip:
@@ -214,15 +209,6 @@ class Gossip:
     def leader_hint(self) -> LeaderHint:
         return self._running().leader_hint
 
-    @property
-    def health(self) -> int:
-        """This node's own health: 0 is healthy, 8 is the worst."""
-        return self._running().health.score
-
-    @property
-    def stats(self) -> Counter[str]:
-        return self._running().stats
-
     def metrics(self) -> tuple[int, Counter[str], HistogramSnapshot]:
         """The metrics: (health, stats, round trips of probes), all zero before the start and kept after the stop."""
         core = self._core
@@ -247,10 +233,6 @@ class Gossip:
         at = self._running().gone_at(node)
         return None if at is None else max(self._now() - at, 0.0)
 
-    def story(self, node: NodeId) -> list[Transition]:
-        """The newest transitions of a member, oldest first, `at` in the event loop's seconds."""
-        return self._running().story(node)
-
     # --- what this node announces ---------------------------------------------------------------------------------
 
     def set_meta(self, meta: Meta) -> None:
@@ -266,11 +248,6 @@ class Gossip:
         self._step(LeaderHint(term, leader, address))
 
     # --- capabilities ---------------------------------------------------------------------------------------------
-
-    @property
-    def capabilities(self) -> Mapping[NodeId, dict[str, Any]]:
-        """The newest description that was fetched of each member that has announced one (``meta["caps"]``)."""
-        return MappingProxyType(self._capabilities.known)
 
     def capabilities_of(self, node: NodeId) -> dict[str, Any] | None:
         return self._capabilities.known.get(node)

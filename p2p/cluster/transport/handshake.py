@@ -195,18 +195,28 @@ class Handshake:
         try:
             if peer.sender == self.voter:
                 raise HelloRefused("clone", f"you are {peer.sender}, and so am I: one of us is a copy")
-            await ensure_only_one(
-                peer,
-                rivals=partial(self._rivals, peer.sender, peer.boot),
-                is_alive=is_alive,
-                displace=self._displace,
-                proof_seconds=self._timing.proof_seconds,
-            )
+            await self._ensure_only_one(peer, is_alive)
         except HelloRefused:
             self._on_clone(peer.sender)
             raise
         if peer.node in self.removed:
             raise HelloRefused("removed", f"{peer.node} was removed from the cluster")
+
+    async def _ensure_only_one(self, peer: Hello, is_alive: Callable[[], Awaitable[bool]]) -> None:
+        """Displaces the links of the peer's previous process. Nothing is awaited after the last check.
+
+        A new boot id while old links are open means a restart or a clone. Only a pong *after* the hello proves that
+        both are alive, since earlier messages may have been buffered. Raises HelloRefused for a clone, or
+        ConnectionResetError if the new process has gone.
+        """
+        while standing := self._rivals(peer.sender, peer.boot):
+            proofs = await asyncio.gather(*(rival.alive(self._timing.proof_seconds) for rival in standing))
+            if any(proofs):
+                if not await is_alive():
+                    raise ConnectionResetError("the peer disconnected during the handshake")
+                raise HelloRefused("clone", f"{peer.sender} is already connected and alive: one is a copy")
+            for rival in standing:
+                self._displace(rival)
 
     async def _refuse(self, ws: Socket, refused: HelloRefused, who: str) -> None:
         self.refused[refused.kind] += 1
@@ -223,30 +233,6 @@ def _tuned_socket(address: Any) -> socket.socket:
     connection = socket.socket(family, kind, protocol)
     tune(connection)
     return connection
-
-
-async def ensure_only_one(
-    peer: Hello,
-    *,
-    rivals: Callable[[], list[Link]],
-    is_alive: Callable[[], Awaitable[bool]],
-    displace: Callable[[Link], None],
-    proof_seconds: float,
-) -> None:
-    """Displaces the links of the peer's previous process. Nothing is awaited after the last check.
-
-    A new boot id while old links are open means a restart or a clone. Only a pong *after* the hello proves that both
-    are alive, since earlier messages may have been buffered. Raises HelloRefused for a clone, or ConnectionResetError
-    if the new process has gone.
-    """
-    while standing := rivals():
-        proofs = await asyncio.gather(*(rival.alive(proof_seconds) for rival in standing))
-        if any(proofs):
-            if not await is_alive():
-                raise ConnectionResetError("the peer disconnected during the handshake")
-            raise HelloRefused("clone", f"{peer.sender} is already connected and alive: one is a copy")
-        for rival in standing:
-            displace(rival)
 
 
 async def receive_hello(ws: Socket) -> Hello:

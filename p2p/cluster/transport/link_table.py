@@ -6,55 +6,37 @@ since the peer may have abandoned older ones.
 
 from __future__ import annotations
 
-from typing import Generic, Protocol, TypeVar
-
+from p2p.cluster.transport.link import Link
 from p2p.system.ids import NodeId, VoterId
 
-
-class OpenLink(Protocol):
-    """The attributes of a link that the table needs."""
-
-    @property
-    def voter(self) -> VoterId: ...
-    @property
-    def node(self) -> NodeId: ...
-    @property
-    def boot(self) -> str: ...
-    @property
-    def channel(self) -> str: ...
-    @property
-    def dialed(self) -> bool: ...
-
-
-L = TypeVar("L", bound=OpenLink)
 REPORTED_CHANNEL = "control"  # one channel is enough, since a dying process loses all its links together
 
 
-class LinkTable(Generic[L]):
+class LinkTable:
     """`best` is read for every message that is sent."""
 
     def __init__(self) -> None:
-        self.best: dict[tuple[VoterId, str], L] = {}
-        self._links: list[L] = []  # oldest first; tens, at most a few hundred
+        self.best: dict[tuple[VoterId, str], Link] = {}
+        self._links: list[Link] = []  # oldest first; tens, at most a few hundred
         self._reported: dict[NodeId, bool] = {}
 
     @property
-    def links(self) -> list[L]:
+    def links(self) -> list[Link]:
         return list(self._links)
 
-    def __contains__(self, link: L) -> bool:
+    def __contains__(self, link: Link) -> bool:
         return link in self._links
 
     def __len__(self) -> int:
         return len(self._links)
 
-    def add(self, link: L) -> bool:
+    def add(self, link: Link) -> bool:
         """Returns True if the node was not connected before."""
         self._links.append(link)
         self._choose(link.voter, link.channel)
         return link.channel == REPORTED_CHANNEL and self._report(link.node, True)
 
-    def remove(self, link: L, *, broken: bool) -> bool:
+    def remove(self, link: Link, *, broken: bool) -> bool:
         """Returns True if this was the last link with the node and it broke, instead of being closed on purpose."""
         self._links.remove(link)
         self._choose(link.voter, link.channel)
@@ -69,11 +51,11 @@ class LinkTable(Generic[L]):
         """The node's address refused a connection. Returns True if the node was not known to be unreachable."""
         return not self._is_linked(node) and self._report(node, False)
 
-    def rivals(self, voter: VoterId, boot: str) -> list[L]:
+    def rivals(self, voter: VoterId, boot: str) -> list[Link]:
         """The links with this voter that belong to another process of it."""
         return [link for link in self._links if link.voter == voter and link.boot != boot]
 
-    def newest(self, node: NodeId, channel: str) -> L | None:
+    def newest(self, node: NodeId, channel: str) -> Link | None:
         """The newest link with a node, whatever its disk and whichever side dialled."""
         return next((link for link in reversed(self._links) if (link.node, link.channel) == (node, channel)), None)
 

@@ -1,4 +1,4 @@
-"""Implements `Transport` with WebSockets on the node's HTTP port (``GET /peer/link?channel=…``)."""
+"""Carries payloads between nodes over WebSockets on the node's HTTP port (``GET /peer/link?channel=…``)."""
 
 from __future__ import annotations
 
@@ -41,6 +41,9 @@ class Links:
 
     There are no links while `cluster` is empty (see `adopt`). `resolve` returns a node's current address or None, and
     must be quick. The token is sent to every node that is dialled, and is never logged.
+
+    All methods and callbacks run on one event loop, and no callback runs inside `send`. `on_receive` must be quick and
+    must not raise. `on_link` is called once for each change.
     """
 
     def __init__(
@@ -61,7 +64,7 @@ class Links:
         self._voter = voter
         self._resolve = resolve
         self._timing = timing or Timing()
-        self._table: LinkTable[Link] = LinkTable()
+        self._table = LinkTable()
         self._handshake = Handshake(
             cluster=cluster,
             voter=voter,
@@ -94,7 +97,7 @@ class Links:
             self.hold(nodes, channels=(channel,))
 
     async def stop(self) -> None:
-        """Sends what is queued, within `Timing.close_seconds`, and closes everything."""
+        """Sends what is queued, within `Timing.close_seconds`, and closes everything. Idempotent."""
         self._running = False
         for link in self._table.links:
             link.shut(STOPPING, "this node is stopping")
@@ -110,6 +113,7 @@ class Links:
         await self._handshake.close()
 
     def send(self, to: VoterId, channel: Channel, payload: bytes) -> None:
+        """Never blocks; drops what cannot be sent. Raises PayloadTooLarge."""
         check_size(payload)
         link = self._table.best.get((to, channel))
         if link is not None:

@@ -12,7 +12,7 @@ import logging
 import re
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable
-from types import TracebackType
+from contextlib import suppress
 from typing import Any, Self
 
 import aiohttp
@@ -72,9 +72,7 @@ class TunnelResponse:
     async def __aenter__(self) -> Self:
         return self
 
-    async def __aexit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         self.close()
 
 
@@ -103,19 +101,16 @@ class _Side:
         self.accepted += 1
         return self._add(number, self._served)
 
-    def _add(self, number: int, done: Any) -> Stream:
+    def _add(self, number: int, done: Callable[[Stream], None]) -> Stream:
         stream = self.streams[number] = Stream(number, self.write, done)
         return stream
 
     def _closed(self, stream: Stream) -> None:
         self.opened -= 1
-        self._forget(stream)
+        self.streams.pop(stream.number, None)
 
     def _served(self, stream: Stream) -> None:
         self.accepted -= 1
-        self._forget(stream)
-
-    def _forget(self, stream: Stream) -> None:
         self.streams.pop(stream.number, None)
 
     def write(self, frame: list[Any]) -> None:
@@ -324,7 +319,5 @@ class Tunnel:
 
 async def _pump(stream: Stream, body: bytes) -> None:
     """Sends a request's body as fast as the other end reads it."""
-    try:
+    with suppress(TunnelError):  # the caller gets the error while it waits for the response
         await stream.send(body)
-    except TunnelError:
-        pass  # the caller gets the error while it waits for the response

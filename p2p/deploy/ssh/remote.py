@@ -14,7 +14,6 @@ import shlex
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from types import TracebackType
 from typing import Any, Self, cast
 
 from p2p.deploy.inventory import HostPlan, Inventory
@@ -48,8 +47,8 @@ class Remote:
         self.plan, self._inventory, self._accept_new = plan, inventory, accept_new
         self._connection: asyncssh.SSHClientConnection | None = None
         self._jumps: list[asyncssh.SSHClientConnection] = []  # nearest first
-        self._target: SshTarget | None = None  # the host that is being dialled, which may be a jump host
-        self._host: SshTarget | None = None
+        self._target: SshTarget  # the host that is being dialled
+        self._at_host = True  # False while that is a jump host
         self._tunnel: dict[str, Any] = {}  # the argument for asyncssh, if there is a jump host
         self._conversations: list[Conversation] = []
 
@@ -70,7 +69,7 @@ class Remote:
         while self._jumps:
             self._jumps.pop().abort()
 
-    async def __aexit__(self, kind: type[BaseException] | None, _: object, __: TracebackType | None) -> None:
+    async def __aexit__(self, *_: object) -> None:
         for conversation in self._conversations:
             await conversation.end()
         if self._connection is not None:
@@ -168,15 +167,13 @@ class Remote:
     async def _connect(self) -> asyncssh.SSHClientConnection:
         """Connects through any jump hosts. After an error, `_target` is the host that failed."""
         plan, config = self.plan, self._inventory.ssh_config
-        host = self._target = self._host = await asyncio.to_thread(
-            SshTarget, plan.address, config, port=plan.port, user=plan.user
-        )
+        host = self._target = await asyncio.to_thread(SshTarget, plan.address, config, port=plan.port, user=plan.user)
         tunnel: asyncssh.SSHClientConnection | None = None
         for jump in await asyncio.to_thread(lambda: list(host.jump_hosts(config))):
-            self._target = jump
+            self._target, self._at_host = jump, False
             tunnel = await self._dial(tunnel)
             self._jumps.append(tunnel)
-        self._target = host
+        self._target, self._at_host = host, True
         return await self._dial(tunnel)
 
     async def _dial(self, tunnel: asyncssh.SSHClientConnection | None) -> asyncssh.SSHClientConnection:
@@ -192,7 +189,6 @@ class Remote:
 
     async def _log_in(self) -> asyncssh.SSHClientConnection:
         target = self._target
-        assert target is not None
         options: dict[str, Any] = {
             **target.options,
             **self._tunnel,
@@ -210,14 +206,8 @@ class Remote:
         async with target.keys() as keys:
             return await asyncssh.connect(target.address, client_keys=keys, agent_identities=None, **options)
 
-    @property
-    def _at_host(self) -> bool:
-        """Whether `_target` is the final host rather than a jump host."""
-        return self._target is self._host
-
     def _known_hosts_files(self) -> list[Path]:
         """A custom file in the inventory replaces ssh's files, except for jump hosts, which may use both."""
-        assert self._target is not None
         own = self._inventory.known_hosts
         usual = own == Path(USERS_KNOWN[0]).expanduser()
         files = [own, *(self._target.known_hosts_files() if usual or not self._at_host else ())]
@@ -229,7 +219,6 @@ class Remote:
 
     async def _file_that_knows_it(self) -> Path | None:
         """The known_hosts file that has any key for `_target`, or None."""
-        assert self._target is not None
         name, port = self._target.known_as
         for file in await asyncio.to_thread(self._known_hosts_files):
             known = await asyncio.to_thread(asyncssh.read_known_hosts, str(file))
@@ -240,7 +229,6 @@ class Remote:
     async def _presented_key(self) -> asyncssh.SSHKey:
         """Fetches the host key of `_target` without logging in."""
         target = self._target
-        assert target is not None
         port: int | tuple[()] = () if target.port is None else target.port
         key = await asyncssh.get_server_host_key(target.address, port, config=target.config, **self._tunnel)
         assert key is not None
@@ -248,14 +236,12 @@ class Remote:
 
     async def _save_host_key(self) -> None:
         """As ssh's StrictHostKeyChecking=accept-new does."""
-        assert self._target is not None
         key = await self._presented_key()
         line = f"{_known_hosts_name(*self._target.known_as)} {key.export_public_key().decode().strip()}\n"
         await asyncio.to_thread(_append, self._inventory.known_hosts, line)
 
     async def _untrusted(self) -> CliError:
         """The error for a host whose key is unknown or has changed."""
-        assert self._target is not None
         name, port = self._target.known_as
         there = f"{name} port {port}" if port != 22 else name
         shows = ""
@@ -277,7 +263,6 @@ class Remote:
 
     @property
     def _jump_host(self) -> str:
-        assert self._target is not None
         return f"{self.plan.name}: its jump host {self._target.address}"
 
     def _explained(self, error: Exception) -> CliError:
@@ -285,7 +270,6 @@ class Remote:
         who = f"{plan.name} ({plan.address}{f' port {plan.port}' if plan.port else ''})"
         user, own_key = plan.user, plan.key
         if not self._at_host:
-            assert self._target is not None
             who, user, own_key = self._jump_host, self._target.user, None
         match error:
             case asyncssh.DisconnectError() if "authentication failures" in str(error):

@@ -13,6 +13,7 @@ import re
 import sys
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from types import ModuleType
@@ -110,10 +111,8 @@ class NvmlReader:
         if self._is_open:
             self._is_open = False
             self._watched.clear()
-            try:
+            with suppress(NvmlError):  # a broken library counts as closed
                 self._nvml.close()
-            except NvmlError:
-                pass  # a broken library counts as closed
 
     def _read(self) -> Reading:
         call = self._nvml.call
@@ -488,12 +487,14 @@ class _RecordedHandle(NamedTuple):
 
 
 class Recorder:
-    """Forwards every call to the library, and records the result."""
+    """Forwards every call to the library, and records the result. Its caller opens and closes the library."""
 
     def __init__(self, nvml: Nvml) -> None:
         self._nvml = nvml
         self.body: dict[str, Any] = {"devices": []}
-        self.open, self.close = nvml.open, nvml.close
+
+    def open(self) -> None: ...
+    def close(self) -> None: ...
 
     def call(self, name: str, *arguments: Any) -> Any:
         recorded = arguments[0] if arguments and isinstance(arguments[0], _RecordedHandle) else None
@@ -532,25 +533,14 @@ class Recorder:
 def record(nvml: Nvml) -> dict[str, Any]:
     """One reading of this machine, in the format that `Recorded` replays. Raises NvmlAbsent or NvmlError."""
     recorder = Recorder(nvml)
-    recorder.open()
+    nvml.open()
     try:
-        reading = NvmlReader(_Opened(recorder)).read()
+        reading = NvmlReader(recorder).read()
         if reading.error is not None:
             raise NvmlError(999, reading.error)
     finally:
-        recorder.close()
+        nvml.close()
     return recorder.body
-
-
-class _Opened:
-    """An Nvml that its caller opens and closes."""
-
-    def __init__(self, nvml: Nvml) -> None:
-        self.call, self.numa_node, self.xids = nvml.call, nvml.numa_node, nvml.xids
-        self.machine_memory = nvml.machine_memory
-
-    def open(self) -> None: ...
-    def close(self) -> None: ...
 
 
 def main(write: Callable[[str], Any] = sys.stdout.write) -> int:

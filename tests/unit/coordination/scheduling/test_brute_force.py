@@ -21,8 +21,9 @@ from coordination.jobs.requirements import Requires
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fair_share import FairShares
 from coordination.scheduling.fit import Need, Node, need_of, take, with_defaults
-from coordination.scheduling.planner import NEVER, Assignment, Lane, Planner, PlanPolicy, StartedAttempt
+from coordination.scheduling.planner import Assignment, Lane, Planner, PlanPolicy
 from coordination.scheduling.reasons import misses
+from coordination.scheduling.running_usage import NEVER, StartedAttempt
 from tests.unit.coordination.scheduling import brute_force
 from tests.unit.coordination.scheduling.brute_force import FIELDS, NAMES, random_offer, random_requires
 from tests.unit.coordination.scheduling.virtual_cluster import SECOND, Packed

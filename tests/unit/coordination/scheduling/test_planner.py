@@ -14,17 +14,9 @@ from coordination.jobs.lane import Head
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fair_share import FairShares
 from coordination.scheduling.fit import Need, Offer
-from coordination.scheduling.planner import (
-    NEVER,
-    Assignment,
-    Lane,
-    Plan,
-    Planner,
-    PlanPolicy,
-    StartedAttempt,
-    spared_until,
-)
+from coordination.scheduling.planner import Assignment, Lane, Plan, Planner, PlanPolicy, spared_until
 from coordination.scheduling.reservations import Reservation
+from coordination.scheduling.running_usage import NEVER, StartedAttempt
 from tests.unit.coordination.scheduling.virtual_cluster import SECOND, Packed, box, need
 
 ONE, GPU, WHOLE = need(), need(gpus=1), need(gpus=4)

@@ -16,7 +16,8 @@ from coordination.jobs.lane import Head
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fair_share import FairShares
 from coordination.scheduling.fit import Offer
-from coordination.scheduling.planner import NEVER, Assignment, Lane, Planner, PlanPolicy, StartedAttempt
+from coordination.scheduling.planner import Assignment, Lane, Planner, PlanPolicy
+from coordination.scheduling.running_usage import NEVER, StartedAttempt
 from tests.unit.coordination.scheduling.virtual_cluster import SECOND, Packed, Truth, box, need
 
 NEEDS = [

@@ -18,17 +18,8 @@ from coordination.jobs.lane import Head
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.fair_share import FairShares
 from coordination.scheduling.fit import GpuOffer, Need, Node, Offer, compile_need, with_defaults
-from coordination.scheduling.planner import (
-    NEVER,
-    Assignment,
-    Lane,
-    Planner,
-    PlanPolicy,
-    Preemption,
-    Running,
-    StartedAttempt,
-    spared_until,
-)
+from coordination.scheduling.planner import Assignment, Lane, Planner, PlanPolicy, Preemption, spared_until
+from coordination.scheduling.running_usage import NEVER, Running, StartedAttempt
 
 SECOND = 1_000
 PLACES = 64

@@ -29,7 +29,7 @@ from p2p.cluster.membership.events import Joined
 from p2p.cluster.membership.hint import LeaderHint
 from p2p.cluster.membership.member import MembershipError, State
 from p2p.cluster.state_durations import StateDurations
-from p2p.cluster.transport.gossip import JoinRefused
+from p2p.cluster.transport.gossip_join import JoinRefused
 from p2p.cluster.voter_admin import VoterAdmin
 from p2p.cluster.voter_alerts import VoterAlerts, queues_differ
 from p2p.cluster.voter_levels import VoterLevels
@@ -135,6 +135,7 @@ class LocalNode(Cluster):
         self.peers: Any = SimpleNamespace(call=self._call)
         self._book: Any = SimpleNamespace(addresses={}, knows=lambda addresses: True)
         self.links: Any = SimpleNamespace(hold=lambda *_, **__: None)
+        self.tunnel: Any = SimpleNamespace(hold=lambda anchors: None)
         self._version, self._wish = "1", None
         self._tasks, self._leadership_change, self._leads = set(), None, False
         self._refused_since: dict[str, float] = {}

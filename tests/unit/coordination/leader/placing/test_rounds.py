@@ -16,7 +16,8 @@ from coordination.jobs.lane import LaneKey, lane_text
 from coordination.leader.rounds import MOST_HEADS, WorkerCapacity, master_port
 from coordination.queue import commands as c
 from coordination.scheduling.fit import Offer
-from coordination.scheduling.planner import NEVER, SPARED_AFTER, SPARED_MS
+from coordination.scheduling.planner import SPARED_AFTER, SPARED_MS
+from coordination.scheduling.running_usage import NEVER
 from coordination.scheduling.wall_time import ENDS_SLACK_MS
 from tests.support.patience import HUNG
 from tests.unit.coordination.drive import T0, new_job

@@ -11,12 +11,11 @@ from typing import Any, Protocol, TypeVar
 
 from aiohttp import web
 
-from p2p.cluster.transport import Transport
 from p2p.cluster.transport.dialer import Timing
 from p2p.cluster.transport.handshake import PATH
 from p2p.cluster.transport.links import Links
 from p2p.system.ids import NodeId, VoterId, node_of
-from tests.support.in_memory.memory_transport import Hub
+from tests.support.in_memory.memory_transport import Hub, MemoryTransport
 from tests.support.patience import HUNG
 from tests.support.servers.serving import Served
 
@@ -42,7 +41,7 @@ class Inbox:
         self.clones: list[str] = []
         self._news = asyncio.Event()
 
-    def listen(self, transport: Transport) -> None:
+    def listen(self, transport: Links | MemoryTransport) -> None:
         transport.on_receive = lambda sender, payload: self._note(self.received, (sender, payload))
         transport.on_link = lambda node, up: self._note(self.hints, (node, up))
         if isinstance(transport, Links):

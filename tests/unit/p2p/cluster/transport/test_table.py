@@ -23,8 +23,8 @@ class Fake:
         return node_of(self.voter)
 
 
-def table(*links: Fake) -> LinkTable[Fake]:
-    made: LinkTable[Fake] = LinkTable()
+def table(*links: Fake) -> LinkTable:
+    made = LinkTable()
     for link in links:
         made.add(link)
     return made
@@ -49,14 +49,14 @@ def test_channels_and_disks_do_not_mix() -> None:
 
 
 def test_first_control_link_and_loss_of_the_last_are_reported() -> None:
-    made: LinkTable[Fake] = LinkTable()
+    made = LinkTable()
     first, second, log = Fake(), Fake(dialed=True), Fake(channel="log")
     assert [made.add(log), made.add(first), made.add(second)] == [False, True, False]
     assert [made.remove(link, broken=True) for link in (first, log, second)] == [False, False, True]
 
 
 def test_refused_dial_is_reported_once_and_only_without_a_link() -> None:
-    made: LinkTable[Fake] = LinkTable()
+    made = LinkTable()
     assert [made.refused(NODE), made.refused(NODE)] == [True, False]
     link = Fake()
     assert made.add(link)
@@ -66,7 +66,7 @@ def test_refused_dial_is_reported_once_and_only_without_a_link() -> None:
 
 
 def test_deliberate_close_is_not_reported_but_the_next_failure_is() -> None:
-    made: LinkTable[Fake] = LinkTable()
+    made = LinkTable()
     link = Fake()
     made.add(link)
     assert not made.remove(link, broken=False)
