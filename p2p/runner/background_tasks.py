@@ -71,7 +71,7 @@ class BackgroundTasks:
         while not self._orphans.done:
             for attempt in await self._observe(self._orphans.look):
                 self._log(f"{attempt.key}: {attempt.ending_error}")
-                self._supervisor.finish_orphan(attempt)
+                self._supervisor.finish(attempt)
             await asyncio.sleep(ORPHAN_LOOK_SECONDS)
 
     def find_unrecorded(self, data_directory: Path) -> list[Attempt]:

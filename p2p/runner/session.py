@@ -78,10 +78,25 @@ class Session(asyncio.Protocol):
         kind = message["kind"]
         if kind != "hello" and not self._greeted:
             raise ProtocolError("the first message is hello")
-        handler = self._HANDLERS.get(kind)
-        if handler is None:
-            raise ProtocolError(f"unknown kind {kind[:50]!r}")
-        handler(self, message)
+        match kind:
+            case "start":
+                self._on_start(message)
+            case "ack":
+                self._host.on_ack(check_keys(message.get("items")))
+            case "sample":
+                self._host.on_sample(self, message.get("number"))
+            case "hello":
+                self._on_hello(message)
+            case "stop":
+                self._on_stop(message)
+            case "secrets":
+                self._on_secrets(message)
+            case "enter":
+                self._on_enter(message)
+            case "shutdown":
+                self._send("shutdown", unfinished=self._host.on_shutdown())
+            case _:
+                raise ProtocolError(f"unknown kind {kind[:50]!r}")
 
     def _on_hello(self, message: dict[str, Any]) -> None:
         supported = {"shares_env": True, "rows": True, "enters": True, "fields": StartSpec._fields}
@@ -105,12 +120,6 @@ class Session(asyncio.Protocol):
             raise ProtocolError("stop: a reason and grace_seconds >= 0")
         self._host.on_stop(key, reason=reason, grace_seconds=grace)
 
-    def _on_ack(self, message: dict[str, Any]) -> None:
-        self._host.on_ack(check_keys(message.get("items")))
-
-    def _on_sample(self, message: dict[str, Any]) -> None:
-        self._host.on_sample(self, message.get("number"))
-
     def _on_secrets(self, message: dict[str, Any]) -> None:
         values = [value for key in check_keys(message.get("items")) for value in self._host.secrets_of(key)]
         self._send("secrets", number=message.get("number"), values=values)
@@ -120,20 +129,6 @@ class Session(asyncio.Protocol):
         if len(keys) != 1 or not isinstance(argv, list) or {*map(type, argv)} != {str}:
             raise ProtocolError("enter: one item, and argv as a list of strings")
         self._send("enter", number=message.get("number"), problem=self._host.on_enter(keys[0], argv))
-
-    def _on_shutdown(self, message: dict[str, Any]) -> None:
-        self._send("shutdown", unfinished=self._host.on_shutdown())
-
-    _HANDLERS = {  # noqa: RUF012  (never changed)
-        "hello": _on_hello,
-        "start": _on_start,
-        "stop": _on_stop,
-        "ack": _on_ack,
-        "sample": _on_sample,
-        "secrets": _on_secrets,
-        "enter": _on_enter,
-        "shutdown": _on_shutdown,
-    }
 
     # -- out
 

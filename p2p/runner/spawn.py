@@ -65,7 +65,7 @@ class Start:
             return process.begin(program) if self._masker is None else self._begin_masked(self._masker, program)
         except OSError as error:
             with _entered(spec):
-                raise SpawnFailed(_exit_code(error), f"cannot run {program!r}: {_why(error, program)}") from error
+                raise SpawnFailed(of_failed_start(error), f"cannot run {program!r}: {_why(error, program)}") from error
 
     def _begin_masked(self, masker: Masker, program: str) -> int:
         spec, pipes = self._spec, masker.start(self._logs)
@@ -151,10 +151,6 @@ def _why(error: OSError, program: str) -> str:
     if error.errno == errno.EACCES and not os.access(program, os.X_OK) and (way := scripts.way_to_run(program)):
         return f"{error.strerror}, it is not executable; use chmod +x, or run it as: {way}"
     return _explain(error)
-
-
-def _exit_code(error: OSError) -> int:
-    return of_failed_start(error)
 
 
 def _explain(error: OSError | ValueError) -> str:

@@ -142,7 +142,7 @@ class ProcessSupervisor:
                 attempt.exit_code = failure.exit_code
             else:
                 attempt.ending_error = f"{attempt.ending}: before it was started"
-            self._finish(attempt)
+            self.finish(attempt)
         return ended
 
     def _on_started(self, attempt: Attempt, pid: int, started_ms: int) -> StartSpec:
@@ -295,7 +295,7 @@ class ProcessSupervisor:
             self._log(f"{attempt.key}: pid {attempt.pid} still exists {UNKILLABLE_SECONDS:g} s after SIGKILL")
             return
         self._log(f"{attempt.key}: gave up on {sorted(attempt.strays)}, which survived SIGKILL")
-        self._finish(attempt)
+        self.finish(attempt)
 
     def _signal(self, attempt: Attempt) -> None:
         """Signals each process group that holds an unreaped child of ours: SIGTERM once each, SIGKILL every time."""
@@ -411,19 +411,16 @@ class ProcessSupervisor:
     def _after_death(self, attempt: Attempt) -> None:
         if attempt.reaped and not attempt.strays:
             if self._kernel_log is not None and attempt.signal == signal.SIGKILL and attempt.ending is None:
-                self._loop.call_later(WRITE_SECONDS, self._finish, attempt)  # the kernel log may name the killer
+                self._loop.call_later(WRITE_SECONDS, self.finish, attempt)  # the kernel log may name the killer
             else:
-                self._finish(attempt)
+                self.finish(attempt)
         elif attempt.killing or attempt.deadline is not None:
             self._signal(attempt)
         elif attempt.reaped:
             self._end_within(attempt, min(attempt.grace_seconds, LEFTOVER_GRACE_SECONDS))
 
-    def finish_orphan(self, attempt: Attempt) -> None:
-        """Finishes an attempt of an earlier runner that has no process left."""
-        self._finish(attempt)
-
-    def _finish(self, attempt: Attempt) -> None:
+    def finish(self, attempt: Attempt) -> None:
+        """Finishes an attempt that has no process left. It may be one of an earlier runner."""
         if attempt.state == EXITED:
             return
         for timer in (attempt.timeout, attempt.deadline, attempt.others):
@@ -434,12 +431,12 @@ class ProcessSupervisor:
             name, attempt.container = attempt.container, ""
             if (record := self.containers.read(name)) is not None:
                 attempt.take_outcome(record)
-            self.containers.remove(name, lambda: self._finish(attempt))
+            self.containers.remove(name, lambda: self.finish(attempt))
             return
         if attempt.masker is not None:  # this method is called again when its last output is in the logs
             masker, attempt.masker = attempt.masker, None
-            attempt.deadline = self._loop.call_later(UNKILLABLE_SECONDS, self._finish, attempt)
-            masker.finish(lambda: self._loop.call_soon_threadsafe(self._finish, attempt))
+            attempt.deadline = self._loop.call_later(UNKILLABLE_SECONDS, self.finish, attempt)
+            masker.finish(lambda: self._loop.call_soon_threadsafe(self.finish, attempt))
             return
         if attempt.logs is not None:
             attempt.logs.enforce()

@@ -405,5 +405,4 @@ def test_memory_and_use_of_a_process_on_this_machine() -> None:
 def test_the_recorder_passes_errors_on(recording: Path, change: Change) -> None:
     change(lambda body: body["devices"][0].update({"nvmlDeviceGetName": {"error": 15, "text": "GPU is lost"}}))
     recorder = Recorder(Recorded(recording))
-    recorder.open()
     assert [gpu.fault for gpu in NvmlReader(recorder).read().gpus] == ["NVML: GPU is lost", None]
