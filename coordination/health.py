@@ -45,7 +45,7 @@ class QueueHealthDetails(TypedDict):
     stuck_jobs: int
     failure_rate: Annotated[float, says("fraction of the last hour's finished jobs that failed")]
     time_since_completion: Annotated[float | None, says("seconds; null: no job was ever completed")]
-    breaches: Annotated[dict[str, str], says("the limits that are exceeded, each with a message")]
+    breaches: Annotated[dict[alerts.AlertName, str], says("the limits that are exceeded, each with a message")]
 
 
 class QueueHealth(TypedDict):
@@ -78,7 +78,7 @@ class HealthVerdict:
                 "stuck_jobs": figures.stuck,
                 "failure_rate": round(figures.failed_hour / finished, 4) if finished else 0.0,
                 "time_since_completion": figures.since_completion,
-                "breaches": {str(name): message for name, message in self.breaches.items()},
+                "breaches": dict(self.breaches),
             },
         }
 

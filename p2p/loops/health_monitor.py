@@ -6,7 +6,7 @@ import asyncio
 import shutil
 
 from config.settings import Settings
-from coordination.alert_catalogue import DISK_LOW, FITS_NOWHERE, NODE_DEAD, QUEUE_DEPTH, AlertName
+from coordination.alert_catalogue import DISK_LOW, FITS_NOWHERE, NODE_DEAD, QUEUE_DEPTH
 from coordination.alerts import AlertBook
 from coordination.events import Event, EventBus
 from coordination.events import EventType as E
@@ -58,7 +58,7 @@ class HealthMonitorLoop(Loop):
             self.stuck_jobs = status["stalled"]
             if self._dispatcher.leads:  # leadership may have been lost during the await
                 found = status["health"]["details"]["breaches"].items()
-                breaches = {AlertName(name): why for name, why in found if NODE_DEAD.name not in name}
+                breaches = {name: why for name, why in found if NODE_DEAD.name not in name}
                 self._alerts.reconcile(QUEUE_DEPTH.source, breaches, now_ms)
             await self._look_at_jobs(status, now_ms)
         else:

@@ -15,7 +15,8 @@ from tests.support.repository import ROOT
 
 FOLDERS = ("coordination", "p2p/api", "p2p/cli", "p2p/cluster", "p2p/deploy", "p2p/features", "p2p/loops",
            "p2p/monitoring", "p2p/node", "p2p/runner", "p2p/startup", "p2p/worker")  # fmt: skip
-NOT_IN = ("p2p/cluster/transport", "p2p/cluster/membership")  # messages between nodes
+# Messages between nodes, and a list of options.
+NOT_IN = ("p2p/cluster/transport", "p2p/cluster/membership", "p2p/features/engines/driver.py")
 LEAST_WORDS = 3
 NOT_FOR_USERS = frozenset(
     {"Field", "says", "Option", "Argument", "Typer", "operation", "flag", "Param", "query", "execute", "_family", "add",

@@ -273,7 +273,7 @@ class Starting:
     def __init__(self, *starts: Callable[[], None], told: bool = False) -> None:
         self.starts, self.told, self.count = iter(starts), told, 0
 
-    def __call__(self, settings: Settings) -> Starting:
+    def __call__(self, settings: Settings, features: object) -> Starting:
         return self
 
     async def run(self, *, ready: Any) -> None:

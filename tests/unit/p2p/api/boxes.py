@@ -273,7 +273,7 @@ class Box:
         return self.queue.state.applied_index
 
     async def _status(self) -> dict[str, Any]:
-        return {"node_id": self.name}
+        return {"node_id": self.name, "work_queue": None}
 
     async def _processes(self, job: str, attempt: int) -> JobView | None:
         return self.views.get((job, attempt))

@@ -45,7 +45,7 @@ class Source(ThreadingHTTPServer):
         self.refuses = ""  # if set, the reason for rejecting uploads
 
     @property
-    def way(self) -> Address:
+    def address(self) -> Address:
         return address(self.name, f"127.0.0.1:{self.server_port}", token=None, tls=None)
 
     def hang(self, *_: object) -> bytes:
