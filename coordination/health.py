@@ -92,8 +92,8 @@ def with_dead_nodes(health: QueueHealth, active: Iterable[Mapping[str, Any]], no
     dead = [row for row in active if str(row["alert"]).startswith(alerts.NODE_DEAD.name) and not row.get("over")]
     if not dead:
         return health
-    messages = {str(alert["alert"]): str(alert["message"]).partition(". ")[0] for alert in dead}
-    recent = {str(alert["alert"]) for alert in dead if now - alert["since"] < NEWS_SECONDS}
+    messages = {alert["alert"]: str(alert["message"]).partition(". ")[0] for alert in dead}
+    recent = {alert["alert"] for alert in dead if now - alert["since"] < NEWS_SECONDS}
     more = [f"{len(messages) - MAX_DEAD_NAMED} more nodes are dead"] if len(messages) > MAX_DEAD_NAMED else []
     message = "; ".join([health["message"], *list(messages.values())[:MAX_DEAD_NAMED], *more])
     breaches = {**health["details"]["breaches"], **{name: messages[name] for name in messages if name in recent}}
