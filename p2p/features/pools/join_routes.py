@@ -39,14 +39,14 @@ MAX_WRITES = 5  # the leader's loop may change the record at the same time
 
 
 @dataclass
-class _Wheel:
+class Wheel:
     """The release, which is built at the first request."""
 
     content: bytes = b""
     building: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
-WHEEL = web.AppKey("pool_wheel", _Wheel)
+WHEEL = web.AppKey("pool_wheel", Wheel)
 
 
 class PoolJoin(StrictModel):
@@ -71,10 +71,6 @@ class PoolJoinPlan(TypedDict):
     folder: Annotated[str | None, says("the directory in which the node creates its own")]
     cache: Annotated[str | None, says("the directory for installed releases")]
     on_lost: Annotated[str | None, says("the shell command to run after the node has lost the cluster")]
-
-
-def prepare(app: web.Application) -> None:
-    app[WHEEL] = _Wheel()
 
 
 @routes.get("/join/pool/release", Policy(OPEN))  # it checks a join token itself

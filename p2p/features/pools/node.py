@@ -32,7 +32,7 @@ def _serve(node: NodeParts, context: Context, app: web.Application) -> None:
     loop = node.loops[PoolsLoop.name]
     assert isinstance(loop, PoolsLoop)
     app[routes.LOOP] = loop
-    join_routes.prepare(app)
+    app[join_routes.WHEEL] = join_routes.Wheel()
 
 
 def _add_metrics(parts: Parts, page: Renderer) -> None:

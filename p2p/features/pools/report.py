@@ -88,10 +88,8 @@ def provider_message(machine: Machine, calls: ProviderCalls) -> str:
 
 
 def _pool(pool: Pool, machines: list[Machine], calls: ProviderCalls, observer: Observer, now_ms: int) -> PoolRecord:
-    room, listing = (
-        limits.headroom(pool, machines, now_ms, calls.list_errors.get(pool.name, "")),
-        calls.listings.get(pool.name),
-    )
+    room = limits.headroom(pool, machines, now_ms, calls.list_errors.get(pool.name, ""))
+    listing = calls.listings.get(pool.name)
     return {
         "name": pool.name,
         "provider": pool.provider,

@@ -68,9 +68,8 @@ async def add(request: web.Request, body: NewPool) -> Json[PoolList]:
 
     async def write(stored: Stored) -> None:
         if pool.name in stored.pools:
-            remedy = (
-                "it is being removed" if stored.pools[pool.name].removing else "`p2pctl nodes pools set` changes it"
-            )
+            is_leaving = stored.pools[pool.name].removing
+            remedy = "it is being removed" if is_leaving else "`p2pctl nodes pools set` changes it"
             raise Refused(409, f"there is already a pool {pool.name}; {remedy}", field="name")
         if len(stored.pools) >= MOST_POOLS:
             raise Refused(409, f"there are already {MOST_POOLS} pools; remove one first", field="name")

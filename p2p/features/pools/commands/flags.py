@@ -1,12 +1,12 @@
-"""Turns the options of ``pools add`` and ``pools set`` into a request body."""
+"""The options of ``pools add`` and ``pools set``, and the request body that they become."""
 
-from __future__ import annotations
-
+import inspect
 import math
 import re
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Annotated, Any, TypeVar
 
 from config import documents, typed
 from config.documents import Unreadable
@@ -14,7 +14,7 @@ from config.units import InvalidValue, seconds
 from coordination.pools.names import POOL_NAME
 from coordination.pools.resources import PoolResources
 from p2p.cli import units
-from p2p.cli.call import Call
+from p2p.cli.call import Call, option
 from p2p.features.pools.commands import node_flags
 from p2p.system.errors import Usage
 
@@ -22,21 +22,43 @@ T = TypeVar("T")
 MOST_SCRIPT_BYTES = 64 << 10
 
 
-class Given(NamedTuple):
+@dataclass(frozen=True)
+class Given:
     """None stands for an option that was not given."""
 
-    resources: Path | None
-    max_nodes: int | None
-    idle: str | None
-    join: str | None
-    wall: str | None
-    price: str | None
-    budget: str | None
-    secrets: list[str] | None
-    options: list[str] | None
-    node_options: list[str] | None
-    inventory: Path | None
-    scripts: dict[str, Path | None]
+    resources: Annotated[Path | None, option("--resources", "FILE", "YAML file that describes each machine.")] = None
+    max_nodes: Annotated[int | None, option("--max", "N", "Maximum number of machines at the same time.")] = None
+    idle: Annotated[str | None, option("--idle", "TIME", "Release a node after this time without jobs (10m).")] = None
+    join: Annotated[
+        str | None, option("--join-timeout", "TIME", "Release a machine that has not joined by then (15m).")
+    ] = None
+    wall: Annotated[str | None, option("--wall-time", "TIME", "Lifetime of a machine, or `none`.")] = None
+    price: Annotated[
+        str | None, option("--price-per-hour", "AMOUNT", "Price of one machine. Cheap pools grow first.")
+    ] = None
+    budget: Annotated[str | None, option("--budget", "AMOUNT", "Limit of the pool's total spending, or `none`.")] = None
+    secrets: Annotated[list[str] | None, option("--secret", "VAR[=NAME]", "Secret for the provider's commands.")] = None
+    options: Annotated[
+        list[str] | None, option("--option", "KEY=VALUE", "Option of the provider. KEY= removes it.")
+    ] = None
+    node_options: Annotated[
+        list[str] | None, option("--node-option", "KEY=VALUE", "How a machine installs its node.")
+    ] = None
+    inventory: Annotated[
+        Path | None, option("--inventory", "FILE", "Fleet inventory whose CA signs the certificate.")
+    ] = None
+    up: Annotated[Path | None, option("--up", "FILE", "Script that starts the machine named $1.")] = None
+    down: Annotated[Path | None, option("--down", "FILE", "Script that deletes the machine named $1.")] = None
+    list_script: Annotated[Path | None, option("--list", "FILE", "Script that prints the names of the machines.")] = (
+        None
+    )
+
+    @property
+    def scripts(self) -> dict[str, Path | None]:
+        return {"up": self.up, "down": self.down, "list": self.list_script}
+
+
+OPTIONS = inspect.signature(Given).parameters.values()
 
 
 def check_name(name: str) -> None:

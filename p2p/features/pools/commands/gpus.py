@@ -7,7 +7,7 @@ from typing import Annotated, Any, Literal
 
 import typer
 
-from p2p.cli.call import Answer, Call, JsonObject, command
+from p2p.cli.call import Answer, Call, JsonObject, command, option
 from p2p.cli.client import Client
 from p2p.cli.commands import gpus as core
 from p2p.cli.output.gpus import Shown, period
@@ -27,17 +27,15 @@ def gpus(
     hours: core.Hours = 24,
     usage: Annotated[
         Literal["group", "kind", "user", "pool", "job"] | None,
-        typer.Option(
+        option(
             "--usage",
-            metavar="OF",
-            help="Sum allocated and busy GPU hours, and the cost of pools, by group, kind (job template) or user. "
+            "OF",
+            "Sum allocated and busy GPU hours, and the cost of pools, by group, kind (job template) or user. "
             "With pool or job, show only the cost of pools.",
         ),
     ] = None,
     days: core.Days = 7,
-    limit: Annotated[
-        int, typer.Option("--limit", metavar="N", help="Maximum number of rows of costs for --usage, up to 10,000.")
-    ] = 50,
+    limit: Annotated[int, option("--limit", "N", "Maximum number of rows of costs for --usage, up to 10,000.")] = 50,
 ) -> Answer:
     with_costs = partial(_usage, by=usage, days=days, limit=limit) if usage else None
     return core.report(call, by, timeline, hours, with_costs)

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import time
-from pathlib import Path
 from typing import Annotated, Any
 from urllib.parse import quote
 
 import typer
 
-from p2p.cli.call import Answer, Call, JsonObject, command, listing
+from p2p.cli.call import Answer, Call, JsonObject, argument, command, flag, listing, option, with_options
 from p2p.features.pools.commands import flags, output
 from p2p.features.pools.commands.flags import Given
 from p2p.system.errors import Usage
@@ -18,104 +17,45 @@ app = typer.Typer(help="Add nodes from Slurm, Kubernetes or a cloud while jobs w
 
 CHECK_SECONDS, POLL_SECONDS = 15.0, 0.2
 
-
-def _option(name: str, metavar: str, help: str) -> Any:
-    return typer.Option(name, metavar=metavar, help=help)
-
-
-Name = Annotated[str, typer.Argument(metavar="NAME", help="Name of the pool.")]
-ResourcesFile = Annotated[Path | None, _option("--resources", "FILE", "YAML file that describes each machine.")]
-Max = Annotated[int | None, _option("--max", "N", "Maximum number of machines at the same time.")]
-Idle = Annotated[str | None, _option("--idle", "TIME", "Release a node after this time without jobs (10m).")]
-Join = Annotated[str | None, _option("--join-timeout", "TIME", "Release a machine that has not joined by then (15m).")]
-Wall = Annotated[str | None, _option("--wall-time", "TIME", "Lifetime of a machine, or `none`.")]
-Price = Annotated[str | None, _option("--price-per-hour", "AMOUNT", "Price of one machine. Cheap pools grow first.")]
-Budget = Annotated[str | None, _option("--budget", "AMOUNT", "Limit of the pool's total spending, or `none`.")]
-Secret = Annotated[list[str] | None, _option("--secret", "VAR[=NAME]", "Secret for the provider's commands.")]
-Option = Annotated[list[str] | None, _option("--option", "KEY=VALUE", "Option of the provider. KEY= removes it.")]
-NodeOption = Annotated[list[str] | None, _option("--node-option", "KEY=VALUE", "How a machine installs its node.")]
-Inventory = Annotated[Path | None, _option("--inventory", "FILE", "Fleet inventory whose CA signs the certificate.")]
-Up = Annotated[Path | None, _option("--up", "FILE", "Script that starts the machine named $1.")]
-Down = Annotated[Path | None, _option("--down", "FILE", "Script that deletes the machine named $1.")]
-List = Annotated[Path | None, _option("--list", "FILE", "Script that prints the names of the machines.")]
+Name = Annotated[str, argument("NAME", "Name of the pool.")]
 
 
 @listing(app)
+@command(app, "list")
 def pools(call: Call) -> Answer:
     """List the pools with their machines and spending."""
     return _shown(call.client().get("/pools"))
 
 
-@command(app, "list")
-def list_them(call: Call) -> Answer:
-    """List the pools with their machines and spending."""
-    return _shown(call.client().get("/pools"))
-
-
 @command(app, "add")
+@with_options(flags.OPTIONS)
 def add(
     call: Call,
     name: Name,
-    provider: Annotated[str | None, _option("--provider", "KIND", "slurm, kubernetes or command.")] = None,
-    resources: ResourcesFile = None,
-    max_nodes: Max = None,
-    idle: Idle = None,
-    join: Join = None,
-    wall: Wall = None,
-    price: Price = None,
-    budget: Budget = None,
-    secret: Secret = None,
-    option: Option = None,
-    node_option: NodeOption = None,
-    inventory: Inventory = None,
-    up: Up = None,
-    down: Down = None,
-    list_script: List = None,
+    provider: Annotated[str | None, option("--provider", "KIND", "slurm, kubernetes or command.")] = None,
+    **options: Any,
 ) -> Answer:
     """Add a pool. The leader requests its machines when pending jobs need them.
 
     Example: p2pctl nodes pools add campus --provider slurm --resources a100.yaml --max 8 --wall-time 4h. The scripts of
     the command provider are stored in the cluster, and run on the leader.
     """
-    required = {"--provider": provider, "--resources": resources, "--max": max_nodes}
-    scripts = {"up": up, "down": down, "list": list_script}
+    given = Given(**options)
+    required = {"--provider": provider, "--resources": given.resources, "--max": given.max_nodes}
     if provider == "command":
-        required |= {f"--{which}": path for which, path in scripts.items()}
-    if missing := [flag for flag, value in required.items() if value is None]:
+        required |= {f"--{which}": path for which, path in given.scripts.items()}
+    if missing := [which for which, value in required.items() if value is None]:
         raise Usage(f"missing {', '.join(missing)}", "see p2pctl nodes pools add --help")
     flags.check_name(name)
-    given = Given(
-        resources, max_nodes, idle, join, wall, price, budget, secret, option, node_option, inventory, scripts
-    )
     call.client().post("/pools", {"name": name, "provider": provider, **flags.body(call, name, given, is_new=True)})
     return _once_listed(call, name)
 
 
 @command(app, "set")
-def set_it(
-    call: Call,
-    name: Name,
-    resources: ResourcesFile = None,
-    max_nodes: Max = None,
-    idle: Idle = None,
-    join: Join = None,
-    wall: Wall = None,
-    price: Price = None,
-    budget: Budget = None,
-    secret: Secret = None,
-    option: Option = None,
-    node_option: NodeOption = None,
-    inventory: Inventory = None,
-    up: Up = None,
-    down: Down = None,
-    list_script: List = None,
-) -> Answer:
+@with_options(flags.OPTIONS)
+def set_it(call: Call, name: Name, **options: Any) -> Answer:
     """Change settings of a pool. The others stay as they are, except that --secret replaces all secrets."""
-    scripts = {"up": up, "down": down, "list": list_script}
-    given = Given(
-        resources, max_nodes, idle, join, wall, price, budget, secret, option, node_option, inventory, scripts
-    )
-    if not (body := flags.body(call, name, given, is_new=False)):
+    if not (body := flags.body(call, name, Given(**options), is_new=False)):
         raise Usage("there is no setting to change", "see p2pctl nodes pools set --help")
     call.client().post(_path(name), body)
     return _once_listed(call, name)
@@ -137,9 +77,7 @@ def resume(call: Call, name: Name) -> Answer:
 def remove(
     call: Call,
     name: Name,
-    force: Annotated[
-        bool, typer.Option("--force", help="Forget the pool now, and leave its machines running.")
-    ] = False,
+    force: Annotated[bool, flag("--force", "Forget the pool now, and leave its machines running.")] = False,
 ) -> Answer:
     """Remove a pool. Its nodes finish their jobs and hand over their files, and are then released."""
     response = call.client().delete(_path(name) + ("?force=1" if force else ""))

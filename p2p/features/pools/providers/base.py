@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import os
 from abc import ABC, abstractmethod
-from collections.abc import Mapping, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
+from contextlib import asynccontextmanager
 from tempfile import TemporaryFile
-from typing import IO, ClassVar, NamedTuple
+from typing import IO, ClassVar
 
+from coordination.errors import InvalidInput
 from coordination.jobs.field_types import StrictModel
 from coordination.pools.records import Listed, Pool
 from p2p.system.tasks import kill_group
@@ -35,9 +37,11 @@ class Provider(ABC):
         """`label` identifies the cluster. `secrets` are the values of the pool's secrets, by variable."""
         self.pool, self.label, self.secrets = pool, label, secrets
 
-    @classmethod  # noqa: B027 - most providers accept every pool
+    @classmethod
     def check(cls, pool: Pool) -> None:
         """Raises InvalidInput if this provider cannot serve a pool whose options are valid."""
+        if pool.wall_seconds is not None and pool.wall_seconds <= (grace := cls.notice_seconds(pool)):
+            raise InvalidInput("wall_seconds", f"must be longer than the option grace_seconds, which is {grace:g} s")
 
     @classmethod
     def notice_seconds(cls, pool: Pool) -> float:
@@ -67,22 +71,33 @@ class Provider(ABC):
         """Runs a program with the pool's secrets and returns its output. Raises ProviderError, which names `what`."""
         what = what or argv[0]
         try:
-            result = await _run(argv, stdin, {**self.secrets, **(env or {})})
+            code, out, err = await _run(argv, stdin, {**self.secrets, **(env or {})})
         except (OSError, ValueError) as error:
             raise ProviderError(f"cannot run {what}: {getattr(error, 'strerror', None) or error}") from None
-        if result.code:
-            ended = f"exited with code {result.code}" if result.code > 0 else f"was killed by signal {-result.code}"
-            raise ProviderError(f"{what} {ended}: {result.stderr.strip() or result.stdout.strip() or 'no output'}")
-        return result.stdout
+        if code:
+            ended = f"exited with code {code}" if code > 0 else f"was killed by signal {-code}"
+            raise ProviderError(f"{what} {ended}: {err.strip() or out.strip() or 'no output'}")
+        return out
 
 
-class _Result(NamedTuple):
-    code: int
-    stdout: str
-    stderr: str
+def explanation(status: str, output: str) -> str:
+    """A result for `Provider.explain`: the machine's status, and as much of the end of its output as fits."""
+    room = max(MAX_MESSAGE_CHARS - len(status) - 2, MAX_MESSAGE_CHARS // 2)
+    return ": ".join(filter(None, [status, output[-room:]]))
 
 
-async def _run(argv: Sequence[str], stdin: str, env: Mapping[str, str]) -> _Result:
+@asynccontextmanager
+async def secret_file(what: str, text: str) -> AsyncIterator[str]:
+    """Yields a path to the text. The file has no name, so a leader that is killed leaves no credentials behind."""
+    try:
+        with TemporaryFile() as file:
+            await asyncio.to_thread(os.pwrite, file.fileno(), text.encode(), 0)
+            yield f"/proc/{os.getpid()}/fd/{file.fileno()}"
+    except OSError as error:
+        raise ProviderError(f"cannot write the {what} to a temporary file: {error.strerror}") from None
+
+
+async def _run(argv: Sequence[str], stdin: str, env: Mapping[str, str]) -> tuple[int, str, str]:
     """The streams are files, because a process that the program leaves running would keep a pipe open."""
     inherited = {name: value for name, value in os.environ.items() if name not in _NOT_INHERITED}
     with TemporaryFile() as source, TemporaryFile() as out, TemporaryFile() as err:
@@ -94,7 +109,7 @@ async def _run(argv: Sequence[str], stdin: str, env: Mapping[str, str]) -> _Resu
             code = await process.wait()
         finally:
             await kill_group(process)
-        return _Result(code, await asyncio.to_thread(_read, out), await asyncio.to_thread(_read, err))
+        return code, await asyncio.to_thread(_read, out), await asyncio.to_thread(_read, err)
 
 
 def _read(file: IO[bytes]) -> str:

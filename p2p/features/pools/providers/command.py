@@ -10,9 +10,8 @@ from typing import Annotated
 
 from pydantic import Field
 
-from coordination.errors import InvalidInput
 from coordination.jobs.field_types import Argument, Seconds, StrictModel
-from coordination.pools.records import Listed, Pool
+from coordination.pools.records import Listed
 from p2p.features.pools.providers.base import Provider, ProviderError
 
 MAX_SCRIPT_CHARS = 64 << 10
@@ -27,11 +26,6 @@ class CommandProvider(Provider):
         grace_seconds: Seconds = Field(
             120, ge=1, le=86_400, description="time for a node to leave before its wall time"
         )
-
-    @classmethod
-    def check(cls, pool: Pool) -> None:
-        if pool.wall_seconds is not None and pool.wall_seconds <= (grace := cls.notice_seconds(pool)):
-            raise InvalidInput("wall_seconds", f"must be longer than the option grace_seconds, which is {grace:g} s")
 
     async def up(self, name: str, join_command: str) -> None:
         await self._script("up", name, P2P_JOIN_COMMAND=join_command)

@@ -9,15 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import json
-import os
 from collections.abc import Mapping
-from tempfile import TemporaryFile
 from typing import Any
 
-from coordination.errors import InvalidInput
 from coordination.pools.records import Listed, Pool, Presence
 from p2p.features.pools.providers import kubernetes_pod
-from p2p.features.pools.providers.base import MAX_MESSAGE_CHARS, Provider, ProviderError
+from p2p.features.pools.providers.base import Provider, ProviderError, explanation, secret_file
 from p2p.features.pools.providers.kubernetes_pod import CONTAINER, KubernetesOptions, Object
 
 KUBECONFIG = "KUBECONFIG"  # as a secret of the pool, the content of the file and not its path
@@ -32,12 +29,6 @@ class KubernetesProvider(Provider):
     def __init__(self, pool: Pool, label: str, secrets: Mapping[str, str]) -> None:
         super().__init__(pool, label, secrets)
         self.options = KubernetesOptions.model_validate(pool.options, strict=False)
-
-    @classmethod
-    def check(cls, pool: Pool) -> None:
-        grace = KubernetesOptions.model_validate(pool.options, strict=False).grace_seconds
-        if pool.wall_seconds is not None and pool.wall_seconds <= grace:
-            raise InvalidInput("wall_seconds", f"must be longer than the option grace_seconds, which is {grace:g} s")
 
     async def up(self, name: str, join_command: str) -> None:
         pod = kubernetes_pod.pod(name, self.pool, label=self.label, options=self.options)
@@ -58,13 +49,10 @@ class KubernetesProvider(Provider):
         status, output = pod_status(pod).message, termination_message(pod)
         if not output and has_started(pod):
             try:
-                output = await self._kubectl(
-                    "logs", name, f"--container={kubernetes_pod.CONTAINER}", f"--tail={LOG_LINES}"
-                )
+                output = await self._kubectl("logs", name, f"--container={CONTAINER}", f"--tail={LOG_LINES}")
             except ProviderError as error:
                 output = str(error)
-        room = max(MAX_MESSAGE_CHARS - len(status) - 2, MAX_MESSAGE_CHARS // 2)
-        return ": ".join(filter(None, [status, output.strip()[-room:]]))
+        return explanation(status, output.strip())
 
     def _selectors(self, name: str | None) -> tuple[str, ...]:
         """A name alone is never used, because a Pod of that name may belong to another owner."""
@@ -86,14 +74,9 @@ class KubernetesProvider(Provider):
             argv.append(f"--context={self.options.context}")
         if KUBECONFIG not in self.secrets:
             return await self.run(argv, stdin=stdin, what=f"kubectl {verb}")
-        try:
-            with TemporaryFile() as file:  # it has no name, so a leader that is killed leaves no credentials behind
-                await asyncio.to_thread(os.pwrite, file.fileno(), self.secrets[KUBECONFIG].encode(), 0)
-                path = f"/proc/{os.getpid()}/fd/{file.fileno()}"
-                argv.append(f"--kubeconfig={path}")
-                return await self.run(argv, stdin=stdin, env={KUBECONFIG: path}, what=f"kubectl {verb}")
-        except OSError as error:
-            raise ProviderError(f"cannot write the kubeconfig to a temporary file: {error.strerror}") from None
+        async with secret_file("kubeconfig", self.secrets[KUBECONFIG]) as path:
+            argv.append(f"--kubeconfig={path}")
+            return await self.run(argv, stdin=stdin, env={KUBECONFIG: path}, what=f"kubectl {verb}")
 
 
 def pod_status(pod: Object) -> Listed:

@@ -8,18 +8,16 @@ file is in the output folder. `down` moves that file to the subfolder `RELEASED`
 from __future__ import annotations
 
 import asyncio
-import os
 import re
 import shlex
 from collections.abc import Mapping
-from tempfile import TemporaryFile
 from typing import NamedTuple
 
 from coordination.errors import InvalidInput
 from coordination.pools import names
 from coordination.pools.records import Listed, Pool, Presence
 from p2p.features.pools.providers import slurm_scripts
-from p2p.features.pools.providers.base import MAX_MESSAGE_CHARS, Provider, ProviderError
+from p2p.features.pools.providers.base import MAX_MESSAGE_CHARS, Provider, ProviderError, explanation, secret_file
 from p2p.features.pools.providers.slurm_options import SlurmOptions, sbatch_arguments
 
 SSH_KEY = "SSH_KEY"  # as a secret of the pool, the private key for the login host
@@ -47,9 +45,8 @@ class SlurmProvider(Provider):
 
     @classmethod
     def check(cls, pool: Pool) -> None:
+        super().check(pool)
         options = SlurmOptions.model_validate(pool.options, strict=False)
-        if pool.wall_seconds is not None and pool.wall_seconds <= (grace := options.grace_seconds):
-            raise InvalidInput("wall_seconds", f"must be longer than the option grace_seconds, which is {grace:g} s")
         if not options.ssh and (options.ssh_option or SSH_KEY in pool.secrets):
             raise InvalidInput("options", f"ssh_option and the secret {SSH_KEY} need the option ssh, the login host")
         if "folder" in pool.node:
@@ -102,9 +99,7 @@ class SlurmProvider(Provider):
         if tail == _DIVIDER:
             has_run = job is not None and job.state in ("RUNNING", "FAILED", "COMPLETED")
             tail = "it has no output file; compute nodes must share the option output_folder" if has_run else ""
-        status = job.listed.message if job else ""
-        room = max(MAX_MESSAGE_CHARS - len(status) - 2, MAX_MESSAGE_CHARS // 2)
-        return ": ".join(filter(None, [status, tail[-room:]]))
+        return explanation(job.listed.message if job else "", tail)
 
     async def _call(self, what: str, *lines: str) -> str:
         """Returns the output of the lines alone, without that of login scripts."""
@@ -126,13 +121,9 @@ class SlurmProvider(Provider):
         command = ["--", self.options.ssh, "bash -l -s"]
         if SSH_KEY not in self.secrets:
             return await self.run([*argv, *command], stdin=script, what=what)
-        try:
-            with TemporaryFile() as file:  # it has no name, so a leader that is killed leaves no key behind
-                await asyncio.to_thread(os.pwrite, file.fileno(), f"{self.secrets[SSH_KEY].strip()}\n".encode(), 0)
-                argv += ["-oIdentitiesOnly=yes", "-i", f"/proc/{os.getpid()}/fd/{file.fileno()}"]
-                return await self.run([*argv, *command], stdin=script, env={SSH_KEY: ""}, what=what)
-        except OSError as error:
-            raise ProviderError(f"cannot write the ssh key to a temporary file: {error.strerror}") from None
+        async with secret_file("ssh key", f"{self.secrets[SSH_KEY].strip()}\n") as path:
+            argv += ["-oIdentitiesOnly=yes", "-i", path]
+            return await self.run([*argv, *command], stdin=script, env={SSH_KEY: ""}, what=what)
 
 
 def _output(name: str) -> str:
