@@ -4,23 +4,11 @@ from __future__ import annotations
 
 from typing import Annotated, Any, Literal
 
-from pydantic import (
-    AfterValidator,
-    BeforeValidator,
-    Field,
-    model_validator,
-)
+from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 from typing_extensions import TypedDict
 
 from coordination.jobs.experiments.objective import check_direction
-from coordination.jobs.field_types import (
-    Argument,
-    StrictModel,
-    Text,
-    Whole,
-    path_inside,
-    plain_text,
-)
+from coordination.jobs.field_types import Argument, StrictModel, Text, Whole, path_inside, plain_text
 from coordination.jobs.limits import MAX_EXPORTED, MAX_STDIN_CHARS, RESERVED_ENV
 from coordination.jobs.values.sources import is_in_place
 

@@ -12,9 +12,7 @@ from coordination.leader import job_secrets
 from coordination.leader.core import MAX_WORKERS, LeaderCore
 from coordination.leader.endings import Ending
 from coordination.leader.leases import AttemptId, Lease, Verdict
-from coordination.leader.proposals import (
-    entry_slices,
-)
+from coordination.leader.proposals import entry_slices
 from coordination.queue import commands as c
 from coordination.queue.specs import StoredSpec, parsed
 from coordination.reads.reader import HeldRow, QueueReader

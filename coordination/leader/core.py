@@ -18,12 +18,7 @@ from coordination.jobs.records import JobRecord
 from coordination.leader import job_secrets
 from coordination.leader.files.holders import FileHolders
 from coordination.leader.leases import LeaseTable
-from coordination.leader.proposals import (
-    Journal,
-    Proposals,
-    after_events,
-    entry_slices,
-)
+from coordination.leader.proposals import Journal, Proposals, after_events, entry_slices
 from coordination.leader.rounds import PlacementRounds
 from coordination.queue import commands as c
 from coordination.queue.commands import Command

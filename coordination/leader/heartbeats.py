@@ -11,9 +11,7 @@ from coordination.leader.core import LeaderCore
 from coordination.leader.endings import Ending
 from coordination.leader.leases import ActivityReport, AttemptId, Lease
 from coordination.leader.node_maintenance import NodeMaintenance
-from coordination.leader.proposals import (
-    entry_slices,
-)
+from coordination.leader.proposals import entry_slices
 from coordination.leader.results import Results, check_trees
 from coordination.queue import commands as c
 

@@ -12,9 +12,7 @@ from coordination.leader.core import MAX_WORKERS, LeaderCore
 from coordination.leader.endings import Ending
 from coordination.leader.leases import Notice
 from coordination.leader.node_maintenance import NodeMaintenance
-from coordination.leader.proposals import (
-    after_events,
-)
+from coordination.leader.proposals import after_events
 from coordination.leader.rounds import HUNG_UP, PlacementRounds, WorkerCapacity
 from coordination.queue.pending_lanes import ChangedLanes, GivenUp
 from coordination.queue.specs import parsed
@@ -174,10 +172,8 @@ class Placement:
 
     def _request_preemptions(self, node: str, reason: str, *, only_services: bool = False) -> None:
         now = self._clock.mono_ms()
-        leases = [
-            lease for lease in self._leader.leases.by_worker.get(node, {}).values() if lease.preempt_reason is None
-        ]
-        leases = [lease for lease in leases if lease.probe is not None or not only_services]
+        running = self._leader.leases.by_worker.get(node, {}).values()
+        leases = [one for one in running if one.preempt_reason is None and (one.probe is not None or not only_services)]
         for lease in leases:
             self._leader.leases.request_preemption(lease, reason, now)
         if leases:

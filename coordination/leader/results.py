@@ -12,11 +12,7 @@ from coordination.leader.attempts import Attempts
 from coordination.leader.core import LeaderCore
 from coordination.leader.endings import Ending
 from coordination.leader.leases import AttemptId
-from coordination.leader.proposals import (
-    MOST_ENDS,
-    TOGETHER,
-    entry_slices,
-)
+from coordination.leader.proposals import MOST_ENDS, TOGETHER, entry_slices
 from coordination.leader.retry_decision import decide_retries
 from coordination.queue import commands as c
 from coordination.queue.tables.files import Outputs, Saved

@@ -17,7 +17,7 @@ from __future__ import annotations
 import json
 import re
 import signal
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from coordination import job_warnings
 from coordination.causes import RETRY
@@ -25,7 +25,6 @@ from coordination.jobs.field_types import is_exit_code_of
 from coordination.leader.core import LeaderCore
 from coordination.queue import commands as c
 from coordination.reads.error_groups import last_line
-from coordination.reads.reader import QueueReader
 from coordination.reads.tries import TriedJob
 from coordination.scheduling.fit import need_of
 
@@ -101,12 +100,11 @@ def decide(done: c.AttemptDone, job: TriedJob, fitting: FittingNodes, *, ran_ms:
     cause = done.cause
     done = done._replace(cause=f"{cause}: {lacks}")
     failed_on = {step.worker for step in job.steps if step.reason == f"{RETRY}{done.cause}" and step.worker}
-    left = fitting.nodes - failed_on - {done.worker}
-    if cause == c.SETUP_FAILED and failed_on - {done.worker}:
-        return _final(done, f"it failed in the same way on two nodes: {', '.join(sorted(failed_on | {done.worker}))}")
-    if len(left) >= fitting.at_once or not fitting.whole:
-        return done
     tried = sorted(failed_on | {done.worker})
+    if cause == c.SETUP_FAILED and len(tried) > 1:
+        return _final(done, f"it failed in the same way on two nodes: {', '.join(tried)}")
+    if len(fitting.nodes.difference(tried)) >= fitting.at_once or not fitting.whole:
+        return done
     if len(tried) == 1:
         return _final(done, f"it fits no other node than {tried[0]} now")
     named = ", ".join(tried[:MOST_NAMED]) + (" and others" if len(tried) > MOST_NAMED else "")
@@ -127,11 +125,7 @@ async def decide_retries(leader: LeaderCore, items: tuple[c.AttemptDone, ...]) -
     ids = {done.id for done in failed if done.cause in MEMORY or signal_code(done) or missing(done)}
     if not ids:
         return items
-
-    def read(reader: QueueReader) -> tuple[list[TriedJob], list[Any]]:
-        return reader.tried(sorted(ids)), reader.workers()
-
-    jobs, workers = await leader.ask(read)
+    jobs, workers = await leader.ask(lambda reader: (reader.tried(sorted(ids)), reader.workers()))
     whole = leader.knows_all_workers(row.worker for row in workers)
     known = {job.id: job for job in jobs}
     return tuple(_decide(leader, done, known[done.id], whole=whole) if done.id in known else done for done in items)

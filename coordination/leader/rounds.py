@@ -16,6 +16,7 @@ import json
 import secrets
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
+from dataclasses import dataclass
 from functools import lru_cache
 from typing import Any, NamedTuple, cast
 
@@ -56,15 +57,13 @@ class WorkerCapacity(NamedTuple):
     leaves_in_ms: int | None = None
 
 
+@dataclass(slots=True, eq=False)
 class Parked:
-    """A waiting claim. Its future receives the jobs. `until` is monotonic ms."""
+    """A waiting claim. Its future receives the jobs."""
 
-    __slots__ = ("future", "gone", "until", "worker")
-
-    def __init__(
-        self, worker: str, until: int, gone: Callable[[], bool], future: asyncio.Future[list[dict[str, Any]]]
-    ) -> None:
-        self.worker, self.until, self.gone, self.future = worker, until, gone, future
+    worker: str
+    gone: Callable[[], bool]
+    future: asyncio.Future[list[dict[str, Any]]]
 
 
 class Placed(NamedTuple):
@@ -150,7 +149,7 @@ class PlacementRounds:
     async def wait(self, worker: str, until: int, gone: Callable[[], bool]) -> list[dict[str, Any]]:
         """Parks a worker's claim and returns the jobs that it receives. The result is empty after `until` (monotonic
         ms), if the worker is `gone`, or if it has notices. At least one round runs, however short the wait."""
-        claim = Parked(worker, until, gone, asyncio.get_running_loop().create_future())
+        claim = Parked(worker, gone, asyncio.get_running_loop().create_future())
         self._parked.setdefault(worker, []).append(claim)
         self._stale.add(worker)
         left = until - self._mono_ms()

@@ -58,11 +58,8 @@ class WaitingJobs:
         leader = self._leader
         planner = leader.rounds.planner
         present = [node for name, node in planner.candidates.nodes.items() if leader.is_present(name)]
-        marked = [
-            mark
-            for mark in self._maintenance.marked(leader.rounds.capacities)
-            if not self._is_past_pool_node(mark.node)
-        ]
+        marks = self._maintenance.marked(leader.rounds.capacities)
+        marked = [mark for mark in marks if not self._is_past_pool_node(mark.node)]
         if not present:
             known = [name for name in leader.rounds.capacities if not self._is_past_pool_node(name)]
             return nobody_asks(marked, len(known), any(map(leader.is_present, known)))

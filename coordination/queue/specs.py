@@ -58,9 +58,14 @@ def parsed(spec: bytes) -> StoredSpec:
     return cast(StoredSpec, json.loads(spec))
 
 
+def job_of_template(template: bytes) -> NewJob:
+    """Decodes the column `template` of an array."""
+    return NewJob(*msgpack.unpackb(template, use_list=False))
+
+
 def of_template(template: bytes) -> StoredSpec:
     """The spec in the column `template` of an array."""
-    return parsed(NewJob(*msgpack.unpackb(template, use_list=False)).spec)
+    return parsed(job_of_template(template).spec)
 
 
 def awaited(spec: bytes) -> list[str] | None:

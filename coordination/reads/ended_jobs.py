@@ -14,17 +14,15 @@ import re
 from bisect import bisect_right
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from heapq import merge
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from coordination.jobs.records import JobRecord
-from coordination.reads.owners import condition
+from coordination.reads.owners import Execute, condition
 
 STATES = ("completed", "failed", "cancelled")
 SCAN_LIMIT = 20_000  # jobs examined per page
 PAGE_BYTES = 2 << 20  # of specs and results per page
 MARK = r"^([0-9]{1,11}(\.[0-9]{1,9})?|[0-9]{1,16}-[0-9]{1,16}-[0-9]{1,19})$"
-
-Execute = Callable[[str, Any], Any]
 
 
 class Mark(NamedTuple):

@@ -11,11 +11,11 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping
 from heapq import merge
 from operator import itemgetter
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from coordination.jobs.records import ArrayRow, ArraySummary, JobRecord
 from coordination.queue.arrays import STATES, standing
-from coordination.reads.owners import condition, owners
+from coordination.reads.owners import Execute, condition, owners
 
 OVER, WAITS, RUNS = range(3)  # the parts, from the last to the first
 STATES_OF = {RUNS: ("running", "claimed"), WAITS: ("pending", "waiting"), OVER: ("completed", "failed", "cancelled")}
@@ -25,7 +25,6 @@ PAGE_BYTES = 2 << 20  # of specs and results per page
 CURSOR = r"^[0-2]\.[0-9]{1,16}\.[0-9]{1,16}$"
 LAST = 10**16 - 1  # greater than every time and number
 
-Execute = Callable[[str, Any], Any]
 Row = JobRecord | ArrayRow
 
 

@@ -9,23 +9,24 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from coordination.jobs.provenance import INDIRECT
 from coordination.jobs.records import Named, NamedJob
 from coordination.jobs.states import FINISHED
 from coordination.jobs.values import services
+from coordination.jobs.values.indexes import PLACEHOLDER
 from coordination.queue.arrays import STATES, standing
 from coordination.queue.specs import of_template
+from coordination.reads.owners import Execute
 
 SLICE = 10_000  # jobs and arrays examined per query
 MOST_SLICES = 25
 MOST_LISTED = 6  # of the newest jobs with one name, and of the unfinished ones
 MOST_NAMES = 500
 _AS_STORED = re.compile(r"[!#-\[\]-~]+")  # characters that JSON never escapes
-_PLACEHOLDER = "{array_index}"
 _JOBS = (
     "SELECT seq, iif(instr(spec, ?1), json_array(id, state, created_ms, "
     "json_extract(CAST(spec AS TEXT), '$.name', '$.user', ?2)), NULL) "
@@ -36,7 +37,6 @@ _ARRAYS = (
     f"{', '.join(STATES)} FROM arrays WHERE seq < ? ORDER BY seq DESC"
 )
 
-Execute = Callable[[str, Any], Any]
 MOST_ENDED = 10  # the newest services of one name
 # The range of keys repeats the condition of the partial index, so that SQLite uses it.
 _ENDED = (
@@ -111,7 +111,7 @@ def _newest(execute: Execute, before: int, needle: bytes) -> Iterator[tuple[int,
         yield from _jobs(execute, seq + size, before, needle)
         spec = of_template(template)
         state_now, name = standing(state, blockers, dict(zip(STATES, counts, strict=True))), spec.get("name")
-        shown = name and name.replace(_PLACEHOLDER, indexes)
+        shown = name and name.replace(PLACEHOLDER, indexes)
         job = _named(seq, id, state_now, created_ms, shown, spec.get("user"), indexes)
         yield seq, _Candidate(job, (name, shown), spec.get("indirect", False))
         before = seq

@@ -23,11 +23,6 @@ def condition(filters: Mapping[str, str]) -> str:
     return " AND ".join(f"{_COLUMNS[name]} IS :{name}" for name in filters if name != "state") or "1"
 
 
-def owner_of_template(template: bytes) -> str | None:
-    """The owner of an array, from its column ``template``."""
-    return of_template(template).get("user")
-
-
 def owners(execute: Execute, ids: Iterable[str]) -> dict[str, str | None]:
     """See `QueueReader.owners`."""
     found: dict[str, str | None] = {}
@@ -35,7 +30,7 @@ def owners(execute: Execute, ids: Iterable[str]) -> dict[str, str | None]:
         if rows := execute(_OF_JOB, (id,)).fetchall():
             found[id] = rows[0][0]
         elif rows := execute("SELECT template FROM arrays WHERE id = ?", (id.partition(".")[0],)).fetchall():
-            found[id] = owner_of_template(rows[0][0])
+            found[id] = of_template(rows[0][0]).get("user")
     return found
 
 
@@ -47,7 +42,7 @@ class OwnedJobs:
 
     def open_arrays(self, user: str, upto: int) -> list[int]:
         query = "SELECT seq, template FROM arrays WHERE finished_ms IS NULL AND seq <= ? ORDER BY seq"
-        return [seq for seq, template in self._execute(query, (upto,)) if owner_of_template(template) == user]
+        return [seq for seq, template in self._execute(query, (upto,)) if of_template(template).get("user") == user]
 
     def in_state(self, user: str, state: str, after: int, upto: int) -> tuple[list[int], int | None]:
         """One slice of the jobs in this state, and the `after` of the next slice if there may be one."""

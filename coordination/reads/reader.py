@@ -21,7 +21,6 @@ from pathlib import Path
 from typing import Any, NamedTuple, TypeVar, cast
 
 import apsw
-import msgpack
 
 from coordination import job_warnings
 from coordination.causes import STOPPED_EARLY_REASON
@@ -44,10 +43,9 @@ from coordination.jobs.records import (
 from coordination.jobs.schedules import ScheduleRecord
 from coordination.jobs.values.indexes import parse
 from coordination.queue.arrays import STATES, standing
-from coordination.queue.commands import NewJob
 from coordination.queue.database import statements
 from coordination.queue.dependencies import LIST
-from coordination.queue.specs import StoredSpec, parsed
+from coordination.queue.specs import StoredSpec, job_of_template, parsed
 from coordination.queue.tables import audit as audit_table
 from coordination.queue.tables import resume_checks as resume_check_table
 from coordination.queue.tables import rungs as rung_table
@@ -60,7 +58,7 @@ from coordination.reads.ended_jobs import EndedJobs, Mark
 from coordination.reads.error_groups import FailedJob, Failure, error_key
 from coordination.reads.experiments.metrics import MetricReads
 from coordination.reads.experiments.runs import RunReads
-from coordination.reads.failed_attempts import FailedAttempt, failed_attempts
+from coordination.reads.failed_attempts import failed_attempts
 from coordination.reads.files.names import FileReads
 from coordination.reads.graph import Graphs
 from coordination.reads.job_list import JobList
@@ -162,6 +160,7 @@ class QueueReader:
         self.audit = partial(audit_table.newest, self._execute)
         self.services_named = partial(services_named, self._execute)
         self.ended_services = partial(ended_services, self._execute)
+        self.failed_attempts = partial(failed_attempts, self._execute)
         self.resume_check = partial(resume_check_table.of_attempt, self._execute)
         self.access = AccessReads(self._execute)
         self.notifications = NotificationReads(self._execute)
@@ -212,6 +211,11 @@ class QueueReader:
 
     def _one(self, name: str, values: tuple[Any, ...] = ()) -> tuple[Any, ...] | None:
         return cast("tuple[Any, ...] | None", self._db.execute(self._q[name], values).fetchone())
+
+    def _number(self, name: str, values: tuple[Any, ...] = ()) -> int | None:
+        """The result of a query for one number. None if that is null, or if there is no row."""
+        row = self._one(name, values)
+        return None if row is None or row[0] is None else int(row[0])
 
     def applied(self) -> tuple[int, int]:
         """(term, index) of the newest applied entry this connection sees."""
@@ -553,24 +557,22 @@ class QueueReader:
 
     def schedules(self) -> list[ScheduleRecord]:
         """Every schedule by name; times are unix seconds."""
-        found: list[ScheduleRecord] = []
-        for name, body, origin, due, changed, runs, skipped, last_due, last_job, note, state in self._all("schedules"):
-            found.append(
-                {
-                    "name": name,
-                    "origin": origin,
-                    "schedule": json.loads(body),
-                    "next_due_at": _seconds(due) if due else None,
-                    "changed_at": changed / 1000,
-                    "runs": runs,
-                    "skipped": skipped,
-                    "last_due_at": _seconds(last_due),
-                    "last_job": last_job,
-                    "last_state": state,
-                    "note": note or None,
-                }
-            )
-        return found
+        return [
+            {
+                "name": name,
+                "origin": origin,
+                "schedule": json.loads(body),
+                "next_due_at": _seconds(due) if due else None,
+                "changed_at": changed / 1000,
+                "runs": runs,
+                "skipped": skipped,
+                "last_due_at": _seconds(last_due),
+                "last_job": job,
+                "last_state": state,
+                "note": note or None,
+            }
+            for name, body, origin, due, changed, runs, skipped, last_due, job, note, state in self._all("schedules")
+        ]
 
     def next_schedule_ms(self) -> int | None:
         """When the next schedule is due; None if none ever is."""
@@ -633,10 +635,6 @@ class QueueReader:
             )
         ]
 
-    def failed_attempts(self, since_ms: int) -> tuple[list[FailedAttempt], bool]:
-        """See `coordination.reads.failed_attempts`."""
-        return failed_attempts(self._execute, since_ms)
-
     def failed_since(self, since_ms: int, limit: int) -> list[FailedJob]:
         """The newest failed jobs, newest first."""
         return [FailedJob(*row) for row in self._all("failed_since", (since_ms, limit))]
@@ -677,9 +675,7 @@ class QueueReader:
 
     def ahead(self, priority: int, seq: int) -> int:
         """How many pending jobs came before one, of its priority or higher."""
-        row = self._one("ahead", (priority, seq))
-        assert row is not None
-        return int(row[0])
+        return int(self._all("ahead", (priority, seq))[0][0])
 
     # -- counters ------------------------------------------------------------------------------------------------------
 
@@ -718,17 +714,14 @@ class QueueReader:
         return {(kind, what): n for kind, what, n in self._all("totals")}
 
     def oldest_pending_ms(self) -> int | None:
-        row = self._one("oldest_pending")
-        return None if row is None else int(row[0])
+        return self._number("oldest_pending")
 
     def last_completion_ms(self) -> int | None:
-        row = self._one("last_done", ("completed",))
-        return None if row is None or row[0] is None else int(row[0])
+        return self._number("last_done", ("completed",))
 
     def next_due_ms(self) -> int | None:
         """When the next waiting job is due."""
-        row = self._one("next_due")
-        return None if row is None or row[0] is None else int(row[0])
+        return self._number("next_due")
 
     def last_seq(self) -> int:
         row = self._db.execute("SELECT value FROM meta WHERE key = 'seq'").fetchone()
@@ -768,7 +761,7 @@ def _array_record(row: tuple[Any, ...]) -> ArraySummary:
     (_parked, _pruned, *counted, created, template) = rest
     counts = dict(zip(STATES, counted, strict=True))
     to_come = 0 if closed or state else size - made
-    job = NewJob(*msgpack.unpackb(template, use_list=False))
+    job = job_of_template(template)
     carried = _shown_spec(job.spec)
     return {
         "id": id,

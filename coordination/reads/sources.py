@@ -6,13 +6,10 @@ import json
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
-import msgpack
-
 from coordination.jobs.records import PipelineFields
 from coordination.jobs.values import services
 from coordination.queue import gates, traits
-from coordination.queue.commands import NewJob
-from coordination.queue.specs import StoredSpec, of_template, parsed
+from coordination.queue.specs import StoredSpec, job_of_template, of_template, parsed
 from coordination.reads.numbers import JobNumbers
 
 
@@ -41,7 +38,7 @@ class SourceReads:
             return Unbound(seq, spec, 1, since_ms)
         of_array = "SELECT template, size, created_ms FROM arrays WHERE seq = ?"
         for template, size, created_ms in self._run(of_array, (seq,)).fetchall():
-            return Unbound(seq, _spec_of(template), size, created_ms)
+            return Unbound(seq, job_of_template(template).spec, size, created_ms)
         return None
 
     def completed_members(self, number: int, size: int) -> dict[int, str]:
@@ -76,15 +73,11 @@ class SourceReads:
         """The name that a job or an array publishes, and its dependencies. Both are empty once it has completed."""
         query = "SELECT {} FROM {} WHERE id = ? AND state <> 'completed'"
         found = [spec for (spec,) in self._run(query.format("spec", "jobs"), (id,))]
-        found = found or [_spec_of(one) for (one,) in self._run(query.format("template", "arrays"), (id,))]
+        found = found or [job_of_template(one).spec for (one,) in self._run(query.format("template", "arrays"), (id,))]
         carried = parsed(found[0] if found else b"{}")
         for (ids,) in self._run("SELECT ids FROM lists WHERE list = ?", (carried.get("depends_on_list"),)).fetchall():
             carried["depends_on"] = json.loads(ids)
         return carried.get("publish", ""), carried.get("depends_on", [])
-
-
-def _spec_of(template: bytes) -> bytes:
-    return NewJob(*msgpack.unpackb(template, use_list=False)).spec
 
 
 def shown_pipeline(carried: StoredSpec, blockers: int) -> PipelineFields:

@@ -13,8 +13,6 @@ from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import Any, NamedTuple
 
-import msgpack
-
 from coordination.errors import InvalidInput
 from coordination.jobs import cache_keys, fields, grids
 from coordination.jobs.job import JobSpec
@@ -26,17 +24,17 @@ from coordination.jobs.records import Input
 from coordination.jobs.values import sources
 from coordination.jobs.values.indexes import PLACEHOLDER, parse
 from coordination.queue.commands import NewJob
-from coordination.queue.specs import parsed
+from coordination.queue.specs import job_of_template, parsed
 from coordination.queue.tables import deleted_files
 from coordination.reads import trace
 from coordination.reads.files.names import FileReads
+from coordination.reads.numbers import JobNumbers
 
 _JOB = (
     "SELECT seq, id, kind, grp, priority, coalesce(asked, (SELECT requires FROM shapes s WHERE s.shape = j.shape)), "
     "max_attempts, backoff_ms, timeout_ms, 0, unique_key, NULL, spec, no_retry FROM jobs j WHERE id = ?"
 )
 _ARRAY = "SELECT seq, template, indexes, unique_key FROM arrays WHERE id = ?"
-_NUMBER = "SELECT seq FROM jobs WHERE id = ?1 UNION ALL SELECT seq FROM arrays WHERE id = ?1"
 _INDEX = re.compile(r"0|[1-9][0-9]{0,7}")
 _OWNER = re.compile(r"^@[^/]+/")  # the prefix of a user's unique key
 
@@ -60,7 +58,7 @@ class StoredJobs:
         record."""
         array, dot, index = id.partition(".")
         if (row := self._run(_ARRAY, (array,)).fetchone()) is not None:
-            job = NewJob(*msgpack.unpackb(row[1], use_list=False))
+            job = job_of_template(row[1])
             job = job._replace(array=row[2], unique_key=None if dot else row[3])
             if dot and not (_INDEX.fullmatch(index) and parse(job.array).position(int(index)) is not None):
                 return None
@@ -83,9 +81,9 @@ class StoredJobs:
                     found[f"inputs.{path}"] = f"its input {one['name']}@{one['version']} was deleted"
         for path, received in carried.get("from", {}).items():
             source = received.get("member", received["job"])
-            if (row := self._run(_NUMBER, (source,)).fetchone()) is None:
+            if (number := JobNumbers(self._run).of(source)) is None:
                 found[f"from.{path}"] = f"the record of {source} was deleted"
-            elif deletion := self._files.deletion(row[0]):
+            elif deletion := self._files.deletion(number):
                 found[f"from.{path}"] = f"the outputs of {source} were {deleted_files.describe(deletion)}"
         return found
 

@@ -3,18 +3,12 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
 from pathlib import Path
 
 from p2p.reference import alerts, events, http_api, job_file, keywords, settings, stored_fields
 
 FOLDER = Path("docs/reference")
-PAGES: dict[str, Callable[[], str]] = {
-    "http-api.md": http_api.page,
-    "settings.md": settings.page,
-    "events.md": events.page,
-    "alerts.md": alerts.page,
-}
+PAGES = {"http-api.md": http_api.page, "settings.md": settings.page, "events.md": events.page, "alerts.md": alerts.page}
 
 
 def main(arguments: list[str]) -> int:

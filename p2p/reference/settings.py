@@ -98,12 +98,8 @@ def _rows(model: type[BaseModel]) -> Iterator[list[str]]:
             continue
         needed = "" if model is Settings else "**required**"  # a node computes these defaults at start
         default = needed if field.is_required() else value_of(_plain(field.get_default(call_default_factory=True)))
-        yield [
-            f"`{name}`",
-            _with_links_to_sections(type_of(schema["properties"][name], name)),
-            default,
-            field.description or "",
-        ]
+        kind = _with_links_to_sections(type_of(schema["properties"][name], name))
+        yield [f"`{name}`", kind, default, field.description or ""]
 
 
 def _plain(value: Any) -> Any:

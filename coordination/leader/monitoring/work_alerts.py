@@ -38,15 +38,12 @@ def work_alerts(
     found = {}
     never = [row for row in pending if NEVER_FITS in row["why"]]
     if pending and not workers:
-        found[NO_WORKER.name] = (
-            f"{_jobs(pending)} and no node accepts work: {pending[0]['why']}. List the nodes: p2pctl nodes"
-        )
+        jobs = _jobs_wait(sum(row["jobs"] for row in pending))
+        found[NO_WORKER.name] = f"{jobs} and no node accepts work: {pending[0]['why']}. List the nodes: p2pctl nodes"
     elif never:
         job, many = never[0]["next"], sum(row["jobs"] for row in never)
-        reason, fix = (
-            _nearest(never[0]["why"]),
-            f"Add a suitable node, or cancel it and request less: p2pctl cancel {job}",
-        )
+        reason = _nearest(never[0]["why"])
+        fix = f"Add a suitable node, or cancel it and request less: p2pctl cancel {job}"
         if UPGRADE in reason:
             fix = "Finish the upgrade: p2pctl fleet upgrade"
         found[FITS_NOWHERE.name] = f"{count(many, 'job')} fit{'s' * (many == 1)} on no node: {job} {reason}. {fix}"
@@ -78,10 +75,6 @@ def work_alerts(
 def _nearest(why: str) -> str:
     """The first reason why a job fits on no node: ``needs 8 GPUs; the most on one node is 4``."""
     return _MORE_REASONS.split(why.partition(f"{NEVER_FITS}: ")[2], maxsplit=1)[0]
-
-
-def _jobs(rows: Sequence[Mapping[str, Any]]) -> str:
-    return _jobs_wait(sum(row["jobs"] for row in rows))
 
 
 def _jobs_wait(n: int) -> str:

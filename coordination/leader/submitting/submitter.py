@@ -13,10 +13,7 @@ from coordination.jobs.values.file_names import split_version
 from coordination.jobs.values.indexes import parse
 from coordination.leader import ended_services, older_voters, quota_rules
 from coordination.leader.core import LeaderCore
-from coordination.leader.proposals import (
-    MOST_ITEMS,
-    TOGETHER,
-)
+from coordination.leader.proposals import MOST_ITEMS, TOGETHER
 from coordination.leader.submitting.batches import laid_out, parts_of
 from coordination.leader.submitting.cache import Reuse, with_rerun_keys
 from coordination.leader.submitting.submission import Precedent, Submission
@@ -68,15 +65,12 @@ class Submitter:
             indirect=indirect,
         )
         submission.follow(self._precedent)
-        n = 0
         if isinstance(bodies, AsyncIterable):
             async for body in bodies:
                 submission.add(body)
-                n += 1
         else:
-            for body in bodies:
+            for n, body in enumerate(bodies, 1):
                 submission.add(body)
-                n += 1
                 if n % VALIDATE_SLICE == 0:
                     await asyncio.sleep(0)
         self._precedent, level = submission.precedent, leader.level()

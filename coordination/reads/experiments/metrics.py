@@ -30,7 +30,9 @@ class MetricReads:
 
     def of(self, id: str, live: Mapping[int, bytes] | None = None) -> dict[int, Summary]:
         """The summary of a job, or those of an array's members. See `between`."""
-        return self.between(*self._numbers(id), live)
+        rows = list(self._run(_NUMBERS, (id,)))
+        first, last = rows[0] if rows else (0, -1)
+        return self.between(first, last, live)
 
     def between(self, first: int, last: int, live: Mapping[int, bytes] | None = None) -> dict[int, Summary]:
         """The summaries of the jobs with these numbers that have metrics, by number. `live` has the summaries of
@@ -50,10 +52,6 @@ class MetricReads:
             seq: metric_summary.of_job(attempts[seq], results.get(seq, {}), firsts.get(seq, 1))
             for seq in sorted({*attempts, *results})
         }
-
-    def _numbers(self, id: str) -> tuple[int, int]:
-        rows = list(self._run(_NUMBERS, (id,)))
-        return rows[0] if rows else (0, -1)
 
 
 def result_numbers(result: bytes | str) -> dict[str, float]:

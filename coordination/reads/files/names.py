@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Annotated, Any, NamedTuple, NotRequired
 
 from typing_extensions import TypedDict
@@ -11,7 +12,6 @@ from typing_extensions import TypedDict
 from coordination import job_warnings
 from coordination.jobs.records import (
     ArrayRow,
-    FilesDeleted,
     JobRecord,
     LeftByMembers,
     LeftFiles,
@@ -25,7 +25,7 @@ from coordination.queue.tables.files import owner_of
 from coordination.queue.tables.snapshots import Recorded, recorded
 from coordination.reads.files import usage as file_usage
 from coordination.reads.files.owners import FileOwners
-from coordination.reads.files.spare_snapshots import Spare, spare_snapshots
+from coordination.reads.files.spare_snapshots import spare_snapshots
 from coordination.responses import At, says
 
 
@@ -150,6 +150,11 @@ class FileReads:
     def __init__(self, run: Callable[..., Any]) -> None:
         self._run = run
         self.owners = FileOwners(run)
+        self.spare_snapshots = partial(spare_snapshots, run)
+        self.deletion = partial(deleted_files.field_of, run)
+        self.usage = partial(file_usage.usage, run)
+        self.targets = partial(file_usage.targets, run)
+        self.logs_of = partial(log_table.of_attempt, run)
 
     def versions(self, name: str) -> list[Version]:
         """All versions of a name, the newest first."""
@@ -235,25 +240,6 @@ class FileReads:
         if dropped:
             fields["dropped_snapshots"] = dropped
         return fields
-
-    def spare_snapshots(self) -> list[Spare]:
-        return spare_snapshots(self._run)
-
-    def deletion(self, seq: int) -> FilesDeleted | None:
-        """The field ``files_deleted`` in the record of job or array number `seq`, if it has one."""
-        return deleted_files.field_of(self._run, seq)
-
-    def usage(self, tree_sizes: Mapping[str, int], limit: int) -> file_usage.StoredUsage:
-        """See `file_usage.usage`."""
-        return file_usage.usage(self._run, tree_sizes, limit)
-
-    def targets(self, id: str) -> list[file_usage.Target]:
-        """See `file_usage.targets`."""
-        return file_usage.targets(self._run, id)
-
-    def logs_of(self, job: str, attempt: int) -> list[log_table.StoredLog]:
-        """The stored logs of an attempt, by rank."""
-        return log_table.of_attempt(self._run, job, attempt)
 
     def needed(self, roots: Iterable[str]) -> set[str]:
         """Those of these trees that a name, a job, an array or a schedule needs."""
