@@ -1,4 +1,4 @@
-"""Finds a container engine that works on this machine, and builds its command lines."""
+"""Finds a container engine that works on this machine, and builds its command lines, with a job's GPUs."""
 
 from __future__ import annotations
 
@@ -9,11 +9,10 @@ import resource
 import shutil
 import subprocess
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from p2p.features.containers import gpus
-from p2p.features.containers.gpus import GpuAccess
 from p2p.system.job_user import JobUser
 
 DOCKER, PODMAN, APPTAINER = NAMES = ("docker", "podman", "apptainer")
@@ -30,6 +29,9 @@ _LIMITS = {
     "memlock": resource.RLIMIT_MEMLOCK,
     "stack": resource.RLIMIT_STACK,
 }
+CDI_FOLDERS = ("/etc/cdi", "/var/run/cdi")
+CDI_KIND = "nvidia.com/gpu"
+_DEVICE_NAME = re.compile(r"""["']?\bname["']?\s*:\s*["']?([\w:./-]+)""")  # in YAML and in JSON
 
 
 class Unusable(Exception):
@@ -58,6 +60,44 @@ class Container(NamedTuple):
     gpu_options: Sequence[str] = ()
     memory_mb: int = 0
     read_only: bool = False
+
+
+class GpuAccess(NamedTuple):
+    """How an engine passes GPUs: by the names in CDI specifications, or else with its own option."""
+
+    cdi_names: frozenset[str] = frozenset()
+    option: str = ""  # Docker's --gpus, or Apptainer's --nv
+
+    def __bool__(self) -> bool:
+        return bool(self.cdi_names or self.option)
+
+    @property
+    def hides_others(self) -> bool:
+        """Whether the container sees only its own GPUs, which are then numbered from 0."""
+        return self.option != "--nv"
+
+    def options(self, uuids: Sequence[str], indexes: Sequence[str]) -> list[str]:
+        """`indexes` are those of nvidia-smi, or empty if they are unknown."""
+        if self.option == "--nv":
+            return ["--nv"] if uuids else []
+        # CUDA images ask for all GPUs with this variable, and get them where NVIDIA's runtime is the default.
+        none = ["--env", "NVIDIA_VISIBLE_DEVICES=void"]
+        if not uuids:
+            return none
+        names = uuids if self.cdi_names.issuperset(uuids) or not indexes else indexes
+        if self.option and not self.cdi_names.issuperset(names):
+            return [self.option, f'"device={",".join(uuids)}"']
+        return [*none, *(word for name in names for word in ("--device", f"{CDI_KIND}={name}"))]
+
+
+def cdi_names(folders: Sequence[str]) -> frozenset[str]:
+    """The NVIDIA devices that the specifications in these folders define. Blocks."""
+    names: set[str] = set()
+    for file in (file for folder in folders for file in Path(folder).glob("*") if file.suffix in (".json", ".yaml")):
+        with suppress(OSError):
+            if CDI_KIND in (text := file.read_text(errors="replace")):
+                names.update(_DEVICE_NAME.findall(text))
+    return frozenset(names)
 
 
 class Engine(NamedTuple):
@@ -146,7 +186,8 @@ def _docker(program: str, env: dict[str, str], user: JobUser | None) -> Engine:
         raise Unusable(info["ServerErrors"][0])
     if any("rootless" in option for option in info.get("SecurityOptions") or ()):
         raise Unusable("rootless Docker cannot share the host's network; use Podman")
-    access = gpus.of_docker(info.get("CDISpecDirs") or ())
+    option = "--gpus" if shutil.which("nvidia-container-runtime-hook") else ""
+    access = GpuAccess(cdi_names(info.get("CDISpecDirs") or ()), option)
     return Engine(DOCKER, program, env, access, limits_memory=bool(info.get("MemoryLimit")))
 
 
@@ -154,7 +195,7 @@ def _podman(program: str, env: dict[str, str], user: JobUser | None) -> Engine:
     host = _json([program, "info", "--format=json"], env).get("host", {})
     rootless = bool(host.get("security", {}).get("rootless"))
     limits = "memory" in (host.get("cgroupControllers") or ())
-    return Engine(PODMAN, program, env, GpuAccess(gpus.cdi_names(gpus.CDI_FOLDERS)), limits, rootless)
+    return Engine(PODMAN, program, env, GpuAccess(cdi_names(CDI_FOLDERS)), limits, rootless)
 
 
 def _apptainer(program: str, env: dict[str, str], user: JobUser | None) -> Engine:

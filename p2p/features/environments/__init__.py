@@ -7,8 +7,8 @@ inputs (`p2p.worker.hooks.Setup`). Start there. It goes through these steps:
 2. `reuse` decides whether an earlier `result` fits, by the files of the `project` and by the `host`.
 3. Otherwise `build` runs the script in a copy of the job's folder, with the caches of `installers`. `live_log` shows
    its output to the jobs that wait, and `capture` stores what it changed as a tree.
-4. `placer` mounts or copies the result into the job's folder, `install` adapts it to that path, and `activation` gives
-   the job its variables.
+4. `placer` mounts or copies the result into the job's folder and adapts it to that path. `activation` gives the job
+   its variables.
 
 Parts elsewhere:
 

@@ -1,4 +1,5 @@
-"""Gives a job the result of its environment's build or of its setup, and activates it. Blocks.
+"""Gives a job the result of its environment's build or of its setup, adapts it to the job's path and to this host's
+Python, and activates it. Blocks.
 
 The environments in a result are overlays of the node's one copy if the host and the job allow that. Otherwise they are
 private copies, which pass from job to job (`p2p.worker.agent.inputs.copies`). Either way, a job's writes reach no
@@ -8,16 +9,20 @@ other job.
 from __future__ import annotations
 
 import os
+import re
 import threading
+import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 
-from p2p.features.environments import activation, install
+from p2p.features.environments import activation
+from p2p.features.environments.host import Python
 from p2p.features.environments.result import Prepared, Result
 from p2p.filestore.store import Store
 from p2p.system.job_user import acting
 from p2p.transfer.durable import delete
+from p2p.transfer.tree import Entry
 from p2p.worker import input_notes, overlays
 from p2p.worker.agent import mount_rules
 from p2p.worker.agent.inputs.copies import InputCopies
@@ -27,6 +32,8 @@ from p2p.worker.local_job import LocalJob
 
 MOUNTED_BYTES = 1 << 20  # a smaller environment is simply copied
 LARGE_BYTES = 100_000  # a relocated file of this size is deleted when its job has finished
+_INTERPRETER = re.compile(rb".*/bin/python[0-9.]*")
+_HOME = re.compile(rb"^home = .*", re.MULTILINE)
 
 
 class EnvironmentPlacer:
@@ -41,7 +48,7 @@ class EnvironmentPlacer:
         self.tidy()
         result = prepared.result
         with acting(job.user):
-            install.private_files(self._store, result, job.work, prepared.python, stop)
+            _write_private_files(self._store, result, job.work, prepared.python, stop)
         if not self._mount(job, result):
             self._copy_environments(job, result, None if job.user else job.folder.name, stop)
         self._activate(job, prepared)
@@ -53,7 +60,7 @@ class EnvironmentPlacer:
     def copy(self, build: LocalJob, prepared: Prepared) -> None:
         """Like `place`, for a setup that runs in an environment and may change it."""
         with acting(build.user):
-            install.private_files(self._store, prepared.result, build.work, prepared.python, threading.Event())
+            _write_private_files(self._store, prepared.result, build.work, prepared.python, threading.Event())
         self._copy_environments(build, prepared.result, None, threading.Event())
         self._activate(build, prepared)
 
@@ -109,3 +116,53 @@ def _overlaps(job: LocalJob, tops: list[str]) -> bool:
     outputs = (os.path.normpath(f"{start}/{path}") for path in job.spec.output_paths)
     paths = [*job.spec.inputs, *outputs]
     return any(f"{top}/".startswith(f"{path}/") or path.startswith(f"{top}/") for top in tops for path in paths)
+
+
+def _write_private_files(
+    store: Store, result: Result, work: Path, python: Python | None, stop: threading.Event
+) -> None:
+    """Writes everything but `result.shared`. `python` replaces the interpreter of the virtual environments.
+
+    All files get one time that is later than that of the sources, so that make considers them up to date."""
+    manifest, now = result.manifest, time.time()
+    for path in manifest.deleted:
+        delete(_place(work, path))
+    remove_conflicts(result.private, work)
+    relocated = set(manifest.relocated)
+    for entry in (*result.private.entries, *result.relocated):
+        if stop.is_set():
+            return
+        target = _place(work, entry.path)
+        if entry.is_file:
+            delete(target)
+            store.copy_object(entry, target)
+            if entry.path in relocated:
+                _relocate(target, entry, manifest.built_in, os.fsencode(work), python)
+            os.utime(target, (now, now))
+        elif entry.is_link:
+            target.symlink_to(os.fsdecode(entry.content))
+        else:
+            target.mkdir(entry.mode & 0o777, exist_ok=True)
+    for path, to in manifest.links.items():
+        delete(link := _place(work, path))
+        link.symlink_to(python.path if python is not None and _INTERPRETER.fullmatch(path) else os.fsdecode(to))
+
+
+def _place(work: Path, path: bytes) -> Path:
+    return make_parents(work, os.fsdecode(path))
+
+
+def _relocate(file: Path, entry: Entry, old: bytes, new: bytes, python: Python | None) -> None:
+    """In a binary file the new path is padded with slashes, so that no offset changes."""
+    content = file.read_bytes()
+    if b"\0" in content:
+        parent, _, name = new.rpartition(b"/")
+        new = parent + name.rjust(len(old) - len(parent), b"/")
+        assert len(new) == len(old), "a result is accepted only if its path is long enough"
+    content = content.replace(old, new)
+    if python is not None and file.name == "pyvenv.cfg":
+        home = b"home = " + os.fsencode(Path(python.path).parent)
+        content = _HOME.sub(lambda _: home, content)
+    file.chmod(0o600)
+    file.write_bytes(content)
+    file.chmod(entry.mode & 0o777)

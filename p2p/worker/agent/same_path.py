@@ -9,13 +9,14 @@ from __future__ import annotations
 import json
 import os
 import stat
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
 
 from coordination import job_warnings
 from coordination.jobs.limits import INPUT_MODE
 from p2p.system.job_user import acting
+from p2p.system.portable import READ_NO_FOLLOW
 from p2p.worker import folder_paths, overlays
 from p2p.worker.agent import mount_rules
 from p2p.worker.folder_layout import CHECKPOINT_FILE
@@ -23,12 +24,16 @@ from p2p.worker.folder_paths import View
 from p2p.worker.local_job import LocalJob
 from p2p.worker.reports.small_files import read_end
 from p2p.worker.resume_check import roles
-from p2p.worker.snapshots import mentions
+from p2p.worker.snapshots import names
 from p2p.worker.snapshots.places import Places, user_path
 from p2p.worker.snapshots.restore import Contents
 
 SCRIPT_BYTES = 64 << 10
 ASIDE = ".earlier"  # the suffix of an earlier attempt's directory that a link has replaced
+SMALL_BYTES, MOST_SMALL_FILES = 64 << 10, 4_000
+# A larger file is read at both ends. The pickle of `torch.save` is at the start of its file, and is not compressed.
+END_BYTES, MOST_LARGE_BYTES = 4 << 20, 256 << 20
+_TABLES = (b"csv", b"tsv", b"jsonl", b"ndjson")  # written like logs, but they may list files that the program reads
 
 
 def arrange(job: LocalJob, contents: Contents, *, is_alone: bool) -> str:
@@ -76,12 +81,12 @@ def explain(job: LocalJob, error: str) -> list[str]:
 def _named_paths(job: LocalJob, contents: Contents) -> dict[str, str]:
     """The earlier paths that the restored state contains, the best first, each with a file that contains it."""
     paths = folder_paths.valid(map(os.fsencode, [*contents.own_paths, *contents.other_paths]))
-    names = {path: os.fsencode(Path(path).name) for path in paths if Path(path).name != job.folder.name}
-    found = mentions.find(Places(job), contents, set(names.values()), roles.is_result) if names else {}
+    folders = {path: os.fsencode(Path(path).name) for path in paths if Path(path).name != job.folder.name}
+    found = _mentions(Places(job), contents, set(folders.values())) if folders else {}
     checkpoint = json.dumps(job.spec.checkpoint).encode()
-    files = {name: CHECKPOINT_FILE for name in names.values() if name in checkpoint}
+    files = {name: CHECKPOINT_FILE for name in folders.values() if name in checkpoint}
     files |= {name: user_path(file) for name, file in found.items()}
-    return {path: files[name] for path, name in names.items() if name in files}
+    return {path: files[name] for path, name in folders.items() if name in files}
 
 
 def _obstacle(job: LocalJob, view: View) -> str:
@@ -149,3 +154,46 @@ def _make_private(folder: Path, uid: int) -> bool:
         if step.lstat().st_uid not in owners or step.stat().st_uid not in owners:
             return False
     return stat.S_ISDIR(folder.lstat().st_mode)
+
+
+def _mentions(places: Places, contents: Contents, wanted: Collection[bytes]) -> dict[bytes, bytes]:
+    """For each of the `wanted` names that is found, the path in the listing of a file or link that contains it. Results
+    are skipped, because a retry writes them again. The search is for a folder's name alone, because formats escape or
+    fold a path, and pickle splits a ``Path``. Its effort is bounded."""
+    found: dict[bytes, bytes] = {}
+    for path, data in _samples(places, contents):
+        found |= {name: path for name in wanted if name not in found and name in data}
+        if len(found) == len(wanted):
+            break
+    return found
+
+
+def _samples(places: Places, contents: Contents) -> Iterator[tuple[bytes, bytes]]:
+    """Links, then small files, then large ones, each with the newest first."""
+    paths = [path for path in contents.entries if places.of(path) and not _is_record(path)]
+    entries = [contents.entries[path] for path in paths if not roles.is_result(path)]
+    entries.sort(key=lambda entry: -contents.times.get(entry.path, 0))
+    yield from ((entry.path, entry.content) for entry in entries if entry.is_link)
+    for entry in [entry for entry in entries if entry.is_file and entry.size <= SMALL_BYTES][:MOST_SMALL_FILES]:
+        yield entry.path, _ends(places.locate(entry.path), entry.size)
+    left = MOST_LARGE_BYTES
+    for entry in entries:
+        if entry.size > SMALL_BYTES and left > 0:
+            left -= min(entry.size, 2 * END_BYTES)
+            yield entry.path, _ends(places.locate(entry.path), entry.size)
+
+
+def _is_record(path: bytes) -> bool:
+    """Whether a file names paths that no program follows, as logs, bytecode and the runs of wandb do."""
+    is_log = names.is_log(path) and names.suffix(path) not in _TABLES
+    return is_log or path.endswith((b".pyc", b".pid")) or b"/wandb/" in path
+
+
+def _ends(location: bytes, size: int) -> bytes:
+    """Leaves the access time as it is, because this is not a read by the job."""
+    with suppress(OSError), os.fdopen(os.open(location, READ_NO_FOLLOW | os.O_NOATIME), "rb", 0) as file:
+        start = os.pread(file.fileno(), min(size, END_BYTES), 0)
+        return (
+            start + os.pread(file.fileno(), END_BYTES, max(size - END_BYTES, END_BYTES)) if size > END_BYTES else start
+        )
+    return b""

@@ -22,11 +22,11 @@ from contextlib import suppress
 from typing import Any
 
 from coordination.reads.experiments.curves import Sample, step_name
-from p2p.features.experiments.metrics import matching, rank_processes
+from p2p.features.experiments.metrics import matching
 from p2p.features.experiments.metrics.bars import Bars
 from p2p.features.experiments.metrics.printed_lines import Line, Printed, lines_of
 from p2p.features.experiments.metrics.printed_steps import OTHER, Steps
-from p2p.features.experiments.metrics.ranks import Copies, Ranks
+from p2p.features.experiments.metrics.ranks import Copies, Ranks, count_ranks
 from p2p.features.experiments.metrics.source import Unreadable
 from p2p.runner.stream import Stream
 from p2p.system.job_user import as_node
@@ -150,7 +150,7 @@ class Patterns:
         self._outputs = [Output(folder, name) for name in OTHER]
         self._allowance = dict.fromkeys(patterns, ALLOWANCE_SECONDS)  # of the patterns that are still in use
         self._step_name, self._steps = step_name(patterns), Steps()
-        ranks = Ranks(folder, lambda: rank_processes.count(main_process()))
+        ranks = Ranks(folder, lambda: count_ranks(main_process()))
         self._copies = {name: Copies(name, ranks) for name in patterns}
         self._bars = {name: Bars(by_epoch=self._step_name in (None, "epoch")) for name in patterns}
         self._streams: defaultdict[str, set[str]] = defaultdict(set)  # in which each pattern has found a number

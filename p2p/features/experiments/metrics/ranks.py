@@ -11,13 +11,14 @@ import json
 import math
 import os
 import re
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Hashable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from p2p.features.experiments.metrics.printed_lines import Printed
+from p2p.runner.linux import process_tree
 from p2p.worker.reports.report_file import opened, parse
 
 FILE = ".ranks.json"  # by metric: the number of ranks, and how many values were read before that was known
@@ -31,6 +32,9 @@ _RANK = re.compile(
 _COUNTER = re.compile(
     r"(?:epoch|step|iter|iteration|batch|round|fold)\W{0,6}(\d+)|(?<![\d.])(\d+) ?/ ?\d", re.IGNORECASE
 )
+_VARIABLE = re.compile(rb"(?:^|\0)(?:LOCAL_RANK|RANK|OMPI_COMM_WORLD_RANK|PMI_RANK|SLURM_PROCID)=(\d+)")
+_WRITTEN = re.compile(rb"wchar: (\d+)")
+_DATA_LOADER = b"pt_data_worker\n"  # the name that PyTorch gives to such a process
 
 
 class Ranks:
@@ -160,3 +164,45 @@ def _repetitions(counts: list[int], *, least: int, final: bool) -> int | None:
         counts = counts[:-1]  # the other copies may follow
     times = math.gcd(*counts[:DECIDING_LINES])
     return times if times > 1 and counts.count(times) >= least else None
+
+
+def count_ranks(main: int | None) -> int | None:
+    """The number of ranks under a main process, or None if those that have printed are no longer among them."""
+    members = process_tree.members({} if main is None else {main: True})
+    parents = {stat.pid: stat.parent for stat, _ in members if stat.alive}
+    pids = [pid for pid in parents if _read(pid, "comm") != _DATA_LOADER]
+    launched = {tuple(map(int, _VARIABLE.findall(_read(pid, "environ")))) for pid in pids}
+    if (ranks := len({numbers for numbers in launched if any(numbers)})) > 0:
+        return ranks + 1  # Lightning's rank 0 is the launcher, and has no variable
+    twins: defaultdict[tuple[int, bytes, str], list[int]] = defaultdict(list)
+    for pid in pids:
+        twins[_depth(pid, parents), re.sub(rb"\d+", b"", _read(pid, "cmdline")), _stdout(pid)].append(pid)
+    for _, same in sorted(twins.items()):
+        if sum(_has_written(pid, "io") for pid in same) > 1:
+            return len(same)
+    return 1 if any(_has_written(pid, f"task/{pid}/io") for pid in pids) else None
+
+
+def _depth(pid: int, parents: dict[int, int]) -> int:
+    depth = 0
+    while pid in parents and depth < len(parents):
+        pid, depth = parents[pid], depth + 1
+    return depth
+
+
+def _has_written(pid: int, file: str) -> bool:
+    """The file of a process includes its finished children, and that of a thread does not. True if it is unknown."""
+    found = _WRITTEN.search(_read(pid, file))
+    return found is None or int(found[1]) > 0
+
+
+def _stdout(pid: int) -> str:
+    with suppress(OSError):
+        return os.readlink(f"/proc/{pid}/fd/1")  # noqa: PTH115 - not always a path
+    return ""
+
+
+def _read(pid: int, file: str) -> bytes:
+    with suppress(OSError):
+        return Path(f"/proc/{pid}/{file}").read_bytes()
+    return b""

@@ -9,22 +9,29 @@ from __future__ import annotations
 import json
 import logging
 import os
+import secrets
 import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from pathlib import Path
 from typing import NamedTuple
 
 from coordination.jobs.lane import url_tag
 from p2p.filestore.node_files import NodeFiles
-from p2p.filestore.remote_fetch import NOT_FOUND, UNREACHABLE, shown
+from p2p.filestore.remote_fetch import ANSWER, CONTENT, NOT_FOUND, ORDER, UNREACHABLE, shown
 from p2p.filestore.shared_work import SharedWork
+from p2p.filestore.store import Store
 from p2p.filestore.tree_cache import Cached, TreeCache, Wanted
+from p2p.startup import import_path
 from p2p.transfer.content import digest_of
 from p2p.transfer.download import Unavailable
+from p2p.transfer.durable import delete
+from p2p.transfer.sending.scan import scan
+from p2p.transfer.tree import BadTree
+from p2p.worker import job_environment, side_process
 from p2p.worker.agent.inputs import url_scope
-from p2p.worker.agent.inputs.url_download import DownloadFailed, download
 from p2p.worker.agent.inputs.url_helpers import Errands, Helpers
 from p2p.worker.job_spec import Input
 from p2p.worker.local_job import LocalJob
@@ -33,6 +40,8 @@ log = logging.getLogger(__name__)
 
 FRESH_SECONDS = 60.0  # so that the jobs of an array, which start in quick succession, get the same files
 UNMARKED_SECONDS = 3_600.0  # for a server that offers no way to detect changes
+LOG = "log"
+MAX_MARK_CHARS = 4_000  # a longer mark is ignored
 
 
 class Copy(NamedTuple):
@@ -181,3 +190,49 @@ class RemoteInputs:
         except (OSError, ValueError, TypeError):
             return None
         return copy if self._files.store.has(copy.root) else None
+
+
+class DownloadFailed(Unavailable):
+    """`cause` is `remote_fetch.NOT_FOUND`, `remote_fetch.UNREACHABLE` or ""."""
+
+    def __init__(self, message: str, cause: str = "") -> None:
+        super().__init__(message)
+        self.cause = cause
+
+
+async def download(files: NodeFiles, url: str, mark: str, *, probe: bool) -> tuple[str | None, str]:
+    """Downloads a URL into the store, by running `remote_fetch` in a separate process. Returns the root of the content,
+    or None if `mark` is current, and the new mark. With `probe`, a server that accepts no connection is not tried
+    again. Raises DownloadFailed."""
+    folder = files.store.downloads / secrets.token_hex(8)
+    command = [*import_path.isolated_command("p2p.filestore.remote_fetch"), str(folder)]
+    env = job_environment.environment(os.environ)
+    try:
+        await files.run(_order, folder, [url, mark, probe])
+        await side_process.run(command, env=env, cwd=folder, log=folder / LOG, seconds=None)
+        return await files.run(_take, files.store, url, folder)
+    finally:
+        await files.run(delete, folder)
+
+
+def _order(folder: Path, order: list[object]) -> None:
+    folder.mkdir(mode=0o700)
+    (folder / ORDER).write_text(json.dumps(order), encoding="utf-8")
+
+
+def _take(store: Store, url: str, folder: Path) -> tuple[str | None, str]:
+    try:
+        answer = json.loads((folder / ANSWER).read_text(encoding="utf-8"))
+    except (OSError, ValueError):
+        raise DownloadFailed(f"{shown(url)}: the download was interrupted") from None
+    if "problem" in answer:
+        raise DownloadFailed(answer["problem"], answer.get("cause", ""))
+    mark = answer["mark"] if len(answer["mark"]) <= MAX_MARK_CHARS else ""
+    if not answer["changed"]:
+        return None, mark
+    try:
+        scanned = scan(folder / CONTENT)
+    except BadTree as error:
+        raise DownloadFailed(f"{shown(url)}: {error}") from None
+    store.add(scanned.tree, scanned.files, link=True)
+    return scanned.tree.root, mark

@@ -14,8 +14,7 @@ from coordination.jobs.values import images
 from coordination.scheduling.fit import Node, Offer, compile_need, with_defaults
 from coordination.scheduling.reasons import tally
 from p2p.features.containers import node_python
-from p2p.features.containers.engines import Engine
-from p2p.features.containers.gpus import GpuAccess, cdi_names
+from p2p.features.containers.engines import Engine, GpuAccess, cdi_names
 from p2p.features.containers.images import Images
 from p2p.features.containers.launch import Image, Runtime
 from p2p.runner.containers import keeper

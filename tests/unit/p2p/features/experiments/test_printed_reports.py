@@ -8,8 +8,9 @@ import sys
 
 import pytest
 
-from p2p.features.experiments.metrics import matching, rank_processes
+from p2p.features.experiments.metrics import matching
 from p2p.features.experiments.metrics.patterns import Patterns
+from p2p.features.experiments.metrics.ranks import count_ranks
 
 VAL, EPOCH = r"val[ =]([0-9.]+)", r"Epoch (\d+)"
 
@@ -44,7 +45,7 @@ class Job:
 
 @pytest.fixture
 def processes(monkeypatch):
-    return lambda ranks: monkeypatch.setattr(rank_processes, "count", lambda _: ranks)
+    return lambda ranks: monkeypatch.setattr("p2p.features.experiments.metrics.patterns.count_ranks", lambda _: ranks)
 
 
 def lines(values):
@@ -113,7 +114,7 @@ def test_ranks_are_counted_among_the_processes(script, printed, ranks):
         try:
             for _ in range(printed):
                 main.stdout.readline()
-            assert rank_processes.count(main.pid) == ranks
+            assert count_ranks(main.pid) == ranks
         finally:
             os.killpg(main.pid, signal.SIGKILL)
 

@@ -25,7 +25,6 @@ from p2p.worker.agent import same_path
 from p2p.worker.agent.job_snapshots import JobSnapshots
 from p2p.worker.allocations import Allocations
 from p2p.worker.hooks import Hooks
-from p2p.worker.snapshots import mentions
 from p2p.worker.snapshots.manifest import Manifest
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.writers import JobWriters
@@ -184,7 +183,7 @@ async def test_member_of_a_gang_has_its_own_path_and_reaches_its_files_by_that_o
     ],
 )
 async def test_path_is_kept_only_if_the_restored_state_names_it(hosts, monkeypatch, name, content, is_named):
-    monkeypatch.setattr(mentions, "END_BYTES", 1_000)
+    monkeypatch.setattr(same_path, "END_BYTES", 1_000)
     monkeypatch.setattr(overlays, "probe_view", lambda view, user: "")
     first = await hosts.prepare("a", ":")
     file, data = first.checkpoints_folder / name, content(first.work)

@@ -17,8 +17,7 @@ from p2p.transfer.content import digest_of
 from p2p.transfer.download import Unavailable
 from p2p.transfer.sending.scan import scan
 from p2p.worker.agent.inputs import remote, url_scope
-from p2p.worker.agent.inputs.remote import RemoteInputs
-from p2p.worker.agent.inputs.url_download import DownloadFailed
+from p2p.worker.agent.inputs.remote import DownloadFailed, RemoteInputs
 from tests.unit.p2p.filestore.on_threads import CacheLeader, FilesOnThreads
 from tests.unit.p2p.worker.agent.inputs.test_remote_inputs import job_with
 
