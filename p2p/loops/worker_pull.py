@@ -19,10 +19,9 @@ from typing import Any, TypeVar
 from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponential
 
 from config.settings import WorkerSettings
-from coordination.errors import OutcomeUnknown, Refused
+from coordination.errors import Refused
 from coordination.leader.leases import Notice
 from p2p.loops.base import Loop
-from p2p.raft.driver import Overloaded
 from p2p.runner.client import ActivitySample, AttemptReport, RunnerBusy, RunnerClient, RunnerUnavailable
 from p2p.runner.protocol import RunnerError
 from p2p.worker import gang_interface
@@ -30,7 +29,7 @@ from p2p.worker.agent import resuming
 from p2p.worker.agent.attempt_results import ResultOutbox
 from p2p.worker.agent.capacity import CapacityReporter, Site
 from p2p.worker.agent.checkpoints import Checkpoints
-from p2p.worker.agent.dispatcher_client import DispatcherClient
+from p2p.worker.agent.dispatcher_client import NO_ANSWER, DispatcherClient
 from p2p.worker.agent.gang_ports import GangPorts
 from p2p.worker.agent.heartbeats import Heartbeats
 from p2p.worker.agent.job_files import JobFiles
@@ -292,7 +291,7 @@ class WorkerPullLoop(Loop):
     async def _until_answered(self, ask: Callable[[], Awaitable[T]]) -> T:
         """Retries a call until the leader responds. Jobs keep running meanwhile."""
         async for attempt in AsyncRetrying(
-            retry=retry_if_exception_type((Refused, OutcomeUnknown, Overloaded)),
+            retry=retry_if_exception_type(NO_ANSWER),
             wait=wait_random_exponential(multiplier=RETRY_SECONDS, max=LONGEST_RETRY_SECONDS),
             sleep=self._pause,
             before_sleep=lambda state: self._failed(state.outcome.exception()),  # type: ignore[union-attr, arg-type]
@@ -384,7 +383,7 @@ class WorkerPullLoop(Loop):
                 jobs, notices = await self.dispatcher.claim(
                     self.allocations.node, wait_seconds=self._settings.claim_wait_seconds
                 )
-            except (Refused, OutcomeUnknown, Overloaded) as error:
+            except NO_ANSWER as error:
                 self.stats["pull_failures"] += 1
                 self._failed(error)
                 await self._pause(RETRY_SECONDS)
@@ -466,7 +465,7 @@ class WorkerPullLoop(Loop):
             if checkpoints:
                 try:
                     await self._checkpoints.send(checkpoints)
-                except (Refused, OutcomeUnknown, Overloaded) as error:
+                except NO_ANSWER as error:
                     log.info("checkpoints will be sent again: %s", error)
             await asyncio.sleep(self._heartbeat_seconds)
 
@@ -474,7 +473,7 @@ class WorkerPullLoop(Loop):
         while self.files is not None:
             try:
                 await self.files.snapshots.turn(list(self.allocations.jobs.values()))
-            except (Refused, OutcomeUnknown, Overloaded) as error:
+            except NO_ANSWER as error:
                 log.info("snapshots will be offered again: %s", error)
             await asyncio.sleep(TURN_SECONDS)
 
@@ -517,7 +516,7 @@ class WorkerPullLoop(Loop):
                 await self._excuse_terminated()
                 try:
                     await self._outbox.deliver(self.runner)
-                except (Refused, OutcomeUnknown, Overloaded) as error:
+                except NO_ANSWER as error:
                     self._failed(error)
                     await self._pause(RETRY_SECONDS)
 

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import os
 import socket
-from collections.abc import Callable
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 LOCK_NAME = "runner.lock"
@@ -20,43 +21,33 @@ _MAX_PATH_BYTES = 107
 _BACKLOG = 16
 
 
-class SocketAddress:
-    def __init__(self, directory: Path) -> None:
-        self._directory = directory
+def listen_in(directory: Path) -> socket.socket:
+    """A listening socket, for this user only. The caller holds the lock, so an older socket file is unused."""
+    (directory / SOCKET_NAME).unlink(missing_ok=True)
+    with _socket_and_path(directory) as (listener, path):
+        listener.bind(path)
+        Path(path).chmod(0o600)
+        listener.listen(_BACKLOG)
+    return listener
 
-    def bind(self) -> socket.socket:
-        """A listening socket, for this user only. The caller holds the lock, so an older socket file is unused."""
-        (self._directory / SOCKET_NAME).unlink(missing_ok=True)
-        return self._through_directory(_listen)
 
-    def connect(self) -> socket.socket:
-        """Raises ``OSError`` if no runner listens."""
-        return self._through_directory(_connect)
+def connect_to(directory: Path) -> socket.socket:
+    """Raises ``OSError`` if no runner listens."""
+    with _socket_and_path(directory) as (connection, path):
+        connection.connect(path)
+    return connection
 
-    def _through_directory(self, bind_or_connect: Callable[[socket.socket, str], None]) -> socket.socket:
-        path = os.fspath(self._directory / SOCKET_NAME)
-        new_socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+
+@contextmanager
+def _socket_and_path(directory: Path) -> Iterator[tuple[socket.socket, str]]:
+    """A new socket, which is closed after an error, and a path that is valid within the block."""
+    path = os.fspath(directory / SOCKET_NAME)
+    with ExitStack() as always, ExitStack() as on_error:
+        new_socket = on_error.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
         new_socket.setblocking(False)
-        directory_fd = -1
-        try:
-            if len(os.fsencode(path)) > _MAX_PATH_BYTES:
-                directory_fd = os.open(self._directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
-                path = f"/proc/self/fd/{directory_fd}/{SOCKET_NAME}"
-            bind_or_connect(new_socket, path)
-        except BaseException:
-            new_socket.close()
-            raise
-        finally:
-            if directory_fd >= 0:
-                os.close(directory_fd)
-        return new_socket
-
-
-def _listen(new_socket: socket.socket, path: str) -> None:
-    new_socket.bind(path)
-    Path(path).chmod(0o600)
-    new_socket.listen(_BACKLOG)
-
-
-def _connect(new_socket: socket.socket, path: str) -> None:
-    new_socket.connect(path)
+        if len(os.fsencode(path)) > _MAX_PATH_BYTES:
+            directory_fd = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+            always.callback(os.close, directory_fd)
+            path = f"/proc/self/fd/{directory_fd}/{SOCKET_NAME}"
+        yield new_socket, path
+        on_error.pop_all()

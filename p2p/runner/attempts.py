@@ -160,7 +160,7 @@ class Attempt:
         values: tuple[Any, ...] = _RECORDED(self)
         if f"{self.directory}{self.command}{self.reason}{self.error}".isascii():
             return values
-        return tuple([_storable(value) if type(value) is str else value for value in values])
+        return tuple([value.encode(errors="replace").decode() if type(value) is str else value for value in values])
 
     def report(self) -> AttemptReport:
         """An attempt whose result is not on disk yet is reported as running."""
@@ -226,11 +226,3 @@ def signal_name(number: int) -> str:
         return signals.Signals(number).name
     except ValueError:  # real-time signals between the two that have names
         return f"signal {number}"
-
-
-def _storable(text: str) -> str:
-    try:
-        text.encode()
-    except UnicodeEncodeError:
-        return text.encode(errors="replace").decode()
-    return text

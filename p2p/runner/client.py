@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, cast
 
-from p2p.runner.address import SocketAddress
+from p2p.runner.address import connect_to
 from p2p.runner.environment import NOTHING, as_text, layers
 from p2p.runner.launch import launch
 from p2p.runner.protocol import (
@@ -171,7 +171,7 @@ class RunnerClient:
 
     async def _connect_once(self) -> list[AttemptReport]:
         link = _Link()
-        connection = SocketAddress(self._directory).connect()
+        connection = connect_to(self._directory)
         await asyncio.get_running_loop().create_unix_connection(lambda: link, sock=connection)
         try:
             await link.send("hello", protocol=PROTOCOL, rows=True)
@@ -185,7 +185,7 @@ class RunnerClient:
 
     def _answers(self) -> bool:
         try:
-            SocketAddress(self._directory).connect().close()
+            connect_to(self._directory).close()
         except OSError:
             return False
         return True

@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from p2p.runner.address import LOG_NAME, SocketAddress
+from p2p.runner.address import LOG_NAME, listen_in
 from p2p.runner.attempts import EXITED, Attempt
 from p2p.runner.background_tasks import BackgroundTasks
 from p2p.runner.linux import signals
@@ -65,7 +65,7 @@ class Daemon:
         supervisor.set_listening = signals.listen(on_sigchld=supervisor.on_child_ended, on_sigterm=self._on_sigterm)
         self._explain_lost_records()
         supervisor.sweep_containers()
-        listener = SocketAddress(self._directory).bind()
+        listener = listen_in(self._directory)
         server = await loop.create_unix_server(lambda: Session(self), sock=listener)
         self.log(f"ready, pid {os.getpid()}, {len(self._supervisor.attempts)} attempts on record")
         ready()
@@ -163,9 +163,9 @@ class Daemon:
             if known is not None:
                 self._report(known.report())
             elif self._ending:
-                self._refuse(Attempt.from_spec(spec, ""), "the runner is shutting down")
+                self._refuse(spec.key, "the runner is shutting down")
             elif len(self._supervisor.attempts) >= MAX_KNOWN_ATTEMPTS:
-                self._refuse(Attempt.from_spec(spec, ""), f"the runner already holds {MAX_KNOWN_ATTEMPTS} attempts")
+                self._refuse(spec.key, f"the runner already holds {MAX_KNOWN_ATTEMPTS} attempts")
             else:
                 attempt = self._supervisor.attempts[spec.key] = Attempt.from_spec(spec, self._supervisor.boot_id)
                 intents.append(attempt)
@@ -215,7 +215,7 @@ class Daemon:
             if error is None:
                 self._report(AttemptReport(job=attempt.job, attempt=attempt.attempt, state="forgotten"))
             else:
-                self._refuse(attempt, error)
+                self._refuse(attempt.key, error)
 
     def on_ended(self, attempts: list[Attempt]) -> None:
         for attempt in attempts:
@@ -246,18 +246,9 @@ class Daemon:
             else:
                 self._on_changed(attempt)  # check again, because it may have left processes behind
 
-    def _refuse(self, attempt: Attempt, error: str) -> None:
+    def _refuse(self, key: Key, error: str) -> None:
         """Reports an attempt that never ran as failed. It needs no record."""
-        self._report(
-            AttemptReport(
-                job=attempt.job,
-                attempt=attempt.attempt,
-                state=EXITED,
-                exit_code=NOT_RUNNABLE,
-                reason="spawn_failed",
-                error=error,
-            )
-        )
+        self._report(AttemptReport(*key, state=EXITED, exit_code=NOT_RUNNABLE, reason="spawn_failed", error=error))
 
     def _report(self, report: AttemptReport) -> None:
         """Sends a report, batched with the others of this event loop iteration."""

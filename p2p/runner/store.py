@@ -59,7 +59,12 @@ class Store:
         self.lost_records: str | None = None
         self._log_pages = 0  # in the write-ahead log
         self._syncs: bool | None = None  # whether transactions are fsynced; None until set
-        self._open_or_replace()
+        try:
+            self._open()
+        except StoreCorrupt as error:
+            self._set_aside()
+            self._open()
+            self.lost_records = f"{self._path.name} was corrupt ({error}) and was moved aside"
 
     def load(self) -> list[Row]:
         return list(self._db.execute(f"SELECT {_COLUMNS} FROM attempts"))  # noqa: S608
@@ -106,14 +111,6 @@ class Store:
         self._run_for(_FORGET, acks)
         newest = self._db.last_insert_rowid()
         self._db.execute("DELETE FROM forgotten WHERE number <= ?", (newest - MAX_FORGOTTEN,))
-
-    def _open_or_replace(self) -> None:
-        try:
-            self._open()
-        except StoreCorrupt as error:
-            self._set_aside()
-            self._open()
-            self.lost_records = f"{self._path.name} was corrupt ({error}) and was moved aside"
 
     def _open(self) -> None:
         self._db = db = apsw.Connection(os.fspath(self._path))

@@ -223,10 +223,8 @@ class ProcessSupervisor:
         if not attempt.memory_kill:
             return
         if attempt.ending is None and not attempt.reaped:
-            attempt.ending, attempt.ending_error = (
-                "memory_limit",
-                f"{memory_sentence(attempt)} (it had {used_mb:.0f} MB)",
-            )
+            attempt.ending = "memory_limit"
+            attempt.ending_error = f"{memory_sentence(attempt)} (it had {used_mb:.0f} MB)"
         if attempt.deadline is not None:
             attempt.deadline.cancel()
         self._kill(attempt)
@@ -364,7 +362,15 @@ class ProcessSupervisor:
 
     def _on_main_death(self, pid: int, status: int, usage: resource.struct_rusage) -> Attempt:
         attempt = self._main_processes.pop(pid)
-        _note_status(attempt, status, usage)
+        attempt.reaped, attempt.env = True, None
+        attempt.ended_ms = _now_ms()
+        if os.WIFSIGNALED(status):
+            attempt.signal = os.WTERMSIG(status)
+        else:
+            attempt.exit_code = os.WEXITSTATUS(status)
+        attempt.user_seconds = round(usage.ru_utime, 6)
+        attempt.system_seconds = round(usage.ru_stime, 6)
+        attempt.max_rss_mb = round(usage.ru_maxrss / 1024, 3)
         return attempt
 
     def _on_stray_death(self, pid: int, status: int, usage: resource.struct_rusage) -> Attempt | None:
@@ -474,18 +480,6 @@ def _next_dead() -> tuple[int, int, resource.struct_rusage] | None:
     except ChildProcessError:
         return None
     return (pid, status, usage) if pid else None
-
-
-def _note_status(attempt: Attempt, status: int, usage: resource.struct_rusage) -> None:
-    attempt.reaped, attempt.env = True, None
-    attempt.ended_ms = _now_ms()
-    if os.WIFSIGNALED(status):
-        attempt.signal = os.WTERMSIG(status)
-    else:
-        attempt.exit_code = os.WEXITSTATUS(status)
-    attempt.user_seconds = round(usage.ru_utime, 6)
-    attempt.system_seconds = round(usage.ru_stime, 6)
-    attempt.max_rss_mb = round(usage.ru_maxrss / 1024, 3)
 
 
 def _now_ms() -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Callable, Iterator, Set
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -14,7 +14,7 @@ import msgpack
 from p2p.system.portable import READ_NO_FOLLOW
 from p2p.transfer.content import read_fully
 from p2p.transfer.sending.choose import MARKS, OF_A_NODE
-from p2p.worker.reports.report_file import opened
+from p2p.worker.reports.small_files import opened
 
 MOST_MANIFEST_BYTES = 64 << 20
 ENVIRONMENT_MARKS = frozenset(map(os.fsencode, MARKS))  # any of them shows an environment or a tagged cache
@@ -109,9 +109,14 @@ def read_manifest(path: Path, most_bytes: int = MOST_MANIFEST_BYTES) -> Any:
     return None
 
 
-def open_quietly(location: bytes) -> int:
+@contextmanager
+def open_quietly(location: bytes) -> Iterator[int]:
     """A descriptor for reading that leaves the access time to the job's own reads. Raises OSError."""
     try:
-        return os.open(location, READ_NO_FOLLOW | os.O_NOATIME)
+        handle = os.open(location, READ_NO_FOLLOW | os.O_NOATIME)
     except PermissionError:  # only the file's owner may use the flag
-        return os.open(location, READ_NO_FOLLOW)
+        handle = os.open(location, READ_NO_FOLLOW)
+    try:
+        yield handle
+    finally:
+        os.close(handle)

@@ -30,7 +30,7 @@ from p2p.transfer.content import CHUNK_BYTES, digest_of, read_fully
 from p2p.transfer.tree import BadTree, Entry, Tree, tree_of
 from p2p.worker.inspection import python_stack
 from p2p.worker.reports import progress_log, report_file
-from p2p.worker.reports.small_files import MAX_PROGRESS_BYTES
+from p2p.worker.reports.small_files import MAX_PROGRESS_BYTES, opened
 
 VERSION = 1
 PACK = b"pack"
@@ -142,7 +142,7 @@ class TreeWriter:
 def _pieces(path: str, file: Written) -> Iterator[tuple[int, bytes]]:
     """All that is kept of a file, cut at the multiples of `SEGMENT_BYTES`."""
     if file.size <= SMALL_BYTES and not file.is_cut:
-        with report_file.opened(path) as handle:
+        with opened(path) as handle:
             if handle is not None and (data := read_fully(handle, file.size, 0)):
                 yield 0, data
         return

@@ -72,7 +72,7 @@ class ResourcesFile(BaseModel):
     def _gpus_once(self) -> ResourcesFile:
         if self.gpus is not None and self.fixture is not None:
             raise ValueError("fixture: cannot be combined with gpus; remove one of them")
-        uuids = [gpu.uuid or f"GPU-{n}" for n, gpu in enumerate(self.gpus or ())]
+        uuids = [_uuid(n, gpu) for n, gpu in enumerate(self.gpus or ())]
         twice = next((uuid for uuid in uuids if uuids.count(uuid) > 1), None)
         if twice is not None:
             raise ValueError(f"gpus: two of them have the uuid {twice}")
@@ -133,16 +133,13 @@ def _only(reading: Reading, wanted: list[str] | None) -> Reading:
     def is_named(gpu: Gpu, name: str) -> bool:
         if name.isdecimal():
             return int(name) == (devices.index(gpu.parent or gpu.uuid) if gpu.index is None else gpu.index)
-        return any(uuid == name or (len(name) >= SHORT_UUID and uuid.startswith(name)) for uuid in _uuids(gpu))
+        uuids = (gpu.uuid, gpu.parent or gpu.uuid)
+        return any(uuid == name or (len(name) >= SHORT_UUID and uuid.startswith(name)) for uuid in uuids)
 
     kept = tuple(gpu for gpu in reading.gpus if any(is_named(gpu, name) for name in wanted))
     missing = [name for name in wanted if not any(is_named(gpu, name) for gpu in kept)]
     error = f"only_gpus: this machine has no GPU {', '.join(missing)}" if missing else None
     return replace(reading, gpus=kept, error=reading.error or error)
-
-
-def _uuids(gpu: Gpu) -> list[str]:
-    return [gpu.uuid, *filter(None, [gpu.parent])]
 
 
 def _uuid(n: int, gpu: _GpuFile) -> str:

@@ -74,9 +74,7 @@ class UsageHistory:
     def page(self, node: str, minutes: int) -> NodeHistory:
         newest = self.newest
         samples = [s for s in self._samples if newest is not None and s.at > newest.at - 60 * minutes]
-        known: dict[str, GpuUse] = {}
-        for sample in samples:
-            known.update(sample.gpus)
+        known = {uuid: gpu for sample in samples for uuid, gpu in sample.gpus.items()}
         return {
             "node": node,
             "interval_seconds": INTERVAL_SECONDS,

@@ -29,6 +29,7 @@ from p2p.system.tasks import in_thread
 from p2p.worker import job_environment, side_process
 from p2p.worker.hooks import AttemptHook, CannotStart
 from p2p.worker.local_job import LocalJob
+from p2p.worker.reports.small_files import read_end
 
 log = logging.getLogger(__name__)
 
@@ -234,9 +235,4 @@ def _login(job: LocalJob) -> tuple[str, str] | None:
 
 
 def _last_lines(file: Path) -> list[str]:
-    try:
-        with file.open("rb") as stream:
-            stream.seek(max(file.stat().st_size - TAIL_BYTES, 0))
-            return [line.strip() for line in stream.read().decode(errors="replace").splitlines() if line.strip()]
-    except OSError:
-        return []
+    return [line.strip() for line in read_end(file, TAIL_BYTES).splitlines() if line.strip()]

@@ -70,13 +70,8 @@ class Build:
     """One run of `recipe` below `folder`, whose output goes to the file `LOG` there."""
 
     def __init__(self, site: Site, recipe: Recipe, project: Project, job: LocalJob, folder: Path) -> None:
-        self._site, self._files, self._recipe, self._project, self._log = (
-            site,
-            site.files,
-            recipe,
-            project,
-            folder / LOG,
-        )
+        self._site, self._files, self._recipe, self._project = site, site.files, recipe, project
+        self._log = folder / LOG
         width = max(PATH_WIDTH, len(os.fsencode(job.work)) + 16)
         padding = "_" * max(width - len(os.fsencode(folder / "work")) - 1, 1)
         launch = replace(job.launch, mounts=[], variables={}, command=None)

@@ -92,9 +92,8 @@ class EnvironmentPlacer:
         env, given = self._environment(job), job.spec.env
         job.launch.variables = activation.for_job(prepared.result.manifest.variables, str(job.work), env, given)
         job.launch.command = prepared.command
-        if (
-            job.launch.mounts and "UV_LINK_MODE" not in env
-        ):  # uv warns when it cannot link from its cache into an overlay
+        # uv warns when it cannot link from its cache into an overlay.
+        if job.launch.mounts and "UV_LINK_MODE" not in env:
             job.launch.variables["UV_LINK_MODE"] = "copy"
 
     def tidy(self) -> None:

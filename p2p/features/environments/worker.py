@@ -39,7 +39,7 @@ from p2p.runner import logs
 from p2p.system.tasks import cancel_all
 from p2p.transfer.durable import delete
 from p2p.worker.agent.inputs.input_paths import PathBlocked
-from p2p.worker.agent.inputs.work_folder import NotPrepared, WorkFolders
+from p2p.worker.agent.inputs.work_folder import WorkFolders, placing
 from p2p.worker.hooks import CannotStart, Setup
 from p2p.worker.job_environment import VENV
 from p2p.worker.local_job import Key, LocalJob
@@ -113,13 +113,8 @@ class JobSetup(Setup):
             await self._files.run(self._place, job, prepared, stop)
 
     def _place(self, job: LocalJob, prepared: Prepared, stop: threading.Event) -> None:
-        try:
+        with placing(job, "its environment cannot be placed: ", PathBlocked, NoRoom):
             self._placer.place(job, prepared, stop)
-        except BaseException as error:
-            delete(job.work)  # a partial copy may be large
-            if isinstance(error, PathBlocked | NoRoom):
-                raise NotPrepared(f"its environment cannot be placed: {error}") from None
-            raise
 
     def release(self, job: LocalJob) -> None:
         self._runs.pop(job.key, None)

@@ -14,14 +14,12 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
 from coordination.causes import STOPPED_EARLY
-from coordination.errors import OutcomeUnknown, Refused
 from coordination.jobs.experiments import direction, halving
 from coordination.leader.leases import Notice
 from coordination.queue.commands import Rung
 from p2p.features.experiments.metric_watch import MetricWatch, Series
 from p2p.features.experiments.metrics.series import Point
-from p2p.raft.driver import Overloaded
-from p2p.worker.agent.dispatcher_client import DispatcherClient
+from p2p.worker.agent.dispatcher_client import NO_ANSWER, DispatcherClient
 from p2p.worker.hooks import AttemptHook
 from p2p.worker.local_job import Key, LocalJob
 
@@ -78,7 +76,7 @@ class EarlyStops(AttemptHook):
             for one, rungs, trend in await asyncio.to_thread(_new_rungs, watched):
                 one.lost = await self._dispatcher.reach_rungs(*one.job.key, rungs, trend)
                 one.answered = rungs[-1].reports if rungs else 0
-        except (Refused, OutcomeUnknown, Overloaded) as error:
+        except NO_ANSWER as error:
             log.info("rungs will be reported again: %s", error)
         else:
             for one in watched:

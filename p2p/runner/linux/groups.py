@@ -85,10 +85,8 @@ class Group:
         """Returns False if the group still has a process."""
         try:
             self._path.rmdir()
-        except FileNotFoundError:
-            return True
-        except OSError:
-            return False
+        except OSError as error:
+            return isinstance(error, FileNotFoundError)
         return True
 
     def _has(self, pid: int) -> bool:

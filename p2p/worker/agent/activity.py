@@ -71,27 +71,23 @@ def changed_progress(jobs: list[LocalJob], samples: dict[Key, ActivitySample]) -
         sample = samples.get(job.key)
         if sample is None:
             continue
-        warning = "; ".join(
-            filter(
-                None,
-                [job.heartbeat.checkpoint_problem, job.heartbeat.snapshot_problem, job.heartbeat.unprotected_warning],
-            )
-        )
-        problem_changed = warning != job.heartbeat.reported_warning
-        if sample.progress_mtime_ms <= job.heartbeat.progress_mtime_ms and not problem_changed:
+        beat = job.heartbeat
+        warning = "; ".join(filter(None, [beat.checkpoint_problem, beat.snapshot_problem, beat.unprotected_warning]))
+        problem_changed = warning != beat.reported_warning
+        if sample.progress_mtime_ms <= beat.progress_mtime_ms and not problem_changed:
             continue
         try:
             body = read_json(job.folder / "progress.json", MAX_PROGRESS_BYTES)
         except ValueError as problem:
-            if job.heartbeat.progress_bad_mtime_ms != sample.progress_mtime_ms:
-                job.heartbeat.progress_bad_mtime_ms = sample.progress_mtime_ms
+            if beat.progress_bad_mtime_ms != sample.progress_mtime_ms:
+                beat.progress_bad_mtime_ms = sample.progress_mtime_ms
                 continue
             body = json.dumps({"error": str(problem)}).encode()
         body = body and job.mask.json(body)
-        if body is not None and sample.progress_mtime_ms > job.heartbeat.progress_mtime_ms:
+        if body is not None and sample.progress_mtime_ms > beat.progress_mtime_ms:
             progress_log.add(job.folder, sample.progress_mtime_ms, body)
         if body is not None or problem_changed:
-            job.heartbeat.progress_mtime_ms, job.heartbeat.reported_warning = sample.progress_mtime_ms, warning
+            beat.progress_mtime_ms, beat.reported_warning = sample.progress_mtime_ms, warning
             changed[job.key] = _with_problem(body or b"null", warning)
     return changed
 

@@ -5,14 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 
-from coordination.errors import OutcomeUnknown, Refused
 from coordination.leader.heartbeats import Beat
 from coordination.leader.leases import AttemptId, Notice
-from p2p.raft.driver import Overloaded
 from p2p.runner.client import ActivitySample
 from p2p.system.tasks import wait_for_event
 from p2p.worker.agent.activity import activity_of, changed_progress, gpu_use_of
-from p2p.worker.agent.dispatcher_client import DispatcherClient
+from p2p.worker.agent.dispatcher_client import NO_ANSWER, DispatcherClient
 from p2p.worker.allocations import Allocations
 from p2p.worker.local_job import Key, LocalJob
 
@@ -75,12 +73,10 @@ class Heartbeats:
                     await self.send(list(self._allocations.jobs.values()), samples, first=False, whole=True)
                 else:
                     started = [j for j in self._allocations.jobs.values() if j.started_ms is not None and not j.ended]
-                    if (
-                        unreported := [job for job in started if not job.heartbeat.start_reported]
-                        + self._newly_preparing()
-                    ):
-                        await self.send(unreported, {}, first=False)
-            except (Refused, OutcomeUnknown, Overloaded) as error:
+                    unreported = [job for job in started if not job.heartbeat.start_reported]
+                    if news := unreported + self._newly_preparing():
+                        await self.send(news, {}, first=False)
+            except NO_ANSWER as error:
                 self._on_error(error)
                 await self._stop_strict()
             await asyncio.sleep(BEAT_GAP_SECONDS)

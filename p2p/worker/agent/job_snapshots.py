@@ -18,18 +18,18 @@ from typing import Any
 
 from coordination import job_warnings
 from coordination.causes import IDLE, STOPPED_EARLY
-from coordination.errors import OutcomeUnknown, Refused
+from coordination.errors import Refused
 from coordination.leader.monitoring.snapshot_warnings import NOT_KEPT, NOT_TAKEN
 from coordination.queue.commands import UNSPENT, Began
 from coordination.queue.tables.snapshots import COMPLETED, FAILED, STOPPED
 from p2p.filestore.node_files import NodeFiles
-from p2p.raft.driver import Overloaded
 from p2p.runner.client import AttemptReport
 from p2p.runner.linux.processes import Stat
 from p2p.system.tasks import cancel_all
 from p2p.transfer.download import Unavailable
 from p2p.transfer.durable import delete
 from p2p.worker.agent import resuming, same_path, snapshot_restore
+from p2p.worker.agent.dispatcher_client import NO_ANSWER
 from p2p.worker.agent.outputs.session_files import SessionPlaces, SessionWriters
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.agent.snapshot_copies import SnapshotCopies
@@ -55,7 +55,6 @@ AGAIN_SECONDS = 1.0
 STOP_SECONDS = 1.0  # the longest that checking a job's files may delay its stop
 GANG_OFFERS_PER_SECOND = 50  # of all members together
 GANG_OVERDUE_SECONDS = 120.0
-NO_ANSWER = (Refused, OutcomeUnknown, Overloaded)
 PREDATES_SNAPSHOTS = (404, 409)  # the status from an older leader, and from one that has an older voter
 # The job has not failed, and may continue elsewhere. A released attempt finishes as "cancelled" or "stale".
 STOPPED_FOR = UNSPENT | {"cancelled", "stale", "lease_lost", "runner_stopped"}

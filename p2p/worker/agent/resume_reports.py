@@ -7,11 +7,10 @@ import logging
 from collections.abc import Iterable, Sequence
 
 from coordination import job_warnings
-from coordination.errors import OutcomeUnknown, Refused
+from coordination.errors import Refused
 from coordination.queue.commands import AttemptDone, ResumeCheck
 from coordination.reads import resume_warnings
-from p2p.raft.driver import Overloaded
-from p2p.worker.agent.dispatcher_client import DispatcherClient
+from p2p.worker.agent.dispatcher_client import NO_ANSWER, DispatcherClient
 from p2p.worker.allocations import Allocations
 from p2p.worker.local_job import Key, LocalJob
 from p2p.worker.resume_check.checks import ResumeChecks
@@ -34,7 +33,7 @@ class ResumeReports:
             await asyncio.sleep(LOOK_SECONDS)
             try:
                 await self.turn()
-            except (Refused, OutcomeUnknown, Overloaded) as error:
+            except NO_ANSWER as error:
                 log.debug("whether attempts have resumed will be reported again: %s", error)
 
     async def turn(self) -> None:

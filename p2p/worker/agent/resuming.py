@@ -16,7 +16,7 @@ from p2p.system.job_user import acting
 from p2p.transfer.content import hash_file
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.local_job import LocalJob
-from p2p.worker.reports.report_file import opened
+from p2p.worker.reports.small_files import opened
 from p2p.worker.snapshots.places import Places
 from p2p.worker.snapshots.restore import Contents
 from p2p.worker.snapshots.resume_choice import SavedFiles, choose

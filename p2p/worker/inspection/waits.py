@@ -9,6 +9,8 @@ from __future__ import annotations
 import os
 import platform
 import re
+from contextlib import suppress
+from pathlib import Path
 from typing import NamedTuple
 
 CHILD = "child"  # the process only waits for its children
@@ -84,28 +86,14 @@ def _file(pid: int, thread: int) -> str:
 
 def _text_at(pid: int, address: int) -> str:
     """Reads a path from the memory of a process."""
-    try:
-        fd = os.open(f"/proc/{pid}/mem", os.O_RDONLY | os.O_CLOEXEC)
-    except OSError:
-        return ""
-    try:
+    with suppress(OSError, OverflowError), Path(f"/proc/{pid}/mem").open("rb", buffering=0) as memory:
         # Stay within the page, because the next one may be unmapped.
-        raw = os.pread(fd, min(PATH_BYTES, 4_096 - address % 4_096), address)
-    except (OSError, OverflowError):
-        return ""
-    finally:
-        os.close(fd)
-    return raw.partition(b"\0")[0].decode(errors="replace")
+        raw = os.pread(memory.fileno(), min(PATH_BYTES, 4_096 - address % 4_096), address)
+        return raw.partition(b"\0")[0].decode(errors="replace")
+    return ""
 
 
 def _read(path: str) -> bytes:
-    try:
-        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    except OSError:
-        return b""
-    try:
-        return os.read(fd, 4_096)
-    except OSError:
-        return b""
-    finally:
-        os.close(fd)
+    with suppress(OSError), Path(path).open("rb", buffering=0) as file:
+        return os.read(file.fileno(), 4_096)
+    return b""

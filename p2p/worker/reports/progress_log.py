@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 from coordination.jobs.experiments.number_text import with_numbers
 from coordination.reads.experiments.curves import Sample, has_too_many, numbers_of
 from p2p.worker.reports.report_file import FLAGS, TICK_SECONDS, TOO_LARGE, TOO_MANY, ReportFiles, Window, gaps_in
-from p2p.worker.reports.small_files import MAX_PROGRESS_BYTES, read_json
+from p2p.worker.reports.small_files import MAX_PROGRESS_BYTES, last_bytes, read_json
 
 FILE = ".progress.jsonl"
 MOST_BYTES = 1 << 20
@@ -111,21 +111,9 @@ def _last_progress(file: str | Path) -> tuple[Any, list[str]]:
     return last, [TOO_MANY] if has_too_many(last) else []
 
 
-def _end_of(file: Path, most: int) -> bytes:
-    """The last `most` bytes of a file, or b"" if it cannot be read."""
-    try:
-        handle = os.open(file, os.O_RDONLY | FLAGS)
-        with open(handle, "rb") as lines:  # noqa: PTH123 - a handle
-            lines.seek(max(os.fstat(handle).st_size - most, 0))
-            return lines.read(most)
-    except OSError:
-        return b""
-
-
 def _samples(file: Path) -> list[Sample]:
-    raw = _end_of(file, 2 * MOST_BYTES)
     samples: list[Sample] = []
-    for line in raw.splitlines():
+    for line in last_bytes(file, 2 * MOST_BYTES).splitlines():
         with suppress(ValueError, TypeError):  # a partial line after a crash
             at_ms, reported = json.loads(line)
             at, numbers = at_ms / 1000, numbers_of(reported)

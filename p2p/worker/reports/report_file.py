@@ -10,12 +10,11 @@ from __future__ import annotations
 import json
 import os
 import re
-import stat
 import sys
 import threading
 from bisect import bisect_right
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import islice
 from pathlib import Path
@@ -24,6 +23,7 @@ from typing import Any, NamedTuple
 from coordination.jobs.experiments.number_text import with_numbers
 from coordination.jobs.validation import MAX_DEPTH, nested_deeper
 from coordination.reads.experiments.curves import MOST_NUMBERS, Sample, has_too_many, numbers_of
+from p2p.worker.reports.small_files import opened
 
 REPORTS = "reports.jsonl"
 MOST_BYTES = 16 << 20  # read at a time; if more is unread, only the end of the file is read
@@ -215,20 +215,6 @@ def gaps_in(folder: str) -> list[str] | None:
 
 def looks_valid(line: bytes) -> bool:
     return line.startswith(b'{"') and line.endswith(b"}")
-
-
-@contextmanager
-def opened(path: str | Path) -> Iterator[int | None]:
-    """A descriptor of the file; None unless it is a regular file that can be read."""
-    try:
-        handle = os.open(path, os.O_RDONLY | FLAGS)
-    except OSError:
-        yield None
-        return
-    try:
-        yield handle if stat.S_ISREG(os.fstat(handle).st_mode) else None
-    finally:
-        os.close(handle)
 
 
 def _before(handle: int, offset: int) -> bytes:

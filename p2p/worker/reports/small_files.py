@@ -6,6 +6,8 @@ import json
 import math
 import os
 import stat
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from coordination.jobs.validation import MAX_DEPTH, nested_deeper
@@ -16,21 +18,31 @@ MAX_PROGRESS_BYTES = 64 << 10
 MAX_CHECKPOINT_BYTES = 64 << 10
 
 
-def read_end(path: Path, max_bytes: int) -> str:
-    """The last bytes of a plain file as text; empty if it cannot be read."""
+@contextmanager
+def opened(path: str | Path) -> Iterator[int | None]:
+    """A descriptor of the file; None unless it is a regular file that can be read."""
     try:
         handle = os.open(path, READ_NO_FOLLOW)
     except OSError:
-        return ""
+        yield None
+        return
     try:
-        status = os.fstat(handle)
-        if not stat.S_ISREG(status.st_mode):
-            return ""
-        return os.pread(handle, max_bytes, max(status.st_size - max_bytes, 0)).decode(errors="replace")
-    except OSError:
-        return ""
+        yield handle if stat.S_ISREG(os.fstat(handle).st_mode) else None
     finally:
         os.close(handle)
+
+
+def last_bytes(path: Path, max_bytes: int) -> bytes:
+    """The end of a regular file; empty if it cannot be read."""
+    with suppress(OSError), opened(path) as handle:
+        if handle is not None:
+            return os.pread(handle, max_bytes, max(os.fstat(handle).st_size - max_bytes, 0))
+    return b""
+
+
+def read_end(path: Path, max_bytes: int) -> str:
+    """`last_bytes` as text."""
+    return last_bytes(path, max_bytes).decode(errors="replace")
 
 
 def read_json(path: str | Path, limit: int, notes: list[str] | None = None) -> bytes | None:

@@ -120,10 +120,8 @@ class ResumeChecks:
         with suppress(OSError, ValueError, TypeError, AttributeError):
             noted, has_read, read_at, present, rows = read_manifest(job.folder / MANIFEST)
             restored_from, checkpoint, saved, has_checkpoint = noted
-            places, details = (
-                Places(job),
-                Details(min(abs(int(restored_from)), job.attempt), str(checkpoint), str(saved), bool(has_checkpoint)),
-            )
+            places, restored_from = Places(job), min(abs(int(restored_from)), job.attempt)
+            details = Details(restored_from, str(checkpoint), str(saved), bool(has_checkpoint))
             versions = [Version(path, Stamp(*map(int, stamp)), bytes(tail), at) for path, stamp, tail, at in rows]
             if versions and all(places.of(version.path) for version in versions):
                 check.files = RestoredFiles(places, self._events, set(present), versions)

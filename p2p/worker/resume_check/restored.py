@@ -188,8 +188,8 @@ class RestoredFiles:
     def _has_grown(self, version: Version, now: Stamp) -> bool:
         if now.size <= version.stamp.size or roles.likelihood(version.path) == roles.WEIGHTS:
             return False
-        with suppress(OSError), open(open_quietly(self._places.locate(version.path)), "rb", buffering=0) as file:  # noqa: PTH123
-            return ends_with(file.fileno(), version.stamp.size, version.tail)
+        with suppress(OSError), open_quietly(self._places.locate(version.path)) as handle:
+            return ends_with(handle, version.stamp.size, version.tail)
         return False
 
     def _new_run(self, listing: Listing) -> bytes:

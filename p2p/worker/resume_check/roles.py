@@ -7,7 +7,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
 
 from p2p.worker.snapshots import names
-from p2p.worker.snapshots.names import is_weights, parent_of
+from p2p.worker.snapshots.names import is_weights, name_of, parent_of
 
 
 def _words(words: bytes) -> re.Pattern[bytes]:
@@ -41,13 +41,9 @@ _NEW_FOLDER = re.compile(
 _VERSION, _LAST_NUMBER, _NUMBER = re.compile(rb"-v\d+(?=\.ckpt$)"), re.compile(rb"[-_]?\d+$"), re.compile(rb"\d+")
 
 
-def _name(path: bytes) -> bytes:
-    return path.rpartition(b"/")[2]
-
-
 def may_be_checkpoint(path: bytes) -> bool:
     """False for logs, configuration, source code and pictures. Any other file may hold a program's state."""
-    name = _name(path)
+    name = name_of(path)
     if names.is_log(path) or names.is_draft(path) or _NEVER.search(path):
         return False
     if _SETTINGS.search(name):
@@ -63,14 +59,14 @@ def likelihood(path: bytes) -> int:
 
 def is_result(path: bytes) -> bool:
     """Whether a file is named like something that a program computes, and that a retry is expected to write again."""
-    name = _name(path)
+    name = name_of(path)
     return bool(_RESULT.search(name)) and not _NO_RESULT.search(name) and likelihood(name) < WEIGHTS
 
 
 def has_checkpoint(paths: Iterable[bytes], *, is_training: bool) -> bool:
     """Whether one of these files, which `may_be_checkpoint`, is meant for resuming. Only in a training may that have
     any name."""
-    return any(not is_result(path) and (is_training or _is_save(path) or _SAVE.search(_name(path))) for path in paths)
+    return any(not is_result(path) and (is_training or _is_save(path) or _SAVE.search(name_of(path))) for path in paths)
 
 
 def essential(newest_first: Sequence[bytes]) -> Sequence[bytes]:
@@ -83,10 +79,10 @@ def essential(newest_first: Sequence[bytes]) -> Sequence[bytes]:
 
 def for_option(newest_first: Sequence[bytes]) -> bytes:
     """The path or pattern that a program's option to resume would probably take."""
-    path = min(essential(newest_first), key=lambda path: (b"last" not in _name(path), b"best" in _name(path)))
-    if _is_counter(_name(parent_of(path))):
+    path = min(essential(newest_first), key=lambda path: (b"last" not in name_of(path), b"best" in name_of(path)))
+    if _is_counter(name_of(parent_of(path))):
         path = parent_of(path)
-    name = _name(path)
+    name = name_of(path)
     return parent_of(path) + b"/" + re.sub(rb"(?<!\.h)\d+(?:\.\d+)?", b"*", name) if _is_counter(name) else path
 
 
@@ -112,13 +108,13 @@ class EarlierSaves:
         new = path
         while parent_of(parent_of(new)) and parent_of(new) not in self._paths:
             new = parent_of(new)
-        if new == path and _NEW_FILE.search(_name(new)):
+        if new == path and _NEW_FILE.search(name_of(new)):
             return True
-        if new != path and (_NEW_FOLDER.search(_name(new)) or _LAST_NUMBER.sub(b"", new) in self._paths):
+        if new != path and (_NEW_FOLDER.search(name_of(new)) or _LAST_NUMBER.sub(b"", new) in self._paths):
             return True
         series = names.series_of(path)
         earlier = (_numbers(other) for other in alike if names.series_of(other) == series)
-        return _is_counter(_name(new)) and _numbers(path) < max(earlier, default=[])
+        return _is_counter(name_of(new)) and _numbers(path) < max(earlier, default=[])
 
 
 def _is_save(path: bytes) -> bool:
@@ -126,7 +122,7 @@ def _is_save(path: bytes) -> bool:
 
 
 def _name_pattern(path: bytes) -> bytes:
-    return names.series_of(_VERSION.sub(b"", _name(path)))
+    return names.series_of(_VERSION.sub(b"", name_of(path)))
 
 
 def _numbers(path: bytes) -> list[int]:

@@ -20,7 +20,7 @@ from p2p.worker.snapshots.half_saves import Sign
 from p2p.worker.snapshots.names import is_weights
 from p2p.worker.snapshots.places import Listing, Places, user_path
 from p2p.worker.snapshots.rhythm import Change, Rhythm
-from p2p.worker.snapshots.writers import Writers
+from p2p.worker.snapshots.writers import JobWriters
 
 # A file that stays open this long and grows more slowly than a save, such as a memory map, is not being saved.
 OPEN_SECONDS, WEIGHTS_OPEN_SECONDS, SAVE_BYTES_PER_SECOND = 30.0, 600.0, 1e6
@@ -72,7 +72,7 @@ class Activity:
     def __init__(
         self,
         places: Places,
-        writers: Writers,
+        writers: JobWriters,
         *,
         started: float,
         borrowed: Borrowed,

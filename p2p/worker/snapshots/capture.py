@@ -171,14 +171,12 @@ class Capture:
     def _open(self, files: Files, path: bytes, stack: ExitStack) -> int | None:
         try:
             with acting(self._places.user):
-                handle = open_quietly(self._places.locate(path))
+                return stack.enter_context(open_quietly(self._places.locate(path)))
         except PermissionError as error:
             files.skipped[path] = f"{_relative(path)} cannot be read: {error.strerror}"
             return None
         except (FileNotFoundError, NotADirectoryError):
             raise Changed(f"{user_path(path)} was deleted while it was read") from None
-        stack.callback(os.close, handle)
-        return handle
 
     def _copy(self, files: Files, path: bytes, source: int, log_tail: bytes | None) -> None:
         stamp = files.listing[path]

@@ -45,12 +45,9 @@ class Growth:
         known = self._files.setdefault(path, _File(b"", APPENDS if names.is_log(path) else 0))
         old_end = before.size if before is not None else 0
         try:
-            handle = open_quietly(location)
-            try:
+            with open_quietly(location) as handle:
                 is_kept = ends_with(handle, old_end, known.tail)
                 known.tail = os.pread(handle, min(now.size, TAIL_BYTES), max(now.size - TAIL_BYTES, 0))
-            finally:
-                os.close(handle)
         except OSError:
             is_kept, known.tail = False, b""
         if before is None:

@@ -6,6 +6,7 @@ import json
 import os
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator
+from contextlib import suppress
 from typing import NamedTuple
 
 from p2p.worker.folder_scan import open_quietly
@@ -99,14 +100,9 @@ def _contents(directory: bytes, listing: Listing) -> set[bytes]:
 def is_whole(location: bytes) -> bool | None:
     """Whether a file is complete, if its format shows that: ZIP (``torch.save``, ``.npz``, ``.keras``), safetensors,
     pickle or JSON. Otherwise None."""
-    try:
-        handle = open_quietly(location)
-        try:
-            return _is_whole(handle, os.fstat(handle).st_size, names.suffix(location))
-        finally:
-            os.close(handle)
-    except OSError:
-        return None
+    with suppress(OSError), open_quietly(location) as handle:
+        return _is_whole(handle, os.fstat(handle).st_size, names.suffix(location))
+    return None
 
 
 def _is_whole(handle: int, size: int, suffix: bytes) -> bool | None:

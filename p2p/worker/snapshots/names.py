@@ -21,12 +21,12 @@ _WEIGHTS = re.compile(
 )
 
 
-def _name(path: bytes) -> bytes:
+def name_of(path: bytes) -> bytes:
     return path.rpartition(b"/")[2]
 
 
 def suffix(path: bytes) -> bytes:
-    _, dot, after = _name(path).rpartition(b".")
+    _, dot, after = name_of(path).rpartition(b".")
     return after if dot else b""
 
 
@@ -42,7 +42,7 @@ def series_of(path: bytes) -> bytes:
 
 
 def is_log(path: bytes) -> bool:
-    return _LOG.search(_name(path)) is not None
+    return _LOG.search(name_of(path)) is not None
 
 
 def may_be_weights(path: bytes) -> bool:
@@ -51,7 +51,7 @@ def may_be_weights(path: bytes) -> bool:
 
 def is_training_state(path: bytes) -> bool:
     """Whether it is named like a part of a checkpoint that every save writes."""
-    return _STATE.search(_name(path)) is not None and b"best" not in path
+    return _STATE.search(name_of(path)) is not None and b"best" not in path
 
 
 def is_shard(path: bytes) -> bool:
@@ -66,7 +66,7 @@ def is_draft(path: bytes) -> bool:
 
 def is_always_open(path: bytes) -> bool:
     """Whether it is a lock file or a database, which a program keeps open for writing between saves."""
-    return _ALWAYS_OPEN.search(_name(path)) is not None
+    return _ALWAYS_OPEN.search(name_of(path)) is not None
 
 
 def parent_of(path: bytes) -> bytes:

@@ -21,7 +21,7 @@ from p2p.worker.snapshots.capture import Capture, Changed, Files
 from p2p.worker.snapshots.names import parent_of
 from p2p.worker.snapshots.places import CHECKPOINTS, DECLARED, Listing, user_path
 from p2p.worker.snapshots.restore import Contents
-from p2p.worker.snapshots.writers import Writers
+from p2p.worker.snapshots.writers import JobWriters
 
 IDLE_SECONDS, BUSY_SECONDS, SHORTEST_SECONDS = 1.0, 0.05, 0.01  # between scans
 IDLE_SHARE, BUSY_SHARE = 0.005, 0.05  # CPU budget for scanning, as a fraction of one core
@@ -78,7 +78,7 @@ class Watcher:
         self,
         activity: Activity,
         capture: Capture,
-        writers: Writers,
+        writers: JobWriters,
         *,
         in_gang: bool = False,
         clock: Callable[[], float] = monotonic,

@@ -11,7 +11,6 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Protocol
 
 from p2p.runner.linux import processes
 from p2p.runner.linux.processes import Stat
@@ -23,16 +22,6 @@ _CONTINUE = 'read line; kill -s CONT "$@"'
 _ATTEMPT = re.compile(rb"\.[0-9]+(?=/)")  # the end of the name of an attempt's folder
 
 
-class Writers(Protocol):
-    def open_files(self, places: Places) -> dict[bytes, bool]:
-        """The paths in these places that are open for writing, each with whether it is open for appending."""
-
-    @contextmanager
-    def paused(self) -> Iterator[None]:
-        """Pauses the job's writes, as far as possible."""
-        yield
-
-
 class JobWriters:
     """`members` lists the processes of the job. Those of another user, or of a container daemon, are not seen."""
 
@@ -40,6 +29,7 @@ class JobWriters:
         self._members = members
 
     def open_files(self, places: Places) -> dict[bytes, bool]:
+        """The paths in these places that are open for writing, each with whether it is open for appending."""
         tops = [(os.fsencode(os.path.realpath(place.path)), place.prefix) for place in places.all]
         folder = os.fsencode(os.path.realpath(places.folder))
         found: dict[bytes, bool] = {}
@@ -54,7 +44,7 @@ class JobWriters:
 
     @contextmanager
     def paused(self) -> Iterator[None]:
-        """Processes that were already stopped stay stopped."""
+        """Pauses the job's writes, as far as possible. Processes that were already stopped stay stopped."""
         running = [process for process in self._members() if process.alive and process.state not in "Tt"]
         command = ["/bin/sh", "-c", _CONTINUE, "p2p-pause", *(str(process.pid) for process in reversed(running))]
         quiet = subprocess.DEVNULL

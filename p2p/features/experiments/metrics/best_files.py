@@ -40,8 +40,5 @@ def replaced(places: Places, versions: Versions) -> str:
 
 
 def _content(location: bytes) -> bytes:
-    handle = open_quietly(location)
-    try:
+    with open_quietly(location) as handle:
         return hash_file(handle)[1]
-    finally:
-        os.close(handle)

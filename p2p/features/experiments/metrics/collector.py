@@ -223,9 +223,8 @@ class Collector:
 
     def warnings(self, *, complete: bool = False) -> list[str]:
         """What was skipped, each with a prefix of `job_warnings`. For `complete`, see `Patterns.warnings`."""
-        inherits = any(
-            metric.saved is not None for metric in self._metrics.values()
-        )  # then little may be left to print
+        # An attempt that inherits values may have little left to print.
+        inherits = any(metric.saved is not None for metric in self._metrics.values())
         found = self._patterns.warnings(complete=complete and not inherits) if self._patterns is not None else []
         judges = [metric for metric in self._metrics.values() if metric.judges_models and metric.own.count]
         if self._replaced_best and judges and all(one.values(self._start).doubts.overwritten for one in judges):

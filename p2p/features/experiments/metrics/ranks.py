@@ -19,7 +19,8 @@ from pathlib import Path
 
 from p2p.features.experiments.metrics.printed_lines import Printed
 from p2p.runner.linux import process_tree
-from p2p.worker.reports.report_file import opened, parse
+from p2p.worker.reports.report_file import parse
+from p2p.worker.reports.small_files import opened
 
 FILE = ".ranks.json"  # by metric: the number of ranks, and how many values were read before that was known
 MOST_FILE_BYTES = 16 << 10

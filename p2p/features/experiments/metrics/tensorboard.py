@@ -17,7 +17,7 @@ from coordination.reads.experiments.curves import Sample
 from p2p.features.experiments.metrics.placeholders import HPARAMS, Placeholders, Scalar
 from p2p.features.experiments.metrics.source import BLOCK_BYTES, Unreadable
 from p2p.transfer.content import read_fully
-from p2p.worker.reports.report_file import opened
+from p2p.worker.reports.small_files import opened
 
 IN_NAME = "tfevents"  # the rule by which TensorBoard recognizes its files
 LARGEST_EVENT = 4 << 20  # a larger one is an image, a graph or similar, and is skipped unread

@@ -16,7 +16,7 @@ from coordination.jobs.experiments.number_text import with_numbers
 from coordination.reads.experiments.curves import Sample, numbers_of
 from p2p.features.experiments.metrics.source import Unreadable
 from p2p.transfer.content import read_fully
-from p2p.worker.reports.report_file import opened
+from p2p.worker.reports.small_files import opened
 
 FILE = "trainer_state.json"
 MOST_BYTES = 32 << 20

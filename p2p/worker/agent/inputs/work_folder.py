@@ -10,8 +10,8 @@ import asyncio
 import logging
 import os
 import threading
-from collections.abc import Mapping
-from contextlib import ExitStack, nullcontext, suppress
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 
@@ -46,6 +46,19 @@ LARGE_AT_ONCE = 4  # jobs whose large inputs are placed concurrently; the other 
 
 class NotPrepared(Exception):
     """The job's directory cannot be built. The message is for the job's author."""
+
+
+@contextmanager
+def placing(job: LocalJob, prefix: str, *explained: type[Exception]) -> Iterator[None]:
+    """Deletes the job's directory after any error, because a partial copy may be large. The `explained` errors become
+    NotPrepared, with `prefix` before their message."""
+    try:
+        yield
+    except BaseException as error:
+        delete(job.work)
+        if isinstance(error, explained):
+            raise NotPrepared(f"{prefix}{error}") from None
+        raise
 
 
 class WorkFolders:
@@ -122,35 +135,23 @@ class WorkFolders:
     def _merge_sources(self, job: LocalJob, roots: Mapping[str, str], stop: threading.Event) -> None:
         """Copies the outputs of the sources at ``.`` over the working directory. `roots` are by job. Later jobs do not
         reuse the copies, because they may become this job's outputs."""
-        try:
-            with ExitStack() as using:
-                trees = {id: using.enter_context(self._files.store.using(root)) for id, root in roots.items()}
-                # A shell for a finished job gets that job's outputs last, on top of the files that it started with.
-                if not job.spec.interactive and (problem := source_trees.collision(trees)):
-                    raise NotPrepared(problem)
-                with acting(job.user):
-                    target = make_parents(job.work, os.fsdecode(start_folder(job)) + "/.")
-                    for tree in trees.values():
-                        remove_conflicts(tree, target)
-                        self.copies.place(tree, target, None, stop)
-        except BaseException as error:
-            delete(job.work)  # a partial copy may be large
-            if isinstance(error, PathBlocked | NoRoom):
-                raise NotPrepared(f"the outputs of its sources cannot be placed: {error}") from None
-            raise
+        with placing(job, "the outputs of its sources cannot be placed: ", PathBlocked, NoRoom), ExitStack() as using:
+            trees = {id: using.enter_context(self._files.store.using(root)) for id, root in roots.items()}
+            # A shell for a finished job gets that job's outputs last, on top of the files that it started with.
+            if not job.spec.interactive and (problem := source_trees.collision(trees)):
+                raise NotPrepared(problem)
+            with acting(job.user):
+                target = make_parents(job.work, os.fsdecode(start_folder(job)) + "/.")
+                for tree in trees.values():
+                    remove_conflicts(tree, target)
+                    self.copies.place(tree, target, None, stop)
 
     def place_inputs(self, job: LocalJob, inputs: Mapping[str, str], stop: threading.Event) -> None:
         with acting(job.user):
             notes = input_notes.read(job.folder)
         for path, root in inputs.items():
-            try:
-                with self._files.store.using(root) as tree:
-                    self._place(job, path, tree, notes, stop)
-            except BaseException as error:
-                delete(job.work)  # a partial copy may be large
-                if isinstance(error, PathBlocked):
-                    raise NotPrepared(str(error)) from None
-                raise
+            with placing(job, "", PathBlocked), self._files.store.using(root) as tree:
+                self._place(job, path, tree, notes, stop)
         with acting(job.user):
             input_notes.write(job.folder, notes)
 

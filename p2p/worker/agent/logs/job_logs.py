@@ -17,15 +17,15 @@ from functools import partial
 from typing import NamedTuple
 
 from coordination import job_warnings
-from coordination.errors import OutcomeUnknown, Refused
+from coordination.errors import Refused
 from coordination.queue.commands import AttemptLog
 from coordination.queue.tables.logs import EMPTY
 from p2p.cluster.transient import TRANSIENT_ERRORS
 from p2p.filestore.node_files import NodeFiles
 from p2p.filestore.store import Missing
-from p2p.raft.driver import Overloaded
 from p2p.runner.client import AttemptReport
 from p2p.system.tasks import wait_for_event
+from p2p.worker.agent.dispatcher_client import NO_ANSWER
 from p2p.worker.agent.logs.empty_logs import EmptyLogs
 from p2p.worker.agent.logs.pending_logs import LogSource, PendingLogs
 from p2p.worker.allocations import Allocations
@@ -284,7 +284,7 @@ class JobLogs:
         while True:
             try:
                 return await self._record(self._allocations.node, root, items)
-            except (Refused, OutcomeUnknown, Overloaded) as error:
+            except NO_ANSWER as error:
                 if isinstance(error, Refused) and error.status not in _NOT_NOW:
                     raise
             await asyncio.sleep(LEADER_RETRY_SECONDS)

@@ -14,16 +14,17 @@ import stat
 import sys
 import time
 from collections.abc import Iterator, Set
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
 import msgpack
 
-from p2p.system.portable import READ_NO_FOLLOW
 from p2p.transfer.sending.choose import NEVER_SENT
 from p2p.worker.folder_layout import JUPYTER
 from p2p.worker.folder_scan import ENVIRONMENT_MARKS, NODE_MARKS, UNKNOWN, Stamp, read_manifest, walk
 from p2p.worker.local_job import LocalJob
+from p2p.worker.reports.small_files import opened
 
 MANIFEST = "work.manifest"
 TICK_SECONDS, MAX_TICK_WAITS = 0.001, 20  # the kernel's clock for file times advances at least every 10 ms
@@ -138,13 +139,7 @@ def _normal(path: bytes) -> bytes:
 
 
 def _is_core_dump(work: Path, path: bytes) -> bool:
-    if not _CORE_NAME.fullmatch(path.rpartition(b"/")[2]):
-        return False
-    try:
-        handle = os.open(work / os.fsdecode(path), READ_NO_FOLLOW)
-        try:
-            return _ELF_CORE.match(os.read(handle, 18)) is not None
-        finally:
-            os.close(handle)
-    except OSError:
-        return False
+    if _CORE_NAME.fullmatch(path.rpartition(b"/")[2]):
+        with suppress(OSError), opened(work / os.fsdecode(path)) as handle:
+            return handle is not None and _ELF_CORE.match(os.read(handle, 18)) is not None
+    return False

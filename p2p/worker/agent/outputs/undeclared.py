@@ -76,33 +76,28 @@ class UndeclaredFiles:
     def collect(self, job: LocalJob) -> Collected:
         """The outputs of a finished attempt that has no others. Raises BadTree."""
         with acting(job.user):
-            return self._collect(job)
-
-    def _collect(self, job: LocalJob) -> Collected:
-        found = list(changes(job)) if may_fall_back(job) else []
-        if all(change.is_link for change in found):
-            return Collected(None, self._strays(job))
-        base, found = _relative(job, found)
-        kept, left = _within(found, self.limit_bytes)
-        scanned = scan(base, [change.path for change in kept], lenient=True)
-        warnings = _skipped_warnings(scanned, kept)
-        if left:
-            protect(job.folder)
-            reason = f"exceeded the limit for undeclared files ({self.limit_bytes >> 20:,} MiB, {MAX_ENTRIES:,} files)"
-            warnings.insert(0, f"{SOME_OUTPUTS_DROPPED}{_summary(left)} {reason}. {self._advice(job, base, left)}")
-        return Collected(scanned if scanned.tree.entries else None, [*warnings, *self._strays(job)])
+            found = list(changes(job)) if may_fall_back(job) else []
+            if all(change.is_link for change in found):
+                return Collected(None, self._strays(job))
+            base, found = _relative(job, found)
+            kept, left = _within(found, self.limit_bytes)
+            scanned = scan(base, [change.path for change in kept], lenient=True)
+            warnings = _skipped_warnings(scanned, kept)
+            if left:
+                protect(job.folder)
+                limit = f"{self.limit_bytes >> 20:,} MiB, {MAX_ENTRIES:,} files"
+                reason = f"exceeded the limit for undeclared files ({limit})"
+                warnings.insert(0, f"{SOME_OUTPUTS_DROPPED}{_summary(left)} {reason}. {self._advice(job, base, left)}")
+            return Collected(scanned if scanned.tree.entries else None, [*warnings, *self._strays(job)])
 
     def left_behind(self, job: LocalJob) -> list[str]:
         """The warnings for a finished attempt that has other outputs, so that its undeclared files are not kept."""
         with acting(job.user):
-            return self._left_behind(job)
-
-    def _left_behind(self, job: LocalJob) -> list[str]:
-        base, found = _relative(job, list(changes(job)))
-        if not _matters(found):
-            return self._strays(job)
-        warning = f"{FILES_NOT_KEPT}{_summary(found)}, outside the job's outputs. {self._advice(job, base, found)}"
-        return [warning, *self._strays(job)]
+            base, found = _relative(job, list(changes(job)))
+            if not _matters(found):
+                return self._strays(job)
+            warning = f"{FILES_NOT_KEPT}{_summary(found)}, outside the job's outputs. {self._advice(job, base, found)}"
+            return [warning, *self._strays(job)]
 
     def _strays(self, job: LocalJob) -> list[str]:
         found = list(strays(job))

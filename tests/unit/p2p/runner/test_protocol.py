@@ -7,7 +7,7 @@ import asyncio
 import msgpack
 import pytest
 
-from p2p.runner.address import SocketAddress
+from p2p.runner.address import connect_to
 from p2p.runner.protocol import (
     MAX_FRAME_BYTES,
     PROTOCOL,
@@ -124,7 +124,7 @@ HELLO = pack("hello", protocol=PROTOCOL)
     ids=lambda value: value if isinstance(value, str) else "",
 )
 async def test_invalid_message_closes_only_its_connection(running, sent, words):
-    reader, writer = await asyncio.open_unix_connection(sock=SocketAddress(running.directory).connect())
+    reader, writer = await asyncio.open_unix_connection(sock=connect_to(running.directory))
     writer.write(sent)
     async with asyncio.timeout(HUNG):
         *_, last = FrameReader().feed(await reader.read())
@@ -142,7 +142,7 @@ async def test_protocol_mismatch_is_reported_to_the_client(running, monkeypatch)
 
 
 async def test_stalled_partial_frame_does_not_block_other_clients(running):
-    _, writer = await asyncio.open_unix_connection(sock=SocketAddress(running.directory).connect())
+    _, writer = await asyncio.open_unix_connection(sock=connect_to(running.directory))
     writer.write(b"\0\0")
     await writer.drain()
     assert (await running.run("job", "true")).exit_code == 0

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from p2p.runner import client
-from p2p.runner.address import SocketAddress
+from p2p.runner.address import connect_to
 from p2p.runner.environment import Environment
 from p2p.runner.protocol import PROTOCOL, AttemptReport, FrameReader, ProtocolError, StartSpec, pack, specs_from_wire
 from tests.support.patience import HUNG
@@ -90,7 +90,7 @@ async def test_program_is_looked_up_in_the_path_of_its_row(running, tmp_path: Pa
 @pytest.mark.parametrize(("hello", "shape"), [({}, dict), ({"rows": True}, list)])
 async def test_only_a_client_that_requests_rows_gets_them(running, hello: dict[str, bool], shape: type) -> None:
     await running.run("job", "true")
-    reader, writer = await asyncio.open_unix_connection(sock=SocketAddress(running.directory).connect())
+    reader, writer = await asyncio.open_unix_connection(sock=connect_to(running.directory))
     writer.write(pack("hello", protocol=PROTOCOL, **hello))
     writer.write_eof()
     async with asyncio.timeout(HUNG):

@@ -80,8 +80,8 @@ class Attempt:
             self.mapped = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
 
     def snapshot(self, path):
-        os.read(handle := open_quietly(bytes(self.out / path)), 10)
-        os.close(handle)
+        with open_quietly(bytes(self.out / path)) as handle:
+            os.read(handle, 10)
 
     def restart(self):
         self.checks.forget([self.job.key])

@@ -48,7 +48,7 @@ class Attempt:
         self.snapshots = []
         self._program, self._resumes_at, self._look_at, self._due_at = iter(()), self.now, self.now + 1, self.now
 
-    # -- as `Writers` --------------------------------------------------------------------------------------------------
+    # -- as `JobWriters` -----------------------------------------------------------------------------------------------
 
     def open_files(self, places):
         return {b"declared/out/" + name.encode(): False for name in self.opened}
