@@ -21,7 +21,7 @@ SYSTEM_FOLDERS = tuple(
     ROOT / "tests" / name
     for name in (
         *("browser", "cluster", "kubernetes", "lab", "runbook", "slurm"),
-        *("unit/p2p/deploy", "unit/p2p/runner", "unit/p2p/worker/environments"),  # processes, fleets and installers
+        *("unit/p2p/deploy", "unit/p2p/runner", "unit/p2p/features/environments"),  # processes, fleets and installers
     )
 )
 QUICK, SYSTEM = "quick", "system"

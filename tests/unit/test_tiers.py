@@ -13,7 +13,7 @@ import yaml
 from tests.support.ports import BLOCK, free_port
 from tests.support.repository import ROOT
 from tests.support.sources.ci_tests import runs_in_ci
-from tests.tiers import PARTS
+from tests.tiers import PARTS, SYSTEM_FOLDERS
 
 PAGE = ROOT / "docs/testing.md"
 TESTS = {
@@ -52,6 +52,10 @@ def test_arguments_select_their_tier(tmp_path, arguments, selected):
 def test_nightly_workflow_runs_every_part():
     workflow = yaml.safe_load((ROOT / ".github/workflows/nightly.yml").read_text())
     assert workflow["jobs"]["campaigns"]["strategy"]["matrix"]["part"] == list(PARTS)
+
+
+def test_system_folders_exist():
+    assert [folder for folder in SYSTEM_FOLDERS if not folder.is_dir()] == []
 
 
 def test_every_promise_names_a_test_that_ci_runs():

@@ -20,6 +20,8 @@ from p2p.worker.resources import detect
 from tests.support.nodes import ROOT
 from tests.support.patience import HUNG
 
+pytestmark = pytest.mark.system
+
 
 def wheel(version="1"):
     packed = io.BytesIO()
