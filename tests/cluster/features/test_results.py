@@ -83,7 +83,7 @@ def test_fetch_best_warns_of_unfinished_runs_or_waits_for_them(
     said = p2pctl("fetch", "--best", "val", sweep, late, "./best", via=node, cwd=tmp_path)
     assert (said.code, "1 of 4 runs has not finished" in said.err) == (0, True)
     p2pctl("fetch", "--best", "val", late, via=node).refused(REFUSED, "no completed run", "--watch")
-    read = fetch.record_of
+    read = fetch.get_record
 
     def cancel_after_reading(ask, id):
         record = read(ask, id)
@@ -91,7 +91,7 @@ def test_fetch_best_warns_of_unfinished_runs_or_waits_for_them(
             node.request("POST", f"/jobs/{late}/cancel", {})
         return record
 
-    monkeypatch.setattr(fetch, "record_of", cancel_after_reading)
+    monkeypatch.setattr(fetch, "get_record", cancel_after_reading)
     monkeypatch.setattr(fetch, "LOOK_SECONDS", 0)
     said = p2pctl("fetch", "--best", "val", "--watch", sweep, late, "./best", via=node, cwd=tmp_path)
     assert (said.code, said.err) == (0, "")
