@@ -13,7 +13,6 @@ from p2p.access.removal import Removals
 from p2p.access.rotation import Rotation
 from p2p.filestore.backup.archive import Archive
 from p2p.loops.access import AccessSyncLoop, LockOutLoop
-from p2p.loops.alert_watch import AlertWatchLoop
 from p2p.loops.archive import ArchiveLoop, LeaderCheck
 from p2p.loops.audit_log import AuditLogLoop
 from p2p.loops.departure import DepartureLoop
@@ -21,7 +20,6 @@ from p2p.loops.file_alerts import FileAlertsLoop
 from p2p.loops.file_copies import FileCopiesLoop
 from p2p.loops.file_keeper import FileKeeperLoop
 from p2p.loops.file_report import FileReportLoop
-from p2p.loops.health_monitor import HealthMonitorLoop
 from p2p.loops.job_reaper import JobReaperConfig, JobReaperLoop
 from p2p.loops.node_history import NodeHistoryLoop
 from p2p.loops.queue_maintenance import QueueMaintenanceLoop
@@ -30,10 +28,12 @@ from p2p.loops.scheduler import SchedulerLoop
 from p2p.loops.spot_notices import SpotNoticeLoop
 from p2p.loops.tls_watch import TlsWatchLoop
 from p2p.loops.token_watch import TokenWatchLoop
+from p2p.monitoring.alerting.alert_watch import AlertWatchLoop
 from p2p.monitoring.alerting.detectors.dead_nodes import DeadNodeProbe, DeadNodes
 from p2p.monitoring.alerting.detectors.no_leader import no_leader_text
 from p2p.monitoring.alerting.detectors.odd_nodes import OddNodes
 from p2p.monitoring.alerting.detectors.repair_lines import RepairLines
+from p2p.monitoring.alerting.health_monitor import HealthMonitorLoop
 from p2p.node.parts import NodeParts, log
 from p2p.raft.recovery import state_path
 from p2p.worker import job_environment

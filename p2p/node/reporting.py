@@ -8,7 +8,7 @@ from collections.abc import Sequence
 
 from coordination.event_log import EventLog
 from coordination.jobs.records import JobRecord
-from p2p.loops import alert_watch
+from p2p.monitoring.alerting import alert_watch
 from p2p.monitoring.alerting.delivery.notifier import AlertNotifier
 from p2p.monitoring.prometheus.parts import Parts
 from p2p.monitoring.status.node_status import NodeStatus

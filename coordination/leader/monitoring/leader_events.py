@@ -1,7 +1,7 @@
 """Replicates the leader's events that are not in the journal, which are those with a `leader` field.
 
 Stalled attempts and changes of the cluster's alerts are not journaled, so every other node with a copy of the queue
-long-polls the leader for them (`p2p.loops.alert_watch`). Each response also has all active alerts
+long-polls the leader for them (`p2p.monitoring.alerting.alert_watch`). Each response also has all active alerts
 (docs/decisions/0023). The node publishes the new events on its own bus. It retains the newest events of any leader, so
 that a new leader can pass on those of its predecessor and no event is published twice.
 

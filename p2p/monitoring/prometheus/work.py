@@ -8,9 +8,9 @@ from coordination.jobs.states import JobState
 from coordination.leader.monitoring import queue_stats
 from coordination.leader.monitoring.queue_stats import BOUNDS_SECONDS
 from coordination.reads.reader import QueueReader
-from p2p.loops.health_monitor import HealthMonitorLoop
 from p2p.loops.job_reaper import JobReaperLoop
 from p2p.loops.worker_pull import WorkerPullLoop
+from p2p.monitoring.alerting.health_monitor import HealthMonitorLoop
 from p2p.monitoring.prometheus.catalogue import FORESEEN_REASONS, LAPSES, OTHER
 from p2p.monitoring.prometheus.parts import Parts, reason_of
 from p2p.monitoring.prometheus.renderer import Renderer

@@ -1,1 +1,2 @@
-"""Detects problems of nodes and writes their alert messages. `p2p.loops.health_monitor` is the main caller."""
+"""Detects problems of nodes and writes their alert messages. `p2p.monitoring.alerting.health_monitor` is the main
+caller."""

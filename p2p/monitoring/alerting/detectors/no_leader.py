@@ -1,4 +1,5 @@
-"""The message of the ``no_leader`` alert, with cause and remedy. `p2p.loops.alert_watch` raises the alert."""
+"""The message of the ``no_leader`` alert, with cause and remedy. `p2p.monitoring.alerting.alert_watch` raises the
+alert."""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ from coordination.operations import Operations
 from coordination.scheduling.candidates import Candidates
 from coordination.scheduling.safety_net import OVERDUE_MS, REPORTED_MS
 from coordination.scheduling.shelves import Shelf
-from p2p.loops.health_monitor import HealthMonitorLoop
+from p2p.monitoring.alerting.health_monitor import HealthMonitorLoop
 from tests.unit.coordination.leader.placing.test_rounds import Workers
 from tests.unit.coordination.leader.test_new_leader import leading
 from tests.unit.coordination.scheduling.test_planner import GPU, WHOLE, PlannedCluster
