@@ -84,9 +84,10 @@ def _of_checkout() -> tuple[str, dict[str, bytes]]:
 
 def _of_installation(site_packages: Path) -> tuple[str, dict[str, bytes]]:
     found = list(site_packages.glob(f"{DISTRIBUTION}-*.dist-info"))
-    if len(found) != 1:
-        raise OSError(f"expected one {DISTRIBUTION}-*.dist-info in {site_packages}, found {len(found)}")
-    info, rows = found[0].name, csv.reader((found[0] / "RECORD").read_text(encoding="utf-8").splitlines())
+    if not found:
+        raise OSError(f"there is no {DISTRIBUTION}-*.dist-info in {site_packages}")
+    newest = max(found, key=lambda folder: folder.stat().st_mtime)  # `pip install --target` leaves the earlier ones
+    info, rows = newest.name, csv.reader((newest / "RECORD").read_text(encoding="utf-8").splitlines())
     names = (row[0] for row in rows if row and _came_from_wheel(PurePosixPath(row[0]), info))
     return info, {name: (site_packages / name).read_bytes() for name in names}
 

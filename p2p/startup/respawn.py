@@ -95,10 +95,8 @@ class Supervisor:
         return self.wait_for(node)
 
     def _open_log(self) -> contextlib.AbstractContextManager[IO[str] | None]:
-        if self._log is None:
-            return contextlib.nullcontext()
-        self._log.parent.mkdir(parents=True, exist_ok=True)
-        return self._log.open("a", encoding="utf-8")
+        """Fails if the log's folder is gone, so that a node whose folders were deleted does not return empty."""
+        return contextlib.nullcontext() if self._log is None else self._log.open("a", encoding="utf-8")
 
 
 def rotate(log: Path, copies: Path, kept: int) -> None:
@@ -188,6 +186,10 @@ class Keeper(Supervisor):
         self._ends += 1
         self._record_ends()
         super().pause(how, exits)
+
+    def _open_log(self) -> contextlib.AbstractContextManager[IO[str] | None]:
+        self._node_log.parent.mkdir(parents=True, exist_ok=True)
+        return super()._open_log()
 
     def _record_ends(self) -> None:
         """Records the number of exits, so that `wait_ready` can detect a crash loop."""

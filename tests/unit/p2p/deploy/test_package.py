@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import zipfile
 from pathlib import Path
 
@@ -130,3 +131,9 @@ def test_incomplete_installation_is_not_shipped(site_packages: Path, missing: st
     (site_packages / missing).unlink()
     with pytest.raises(Failed, match=Path(missing).name):
         package.find(None)
+
+
+def test_leftover_of_an_earlier_installation_is_ignored(site_packages: Path) -> None:
+    (leftover := site_packages / "p2p_orchestrator-9.dist-info").mkdir()
+    os.utime(leftover, (0, 0))
+    assert wheels.running().file_name == "p2p_orchestrator-1.2.3-py3-none-any.whl"

@@ -37,3 +37,10 @@ def test_supervisor_gives_up_after_the_most_crashes_in_a_row(crash, code, monkey
     rule = respawn.Rule(pause_seconds=lambda exits: exits - 1, max_exits=3)
     lives = [(1, crash), (1, crash), (60, crash), (1, crash), (1, crash)]
     assert supervise(rule, lives, monkeypatch) == (code, [0, 1, 0, 1])
+
+
+def test_node_whose_folders_were_deleted_is_not_started_again(tmp_path):
+    command = ["touch", str(tmp_path / "started")]
+    with pytest.raises(FileNotFoundError):
+        respawn.Supervisor("test", command, respawn.Rule(), tmp_path / "logs/p2p.log", None).keep_running()
+    assert list(tmp_path.iterdir()) == []
