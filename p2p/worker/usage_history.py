@@ -30,7 +30,7 @@ class Sample(NamedTuple):
     at: float
     cpu_percent: float | None
     memory_mb: int
-    memory_used_mb: int | None
+    memory_used_mb: int
     disk_free_mb: int | None
     running_jobs: int
     gpus: Mapping[str, GpuUse]  # by uuid
@@ -53,7 +53,7 @@ class NodeHistory(TypedDict):
     interval_seconds: float
     at: Annotated[list[float], says("time of each sample in unix seconds, oldest first")]
     cpu_percent: list[float | None]
-    memory_used_mb: list[int | None]
+    memory_used_mb: list[int]
     memory_mb: int | None
     disk_free_mb: list[int | None]
     running_jobs: list[int]
