@@ -55,6 +55,14 @@ def submit(cluster, folder, name, runs):
     )
 
 
+def completes_on_all_nodes(cluster, job):
+    """The crashes of this test can make a node look faulty, and the leader then cordons it."""
+    record = up(cluster).job(job)
+    if cordoned := re.search(r"node (\w+), which is cordoned", record.get("why_pending") or ""):
+        up(cluster).request("POST", f"/nodes/{cordoned[1]}/uncordon", {})
+    return record["state"] == "completed"
+
+
 def interrupt(cluster, fault, jobs, gates, number):
     """Applies a fault once every job has paused at its gate, and then lets them continue."""
     wait_until(lambda: all(one.file(number, "reached").exists() for one in gates))
@@ -64,7 +72,7 @@ def interrupt(cluster, fault, jobs, gates, number):
             assert p2pctl("release", job, via=up(cluster)).code == DONE
     elif fault == "preemption":
         urgent = up(cluster).submit(command=["true"], requires={"cpus": 4}, nodes=3, priority=90)
-        up(cluster).wait_for(urgent, "completed")
+        wait_until(lambda: completes_on_all_nodes(cluster, urgent))
     elif fault != "crash":
         doomed = cluster.leader() if fault == "lost leader" else cluster.followers()[0]
         here = [job for job in jobs if up(cluster).job(job)["worker"] == doomed.node_id]
