@@ -1,6 +1,6 @@
 """The leader's dispatcher: its parts, the start and end of a term, and the events of the queue.
 
-Callers use the parts directly, as in ``dispatcher.submitter.submit``. What the parts share is in `core`.
+Callers use the parts directly, as in ``dispatcher.submitter.submit``. `core` has their shared state.
 
 All state beyond the queue is in memory only. `begin_term` gives every attempt in progress a full lease, and `end_term`
 discards everything. On a follower, every call that would propose or place fails with 503 and has no effect.

@@ -1,4 +1,4 @@
-"""Reads from other nodes for a request that any node serves: from many of them at once, or from the leader."""
+"""Reads from other nodes for a request that any node serves: from many concurrently, or from the leader."""
 
 from __future__ import annotations
 
