@@ -21,7 +21,9 @@ from config.documents import Unreadable
 from coordination.scheduling.fit import Offer
 from p2p.worker import cgroups
 from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
-from p2p.worker.gpu.nvml import Library, NvmlReader, Recorded
+from p2p.worker.gpu.library import Library
+from p2p.worker.gpu.nvml import NvmlReader
+from p2p.worker.gpu.recordings import Recorded
 
 MIB = 1 << 20
 SHORT_UUID = len("GPU-12345678")

@@ -82,6 +82,8 @@ class Gpu:
     alone: bool = False  # a process that uses it can use no other GPU
     utilization: float | None = None  # percent
     temperature: int | None = None  # degrees Celsius
+    watts: float | None = None  # the power draw; for a MIG instance, that of its whole GPU
+    limit_watts: float | None = None
     uncorrected: int | None = None
     remap_failed: bool = False
     xids: tuple[int, ...] = ()

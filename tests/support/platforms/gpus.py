@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from p2p.worker.gpu.nvml import Library, NvmlReader
+from p2p.worker.gpu.library import Library
+from p2p.worker.gpu.nvml import NvmlReader
 from p2p.worker.gpu.sampler import GpuSampler
 
 

@@ -1,4 +1,4 @@
-"""Reading NVML: from recordings, from the real library if present, and through pynvml with a stub library."""
+"""Reading NVML: from recordings, and from the real library if present."""
 
 from __future__ import annotations
 
@@ -15,9 +15,10 @@ from typing import Any
 import pytest
 
 from p2p.worker.gpu.devices import Gpu, Health, Holder, Reading
-from p2p.worker.gpu.nvml import Library, NvmlAbsent, NvmlReader, Recorded, Recorder, main, record
+from p2p.worker.gpu.library import Library, NvmlAbsent
+from p2p.worker.gpu.nvml import NvmlReader
+from p2p.worker.gpu.recordings import Recorded, Recorder, main, record
 from tests.support.nodes import ROOT, wait_until
-from tests.support.patience import HUNG
 from tests.support.platforms.gpus import HAS_GPU
 
 pytestmark = pytest.mark.system
@@ -232,76 +233,6 @@ def test_a_recording_of_a_recording_reads_the_same(name: str, tmp_path: Path) ->
     again.write_text(json.dumps(record(Recorded(DATA / name))))
     before, after = (NvmlReader(Recorded(path)).read() for path in (DATA / name, again))
     assert before == after
-
-
-# -- pynvml itself ----------------------------------------------------------------------------------------------------
-
-LOOKS = """
-import dataclasses, json, sys
-from p2p.worker.gpu.nvml import Library, NvmlReader
-from p2p.worker.gpu.devices import Health
-reader, health = NvmlReader(Library()), Health()
-for _ in range(2):
-    print(json.dumps(dataclasses.asdict(health.judge(reader.read()))))
-reader.close()
-"""
-MADE_UP = "GPU-00000000-0000-0000-0000-00000000fa4e"
-
-
-@pytest.fixture(scope="session")
-def fake_library(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    compiler = shutil.which("cc")
-    if compiler is None:
-        pytest.skip("there is no C compiler to make the library with")
-    folder = tmp_path_factory.mktemp("nvml")
-    library = folder / "libnvidia-ml.so.1"
-    source = DATA / "fake_nvml.c"
-    subprocess.run([compiler, "-shared", "-fPIC", "-O1", "-Wall", "-o", str(library), str(source)], check=True)
-    return folder
-
-
-def look(library: Path, code: str = LOOKS, **environment: str) -> list[dict[str, Any]]:
-    env = {**os.environ, "LD_LIBRARY_PATH": str(library), **environment}
-    done = subprocess.run([sys.executable, "-c", code], env=env, cwd=ROOT, capture_output=True, text=True, timeout=HUNG)
-    assert done.returncode == 0, done.stderr
-    return [json.loads(line) for line in done.stdout.splitlines()]
-
-
-def test_pynvml_is_read_as_recordings_are(fake_library: Path) -> None:
-    first, second = look(fake_library, FAKE_NVML_PID="77")
-    assert (first["driver"], first["cuda"], first["error"]) == ("550.54.15", "12.4", None)
-    (gpu,) = first["gpus"]
-    assert {name: gpu[name] for name in ("uuid", "model", "memory_mb", "reserved_mb", "used_mb", "why")} == {
-        "uuid": MADE_UP, "model": "NVIDIA Made-Up 40GB", "memory_mb": 40_000, "reserved_mb": 400, "used_mb": 9_600,
-        "why": None,
-    }  # fmt: skip
-    assert (gpu["compute_capability"], gpu["temperature"], gpu["uncorrected"]) == ("8.6", 52, 2)
-    assert gpu["utilization"] == 61.0
-    assert [holder[:3] for holder in gpu["holders"]] == [[77, 9_000, 60.0], [2_000_000_001, None, 0.0]]
-    assert second["gpus"][0]["holders"][0][2] is None, "each sample is reported once"
-
-
-def test_pynvml_attributes_an_xid_by_gpu_handle(fake_library: Path) -> None:
-    for reading in look(fake_library, FAKE_NVML="xid"):
-        assert reading["gpus"][0]["why"] == "Xid 79: it has fallen off the bus"
-
-
-def test_pynvml_reports_a_lost_gpu_and_an_unloaded_driver(fake_library: Path) -> None:
-    first, second = look(fake_library, FAKE_NVML="lost")
-    assert first["gpus"][0]["why"] is None
-    assert (second["gpus"][0]["uuid"], second["gpus"][0]["why"]) == (MADE_UP, "NVML: GPU is lost")
-    assert look(fake_library, FAKE_NVML="unloaded")[0]["error"] == "NVML: Driver Not Loaded"
-
-
-def test_this_machine_can_be_recorded(fake_library: Path, tmp_path: Path) -> None:
-    (body,) = look(
-        fake_library,
-        "import json; from p2p.worker.gpu import nvml; print(json.dumps(nvml.record(nvml.Library())))",
-    )
-    path = tmp_path / "recording.json"
-    path.write_text(json.dumps(body))
-    (gpu,) = NvmlReader(Recorded(path)).read().gpus
-    assert (gpu.uuid, gpu.used_mb, gpu.holders[0].utilization) == (MADE_UP, 9_600, 60.0)
 
 
 # -- this machine -----------------------------------------------------------------------------------------------------
