@@ -39,6 +39,7 @@ pivot_root . .
 umount --lazy .
 cd /
 hostname --file /etc/hostname
+[ ! -e /etc/ld.so.conf ] || ldconfig -X # so that every program finds the GPU driver's library
 /usr/sbin/sshd -E /var/log/sshd.log
 echo ready
 read -r _ || true # while it waits, bash reaps orphans as init does

@@ -11,7 +11,7 @@ import uuid
 from pathlib import Path
 
 from tests.lab.packages import APPTAINER_PREFIX, CONDA_PREFIX
-from tests.lab.spec import REGISTRY, Spec
+from tests.lab.spec import DRIVER, REGISTRY, Spec
 from tests.support.servers.sshd import keygen
 
 WHEELS = "/srv/wheels"
@@ -99,8 +99,10 @@ def _files(spec: Spec, authorized_key: str) -> dict[str, str]:
         f"{spec.home}/.ssh/authorized_keys": authorized_key,
     }
     if spec.gpus:  # /local is mounted at /usr/local
-        lines = [f"echo 'GPU {index}: {gpu['model']}'\n" for index, gpu in enumerate(spec.gpus)]
+        lines = [f"echo 'GPU {index}: {gpu.model}'\n" for index, gpu in enumerate(spec.gpus)]
         files["/local/bin/nvidia-smi"] = "#!/bin/sh\n" + "".join(lines)
+        files["/local/bin/use-gpu"] = f'#!/bin/sh\nexec {DRIVER}/use-gpu "$@"\n'
+        files["/etc/ld.so.conf"] = f"{DRIVER}\n"
     return files | _engine_files(spec)
 
 

@@ -34,6 +34,7 @@ PROGRAMS = {
     "/usr/bin/curl": "curl",
     "/usr/bin/git": "git",
     "mkfs.ext4": "e2fsprogs",
+    "gcc": "gcc libc6-dev",
     "nft": "nftables",
     "/usr/bin/podman": "podman",
     "runc": "runc",
@@ -142,7 +143,7 @@ class Lab:
             f"printf 'Host {spec.name}\\n HostName {spec.address}\\n Port {spec.ssh_port}\\n User {spec.user}\\n'"
             " >> .ssh/config"
         )
-        resources = {"cpus": 4, "memory_mb": 8_000, "gpus": [dict(gpu) for gpu in spec.gpus]}
+        resources = {"cpus": 4, "memory_mb": 8_000, **({} if spec.gpus else {"gpus": []})}
         login = {"address": spec.address, "port": spec.ssh_port, "user": spec.user}
         if self._python and not spec.conda:
             entry |= {"python": self._python, "reuse_packages": True}

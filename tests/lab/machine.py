@@ -16,9 +16,10 @@ import psutil
 
 from tests.lab import disk, packages
 from tests.lab.network import Switch, block_inbound, socket_beside
-from tests.lab.spec import SHARED, Spec
+from tests.lab.spec import DRIVER, SHARED, Spec
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
+from tests.support.platforms.fake_driver import FakeDriver
 
 BOOT = Path(__file__).with_name("boot.sh")
 NAMESPACES = ("--net", "--mount", "--pid", "--uts", "--ipc")
@@ -26,12 +27,16 @@ COMMAND_SECONDS = 16 * HUNG  # only ends a command that hangs
 
 
 class Machine:
-    """A machine is off until `power_on`. Its disk lasts until its folder is deleted."""
+    """A machine is off until `power_on`. Its disk lasts until its folder is deleted.
+
+    `gpus` is its driver, if it has GPUs. The pids that the driver takes are those on the machine.
+    """
 
     def __init__(self, spec: Spec, folder: Path, switch: Switch, authorized_key: str, shared: Path | None) -> None:
         self.spec, self.name, self.address = spec, spec.name, spec.address
         self._switch, self._shared = switch, shared
         self._image = disk.make_image(spec, folder, authorized_key)
+        self.gpus = FakeDriver(folder / "driver", spec.gpus, machine=spec.name) if spec.gpus else None
         self._unshare: subprocess.Popen[bytes] | None = None
         self._init = 0  # the pid of its process 1, outside of its namespace
 
@@ -53,6 +58,9 @@ class Machine:
             mounts += ["ro", packages.conda(), packages.CONDA_PREFIX]
         if self.spec.engine == "apptainer":
             mounts += ["ro", packages.apptainer(), packages.APPTAINER_PREFIX]
+        if self.gpus:
+            self.gpus.reboot()
+            mounts += ["rw", self.gpus.folder, DRIVER]
         if self._shared:
             mounts += ["rw", self._shared, SHARED]
         unshare = subprocess.Popen(
@@ -85,6 +93,11 @@ class Machine:
     def start_node(self) -> None:
         """Start the installed node as a provider's startup script does (docs/how-to/fleet.md)."""
         self.run("setsid python3 -I p2p-fleet/fleet/keeper.py ~/p2p-fleet > /dev/null 2>&1 &")
+
+    def occupy_gpu(self, gpu: int, memory_mb: int = 1_000) -> int:
+        """Start a process outside the queue that computes on the GPU, and return its pid."""
+        pid = int(self.run("setsid sleep infinity > /dev/null 2>&1 & echo $!"))
+        return self.gpus.occupy(gpu, pid, memory_mb)
 
     def disconnect(self) -> None:
         self._switch.set_connected(self.spec, False)

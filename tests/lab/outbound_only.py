@@ -9,7 +9,8 @@ from typing import Self
 
 from tests.lab.lab import Lab, eventually
 from tests.lab.machine import Machine
-from tests.lab.spec import RTX_4090, Spec
+from tests.lab.spec import Spec
+from tests.support.platforms.fake_driver import RTX_4090
 
 HIDDEN = Spec(name="hidden", number=21, gpus=(RTX_4090,))
 

@@ -4,15 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
+
+from tests.support.platforms.fake_driver import A100, H100, RTX_4090, Card
 
 SUBNET = "203.0.113"  # reserved for documentation, so the addresses in the how-to pages work unchanged
 SHARED = "/shared"
-H100, RTX_4090, A100 = (
-    {"model": "NVIDIA H100 80GB HBM3", "memory_mb": 81_559},
-    {"model": "NVIDIA GeForce RTX 4090", "memory_mb": 24_564},
-    {"model": "NVIDIA A100-SXM4-40GB", "memory_mb": 40_960},
-)
+DRIVER = "/opt/nvidia"  # where a machine with GPUs mounts its fake driver
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -23,7 +20,7 @@ class Spec:
     interface: str = "eth0"
     conda: bool = False  # whether conda-forge's Python comes first on PATH, as in PyTorch's container images
     engine: str = ""  # podman or apptainer, for the machine's user
-    gpus: tuple[Mapping[str, Any], ...] = ()
+    gpus: tuple[Card, ...] = ()
     ssh_port: int = 22
     mapped_ports: Mapping[int, int] = field(default_factory=dict)  # outside to inside, as on a rented container
     disk_gb: int = 20

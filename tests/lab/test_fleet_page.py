@@ -11,8 +11,9 @@ from collections.abc import Iterator
 import pytest
 
 from tests.lab.lab import Lab, eventually
-from tests.lab.spec import H100, Spec
+from tests.lab.spec import Spec
 from tests.support.nodes import ROOT
+from tests.support.platforms.fake_driver import H100
 from tests.support.repository import GIT
 from tests.support.sources.documents import Page
 
