@@ -16,6 +16,7 @@ FINAL = "is not retried"  # after the cause, if not even a service is restarted
 STOPPED_EARLY = "stopped_early"  # the cause of an attempt that was stopped by `stop_early`, and completes its job
 STOPPED_EARLY_REASON = "stopped early"  # the start of that job's reason
 SERVICE_EXITED = "service_exited"  # the cause of a service's attempt that exited with code 0
+GPU_FAILED = "gpu_failed"  # the cause of an attempt whose GPU has failed, or could not be opened
 IDLE = "idle"  # the cause with which an unused interactive job is stopped
 _BROKEN_DEPENDENCY = re.compile(r"dependency (\S+) (failed|cancelled)$")
 
@@ -29,6 +30,7 @@ CAUSES = {
     "memory_limit": "it exceeded its memory limit",
     "out_of_memory": "its machine ran out of memory",
     "gpu_memory": "its GPU had too little free memory",
+    GPU_FAILED: "its GPU failed",
     "spawn_failed": "its process could not be started",
     "runner_lost": "its runner was lost",
     "runner_stopped": "its runner was stopped",

@@ -63,7 +63,7 @@ class Results:
         refusals: list[Refused | None] = []
         for some in entry_slices(items, TOGETHER * MOST_ENDS):
             now = self._clock.now_ms()
-            finish = partial(c.Finish, now, inherits=True, gang_warnings=True, late_outputs=True)
+            finish = partial(c.Finish, now, inherits=True, gang_warnings=True, late_outputs=True, gpu_faults=True)
             parts = [finish(part) for part in entry_slices(some, MOST_ENDS)]
             for part, sent in zip(parts, await self._leader.send_together(parts), strict=True):
                 results: list[Refused | None] = await self._leader.proposals.answer(sent)

@@ -39,8 +39,9 @@ NOTIFICATIONS = 12  # `SettleNotifications`
 POOLS = 15  # no new entry, but a leader of a lower level would not release the machines of pools
 EMPTY_LOGS = 16  # `KeepLogs` without a tree
 RESUMING = 17  # what is recorded about resumed attempts
+GPU_FAULTS = 18  # `Finish.gpu_faults`
 # The level of this build. The first release has 1. A new command field or a new feature takes the next number.
-LEVEL = max(RESUMING, *(feature.level for feature in FEATURES.values()))
+LEVEL = max(GPU_FAULTS, *(feature.level for feature in FEATURES.values()))
 LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level that reads it
     "Submit": {"ask": 2, "bounded": BOUNDED, "lists": BOUNDED, "asked_ms": 3, "at_once": IN_PARTS},
     "Release": {"ask": 2, "asked_ms": 3, "skip_invalid": 5},
@@ -51,7 +52,7 @@ LATER: dict[str, dict[str, int]] = {  # command or item -> field -> the level th
     "Begin": {"back": 2, "claims": UNCONFIRMED},
     "Lapse": {"may_return": 2, "may_have_started": UNCONFIRMED},
     "Began": {"checkpoint": 2, "saved": FILES},
-    "Finish": {"inherits": 2, "gang_warnings": 7, "late_outputs": SNAPSHOTS},
+    "Finish": {"inherits": 2, "gang_warnings": 7, "late_outputs": SNAPSHOTS, "gpu_faults": GPU_FAULTS},
     "PutFiles": {"user": TEAMS, "only_own": TEAMS},
     "DropFiles": {"user": TEAMS, "only_own": TEAMS},
     "ReachRungs": {"is_guessed": RESUMING, "trend": RESUMING},
@@ -297,6 +298,9 @@ class Finish:
 
     `late_outputs` publishes the outputs of a cancelled attempt and of all members of a failed gang, although their
     results are rejected. It also publishes those of a preempted attempt.
+
+    `gpu_faults` retries a job whose GPU has failed without a backoff, and without avoiding the node. An attempt that
+    had not started does not count.
     """
 
     at_ms: int
@@ -304,6 +308,7 @@ class Finish:
     inherits: bool = False
     gang_warnings: bool = False
     late_outputs: bool = False
+    gpu_faults: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -1057,7 +1057,8 @@ class QueueState:
             self._run(self._q["leave_checkpoint"], (item.checkpoint, row.seq))
         if not item.ok and item.saved is not None and rank <= 0:
             self._files.save(row.seq, item.attempt, item.saved, self.now_ms)
-        if not item.ok and item.cause in c.UNSPENT:
+        is_blameless = command.gpu_faults and item.cause == causes.GPU_FAILED
+        if not item.ok and (item.cause in c.UNSPENT or (is_blameless and row.state == S.CLAIMED)):
             self._release(row, item.cause)
             if command.late_outputs and item.outputs is not None:
                 self._publish_with_warnings(row, item, rank if rank >= 0 else None)
@@ -1103,6 +1104,7 @@ class QueueState:
                 worker=item.worker,
                 gpu_memory_mb=item.gpu_memory_mb,
                 is_final=item.is_final,
+                is_blameless=is_blameless,
             )
         return None
 
@@ -1169,10 +1171,11 @@ class QueueState:
         worker: str,
         gpu_memory_mb: int = 0,
         is_final: bool = False,
+        is_blameless: bool = False,
     ) -> None:
         """Counts a failed attempt. The job is retried after its backoff if it has attempts left, and fails otherwise.
         `worker` is where the attempt failed, which may be any member of a gang. A service ignores `retryable`, and is
-        restarted unless the failure `is_final`."""
+        restarted unless the failure `is_final`. `is_blameless` means that neither the job nor the node is at fault."""
         hints = _Hints(*cast(Any, self._run(self._q["job_hints"], (row.seq,)).fetchone()))
         if cause == "exit" and is_exit_code_of(hints.no_retry, exit_code):
             retryable, is_final, cause = False, True, causes.marked_final(f"exit: code {exit_code}")
@@ -1186,11 +1189,13 @@ class QueueState:
         wait = None
         if row.is_service and not is_final:
             ran_ms = self._ran(row).get("ran_ms", 0)
-            failures, wait = retry.restart_of(row.id, row.backoff_ms, row.failures, cause, ran_ms)
+            restart = retry.restart_of(row.id, row.backoff_ms, row.failures, cause, ran_ms)
+            failures, wait = (min(restart.failures, row.failures), 0) if is_blameless else restart
         elif retryable and failures < row.max_attempts:
-            wait = retry.backoff_ms(row.backoff_ms, failures, row.id)
+            wait = 0 if is_blameless else retry.backoff_ms(row.backoff_ms, failures, row.id)
         if wait is not None:
-            row = self._hint(row, hints, worker, gpu_memory_mb if cause == "cuda_oom" else 0)
+            if not is_blameless:
+                row = self._hint(row, hints, worker, gpu_memory_mb if cause == "cuda_oom" else 0)
             self._requeue(row, wait=wait, failures=failures, error=error, exit_code=exit_code, reason=f"{RETRY}{cause}")
             self._tell(E.WORK_RETRIED, row.id, row.kind, **fields, backoff_seconds=wait / 1000)
             self._minutes[(self.now_ms // 60_000, row.kind, "retried")] += 1

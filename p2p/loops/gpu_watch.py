@@ -1,4 +1,5 @@
-"""Raises alerts for unhealthy GPUs, enforces GPU memory limits and kills processes that finished jobs left on a GPU.
+"""Raises alerts for unhealthy GPUs, kills the attempts on failed ones, enforces GPU memory limits, and kills processes
+that finished jobs left on a GPU.
 
 This loop acts on the readings of `p2p.worker.gpu.sampler`. It signals only processes that carry the mark of a finished
 attempt of this node.
@@ -14,6 +15,7 @@ from typing import Literal
 
 from coordination.alert_catalogue import GPU_ERROR, GPU_EXCESS, GPU_LEFTOVERS, GPU_UNHEALTHY, AlertName
 from coordination.alerts import AlertBook
+from coordination.causes import GPU_FAILED
 from coordination.wording import few
 from p2p.loops.base import Loop
 from p2p.loops.worker_pull import WorkerPullLoop
@@ -59,8 +61,21 @@ class GpuWatchLoop(Loop):
         left = self._leftovers(reading)
         breaches = _unhealthy(reading) | _excessive(found) | _left(left)
         self._alerts.reconcile(GPU_ERROR.source, breaches, self._now_ms())
+        await self._release_jobs(reading)
         await self._apply_policy(found)
         await self._end(left)
+
+    async def _release_jobs(self, reading: Reading) -> None:
+        """There is no grace period, because a program would save garbage in it. An interactive job cannot continue
+        elsewhere, so its user decides when it stops."""
+        for job in list(self._worker.allocations.jobs.values()) if reading.faults else ():
+            fault = reading.fault_of(job.gpus)
+            if fault is None or not fault.is_fatal or job.ended or (job.spec.interactive and job.started_ms):
+                continue
+            if job.gpu_use.fault is None:
+                log.warning("killing job %s, attempt %d: %s", *job.key, fault.message)
+                job.gpu_use.fault = fault
+            await self._worker.kill_attempt(job, GPU_FAILED, fault.message)
 
     async def _apply_policy(self, found: list[Excess]) -> None:
         if self._policy != "kill":

@@ -19,6 +19,7 @@ from typing import Any, TypeVar
 from tenacity import AsyncRetrying, retry_if_exception_type, wait_random_exponential
 
 from config.settings import WorkerSettings
+from coordination.causes import GPU_FAILED
 from coordination.errors import Refused
 from coordination.leader.leases import Notice
 from p2p.loops.base import Loop
@@ -31,6 +32,7 @@ from p2p.worker.agent.capacity import CapacityReporter, Site
 from p2p.worker.agent.checkpoints import Checkpoints
 from p2p.worker.agent.dispatcher_client import NO_ANSWER, DispatcherClient
 from p2p.worker.agent.gang_ports import GangPorts
+from p2p.worker.agent.gpu_faults import GpuFaults, with_cause
 from p2p.worker.agent.heartbeats import Heartbeats
 from p2p.worker.agent.job_files import JobFiles
 from p2p.worker.agent.job_secrets import JobSecrets
@@ -100,6 +102,7 @@ class WorkerPullLoop(Loop):
         self._ports = GangPorts()
         self._capacity = CapacityReporter(dispatcher, allocations, self._ports, site)
         self.files, self._logs = files, logs
+        self.gpu_faults = files.snapshots.gpu_faults if files is not None else GpuFaults()
         self._secrets = JobSecrets(allocations.node, dispatcher, self.runner, self._until_answered)
         if files is not None:
             files.fetch_secrets = self._secrets.fetch
@@ -112,7 +115,6 @@ class WorkerPullLoop(Loop):
         self._lost = asyncio.Event()
         # Whether the runner is connected and the leader knows its attempts, which are then all attempts of this node.
         self._synced = False
-        self.on_gpus_freed: Callable[[], None] = lambda: None  # called when a job with GPUs has finished
         self._early: dict[Key, AttemptReport] | None = None  # reports that came during `_restore`
         self._stop_jobs_at: float | None = None  # monotonic; set by `leave`
         self._kill_jobs_at = math.inf  # monotonic; no grace period lasts beyond this
@@ -213,6 +215,7 @@ class WorkerPullLoop(Loop):
             ("snapshot", self._take_snapshots),
             ("warn", self._warn_of_unprotected_files),
             ("resumes", self._resumes.run),
+            ("faults", lambda: self.gpu_faults.run(self._on_report)),
             ("report", self._report),
             ("logs", self._store_logs),
             ("tidy", self._prune_folders),
@@ -316,12 +319,14 @@ class WorkerPullLoop(Loop):
                     hook.watch(job)
             if report.state in ("exited", "forgotten"):
                 if job.gpus and not job.ended:
+                    if self.gpu_faults.holds(job, report):
+                        continue
                     job.gpu_use.ended_ms = report.ended_ms or time.time_ns() // 1_000_000
                     self.allocations.gave_back.append(job)
                 job.ended = True
-                self._outbox.add(report)
+                self._outbox.add(with_cause(job, report))
                 if job.gpus:
-                    self.on_gpus_freed()
+                    self.gpu_faults.poke()
         if self.runner.outdated and self._synced and not self.running_jobs():
             self._lost.set()  # stop claiming jobs; the next iteration replaces the runner
         elif self._outbox:
@@ -362,6 +367,19 @@ class WorkerPullLoop(Loop):
                 await self.stop_attempts([Notice(*key, reason)])
             except RunnerError as error:
                 self._failed(error)  # the caller checks again after the reconnect
+
+    async def kill_attempt(self, job: LocalJob, reason: str, error: str) -> None:
+        """Like `end_attempt`, but without SIGTERM, and also for an attempt that is in its grace period."""
+        if self.files is not None and job.needs_preparation and self.files.cancel(job.key):
+            self._end_unstarted(job, reason, error)
+        elif self.runner.connected:
+            if self.files is not None and not job.stop_requested:
+                await self.files.snapshots.before_stop([job])
+            job.stop_requested = True
+            try:
+                await self.runner.kill(job.id, job.attempt, reason=reason, error=error)
+            except RunnerError as problem:
+                self._failed(problem)
 
     # -- pulling -----------------------------------------------------------------------------------------------
 
@@ -414,6 +432,10 @@ class WorkerPullLoop(Loop):
                     self.files.prepare(job, self._on_prepared)
                     self._heartbeats.poke()  # so that `why` shows what it waits for
             jobs = [job for job in jobs if not job.needs_preparation]
+        if forbidden := {job.key: why for job in jobs if job.gpus and (why := self.gpu_faults.forbids_start(job))}:
+            for key, why in forbidden.items():
+                self._end_unstarted(self.allocations.jobs[key], GPU_FAILED, why)
+            jobs = [job for job in jobs if job.key not in forbidden]
         if not jobs:
             return
         for job in jobs:
@@ -462,7 +484,8 @@ class WorkerPullLoop(Loop):
         """Sends checkpoints to the leader, separately from heartbeats so that leases never wait for a disk."""
         while True:
             checkpoints = await asyncio.to_thread(self._checkpoints.due, list(self.allocations.jobs.values()))
-            if checkpoints:
+            trusted = await self.gpu_faults.trusted([each.job for each in checkpoints])
+            if checkpoints := [each for each in checkpoints if each.job.key in trusted]:
                 try:
                     await self._checkpoints.send(checkpoints)
                 except NO_ANSWER as error:

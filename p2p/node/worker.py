@@ -31,6 +31,7 @@ from p2p.worker.agent.logs.job_logs import JobLogs
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.allocations import Allocations
 from p2p.worker.gpu.accounting import identify
+from p2p.worker.gpu.probe import probe
 from p2p.worker.gpu.sampler import GpuSampler
 from p2p.worker.hooks import Hooks
 from p2p.worker.resources import detect
@@ -44,7 +45,13 @@ async def start_gpu_sampler(node: NodeParts) -> None:
     if node.settings.pool is not None:
         resources = replace(resources, labels={**resources.labels, POOL_LABEL: node.settings.pool})
     interval, deadline = work.gpu_sample_seconds, work.gpu_deadline_seconds
-    gpus = GpuSampler(resources.look, identify=identify, interval_seconds=interval, deadline_seconds=deadline)
+    gpus = GpuSampler(
+        resources.look,
+        identify=identify,
+        probe=probe if resources.has_driver else None,
+        interval_seconds=interval,
+        deadline_seconds=deadline,
+    )
     await asyncio.to_thread(gpus.start)
     node.on_stop.append(lambda: asyncio.to_thread(lambda: resources.close() if gpus.stop() else None))
     node.info.resources, node.info.gpus = resources, gpus
@@ -146,4 +153,4 @@ def _add_gpu_watch(node: NodeParts, worker: WorkerPullLoop) -> None:
         with suppress(RuntimeError):  # the event loop is closed once the node has stopped
             loop.call_soon_threadsafe(watch.poke)
 
-    gpus.on_sample, worker.on_gpus_freed = on_sample, gpus.poke
+    gpus.on_sample, worker.gpu_faults.sampler = on_sample, gpus

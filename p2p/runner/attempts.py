@@ -97,6 +97,7 @@ class Attempt:
     ending: str | None = None  # the reason why the runner is stopping it
     ending_error: str | None = None
     killing: bool = False  # the grace period is over
+    is_urgent: bool = False  # its result does not wait for processes that survive SIGKILL
     signal_group: bool = False  # SIGTERM goes to all of its processes together
     main_signalled: bool = False  # the main process has been sent SIGTERM
     signalled: set[int] = field(default_factory=set)  # process groups that have been sent SIGTERM

@@ -126,6 +126,10 @@ class RunnerClient:
         """Sends SIGTERM, and SIGKILL after the grace period. Does nothing for an unknown attempt."""
         await self._linked().send("stop", key=[job, attempt], reason=reason, grace_seconds=grace_seconds)
 
+    async def kill(self, job: str, attempt: int, *, reason: str, error: str) -> None:
+        """See `ProcessSupervisor.kill`. A runner of an earlier release stops the attempt without a grace period."""
+        await self._linked().send("stop", key=[job, attempt], reason=reason, grace_seconds=0, kill=error)
+
     async def ack(self, items: Sequence[Key]) -> None:
         """Acknowledges results. The runner forgets these attempts, but will not start them again."""
         link = self._linked()

@@ -177,6 +177,11 @@ class Daemon:
         if attempt is not None:
             self._supervisor.stop(attempt, reason=reason, grace_seconds=grace_seconds)
 
+    def on_kill(self, key: Key, *, reason: str, error: str) -> None:
+        attempt = self._supervisor.attempts.get(key)
+        if attempt is not None:
+            self._supervisor.kill(attempt, reason=reason, error=error)
+
     def on_ack(self, keys: Iterable[Key]) -> None:
         """Forgets finished attempts. Only a result that has been reported can be acknowledged."""
         known = self._supervisor.attempts

@@ -45,6 +45,7 @@ LOOK_SECONDS = 0.5  # a process that saves its work uses some CPU within that, o
 LEFTOVER_GRACE_SECONDS = 5.0  # for the processes that remain after the main process exits
 CLOCKS_APART_US = 2_000_000  # tolerance for the kernel log's separate clock
 UNKILLABLE_SECONDS = 30.0  # a process may hang in the kernel after SIGKILL; the attempt then finishes without it
+URGENT_SECONDS = 3.0  # the same, for `kill`
 
 
 class ProcessSupervisor:
@@ -240,6 +241,21 @@ class ProcessSupervisor:
         if self._sessions.get(attempt.pid or 0) is attempt:  # false for orphans of an earlier runner
             self._end_within(attempt, grace_seconds)
 
+    def kill(self, attempt: Attempt, *, reason: str, error: str) -> None:
+        """Sends SIGKILL without SIGTERM, and finishes the attempt soon, even if its main process hangs in a driver."""
+        self.reap()  # it may have completed
+        if attempt.is_urgent:
+            return
+        attempt.is_urgent = True
+        if self._sessions.get(attempt.pid or 0) is not attempt or (attempt.reaped and not attempt.strays):
+            self.stop(attempt, reason=reason, grace_seconds=0, error=error)
+            return
+        if attempt.ending is None and not attempt.reaped:
+            attempt.ending, attempt.ending_error = reason, error
+        if attempt.deadline is not None:
+            attempt.deadline.cancel()
+        self._kill(attempt)
+
     def _timed_out(self, attempt: Attempt, timeout_seconds: float) -> None:
         error = f"timeout after {timeout_seconds:g} s"
         self.stop(attempt, reason="timeout", grace_seconds=attempt.grace_seconds, error=error)
@@ -282,17 +298,22 @@ class ProcessSupervisor:
 
     def _kill(self, attempt: Attempt) -> None:
         attempt.killing = True
-        attempt.deadline = self._loop.call_later(UNKILLABLE_SECONDS, self._give_up, attempt)
+        attempt.deadline = self._loop.call_later(_patience(attempt), self._give_up, attempt)
         # Once its parent is dead, a process with its own session and no environment belongs to no known job.
         for stat, _ in process_tree.members(dict.fromkeys(attempt.strays, True)):
             processes.signal_exactly(stat.pid, stat.start, signal.SIGKILL)
         self._signal(attempt)
 
     def _give_up(self, attempt: Attempt) -> None:
-        if not attempt.reaped:
-            self._log(f"{attempt.key}: pid {attempt.pid} still exists {UNKILLABLE_SECONDS:g} s after SIGKILL")
-            return
-        self._log(f"{attempt.key}: gave up on {sorted(attempt.strays)}, which survived SIGKILL")
+        if not attempt.reaped and attempt.pid is not None:
+            self._log(f"{attempt.key}: pid {attempt.pid} still exists {_patience(attempt):g} s after SIGKILL")
+            if not attempt.is_urgent:
+                return
+            del self._main_processes[attempt.pid]
+            self._strays[attempt.pid] = None
+            attempt.reaped, attempt.env, attempt.signal = True, None, signal.SIGKILL.value
+        if attempt.strays:
+            self._log(f"{attempt.key}: gave up on {sorted(attempt.strays)}, which survived SIGKILL")
         self.finish(attempt)
 
     def _signal(self, attempt: Attempt) -> None:
@@ -437,11 +458,13 @@ class ProcessSupervisor:
             name, attempt.container = attempt.container, ""
             if (record := self.containers.read(name)) is not None:
                 attempt.take_outcome(record)
+            if attempt.is_urgent:  # an engine waits for a process that hangs
+                attempt.deadline = self._loop.call_later(URGENT_SECONDS, self.finish, attempt)
             self.containers.remove(name, lambda: self.finish(attempt))
             return
         if attempt.masker is not None:  # this method is called again when its last output is in the logs
             masker, attempt.masker = attempt.masker, None
-            attempt.deadline = self._loop.call_later(UNKILLABLE_SECONDS, self.finish, attempt)
+            attempt.deadline = self._loop.call_later(_patience(attempt), self.finish, attempt)
             masker.finish(lambda: self._loop.call_soon_threadsafe(self.finish, attempt))
             return
         if attempt.logs is not None:
@@ -472,6 +495,10 @@ class ProcessSupervisor:
         if unknown and self._kernel_log is not None and attempt.pid is not None and attempt.spawned_at:
             since_us = int(attempt.spawned_at * 1e6) - CLOCKS_APART_US
             attempt.killed_by = self._kernel_log.who_killed(attempt.command_pid or 0, since_us=since_us)
+
+
+def _patience(attempt: Attempt) -> float:
+    return URGENT_SECONDS if attempt.is_urgent else UNKILLABLE_SECONDS
 
 
 def _next_dead() -> tuple[int, int, resource.struct_rusage] | None:

@@ -15,6 +15,7 @@ from p2p.system.job_user import JobUser
 from p2p.worker import folder_paths, job_environment, overlays
 from p2p.worker.folder_layout import CHECKPOINTS, OUTPUTS
 from p2p.worker.gpu.accounting import CpuWork
+from p2p.worker.gpu.devices import Fault
 from p2p.worker.job_spec import ClaimedSpec, Shape
 
 Key = tuple[str, int]
@@ -55,6 +56,8 @@ class GpuUse:
     given_ms: int | None = None  # None if the attempt was adopted after a restart
     ended_ms: int | None = None
     unattributed_mb: dict[str, int] = field(default_factory=dict)  # see `devices.unattributed_mb`; at the claim
+    fault: Fault | None = None  # of one of its GPUs; see `gpu_faults`
+    is_examined: bool = False  # its GPUs have been read since it exited
 
 
 @dataclass(slots=True)

@@ -91,6 +91,7 @@ class Resources:
     labels: dict[str, str] = field(default_factory=dict)
     look: Callable[[], Reading] = Reading
     close: Callable[[], None] = lambda: None
+    has_driver: bool = False  # its GPUs are neither declared nor replayed
 
     def offer(self, node: str, gpus: Reading) -> Offer:
         return Offer(
@@ -123,7 +124,9 @@ def detect(data_dir: Path, override: Path | None) -> Resources:
         reader = NvmlReader(Library())
     if file.only_gpus == []:
         return found  # NVML may be broken for a process that was given no GPU
-    return replace(found, look=lambda: _only(reader.read(), file.only_gpus), close=reader.close)
+    return replace(
+        found, look=lambda: _only(reader.read(), file.only_gpus), close=reader.close, has_driver=file.fixture is None
+    )
 
 
 def _only(reading: Reading, wanted: list[str] | None) -> Reading:

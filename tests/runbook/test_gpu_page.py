@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from p2p.worker.gpu.devices import FATAL_XIDS
+from p2p.worker.gpu.health import FATAL_XIDS
 from tests.runbook import pages
 from tests.runbook.deployment import Deployment
 from tests.runbook.scenes_gpu import SCENES, SETTINGS

@@ -30,6 +30,7 @@ _FAILURES = {
         ("lease_lapsed", "lease_lost", "machine_restarted", "never_started", "runner_lost", "runner_stopped"),
         "NODE_FAIL",
     ),
+    "gpu_failed": "NODE_FAIL",
 }
 _EXIT_CODES = {"TIMEOUT": (0, 0), "OUT_OF_MEMORY": (0, 125)}
 

@@ -5,9 +5,12 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+import time
 from collections import Counter
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import partial
+from pathlib import Path
 from typing import NamedTuple
 
 from coordination import job_warnings
@@ -21,6 +24,7 @@ from p2p.system.job_user import acting
 from p2p.worker import input_notes
 from p2p.worker.agent import same_path
 from p2p.worker.agent.dispatcher_client import DispatcherClient
+from p2p.worker.agent.gpu_faults import trusted_until
 from p2p.worker.agent.job_files import JobFiles, completed, ran_to_end
 from p2p.worker.agent.job_secrets import SECRET_MISSING, mask_report_files
 from p2p.worker.agent.logs.job_logs import JobLogs, is_long
@@ -215,6 +219,7 @@ def result_of(
             warnings.append(f"{job_warnings.RESULT_DROPPED}{problem}")
         try:
             if not ok:
+                _check_written_before(job.folder / CHECKPOINT_FILE, trusted_until(job, report))
                 checkpoint = read_json(f"{job.directory}/{CHECKPOINT_FILE}", MAX_CHECKPOINT_BYTES, warnings)
         except ValueError as problem:
             warnings.append(f"{job_warnings.CHECKPOINT_DROPPED}{problem}")
@@ -274,6 +279,13 @@ def result_of(
         saved=outcome.saved or None,
         metrics=None if job.rank else metrics.summary(result),
     )
+
+
+def _check_written_before(path: Path, trusted_until: float) -> None:
+    """Raises ValueError."""
+    with suppress(OSError):
+        if path.lstat().st_ctime - time.time() + time.monotonic() > trusted_until:
+            raise ValueError(f"its GPU may have failed before it wrote {path.name}")
 
 
 def _was_terminated(report: AttemptReport) -> bool:

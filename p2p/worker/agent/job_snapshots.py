@@ -30,6 +30,7 @@ from p2p.transfer.download import Unavailable
 from p2p.transfer.durable import delete
 from p2p.worker.agent import resuming, same_path, snapshot_restore
 from p2p.worker.agent.dispatcher_client import NO_ANSWER
+from p2p.worker.agent.gpu_faults import GpuFaults, trusted_until
 from p2p.worker.agent.outputs.session_files import SessionPlaces, SessionWriters
 from p2p.worker.agent.outputs.undeclared import UndeclaredFiles
 from p2p.worker.agent.snapshot_copies import SnapshotCopies
@@ -84,7 +85,7 @@ class JobSnapshots:
         self._leader_clock = 0.0  # seconds that the leader's clock is ahead of this node's
         self.runner_pid: Callable[[], int | None] = lambda: None
         self.undeclared = UndeclaredFiles()  # set by `JobFiles`
-        self.resume_checks = ResumeChecks()
+        self.resume_checks, self.gpu_faults = ResumeChecks(), GpuFaults()
         files.old.is_in_use = self._is_in_use
         delete(files.store.folder / STAGING)
 
@@ -202,9 +203,14 @@ class JobSnapshots:
             if taken is not None:
                 attempt.due_at = taken.at + SLOT_SECONDS - (taken.at + self._leader_clock) % SLOT_SECONDS
                 attempt.copying = self._spawn(self._copy(attempt, taken), attempt.job)
+            elif attempt.job.gpus:
+                self.gpu_faults.note_save(attempt.watcher.saved_at)
             await asyncio.sleep(delay)
 
     async def _copy(self, attempt: _Attempt, taken: Taken) -> None:
+        if not await self.gpu_faults.trusted([attempt.job]):
+            attempt.watcher.is_wanted = True
+            return
         try:
             await attempt.copies.add(taken)
             attempt.copy_problem = ""
@@ -267,6 +273,7 @@ class JobSnapshots:
             was_asked=report.reason in ASKED_FOR,
             was_killed=report.exit_code is None or report.exit_code in (128 + 9, 128 + 15),  # as a shell reports it
             is_unsynced=report.reason == "machine_restarted",
+            trusted_until=trusted_until(job, report),
         )
         ending = COMPLETED if completed else STOPPED if report.reason in STOPPED_FOR else FAILED
         try:

@@ -1,1 +1,1 @@
-"""Reads this node's GPUs (`sampler`, `nvml`), judges their health (`devices`) and tracks their use (`accounting`)."""
+"""Reads this node's GPUs (`sampler`, `nvml`), judges their `health` and tracks their use (`accounting`)."""

@@ -1,6 +1,6 @@
-"""Data types for GPUs, their health, and their free memory. Does no I/O.
+"""Data types for GPUs, their faults, and their free memory. Does no I/O.
 
-A `Reading` describes all GPUs at one moment. `Health` compares readings to decide which GPUs are not offered.
+A `Reading` describes all GPUs at one moment. `health` compares readings to decide which GPUs are not offered.
 """
 
 from __future__ import annotations
@@ -16,29 +16,7 @@ from coordination.scheduling.fit import GpuOffer
 
 K = TypeVar("K", bound=Hashable)
 
-# Errors for which NVIDIA's catalogue (https://docs.nvidia.com/deploy/xid-errors/) may require a GPU reset or a reboot.
-# Others, such as 13, 31 and 45, only require restarting the program, so a buggy job must not disable the GPU.
-FATAL_XIDS: Mapping[int, str] = {
-    46: "the GPU stopped processing",
-    48: "an uncorrectable (double bit) ECC error",
-    62: "its internal micro-controller halted",
-    64: "a broken memory row could not be remapped",
-    74: "an NVLink error",
-    79: "it has fallen off the bus",
-    95: "an uncontained memory error",
-    109: "a context switch timed out",
-    110: "a security fault",
-    119: "its system processor (GSP) does not respond",
-    120: "its system processor (GSP) failed",
-    136: "link training failed",
-    140: "an unrecovered ECC error",
-    143: "it could not be initialised",
-    155: "an NVLink error that its software found",
-    156: "a part of it was retired",
-    158: "a fatal timeout",
-}
-CONTAINED = 94  # a memory error that affects only the program that hit it
-GONE = "NVML does not list it any more: lost off the bus"
+UNIDENTIFIED = "GPU-at-index-"  # and its index: the name of a GPU that has never reported its uuid
 MAX_HOLDERS = 16  # per GPU in a response
 IDLE_BELOW = 5.0  # percent; a GPU below this counts as idle
 
@@ -89,6 +67,7 @@ class Gpu:
     xids: tuple[int, ...] = ()
     holders: tuple[Holder, ...] = ()
     fault: str | None = None  # why it cannot be used, as NVML reports it now
+    fault_code: int = 0  # the nvmlReturn_t of `fault`
     why: str | None = None  # why it is not offered; None: it is healthy
     index: int | None = None  # its number on this machine, in the order of PCI addresses; a MIG instance has none
 
@@ -106,6 +85,15 @@ class Gpu:
         return any(holder.utilization is not None for holder in self.holders)
 
 
+class Fault(NamedTuple):
+    """A fault that may affect the jobs on a GPU. What they computed after `healthy_at` (monotonic) may be garbage."""
+
+    uuids: tuple[str, ...]  # of the GPU and its MIG instances
+    message: str
+    healthy_at: float
+    is_fatal: bool  # no job can continue
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reading:
     """All GPUs of this node at one moment. `error` says why there is no reading, or why it cannot be trusted."""
@@ -116,9 +104,21 @@ class Reading:
     error: str | None = None
     sampled: bool = True  # False: before the first reading
     undivided: tuple[str, ...] = ()  # uuids of GPUs in MIG mode without instances, which are unusable
+    faults: tuple[Fault, ...] = ()  # fatal or recent
+    unusable: str | None = None  # why new processes cannot use the GPUs, although running ones can
 
     def by_uuid(self, uuid: str) -> Gpu | None:
         return next((gpu for gpu in self.gpus if gpu.uuid == uuid), None)
+
+    def fault_of(self, uuids: tuple[str, ...]) -> Fault | None:
+        """The worst fault of these GPUs. One that was lost before this node started is listed without its uuid."""
+        found = (
+            fault
+            for fault in self.faults
+            for uuid in uuids
+            if uuid in fault.uuids or (fault.uuids[0].startswith(UNIDENTIFIED) and self.by_uuid(uuid) is None)
+        )
+        return max(found, key=lambda fault: (fault.is_fatal, -fault.healthy_at), default=None)
 
     def all_unhealthy(self, why: str) -> Reading:
         return replace(self, error=why, gpus=tuple(replace(gpu, why=gpu.why or why) for gpu in self.gpus))
@@ -158,62 +158,6 @@ class Reading:
             }
             for gpu in self.gpus
         ]
-
-
-class Health:
-    """Tracks GPU health across readings. Not thread-safe. A fatal Xid lasts until this node restarts, because a GPU
-    reset requires all its users to exit, including this node."""
-
-    def __init__(self) -> None:
-        self._known: dict[str, Gpu] = {}
-        self._uncorrected: dict[str, tuple[int, int]] = {}  # errors that do not count, and all at the last reading
-        self._xids: dict[str, str] = {}
-        self._contained: set[str] = set()  # GPUs that had such an error at the last reading
-
-    def judge(self, reading: Reading) -> Reading:
-        """Returns the reading with `why` filled in, plus the GPUs that have disappeared."""
-        if reading.error is not None:
-            known = (replace(gpu, holders=(), utilization=None) for gpu in self._known.values())
-            return replace(reading, gpus=tuple(known)).all_unhealthy(reading.error)
-        seen = {gpu.uuid for gpu in reading.gpus} | {gpu.parent for gpu in reading.gpus} | {*reading.undivided}
-        checked = [replace(gpu, why=self._problem(gpu)) for gpu in reading.gpus]
-        # A MIG instance disappears when the GPU is reconfigured, which is not a fault.
-        gone = [gpu for uuid, gpu in self._known.items() if uuid not in seen and gpu.parent is None]
-        checked += [replace(gpu, holders=(), utilization=None, why=GONE, fault=GONE) for gpu in gone]
-        self._known = {gpu.uuid: gpu for gpu in checked}
-        return replace(reading, gpus=tuple(checked))
-
-    def _problem(self, gpu: Gpu) -> str | None:
-        for number in gpu.xids:
-            if number in FATAL_XIDS:
-                self._xids.setdefault(gpu.uuid, f"Xid {number}: {FATAL_XIDS[number]}")
-        errors = self._ecc_errors(gpu)
-        if gpu.fault is not None:
-            return gpu.fault
-        if gpu.uuid in self._xids:
-            return self._xids[gpu.uuid]
-        if gpu.remap_failed:
-            return "a broken memory row could not be remapped"
-        if errors:
-            return f"{errors} new uncorrected ECC error{'s' * (errors > 1)}"
-        return None
-
-    def _ecc_errors(self, gpu: Gpu) -> int:
-        """The number of new uncorrected errors, excluding contained ones, which NVML may count one reading late."""
-        contained = CONTAINED in gpu.xids or gpu.uuid in self._contained
-        self._contained.discard(gpu.uuid)
-        if CONTAINED in gpu.xids:
-            self._contained.add(gpu.uuid)
-        count = gpu.uncorrected
-        if count is None:
-            return 0
-        baseline, previous = self._uncorrected.get(gpu.uuid, (count, count))
-        if count < baseline:  # it was reset
-            baseline = previous = count
-        if contained:
-            baseline += max(count - previous, 0)
-        self._uncorrected[gpu.uuid] = baseline, count
-        return count - baseline
 
 
 def unattributed_mb(gpu: Gpu) -> int:

@@ -10,7 +10,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from p2p.worker.gpu.devices import Gpu, Holder, Reading
+from p2p.worker.gpu.devices import UNIDENTIFIED, Gpu, Holder, Reading
 from p2p.worker.gpu.library import FATAL_ERRORS, NOT_SUPPORTED, Nvml, NvmlAbsent, NvmlError
 
 MIB = 1 << 20
@@ -73,10 +73,10 @@ class NvmlReader:
                 found += parts
                 undivided += [] if parts else [uuid]
             except NvmlError as error:
-                uuid = self._uuids.get(n, f"GPU-at-index-{n}")
+                uuid = self._uuids.get(n, f"{UNIDENTIFIED}{n}")
                 fixed = self._fixed.get(uuid)
                 model = fixed.model if fixed is not None else "unknown"
-                found.append(Gpu(uuid=uuid, model=model, fault=f"NVML: {error}"))
+                found.append(Gpu(uuid=uuid, model=model, fault=f"NVML: {error}", fault_code=error.code))
         xids: dict[str, list[int]] = {}
         for uuid, number in self._nvml.xids(self._watched):
             xids.setdefault(uuid, []).append(number)

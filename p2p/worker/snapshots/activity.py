@@ -35,6 +35,8 @@ class End(NamedTuple):
 
     `graceful_from` is when it got SIGTERM, if all its processes exited within the grace period. A shell script dies of
     that signal while the program that it started is still saving.
+
+    `trusted_until` is when its GPU was last known to work, if the GPU has failed.
     """
 
     at: float
@@ -42,6 +44,7 @@ class End(NamedTuple):
     was_killed: bool = False
     is_unsynced: bool = False
     graceful_from: float = math.inf
+    trusted_until: float = math.inf
 
 
 class _Open(NamedTuple):
@@ -238,6 +241,8 @@ class Activity:
     def stopped_between_saves(self, end: End) -> bool:
         """Whether the job was signalled to stop while it was not saving, so that any later save was deliberate."""
         stop = self._stop
+        if end.trusted_until < math.inf:
+            return False
         if stop is None or not stop.was_settled or stop.writing:
             return end.was_asked and self._is_settled(end.at)
         return not end.was_killed or end.graceful_from < math.inf or self._is_settled(end.at)
@@ -246,6 +251,9 @@ class Activity:
         """Why the remaining files are probably a partial save, or "". Call this after a final `look`."""
         if end.is_unsynced:
             return "its machine restarted"
+        if late := [series for series in self.rhythm.saves() if series.last > end.trusted_until]:
+            paths = [path for series in late for path in series.paths]
+            return f"its GPU may have failed before it wrote {user_path(min(paths)) if paths else 'its last files'}"
         if not self.rhythm.changed:
             return ""
         if end.was_killed and (reason := self._killed_while_writing(end)):

@@ -93,6 +93,11 @@ class Rhythm:
         """The paths that differ from the last snapshot."""
         return (path for series in self.changed.values() for path in series.paths)
 
+    def saves(self) -> list[Series]:
+        """The series that have ever changed, without temporary files, and without status files if there are others."""
+        files = [one for one in self._series.values() if not one.is_directory and not names.is_draft(one.pattern)]
+        return [one for one in files if not one.is_chatter] or files
+
     def has_changed(self, path: bytes) -> bool:
         series = self.changed.get(names.series_of(path))
         return series is not None and path in series.paths

@@ -93,6 +93,7 @@ class Watcher:
         self._obstacle = self._unreadable = ""
         self._costs = (0.0, 0.0)  # CPU seconds of the last two scans
         self._failures = 0
+        self.saved_at = -math.inf  # the last change that may be part of a save
         self._waits_since = math.inf
         self._logs_at = self._pause_at = self._watch_until = -math.inf
 
@@ -139,6 +140,8 @@ class Watcher:
         with self._lock:
             activity, cpu = self._activity, thread_time()
             activity.look(is_due=due_in <= 0)
+            if activity.changed_at >= activity.looked:
+                self.saved_at = max((series.last for series in activity.rhythm.saves()), default=-math.inf)
             self._costs, now = (self._costs[1], thread_time() - cpu), activity.looked
             if not (activity.rhythm.changed or self.is_wanted or (activity.logs_grew and now >= self._logs_at)):
                 self._waits_since, self._obstacle = math.inf, ""

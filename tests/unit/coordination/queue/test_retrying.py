@@ -229,3 +229,27 @@ def test_late_preemption_report_changes_nothing(queue: Queue) -> None:
     answer = queue.finish("a", ok=False, cause="preempted", checkpoint=b"7")
     assert answer is not None and answer.status == 409
     assert queue.column("a", "checkpoint") is None
+
+
+# -- failed GPUs -------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("level", "started_ms", "attempts", "expected"),
+    [
+        (c.GPU_FAULTS, 1, 3, ("pending", "retry: gpu_failed", {})),
+        (c.GPU_FAULTS, 1, 1, ("failed", "gpu_failed", {})),
+        (c.GPU_FAULTS, 0, 1, ("pending", "released: gpu_failed", {})),
+        (c.GPU_FAULTS - 1, 1, 3, ("waiting", "retry: gpu_failed", {"avoid": ["w1"]})),
+    ],
+    ids=["retried", "last attempt", "never started", "older voter"],
+)
+def test_failed_gpu_causes_no_backoff_and_spares_its_node(
+    queue: Queue, level: int, started_ms: int, attempts: int, expected: Any
+) -> None:
+    queue.submit(new_job("a", max_attempts=attempts, backoff_ms=10_000))
+    queue.claim("a")
+    done = c.AttemptDone("a", 1, "w1", False, None, "GPU G1 failed", -9, True, started_ms, "gpu_failed")
+    queue.apply(c.decode(c.encode(c.Finish(queue.now, (done,), gpu_faults=True), level)))
+    found = record(queue, "a")
+    assert (found["state"], found["reason"], found.get("placement_hints", {})) == expected

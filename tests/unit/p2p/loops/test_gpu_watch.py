@@ -28,7 +28,7 @@ from p2p.worker.agent.activity import activity_of, gpu_use_of
 from p2p.worker.agent.attempt_results import result_of
 from p2p.worker.allocations import Allocations
 from p2p.worker.gpu.accounting import identify
-from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
+from p2p.worker.gpu.devices import Fault, Gpu, Holder, ProcessInfo, Reading
 from p2p.worker.hooks import Hooks
 from p2p.worker.local_job import LocalJob
 from p2p.worker.start_specs import StartSpecs
@@ -52,6 +52,9 @@ class Runner:
         self.stopped: list[tuple[str, str]] = []
 
     async def stop(self, job: str, attempt: int, *, reason: str, grace_seconds: float) -> None:
+        self.stopped.append((job, reason))
+
+    async def kill(self, job: str, attempt: int, *, reason: str, error: str) -> None:
         self.stopped.append((job, reason))
 
 
@@ -321,3 +324,16 @@ async def test_job_without_gpus_is_judged_by_its_cpu_time(node: GpuNode) -> None
     job = node.place.add({"id": "j", "attempt": 1, "requires": {}})
     signs = activity_of(job, sample(3.5, output=7), None, None)
     assert (signs.busy, signs.cpu_seconds, signs.output_bytes) == (False, 3.5, 7)
+
+
+async def test_failed_gpu_kills_all_its_jobs_except_an_interactive_one(node: GpuNode) -> None:
+    for name in ("first", "second", "stopping", "shell"):
+        node.job(name, gpu_share=0.25).started_ms = 1
+    node.place.jobs["stopping", 1].stop_requested = node.place.jobs["shell", 1].spec.interactive = True
+    fault = Fault(("G1",), "GPU G1 failed", 0.0, is_fatal=False)
+    node.reading = Reading(gpus=(GPU,), faults=(fault,))
+    await node.loop.run_once()
+    assert node.runner.stopped == []
+    node.reading = Reading(gpus=(GPU,), faults=(fault._replace(is_fatal=True),))
+    await node.loop.run_once()
+    assert node.runner.stopped == [(name, "gpu_failed") for name in ("first", "second", "stopping")]

@@ -10,6 +10,7 @@ import time
 import pytest
 
 from tests.support.patience import patient
+from tests.unit.p2p.runner.altered import altered
 
 IGNORE_TERM = "trap '' TERM; echo $$ > {path}; while :; do sleep 1000; done"
 
@@ -218,3 +219,20 @@ def _exists(pid: int) -> bool:
     except ProcessLookupError:
         return False
     return True
+
+
+async def test_kill_sends_no_sigterm_and_finishes_an_attempt_that_survives_it(node, new_signal):
+    stuck = "from p2p.runner import supervisor; supervisor.URGENT_SECONDS = 0.01\n"
+    stuck += "supervisor.processes.signal_group = lambda group, number: None"
+    ready = new_signal()
+    with altered(node.directory, stuck):
+        await node.client.connect(spawn=False)
+        spec = await node.start("job", SAVES.format(path=ready.path))
+        await ready.line()
+        await node.reported("job", "running")
+        await node.client.kill("job", 1, reason="gpu_failed", error="GPU G1 failed")
+        report = await node.exited("job")
+        assert (report.reason, report.error, node.stream(spec)) == ("gpu_failed", "GPU G1 failed", b"")
+        os.killpg(report.pid, signal.SIGKILL)
+        await node.gone(report.pid)
+        assert (await node.run("next", "true")).exit_code == 0

@@ -9,7 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from p2p.worker.gpu.devices import FATAL_XIDS, GONE, Gpu, Health, Holder, ProcessInfo, Reading, free_mb
+from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading, free_mb
+from p2p.worker.gpu.health import FATAL_XIDS, GONE, Health
 
 OURS, OTHER = ("a", 1), ("b", 1)
 

@@ -24,7 +24,7 @@ pytestmark = pytest.mark.system
 
 READER = """
 import pickle, sys
-from p2p.worker.gpu.devices import Health
+from p2p.worker.gpu.health import Health
 from p2p.worker.gpu.library import Library
 from p2p.worker.gpu.nvml import NvmlReader
 reader, health = NvmlReader(Library()), Health()

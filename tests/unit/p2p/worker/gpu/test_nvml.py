@@ -14,7 +14,8 @@ from typing import Any
 
 import pytest
 
-from p2p.worker.gpu.devices import Gpu, Health, Holder, Reading
+from p2p.worker.gpu.devices import Gpu, Holder, Reading
+from p2p.worker.gpu.health import Health
 from p2p.worker.gpu.library import Library, NvmlAbsent
 from p2p.worker.gpu.nvml import NvmlReader
 from p2p.worker.gpu.recordings import Recorded, Recorder, main, record

@@ -7,7 +7,9 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from p2p.worker.gpu import probe as probes
 from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
+from p2p.worker.gpu.probe import NoVerdict
 from p2p.worker.gpu.sampler import GpuSampler
 from tests.support.nodes import wait_until
 from tests.support.patience import HUNG
@@ -141,3 +143,40 @@ def test_on_sample_callback_is_called(driver: Driver, sampling: Sampling) -> Non
     sampler.on_sample = told.set
     sampler.start()
     assert told.wait(HUNG)
+
+
+async def test_reading_again_waits_for_a_new_reading_but_not_for_a_hung_driver(
+    sampling: Sampling, driver: Driver
+) -> None:
+    sampler = sampling(interval_seconds=3_600, deadline_seconds=HUNG)
+    sampler.start()
+    driver.gpus = (Gpu(uuid="G1", xids=(79,)),)
+    assert (await sampler.read_again()).fault_of(("G1",)) is not None
+    hung = sampling(interval_seconds=3_600)
+    hung.start()
+    driver.answer.clear()
+    await hung.read_again()
+    assert not driver.answer.is_set()
+
+
+async def test_probe_without_a_verdict_changes_nothing(sampling: Sampling) -> None:
+    verdict: list[str | None] = []
+
+    def probe() -> str | None:
+        if not verdict:
+            raise NoVerdict("slow")
+        return verdict[0]
+
+    sampler = sampling(probe=probe, interval_seconds=3_600, deadline_seconds=HUNG)
+    sampler.start()
+    seen = []
+    for verdict[:] in ([], ["mismatch"], [], [None]):
+        seen.append((await sampler.read_again(probe=True)).gpus[0].why)
+    assert seen == [None, "mismatch", "mismatch", None]
+
+
+def test_slow_probe_has_no_verdict(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(probes, "PROGRAM", "import signal; signal.pause()")
+    monkeypatch.setattr(probes, "DEADLINE_SECONDS", 0.01)
+    with pytest.raises(NoVerdict):
+        probes.probe()

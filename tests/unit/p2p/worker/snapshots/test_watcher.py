@@ -321,3 +321,15 @@ def test_best_model_is_a_whole_save_without_the_checkpoint():
         rhythm.taken()
         rhythm.note([Change(path, at) for path in paths], looked=at - 1, now=at, is_due=True)
     assert rhythm.missing_partner(after_crash=True) is None
+
+
+@pytest.mark.parametrize(("healthy_after", "kept"), [(1, b"2"), (-1, b"1")], ids=["before the fault", "after it"])
+def test_last_save_on_a_failed_gpu_is_kept_only_if_the_gpu_was_healthy_afterwards(job, healthy_after, kept):
+    saved(job, model=b"1")
+    job.write("model.pt", b"2")
+    trusted_until = job.now + healthy_after
+    job.advance(60)
+    job.write("train.log", b"CUDA error")
+    final = job.end(was_killed=True, trusted_until=trusted_until)
+    assert read(job.next_attempt().out)["model.pt"] == kept
+    assert final.interruption == ("" if kept == b"2" else "its GPU may have failed before it wrote 'out/model.pt'")
