@@ -51,5 +51,5 @@ def probe() -> str | None:
             return None
         if done.returncode != FAILED:
             raise NoVerdict(f"exit code {done.returncode}: {done.stderr[-MOST_CHARS:].decode(errors='replace')}")
-    error = done.stdout[:MOST_CHARS].decode(errors="replace").strip()
-    return f"new processes cannot open the NVIDIA driver ({error}). {REMEDY}"
+    printed = done.stdout[:MOST_CHARS].decode(errors="replace").strip()
+    return f"new processes cannot open the NVIDIA driver ({printed}). {REMEDY}"
