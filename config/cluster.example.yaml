@@ -65,6 +65,7 @@ work:
   gpu_sample_seconds: 5           # interval between GPU readings
   gpu_deadline_seconds: 10        # NVML timeout; no GPU is offered until it responds again
   gpu_memory_policy: warn         # kill: terminate a job that uses more memory on a shared GPU than it requested
+  avoid_occupied_gpus: true       # false: also give jobs whole GPUs on which other programs compute
 
 reaper:
   interval_seconds: 5

@@ -151,6 +151,9 @@ class WorkerSettings(Section):
     gpu_memory_policy: Literal["warn", "kill"] = Field(
         "warn", description="action when a job uses more memory on a shared GPU than it requested"
     )
+    avoid_occupied_gpus: bool = Field(
+        True, description="give a job no whole GPU on which a process outside the queue computes"
+    )
 
 
 class ReaperSettings(Section):

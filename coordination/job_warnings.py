@@ -35,6 +35,8 @@ OLD_IMAGE = "it ran in the node's own copy of its image, which may be outdated: 
 NOT_SENT = "missing from its working directory: "
 LFS_POINTER = "Git LFS pointer in its working directory: "
 BROKEN_LINK = "broken link in its working directory: "
+# It must come first in a result. Voters that do not know it then split the warnings of a gang in the same places.
+GPU_CONFLICT = "GPU conflict: "
 _HINTS = (NOT_SENT, LFS_POINTER, BROKEN_LINK)  # likely causes of a failure
 _DROPPED = (RESULT_DROPPED, OUTPUTS_DROPPED, SOME_OUTPUTS_DROPPED)
 _OTHERS = (
@@ -54,6 +56,7 @@ _OTHERS = (
     FEW_LOG_COPIES,
     INPUTS,
     OLD_IMAGE,
+    GPU_CONFLICT,
 )
 
 SEPARATOR = "; "

@@ -27,13 +27,28 @@ class Beat(NamedTuple):
     started_ms: int | None
 
 
+class LiveWarning(NamedTuple):
+    """A warning about a running attempt, which its result will repeat."""
+
+    job: str
+    attempt: int
+    text: str
+
+
 class Heartbeats:
     def __init__(self, leader: LeaderCore, attempts: Attempts, results: Results, maintenance: NodeMaintenance) -> None:
         self._leader, self._clock = leader, leader.clock
         self._attempts, self._results, self._maintenance = attempts, results, maintenance
 
     async def receive(
-        self, worker: str, beats: list[Beat], *, first: bool, whole: bool = False, moving: Collection[AttemptId] = ()
+        self,
+        worker: str,
+        beats: list[Beat],
+        *,
+        first: bool,
+        whole: bool = False,
+        moving: Collection[AttemptId] = (),
+        warnings: Collection[LiveWarning] = (),
     ) -> tuple[list[AttemptId], list[AttemptId]]:
         """Renews leases and records starts. Returns the attempts that the worker must kill, as (stale, cancelled).
 
@@ -51,6 +66,9 @@ class Heartbeats:
         now = self._clock.mono_ms()
         leader.note_contact(worker)
         stale, cancelled = leader.leases.renew(worker, [beat.activity for beat in beats], now)
+        for warning in warnings:
+            if (lease := leader.leases.of(worker, warning.job)) is not None and lease.attempt == warning.attempt:
+                lease.warning = warning.text
         if first or whole:
             leader.leases.note_moving(worker, moving)
             for attempt in moving:

@@ -56,6 +56,7 @@ class Lease:
     first_progress_at: int = 0
     metrics: bytes | None = None  # its summary so far, see `attempt_reports`
     metric_warnings: tuple[str, ...] = ()
+    warning: str = ""  # see `heartbeats.LiveWarning`
     stalled: bool = False  # WORK_STALLED was published
     began_at: int | None = None  # monotonic: when its process started
     moves_files: bool = False  # its worker is fetching inputs or storing outputs, which may take long

@@ -42,6 +42,7 @@ class GpuOffer:
     links: tuple[str, ...] = ()  # uuids of the GPUs that are connected to it by NVLink
     utilization: float | None = None  # 0..100 as measured; None: not measured
     alone: bool = False  # a process that uses it can use no other GPU (a MIG instance)
+    occupied: str = ""  # who computes on it without having been given it; it then serves only fractional jobs
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -191,6 +192,21 @@ class Gpu:
     numa_node: int = -1
     links: tuple[str, ...] = ()
     alone: bool = False
+    occupied: str = ""
+
+    def copy(self) -> Gpu:
+        return Gpu(
+            self.uuid,
+            self.model,
+            self.capability,
+            self.total_mb,
+            self.share,
+            self.memory_mb,
+            self.numa_node,
+            self.links,
+            self.alone,
+            self.occupied,
+        )
 
 
 @dataclass(slots=True, eq=False)
@@ -238,6 +254,7 @@ class Node:
                     numa_node=gpu.numa_node,
                     links=gpu.links,
                     alone=gpu.alone,
+                    occupied=now.occupied if now is not None and usable else "",
                 )
             )
         return cls(
@@ -276,7 +293,7 @@ class Node:
         self.cpu_milli, self.memory_mb, self.disk_mb = other.cpu_milli, other.memory_mb, other.disk_mb
         self.total_disk_mb, self.tags, self.leaves_ms = other.total_disk_mb, other.tags, other.leaves_ms
         for mine, its in zip(self.gpus, other.gpus, strict=True):
-            mine.share, mine.memory_mb = its.share, its.memory_mb
+            mine.share, mine.memory_mb, mine.occupied = its.share, its.memory_mb, its.occupied
         self.version += 1
 
     def copy(self) -> Node:
@@ -286,10 +303,7 @@ class Node:
             self.cpu_milli,
             self.memory_mb,
             self.disk_mb,
-            [
-                Gpu(g.uuid, g.model, g.capability, g.total_mb, g.share, g.memory_mb, g.numa_node, g.links, g.alone)
-                for g in self.gpus
-            ],
+            [gpu.copy() for gpu in self.gpus],
             self.labels,
             self.total_cpu_milli,
             self.total_memory_mb,
@@ -346,6 +360,8 @@ class Node:
             return []
         share, memory, gpus = need.share, need.gpu_memory_mb, self.gpus
         free = [n for n in admitted if gpus[n].share >= share and gpus[n].memory_mb >= memory]
+        if share == WHOLE and len(free) >= wanted:
+            free = [n for n in free if not gpus[n].occupied]
         return free if len(free) >= wanted else None
 
     # -- allocation ----------------------------------------------------------------------------------------------------
@@ -386,7 +402,17 @@ def _may_serve(need: Need, gpu: Gpu) -> bool:
         and (need.model is None or need.model.search(gpu.model) is not None)
         and gpu.capability >= need.capability
         and (need.gpus == 1 or not gpu.alone)
+        and may_combine(need, gpu)
     )
+
+
+def may_combine(need: Need, gpu: Gpu) -> bool:
+    """Whether a job may get this GPU beside its others. NCCL cannot use a MIG instance, so the job's `gpu_model` must
+    ask for instances: by the word MIG, or by a profile that the name of the whole GPU does not match."""
+    whole, is_instance, _ = gpu.model.partition(" MIG")
+    if need.gpus == 1 or not is_instance:
+        return True
+    return need.model is not None and ("mig" in need.model.pattern.lower() or need.model.search(whole) is None)
 
 
 class Scoring(Protocol):

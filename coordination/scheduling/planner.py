@@ -269,6 +269,7 @@ class Planner:
         if self.candidates.put(node) is not known:
             self._drop_reservations(node.name)
             self._count_totals()
+        self.reserved.drop_occupied(node)
         # not yet in the node's report
         uncounted = sum(1 for attempt in self.usage.attempts(node.name) if not attempt.attempt)
         self.places[node.name] = places - uncounted

@@ -5,12 +5,13 @@ The requirements are those of `Node.admits` and `Node.fitting`, in the same orde
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 
+from coordination.job_warnings import first_of
 from coordination.jobs.features import EXTERNAL, OF_MACHINE, describe, lacks_only_runner
 from coordination.jobs.names import shortened_list
-from coordination.scheduling.fit import WHOLE, Need, Node
+from coordination.scheduling.fit import WHOLE, Gpu, Need, Node, may_combine
 from coordination.scheduling.wall_time import may_run
 from coordination.wording import size, span
 
@@ -102,7 +103,10 @@ def _gpu_misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
     together = [gpu for gpu in right if need.gpus == 1 or not gpu.alone]
     if len(together) < need.gpus:
         return {"gpus": Miss(f"needs {count}", len(together), f"a process on {node.name} can use only one (MIG)")}
-    right = together
+    right = [gpu for gpu in together if may_combine(need, gpu)]
+    if len(right) < need.gpus:
+        has = f"{node.name} has MIG instances, which NCCL cannot combine; to get several anyway, use --gpu-model MIG"
+        return {"mig": Miss(f"needs {count} without MIG", len(right), has)}
     each = "one GPU" if need.gpus == 1 else f"each of {count}"
     wanted = max(need.gpu_memory_mb, need.gpu_memory_above_mb + 1 if need.gpu_memory_above_mb else 0)
     large = [gpu for gpu in right if gpu.total_mb >= wanted]
@@ -112,6 +116,21 @@ def _gpu_misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
         return {"gpu memory": Miss(f"needs {wanted} MB on {each}", near, has)}
     if idle:
         return {}
+    occupied = [gpu.occupied for gpu in large if gpu.occupied] if need.share == WHOLE else []
+    if not occupied:
+        return _busy_gpus(need, node, large)
+    others = [gpu for gpu in large if not gpu.occupied]
+    busy = _busy_gpus(need, node, others) if len(others) >= need.gpus else None
+    if busy == {}:
+        return {}
+    has = f"on {node.name}, {first_of(occupied)} (to ignore that, set work.avoid_occupied_gpus to false on that node)"
+    return {**(busy or {}), "gpu occupied": Miss(f"needs {count} that nothing else uses", len(others), has)}
+
+
+def _busy_gpus(need: Need, node: Node, large: Sequence[Gpu]) -> dict[str, Miss]:
+    """Why these GPUs, which would serve the need on an idle node, do not serve it now."""
+    count = f"{need.gpus} GPU{'s' if need.gpus > 1 else ''}"
+    each = "one GPU" if need.gpus == 1 else f"each of {count}"
     free = [gpu for gpu in large if gpu.share >= need.share]
     if len(free) < need.gpus:
         wants = f"needs {count}, whole" if need.share == WHOLE else f"needs {need.share / WHOLE:g} of a GPU"

@@ -15,7 +15,7 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from coordination.scheduling.candidates import Candidate, Candidates
-from coordination.scheduling.fit import Need, Node
+from coordination.scheduling.fit import WHOLE, Need, Node
 from coordination.scheduling.running_usage import NEVER, Running, RunningUsage
 from coordination.scheduling.shelves import Ask
 from coordination.scheduling.wall_time import may_run
@@ -95,6 +95,12 @@ class Reservations:
                 self.by_node[name] = left
             else:
                 del self.by_node[name]
+
+    def drop_occupied(self, node: Node) -> None:
+        """Drops the reservations of whole GPUs that a foreign process has taken, since it may never leave."""
+        for reservation in list(self.by_node.get(node.name, ())):
+            if reservation.need.share == WHOLE and any(node.gpus[n].occupied for n in reservation.members[node.name]):
+                self.drop(reservation.lane)
 
     def _release(self, nodes: Iterable[str]) -> None:
         """Marks these nodes as changed, so that other lanes are considered for them."""

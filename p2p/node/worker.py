@@ -87,6 +87,7 @@ def build(node: NodeParts, site: Site) -> WorkerPullLoop:
         settings.work.max_jobs,
         gpus=gpu_reading,
         user=node.job_site.user,
+        avoid_occupied=settings.work.avoid_occupied_gpus,
     )
     start_specs = StartSpecs(allocations, Hooks(), node.url, node.job_site.commands)
     start_specs.tls_ca = str(node.job_site.tls_ca) if node.job_site.tls_ca is not None else None

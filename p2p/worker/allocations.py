@@ -16,9 +16,11 @@ from p2p.system.job_user import JobUser
 from p2p.worker import folder_paths
 from p2p.worker.gpu.accounting import GpuGrant, ownership
 from p2p.worker.gpu.devices import Gpu, Reading, free_mb, unattributed_mb
+from p2p.worker.gpu.occupants import in_words
 from p2p.worker.job_folders import JobFolders
 from p2p.worker.job_spec import ClaimedSpec
 from p2p.worker.local_job import Key, LocalJob
+from p2p.worker.occupancy import Occupancy
 
 SCARCE_MB = 256  # below this, a test write checks whether a job still fits
 JOB_BYTES = 1 << 20
@@ -36,11 +38,14 @@ class Allocations:
         max_jobs: int,
         gpus: Callable[[], Reading | None] = lambda: None,
         user: JobUser | None = None,
+        *,
+        avoid_occupied: bool = True,
     ) -> None:
         """`gpus` returns the latest GPU reading, or None to assume that only jobs use the GPUs of `total`."""
         self.node, self._total, self.folder, self.max_jobs = node, total, folder, max_jobs
         self.read_gpus = gpus
         self.jobs: dict[Key, LocalJob] = {}
+        self.occupancy = Occupancy(self.jobs, folder, avoids=avoid_occupied)
         # finished jobs with GPUs, until they are recorded
         self.gave_back: deque[LocalJob] = deque(maxlen=MAX_GAVE_BACK)
         self._folders = JobFolders(folder)
@@ -76,17 +81,21 @@ class Allocations:
         if reading is None:
             return left
         free = self.gpu_free_mb(reading)
+        occupants = self.occupancy.of(reading)
+        occupied = {gpu.uuid: in_words(gpu, occupants[gpu.uuid]) for gpu in reading.gpus if gpu.uuid in occupants}
         measured = (
-            replace(gpu, memory_free_mb=free.get(gpu.uuid, 0), share_free=max(gpu.share_free, 0.0)) for gpu in left.gpus
+            replace(
+                gpu,
+                memory_free_mb=free.get(gpu.uuid, 0),
+                share_free=max(gpu.share_free, 0.0),
+                occupied=occupied.get(gpu.uuid, ""),
+            )
+            for gpu in left.gpus
         )
         return replace(left, gpus=tuple(measured))
 
     def gpu_grants(self) -> list[GpuGrant]:
-        return [
-            GpuGrant(job.key, job.gpus, job.shape["gpu_memory_mb"], job.shape["gpu_share"], job.pid, job.folder)
-            for job in list(self.jobs.values())
-            if job.gpus and not job.ended
-        ]
+        return [job.gpu_grant for job in list(self.jobs.values()) if job.gpus and not job.ended]
 
     def gpu_free_mb(self, reading: Reading) -> dict[str, int]:
         """MiB that another job could get of each healthy GPU, by uuid."""
@@ -141,6 +150,7 @@ class Allocations:
             job.gpu_use.unattributed_mb = {
                 gpu.uuid: unattributed_mb(gpu) for gpu in reading.gpus if gpu.uuid in job.gpus
             }
+            self.occupancy.add(job)
         self.jobs[job.key] = job
         return job
 
@@ -157,6 +167,7 @@ class Allocations:
         job = self._add(job_id, attempt, spec)
         job.gpu_use.unattributed_mb = {}  # unattributed memory may be its own by now
         job.gpu_use.given_ms = None
+        self.occupancy.forget()
         if job.user is not None and _is_roots(job.directory):  # it was started before the setting was made
             job.user = None
         return job

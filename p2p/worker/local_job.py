@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Protocol, cast
 
+from coordination import job_warnings
 from coordination.leader.job_secrets import SecretValues
 from coordination.scheduling.fit import with_defaults
 from p2p.access.job_credentials import Claim
@@ -14,7 +15,7 @@ from p2p.runner.masking import Mask
 from p2p.system.job_user import JobUser
 from p2p.worker import folder_paths, job_environment, overlays
 from p2p.worker.folder_layout import CHECKPOINTS, OUTPUTS
-from p2p.worker.gpu.accounting import CpuWork
+from p2p.worker.gpu.accounting import CpuWork, GpuGrant
 from p2p.worker.gpu.devices import Fault
 from p2p.worker.job_spec import ClaimedSpec, Shape
 
@@ -58,6 +59,15 @@ class GpuUse:
     unattributed_mb: dict[str, int] = field(default_factory=dict)  # see `devices.unattributed_mb`; at the claim
     fault: Fault | None = None  # of one of its GPUs; see `gpu_faults`
     is_examined: bool = False  # its GPUs have been read since it exited
+    conflicts: dict[tuple[str, str], str] = field(default_factory=dict)  # by GPU and intruding job; see `occupancy`
+    advice: str = ""  # if it has used a GPU that it was not given
+
+    @property
+    def warning(self) -> str:
+        if not self.conflicts:
+            return ""
+        conflicts = job_warnings.first_of(list(self.conflicts.values()))
+        return job_warnings.GPU_CONFLICT + ". ".join(filter(None, [conflicts, self.advice]))
 
 
 @dataclass(slots=True)
@@ -180,6 +190,11 @@ class LocalJob:
     @property
     def checkpoints_folder(self) -> Path:
         return self.folder / CHECKPOINTS
+
+    @property
+    def gpu_grant(self) -> GpuGrant:
+        shape = self.shape
+        return GpuGrant(self.key, self.gpus, shape["gpu_memory_mb"], shape["gpu_share"], self.pid, self.folder)
 
     @property
     def gpus_since_ms(self) -> int | None:

@@ -153,7 +153,7 @@ def _uuid(n: int, gpu: _GpuFile) -> str:
 
 def _gpu(n: int, gpu: _GpuFile, all_gpus: list[_GpuFile]) -> Gpu:
     peers = [(m, other) for m, other in enumerate(all_gpus) if m != n and gpu.nvlink and other.nvlink == gpu.nvlink]
-    stranger = Holder(0, gpu.memory_used_mb, None, ProcessInfo(0, 0, "a foreign process"))
+    stranger = Holder(0, gpu.memory_used_mb, None, ProcessInfo(0, 0, "a foreign process"), "declared")
     return Gpu(
         uuid=_uuid(n, gpu),
         model=gpu.model,

@@ -1,4 +1,4 @@
-"""Warnings about running jobs whose recent work is in no snapshot or checkpoint, and about their metrics.
+"""Warnings about running jobs whose recent work is in no snapshot or checkpoint, and about their metrics and GPUs.
 
 A worker reports the problem as ``checkpoint_error`` in the job's progress, so only the leases have it, and the warning
 disappears when the problem is solved. The warnings of finished attempts are `coordination.job_warnings`.
@@ -19,9 +19,10 @@ NOT_TAKEN, NOT_KEPT = "no snapshot can be taken: ", "the newest snapshot is not 
 def of_job(leases: LeaseTable, job: str) -> list[str]:
     """The warnings of a job's current attempt. Those of a gang name the node of the member."""
     return [
-        f"on {lease.worker}: {PREFIX}{error}" if lease.gang else f"{PREFIX}{error}"
+        f"on {lease.worker}: {warning}" if lease.gang else warning
         for lease in leases.members(job)
-        if (error := _checkpoint_error(lease))
+        for warning in (_snapshot_warning(lease), lease.warning)
+        if warning
     ][:MOST_NAMED] + list(leases.by_job[job].metric_warnings if job in leases.by_job else ())
 
 
@@ -45,6 +46,11 @@ def unprotected(leases: LeaseTable) -> dict[str, str]:
         for start in (NOT_TAKEN, NOT_KEPT)
         if start in error
     }
+
+
+def _snapshot_warning(lease: Lease) -> str:
+    error = _checkpoint_error(lease)
+    return error and PREFIX + error
 
 
 def _checkpoint_error(lease: Lease) -> str:

@@ -57,9 +57,9 @@ export function mount(root) {
     say(silent, known.unreachable.length ? `No response from: ${known.unreachable.join(", ")}.` : "");
     silent.hidden = !silent.textContent;
     const since = (row) => Math.min(...row.jobs.map((job) => job.since ?? now()), now());
-    const rows = alike(known.gpus, (gpu) => [gpu.node, gpu.model, gpu.state, gpu.why, gpu.jobs.map((job) => [job.id, job.attempt]), gpu.strangers.length ? gpu.uuid : ""]);
+    const rows = alike(known.gpus, (gpu) => [gpu.node, gpu.model, gpu.state, gpu.why, gpu.jobs.map((job) => [job.id, job.attempt]), others(gpu).length ? gpu.uuid : ""]);
     rows.sort((a, b) => ORDER.indexOf(a.state) - ORDER.indexOf(b.state) || since(a) - since(b));
-    showHeld(first(heldCut, rows.filter((row) => fits([row.node, row.model, row.state, ...row.jobs.flatMap((job) => [job.id, job.name, job.user, job.group])]))));
+    showHeld(first(heldCut, rows.filter((row) => fits([row.node, row.model, row.state, ...row.jobs.flatMap((job) => [job.id, job.name, job.user, job.group]), ...others(row).flatMap((one) => [one.name, one.user, one.job])]))));
   }
 
   function drawPast() {
@@ -111,6 +111,18 @@ function whose(row) {
   return [h("a", { href: `#/nodes/${encodeURIComponent(row.node)}` }, row.node), h("span", {}, ` ${numbers(row.each)}`)];
 }
 
+/** The processes on a GPU that do not belong to its jobs. Those that keep jobs away come first. */
+function others(gpu) {
+  const occupants = gpu.occupants ?? [];
+  return [...occupants, ...gpu.strangers.filter((one) => !occupants.some(({ pid }) => pid === one.pid))];
+}
+
+function holding(one) {
+  const facts = [one.job && `job ${one.job}, which was not given this GPU`, one.user && `user ${one.user}`, one.pid !== null && `pid ${one.pid}`].filter(Boolean);
+  const who = facts.length ? `${one.name ?? "a program"} (${facts.join(", ")})` : "an unlisted program";
+  return one.memory_mb === null ? who : `${who} holds ${megabytes(one.memory_mb)}`;
+}
+
 function heldRow() {
   const name = h("th", { scope: "row" });
   const cells = [null, null, "n", "n", "n extra", "extra"].map((kind) => h("td", { class: kind }));
@@ -120,11 +132,11 @@ function heldRow() {
       const known = row.each.map((gpu) => gpu.utilization).filter(Number.isFinite);
       const [least, most] = [Math.min(...known), Math.max(...known)];
       const since = Math.min(...row.jobs.map((job) => job.since ?? Infinity));
-      const strangers = row.strangers.map((one) => h("span", { class: "dim at" }, `${one.name ?? "a program"} (pid ${one.pid}) holds ${megabytes(one.memory_mb)}`));
+      const strangers = others(row).map((one) => h("span", { class: "dim at" }, holding(one)));
       const jobs = row.jobs.map((job) => h("div", {}, h("a", { href: `#/jobs/${encodeURIComponent(job.id)}` }, job.name ?? job.id), job.share < 1 ? ` (${job.share} of it)` : ""));
       if (changed(name, row.key)) place(name, whose(row));
-      if (changed(cells[0], row.key, row.strangers)) place(cells[0], [...(jobs.length ? jobs : [h("span", { class: row.state === "free" ? "dim" : "trouble" }, STATES[row.state] ?? row.state, row.why ? `: ${row.why}` : "")]), ...strangers]);
-      say(cells[1], [...new Set(row.jobs.map((job) => job.user ?? NONE))].join(", "));
+      if (changed(cells[0], row.key, others(row))) place(cells[0], [...(jobs.length ? jobs : [h("span", { class: row.state === "free" ? "dim" : "trouble" }, STATES[row.state] ?? row.state, row.why ? `: ${row.why}` : "")]), ...strangers]);
+      say(cells[1], [...new Set([...row.jobs.map((job) => job.user ?? NONE), ...others(row).flatMap((one) => (one.user && !one.job ? [one.user] : []))])].join(", "));
       say(cells[2], Number.isFinite(since) ? duration(now() - since) : "");
       say(cells[3], !known.length ? NONE : most - least > 30 ? `${Math.round(least)}–${percent(most)}` : percent(known.reduce((sum, one) => sum + one, 0) / known.length));
       say(cells[4], `${megabytes(Math.max(...row.each.map((gpu) => gpu.used_mb ?? 0)))} of ${megabytes(row.memory_mb)}`);

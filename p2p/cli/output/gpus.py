@@ -87,21 +87,26 @@ def _rows(gpus: list[JsonObject], now: float) -> list[list[str]]:
         ]
         for job in gpu["jobs"]
     ]
-    notes = [("unhealthy", gpu["why"])] if gpu["why"] else []
-    notes += [("not a job", _stranger(one)) for one in _strangers(gpu)]
-    notes = notes or ([] if rows else [(gpu["state"], NOTHING)])
-    return rows + [[*place, NOTHING, *figures, NOTHING, what, story, NOTHING, gpu["model"]] for what, story in notes]
+    notes = [(NOTHING, "unhealthy", gpu["why"])] if gpu["why"] else []
+    notes += [(one.get("user") or NOTHING, one.get("job") or "not a job", _stranger(one)) for one in _strangers(gpu)]
+    notes = notes or ([] if rows else [(NOTHING, gpu["state"], NOTHING)])
+    return rows + [[*place, NOTHING, *figures, *note, NOTHING, gpu["model"]] for note in notes]
 
 
 def _strangers(gpu: JsonObject) -> list[JsonObject]:
-    """The foreign processes that use enough memory to affect a job."""
-    slight = gpu["memory_mb"] * SLIGHT_SHARE
-    return [one for one in gpu["strangers"] if one["memory_mb"] is None or one["memory_mb"] > slight]
+    """The processes that keep jobs away, and the other foreign ones that use enough memory to affect a job."""
+    slight, occupants = gpu["memory_mb"] * SLIGHT_SHARE, gpu.get("occupants", [])
+    others = [one for one in gpu["strangers"] if all(one["pid"] != other["pid"] for other in occupants)]
+    return [*occupants, *(one for one in others if one["memory_mb"] is None or one["memory_mb"] > slight)]
 
 
 def _stranger(process: JsonObject) -> str:
-    holds = "" if process["memory_mb"] is None else f" holds {_gib(process['memory_mb'])}"
-    return f"{process['name'] or 'a program'}, pid {process['pid']}{holds}"
+    mb = process["memory_mb"]
+    holds = "" if mb is None else f" holds {_gib(mb) if mb >= 1024 else f'{mb}M'}"
+    if process["pid"] is None:
+        return f"an unlisted program{holds}"
+    not_given = "not given to it: " if process.get("job") else ""
+    return f"{not_given}{process['name'] or 'a program'}, pid {process['pid']}{holds}"
 
 
 def _busy(figures: list[float | None]) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Annotated, Literal
 
 from typing_extensions import TypedDict
@@ -10,6 +10,7 @@ from typing_extensions import TypedDict
 from coordination.responses import At, says
 from p2p.worker.gpu.accounting import GpuGrant, ownership
 from p2p.worker.gpu.devices import MAX_HOLDERS, Gpu, GpuRecord, Reading
+from p2p.worker.gpu.occupants import Occupant
 from p2p.worker.local_job import LocalJob
 
 State = Literal["allocated", "free", "stranger", "unhealthy", "unknown"]
@@ -37,6 +38,16 @@ class Stranger(TypedDict):
     memory_mb: int | None
 
 
+class GpuOccupant(TypedDict):
+    """A process that computes on a GPU which it was not given."""
+
+    pid: Annotated[int | None, says("null for memory whose processes the driver does not list")]
+    name: Annotated[str | None, says("null if the process is not visible to the node")]
+    user: str | None
+    memory_mb: int | None
+    job: Annotated[str | None, says("the job that started it, on this node or another one on the machine")]
+
+
 class LocalGpu(TypedDict):
     index: Annotated[int, says("index on the node, as in nvidia-smi")]
     uuid: str
@@ -54,9 +65,12 @@ class LocalGpu(TypedDict):
     why: Annotated[str | None, says("why the GPU is unhealthy")]
     jobs: list[HoldingJob]
     strangers: list[Stranger]
+    occupants: Annotated[list[GpuOccupant], says("while there are any, no new job gets the whole GPU")]
 
 
-def gpu_rows(reading: Reading, jobs: Sequence[LocalJob], grants: Sequence[GpuGrant]) -> list[LocalGpu]:
+def gpu_rows(
+    reading: Reading, jobs: Sequence[LocalJob], grants: Sequence[GpuGrant], occupants: Mapping[str, Sequence[Occupant]]
+) -> list[LocalGpu]:
     owner = ownership(grants)
 
     def row(place: int, gpu: Gpu) -> LocalGpu:
@@ -77,10 +91,11 @@ def gpu_rows(reading: Reading, jobs: Sequence[LocalJob], grants: Sequence[GpuGra
             "memory_mb": gpu.memory_mb,
             "used_mb": gpu.used_mb,
             "utilization": gpu.utilization,
-            "state": _state(gpu, held, strangers),
+            "state": _state(gpu, held, strangers, is_occupied=gpu.uuid in occupants),
             "why": gpu.why,
             "jobs": held,
             "strangers": strangers[:MAX_HOLDERS],
+            "occupants": [_occupant(one) for one in occupants.get(gpu.uuid, ())[:MAX_HOLDERS]],
         }
 
     return [row(place, gpu) for place, gpu in enumerate(reading.gpus)]
@@ -100,6 +115,7 @@ def unknown_rows(gpus: Sequence[GpuRecord]) -> list[LocalGpu]:
             "state": "unknown",
             "jobs": [],
             "strangers": [],
+            "occupants": [],
         }
         for place, gpu in enumerate(gpus)
     ]
@@ -118,10 +134,22 @@ def _holding(job: LocalJob) -> HoldingJob:
     }
 
 
-def _state(gpu: Gpu, held: Sequence[HoldingJob], strangers: Sequence[Stranger]) -> State:
+def _occupant(occupant: Occupant) -> GpuOccupant:
+    holder = occupant.holder
+    process = holder.process if holder is not None else None
+    return {
+        "pid": holder.pid if holder is not None else None,
+        "name": process.name if process is not None else None,
+        "user": (process.user or None) if process is not None else None,
+        "memory_mb": occupant.memory_mb,
+        "job": occupant.job[0] if occupant.job is not None else process.job if process is not None else None,
+    }
+
+
+def _state(gpu: Gpu, held: Sequence[HoldingJob], strangers: Sequence[Stranger], *, is_occupied: bool) -> State:
     if held:
         return "allocated"
     if not gpu.healthy:
         return "unhealthy"
     theirs = sum(one["memory_mb"] or 0 for one in strangers)
-    return "stranger" if theirs > gpu.memory_mb * SLIGHT_SHARE else "free"
+    return "stranger" if is_occupied or theirs > gpu.memory_mb * SLIGHT_SHARE else "free"

@@ -121,9 +121,10 @@ class NodeInfo:
     def gpu_rows(self) -> list[LocalGpu]:
         worker = self.worker()
         if worker is None:
-            return gpu_rows(self.gpu_reading(), (), ())
+            return gpu_rows(self.gpu_reading(), (), (), {})
         jobs = [job for job in worker.allocations.jobs.values() if job.gpus and not job.ended]
-        return gpu_rows(self.gpu_reading(), jobs, worker.allocations.gpu_grants())
+        reading = self.gpu_reading()
+        return gpu_rows(reading, jobs, worker.allocations.gpu_grants(), worker.allocations.occupancy.of(reading))
 
     # -- gossip --------------------------------------------------------------------------------------------------------
 

@@ -251,7 +251,7 @@ def result_of(
             warnings += input_notes.warnings(job.folder, None if ok else report.error)
     error = job_warnings.joined(
         [
-            error,
+            *((job.gpu_use.warning, error) if ok else (error, job.gpu_use.warning)),  # see `GPU_CONFLICT`
             *warnings,
             outcome.outputs_problem,
             outcome.logs_problem,

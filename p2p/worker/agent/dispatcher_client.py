@@ -23,7 +23,7 @@ from coordination.leader.files.cached_trees import CacheOffer, CacheReport, List
 from coordination.leader.files.departures import DepartureOrder, Remaining
 from coordination.leader.files.holders import FilesReport
 from coordination.leader.files.lost import Absence
-from coordination.leader.heartbeats import Beat
+from coordination.leader.heartbeats import Beat, LiveWarning
 from coordination.leader.job_secrets import SecretValues
 from coordination.leader.leases import ActivityReport, AttemptId, Notice
 from coordination.leader.rounds import WorkerCapacity
@@ -31,7 +31,7 @@ from coordination.leader.snapshots.offers import Candidate, SnapshotOffer
 from coordination.leader.snapshots.recorder import OldSnapshots, SnapshotReceipt
 from coordination.queue.commands import AttemptDone, AttemptLog, Began, ResumeCheck, Rung, SpareSnapshot
 from coordination.reads.files.spare_snapshots import Spare
-from coordination.scheduling.fit import GpuOffer, Offer
+from coordination.scheduling.fit import WHOLE, GpuOffer, Offer
 from p2p.cluster.leader_tracker import Deposed, LeaderTracker
 from p2p.cluster.peer_client import PeerClient, PeerRefused, PeerUnreachable
 from p2p.raft.driver import Overloaded
@@ -143,10 +143,17 @@ def _record(kind: Callable[..., Any], *lists: str, **decoders: Decode) -> _Respo
 
 
 def _encode_beats(
-    worker: str, beats: list[Beat], *, first: bool, whole: bool = False, moving: Collection[AttemptId] = ()
+    worker: str,
+    beats: list[Beat],
+    *,
+    first: bool,
+    whole: bool = False,
+    moving: Collection[AttemptId] = (),
+    warnings: Collection[LiveWarning] = (),
 ) -> Body:
     rows = [(*beat.activity, beat.started_ms) for beat in beats]
-    return {"worker": worker, "first": first, "whole": whole, "beats": rows, "moving": list(moving)}
+    body = {"worker": worker, "first": first, "whole": whole, "beats": rows, "moving": list(moving)}
+    return {**body, "warnings": list(warnings)} if warnings else body
 
 
 def _decode_beat(row: list[Any]) -> Beat:
@@ -240,7 +247,13 @@ class DispatcherClient:
         "heartbeat",
         lambda d: d.heartbeats.receive,
         _fields(
-            _encode_beats, worker=str, beats=_each(_decode_beat), first=bool, whole=bool, moving=_each(_ATTEMPT, set)
+            _encode_beats,
+            worker=str,
+            beats=_each(_decode_beat),
+            first=bool,
+            whole=bool,
+            moving=_each(_ATTEMPT, set),
+            warnings=_each(_row(LiveWarning, str, int, str)),
         ),
         _Response(_encode_kills, _decode_kills, ("stale", "cancelled")),
     )
@@ -436,6 +449,8 @@ def capacity_message(capacity: WorkerCapacity) -> dict[str, Any]:
     alone = sorted({gpu.uuid for offer in offers for gpu in offer.gpus if gpu.alone})
     features = sorted(capacity.free.features)
     message = {"room": pack_capacity(capacity), "alone": alone, "ports": capacity.ports, "features": features}
+    if occupied := {gpu.uuid: [gpu.occupied, gpu.share_free] for gpu in capacity.free.gpus if gpu.occupied}:
+        message["occupied"] = occupied
     if capacity.pool or capacity.host or capacity.leaves_in_ms is not None:
         message |= {"pool": capacity.pool, "host": capacity.host, "leaves_in_ms": capacity.leaves_in_ms}
     return message
@@ -451,15 +466,21 @@ def capacity_of(body: dict[str, Any]) -> WorkerCapacity:
         gpus = tuple(replace(gpu, alone=gpu.uuid in alone) for gpu in offer.gpus)
         return replace(offer, gpus=gpus, features=features)
 
+    occupied = {uuid: (str(by), float(share)) for uuid, (by, share) in dict(body.get("occupied", {})).items()}
+    gpus = tuple(
+        replace(gpu, occupied=found[0], share_free=found[1]) if (found := occupied.get(gpu.uuid)) else gpu
+        for gpu in capacity.free.gpus
+    )
+    free = marked(replace(capacity.free, gpus=gpus))
     ports = tuple(int(port) for port in body.get("ports", ()))
     total = marked(capacity.total) if capacity.total is not None else None
     pool, host, left = str(body.get("pool", "")), str(body.get("host", "")), body.get("leaves_in_ms")
     leaves_in_ms = None if left is None else int(left)
-    return WorkerCapacity(marked(capacity.free), total, capacity.max_jobs, ports, pool, host, leaves_in_ms)
+    return WorkerCapacity(free, total, capacity.max_jobs, ports, pool, host, leaves_in_ms)
 
 
 def pack_capacity(capacity: WorkerCapacity) -> Any:
-    """The capacity in its first wire format, which lacks `GpuOffer.alone`, ports and features."""
+    """The capacity in its first wire format, which lacks ports, features, and `alone` and `occupied` of a GPU."""
     return [_packed(capacity.free), _packed(capacity.total) if capacity.total is not None else None, capacity.max_jobs]
 
 
@@ -468,6 +489,8 @@ def _packed(offer: Offer) -> dict[str, Any]:
     del packed["features"]
     for gpu in packed["gpus"]:
         del gpu["alone"]
+        if gpu.pop("occupied"):  # an older leader then places only fractional jobs there
+            gpu["share_free"] = min(gpu["share_free"], (WHOLE - 1) / WHOLE)
     return packed
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 
-from coordination.leader.heartbeats import Beat
+from coordination.leader.heartbeats import Beat, LiveWarning
 from coordination.leader.leases import AttemptId, Notice
 from p2p.runner.client import ActivitySample
 from p2p.system.tasks import wait_for_event
@@ -109,6 +109,7 @@ class Heartbeats:
             first=first,
             whole=whole,
             moving=[AttemptId(*job.key) for job in jobs if job.moves_files],
+            warnings=[LiveWarning(*job.key, job.gpu_use.warning) for job in jobs if job.gpu_use.conflicts],
         )
         self._progress.sent(progress)
         if first or whole:

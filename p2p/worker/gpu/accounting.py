@@ -7,8 +7,10 @@ the session of the attempt's main process. Any other process is foreign and is n
 from __future__ import annotations
 
 import os
+import pwd
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
+from functools import lru_cache
 from pathlib import Path
 from typing import NamedTuple
 
@@ -66,12 +68,28 @@ def identify(pid: int) -> ProcessInfo | None:
     stat = processes.read_stat(pid)
     if stat is None or not stat.alive:
         return None
+    found = ProcessInfo(stat.start, stat.session, processes.name_of(pid), user=_user_of(pid))
     mark = processes.mark_of(pid)
     if mark is None:
-        return ProcessInfo(stat.start, stat.session, processes.name_of(pid))
+        return found
     folder, name = os.path.split(mark.directory)
     directory = os.path.join(os.path.realpath(folder), name)  # noqa: PTH118 - job folders may have moved under the job
-    return ProcessInfo(stat.start, stat.session, processes.name_of(pid), mark.job, mark.attempt, directory)
+    return found._replace(job=mark.job, attempt=mark.attempt, directory=directory)
+
+
+def _user_of(pid: int) -> str:
+    try:
+        return _user_name(Path(f"/proc/{pid}").stat().st_uid)
+    except OSError:
+        return ""
+
+
+@lru_cache(maxsize=1024)  # a directory service may be slow
+def _user_name(uid: int) -> str:
+    try:
+        return pwd.getpwuid(uid).pw_name
+    except KeyError:
+        return str(uid)
 
 
 def ownership(grants: Iterable[GpuGrant]) -> Callable[[Holder], Key | None]:

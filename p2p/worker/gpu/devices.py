@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Mapping
 from dataclasses import dataclass, replace
-from typing import Annotated, Any, NamedTuple, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple, TypeVar
 
 from typing_extensions import TypedDict
 
@@ -30,16 +30,19 @@ class ProcessInfo(NamedTuple):
     job: str | None = None
     attempt: int = 0
     directory: str = ""
+    user: str = ""
 
 
 class Holder(NamedTuple):
     """A process that holds GPU memory. Fields that NVML does not report are None. `process` is None if it has exited or
-    is in another PID namespace."""
+    is in another PID namespace. `kind` is the type in nvidia-smi (C, G or C+G), unless the resources file declares the
+    memory."""
 
     pid: int
     memory_mb: int | None
     utilization: float | None = None
     process: ProcessInfo | None = None
+    kind: Literal["compute", "graphics", "both", "declared"] = "compute"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,6 +56,7 @@ class Gpu:
     memory_mb: int = 0
     reserved_mb: int = 0
     used_mb: int = 0
+    lends_memory: bool = False  # `used_mb` includes what the operating system uses: unified memory, or WSL2
     compute_capability: str = "0.0"
     numa_node: int = -1
     links: tuple[str, ...] = ()  # uuids of its NVLink peers

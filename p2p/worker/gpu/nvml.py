@@ -5,6 +5,7 @@ The responses come from `library`, or from a file of `recordings`.
 
 from __future__ import annotations
 
+import platform
 import re
 from contextlib import suppress
 from dataclasses import replace
@@ -14,6 +15,7 @@ from p2p.worker.gpu.devices import UNIDENTIFIED, Gpu, Holder, Reading
 from p2p.worker.gpu.library import FATAL_ERRORS, NOT_SUPPORTED, Nvml, NvmlAbsent, NvmlError
 
 MIB = 1 << 20
+IS_WSL = "microsoft" in platform.release().lower()  # Windows then uses GPU memory that no process accounts for
 MAX_LINKS = 18  # NVML_NVLINK_MAX_LINKS
 SWITCH = 2  # NVML_NVLINK_DEVICE_TYPE_SWITCH; all GPUs with links to a switch are peers
 SEES_SEVERAL_MIG = 570  # the first driver under which a process sees several MIG instances
@@ -189,6 +191,7 @@ class NvmlReader:
             memory_mb=memory["total"] // MIB,
             reserved_mb=reserved // MIB,
             used_mb=max(memory["total"] - memory["free"] - reserved, 0) // MIB,
+            lends_memory=IS_WSL or "unified" in memory,
             holders=self._holders(handle),
             **known,
         )
@@ -205,17 +208,23 @@ class NvmlReader:
             return memory
         # A GPU without memory of its own uses the machine's. On a GB10 (DGX Spark) NVML supports neither function.
         total, available = self._nvml.machine_memory()
-        return {"total": total, "free": available}
+        return {"total": total, "free": available, "unified": True}
 
     def _holders(self, handle: Any) -> tuple[Holder, ...]:
         memory: dict[int, int | None] = {}
+        computing: set[int] = set()
+        drawing: set[int] = set()
         for kind in ("Compute", "Graphics", "MPSCompute"):
             base = f"nvmlDeviceGet{kind}RunningProcesses"
             for process in self._first_optional((base, f"{base}_v2"), handle) or ():
                 used = process["usedGpuMemory"]
                 before = memory.get(process["pid"])
+                (drawing if kind == "Graphics" else computing).add(process["pid"])
                 memory[process["pid"]] = max(used // MIB, before or 0) if used is not None else before
-        return tuple(Holder(pid, used) for pid, used in sorted(memory.items()))
+        return tuple(
+            Holder(pid, used, kind="compute" if pid not in drawing else "both" if pid in computing else "graphics")
+            for pid, used in sorted(memory.items())
+        )
 
     def _with_use(self, gpu: Gpu, handle: Any) -> Gpu:
         """Adds the GPU's utilisation, and that of each process where NVML samples it."""

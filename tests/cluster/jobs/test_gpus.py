@@ -127,7 +127,7 @@ def test_every_node_shows_the_current_state_of_each_gpu(node: GpuNode, tmp_path:
 
 
 def test_memory_held_by_foreign_processes_is_not_granted(node: GpuNode) -> None:
-    needs = {"gpus": 1, "gpu_memory_mb": 70_000, "cpus": 1}
+    needs = {"gpus": 1, "gpu_share": 0.9, "gpu_memory_mb": 70_000, "cpus": 1}
     jobs = [node.submit(command=["sleep", "600"], requires=needs) for _ in range(2)]
     node.wait_for(jobs[0], "running")
     wait_until(lambda: "the largest free is 61008 MB" in node.job(jobs[1]).get("why_pending", ""))
@@ -175,6 +175,7 @@ def test_hung_nvml_blocks_nothing_and_gpus_recover(node: GpuNode) -> None:
 
 def test_gpu_with_a_fatal_xid_gets_no_job_and_reports_the_reason(gpu_node: GpuNode) -> None:
     """Must be the last test on this node, because the Xid is remembered until a restart."""
+    gpu_node.hold(1)
     gpu_node.change(lambda body: body["devices"][0].update(xids=[79]))
     wait_until(lambda: not gpus(gpu_node)[0]["healthy"])
     assert gpus(gpu_node)[0]["why"] == "Xid 79: it has fallen off the bus"

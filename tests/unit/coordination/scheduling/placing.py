@@ -40,7 +40,8 @@ def gpus(draw: st.DrawFn, uuid: str) -> tuple[GpuOffer, GpuOffer | None]:
     whole = gpu(uuid, draw(st.sampled_from(sorted(MODELS))), alone=draw(st.sampled_from([False, False, False, True])))
     free = draw(st.sampled_from([0, 1_000, whole.memory_mb // 2, whole.memory_mb]))
     healthy = draw(st.sampled_from([True, True, True, False]))
-    now = gpu(uuid, whole.model, share_free=draw(shares), memory_free_mb=free, healthy=healthy)
+    occupied = draw(st.sampled_from(["", "", "", "by a notebook"]))
+    now = gpu(uuid, whole.model, share_free=draw(shares), memory_free_mb=free, healthy=healthy, occupied=occupied)
     return whole, draw(st.sampled_from([now, now, now, None]))
 
 

@@ -126,7 +126,7 @@ async def test_leader_is_notified_when_free_capacity_changes(node: GpuNode) -> N
     for _ in range(3):
         await node.loop.run_once()
     assert [room.free.gpus[0].memory_free_mb for room in node.dispatcher.told] == [46_000]
-    node.reading = Reading(gpus=(replace(GPU, used_mb=100, utilization=99.0),))
+    node.reading = Reading(gpus=(replace(GPU, used_mb=100, utilization=40.0),))
     await node.loop.run_once()
     assert len(node.dispatcher.told) == 1, "small changes are not reported"
     node.reading = Reading(gpus=(replace(GPU, used_mb=20_000),))

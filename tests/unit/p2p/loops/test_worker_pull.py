@@ -115,7 +115,7 @@ class FakeDispatcher:
         return await self.claims.get()
 
     async def heartbeat(
-        self, worker: str, beats: list[Beat], *, first: bool, whole: bool = False, moving: Any = ()
+        self, worker: str, beats: list[Beat], *, first: bool, whole: bool = False, moving: Any = (), warnings: Any = ()
     ) -> tuple[list[AttemptId], list[AttemptId]]:
         self.beats.append(([AttemptId(beat.activity.job, beat.activity.attempt) for beat in beats], first))
         return list(self.stale), []

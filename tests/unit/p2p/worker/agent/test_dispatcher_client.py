@@ -261,6 +261,15 @@ def test_older_leader_can_read_a_capacity_with_exclusive_gpus(room: WorkerCapaci
     assert capacity_of(body) == divided
 
 
+def test_older_leader_gives_no_whole_job_an_occupied_gpu() -> None:
+    gpus = (GpuOffer(uuid="G0", occupied="by ann"), GpuOffer(uuid="G1"))
+    capacity = WorkerCapacity(Offer(node="w", gpus=gpus), None, 1)
+    body = capacity_message(capacity)
+    assert "occupied" not in str(body["room"])
+    assert [gpu.share_free for gpu in unpack_capacity(body["room"]).free.gpus] == [0.999, 1.0]
+    assert capacity_of(body) == capacity
+
+
 @pytest.mark.parametrize(
     ("call", "body"),
     [

@@ -112,7 +112,7 @@ def test_old_driver_is_read_through_older_functions() -> None:
     (gpu,) = read("rtx_4090_old_driver.json").values()
     assert (gpu.memory_mb, gpu.reserved_mb, gpu.used_mb, gpu.utilization) == (24_564, 0, 1_400, 3.0)
     assert (gpu.uncorrected, gpu.links, gpu.numa_node) == (None, (), -1)
-    assert gpu.holders == (Holder(2_000_000_003, 900),)
+    assert gpu.holders == (Holder(2_000_000_003, 900, kind="graphics"),)
 
 
 @pytest.mark.parametrize("answer", [{"error": 3}, {"total": 0, "free": 0, "used": 0}], ids=["not supported", "none"])

@@ -16,7 +16,7 @@ def rows(*gpus: Gpu, jobs: dict[str, dict[str, Any]] | None = None) -> list[dict
     allocations = Allocations("n1", Offer(node="n1", cpus=8, memory_mb=1, disk_mb=1), Path("/data/jobs"), 8)
     for name, described in (jobs or {}).items():
         allocations.add({"id": name, "attempt": 1, **described})
-    return gpu_rows(Reading(gpus=gpus), list(allocations.jobs.values()), allocations.gpu_grants())
+    return gpu_rows(Reading(gpus=gpus), list(allocations.jobs.values()), allocations.gpu_grants(), {})
 
 
 def test_gpu_lists_its_jobs_and_their_shares() -> None:
