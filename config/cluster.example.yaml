@@ -16,7 +16,7 @@ adopt: false                      # start from a copied data directory, under a 
 # data_dir: data/my-box           # default: data/<node-id>
 log_dir: logs
 # jobs_file: config/jobs.yaml
-# resources: config/resources.yaml   # overrides detection: cpus, memory_mb, disk_mb, gpus, fixture, labels
+# resources: config/resources.yaml   # overrides detection: cpus, memory_mb, disk_mb, only_gpus, gpus, fixture, labels
 worker: true
 # auth_token_file: /etc/p2p/token    # mode 0600, at least 16 characters
 local_reads: true                 # false: a GET from this machine needs a token too

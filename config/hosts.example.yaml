@@ -50,6 +50,6 @@ hosts:
     node_id: home-box             # default: the name
     advertise: none               # behind NAT: only outbound connections
     worker: true                  # false: runs no jobs
-    resources: {memory_mb: 32000} # overrides detection: cpus, memory_mb (or 32G), disk_mb, gpus
+    resources: {memory_mb: 32000} # overrides detection: cpus, memory_mb (or 32G), disk_mb, only_gpus: [2, 3]
     settings:                     # additions to this host's cluster.yaml
       work: {max_jobs: 4}

@@ -8,6 +8,7 @@ few seconds for the voters and warns if the cluster cannot survive a failure. A 
 from __future__ import annotations
 
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -134,6 +135,9 @@ def _print_state(settings: Settings, host: str, log: Path, pid: int) -> None:
         state = "runs; to see whether it is ready: p2pctl status"
     print(f"node {settings.node_id} {state}")  # noqa: T201
     print(f"  {settings.scheme}://{host}:{settings.port}/  log {log}  process {pid}; to stop it: kill {pid}")  # noqa: T201
+    if "CUDA_VISIBLE_DEVICES" in os.environ and (gpus := _ask(settings, "/gpus?here=1")):
+        for note in gpus[1].get("left_out", {}).values():
+            print(f"  it {note}")  # noqa: T201
     with suppress(SettingsError):
         if context := contexts.current_name():
             print(f"  p2pctl uses the context {context!r}; for this node, run: p2pctl cluster context use --none")  # noqa: T201

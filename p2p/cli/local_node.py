@@ -67,3 +67,6 @@ def _start() -> None:
         raise CliError(f"no cluster is configured, and a local node did not start: {reason}")
     started = f"no cluster is configured, so a local node was started in {folder()}"
     say(f"{started} (to stop it: p2pctl node stop)")
+    for printed in done.stdout.splitlines():
+        if "CUDA_VISIBLE_DEVICES" in printed:  # the limit outlasts this command
+            say(f"until it is stopped, {printed.strip()}")

@@ -23,6 +23,7 @@ from p2p.deploy import service
 from p2p.deploy.onhost import erasure, inspection, installation, lifecycle, node_client, processes, service_managers
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.protocol import JsonObject, OrderError, report_progress
+from p2p.startup.start_line import GPU_VARIABLES
 from p2p.system.disk import write_private
 
 HOME = "/@home@"  # stands for the home directory in an invite
@@ -50,6 +51,7 @@ def join(invite: JsonObject, wheel: bytes, ca: str, use: Callable[[], JsonObject
             files = _at_home(secrets["files"], machine)
             files[f"{host.dir}/config/token"] = (f"{secrets['cluster_token']}\n", 0o600)
             files[f"{host.dir}/{RECORD}"] = (json.dumps({"host": spec, "cluster": secrets["cluster_id"]}), 0o600)
+            _keep_gpu_variables(host, files)
             _start(host, machine, files, install["release"])
             advice = f"the node keeps trying, and logs to {host.logs}; to change its settings, paste a new invite"
             lifecycle.wait_ready(host, READY_SECONDS, None)
@@ -139,6 +141,14 @@ def _install(host: LocalHost, install: JsonObject, wheel: bytes) -> None:
     path = host.dir / "wheels" / install["wheel"]
     _write(path, wheel, 0o600)
     installation.install(host, install["release"], str(path), install["extras"], install["reuse"], None)
+
+
+def _keep_gpu_variables(host: LocalHost, files: JsonObject) -> None:
+    """Stores this shell's choice of GPUs, which systemd or a reboot would drop. The invite's own variables win."""
+    path = f"{host.dir}/config/env"
+    if chosen := service.environment({name: os.environ[name] for name in GPU_VARIABLES if name in os.environ}):
+        files[path] = (chosen + files.get(path, [""])[0], 0o600)
+        report_progress(f"keeping {' '.join(chosen.split())} in {path}")
 
 
 def _start(host: LocalHost, machine: service.Machine, files: JsonObject, release: str) -> None:

@@ -57,6 +57,8 @@ async def start_gpu_sampler(node: NodeParts) -> None:
     node.info.resources, node.info.gpus = resources, gpus
     if gpus.reading.error:
         log.warning("no GPUs offered: %s", gpus.reading.error)
+    if gpus.reading.left_out:
+        log.info("this node %s", gpus.reading.left_out)
 
 
 async def start_job_credentials(node: NodeParts) -> None:

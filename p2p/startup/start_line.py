@@ -9,6 +9,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 TOKEN, TOKEN_FILE = "RINGRIFT_CLUSTER_AUTH_TOKEN", "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE"
+GPU_VARIABLES = ("CUDA_VISIBLE_DEVICES", "CUDA_DEVICE_ORDER")  # they select the GPUs that a node offers
 MOST_CHARACTERS = 1_000
 FLEET_UP = "p2pctl fleet up"
 FROM_INVENTORY = "where the fleet was installed from"
@@ -31,8 +32,8 @@ def start_line(flags: Sequence[str], env: Mapping[str, str], folder: Path, pytho
     p2pctl = python.parent / "p2pctl"
     if own_service or (TOKEN in env and TOKEN_FILE not in env) or not p2pctl.exists():
         return ""
-    token = f"{TOKEN_FILE}={shlex.quote(env[TOKEN_FILE])} " if TOKEN_FILE in env else ""
-    line = f"cd {shlex.quote(str(folder))} && {token}{shlex.join([str(p2pctl), 'node', 'start', *flags])}"
+    variables = "".join(f"{name}={shlex.quote(env[name])} " for name in (TOKEN_FILE, *GPU_VARIABLES) if name in env)
+    line = f"cd {shlex.quote(str(folder))} && {variables}{shlex.join([str(p2pctl), 'node', 'start', *flags])}"
     return line if len(line) <= MOST_CHARACTERS and line.isprintable() else ""
 
 

@@ -20,13 +20,13 @@ from config.access import with_home
 from config.documents import Unreadable
 from coordination.scheduling.fit import Offer
 from p2p.worker import cgroups
-from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading
+from p2p.worker.gpu.devices import Gpu, Holder, ProcessInfo, Reading, Slot
 from p2p.worker.gpu.library import Library
 from p2p.worker.gpu.nvml import NvmlReader
 from p2p.worker.gpu.recordings import Recorded
+from p2p.worker.gpu.selection import Selection, declared_indexes
 
 MIB = 1 << 20
-SHORT_UUID = len("GPU-12345678")
 MAX_MIB = 1 << 40  # sizes are sent to other nodes as 64-bit integers
 
 
@@ -66,7 +66,7 @@ class ResourcesFile(BaseModel):
         None, description="NVML recording to replay in place of the real GPUs, relative to this file"
     )
     only_gpus: list[Annotated[str, BeforeValidator(str)]] | None = Field(
-        None, description="indexes or UUIDs of the GPUs to offer (default: all)"
+        None, description="indexes or UUIDs of the GPUs to offer (default: those in the node's CUDA_VISIBLE_DEVICES)"
     )
     labels: dict[str, str] = Field(default_factory=dict)
 
@@ -114,37 +114,24 @@ def detect(data_dir: Path, override: Path | None) -> Resources:
         disk_mb=file.disk_mb or shutil.disk_usage(data_dir).free // MIB,
         labels=file.labels,
     )
-    if file.gpus is not None:
-        reading = Reading(gpus=tuple(_gpu(n, gpu, file.gpus) for n, gpu in enumerate(file.gpus)))
-        return replace(found, look=lambda: _only(reading, file.only_gpus))
+    is_detected = file.gpus is None and file.fixture is None
+    selection = Selection(file.only_gpus, os.environ if is_detected else {})
+    if file.gpus is not None or selection.is_empty:  # NVML may be broken for a process that was given no GPU
+        reading = selection.of(_declared(file.gpus or []))
+        return replace(found, look=lambda: reading)
     if file.fixture is not None:
         assert override is not None
         reader = NvmlReader(Recorded(override.resolve().parent / file.fixture))
     else:
         reader = NvmlReader(Library())
-    if file.only_gpus == []:
-        return found  # NVML may be broken for a process that was given no GPU
-    return replace(
-        found, look=lambda: _only(reader.read(), file.only_gpus), close=reader.close, has_driver=file.fixture is None
-    )
+    return replace(found, look=lambda: selection.of(reader.read()), close=reader.close, has_driver=is_detected)
 
 
-def _only(reading: Reading, wanted: list[str] | None) -> Reading:
-    """Keeps the GPUs with these indexes or UUIDs. As in CUDA_VISIBLE_DEVICES, the start of a UUID is enough."""
-    if wanted is None:
-        return reading
-    devices = list(dict.fromkeys(gpu.parent or gpu.uuid for gpu in reading.gpus))
-
-    def is_named(gpu: Gpu, name: str) -> bool:
-        if name.isdecimal():
-            return int(name) == (devices.index(gpu.parent or gpu.uuid) if gpu.index is None else gpu.index)
-        uuids = (gpu.uuid, gpu.parent or gpu.uuid)
-        return any(uuid == name or (len(name) >= SHORT_UUID and uuid.startswith(name)) for uuid in uuids)
-
-    kept = tuple(gpu for gpu in reading.gpus if any(is_named(gpu, name) for name in wanted))
-    missing = [name for name in wanted if not any(is_named(gpu, name) for gpu in kept)]
-    error = f"only_gpus: this machine has no GPU {', '.join(missing)}" if missing else None
-    return replace(reading, gpus=kept, error=reading.error or error)
+def _declared(listed: list[_GpuFile]) -> Reading:
+    gpus = [_gpu(n, gpu, listed) for n, gpu in enumerate(listed)]
+    if any(gpu.uuid is None for gpu in listed):  # CUDA can select such a GPU only by its index
+        gpus = [replace(gpu, index=n) for gpu, n in zip(gpus, declared_indexes(len(gpus), os.environ), strict=True)]
+    return Reading(gpus=tuple(gpus), slots=tuple(Slot(gpu.uuid, gpu.model) for gpu in gpus))
 
 
 def _uuid(n: int, gpu: _GpuFile) -> str:

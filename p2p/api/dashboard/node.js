@@ -99,6 +99,7 @@ export function mount(root, { id }) {
       ...(kept ? [["Files", `${bytes(kept.used_bytes)} of ${bytes(kept.limit_bytes)}, ${plural(kept.trees, "folder")}${kept.coming_bytes ? `, ${bytes(kept.coming_bytes)} downloading` : ""}`]] : []),
       ...(failed ? [["Failures in the last day", [`${plural(failed.attempts, "attempt")} of ${plural(failed.jobs, "job")}; ${failed.succeeded_elsewhere} of these succeeded elsewhere`, failed.suspect && "check this node"].filter(Boolean).join(": ")]] : []),
       ...(has?.gpu_error ? [["GPU error", has.gpu_error]] : []),
+      ...(has?.gpus_left_out ? [["GPUs left out", `It ${has.gpus_left_out}`]] : []),
     ]);
     showCards((has?.gpus ?? []).map((gpu, at) => ({ ...gpu, number: at, past: past?.gpus?.find((one) => one.uuid === gpu.uuid), at: past?.at })));
     if (!has?.gpus?.length && !cards.firstChild) place(cards, [h("p", { class: "dim" }, "This node offers no GPU.")]);

@@ -4,7 +4,7 @@ rows."""
 from __future__ import annotations
 
 from collections import Counter
-from typing import Annotated, Any, cast
+from typing import Annotated, Any, NotRequired, cast
 
 from aiohttp import web
 from typing_extensions import TypedDict
@@ -43,6 +43,7 @@ class Gpus(TypedDict):
     gpus: Annotated[list[HeldGpu], says("sorted by node and index")]
     totals: GpuTotals
     unreachable: Annotated[list[str], says("GPU nodes that are dead or did not respond")]
+    left_out: NotRequired[Annotated[dict[str, str], says("by node, how its own CUDA_VISIBLE_DEVICES limits its GPUs")]]
 
 
 @routes.get("/gpus", Policy(VIEWER, LOCAL))
@@ -67,7 +68,17 @@ async def gpus(request: web.Request) -> Json[Gpus]:
         "unhealthy": counts["unhealthy"],
         "unknown": counts["unknown"],
     }
-    return answer(request, {"gpus": shown, "totals": totals, "unreachable": unreachable})
+    left_out = _left_out(node_context, here=bool(THIS_NODE_ONLY.of(request)))
+    return answer(request, {"gpus": shown, "totals": totals, "unreachable": unreachable, "left_out": left_out})
+
+
+def _left_out(node_context: Context, *, here: bool) -> dict[str, str]:
+    return {
+        node: note
+        for node, member in sorted(node_context.nodes().items())
+        if member["state"] in ("alive", "suspect") and (node == node_context.settings.node_id or not here)
+        if (resources := member.get("resources")) and (note := resources.get("gpus_left_out"))
+    }
 
 
 def _rows(_: str, body: dict[str, Any]) -> list[LocalGpu]:

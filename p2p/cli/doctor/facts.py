@@ -92,6 +92,7 @@ class Member:
     works: bool = False
     gpus: tuple[GpuFacts, ...] = ()
     gpu_error: str | None = None
+    gpus_left_out: str | None = None
     draining: bool = False
     spot: bool = False
     in_pool: bool = False

@@ -143,6 +143,9 @@ def gpus(c: ClusterFacts) -> list[Finding]:
     for m in c.members:
         if m.state != "alive":
             continue
+        if m.gpus_left_out:
+            fix = "if that is not intended, restart the node with another value, or without the variable"
+            found.append(warning("gpus", f"it {m.gpus_left_out}", fix, m.node))
         if m.gpu_error:
             says = f"none of its GPUs is offered, because its driver does not work: {m.gpu_error}"
             found.append(problem("gpus", says, see(GPUS, "NVML does not respond"), m.node))

@@ -116,6 +116,7 @@ def _member(node: str, row: dict[str, Any], mark: dict[str, Any]) -> Member:
             for gpu in rows(resources.get("gpus"))
         ),
         gpu_error=plain(resources.get("gpu_error")) or None,
+        gpus_left_out=plain(resources.get("gpus_left_out"), 500) or None,
         draining=bool(row.get("draining") or mark.get("draining")),
         spot=row.get("spot") is True,
         in_pool=bool(row.get("pool")),

@@ -42,7 +42,9 @@ def totals(totals: JsonObject) -> str:
 
 
 def unasked(data: JsonObject) -> list[str]:
-    return [plain(f"did not respond: {', '.join(data['unreachable'])}")] if data.get("unreachable") else []
+    """Lines about the GPUs that are not shown."""
+    silent = [f"did not respond: {', '.join(data['unreachable'])}"] if data.get("unreachable") else []
+    return [plain(line) for line in (*silent, *(f"{node} {note}" for node, note in data.get("left_out", {}).items()))]
 
 
 def indexes(numbers: list[int]) -> str:

@@ -40,6 +40,7 @@ class Resources(TypedDict):
     gpus: list[GpuRecord]
     labels: dict[str, str]
     gpu_error: Annotated[str | None, says("why its GPUs cannot be read")]
+    gpus_left_out: NotRequired[Annotated[str | None, says("how its own CUDA_VISIBLE_DEVICES limits its GPUs")]]
     gpu_driver: str | None
     cuda: str | None
     pid: NotRequired[Annotated[int, says("process id of the node")]]
@@ -102,6 +103,7 @@ class NodeInfo:
             "gpus": gpus.described(),
             "labels": self.resources.labels,
             "gpu_error": gpus.error,
+            "gpus_left_out": gpus.left_out,
             "gpu_driver": gpus.driver,
             "cuda": gpus.cuda,
             "pid": os.getpid(),

@@ -98,6 +98,14 @@ class Fault(NamedTuple):
     is_fatal: bool  # no job can continue
 
 
+class Slot(NamedTuple):
+    """A whole GPU, whatever its state. `model` is empty if it has never responded."""
+
+    uuid: str
+    model: str
+    is_denied: bool = False  # to this process, as by Slurm's cgroup; CUDA does not count such a GPU
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Reading:
     """All GPUs of this node at one moment. `error` says why there is no reading, or why it cannot be trusted."""
@@ -110,6 +118,8 @@ class Reading:
     undivided: tuple[str, ...] = ()  # uuids of GPUs in MIG mode without instances, which are unusable
     faults: tuple[Fault, ...] = ()  # fatal or recent
     unusable: str | None = None  # why new processes cannot use the GPUs, although running ones can
+    slots: tuple[Slot, ...] = ()  # all GPUs of the machine, by index
+    left_out: str | None = None  # how the node's CUDA_VISIBLE_DEVICES has narrowed `gpus`; it follows the node's name
 
     def by_uuid(self, uuid: str) -> Gpu | None:
         return next((gpu for gpu in self.gpus if gpu.uuid == uuid), None)

@@ -15,7 +15,7 @@ import psutil
 MAX_EVENTS = 64  # per reading
 
 # nvmlReturn_t
-NOT_SUPPORTED, NOT_FOUND, FUNCTION_NOT_FOUND = 3, 6, 13
+NOT_SUPPORTED, NO_PERMISSION, NOT_FOUND, FUNCTION_NOT_FOUND = 3, 4, 6, 13
 UNINITIALIZED, DRIVER_NOT_LOADED, TIMEOUT, IRQ_ISSUE, LIBRARY_NOT_FOUND = 1, 9, 10, 11, 12
 GPU_IS_LOST, RESET_REQUIRED, LIB_RM_VERSION_MISMATCH = 15, 16, 18
 # Errors that concern the whole GPU or the driver, whatever function was called. Any other code concerns that function

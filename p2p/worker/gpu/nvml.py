@@ -11,8 +11,8 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any, NamedTuple
 
-from p2p.worker.gpu.devices import UNIDENTIFIED, Gpu, Holder, Reading
-from p2p.worker.gpu.library import FATAL_ERRORS, NOT_SUPPORTED, Nvml, NvmlAbsent, NvmlError
+from p2p.worker.gpu.devices import UNIDENTIFIED, Gpu, Holder, Reading, Slot
+from p2p.worker.gpu.library import FATAL_ERRORS, NO_PERMISSION, NOT_SUPPORTED, Nvml, NvmlAbsent, NvmlError
 
 MIB = 1 << 20
 IS_WSL = "microsoft" in platform.release().lower()  # Windows then uses GPU memory that no process accounts for
@@ -67,6 +67,7 @@ class NvmlReader:
         call = self._nvml.call
         found: list[Gpu] = []
         undivided: list[str] = []
+        slots: list[Slot] = []
         for n in range(call("nvmlDeviceGetCount")):
             try:
                 handle = call("nvmlDeviceGetHandleByIndex", n)
@@ -74,11 +75,13 @@ class NvmlReader:
                 parts = [part if part.parent else replace(part, index=n) for part in self._device(uuid, handle)]
                 found += parts
                 undivided += [] if parts else [uuid]
+                slots.append(Slot(uuid, self._fixed[uuid].model))
             except NvmlError as error:
                 uuid = self._uuids.get(n, f"{UNIDENTIFIED}{n}")
                 fixed = self._fixed.get(uuid)
                 model = fixed.model if fixed is not None else "unknown"
-                found.append(Gpu(uuid=uuid, model=model, fault=f"NVML: {error}", fault_code=error.code))
+                slots.append(Slot(uuid, fixed.model if fixed is not None else "", error.code == NO_PERMISSION))
+                found.append(Gpu(uuid=uuid, model=model, index=n, fault=f"NVML: {error}", fault_code=error.code))
         xids: dict[str, list[int]] = {}
         for uuid, number in self._nvml.xids(self._watched):
             xids.setdefault(uuid, []).append(number)
@@ -92,6 +95,7 @@ class NvmlReader:
             driver=driver,
             cuda=f"{cuda // 1000}.{cuda % 1000 // 10}" if cuda is not None else None,
             undivided=tuple(undivided),
+            slots=tuple(slots),
         )
 
     def _finish(self, gpu: Gpu, xids: tuple[int, ...]) -> Gpu:
@@ -141,14 +145,15 @@ class NvmlReader:
         return parts
 
     def _read_fixed(self, handle: Any) -> _Fixed:
-        bus = str(self._nvml.call("nvmlDeviceGetPciInfo", handle)["busId"]).lower()
+        pci = self._optional("nvmlDeviceGetPciInfo", handle)  # a Jetson Orin has no PCI address
+        bus = str(pci["busId"]).lower() if pci is not None else ""
         major_minor = self._optional("nvmlDeviceGetCudaComputeCapability", handle) or (0, 0)
         return _Fixed(
             model=str(self._nvml.call("nvmlDeviceGetName", handle)),
             compute_capability="{}.{}".format(*major_minor),
             bus=bus,
             # nvmlDeviceGetNumaNodeId "only applies to platforms where the GPUs are NUMA nodes", each its own.
-            numa_node=self._nvml.numa_node(bus),
+            numa_node=self._nvml.numa_node(bus) if bus else -1,
             remotes=frozenset(self._remotes(handle)),
         )
 
@@ -232,7 +237,9 @@ class NvmlReader:
         samples = self._optional("nvmlDeviceGetProcessUtilization", handle, self._since.get(gpu.uuid, 0)) or ()
         busy: dict[int, float] = {}
         for sample in samples:
-            busy[sample["pid"]] = max(busy.get(sample["pid"], 0.0), float(min(sample["smUtil"], 100)))
+            if not sample["pid"] or sample["smUtil"] > 100:
+                continue  # some drivers fill the buffer with invalid entries (Syllo/nvtop#110)
+            busy[sample["pid"]] = max(busy.get(sample["pid"], 0.0), float(sample["smUtil"]))
             self._since[gpu.uuid] = max(self._since.get(gpu.uuid, 0), sample["timeStamp"])
         known = {holder.pid: holder for holder in gpu.holders}
         if busy:

@@ -19,8 +19,10 @@ from config import contexts
 from p2p import background
 from tests.support import forked
 from tests.support.cli import environment
+from tests.support.inside import p2pctl
 from tests.support.nodes import ClusterProcesses, NodeProcess, wait_until
 from tests.support.patience import HUNG
+from tests.support.platforms.fake_driver import H100, FakeDriver
 from tests.support.processes import wait_ended
 
 
@@ -60,6 +62,17 @@ def answers(node: NodeProcess) -> bool:
 
 def flags(node: NodeProcess) -> list[str]:
     return ["--no-populate", "--node-id", "n1", "--port", str(node.port)]
+
+
+def test_node_offers_only_its_visible_gpus_and_says_so(place: NodeProcess, tmp_path: Path) -> None:
+    driver = FakeDriver(tmp_path / "driver", [H100] * 4)
+    env = environment() | driver.env | {"CUDA_VISIBLE_DEVICES": "2,3"}
+    command = [sys.executable, "-m", "p2p.background", *flags(place)]
+    started = subprocess.check_output(command, cwd=place.folder, env=env, text=True, timeout=2 * HUNG)
+    assert [gpu["uuid"] for gpu in place.request("GET", "/gpus")[1]["gpus"]] == driver.uuids[2:]
+    for output in (started, p2pctl("nodes", "gpus", via=place).out, p2pctl("doctor", via=place).out):
+        assert "offers 2 of 4 GPUs, because it was started with CUDA_VISIBLE_DEVICES=2,3" in output
+    assert "CUDA_VISIBLE_DEVICES=2,3 " in place.request("GET", "/nodes")[1]["nodes"]["n1"]["resources"]["start"]
 
 
 def test_start_returns_when_the_node_is_ready_and_is_idempotent(

@@ -162,7 +162,9 @@ def test_pasted_line_verifies_the_cluster_and_works_once(admin: Admin, home: Pat
 
     assert "no node sent the expected" in paste(re.sub('=="[0-9a-f]{8}', '=="00000000', line), home, 1)
     assert "the token was not sent" in paste(re.sub("sha256:[0-9a-f]{8}", "sha256:00000000", line), home, 1)
-    assert "gpu-7 is ready" in paste(line, home, 0)
+    joined = paste(f"export CUDA_VISIBLE_DEVICES=2,3; {line}", home, 0)
+    assert "gpu-7 is ready" in joined and "keeping CUDA_VISIBLE_DEVICES=2,3" in joined
+    assert "CUDA_VISIBLE_DEVICES=2,3\n" in (home / "p2p-fleet/config/env").read_text()
     assert admin.node.request("GET", "/nodes")[1]["nodes"]["gpu-7"]["state"] == "alive"
     assert {path.stat().st_mode & 0o777 for path in (home / "p2p-fleet/config").iterdir()} == {0o600}
     assert "was already used from 127.0.0.1" in paste(line, home, 1)

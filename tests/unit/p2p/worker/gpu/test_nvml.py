@@ -131,7 +131,23 @@ def test_mig_instance_without_memory_info_is_a_fault(recording: Path, change: Ch
     assert all(gpu.fault for gpu in NvmlReader(Recorded(recording)).read().gpus)
 
 
-NEEDED = ("nvmlDeviceGetUUID", "nvmlDeviceGetName", "nvmlDeviceGetPciInfo")
+def test_gpu_without_a_pci_address_is_healthy() -> None:
+    (gpu,) = read("jetson_orin.json").values()
+    assert (gpu.fault, gpu.model, gpu.memory_mb, gpu.index, gpu.numa_node) == (None, "Orin (nvgpu)", 62_840, 0, -1)
+
+
+def test_invalid_utilization_samples_are_ignored(recording: Path, change: Change) -> None:
+    samples = [{"pid": 0, "smUtil": 0, "timeStamp": 0}, {"pid": 7, "smUtil": 32_767, "timeStamp": 1 << 62}]
+    change(lambda body: body["devices"][1].update(nvmlDeviceGetProcessUtilization=samples))
+    reader = NvmlReader(Recorded(recording))
+    busy = reader.read().gpus[1]
+    assert (busy.holders, busy.utilization) == ((Holder(2_000_000_001, 20_000),), 97.0)
+    later = {"nvmlDeviceGetProcessUtilization(0)": [{"pid": 2_000_000_001, "smUtil": 90, "timeStamp": 5}]}
+    change(lambda body: body["devices"][1].update(later))
+    assert reader.read().gpus[1].holders[0].utilization == 90.0, "an invalid time does not hide later samples"
+
+
+NEEDED = ("nvmlDeviceGetUUID", "nvmlDeviceGetName")
 OPTIONAL = [name for name in json.loads((DATA / "two_h100.json").read_text())["devices"][0] if name not in NEEDED]
 
 
