@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from urllib.parse import urlsplit
 
+USER_AGENT = "p2p-orchestrator"  # for other people's servers; Cloudflare rejects the default of urllib
 _PASSWORD = re.compile(r"(://[^/?#:]*:)[^/?#]*@")
 _TOKEN = re.compile(r"(https?://)[^/?#:]+@", re.IGNORECASE)  # in other schemes, a name alone is a user or a container
 

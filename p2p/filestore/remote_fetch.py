@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import quote, unquote_to_bytes, urlsplit
 
-from config.urls import without_passwords
+from config.urls import USER_AGENT, without_passwords
 
 ORDER, CONTENT, ANSWER = "order.json", "content", "answer.json"
 TRIES = 5  # for an interrupted download; each try resumes the last
@@ -110,6 +110,7 @@ def _fetch_file(url: str, target: Path, mark: str) -> str | None:
     headers: dict[str, str] = json.loads(mark) if mark else {}
     problem: Exception | None = None
     opener, encoded = urllib.request.build_opener(_BasicAuth(url)), _encoded(url)
+    opener.addheaders = [("User-Agent", USER_AGENT)]
     target.touch()
     for number in range(TRIES):
         time.sleep(number)
@@ -166,7 +167,9 @@ def _fetch_by_driver(url: str, target: Path, mark: str) -> str | None:
     except ImportError:
         install = install_command(url)
         raise CannotFetch(f"{scheme}:// needs a driver in the Python environment of this node: {install}") from None
-    found: dict[str, dict[str, Any]] = system.find(top, detail=True)
+    found: dict[str, dict[str, Any]] | list[str] = system.find(top, detail=True)
+    if isinstance(found, list):  # adlfs omits the details of a single file
+        found = {name: system.info(name) for name in found}
     files = {name: info for name, info in found.items() if not name.endswith("/")}  # some stores keep folders as files
     if not files:
         raise CannotFetch(f"{shown(url)}: no files found")

@@ -18,6 +18,7 @@ import aiohttp
 from yarl import URL
 
 from config.settings import is_loopback
+from config.urls import USER_AGENT
 from p2p.monitoring.alerting.delivery.notice import DeliveryFailed, Notice
 
 MAX_TEXT = 2_000  # the limit of Discord; Slack accepts more
@@ -42,7 +43,9 @@ class Webhook:
     async def send(self, notice: Notice) -> None:
         """Raises DeliveryFailed, whose message omits the URL and the response body, which may contain the URL."""
         if self._session is None:
-            self._session = aiohttp.ClientSession(cookie_jar=aiohttp.DummyCookieJar())
+            self._session = aiohttp.ClientSession(
+                cookie_jar=aiohttp.DummyCookieJar(), headers={"User-Agent": USER_AGENT}
+            )
         try:
             async with (
                 asyncio.timeout(self._timeout_seconds),

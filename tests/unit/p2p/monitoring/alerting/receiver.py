@@ -46,6 +46,7 @@ class Receiver:
     async def _post(self, request: web.Request) -> web.Response:
         body = json.loads(await request.read())
         assert request.content_type == "application/json"
+        self.user_agent = request.headers["User-Agent"]
         self.bodies.append(body)
         self.at.append(asyncio.get_running_loop().time())
         step = self.steps.popleft() if self.steps else self.then

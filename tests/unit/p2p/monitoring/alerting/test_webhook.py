@@ -56,7 +56,7 @@ async def test_alert_is_sent_in_slack_format() -> None:
         payload = first["metadata"]["event_payload"]
         assert payload["message"] == "5 MB <left> & falling"  # data, not markup
         assert (payload["key"], payload["node"], payload["severity"]) == ("n1/disk_low", "n1", "critical")
-        assert set(first) == {"text", "metadata"}
+        assert set(first) == {"text", "metadata"} and receiver.user_agent == "p2p-orchestrator"
         assert all(isinstance(value, str | int | float) for value in payload.values())
         assert second["text"] == ":white_check_mark: cleared: `disk_low` on n1, after 2 min"
         assert second["metadata"]["event_payload"]["key"] == payload["key"]

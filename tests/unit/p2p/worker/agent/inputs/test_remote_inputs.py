@@ -43,6 +43,9 @@ class _Handler(BaseHTTPRequestHandler):
 
     def do_GET(self) -> None:
         self.server.requests.append((self.path, self.headers.get("Authorization")))
+        if self.path.startswith("/no-bots") and self.headers["User-Agent"].startswith("Python-urllib"):
+            self.send_error(403)  # as Cloudflare's browser check does
+            return
         if self.path.startswith("/redirect?"):
             self.send_response(302)
             self.send_header("Location", self.path.partition("?")[2])
@@ -162,6 +165,11 @@ def test_credentials_follow_a_redirect_only_to_the_same_server(server: Server, t
     assert other.requests == [("/x", None)]
 
 
+def test_server_that_rejects_the_user_agent_of_urllib_is_read(server: Server, tmp_path: Path) -> None:
+    remote_fetch.fetch(f"{server.url}/redirect?/no-bots", tmp_path / "content", "")
+    assert (tmp_path / "content").read_bytes() == b"first"
+
+
 def test_non_ascii_characters_and_spaces_are_encoded_once(server: Server, tmp_path: Path) -> None:
     remote_fetch.fetch(f"{server.url}/café 1/a%20b?q=é&sig=a%2Bb+c=#part", tmp_path / "content", "")
     assert server.requests == [("/caf%C3%A9%201/a%20b?q=%C3%A9&sig=a%2Bb+c=", None)]
@@ -216,6 +224,16 @@ async def test_folder_is_fetched_through_fsspec(
     assert await bring(files, f"{url}/y") == {"": b"2"}
     (folder / "x.txt").write_text("new")
     assert await bring(files, url) == {"a b/x.txt": b"new", "y": b"2"}
+
+
+def test_driver_may_find_a_single_file_without_its_details(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """adlfs does. test_azure_inputs.py runs the real driver."""
+    local = pytest.importorskip("fsspec.implementations.local")
+    monkeypatch.setattr(local.LocalFileSystem, "find", lambda _, path, detail: [path])
+    (tmp_path / "blob").write_text("1")
+    mark = remote_fetch.fetch(f"file://{tmp_path}/blob", tmp_path / "content", "")
+    assert (tmp_path / "content").read_text() == "1"
+    assert remote_fetch.fetch(f"file://{tmp_path}/blob", tmp_path / "content", mark) is None
 
 
 def test_key_that_leads_out_of_the_folder_is_rejected_by_name(tmp_path: Path) -> None:
