@@ -158,10 +158,18 @@ class SpotNoticeLoop(Loop):
                 breaches[SPOT_NOTICES.name] = f"{problem}. This machine would be reclaimed without warning"
         else:
             self._failing_since = math.inf
-            if seconds is not None:
+            if seconds is not None and not self.stats["notices"]:  # `poll` may have run meanwhile
                 self.stats["notices"] += 1
                 self._on_notice(max(seconds, LEAST_NOTICE_SECONDS), f"{self._cloud} spot notice")
         self._alerts.reconcile(SPOT_NOTICES.source, breaches, self._now_ms())
+
+    async def poll(self) -> None:
+        """Polls immediately, for a caller that cannot wait long."""
+        try:
+            async with asyncio.timeout(REQUEST_SECONDS):
+                await self.turn()
+        except TimeoutError:
+            self._failed(UnexpectedResponse(f"cannot read {self._cloud} spot notices: no response"))
 
     def _patience(self) -> float:
         """The request timeout. It grows after a failure, because the service may still be starting."""

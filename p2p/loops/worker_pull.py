@@ -115,6 +115,7 @@ class WorkerPullLoop(Loop):
         self._lost = asyncio.Event()
         # Whether the runner is connected and the leader knows its attempts, which are then all attempts of this node.
         self._synced = False
+        self.poll_provider: Callable[[], Awaitable[None]] | None = None  # checks for a spot notice
         self._early: dict[Key, AttemptReport] | None = None  # reports that came during `_restore`
         self._stop_jobs_at: float | None = None  # monotonic; set by `leave`
         self._kill_jobs_at = math.inf  # monotonic; no grace period lasts beyond this
@@ -544,9 +545,12 @@ class WorkerPullLoop(Loop):
                     await self._pause(RETRY_SECONDS)
 
     async def _excuse_terminated(self) -> None:
-        """Slurm and Kubernetes signal all processes of a machine that they reclaim. A job that dies of that has not
-        failed. This node's own SIGTERM may arrive a moment after the job's."""
-        if self._stop_jobs_at is None and self._settings.drain_on_sigterm and self._outbox.has_terminated:
+        """Slurm, Kubernetes and init signal all processes of a machine that is reclaimed. A job that dies of that has
+        not failed. This node's own SIGTERM, or its notice, may arrive a moment after the job's."""
+        may_leave = self._settings.drain_on_sigterm or self.poll_provider is not None
+        if self._stop_jobs_at is None and may_leave and self._outbox.has_terminated:
+            if self.poll_provider is not None:
+                await self.poll_provider()
             await asyncio.sleep(SIGNAL_SECONDS)
         if self._stop_jobs_at is not None:
             self._outbox.excuse_terminated(TAKEN_AWAY)

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import signal
 from collections.abc import Callable, Sequence
 
 from config.settings import Settings
@@ -76,9 +75,7 @@ class Node(NodeParts):
 
     async def run(self, *, ready: Callable[[Node], None] = lambda node: None) -> None:
         """Starts the node, waits for a signal or ``/admin/shutdown``, and stops it. Raises ClusterLost."""
-        loop = asyncio.get_running_loop()
-        loop.add_signal_handler(signal.SIGINT, self.shutdown.on_sigint)
-        loop.add_signal_handler(signal.SIGTERM, self.shutdown.on_sigterm)
+        self.shutdown.handle_signals(has_provider=self.settings.spot_notices.provider is not None)
         try:
             await self.start()
             ready(self)

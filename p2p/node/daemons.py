@@ -58,8 +58,11 @@ def build(node: NodeParts) -> None:
     node.departure = DepartureLoop(settings.node_id, info, node.cluster, node.leader_client(), node.files)
     node.add_daemon(DaemonType.DEPARTURE, node.departure)
     if settings.spot_notices.provider is not None:
-        notices = SpotNoticeLoop(settings.spot_notices, node.shutdown.on_notice, node.alerts, node.clock.now_ms)
+        notices = SpotNoticeLoop(
+            settings.spot_notices, node.shutdown.on_provider_notice, node.alerts, node.clock.now_ms
+        )
         node.add_daemon(DaemonType.SPOT_NOTICES, notices)
+        node.shutdown.poll_provider = notices.poll
     if node.files.archive is not None:
         _add_archive(node, node.files.archive)
     if node.token.current is not None:

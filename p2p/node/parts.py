@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 import time
 from collections.abc import Callable
 from importlib import metadata
@@ -39,6 +40,7 @@ from p2p.node.leadership_change import LeadershipChange
 from p2p.node.shutdown import Shutdown
 from p2p.raft.driver import Driver
 from p2p.raft.storage.disk import DiskLog
+from p2p.startup.respawn import is_keeper
 from p2p.system.tls import Tls
 from p2p.worker.agent.dispatcher_client import DispatcherClient
 from p2p.worker.gpu.record import GpuRecord
@@ -89,7 +91,7 @@ class NodeParts:
         self.settings, self.port = settings, settings.port
         self.token = ClusterToken(settings.auth_token.get_secret_value() if settings.auth_token else None)
         self.on_stop: list[Callable[[], Any]] = []  # called in reverse order; each may return a coroutine
-        self.shutdown = Shutdown(settings.work, in_pool=settings.pool is not None)
+        self.shutdown = Shutdown(settings.work, in_pool=settings.pool is not None, has_keeper=is_keeper(os.getppid()))
         self.rejection = ""  # why the cluster has rejected this node
         self.lost = ""  # why this node has given up on the cluster (`cluster.lost_seconds`)
         self.clock = SystemClock()

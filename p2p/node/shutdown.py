@@ -4,20 +4,25 @@ A plain request stops the node immediately, and its jobs continue under the runn
 machine will be reclaimed. It comes from the cloud's metadata service, from the node itself shortly before
 `work.ends_at` or, with `work.drain_on_sigterm`, as the first SIGTERM. The node then stops when that is safe
 (`p2p.loops.departure`) or when the notice expires.
+
+Google Cloud shuts the operating system down when it gives notice, so SIGTERM follows immediately, often before the next
+poll. SIGTERM therefore causes one last poll, and does not interrupt the drain after a provider's notice. SIGINT does.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import signal
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 
 from config.settings import WorkerSettings
 from p2p.loops.departure import DepartureLoop
 from p2p.system.tasks import cancel_all, wait_for_event
 
 log = logging.getLogger("p2p.node")  # operators search the log for this name
+SAME_SHUTDOWN_SECONDS = 2.0  # signals this close together are taken to have one cause
 
 
 class ShutdownRequested(Exception):
@@ -25,14 +30,17 @@ class ShutdownRequested(Exception):
 
 
 class Shutdown:
-    def __init__(self, settings: WorkerSettings, *, in_pool: bool = False) -> None:
-        self._settings, self._in_pool = settings, in_pool
+    def __init__(self, settings: WorkerSettings, *, in_pool: bool = False, has_keeper: bool = False) -> None:
+        self._settings, self._in_pool, self._has_keeper = settings, in_pool, has_keeper
+        self.poll_provider: Callable[[], Awaitable[None]] | None = None  # may call `on_provider_notice`
         self.leaves_at: float | None = None  # monotonic; when the notice for `work.ends_at` is due
         if settings.ends_at is not None:
             self.leaves_at = time.monotonic() + settings.ends_at - time.time() - settings.notice_seconds
         self._requested = asyncio.Event()
         self._deadline: float | None = None  # monotonic; when the machine is reclaimed
         self._at_once = asyncio.Event()  # aborts a drain
+        self._sigterm_at: float | None = None  # monotonic; the first one
+        self._is_reclaimed = self._is_forced = False  # by a provider's notice; by SIGINT
 
     @property
     def requested(self) -> bool:
@@ -57,26 +65,55 @@ class Shutdown:
             self._deadline = time.monotonic() + seconds
             self._requested.set()
 
+    def on_provider_notice(self, seconds: float, source: str) -> None:
+        """Explains a SIGTERM that has already arrived, and replaces a longer notice that was assumed for it."""
+        self._is_reclaimed = True
+        if not self._is_forced:
+            self._at_once.clear()
+        if self._deadline is not None and time.monotonic() + seconds < self._deadline:
+            self._deadline = None
+        self.on_notice(seconds, source)
+
     def request(self) -> None:
         """Stops the node, without shortening a drain in progress."""
         self._requested.set()
 
-    def on_sigterm(self) -> None:
-        """With `drain_on_sigterm`, the first SIGTERM starts a drain and the second stops the node immediately.
+    def handle_signals(self, *, has_provider: bool) -> None:
+        loop = asyncio.get_running_loop()
+        loop.add_signal_handler(signal.SIGINT, self.on_sigint)
+        loop.add_signal_handler(signal.SIGTERM, self.on_sigterm)
+        if (has_provider or self._settings.drain_on_sigterm) and signal.getsignal(signal.SIGHUP) == signal.SIG_DFL:
+            loop.add_signal_handler(signal.SIGHUP, loop.call_later, SAME_SHUTDOWN_SECONDS, self._after_sighup)
 
-        A pool's node continues its drain. It may get one signal from its provider and another from its parent process,
-        or get the first after its own notice.
-        """
-        if self._settings.drain_on_sigterm and not self.requested:
+    def on_sigterm(self) -> None:
+        """With `drain_on_sigterm`, the first SIGTERM starts a drain and the second stops the node immediately."""
+        if self._sigterm_at is None:
+            self._sigterm_at = time.monotonic()
+        if self.has_notice and self._expects_sigterm(self._sigterm_at):
+            log.warning("SIGTERM: the hand-over continues; send SIGINT to stop immediately")
+        elif self._settings.drain_on_sigterm and not self.requested:
             self.on_notice(self._settings.notice_seconds, "SIGTERM")
-        elif not (self._in_pool and self.has_notice):
+        else:
             self._at_once.set()
         self._requested.set()
 
+    def _expects_sigterm(self, first_at: float) -> bool:
+        """Whether a SIGTERM during a drain is part of the machine's shutdown. A pool's node may get one from its
+        provider and another from its parent process. A fleet's keeper passes on the one that init sends to both."""
+        is_passed_on = self._has_keeper and time.monotonic() - first_at < SAME_SHUTDOWN_SECONDS
+        return self._is_reclaimed or self._in_pool or (is_passed_on and self._settings.drain_on_sigterm)
+
     def on_sigint(self) -> None:
         """Stops immediately, because a user at the terminal does not want to wait for a drain."""
+        self._is_forced = True
         self._at_once.set()
         self._requested.set()
+
+    def _after_sighup(self) -> None:
+        """systemd sends the processes of a login session SIGHUP together with SIGTERM. Alone, it kills the node."""
+        if self._sigterm_at is None:
+            signal.signal(signal.SIGHUP, signal.SIG_DFL)
+            signal.raise_signal(signal.SIGHUP)
 
     async def wait(self) -> None:
         await self._requested.wait()
@@ -87,6 +124,8 @@ class Shutdown:
 
     async def drain(self, departure: DepartureLoop) -> None:
         """After a spot notice, waits until the node is safe to stop or the notice expires."""
+        if self.poll_provider is not None and self._sigterm_at is not None and not self._is_forced:
+            await self.poll_provider()
         if self._deadline is None:
             return
         notice = self._deadline - time.monotonic()

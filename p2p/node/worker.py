@@ -110,6 +110,7 @@ def build(node: NodeParts, site: Site) -> WorkerPullLoop:
         logs=JobLogs(node.files, allocations, leader.keep_logs, lambda: not voters_below(node.cluster, KEEPING)),
         site=site,
     )
+    worker.poll_provider = node.shutdown.poll_provider
     node.add_daemon(DaemonType.WORKER_PULL, worker)
     node.add_daemon(DaemonType.GPU_RECORDER, GpuRecorderLoop(node.gpu_record, allocations, gpu_reading))
     node.add_daemon(DaemonType.PROCESS_WATCH, ProcessWatchLoop(worker, gpu_reading))

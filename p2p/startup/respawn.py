@@ -139,6 +139,13 @@ def _died(pid: int, lock: Path) -> bool:
         return False
 
 
+def is_keeper(pid: int) -> bool:
+    try:
+        return b"fleet/keeper.py\0" in Path(f"/proc/{pid}/cmdline").read_bytes()
+    except OSError:
+        return False
+
+
 class Keeper(Supervisor):
     """``python -I keeper.py DIR`` runs ``DIR/fleet/run`` while ``DIR/run/wanted`` exists, holding
     ``DIR/run/keeper.lock``. It restarts the node after any exit, unless the cluster is lost.
@@ -159,8 +166,11 @@ class Keeper(Supervisor):
         lock = (self._run / "keeper.lock").open("a+")
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except OSError:
+        except BlockingIOError:
             return  # another keeper has it
+        except OSError as error:
+            remedy = "mount its file system with support for flock, or choose a `dir` on a local disk"
+            sys.exit(f"keeper: cannot lock {lock.name}: {error.strerror}; {remedy}")
         lock.truncate(0)
         lock.write(str(os.getpid()))
         lock.flush()

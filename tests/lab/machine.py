@@ -90,6 +90,10 @@ class Machine:
                  "/dev/null || true")  # fmt: skip
         self.cut_power()
 
+    def processes(self) -> list[psutil.Process]:
+        """The processes that run in the background, as seen from outside the machine."""
+        return psutil.Process(self._init).children(recursive=True)
+
     def start_node(self) -> None:
         """Start the installed node as a provider's startup script does (docs/how-to/fleet.md)."""
         self.run("setsid python3 -I p2p-fleet/fleet/keeper.py ~/p2p-fleet > /dev/null 2>&1 &")

@@ -44,6 +44,8 @@ signal.pause()
 class Fleet:
     """Three spot hosts. The oldest one always leaves next."""
 
+    settings = SPOT
+
     def __init__(self, lab):
         self.lab, self.project, self._count = lab, Folder(lab.laptop, "churn"), 0
         self.project.write({"work/train.py": TRAIN})
@@ -58,7 +60,8 @@ class Fleet:
 
     def boot(self):
         self._count += 1
-        return self.lab.add_host(Spec(name=f"spot-{self._count}", number=20 + self._count, user="spot"), settings=SPOT)
+        spec = Spec(name=f"spot-{self._count}", number=20 + self._count, user="spot")
+        return self.lab.add_host(spec, settings=self.settings)
 
     def up(self):
         self.lab.up()

@@ -317,7 +317,6 @@ class NodeProcess:
 def destroy(nodes: Iterable[NodeProcess]) -> None:
     """Kills these nodes, their runners and all of their jobs."""
     nodes = list(nodes)
-    folders = tuple(f"{folder}/" for node in nodes for folder in (node.data, os.path.realpath(node.data / "jobs")))
     for node in nodes:
         if node.running:
             assert node.process is not None
@@ -325,11 +324,12 @@ def destroy(nodes: Iterable[NodeProcess]) -> None:
     for node in nodes:
         if node.process is not None:
             node.process.wait(HUNG)
-    kill_all(lambda: _processes_in(folders))
+    kill_all(lambda: runner_and_jobs(*nodes))
 
 
-def _processes_in(folders: tuple[str, ...]) -> list[psutil.Process]:
-    """The runners and jobs whose folders are inside one of these."""
+def runner_and_jobs(*nodes: NodeProcess) -> list[psutil.Process]:
+    """The processes of these nodes' runners and jobs."""
+    folders = tuple(f"{folder}/" for node in nodes for folder in (node.data, os.path.realpath(node.data / "jobs")))
     found = []
     for process in psutil.process_iter():
         with contextlib.suppress(psutil.Error):

@@ -289,8 +289,9 @@ def _check_written_before(path: Path, trusted_until: float) -> None:
 
 
 def _was_terminated(report: AttemptReport) -> bool:
-    """Whether the job or the runner got a SIGTERM that this node did not send. A shell reports it as an exit code."""
-    by_signal = report.signal == signal.SIGTERM or report.exit_code == 128 + signal.SIGTERM
+    """Whether the job or the runner got a SIGTERM that this node did not send. A shell reports it as an exit code.
+    In a login session, systemd adds SIGHUP."""
+    by_signal = (report.signal or (report.exit_code or 0) - 128) in (signal.SIGTERM, signal.SIGHUP)
     return report.reason == "runner_stopped" or (report.reason == "exit" and by_signal)
 
 

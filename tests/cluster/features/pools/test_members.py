@@ -15,7 +15,7 @@ import pytest
 
 from tests.cluster.nodes.test_leaving import SMALL, output_of, produce
 from tests.support.inside import p2pctl
-from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, _processes_in, wait_until
+from tests.support.nodes import QUICK, ClusterProcesses, NodeProcess, runner_and_jobs, wait_until
 from tests.support.patience import HUNG
 
 # The first attempt writes its pid to the file $1 and runs until it is stopped.
@@ -51,7 +51,7 @@ def exit_code(node: NodeProcess) -> int:
     """Waits until the node, its runner and its jobs have exited."""
     assert node.process is not None
     code = node.process.wait(HUNG)
-    wait_until(lambda: not _processes_in((f"{node.data}/",)))
+    wait_until(lambda: not runner_and_jobs(node))
     return code
 
 

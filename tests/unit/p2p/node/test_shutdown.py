@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from functools import partial
 from typing import Any
 
 import pytest
@@ -103,3 +104,62 @@ async def test_notice_is_given_before_the_wall_time_ends() -> None:
     shutdown.watch_wall_time()
     assert not shutdown.requested
     assert await shutdown.comes_within(HUNG) and shutdown.has_notice
+
+
+async def continues(shutdown: Shutdown, worker: Any) -> bool:
+    """Whether a drain starts, and outlasts the signals so far."""
+    draining = asyncio.create_task(shutdown.drain(worker))
+    for _ in range(20):
+        await asyncio.sleep(0)
+    is_draining = worker.asked.is_set() and not draining.done()
+    worker.drained.set()
+    await draining
+    return is_draining
+
+
+@pytest.mark.parametrize("settings", [WorkerSettings(), SPOT], ids=["default", "drain_on_sigterm"])
+@pytest.mark.parametrize(
+    ("events", "drains"),
+    [
+        ("notice sigterm sigterm", True),
+        ("sigterm sigterm", True),
+        ("notice sigterm sigint", False),
+        ("sigterm sigint notice", False),
+    ],
+)
+async def test_only_sigint_stops_a_reclaimed_machine_early(worker: Any, settings, events: str, drains: bool) -> None:
+    shutdown = Shutdown(settings)
+    notice = partial(shutdown.on_provider_notice, HUNG, "gcp")
+
+    async def poll() -> None:
+        notice()
+
+    shutdown.poll_provider = poll
+    for event in events.split():
+        {"notice": notice, "sigterm": shutdown.on_sigterm, "sigint": shutdown.on_sigint}[event]()
+    assert await continues(shutdown, worker) == drains
+
+
+async def test_sigterm_is_an_ordinary_stop_if_the_provider_has_no_notice(worker: Any) -> None:
+    shutdown = Shutdown(WorkerSettings())
+    shutdown.poll_provider = partial(asyncio.sleep, 0)
+    shutdown.on_sigterm()
+    await shutdown.drain(worker)
+    assert not worker.asked.is_set()
+
+
+async def test_shorter_notice_of_the_provider_replaces_that_of_sigterm(worker: Any, caplog) -> None:
+    shutdown = Shutdown(WorkerSettings(drain_on_sigterm=True, notice_seconds=86_400))
+    shutdown.on_sigterm()
+    shutdown.on_provider_notice(0.01, "gcp")
+    await shutdown.drain(worker)
+    assert caplog.messages[-1].startswith("the notice has expired")
+
+
+@pytest.mark.parametrize(("seconds", "drains"), [(HUNG, True), (0, False)], ids=["immediately", "later"])
+async def test_sigterm_that_the_keeper_passes_on_is_no_second_one(worker: Any, monkeypatch, seconds, drains) -> None:
+    monkeypatch.setattr("p2p.node.shutdown.SAME_SHUTDOWN_SECONDS", seconds)
+    shutdown = Shutdown(SPOT, has_keeper=True)
+    shutdown.on_sigterm()
+    shutdown.on_sigterm()
+    assert await continues(shutdown, worker) == drains
