@@ -22,6 +22,7 @@ from p2p.deploy.onhost.token import digest
 from p2p.deploy.service import Machine
 from p2p.deploy.ssh.probe import machine_of
 from p2p.deploy.ssh.remote import Conversation, Done, Remote
+from p2p.system import locks
 from p2p.system.errors import Failed
 
 ORDER_SECONDS = 60.0
@@ -184,8 +185,9 @@ def pack_program() -> bytes:
     reproducible: sorted, uncompressed and without dates."""
     packed = io.BytesIO()
     with zipfile.ZipFile(packed, "w") as archive:
-        for parent in ("p2p", "p2p/deploy"):  # empty: the host needs nothing else of these packages
+        for parent in ("p2p", "p2p/deploy", "p2p/system"):  # empty: the host needs nothing else of these packages
             archive.writestr(zipfile.ZipInfo(f"{parent}/__init__.py"), "")
+        archive.writestr(zipfile.ZipInfo("p2p/system/locks.py"), Path(locks.__file__).read_bytes())
         for file in sorted(Path(__file__).with_name("onhost").glob("*.py")):
             archive.writestr(zipfile.ZipInfo(f"{ONHOST}/{file.name}"), file.read_bytes())
     return packed.getvalue()

@@ -6,19 +6,22 @@ environments have caches of their own (`p2p.features.environments.installers`).
 
 from __future__ import annotations
 
-import fcntl
+import logging
 import os
 import shutil
 import stat
 import time
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
+from p2p.system import locks
 from p2p.transfer.durable import delete
+
+log = logging.getLogger(__name__)
 
 UV_LOCK, SCRIPT_ENVIRONMENTS = ".lock", "environments-v*/*"  # in a uv cache
 _MARKERS = ("CACHEDIR.TAG", ".gitignore")  # an emptied uv cache keeps these
@@ -90,18 +93,14 @@ def _delete_whole(folder: Path) -> None:
 def _locked(path: Path) -> Iterator[bool]:
     """Holds the file's exclusive lock if it is free, and yields whether it is. A missing file was never locked."""
     try:
-        handle = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
+        file = locks.take(path, create=False)
+        is_free = file is not None
     except OSError as error:
-        yield isinstance(error, FileNotFoundError)
-        return
-    try:
-        is_free = False
-        with suppress(OSError):
-            fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            is_free = True
+        file, is_free = None, isinstance(error, FileNotFoundError)
+        if not is_free:
+            log.warning("a package cache is kept, because it may be in use: %s", error)
+    with file or nullcontext():
         yield is_free
-    finally:
-        os.close(handle)
 
 
 def _mentions(*texts: str) -> bytes:

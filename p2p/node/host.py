@@ -18,6 +18,7 @@ from p2p.node.shutdown import ShutdownRequested
 from p2p.raft.storage import lock
 from p2p.raft.storage.room import is_full
 from p2p.system.job_user import Unusable
+from p2p.system.locks import CannotLock
 from p2p.worker import job_site
 
 RETRY_SECONDS, LOG_EVERY_SECONDS = 0.2, 5.0
@@ -33,7 +34,10 @@ async def lock_data_dir(node: NodeParts) -> None:
             if is_full(error):
                 raise
             raise StartError(f"cannot create the folder {folder}: {error.strerror}") from None
-    held = await _wait_for(node, "the data directory", lambda: lock.take(node.settings.data_dir))
+    try:
+        held = await _wait_for(node, "the data directory", lambda: lock.take(node.settings.data_dir))
+    except CannotLock as error:
+        raise StartError(f"{error} (--data-dir)") from None
     node.on_stop.append(lambda: lock.give_back(held))
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import fcntl
 import gc
 import os
 import signal
@@ -15,6 +14,7 @@ from p2p.runner.daemon import Daemon, write_log
 from p2p.runner.linux import processes, signals
 from p2p.runner.orphans import PROCESS_NAME
 from p2p.runner.store import Store
+from p2p.system import locks
 
 OBJECTS_A_COLLECTION = 20_000  # the GC threshold; a few dozen starts reach the default of 700
 
@@ -23,10 +23,7 @@ def run(directory: Path, ready: Callable[[], None]) -> int:
     """Runs until the daemon exits. Also returns 0 if another runner already serves this directory."""
     umask = os.umask(0o077)
     os.chdir(directory)
-    lock_fd = os.open(directory / LOCK_NAME, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    try:
-        fcntl.flock(lock_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
+    if (lock := locks.take(directory / LOCK_NAME)) is None:
         write_log(f"another runner serves {directory}; nothing to do")
         ready()
         return 0
@@ -39,7 +36,8 @@ def run(directory: Path, ready: Callable[[], None]) -> int:
     store = Store(directory)
     gc.freeze()
     gc.set_threshold(OBJECTS_A_COLLECTION)
-    asyncio.run(_serve(directory, store, ready, umask))
+    with lock:
+        asyncio.run(_serve(directory, store, ready, umask))
     return 0
 
 

@@ -83,6 +83,8 @@ if sys.platform == "win32":
 else:
     import fcntl
 
+    from p2p.system import locks
+
     pread, pwrite = os.pread, os.pwrite
 
     def interrupt_after(seconds: float) -> None:
@@ -92,10 +94,11 @@ else:
 
     @contextmanager
     def lock_folder(folder: os.PathLike[str]) -> Iterator[None]:
-        """Raises BlockingIOError if another process holds the lock."""
+        """Raises BlockingIOError if another process holds the lock, or `locks.CannotLock`."""
         handle = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if not locks.take_folder(handle, folder):
+                raise BlockingIOError
             yield
         finally:
             os.close(handle)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ctypes
+import errno
 import os
 import shutil
 import stat
@@ -64,5 +65,10 @@ def delete(path: Path) -> None:
     if path.is_dir() and not path.is_symlink():
         open_up(path)
         shutil.rmtree(path, ignore_errors=True)
-    else:
+        return
+    try:
         path.unlink(missing_ok=True)
+    except OSError as error:
+        # NFS keeps a deleted file under such a name while it is open, and removes it afterwards.
+        if error.errno != errno.EBUSY or not path.name.startswith(".nfs"):
+            raise

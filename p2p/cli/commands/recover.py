@@ -25,6 +25,7 @@ from p2p.raft.storage.identity import new_cluster_id
 from p2p.raft.storage.inspect_store import StoreSummary, inspect_store
 from p2p.system.errors import Failed, Usage
 from p2p.system.ids import Index, NodeId, node_of
+from p2p.system.locks import CannotLock
 
 FLAG = "--i-accept-data-loss"
 WISH = "voter.wish"  # see `p2p.cluster.cluster`
@@ -36,7 +37,10 @@ def recover(folder: Path, *, node: str | None, accepted: bool) -> JsonObject:
         raise Usage(
             f"--data-dir: there is no journal in {folder}", "use the folder that contains raft.db, data/<node-id>"
         )
-    held = lock.take(folder)
+    try:
+        held = lock.take(folder)
+    except CannotLock as error:
+        raise Failed(str(error), "nothing was changed") from None
     if held is None:
         raise Failed(
             f"a node runs on {folder} (process {lock.holder(folder)}): a running node is not recovered",

@@ -23,8 +23,9 @@ from p2p.cli.output.shapes import plain, plain_lines
 from p2p.system import portable
 
 if portable.LINUX:  # other systems have no node to examine
-    import fcntl
     import resource
+
+    from p2p.system import locks
 
 LOG_BYTES, LOG_LINES = 64 << 10, 40
 DRIVER_SECONDS = 3.0
@@ -238,13 +239,9 @@ def _data_dir(path: Path) -> DataDir:
         with lock.open("r", encoding="ascii", errors="replace") as file:
             text = file.read(20).strip()
             pid = int(text) if text.isdigit() else None
-            try:
-                fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)  # released immediately, in case a node is starting
-                held = False
-            except BlockingIOError:
-                held = True
+        held = locks.is_taken(lock)
     except OSError:
-        pass  # another user's directory
+        pass  # another user's directory, or a file system without locks
     return DataDir(path=str(path), node=path.name, held=held, pid=pid)
 
 

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import json
 import os
+import platform
+import re
 import shutil
 import subprocess
 import sys
@@ -16,9 +17,11 @@ from pathlib import Path
 from p2p.deploy.onhost import processes
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.protocol import JsonObject, OrderError, report_progress
+from p2p.system import locks
 
 NEEDED_MB, NEEDED_MB_REUSING = 600, 40  # with dependencies; without
 PIP_SECONDS = 900
+OLDEST_GLIBC = (2, 28)  # of the wheels of apsw
 KEPT_RELEASES = 2  # besides the current one
 
 
@@ -99,13 +102,13 @@ def _flush(folder: Path) -> None:
 def _installation_lock(host: LocalHost) -> Iterator[None]:
     """Serializes installations, since pip can outlive a command that lost its connection and the host lock."""
     (host.dir / "run").mkdir(parents=True, exist_ok=True)
-    with (host.dir / "run/installing").open("a") as file:
-        try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise OrderError("an earlier installation is still running", "try again in a few minutes") from None
-        except OSError:
-            pass  # a file system without locks
+    file = None
+    try:
+        if (file := locks.take(host.dir / "run/installing")) is None:
+            raise OrderError("an earlier installation is still running", "try again in a few minutes")
+    except locks.CannotLock as error:
+        report_progress(f"installing without a lock ({error})")
+    with file or contextlib.nullcontext():
         yield
 
 
@@ -166,6 +169,11 @@ def _explained(command: list[str], output: str) -> OrderError:
         )
     if "No module named pip" in output:
         return OrderError(f"{command[0]} has no pip", "with reuse_packages, `python` must have pip too")
+    if (glibc := _outdated_glibc()) and re.search("apsw|Failed (building|to build)", output):
+        return OrderError(
+            f"it has glibc {glibc}, and the dependencies need {'.'.join(map(str, OLDEST_GLIBC))} or newer: {last}",
+            "use a newer system or container image, such as Ubuntu 20.04, Debian 10 or RHEL 8",
+        )
     if "No matching distribution" in output or "Could not find a version" in output:
         return OrderError(
             f"pip cannot find a dependency: {last}",
@@ -176,6 +184,11 @@ def _explained(command: list[str], output: str) -> OrderError:
             f"the release does not work here: {last}", "with reuse_packages, `python` must have all dependencies"
         )
     return OrderError(f"{' '.join(command[1:4])} failed: {last}")
+
+
+def _outdated_glibc() -> str | None:
+    name, version = platform.libc_ver()
+    return version if name == "glibc" and tuple(map(int, re.findall(r"\d+", version))) < OLDEST_GLIBC else None
 
 
 def switch(host: LocalHost, release: str) -> JsonObject:

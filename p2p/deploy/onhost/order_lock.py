@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import json
 import signal
 import sys
 import time
-from typing import IO
+from pathlib import Path
 
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.protocol import SILENCE_SECONDS, JsonObject, OrderError, send
+from p2p.system import locks
 
 
 def hold(host: LocalHost, order: str, name: str, mark: str, fresh: bool) -> JsonObject:
@@ -22,16 +22,11 @@ def hold(host: LocalHost, order: str, name: str, mark: str, fresh: bool) -> Json
     mine = {"order": order, "name": name, "mark": mark, "since": time.time()}
     if fresh or host.dir.exists():  # otherwise there is nothing to protect
         (host.dir / "run").mkdir(parents=True, exist_ok=True)
-        file = (host.dir / "run/order").open("a+")
-        try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            raise _locked_error(host, file, mark) from None
-        except OSError:
-            pass  # a file system without locks
-        file.truncate(0)
-        file.write(json.dumps(mine))
-        file.flush()
+        with contextlib.suppress(locks.CannotLock):  # the node can still run if its data is on another file system
+            if (file := locks.take(path := host.dir / "run/order")) is None:
+                raise _locked_error(host, path, mark)
+            file.truncate(0)
+            file.write(json.dumps(mine).encode())
     send({"held": True})
     signal.alarm(SILENCE_SECONDS)
     while sys.stdin.readline():
@@ -39,12 +34,11 @@ def hold(host: LocalHost, order: str, name: str, mark: str, fresh: bool) -> Json
     return {}
 
 
-def _locked_error(host: LocalHost, file: IO[str], mark: str) -> OrderError:
+def _locked_error(host: LocalHost, path: Path, mark: str) -> OrderError:
     """Names the lock's holder. The same `mark` means this same command, through another host."""
-    file.seek(0)
     holder: JsonObject = {}
     with contextlib.suppress(ValueError):
-        holder = json.loads(file.read())
+        holder = json.loads(path.read_bytes())
     if holder.get("mark") == mark:
         return OrderError(
             f"its folder {host.dir} is also used by {holder.get('name')}: they share a disk",

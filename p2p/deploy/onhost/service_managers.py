@@ -57,7 +57,8 @@ class Nohup:
         until = time.monotonic() + START_SECONDS
         while processes.lock_holder(self._lock) != respawner.pid:
             if respawner.poll() not in (None, 0) or time.monotonic() > until:
-                raise OrderError("the keeper did not start", f"see {host.logs / 'p2p.log'}")
+                last = self.log(1)[:500] if respawner.returncode else ""
+                raise OrderError("the keeper did not start", last or f"see {host.logs / 'p2p.log'}")
             time.sleep(processes.POLL_SECONDS)
 
     def stop(self) -> None:

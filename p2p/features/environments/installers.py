@@ -7,7 +7,6 @@ cache of their own, because a job could write to the files that it links from th
 from __future__ import annotations
 
 import configparser
-import fcntl
 import os
 import re
 from collections.abc import Iterable, Mapping
@@ -16,6 +15,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from p2p.filestore.job_storage import BUILD_CACHES, BUILD_CACHES_LOCK
+from p2p.system import locks
 from p2p.worker.job_environment import UV_CACHE
 
 _FROM_PIP = {  # pip's option -> uv's variables, of which the first is set, and the separator of its values
@@ -71,8 +71,7 @@ class BuildCaches:
 
     def hold(self) -> BinaryIO:
         """Protects the caches from deletion until the returned file is closed."""
-        lock = self._lock.open("ab")
-        fcntl.flock(lock, fcntl.LOCK_SH)
+        lock = locks.share(self._lock)
         self.bytecode.mkdir(parents=True, exist_ok=True)
         return lock
 

@@ -3,21 +3,18 @@
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import os
 from io import FileIO
 from pathlib import Path
+
+from p2p.system import locks
 
 NAME = "node.lock"
 
 
 def take(folder: Path) -> FileIO | None:
-    """Returns the locked file, or None if another process holds the lock."""
-    file = (folder / NAME).open("ab", buffering=0)
-    try:
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except OSError:
-        file.close()
+    """Returns the locked file, or None if another process holds the lock. Raises `locks.CannotLock`."""
+    if (file := locks.take(folder / NAME)) is None:
         return None
     with contextlib.suppress(OSError):  # the disk is full: the lock holds without the pid
         file.truncate(0)

@@ -11,7 +11,6 @@ first to finish creates the link. An installation that no machine has used for `
 from __future__ import annotations
 
 import contextlib
-import fcntl
 import hashlib
 import io
 import os
@@ -29,6 +28,7 @@ from pathlib import Path
 from p2p.deploy.onhost import installation
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.protocol import OrderError, report_progress
+from p2p.system import locks
 
 KEPT_SECONDS = 30 * 86_400
 LOCK_SECONDS = 600.0  # after this wait, a machine installs the release itself
@@ -108,17 +108,15 @@ def _is_complete(link: Path) -> bool:
 
 @contextlib.contextmanager
 def _locked(path: Path) -> Iterator[None]:
-    with path.open("a") as file:
+    file = None
+    with contextlib.suppress(locks.CannotLock):  # the lock only saves work
         for attempt in range(round(LOCK_SECONDS * 5)):
-            try:
-                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if file := locks.take(path):
                 break
-            except BlockingIOError:
-                if not attempt:
-                    report_progress("waiting for another machine, which installs the same release")
-                time.sleep(0.2)
-            except OSError:
-                break  # a file system without locks
+            if not attempt:
+                report_progress("waiting for another machine, which installs the same release")
+            time.sleep(0.2)
+    with file or contextlib.nullcontext():
         yield
 
 

@@ -190,6 +190,15 @@ def test_pip_and_venv_errors_come_with_a_hint(text: str, says: str) -> None:
     assert says in trouble.hint and "\n" not in trouble.sentence and "Errno" not in trouble.sentence
 
 
+@pytest.mark.parametrize(("glibc", "is_cause"), [("2.9", True), ("2.27", True), ("2.28", False), ("", False)])
+def test_old_glibc_is_named_if_a_dependency_cannot_be_built(
+    monkeypatch: pytest.MonkeyPatch, glibc: str, is_cause: bool
+) -> None:
+    monkeypatch.setattr("platform.libc_ver", lambda: (glibc and "glibc", glibc))
+    trouble = installation._explained(["python3", "-m", "pip", "install"], "ERROR: Failed building wheel for apsw")
+    assert (f"glibc {glibc}" in trouble.sentence and "2.28" in trouble.sentence) == is_cause
+
+
 def test_lock_holder_must_have_the_file_open(tmp_path: Path) -> None:
     lock = tmp_path / "lock"
     assert processes.lock_holder(lock) is None
