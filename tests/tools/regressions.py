@@ -19,6 +19,28 @@ class Fault(NamedTuple):
 
 
 FAULTS: dict[str, Fault] = {
+    # Hosts
+    "the system's shutdown aborts the hand-over after a spot notice": Fault(
+        "aac9de5a",
+        "p2p/node/shutdown.py",
+        "return self._is_reclaimed or self._in_pool",
+        "return self._in_pool",
+        "tests/unit/p2p/node/test_shutdown.py::test_only_sigint_stops_a_reclaimed_machine_early",
+    ),
+    "SIGTERM before the next poll misses the spot notice": Fault(
+        "aac9de5a",
+        "p2p/node/shutdown.py",
+        "await self.poll_provider()",
+        "pass",
+        "tests/unit/p2p/node/test_shutdown.py::test_only_sigint_stops_a_reclaimed_machine_early",
+    ),
+    "no environment can be built on NFS": Fault(
+        "06a37a5b",
+        "p2p/system/locks.py",
+        "os.O_RDWR | os.O_CREAT, fcntl.LOCK_SH",
+        "os.O_WRONLY | os.O_CREAT, fcntl.LOCK_SH",
+        "tests/cluster/nodes/test_network_home.py::test_environments_are_built_on_nfs",
+    ),
     # The queue
     "a clock correction stops the queue's time": Fault(
         "badc694",
