@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
 from collections.abc import Iterator
@@ -59,10 +58,12 @@ def test_costs_of_jobs_and_idle_time_add_up_to_what_the_pool_has_spent(node: Nod
 
 def test_commands_of_the_recipes_add_pools_that_list_their_machines(tmp_path: Path) -> None:
     needs("jq")
-    cloud_mock.install(tmp_path)
-    (tmp_path / "cloud.json").write_text(json.dumps({"machines": [], "failing": []}))
-    mocks = {"PATH": f"{tmp_path}:{os.environ['PATH']}", "CLOUD": str(tmp_path / "cloud.json")}
-    secrets = dict.fromkeys(("SKYPILOT_API_SERVER_ENDPOINT", "VAST_API_KEY", "RUNPOD_API_KEY"), "not-a-real-one")
+    programs = {"skypilot": None, "vast": None, "runpod": needs("curl")}
+    for service, real in programs.items():
+        (tmp_path / service).mkdir()
+        cloud_mock.install(tmp_path / service, service, real)
+    mocks = {"PATH": ":".join([*(str(tmp_path / service) for service in programs), os.environ["PATH"]])}
+    secrets = cloud_mock.SECRETS
     node = NodeProcess(tmp_path, ["--no-populate", "--no-worker"])
     node.environment = mocks
     with node, Page("docs/how-to/pools-clouds.md") as page:

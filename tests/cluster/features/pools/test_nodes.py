@@ -165,7 +165,8 @@ def test_documented_options_are_accepted(tmp_path, cache):
         assert command.startswith("/opt/conda/bin/python -I -c ")
         token = {"P2P-Join-Token": shlex.split(command)[-2]}
         plan = Described(own).ask("POST", "/join/pool", {"name": name, "key": "k" * 32}, headers=token)
-        assert plan["settings"]["cluster"]["lost_seconds"] == "10m" and plan["on_lost"] == "sudo poweroff"
+        assert plan["settings"]["cluster"]["lost_seconds"] == "10m"
+        assert plan["on_lost"] == "/usr/local/bin/delete-this-machine"
         for option, message in {
             "pyton=x": "python",
             "settings.peers=[a:1]": "is set by the pool",
