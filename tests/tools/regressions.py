@@ -969,6 +969,27 @@ FAULTS: dict[str, Fault] = {
         "",
         "tests/cluster/cli/test_run.py::test_unreachable_cluster_starts_no_node",
     ),
+    "RunPod's list ends after its first page": Fault(
+        "34a0eda3",
+        "examples/pools/runpod/list",
+        '[ -n "$query" ] || break',
+        "break",
+        "tests/unit/p2p/features/pools/test_recipes.py::test_list_fails_if_a_later_page_fails",
+    ),
+    "vastai repeats a rental that may have succeeded": Fault(
+        "34a0eda3",
+        "examples/pools/vast/up",
+        "--raw --retry 1 ",
+        "--raw ",
+        "tests/unit/p2p/features/pools/test_recipes.py::test_rental_that_may_have_succeeded_is_not_repeated",
+    ),
+    "a Pod whose node has exited is never deleted": Fault(
+        "34a0eda3",
+        "examples/pools/runpod/up",
+        "until call DELETE '' '' ||",
+        "until true ||",
+        "tests/unit/p2p/features/pools/test_recipes.py::test_machine_that_has_lost_its_cluster_retries_its_deletion",
+    ),
 }
 
 

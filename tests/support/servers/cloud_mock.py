@@ -36,7 +36,8 @@ def install(folder: Path, service: str, real: str | Path | None = None, *, name:
     """Creates the service's program in a folder, which must then be the first in the PATH. It runs `real`, if given."""
     if not (folder / "account.json").exists():
         save(folder, Account())
-    start = f"import sys; sys.path.insert(0, {str(Path(__file__).parents[3])!r}); import {__name__} as m; m.main(*sys.argv[1:])"
+    root = str(Path(__file__).parents[3])
+    start = f"import sys; sys.path.insert(0, {root!r}); import {__name__} as m; m.main(*sys.argv[1:])"
     flags = "-Ic" if real and service == "skypilot" else "-ISc"  # only that service needs a package
     words = [*(ISOLATED if real else ()), sys.executable, flags, start, str(folder), service, str(real or "")]
     program = folder / (name or _PROGRAMS[service])
