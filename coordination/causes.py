@@ -17,6 +17,7 @@ STOPPED_EARLY = "stopped_early"  # the cause of an attempt that was stopped by `
 STOPPED_EARLY_REASON = "stopped early"  # the start of that job's reason
 SERVICE_EXITED = "service_exited"  # the cause of a service's attempt that exited with code 0
 GPU_FAILED = "gpu_failed"  # the cause of an attempt whose GPU has failed, or could not be opened
+GPU_UUIDS = "gpu_uuids"  # a job with this cause in its history gets GPU indexes
 IDLE = "idle"  # the cause with which an unused interactive job is stopped
 _BROKEN_DEPENDENCY = re.compile(r"dependency (\S+) (failed|cancelled)$")
 
@@ -27,6 +28,7 @@ CAUSES = {
     "timeout": "it reached its time limit",
     IDLE: "it was idle for too long",
     "cuda_oom": "it ran out of GPU memory",
+    GPU_UUIDS: "it needs GPU indexes instead of UUIDs",
     "memory_limit": "it exceeded its memory limit",
     "out_of_memory": "its machine ran out of memory",
     "gpu_memory": "its GPU had too little free memory",

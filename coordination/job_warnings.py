@@ -37,7 +37,9 @@ LFS_POINTER = "Git LFS pointer in its working directory: "
 BROKEN_LINK = "broken link in its working directory: "
 # It must come first in a result. Voters that do not know it then split the warnings of a gang in the same places.
 GPU_CONFLICT = "GPU conflict: "
-_HINTS = (NOT_SENT, LFS_POINTER, BROKEN_LINK)  # likely causes of a failure
+GPU_NAMES = "its CUDA_VISIBLE_DEVICES: "  # likewise, so the two are joined into one warning
+UNPARSED_UUID = "it cannot parse the UUIDs in CUDA_VISIBLE_DEVICES: "  # a marker that the leader reads
+_HINTS = (NOT_SENT, LFS_POINTER, BROKEN_LINK, UNPARSED_UUID)  # likely causes of a failure
 _DROPPED = (RESULT_DROPPED, OUTPUTS_DROPPED, SOME_OUTPUTS_DROPPED)
 _OTHERS = (
     CHECKPOINT_DROPPED,
@@ -54,6 +56,7 @@ _OTHERS = (
     FILES_NOT_KEPT,
     FEW_COPIES,
     FEW_LOG_COPIES,
+    GPU_NAMES,
     INPUTS,
     OLD_IMAGE,
     GPU_CONFLICT,
@@ -99,7 +102,7 @@ def drops_results(warning: str) -> bool:
 
 
 def explains_failure(warning: str) -> bool:
-    """Whether the warning names something that the working directory of a failed attempt lacked."""
+    """Whether the warning names a likely cause of a failure, such as a file that the working directory lacked."""
     return warning.startswith(_HINTS)
 
 

@@ -5,6 +5,7 @@
   not failed for that reason.
 - A job that exceeded its own memory limit is not retried, nor is one whose `setup` has failed on two nodes.
 - A job that ran out of memory is always retried if it saved a newer checkpoint or ran long enough to save its own.
+- A job that could not parse the UUIDs of its GPUs gets a cause for which its later attempts have indexes.
 - A job that failed for an unknown reason is retried.
 - A service is always restarted, and an interactive job never is (`coordination.queue.retry`).
 
@@ -20,7 +21,7 @@ import signal
 from typing import NamedTuple
 
 from coordination import job_warnings
-from coordination.causes import RETRY
+from coordination.causes import GPU_UUIDS, RETRY
 from coordination.jobs.field_types import is_exit_code_of
 from coordination.leader.core import LeaderCore
 from coordination.queue import commands as c
@@ -66,6 +67,20 @@ def missing(done: c.AttemptDone, *, alone: bool = True) -> str:
     return "a program or a library that it uses is not there" if done.exit_code == NOT_FOUND else ""
 
 
+def _could_not_parse_uuids(done: c.AttemptDone) -> bool:
+    if done.cause != "exit" or job_warnings.UNPARSED_UUID not in (done.error or ""):
+        return False
+    return any(one.startswith(job_warnings.UNPARSED_UUID) for one in job_warnings.split(done.error).warnings)
+
+
+def _may_get_indexes(job: TriedJob, features: frozenset[str], exit_code: int | None) -> bool:
+    """Whether the author's choices allow another attempt with indexes. A job that asked for them has failed for its
+    node's sake. sbatch and the Python client set `no_retry_exit_codes` for errors that no retry could avoid."""
+    if job.cuda_devices is not None:
+        return job.cuda_devices == "index"
+    return "slurm" in features or job.program == "p2p-call" or not is_exit_code_of(job.no_retry, exit_code)
+
+
 def signal_code(done: c.AttemptDone) -> int | None:
     """The shell's exit code for an attempt that was killed by a signal or its time limit, and otherwise None."""
     if done.cause == "timeout":
@@ -87,6 +102,8 @@ def decide(done: c.AttemptDone, job: TriedJob, fitting: FittingNodes, *, ran_ms:
         if "services" in features:  # the queue ignores `retryable` for a service
             done = done._replace(cause=f"{done.cause}: code {code}", is_final=True)
         return _final(done, f"{code} is one of no_retry_exit_codes")
+    if _could_not_parse_uuids(done) and _may_get_indexes(job, features, done.exit_code):
+        return done._replace(cause=GPU_UUIDS)
     if "services" in features or "interactive" in features:
         return done
     got_further = job.has_saved or done.saved is not None or _got_further(done.checkpoint, job.checkpoint)
@@ -123,6 +140,7 @@ async def decide_retries(leader: LeaderCore, items: tuple[c.AttemptDone, ...]) -
     """Applies `decide` to these results."""
     failed = [done for done in items if not done.ok and done.retryable]
     ids = {done.id for done in failed if done.cause in MEMORY or signal_code(done) or missing(done)}
+    ids |= {done.id for done in failed if _could_not_parse_uuids(done)}
     if not ids:
         return items
     jobs, workers = await leader.ask(lambda reader: (reader.tried(sorted(ids)), reader.workers()))

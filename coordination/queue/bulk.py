@@ -39,6 +39,7 @@ class Claims(NamedTuple):
     checkpoint: Sequence[bytes | None]
     waited_ms: Sequence[int]
     made_way: Sequence[int]
+    needs_gpu_indexes: Sequence[int]
     failures: Sequence[int]
     max_attempts: Sequence[int]
     backoff_ms: Sequence[int]

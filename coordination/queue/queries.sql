@@ -101,6 +101,7 @@ ORDER BY finished_ms, seq LIMIT ?
 SELECT j.seq, j.id, kind, grp, shape, attempt + 1, timeout_ms, moves + 1, spec, priority, checkpoint,
        max(?2 - iif(moves = 1, created_ms, coalesce((SELECT at_ms FROM history h WHERE h.seq = j.seq AND h.n = j.moves), ?2)), 0),
        iif(attempt > 0, (SELECT count(*) FROM history h WHERE h.seq = j.seq AND h.reason = 'released: preempted'), 0),
+       iif(attempt > 0, EXISTS (SELECT 1 FROM history h WHERE h.seq = j.seq AND h.reason IN ('gpu_uuids', 'retry: gpu_uuids')), 0),
        failures, max_attempts, backoff_ms, ready_ms
 FROM json_each(?1) e CROSS JOIN jobs j ON j.seq = e.value WHERE j.state = 'pending'
 
@@ -336,7 +337,8 @@ ORDER BY seq DESC LIMIT 1
 SELECT seq, id, kind, created_ms, iif(length(spec) < 65536, json_extract(CAST(spec AS TEXT), '$.command'), id),
        substr(coalesce(error, ''), -1500), coalesce(asked, (SELECT requires FROM shapes s WHERE s.shape = j.shape)),
        no_retry, checkpoint,
-       EXISTS (SELECT 1 FROM snapshots f WHERE f.seq = j.seq AND f.attempt = j.attempt AND f.resumes)
+       EXISTS (SELECT 1 FROM snapshots f WHERE f.seq = j.seq AND f.attempt = j.attempt AND f.resumes),
+       json_extract(CAST(spec AS TEXT), '$.cuda_devices'), json_extract(CAST(spec AS TEXT), '$.command[0]')
 FROM jobs j WHERE id = ?
 
 -- name: done_since | the newest completed jobs

@@ -133,6 +133,7 @@ class Claimed(NamedTuple):
     saved: tuple[Saved, ...] = ()  # checkpoints with weights, the newest first
     snapshots: tuple[Recorded, ...] = ()  # to restore from, the newest first
     array_seq: int = 0  # the number of its array, if it has one
+    needs_gpu_indexes: bool = False  # an earlier attempt failed with `causes.GPU_UUIDS`
 
 
 class _Row(NamedTuple):
@@ -882,7 +883,7 @@ class QueueState:
         arrays = [array.seq if (array := self._arrays.of(seq)) else 0 for seq in jobs.seq]
         given = _rows(
             jobs.id, jobs.kind, jobs.attempt, repeat(index), jobs.timeout_ms, jobs.gpus, jobs.spec, requires,
-            jobs.checkpoint, jobs.seq, jobs.priority, jobs.made_way, saved, snapshots, arrays,
+            jobs.checkpoint, jobs.seq, jobs.priority, jobs.made_way, saved, snapshots, arrays, jobs.needs_gpu_indexes,
         )  # fmt: skip
         return rows_as(Claimed, given)
 

@@ -361,7 +361,7 @@ class QueueReader:
         return whole
 
     def _failure_hints(self, first: int, last: int) -> list[str]:
-        """What the working directory of the first failed members lacked. Members usually have the same hint."""
+        """The likely causes of the first members' failures. Members usually have the same hint."""
         members: dict[str, str] = {}
         for id, error in self._all("first_failed_members", (first, last)):
             for hint in filter(job_warnings.explains_failure, job_warnings.split(error).warnings):

@@ -226,7 +226,7 @@ def settle(calls: list[Call[Any]], record: AnyRecord, client: JobClient) -> None
 
 
 def value_in_job(outcome: Record, record: AnyRecord, *, as_pool: bool) -> Any:
-    """The value of a call. If the call raised, the exception has a note for each file that its job was missing."""
+    """The value of a call. If the call raised, the exception has a note for each likely cause in its job."""
     try:
         return value_of(outcome, as_pool=as_pool)
     except Exception as error:

@@ -88,6 +88,7 @@ class ClaimedSpec(SentFields):
     checkpoints: Sequence[SavedTree] = ()  # from nodes that predate snapshots; newest first
     # Only with a claim:
     gang: Gang | None = None
+    switched_to_indexes: bool = False  # the leader has set `cuda_devices`, because an earlier attempt needed it
     snapshots: Sequence[Snapshot] = ()  # newest first
     # Only for an adopted attempt:
     members: Sequence[Member] = ()  # of a gang

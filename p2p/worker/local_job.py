@@ -107,6 +107,7 @@ class Outcome:
     storage_failure: str = ""  # why it fails although its process succeeded
     outputs_problem: str = ""
     logs_problem: str = ""  # why its final logs are not on two nodes
+    gpu_names_warning: str = ""  # see `gpu.names.warning`
     restore_warning: str = ""  # from the restoration of its snapshot
     image_warning: str = ""  # why the image may be outdated
 

@@ -7,7 +7,7 @@ import logging
 import math
 import os
 import re
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from config import secret_names, submitter
@@ -23,6 +23,7 @@ from p2p.system.job_user import acting
 from p2p.worker import job_environment, overlays, user_processes
 from p2p.worker.allocations import Allocations
 from p2p.worker.folder_layout import CHECKPOINT_FILE, CHECKPOINTS, OUTPUTS, STDIN_FILE
+from p2p.worker.gpu import names as gpu_names
 from p2p.worker.hooks import Hooks
 from p2p.worker.job_spec import ClaimedSpec, Gang, Input, Shape
 from p2p.worker.local_job import LocalJob
@@ -59,6 +60,8 @@ class StartSpecs:
         argv, container = launch.command or spec.command, ""
         env: Mapping[str, str]
         env = given = self.environment_of(job, cwd or folder)
+        if job.gpus:
+            job.outcome.gpu_names_warning = gpu_names.warning(spec, self._allocations.read_gpus())
         if launch.resume_arguments:
             argv = resume_arguments.appended(argv, launch.resume_arguments, given)
         view = launch.view if launch.view is not None and launch.view.is_mounted else None
@@ -114,7 +117,6 @@ class StartSpecs:
             **({"LOCAL_RANK": "0", "LOCAL_WORLD_SIZE": "1"} if spec.gang and len(job.gpus) <= 1 else {}),
             **thread_limits(spec),
             **job_environment.given_variables(spec.env, job.home),
-            **self._gpu_environment(job.gpus, by_index=spec.cuda_devices == "index"),
             **_gang_environment(spec.gang),
             "PWD": cwd,
             "P2P_JOB_ID": job.id,
@@ -141,6 +143,7 @@ class StartSpecs:
         if job.shape["memory_mb"]:
             env["P2P_MEMORY_MB"] = str(job.shape["memory_mb"])
         env |= job.launch.variables
+        env |= gpu_names.variables(spec, self._allocations.read_gpus() if job.gpus else None)
         if spec.setup:
             env |= job_environment.venv_variables(spec.setup, job.work, {**shared, **env})
         if spec.git:
@@ -158,19 +161,6 @@ class StartSpecs:
         for name, value in (spec.array or {}).items():  # id, number, index, size
             env[f"P2P_ARRAY_{name.upper()}"] = str(value)
         return env
-
-    def _gpu_environment(self, gpus: Sequence[str], *, by_index: bool) -> dict[str, str]:
-        """Selects the job's GPUs for CUDA, and passes their nvidia-smi indexes if each has one."""
-        if not gpus:
-            return {"CUDA_VISIBLE_DEVICES": ""}
-        reading = self._allocations.read_gpus()
-        known = [reading.by_uuid(uuid) for uuid in gpus] if reading is not None else []
-        found = [str(gpu.index) for gpu in known if gpu is not None and gpu.index is not None]
-        if len(found) != len(gpus):
-            return {"CUDA_VISIBLE_DEVICES": ",".join(gpus)}
-        numbers = ",".join(found)
-        env = {"CUDA_VISIBLE_DEVICES": numbers if by_index else ",".join(gpus), "P2P_GPU_INDEXES": numbers}
-        return env | ({"CUDA_DEVICE_ORDER": "PCI_BUS_ID"} if by_index else {})
 
 
 def memory_limit_mb(shape: Shape, settings: WorkerSettings, *, is_batch: bool = False) -> int:

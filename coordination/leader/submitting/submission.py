@@ -194,6 +194,8 @@ class Submission:
             _check_links(spec, values["outputs"])
         carried = {key: values[key] for key in OWN if values[key] is not None} | fields.to_store(values)
         carried["grace_seconds"] = values["grace_seconds"]  # released builds expect it even if it is the default
+        if "cuda_devices" in spec.model_fields_set:  # a job that has chosen UUIDs is never switched to indexes
+            carried["cuda_devices"] = spec.cuda_devices
         if grid is not None:
             carried |= grid.stored
         elif template := provenance.template_of(spec, values):

@@ -57,6 +57,14 @@ def resources(flags: Flags, client: Client) -> str | None:
     return "; ".join(chosen)
 
 
+def gpu_names(flags: Flags) -> str | None:
+    """Many programs accept only indexes. A node gives UUIDs anyway where an index might select the wrong GPU."""
+    if flags["cuda-devices"] or not (flags["gpus"] or flags["kind"]):
+        return None
+    flags["cuda-devices"] = "index"
+    return "CUDA_VISIBLE_DEVICES has indexes where possible (--cuda-devices uuid)"
+
+
 def _wants_gpu(flags: Flags, client: Client) -> bool:
     if any(flags[name] for name in ("gpu-memory", "gpu-model", "gpu-share", "min-compute-capability")):
         return True

@@ -15,6 +15,7 @@ from typing import Any
 
 from coordination.jobs.received import AnyRecord
 from coordination.scheduling.cuda_oom import is_cuda_oom
+from coordination.scheduling.gpu_uuids import is_unparsed_uuid
 from p2p.client.calls import CallBroken, PackedCall, RemoteTraceback
 from p2p.client.fields import Fields
 from p2p.client.futures import JobCrashed, JobFailed, value_in_job
@@ -209,10 +210,11 @@ class Worker:
 
     def _exit_code(self, job: WorkerJob, outcome: Record) -> int:
         """Not 0 if an exception has to fail the job, so that the cluster retries the call on a node with the module or
-        with a larger GPU, or explains which file was not uploaded."""
+        with a larger GPU or GPU indexes, or explains which file was not uploaded."""
         if "raised" not in outcome:
             return 0
-        if job.record["requires"].get("gpus") and is_cuda_oom(outcome["traceback"]):
+        traceback = outcome["traceback"]
+        if job.record["requires"].get("gpus") and (is_cuda_oom(traceback) or is_unparsed_uuid(traceback)):
             return RAISED
         if self._backlog.has_failed_job:
             return RAISED if wire.LEFT_FILES in outcome else 0

@@ -33,6 +33,7 @@ from p2p.worker.agent.outputs import missing_files
 from p2p.worker.agent.resume_reports import ResumeReports
 from p2p.worker.allocations import Allocations
 from p2p.worker.folder_layout import CHECKPOINT_FILE
+from p2p.worker.gpu import names as gpu_names
 from p2p.worker.hooks import NOTHING, Collected, Hooks
 from p2p.worker.inspection import python_stack
 from p2p.worker.job_folders import note_end
@@ -246,12 +247,15 @@ def result_of(
         cause = "cuda_oom"
     if not ok and cause in ("exit", "spawn_failed", SETUP_FAILED):
         warnings += missing_files.explain(job, report.error or "") + same_path.explain(job, report.error or "")
+    if not ok and cause == "exit" and job.gpus:
+        warnings[:0] = gpu_names.explain(job.spec, allocations.read_gpus(), _last_output(job))
     if job.spec.inputs:
         with acting(job.user):
             warnings += input_notes.warnings(job.folder, None if ok else report.error)
+    about_gpus = ". Also, ".join(filter(None, [job.gpu_use.warning, outcome.gpu_names_warning]))
     error = job_warnings.joined(
         [
-            *((job.gpu_use.warning, error) if ok else (error, job.gpu_use.warning)),  # see `GPU_CONFLICT`
+            *((about_gpus, error) if ok else (error, about_gpus)),  # see `GPU_CONFLICT`
             *warnings,
             outcome.outputs_problem,
             outcome.logs_problem,
@@ -300,6 +304,11 @@ def _ran_out_of_gpu_memory(job: LocalJob, error: str) -> bool:
         return True
     log = job.folder / ("stdout" if _has_merged_output(job) else "stderr")
     return bool(job.gpus) and is_cuda_oom(read_end(log, TAIL_BYTES))
+
+
+def _last_output(job: LocalJob) -> str:
+    """The end of both streams, because vLLM logs its errors to stdout."""
+    return "\n".join(read_end(job.folder / name, TAIL_BYTES) for name in ("stderr", "stdout"))
 
 
 def _has_merged_output(job: LocalJob) -> bool:

@@ -69,11 +69,12 @@ class NvmlReader:
         undivided: list[str] = []
         slots: list[Slot] = []
         for n in range(call("nvmlDeviceGetCount")):
+            shifted = sum(gpu.parent is None and gpu.fault is None for gpu in found) < n
             try:
                 handle = call("nvmlDeviceGetHandleByIndex", n)
                 uuid = self._uuids[n] = call("nvmlDeviceGetUUID", handle)
-                parts = [part if part.parent else replace(part, index=n) for part in self._device(uuid, handle)]
-                found += parts
+                parts = self._device(uuid, handle)
+                found += [part if part.parent else replace(part, index=n, shifted=shifted) for part in parts]
                 undivided += [] if parts else [uuid]
                 slots.append(Slot(uuid, self._fixed[uuid].model))
             except NvmlError as error:

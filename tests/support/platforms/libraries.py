@@ -14,7 +14,7 @@ import uv
 
 from p2p.deploy import package
 from tests.support import garbage
-from tests.support.platforms.programs import needs_packages
+from tests.support.platforms.programs import lack, needs_packages
 
 SMALL = ("dask[distributed]", "hydra-core", "joblib", "submitit")
 
@@ -46,3 +46,12 @@ def python_with(folder: Path, *libraries: str) -> Path:
     (site / "dependencies.pth").write_text(f"{ours}\n")
     (site / garbage.PTH_NAME).write_text(garbage.PTH_LINE)
     return python
+
+
+def unpacked(folder: Path, package: str) -> Path:
+    """Installs a package without its dependencies into `folder`, and returns that."""
+    options = ["--quiet", "--no-deps", "--python", sys.executable, "--target", folder]
+    done = subprocess.run([uv.find_uv_bin(), "pip", "install", *options, package], capture_output=True, text=True)
+    if done.returncode != 0:
+        lack(f"uv cannot install {package}, for which it needs PyPI:\n{done.stderr}")
+    return folder

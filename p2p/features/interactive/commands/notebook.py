@@ -144,6 +144,7 @@ def _serve(*arguments: Any) -> None:
 def _announce(record: AnyRecord, port: int, token: str, *, as_json: bool) -> None:
     url = f"http://{port_forward.HERE}:{port}/lab?token={token}"
     say(f"{record['id']} runs on {record['worker']} and {sessions.lifetime(record)}. Ctrl-C leaves it running.")
+    sessions.hint_at_gpu_indexes(record)
     terminal.out(json.dumps({"url": url, "job": record["id"]}) if as_json else url)
 
 

@@ -133,6 +133,12 @@ def left_running(record: AnyRecord, command: str) -> str:
     return f"{id} keeps running and {lifetime(record)}. {hints}"
 
 
+def hint_at_gpu_indexes(record: AnyRecord) -> None:
+    """A session is not run again with indexes, and its node does not see the errors of the commands typed in it."""
+    if record["requires"].get("gpus") and record.get("cuda_devices") == "uuid":
+        say("CUDA_VISIBLE_DEVICES has UUIDs; for DeepSpeed or older vLLM, start with --cuda-devices index")
+
+
 def attach(client: Client, id: str, *, is_new: bool) -> int:
     """Waits for a shell's job, and joins its terminal. Returns the exit code."""
     from p2p.features.interactive.client import console
@@ -140,6 +146,7 @@ def attach(client: Client, id: str, *, is_new: bool) -> int:
     record = wait_for_start(client, id, is_new=is_new)
     if not outcome.is_over(record):
         say(f"{id} runs on {record['worker']} and {lifetime(record)}. To detach, type Enter ~ .")
+        hint_at_gpu_indexes(record)
         try:
             with ignoring(FINISHED_MEANWHILE):
                 if console.attach(client, id).detached:

@@ -76,6 +76,8 @@ def of_script(batch: Batch, node: Mapping[str, str], socket_name: str, port: int
         env["SLURM_RESTART_COUNT"] = str(restarts)
     if gpus := node.get("CUDA_VISIBLE_DEVICES"):
         env |= {"SLURM_GPUS_ON_NODE": str(gpus.count(",") + 1), "SLURM_JOB_GPUS": node.get("P2P_GPU_INDEXES", gpus)}
+        if gpus[0].isdecimal() and "CUDA_DEVICE_ORDER" in node:  # the submitter's would select other GPUs
+            env["CUDA_DEVICE_ORDER"] = node["CUDA_DEVICE_ORDER"]
     return env
 
 

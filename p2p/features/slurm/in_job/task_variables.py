@@ -92,6 +92,8 @@ def of_task(options: StepOptions, node: Message, share: Share, ids: Sequence[int
         listed = ",".join(indexes[gpu] for gpu in chosen)
         env |= {"SLURM_GPUS_ON_NODE": str(len(share.gpus)), "SLURM_STEP_GPUS": listed}
         env |= {"P2P_GPU_INDEXES": listed} if "P2P_GPU_INDEXES" in own else {}
+        if devices[0].isdecimal() and "CUDA_DEVICE_ORDER" in own:  # without it, the indexes may select other GPUs
+            env["CUDA_DEVICE_ORDER"] = own["CUDA_DEVICE_ORDER"]
     return env
 
 

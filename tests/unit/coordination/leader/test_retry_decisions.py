@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from coordination.job_warnings import UNPARSED_UUID
 from coordination.leader.core import GATHER_MS
 from coordination.leader.retry_decision import LONG_MS
 from coordination.queue import commands as c
@@ -195,3 +196,26 @@ async def test_missing_program_is_tried_elsewhere_although_127_is_listed(leader:
     leader.submit("a", no_retry=codes)
     record = await fail(leader, "a", "n1", error=PROGRAM, exit_code=127, cause="spawn_failed")
     assert record["state"] == "pending"
+
+
+@pytest.mark.parametrize(
+    ("job", "reason"),
+    [
+        ({}, "retry: gpu_uuids"),
+        ({"max_attempts": 1}, "gpu_uuids"),
+        ({"no_retry": "1"}, "exit: code 1 is not retried"),
+        ({"no_retry": "1", "requires": '{"features":["slurm"],"nodes":2}'}, "retry: gpu_uuids"),
+        ({"no_retry": "1", "spec": b'{"command":["p2p-call"]}'}, "retry: gpu_uuids"),
+        ({"no_retry": "1", "spec": b'{"command":["a"],"cuda_devices":"index"}'}, "retry: gpu_uuids"),
+        ({"spec": b'{"command":["a"],"cuda_devices":"uuid"}'}, "retry: exit"),
+    ],
+    ids=["plain", "last attempt", "own exit codes", "sbatch", "function", "its node has no indexes", "chose UUIDs"],
+)
+async def test_gang_that_cannot_parse_uuids_is_switched_unless_its_author_has_decided(
+    leader: LeaderWithWorkers, job: dict[str, Any], reason: str
+) -> None:
+    leader.submit("a", **{"requires": '{"nodes":2}', **job})
+    leader.give("a", "n1", "n2")
+    done = c.AttemptDone("a", 1, "n2", False, None, f"exit code 1; {UNPARSED_UUID}it needs indexes", 1, True, 0, "exit")
+    assert await leader.dispatcher.results.finish((done,)) == [None]
+    assert leader.reader.job("a")["reason"] == reason

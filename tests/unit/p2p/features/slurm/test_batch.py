@@ -189,3 +189,9 @@ def test_tasks_keep_their_default_gpus_if_the_binding_is_not_supported(job: Job)
     log = job.run("srun -ln2 --gpus-per-task=1 --gpu-bind=mask_gpu:1,2 printenv CUDA_VISIBLE_DEVICES", env=gpus)
     warning, *tasks = log.splitlines()
     assert "--gpu-bind is ignored" in warning and sorted(tasks) == ["0: GPU-a", "1: GPU-b"]
+
+
+def test_exported_variables_do_not_change_the_meaning_of_gpu_indexes(job: Job) -> None:
+    gpus = {"CUDA_VISIBLE_DEVICES": "2", "P2P_GPU_INDEXES": "2", "CUDA_DEVICE_ORDER": "PCI_BUS_ID"}
+    script = "printenv CUDA_DEVICE_ORDER; srun -n1 --export=NONE printenv CUDA_DEVICE_ORDER"
+    assert job.run(script, env=gpus, environment={"CUDA_DEVICE_ORDER": "FASTEST_FIRST"}) == "PCI_BUS_ID\n" * 2

@@ -1,0 +1,66 @@
+"""The names under which a job gets its GPUs."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+
+import pytest
+
+from coordination import job_warnings
+from p2p.features.containers import launch
+from p2p.worker.gpu import names
+from p2p.worker.gpu.devices import Gpu, Reading
+from p2p.worker.gpu.nvml import NvmlReader
+from p2p.worker.gpu.recordings import Recorded
+from p2p.worker.job_spec import ClaimedSpec
+from tests.support.repository import ROOT
+
+DATA = ROOT / "tests/data/nvml"
+FOUR = Reading(gpus=(*(Gpu(uuid=f"GPU-{n}", index=n) for n in range(4)), Gpu(uuid="MIG-0", parent="GPU-4")))
+CRASH = "ValueError: invalid literal for int() with base 10: '{}'"
+
+
+def by_index(*gpus: str, **more: object) -> ClaimedSpec:
+    return ClaimedSpec({"gpus": gpus, "cuda_devices": "index", **more})
+
+
+@pytest.mark.parametrize("between", ["lost", "divided", "in MIG mode without instances"])
+def test_gpu_behind_an_irregular_one_is_named_by_uuid(tmp_path: Path, between: str) -> None:
+    body = json.loads((DATA / "two_h100.json").read_text())
+    divided = next(one for one in json.loads((DATA / "a100_mig.json").read_text())["devices"] if one.get("mig"))
+    irregular = {"lost": {"nvmlDeviceGetHandleByIndex": {"error": 15}}, "divided": divided}
+    body["devices"].insert(1, irregular.get(between, {**divided, "mig": []}))
+    (tmp_path / "recording.json").write_text(json.dumps(body))
+    reading = NvmlReader(Recorded(tmp_path / "recording.json")).read()
+    first, last = by_index(reading.gpus[0].uuid), by_index(reading.gpus[-1].uuid)
+    assert (names.variables(first, reading)["CUDA_VISIBLE_DEVICES"], names.warning(first, reading)) == ("0", "")
+    assert names.variables(last, reading) == {"CUDA_VISIBLE_DEVICES": last.gpus[0], "P2P_GPU_INDEXES": "2"}
+    assert "it got UUIDs, because a GPU with a lower index" in names.warning(last, reading)
+
+
+def test_own_device_order_is_replaced_with_a_warning() -> None:
+    spec = by_index("GPU-1", env={"CUDA_DEVICE_ORDER": "FASTEST_FIRST"})
+    assert names.variables(spec, FOUR)["CUDA_DEVICE_ORDER"] == "PCI_BUS_ID"
+    assert "its CUDA_DEVICE_ORDER was replaced" in names.warning(spec, FOUR)
+
+
+def test_indexes_in_a_container_count_only_its_own_gpus() -> None:
+    inside = launch._renumbered(names.variables(by_index("GPU-3", "GPU-1"), FOUR), ["3", "1"])
+    assert (inside["CUDA_VISIBLE_DEVICES"], inside["CUDA_DEVICE_ORDER"]) == ("1,0", "PCI_BUS_ID")
+
+
+@pytest.mark.parametrize(
+    ("gpu", "output", "words"),
+    [
+        ("GPU-1", CRASH.format("GPU-1") + "\nValidationError: 1 error", "which it gets with --cuda-devices index"),
+        ("GPU-1", "error: argument --gpu: invalid int value: 'GPU-1'", "which it gets with --cuda-devices index"),
+        ("MIG-0", CRASH.format("MIG-0"), "a MIG instance has no index"),
+        ("GPU-1", "ValueError: No slot '1' specified on host 'localhost'", "before 0.15.2"),
+        ("GPU-1", CRASH.format("ten"), None),
+    ],
+)
+def test_failure_because_of_a_name_is_explained(gpu: str, output: str, words: str | None) -> None:
+    found = names.explain(ClaimedSpec({"gpus": [gpu]}), FOUR, output)
+    assert [words in one for one in found] == [True] * bool(words)
+    assert job_warnings.split(job_warnings.joined([output, *found])).warnings == found
