@@ -17,21 +17,29 @@ app = typer.Typer()
 
 
 @command(app, "doctor")
-def doctor(call: Call) -> Answer:
+def doctor(
+    call: Call,
+    gpus: Annotated[
+        bool, flag("--gpus", "Instead, check with a short job on each free GPU that CUDA sees it.")
+    ] = False,
+) -> Answer:
     """Diagnose problems in the cluster and suggest fixes.
 
     Queries one node about the cluster, then every member about itself. If no node responds, the local machine is
     checked. Takes at most about five seconds and changes nothing. Exits with 0 if there are at most warnings, with 1 if
     there is a problem or no node responds, and with 2 for invalid usage.
+
+    --gpus takes up to a minute. CUDA must see exactly the GPU that each job was given, named by UUID and by index, and
+    allocate memory on it. GPUs that are in use or unhealthy are reported as not checked.
     """
     from p2p.cli import doctor as examination
     from p2p.cli.doctor import show
 
     with show.progress(wanted=not call.as_json) as say:
-        result = examination.examine(call, os.environ, say=say)
+        result = examination.examine_gpus(call, say) if gpus else examination.examine(call, os.environ, say=say)
     code = 0 if result["well"] else 1
     if not call.as_json and terminal.is_terminal(sys.stdout):
-        show.in_colour(result)
+        show.in_colour(result, in_full=gpus)
         raise typer.Exit(code)
     return Answer(result, show.lines(result), code)
 

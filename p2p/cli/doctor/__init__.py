@@ -3,11 +3,12 @@ machine.
 
 `asking` and `machine` collect `facts` over the network and locally, and `reading` parses the responses. The pure
 `judge_*` modules turn facts into `findings`, which `show` prints. Nothing is changed, and a run takes about five
-seconds at most, however many nodes are dead.
+seconds at most, however many nodes are dead. The check of ``--gpus`` is separate, and submits jobs (`gpu_jobs`).
 """
 
 from __future__ import annotations
 
+import os
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -21,7 +22,7 @@ from coordination.http.target import Target
 from coordination.troubles import place
 from p2p.cli.call import Call, JsonObject
 from p2p.cli.client import Client
-from p2p.cli.doctor import asking, judge_cluster, judge_machine, judge_work
+from p2p.cli.doctor import asking, gpu_jobs, judge_cluster, judge_machine, judge_work
 from p2p.cli.doctor.asking import Progress, ask_cluster, is_this_machine
 from p2p.cli.doctor.facts import ClusterFacts, Visit
 from p2p.cli.doctor.findings import Finding, Level, warning
@@ -64,6 +65,17 @@ def examine(
         findings.insert(
             after_problems, warning("context", says, "for a local node, run: p2pctl cluster context use --none")
         )
+    return _result(address, findings, begun)
+
+
+def examine_gpus(call: Call, say: Progress) -> JsonObject:
+    """Like `examine`, for the check of the GPUs. Raises CliError."""
+    begun, client = time.monotonic(), Client(call.target(os.environ), seconds=call.timeout)
+    findings = gpu_jobs.check(client, say)
+    return _result(client.connection.node.address, findings, begun)
+
+
+def _result(address: str, findings: Sequence[Finding], begun: float) -> JsonObject:
     return {
         "asked": address,
         "well": not any(finding.level is Level.PROBLEM for finding in findings),

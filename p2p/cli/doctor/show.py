@@ -42,8 +42,9 @@ def lines(result: JsonObject) -> list[str]:
     return [*shown, verdict(result)]
 
 
-def in_colour(result: JsonObject) -> None:
-    """Print the findings for a terminal, the worst last so that they stay visible. Passed checks are only named."""
+def in_colour(result: JsonObject, *, in_full: bool = False) -> None:
+    """Print the findings for a terminal, the worst last so that they stay visible. Passed checks are only named,
+    unless `in_full` is set."""
     from rich.table import Table
     from rich.text import Text
 
@@ -52,10 +53,10 @@ def in_colour(result: JsonObject) -> None:
     grid = Table.grid(padding=(0, 1))
     grid.add_column(no_wrap=True, width=_INDENT - 1)
     grid.add_column(overflow="fold")
-    if well:
+    if well and not in_full:
         grid.add_row(Text(WORDS[Level.OK], _COLOURS[Level.OK]), Text(", ".join(well), "dim"))
     for level, says, fix in reversed(_rows(result)):
-        if level is Level.OK:
+        if level is Level.OK and not in_full:
             continue
         grid.add_row(Text(WORDS[level], _COLOURS[level]), Text(says))
         if fix:

@@ -1,0 +1,111 @@
+"""Turns the reports of `cuda_probe` into one finding for each GPU. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+from coordination.http.endpoint import JsonObject
+from coordination.wording import plain
+from p2p.cli.doctor.cuda_probe import LIBRARY, PROBE_SECONDS, Report
+from p2p.cli.doctor.findings import GPUS, Finding, Level, problem, see, warning
+
+CHECK = "cuda"
+SIGALRM = 14  # on the node
+_UUID = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}$")
+_RESET = "read the kernel's messages with `dmesg | grep NVRM`, then drain the node and reboot it"
+_IN_USE = "stop the other program that nvidia-smi shows on this GPU"
+_DEVICES = "check that the job's user can open /dev/nvidia*, and that nvidia-uvm is loaded (nvidia-modprobe -u -c 0)"
+_NOT_FOUND = f"compare `nvidia-smi -L` with `p2pctl nodes gpus`; if they agree, {_DEVICES}"
+ERRORS = {  # by CUresult: its name in cuda.h, and the remedy
+    2: ("OUT_OF_MEMORY", _IN_USE),
+    3: ("NOT_INITIALIZED", _DEVICES),
+    34: ("STUB_LIBRARY", "remove the CUDA toolkit's stubs folder from the node's LD_LIBRARY_PATH"),
+    46: ("DEVICE_UNAVAILABLE", f"{_IN_USE}, or allow several with `nvidia-smi -c DEFAULT`"),
+    100: ("NO_DEVICE", _NOT_FOUND),
+    101: ("INVALID_DEVICE", _NOT_FOUND),
+    102: ("DEVICE_NOT_LICENSED", "check the licence of the virtual GPU with `nvidia-smi -q`"),
+    214: ("ECC_UNCORRECTABLE", f"reset the GPU; see {see(GPUS, 'An unhealthy GPU')}"),
+    304: ("OPERATING_SYSTEM", _DEVICES),
+    802: ("SYSTEM_NOT_READY", "start nvidia-fabricmanager, in the same version as the driver"),
+    803: ("SYSTEM_DRIVER_MISMATCH", "reboot after a driver upgrade, and remove any cuda/compat from LD_LIBRARY_PATH"),
+    804: ("COMPAT_NOT_SUPPORTED_ON_DEVICE", "remove the package cuda-compat, or reboot after a driver upgrade"),
+    805: ("MPS_CONNECTION_FAILED", "start nvidia-cuda-mps-control, or unset the node's CUDA_MPS_PIPE_DIRECTORY"),
+    999: ("UNKNOWN", f"reload nvidia-uvm, which a suspend can break; otherwise {_RESET}"),
+}
+
+
+class Probe(NamedTuple):
+    """One job of the check. It has the `report` about the GPU `uuid`, or else says `why` it has none."""
+
+    node: str
+    naming: str  # its `cuda_devices`
+    uuid: str = ""
+    report: Report | None = None
+    why: str = ""
+    has_failed: bool = False
+
+
+def findings(gpus: Sequence[JsonObject], unreachable: Sequence[str], probes: Sequence[Probe]) -> list[Finding]:
+    """`gpus` and `unreachable` are from ``GET /gpus`` before the check. The worst finding is first."""
+    found = [_of_gpu(gpu, [probe for probe in probes if probe.node == gpu["node"]]) for gpu in gpus]
+    says, fix = "its GPUs were not checked, because it does not respond", "run `p2pctl cluster doctor`"
+    found += [warning(CHECK, says, fix, node) for node in unreachable if all(gpu["node"] != node for gpu in gpus)]
+    if not any(probe.report for probe in probes):
+        says = "no GPU was checked" if found else "the cluster has no GPU"
+        found.append(problem(CHECK, says, "compare `p2pctl nodes gpus` with nvidia-smi on each host"))
+    order = (Level.PROBLEM, Level.WARNING, Level.OK)
+    return sorted((replace(one, says=plain(one.says)) for one in found), key=lambda one: order.index(one.level))
+
+
+def _of_gpu(gpu: JsonObject, of_node: Sequence[Probe]) -> Finding:
+    node, name = gpu["node"], f"GPU {gpu['index']} ({gpu['uuid']})"
+    reports = {one.naming: one.report for one in of_node if one.uuid == gpu["uuid"] and one.report is not None}
+    for naming, report in reports.items():
+        if fault := _fault(gpu["uuid"], report):
+            return problem(CHECK, f"{name}, named by {naming}: {fault[0]}", fault[1], node)
+    if missing := [naming for naming in ("uuid", "index") if naming not in reports]:
+        says = f"{name} was not checked{f' by {missing[0]}' if reports else ''}"
+        if not reports and gpu["state"] != "free":
+            return warning(CHECK, f"{says}: {_why_not_free(gpu)}", "run the check again when it is free", node)
+        job = next((one for one in of_node if one.naming == missing[0] and one.why), None)
+        if job is not None and job.has_failed:
+            return problem(CHECK, f"{says}: {job.why}", "read that job's output with `p2pctl logs`", node)
+        why = job.why if job is not None else "no job of the check was placed on it"
+        return warning(CHECK, f"{says}: {why}", "run the check again when the node can take jobs", node)
+    if not _UUID.search(gpu["uuid"].lower()):
+        says = f"{name} works, but it has no real UUID with which to compare the GPU that CUDA saw"
+        return warning(CHECK, says, "remove `gpus` from the node's resources file, or give each its `uuid`", node)
+    how = "by UUID and by index" if reports["index"]["variable"].isdecimal() else "by UUID; jobs get no index for it"
+    return Finding(CHECK, Level.OK, f"{name}: CUDA sees exactly this GPU, {how}", node=node)
+
+
+def _why_not_free(gpu: JsonObject) -> str:
+    reasons = {
+        "allocated": f"it is allocated to {', '.join(job['id'] for job in gpu['jobs'])}",
+        "stranger": "a process outside the queue uses it",
+        "unhealthy": f"it is unhealthy ({gpu['why']})",
+        "unknown": "its node does not respond",
+    }
+    return reasons.get(gpu["state"], f"it is {gpu['state']}")
+
+
+def _fault(uuid: str, report: Report) -> tuple[str, str] | None:
+    """What is wrong, and the remedy."""
+    if "unloadable" in report:
+        fix = f"install the driver's {LIBRARY}; in a container, add `compute` to NVIDIA_DRIVER_CAPABILITIES"
+        return f"CUDA cannot be loaded: {report['unloadable']}", fix
+    if (number := report.get("signal")) is not None:
+        what = f"did not respond within {PROBE_SECONDS} s" if number == SIGALRM else f"crashed with signal {number}"
+        return f"CUDA {what}", _RESET
+    seen, variable, own = report.get("seen"), report["variable"], _UUID.search(uuid.lower())
+    if seen is not None and (len(seen) != 1 or (own and seen != [own[0]])):
+        fix = "submit jobs with --cuda-devices uuid" if variable.isdecimal() else "drain the node"
+        says = f"with CUDA_VISIBLE_DEVICES={variable}, CUDA sees {', '.join(seen) or 'no GPU'} instead"
+        return says, f"{fix}, and report this as a bug with the output of `python -m p2p.worker.nvml` on that host"
+    if (code := report.get("code")) is not None:
+        name, fix = ERRORS.get(code, ("", f"look up that CUresult in NVIDIA's driver API; {_RESET}"))
+        return f"{report['failed']} failed with error {code}" + f" (CUDA_ERROR_{name})" * bool(name), fix
+    return None
