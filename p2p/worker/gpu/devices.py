@@ -74,7 +74,7 @@ class Gpu:
     fault_code: int = 0  # the nvmlReturn_t of `fault`
     why: str | None = None  # why it is not offered; None: it is healthy
     index: int | None = None  # its number on this machine, in the order of PCI addresses; a MIG instance has none
-    shifted: bool = False  # CUDA may number it differently, because an earlier GPU is lost or in MIG mode
+    shifted: bool = False  # CUDA may number it differently: an earlier GPU is lost, inaccessible or in MIG mode
 
     @property
     def healthy(self) -> bool:

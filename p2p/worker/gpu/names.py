@@ -15,7 +15,7 @@ from p2p.worker.gpu.devices import Gpu, Reading
 from p2p.worker.job_spec import ClaimedSpec
 
 ORDER, AS_NVML = "CUDA_DEVICE_ORDER", "PCI_BUS_ID"
-_SHIFTED = "a GPU with a lower index is lost or in MIG mode, so an index might select another job's GPU"
+_SHIFTED = "a GPU with a lower index is lost, inaccessible or in MIG mode, so an index might select the wrong GPU"
 _NO_SLOT = re.compile(r"No slot '\d+' specified on host 'localhost'")  # deepspeedai/DeepSpeed issue 5818
 
 
