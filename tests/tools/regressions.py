@@ -962,6 +962,27 @@ FAULTS: dict[str, Fault] = {
         "return True",
         "tests/cluster/cli/test_run.py::test_edited_result_of_an_earlier_run_is_not_overwritten",
     ),
+    "an index is given although an earlier GPU is lost": Fault(
+        "4d607886",
+        "p2p/worker/gpu/names.py",
+        "any(gpu.shifted for gpu in gpus)",
+        "False",
+        "tests/unit/p2p/worker/gpu/test_names.py::test_gpu_behind_an_irregular_one_is_named_by_uuid",
+    ),
+    "a job that cannot parse UUIDs gets them again": Fault(
+        "4d607886",
+        "coordination/leader/rounds.py",
+        "if job.needs_gpu_indexes and ",
+        "if False and ",
+        "tests/cluster/jobs/test_gpu_names.py::test_job_that_cannot_parse_uuids_runs_again_with_indexes",
+    ),
+    "doctor accepts another GPU than the job was given": Fault(
+        "8384c490",
+        "p2p/cli/doctor/judge_gpus.py",
+        "(own and seen != [own[0]])",
+        "False",
+        "tests/cluster/cli/test_doctor_gpus.py::test_wrong_gpu_and_cuda_error_are_problems_with_a_remedy",
+    ),
     "run starts a local node when the cluster is unreachable": Fault(
         "2fe6a3dc",
         "p2p/cli/local_node.py",
