@@ -71,7 +71,8 @@ NODE_LACKS = AlertType("node_lacks:NODE", "work", 8, INFO, 600,
 DAEMON_FAILED = AlertType("daemon_failed:DAEMON", "daemon", 9, CRITICAL, None,
     "A background loop crashed five times in a row.", "Fix the cause, then run `p2pctl nodes daemons start`.")
 GPU_ERROR = AlertType("gpu_error", "gpu", 10, WARNING, None,
-    "The node cannot read its GPUs and offers none.", "See the [GPU runbook](../runbooks/CLUSTER_GPU_STUCK.md).")
+    "The node cannot read its GPUs, or new processes cannot use them. It offers none.",
+    "See the [GPU runbook](../runbooks/CLUSTER_GPU_STUCK.md).")
 POOL_UNRELEASED = AlertType("pool_unreleased:POOL", "pools", 10, WARNING, 3600,
     "A machine of a pool has been due for release for a minute, and still costs money. Its provider does not delete "
     "it, or its node cannot hand over its files.", "Correct the cause in the message, or delete the machine yourself.")

@@ -43,6 +43,7 @@ class GpuOffer:
     utilization: float | None = None  # 0..100 as measured; None: not measured
     alone: bool = False  # a process that uses it can use no other GPU (a MIG instance)
     occupied: str = ""  # who computes on it without having been given it; it then serves only fractional jobs
+    why: str = ""  # why it is not healthy
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -193,6 +194,7 @@ class Gpu:
     links: tuple[str, ...] = ()
     alone: bool = False
     occupied: str = ""
+    why: str = ""  # why it is not healthy; "" if it is
 
     def copy(self) -> Gpu:
         return Gpu(
@@ -206,6 +208,7 @@ class Gpu:
             self.links,
             self.alone,
             self.occupied,
+            self.why,
         )
 
 
@@ -255,6 +258,7 @@ class Node:
                     links=gpu.links,
                     alone=gpu.alone,
                     occupied=now.occupied if now is not None and usable else "",
+                    why="" if usable or now is None else now.why or "see p2pctl nodes gpus",
                 )
             )
         return cls(
@@ -293,7 +297,7 @@ class Node:
         self.cpu_milli, self.memory_mb, self.disk_mb = other.cpu_milli, other.memory_mb, other.disk_mb
         self.total_disk_mb, self.tags, self.leaves_ms = other.total_disk_mb, other.tags, other.leaves_ms
         for mine, its in zip(self.gpus, other.gpus, strict=True):
-            mine.share, mine.memory_mb, mine.occupied = its.share, its.memory_mb, its.occupied
+            mine.share, mine.memory_mb, mine.occupied, mine.why = its.share, its.memory_mb, its.occupied, its.why
         self.version += 1
 
     def copy(self) -> Node:

@@ -66,6 +66,11 @@ def misses(need: Need, node: Node, *, idle: bool) -> dict[str, Miss]:
         found["anti_affinity"] = Miss(f"shares no node with another job of anti_affinity {need.anti_affinity}", 0, "")
     if need.gpus:
         found |= _gpu_misses(need, node, idle=idle)
+    if "gpu share" in found and (unhealthy := [gpu.why for gpu in node.gpus if gpu.why]):
+        if (healthy := len(node.gpus) - len(unhealthy)) < need.gpus:
+            del found["gpu share"]
+        has = f"{node.name} does not offer {len(unhealthy)} of its GPUs: {first_of(list(dict.fromkeys(unhealthy)))}"
+        found["gpu health"] = Miss("needs healthy GPUs", healthy, has)
     return found
 
 

@@ -67,15 +67,16 @@ class GpuWatchLoop(Loop):
 
     async def _release_jobs(self, reading: Reading) -> None:
         """There is no grace period, because a program would save garbage in it. An interactive job cannot continue
-        elsewhere, so its user decides when it stops."""
+        elsewhere, so it only gets a warning."""
         for job in list(self._worker.allocations.jobs.values()) if reading.faults else ():
             fault = reading.fault_of(job.gpus)
-            if fault is None or not fault.is_fatal or job.ended or (job.spec.interactive and job.started_ms):
+            if fault is None or not fault.is_fatal or job.ended:
                 continue
             if job.gpu_use.fault is None:
-                log.warning("killing job %s, attempt %d: %s", *job.key, fault.message)
+                log.warning("job %s, attempt %d: %s", *job.key, fault.message)
                 job.gpu_use.fault = fault
-            await self._worker.kill_attempt(job, GPU_FAILED, fault.message)
+            if not (job.spec.interactive and job.started_ms):
+                await self._worker.kill_attempt(job, GPU_FAILED, fault.message)
 
     async def _apply_policy(self, found: list[Excess]) -> None:
         if self._policy != "kill":

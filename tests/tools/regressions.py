@@ -394,6 +394,27 @@ FAULTS: dict[str, Fault] = {
         "min(unattributed, unmet)",
         "tests/unit/p2p/worker/gpu/test_devices.py::test_memory_in_use_before_our_jobs_counts_as_foreign",
     ),
+    "a job resumes from what it saved after its GPU had failed": Fault(
+        "c754c51d",
+        "p2p/worker/agent/job_snapshots.py",
+        "trusted_until=trusted_until(job, report),",
+        "",
+        "tests/cluster/jobs/test_failed_gpus.py::test_job_that_crashes_before_the_next_reading_is_retried_on_another_gpu",
+    ),
+    "one transient NVML error kills a job": Fault(
+        "c754c51d",
+        "p2p/worker/gpu/health.py",
+        "min(trouble.fatal_at, now + wait)",
+        "now",
+        "tests/unit/p2p/worker/gpu/test_health.py::test_job_that_may_be_healthy_is_not_killed",
+    ),
+    "a process that hangs in the driver keeps its job": Fault(
+        "c754c51d",
+        "p2p/runner/supervisor.py",
+        "            if not attempt.is_urgent:\n",
+        "            if True:\n",
+        "tests/unit/p2p/runner/test_stopping.py::test_kill_sends_no_sigterm_and_finishes_an_attempt_that_survives_it",
+    ),
     # Found while speeding up the tests
     "a node whose runner dies during a request claims no more jobs": Fault(
         "296acbc",

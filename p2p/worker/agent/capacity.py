@@ -55,7 +55,7 @@ class CapacityReporter:
 
 def _differ(current: tuple[GpuOffer, ...], reported: tuple[GpuOffer, ...]) -> bool:
     return len(current) != len(reported) or any(
-        (a.uuid, a.healthy, a.share_free) != (b.uuid, b.healthy, b.share_free)
+        (a.uuid, a.healthy, a.why, a.share_free) != (b.uuid, b.healthy, b.why, b.share_free)
         or bool(a.occupied) != bool(b.occupied)
         or abs(a.memory_free_mb - b.memory_free_mb) >= LITTLE_GPU_MEMORY_MB
         for a, b in zip(current, reported, strict=True)

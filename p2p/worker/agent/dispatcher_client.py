@@ -451,6 +451,8 @@ def capacity_message(capacity: WorkerCapacity) -> dict[str, Any]:
     message = {"room": pack_capacity(capacity), "alone": alone, "ports": capacity.ports, "features": features}
     if occupied := {gpu.uuid: [gpu.occupied, gpu.share_free] for gpu in capacity.free.gpus if gpu.occupied}:
         message["occupied"] = occupied
+    if unhealthy := {gpu.uuid: gpu.why for gpu in capacity.free.gpus if gpu.why}:
+        message["unhealthy"] = unhealthy
     if capacity.pool or capacity.host or capacity.leaves_in_ms is not None:
         message |= {"pool": capacity.pool, "host": capacity.host, "leaves_in_ms": capacity.leaves_in_ms}
     return message
@@ -461,9 +463,10 @@ def capacity_of(body: dict[str, Any]) -> WorkerCapacity:
     capacity, alone = unpack_capacity(body["room"]), frozenset(body.get("alone", ()))
     # The first two releases send no features. Only the second one sends ports.
     features = frozenset(map(str, body.get("features", SECOND_RELEASE if "ports" in body else FIRST_RELEASE)))
+    unhealthy = {uuid: str(why) for uuid, why in dict(body.get("unhealthy", {})).items()}
 
     def marked(offer: Offer) -> Offer:
-        gpus = tuple(replace(gpu, alone=gpu.uuid in alone) for gpu in offer.gpus)
+        gpus = tuple(replace(gpu, alone=gpu.uuid in alone, why=unhealthy.get(gpu.uuid, "")) for gpu in offer.gpus)
         return replace(offer, gpus=gpus, features=features)
 
     occupied = {uuid: (str(by), float(share)) for uuid, (by, share) in dict(body.get("occupied", {})).items()}
@@ -480,7 +483,7 @@ def capacity_of(body: dict[str, Any]) -> WorkerCapacity:
 
 
 def pack_capacity(capacity: WorkerCapacity) -> Any:
-    """The capacity in its first wire format, which lacks ports, features, and `alone` and `occupied` of a GPU."""
+    """The capacity in its first wire format, which lacks ports, features, and a GPU's `alone`, `occupied` and `why`."""
     return [_packed(capacity.free), _packed(capacity.total) if capacity.total is not None else None, capacity.max_jobs]
 
 
@@ -488,7 +491,7 @@ def _packed(offer: Offer) -> dict[str, Any]:
     packed = asdict(offer)
     del packed["features"]
     for gpu in packed["gpus"]:
-        del gpu["alone"]
+        del gpu["alone"], gpu["why"]
         if gpu.pop("occupied"):  # an older leader then places only fractional jobs there
             gpu["share_free"] = min(gpu["share_free"], (WHOLE - 1) / WHOLE)
     return packed

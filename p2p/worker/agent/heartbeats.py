@@ -109,7 +109,7 @@ class Heartbeats:
             first=first,
             whole=whole,
             moving=[AttemptId(*job.key) for job in jobs if job.moves_files],
-            warnings=[LiveWarning(*job.key, job.gpu_use.warning) for job in jobs if job.gpu_use.conflicts],
+            warnings=[LiveWarning(*job.key, text) for job in jobs if (text := _warning_of(job))],
         )
         self._progress.sent(progress)
         if first or whole:
@@ -132,6 +132,13 @@ class Heartbeats:
         if self._dispatcher.mono_ms() - self._renewed_at >= self._lease_seconds * 1000 * STRICT_SHARE:
             strict = [job for job in self._allocations.jobs.values() if job.spec.fence == "strict"]
             await self._stop([Notice(job.id, job.attempt, "lease_lost") for job in strict])
+
+
+def _warning_of(job: LocalJob) -> str:
+    """Only an interactive job outlives the fault of its GPU."""
+    if job.spec.interactive and (fault := job.gpu_use.fault) is not None:
+        return f"{fault.message}. Save your work, and start a new job to get another GPU"
+    return job.gpu_use.warning
 
 
 class ProgressOutbox:

@@ -153,6 +153,7 @@ class Reading:
                 links=gpu.links,
                 utilization=gpu.utilization,
                 alone=gpu.alone,
+                why=gpu.why or "",
             )
             for gpu in self.gpus
         )

@@ -9,15 +9,16 @@ import pytest
 from tests.support.nodes import NodeProcess, wait_until
 from tests.support.platforms.fake_driver import H100, FakeDriver
 
-# The first attempt saves and waits. It saves garbage on SIGTERM, and also before it crashes. A retry prints its state.
+# The first attempt saves and waits. It saves garbage on SIGTERM, and before it runs `next`. A retry prints its state.
 TRAINER = """
 cd "$P2P_CHECKPOINT_DIR"
 if [ "$P2P_ATTEMPT" != 1 ]; then cat model.pt "$P2P_JOB_DIR/checkpoint.json"; exit 0; fi
-spoil() { echo garbage > model.pt; echo '"garbage"' > "$P2P_JOB_DIR/checkpoint.json"; echo CUDA error >&2; exit 1; }
-trap spoil TERM
+spoil() { echo garbage > model.pt; echo '"garbage"' > "$P2P_JOB_DIR/checkpoint.json"; }
+trap 'spoil; exit 1' TERM
 echo good > model.pt
-until [ -e "$P2P_JOB_DIR/crash" ]; do sleep 0.05; done
+until [ -s "$P2P_JOB_DIR/next" ]; do sleep 0.05; done
 spoil
+. "$P2P_JOB_DIR/next"
 """
 
 
@@ -92,7 +93,8 @@ def test_gpus_are_withheld_while_new_processes_cannot_open_the_driver(watchful):
     wait_until(lambda: "ALERT_RAISED alert=gpu_error" in alerts(node))
     assert "Reboot the machine if its driver was upgraded" in alerts(node)
     waiting = submit(node, driver.use_gpu, "true")
-    wait_until(lambda: "waits for resources" in node.job(waiting).get("why_pending", ""))
+    wait_until(lambda: "n1 does not offer 3 of its GPUs" in node.job(waiting).get("why_pending", ""))
+    assert "new processes cannot open the NVIDIA driver" in node.job(waiting)["why_pending"]
     driver.repair()
     assert node.wait_for(waiting, "completed")["attempt"] == 1
     assert (node.job(running)["state"], node.job(running)["attempt"]) == ("running", 1)
@@ -103,9 +105,18 @@ def test_job_that_crashes_before_the_next_reading_is_retried_on_another_gpu(slow
     node, driver = slow
     job, gpu = start_trainer(node)
     driver.xid(gpu, 95)
-    (node.data / f"jobs/{job}.1/crash").touch()
+    (node.data / f"jobs/{job}.1/next").write_text("echo CUDA error >&2; exit 1")
     check_resumed(node, job, gpu)
     assert "failed: Xid 95: an uncontained memory error: exit code 1: CUDA error" in alerts(node)
+
+
+@pytest.mark.campaign("crashes")
+def test_garbage_that_a_running_job_saves_before_the_next_reading_is_in_no_snapshot(tmp_path):
+    with gpu_node(tmp_path, 2, 60) as (node, driver):
+        job, gpu = start_trainer(node)
+        driver.ecc(gpu)
+        (node.data / f"jobs/{job}.1/next").write_text("sleep 600")
+        check_resumed(node, job, gpu)
 
 
 def test_job_that_fails_early_after_a_driver_upgrade_is_not_blamed(slow):

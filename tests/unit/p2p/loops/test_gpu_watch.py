@@ -26,6 +26,7 @@ from p2p.runner.protocol import ActivitySample, AttemptReport
 from p2p.worker.agent import activity
 from p2p.worker.agent.activity import activity_of, gpu_use_of
 from p2p.worker.agent.attempt_results import result_of
+from p2p.worker.agent.heartbeats import _warning_of
 from p2p.worker.allocations import Allocations
 from p2p.worker.gpu.accounting import identify
 from p2p.worker.gpu.devices import Fault, Gpu, Holder, ProcessInfo, Reading
@@ -337,3 +338,4 @@ async def test_failed_gpu_kills_all_its_jobs_except_an_interactive_one(node: Gpu
     node.reading = Reading(gpus=(GPU,), faults=(fault._replace(is_fatal=True),))
     await node.loop.run_once()
     assert node.runner.stopped == [(name, "gpu_failed") for name in ("first", "second", "stopping")]
+    assert _warning_of(node.place.jobs["shell", 1]).startswith("GPU G1 failed. Save your work")

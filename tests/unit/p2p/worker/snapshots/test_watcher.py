@@ -330,6 +330,8 @@ def test_last_save_on_a_failed_gpu_is_kept_only_if_the_gpu_was_healthy_afterward
     trusted_until = job.now + healthy_after
     job.advance(60)
     job.write("train.log", b"CUDA error")
+    job.watcher.before_stop()
     final = job.end(was_killed=True, trusted_until=trusted_until)
+    assert job.snapshots[-1].period.until <= job.now, "the later saves of other members of a gang do not match it"
     assert read(job.next_attempt().out)["model.pt"] == kept
     assert final.interruption == ("" if kept == b"2" else "its GPU may have failed before it wrote 'out/model.pt'")
