@@ -76,9 +76,12 @@ GPU_ERROR = AlertType("gpu_error", "gpu", 10, WARNING, None,
 POOL_UNRELEASED = AlertType("pool_unreleased:POOL", "pools", 10, WARNING, 3600,
     "A machine of a pool has been due for release for a minute, and still costs money. Its provider does not delete "
     "it, or its node cannot hand over its files.", "Correct the cause in the message, or delete the machine yourself.")
+POOL_PAUSED = AlertType("pool_paused:POOL", "pools", 9, WARNING, None,
+    "A [pool](../how-to/pools.md#failures) has paused itself, because its machines failed three times in a row. The "
+    "message has their reasons and their cost.", "Fix the cause, then run `p2pctl nodes pools resume`.")
 POOL_FAILING = AlertType("pool_failing:POOL", "pools", 10, WARNING, None,
-    "A machine of a [pool](../how-to/pools.md#failures) did not start or join, or the provider has not listed its "
-    "machines for a minute. The message has the provider's error.", "Fix the cause, then run "
+    "A machine of a [pool](../how-to/pools.md#failures) did not start or join, or may never leave Slurm's queue, or "
+    "the provider has not listed its machines for a minute. The message has the reason.", "Fix the cause, then run "
     "`p2pctl nodes pools resume`.")
 POOL_BUDGET = AlertType("pool_budget:POOL", "pools", 10, WARNING, None,
     "A pool has spent 80% of its budget. At 100% it requests no more nodes.", "Raise it with `p2pctl nodes pools set`.")

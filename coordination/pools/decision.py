@@ -8,9 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
-from coordination.pools import demand, lifecycle, limits, names
+from coordination.pools import demand, lifecycle, limits, losses, names
 from coordination.pools.facts import Facts, Room
-from coordination.pools.records import Machine, Pool, Presence, State
+from coordination.pools.records import Losses, Machine, Pool, Presence, State
 from coordination.pools.template import template
 from coordination.scheduling.reasons import tally
 from coordination.wording import span
@@ -71,22 +71,25 @@ class _Turn:
             )
             for machine in self._of(pool):
                 self._put(replace(machine, state=State.RELEASED, released_ms=self._now, reason="of an earlier cluster"))
-            self._change(pool.name, label=self._facts.label, paused=True, error=error)
+            self._change(pool.name, label=self._facts.label, paused=True, error=error, losses=Losses())
 
     def add_explanations(self) -> None:
         for machine in self._in(State.RELEASING):
             if (text := self._facts.explanations.get(machine.name, "")) not in machine.reason:
-                self._put(replace(machine, reason=f"{machine.reason}: {text}"))
+                self._put(explained := replace(machine, reason=f"{machine.reason}: {text}"))
+                self._pools[machine.pool] = losses.with_new_reason(self._pools[machine.pool], explained)
                 if self._pools[machine.pool].error.startswith(f"{machine.name}:"):
                     self._change(machine.pool, error=f"{machine.name}: {machine.reason}: {text}")
 
     def advance_machines(self) -> None:
         for machine in self._in(*(state for state in State if state is not State.RELEASED)):
             silent_ms = self._for_ms("silent", machine.name, not self._facts.node(machine).is_present)
-            after, failed = lifecycle.advance(machine, self._pools[machine.pool], self._facts, silent_ms)
+            after, failed, lost = lifecycle.advance(machine, self._pools[machine.pool], self._facts, silent_ms)
             self._put(after)
+            if self._facts.node(machine).jobs:
+                self._succeed(after)
             if failed:
-                self._fail(after)
+                self._fail(after, lost=lost)
             elif machine.state.is_coming and after.state is State.READY:
                 self._change(machine.pool, start_seconds=round(after.hours(self._now) * 3_600, 1))
             elif self._facts.node(machine).jobs and machine.requested_ms >= self._pools[machine.pool].failed_ms:
@@ -179,14 +182,16 @@ class _Turn:
         if self._for_ms("unfit", machine.name, bool(unfit)) > UNFIT_MS:
             lacks = tally(unfit[0], [room.node], idle=True)[0]
             self._give_up([machine], f"it has less than the pool's resources file promises, and a job {lacks}")
-            self._fail(self._machines[machine.name])
+            self._fail(self._machines[machine.name], lost=True)
 
     def _release_if_unused(self, machine: Machine, *, is_wanted: bool) -> None:
         node, pool, listed = self._facts.node(machine), self._pools[machine.pool], self._facts.listed(machine)
         unused_ms = self._for_ms(f"unused while {machine.state}", machine.name, not is_wanted and not node.jobs)
         if machine.state is State.READY:
-            if node.is_present and unused_ms > pool.idle_seconds * 1000:
+            is_suspect = ("unfit", machine.name) in self.since  # a short idle time must not hide that failure
+            if node.is_present and not is_suspect and unused_ms > pool.idle_seconds * 1000:
                 self._give_up([machine], f"it was idle for {span(pool.idle_seconds)}")
+                self._succeed(machine)  # its jobs may have been too short to be seen
         elif listed is not None and listed.presence is Presence.QUEUED and unused_ms > UNWANTED_MS:
             self._give_up([machine], "no job needs it any more")
 
@@ -213,11 +218,16 @@ class _Turn:
         for machine in machines:
             self._put(lifecycle.leave(machine, reason))
 
-    def _fail(self, machine: Machine) -> None:
+    def _fail(self, machine: Machine, *, lost: bool) -> None:
         """Machines that were requested together count as one failure."""
         pool = self._pools[machine.pool]
         failures = pool.failures + (not pool.failures or machine.requested_ms >= pool.failed_ms)
         self._change(pool.name, failures=failures, failed_ms=self._now, error=f"{machine.name}: {machine.reason}")
+        if lost:
+            self._pools[pool.name] = losses.after_loss(self._pools[pool.name], machine, self._now)
+
+    def _succeed(self, machine: Machine) -> None:
+        self._pools[machine.pool] = losses.after_success(self._pools[machine.pool], machine)
 
     def _forgive(self, pool: Pool) -> None:
         if pool.failures:

@@ -11,13 +11,15 @@ from coordination.wording import span
 
 SETTLE_SECONDS = 30.0  # how long after a request has ended its machine may appear in the provider's list
 SILENT_SECONDS = 300.0  # how long a node may be out of contact, for example while it restarts
+UNHEARD_SECONDS = 300.0  # a machine that vanishes after this long without a report has probably given up by itself
 
 
 class Step(NamedTuple):
-    """A machine's next record. With `failed`, its `reason` counts against the pool."""
+    """A machine's next record. With `failed`, its `reason` causes a backoff. With `lost`, it was paid for in vain."""
 
     machine: Machine
     failed: bool = False
+    lost: bool = False
 
 
 def settle_ms(pool: Pool) -> int:
@@ -76,20 +78,34 @@ def _while_coming(machine: Machine, pool: Pool, facts: Facts) -> Step:
         return Step(replace(machine, state=State.READY, started_ms=started_ms, joined_ms=now, token_digest=""))
     if not facts.knows_workers:
         return Step(machine)  # it may have joined just before the leader changed
+    if machine.failure:
+        return Step(release(machine, f"it cannot join: {machine.failure}"), failed=True, lost=True)
     if result is not None and result.error:
-        never_ran = machine if listed is not None else replace(machine, started_ms=None)
-        return Step(release(never_ran, result.error), failed=True)
+        if listed is not None and facts.listings[pool.name].began_ms < result.at_ms:
+            return Step(machine)  # the next list shows whether the failed request has left a machine
+        after = machine if listed is not None or machine.step else replace(machine, started_ms=None)
+        return Step(release(after, result.error), failed=True, lost=after.started_ms is not None)
     if listed is not None and listed.presence is Presence.ENDED:
-        return Step(release(machine, _with_message("it ended before its node joined", listed.message)), failed=True)
+        reason = _with_message("it ended before its node joined", listed.message)
+        return Step(release(machine, reason), failed=True, lost=not listed.is_providers_doing)
+    ran_ms = 0 if machine.started_ms is None else now - machine.started_ms
     if machine.name not in facts.calling and facts.is_unlisted(machine, machine.settled_ms):
         if machine.state is State.REQUESTED and result is None:
             return Step(release(replace(machine, started_ms=None), "the leader changed before it was requested"))
-        return Step(release(machine, "its node has not joined, and the provider does not list it"), failed=True)
+        reason = f"its node has not joined, and the provider does not list it{_progress(machine)}"
+        return Step(release(machine, reason), failed=True, lost=not machine.step and ran_ms > UNHEARD_SECONDS * 1000)
     is_known = machine.state is State.STARTING or listed is not None or result is not None
-    if is_known and machine.started_ms is not None and now - machine.started_ms > pool.join_seconds * 1000:
-        reason = f"its node did not join within {span(pool.join_seconds)}"
-        return Step(release(machine, _with_message(reason, listed.message if listed else "")), failed=True)
+    if is_known and ran_ms > pool.join_seconds * 1000:
+        reason = f"its node did not join within {span(pool.join_seconds)}{_progress(machine)}"
+        return Step(release(machine, _with_message(reason, listed.message if listed else "")), failed=True, lost=True)
     return Step(replace(machine, state=State.STARTING) if is_known else machine)
+
+
+def _progress(machine: Machine) -> str:
+    if machine.step:
+        return f" (its last step was {machine.step})"
+    unheard = " (it never fetched the join script, so it did not run its command or cannot reach the cluster)"
+    return unheard if machine.report_digest else ""
 
 
 def _why_gone(machine: Machine, pool: Pool, facts: Facts, silent_ms: int) -> str:

@@ -6,6 +6,7 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 from coordination.backoff import doubled
+from coordination.pools.losses import why_paused
 from coordination.pools.records import Machine, Pool, State
 from coordination.wording import count, span
 
@@ -26,7 +27,7 @@ def headroom(pool: Pool, machines: Collection[Machine], now_ms: int, list_error:
     if pool.removing:
         return Headroom(0, "is being removed", needs_admin=True)
     if pool.paused:
-        return Headroom(0, "is paused", needs_admin=True)
+        return Headroom(0, ": ".join(filter(None, ["is paused", why_paused(pool)])), needs_admin=True)
     if is_over_budget(pool, machines, now_ms):
         return Headroom(0, f"has spent its budget of {pool.budget:,.2f}", needs_admin=True)
     if list_error:

@@ -25,6 +25,19 @@ class Resources:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Losses:
+    """The machines that a pool has paid for in vain since its last success (`coordination.pools.losses`)."""
+
+    rounds: int = 0
+    round_ms: int = 0  # when the first machine of the last round failed
+    requested_ms: int = 0  # of the newest of these machines
+    machines: int = 0
+    cost: float = 0.0
+    reasons: list[str] = field(default_factory=list)  # the last few, newest first
+    has_paused: bool = False  # the pool is paused because of them, and not by an admin
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class Pool:
     name: str
     provider: str
@@ -49,6 +62,7 @@ class Pool:
     failures: int = 0  # machines in a row that did not join, or could not run the jobs that they were requested for
     failed_ms: int = 0
     error: str = ""  # why the last of them failed
+    losses: Losses = field(default_factory=Losses)
 
     @property
     def up_seconds(self) -> float:
@@ -82,6 +96,9 @@ class Machine:
     price_per_hour: float = 0.0
     gpus: int = 0
     token_digest: str = ""  # the SHA-256 of its join token, until that is used
+    report_digest: str = ""  # the SHA-256 of the key of its reports; empty if an earlier release requested it
+    step: str = ""  # the last step of joining that it has reported
+    failure: str = ""  # why it cannot join, as it has reported
     reason: str = ""  # why it is leaving or was released
 
     def hours(self, now_ms: int) -> float:
@@ -105,3 +122,5 @@ class Listed:
 
     presence: Presence = Presence.RUNNING
     message: str = ""
+    is_providers_doing: bool = False  # it ended because the provider reclaimed it or never ran it
+    may_be_stuck: bool = False  # it is queued for a reason that waiting may not remove

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from coordination.alert_catalogue import POOL_BUDGET, POOL_FAILING, POOL_UNRELEASED, AlertName
-from coordination.pools import limits, names
+from coordination.alert_catalogue import POOL_BUDGET, POOL_FAILING, POOL_PAUSED, POOL_UNRELEASED, AlertName
+from coordination.pools import limits, losses, names
 from coordination.pools.facts import Facts
 from coordination.pools.records import Machine, Pool
 
@@ -31,6 +31,11 @@ class Troubles:
         found = {}
         for name, pool in facts.pools.items():
             machines = [machine for machine in facts.machines.values() if machine.pool == name]
+            for one in machines:
+                if (listed := facts.listed(one)) is not None and listed.may_be_stuck and lasts(f"stuck {one.name}"):
+                    found[POOL_FAILING.about(name)] = f"pool {name}: {one.name} may never start: {listed.message}"
+            if (why := losses.why_paused(pool)) and not pool.removing:
+                found[POOL_PAUSED.about(name)] = f"pool {name} is paused: {why}"
             if pool.error:
                 found[POOL_FAILING.about(name)] = f"pool {name}: {pool.error}. See p2pctl nodes pools"
             if name in list_errors and lasts(f"list {name}"):

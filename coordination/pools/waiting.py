@@ -57,7 +57,8 @@ def _note(job: Waiting, outlook: Outlook) -> str:
         names, message = shortened_list(one.name for one, _ in coming), next((text for _, text in coming if text), "")
         way = "is on its way" if len(coming) == 1 else "are on their way"
         note = f"{count(len(coming), 'node')} of pool {pool.name} {way}: {names}" + (f" ({message})" if message else "")
-        return note if machines else f"{note}; the pool {limit}"
+        note = note if machines else f"{note}; the pool {limit}"
+        return note if pool.error in note else f"{note}; the pool's last failure was {pool.error}"
     if machines < job.need.nodes:
         gang = f", and the job needs {job.need.nodes} together" if machines else ""
         return f"pool {pool.name} {limit}{gang}"

@@ -21,9 +21,9 @@ LABEL = "0123abcd"
 SMALL = Resources(cpus=1)
 NODE = """\
 import json, os, signal, sys
-with open(sys.argv[1] + ".new", "w") as file:
-    json.dump({"arguments": sys.argv[2:], "visible": open("/proc/self/cmdline").read(), "env": dict(os.environ)}, file)
-os.rename(sys.argv[1] + ".new", sys.argv[1])
+with open(os.environ["REPORT"] + ".new", "w") as file:
+    json.dump({"arguments": sys.argv[1:], "visible": open("/proc/self/cmdline").read(), "env": dict(os.environ)}, file)
+os.rename(file.name, os.environ["REPORT"])
 signal.pause()
 """
 
@@ -44,7 +44,18 @@ class Machine:
         self.name, self._report = f"{pool}-{LABEL}-1", folder / "report"
 
     def up(self):
-        asyncio.run(self.provider.up(self.name, shlex.join([sys.executable, "-I", "-c", NODE, str(self._report)])))
+        """Like a join command, this one moves its secret from the arguments to the environment."""
+        words = [
+            "sh",
+            "-c",
+            'export REPORT="$1"; shift; exec "$@"',
+            "sh",
+            str(self._report),
+            sys.executable,
+            "-c",
+            NODE,
+        ]
+        asyncio.run(self.provider.up(self.name, shlex.join(words)))
 
     def report(self):
         wait_until(self._report.exists)

@@ -10,7 +10,9 @@
        └── provider_calls.py ── providers/     request, list and delete machines
     routes.py               /pools ── settings.py (what an admin can set), report.py (what a user sees)
     cost_routes.py          /costs ── allocations.py (which attempts ran on the machines)
-    join_routes.py          /join/pool ── joining.py (the join command), node_options.py, node_certificate.py
+    join_routes.py          /join/pool ── joining.py and join_line.py (the join command), node_options.py,
+                            node_certificate.py
+    report_routes.py        /join/pool/report, where a machine says why it cannot join
     machine/                what runs on a rented machine: it installs the release and supervises the node
     commands/               p2pctl nodes pools, and the costs in p2pctl nodes gpus --usage
 

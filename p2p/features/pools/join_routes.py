@@ -1,7 +1,8 @@
 """``/join/pool``, where the machine of a pool presents its join token (`p2p.features.pools.joining`).
 
 A machine uses its token together with a random key. The record then has the digest of both, so the token alone is no
-longer valid, while the machine can still repeat a request whose response was lost.
+longer valid, while the machine can still repeat a request whose response was lost. To start again under
+another Python, it presents both, separated by a space, as its token.
 """
 
 from __future__ import annotations

@@ -6,7 +6,6 @@ An iteration gathers facts, lets `coordination.pools.decision` decide, commits t
 from __future__ import annotations
 
 import logging
-from dataclasses import replace
 
 from coordination.alert_catalogue import POOL_FAILING
 from coordination.alerts import AlertBook
@@ -129,8 +128,7 @@ class PoolsLoop(Loop):
     async def _carry_out(self, stored: Stored, decision: Decision) -> None:
         tokens, machines = {}, {machine.name: machine for machine in decision.machines}
         for name in decision.request:
-            tokens[name], digest = joining.new_token()
-            machines[name] = replace(machines[name], token_digest=digest)
+            tokens[name], machines[name] = joining.with_new_token(machines[name])
         try:
             await self.store.write(
                 stored,
@@ -168,7 +166,7 @@ class PoolsLoop(Loop):
         self.report = self.describe(stored)
         for name, pool in stored.pools.items():
             machines = [machine for machine in stored.machines.values() if machine.pool == name]
-            coming = [(one, report.provider_message(one, calls)) for one in machines if one.state.is_coming]
+            coming = [(one, report.progress(one, calls)) for one in machines if one.state.is_coming]
             room = limits.headroom(pool, machines, facts.now_ms, calls.list_errors.get(name, ""))
             outlooks.append(Outlook(pool, template(pool), room, coming))
         self._outlooks = outlooks

@@ -10,7 +10,7 @@ from aiohttp import web
 from coordination.daemon_types import DaemonType
 from coordination.pools.records import State
 from p2p.api.server.context import Context
-from p2p.features.pools import cost_routes, join_routes, joining, routes
+from p2p.features.pools import cost_routes, join_routes, joining, report_routes, routes
 from p2p.features.pools.loop import PoolsLoop
 from p2p.features.pools.provider_calls import ProviderCalls
 from p2p.features.pools.store import PoolStore
@@ -52,7 +52,7 @@ def _add_metrics(parts: Parts, page: Renderer) -> None:
 
 
 FEATURE = NodeFeature(
-    routes=[routes.routes, join_routes.routes, cost_routes.routes],
+    routes=[routes.routes, join_routes.routes, report_routes.routes, cost_routes.routes],
     metrics={"pools": _add_metrics},
     register=_register,
     serve=_serve,

@@ -37,7 +37,7 @@ Names = Annotated[
 class NodeOptions(StrictModel):
     """The values of ``p2pctl nodes pools add --node-option``."""
 
-    python: Line = Field("python3", max_length=200, description="the machine's Python, 3.11 or newer")
+    python: Line = Field("python3", max_length=200, description="the Python that the machine tries first")
     folder: Line | None = Field(None, description="directory in which each node creates its own")
     cache: Line | None = Field(None, description="directory for the installed releases, which machines may share")
     extras: Names = Field(default_factory=list, description="extras of the package to install")

@@ -118,10 +118,11 @@ class ProviderCalls:
 
     async def _down(self, pool: Pool, machine: Machine) -> None:
         """A machine that never joined is asked for its last output first, because that is deleted with it."""
-        if machine.joined_ms is None and machine.started_ms is not None and machine.name not in self.downs:
+        is_unexplained = machine.joined_ms is None and machine.started_ms is not None and not machine.failure
+        if is_unexplained and machine.name not in self.downs:
             with suppress(ProviderError):
                 async with self._provider(pool, "reading its output", EXPLAIN_SECONDS) as (provider, mask):
-                    self.explanations[machine.name] = _message(await provider.explain(machine.name), mask)
+                    self.explanations[machine.name] = one_line(await provider.explain(machine.name), mask)
         try:
             async with self._provider(pool, "deleting it", DOWN_SECONDS) as (provider, _):
                 await provider.down(machine.name)
@@ -146,14 +147,14 @@ class ProviderCalls:
         except TimeoutError:
             raise ProviderError(f"{what} took longer than {span(seconds)}") from None
         except ProviderError as error:
-            raise ProviderError(_message(str(error), mask)) from None
+            raise ProviderError(one_line(str(error), mask)) from None
         except Exception as error:
             if not isinstance(error, CoordinationError):
                 log.exception("pool %s: %s failed", pool.name, what)
-            raise ProviderError(_message(in_words(error), mask)) from None
+            raise ProviderError(one_line(in_words(error), mask)) from None
 
 
-def _message(text: str, mask: Mask) -> str:
+def one_line(text: str, mask: Mask) -> str:
     """One printable line. A long text keeps its beginning, which names the call, and its end, which has the error."""
     line = " ".join("".join(c if c.isprintable() else " " for c in mask.text(text)).split())
     if len(line) <= MAX_MESSAGE_CHARS:

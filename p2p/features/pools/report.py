@@ -6,7 +6,7 @@ from typing import Annotated, Any, Literal, NotRequired, cast
 
 from typing_extensions import TypedDict
 
-from coordination.pools import lifecycle, limits, names
+from coordination.pools import lifecycle, limits, losses, names
 from coordination.pools.records import Machine, Pool, State
 from coordination.responses import AsOf, says
 from coordination.wording import span
@@ -81,7 +81,12 @@ def describe(stored: Stored, calls: ProviderCalls, observer: Observer, now_ms: i
     }
 
 
-def provider_message(machine: Machine, calls: ProviderCalls) -> str:
+def progress(machine: Machine, calls: ProviderCalls) -> str:
+    """What the provider and the machine itself report before it has joined."""
+    return "; ".join(filter(None, [_provider_message(machine, calls), machine.step]))
+
+
+def _provider_message(machine: Machine, calls: ProviderCalls) -> str:
     listing = calls.listings.get(machine.pool)
     listed = listing.machines.get(machine.name) if listing is not None else None
     return listed.message if listed is not None else ""
@@ -103,7 +108,7 @@ def _pool(pool: Pool, machines: list[Machine], calls: ProviderCalls, observer: O
         "spent": round(limits.spent(pool, machines, now_ms), 6),
         "status": "removing" if pool.removing else "paused" if pool.paused else "active",
         "limit": None if room.machines else room.limit,
-        "error": calls.list_errors.get(pool.name) or pool.error or None,
+        "error": calls.list_errors.get(pool.name) or losses.why_paused(pool) or pool.error or None,
         "prefix": f"{pool.name}-{pool.label}-",
         "listed_at": None if listing is None else listing.began_ms / 1000,
         "machines": [
@@ -145,10 +150,10 @@ def _message(machine: Machine, pool: Pool, calls: ProviderCalls, observer: Obser
     if machine.state is State.RELEASING:
         return "; ".join(filter(None, [machine.reason, release_obstacle(machine, calls)]))
     if machine.state.is_coming:
-        return provider_message(machine, calls)
+        return progress(machine, calls)
     if not observer.is_present(machine.name):
         return f"its node does not respond; it is released after {span(lifecycle.silent_seconds(pool))} of that"
     if machine.state is State.LEAVING:
         left = observer.remaining(machine.name)
         return "; ".join([machine.reason, *(left.reasons if left is not None else ())])
-    return provider_message(machine, calls)
+    return _provider_message(machine, calls)

@@ -11,7 +11,7 @@ from coordination.access.callers import CALLER, Role
 from coordination.errors import Refused
 from coordination.jobs.names import shortened_list
 from coordination.pools.names import POOL_NAME
-from coordination.pools.records import Pool, State
+from coordination.pools.records import Losses, Pool, State
 from coordination.queue.commands import POOLS
 from p2p.api.routes.jobs.queue import Nothing
 from p2p.api.server.context import answer, context
@@ -117,8 +117,9 @@ async def pause_or_resume(request: web.Request, body: Nothing) -> Json[PoolList]
 
     async def write(stored: Stored) -> None:
         pool = _named(request, stored)
-        resumed = replace(pool, paused=False, removing=False, failures=0, error="")
-        pool = replace(pool, paused=True) if request.match_info["verb"] == "pause" else resumed
+        resumed = replace(pool, paused=False, removing=False, failures=0, error="", losses=Losses())
+        paused = replace(pool, paused=True, losses=replace(pool.losses, has_paused=False))  # no success ends this pause
+        pool = paused if request.match_info["verb"] == "pause" else resumed
         await request.app[LOOP].store.write(stored, pools=[pool])
 
     return answer(request, await _change(request, request.match_info["name"], write))

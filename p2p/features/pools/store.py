@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from dataclasses import asdict, fields
 from typing import Any, NamedTuple
 
-from coordination.pools.records import Machine, Pool, Resources, State
+from coordination.pools.records import Losses, Machine, Pool, Resources, State
 from p2p.access.records import AccessRecords, Change, Record
 
 POOL, MACHINE, PAST_MACHINE, COUNTER = "pool", "machine", "past_machine", "machine_counter"
@@ -82,7 +82,8 @@ class PoolStore:
 
 
 def pool_from(record: Record) -> Pool:
-    return Pool(**{**_known(Pool, record), "resources": Resources(**_known(Resources, record["resources"]))})
+    resources, losses = _known(Resources, record["resources"]), _known(Losses, record.get("losses", {}))
+    return Pool(**{**_known(Pool, record), "resources": Resources(**resources), "losses": Losses(**losses)})
 
 
 def machine_from(record: Record) -> Machine:

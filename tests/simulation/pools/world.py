@@ -52,9 +52,9 @@ class World:
             self._disturb()
             self._turn(self.rng.randrange(500, 8_000))
         self._rates = {}
-        for name, pool in self.journal.pools.items():
-            self.journal.pools[name] = replace(pool, paused=False, max_nodes=max(pool.max_nodes, 3))
         for _ in range(MOST_CALM_TURNS):
+            for name, pool in self.journal.pools.items():  # machines from the storm may still make a pool pause
+                self.journal.pools[name] = replace(pool, paused=False, max_nodes=max(pool.max_nodes, 3))
             self._turn(self.rng.randrange(2_000, 20_000))
             if not (self._jobs or self.cloud.hosts or self.cloud.appearing or self.journal.machines):
                 return self.seen

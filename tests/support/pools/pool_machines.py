@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import shlex
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -18,6 +19,16 @@ from tests.support.processes import kill_all
 
 NAME = "rented"
 MARK = "POOL_TEST_FOLDER"  # every process of a machine inherits it
+
+
+def bare_path(folder: Path, *more: str) -> Path:
+    """A folder for PATH with the basic tools of a minimal image: no Python, and no package manager."""
+    tools = "sh cat chmod cut env grep id mkdir mktemp rm sed sha256sum sleep tail timeout tr"
+    folder.mkdir(exist_ok=True)
+    for tool in [*tools.split(), *more]:
+        if not (folder / tool).exists():
+            (folder / tool).symlink_to(shutil.which(tool))
+    return folder
 
 
 class ManualPool:
@@ -49,8 +60,8 @@ class ManualPool:
     def p2pctl(self, *words: object) -> cli.Said:
         return inside.p2pctl(*words, via=self.via, cwd=self.folder, **self.client)
 
-    def add(self, *node_options: str, more: tuple[object, ...] = ()) -> cli.Said:
-        options = [f"python={sys.executable}", f"folder={self.nodes}", f"cache={self._cache}", *node_options]
+    def add(self, *node_options: str, python: object = sys.executable, more: tuple[object, ...] = ()) -> cli.Said:
+        options = [f"python={python}", f"folder={self.nodes}", f"cache={self._cache}", *node_options]
         return self.p2pctl(
             *("pools", "add", NAME, "--provider", "command", "--resources", "resources.yaml", "--max", 2, *more),
             *("--up", "up", "--down", "down", "--list", "list"),
@@ -69,9 +80,10 @@ class ManualPool:
     def is_requested(self, name: str) -> bool:
         return (self._requests / name).exists()
 
-    def start(self, command: str, *options: str) -> subprocess.Popen[bytes]:
+    def start(self, command: str, *options: str, **variables: str) -> subprocess.Popen[bytes]:
         """Runs a join command. `output` returns what the machines have printed."""
         env = cli.environment(P2P_CONTAINER_ENGINE="none", P2P_JOIN_COMMAND=command, **{MARK: str(self.folder)})
+        env |= variables
         with (self.folder / "output").open("ab") as out:
             words = ["sh", "-c", f"exec {command} {shlex.join(options)}"]
             self._started.append(subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=out, stderr=out, env=env))

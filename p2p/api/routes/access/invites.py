@@ -42,7 +42,7 @@ LONGEST_SECONDS = 7 * 86_400
 MOST_ADDRESSES = 3
 MOST_BYTES = 256 << 10
 BAD_TOKENS = web.AppKey("bad_join_tokens", BadTokens)
-SCRIPT = web.AppKey("join_script", bytes)
+SCRIPT, SHELL_SCRIPT = web.AppKey("join_script", bytes), web.AppKey("join_shell_script", bytes)
 EXAMPLE = {"node": "gpu-7", "root": "5f" * 32, "size": 1_500_000, "install": {}, "files": {}}
 
 
@@ -97,6 +97,7 @@ class JoinCredentials(TypedDict):
 
 def prepare(app: web.Application) -> None:
     app[BAD_TOKENS], app[SCRIPT] = BadTokens(), Path(join_script.__file__).read_bytes()
+    app[SHELL_SCRIPT] = Path(join_script.__file__).with_name("join.sh").read_bytes()
 
 
 @routes.get("/invites", Policy(ADMIN))
@@ -146,6 +147,13 @@ async def revoke(request: web.Request, body: Nothing) -> Json[InviteRecord]:
 async def script(request: web.Request) -> web.Response:
     """Returns the script with which a machine joins. Needs no token. Check its SHA-256 before you run it."""
     return web.Response(body=request.app[SCRIPT], content_type="text/plain")
+
+
+@routes.get("/join.sh", Policy(OPEN))
+@operation("getJoinShellScript", DeclaredAnswer(media=TEXT, about="a shell script"))
+async def shell_script(request: web.Request) -> web.Response:
+    """Returns the script with which a joining machine finds or obtains a suitable Python. Needs no token."""
+    return web.Response(body=request.app[SHELL_SCRIPT], content_type="text/plain")
 
 
 @routes.get("/join", Policy(OPEN))  # it checks a join token itself

@@ -4,6 +4,7 @@
     install.py       uses the join token, and replaces the process with the supervisor
        └── release_cache.py   the virtual environments, which machines with a common file system share
     supervisor.py    runs the node, and leaves nothing behind ── node_files.py (the settings and credentials)
+       └── start_report.py    tells the cluster why the node did not start
 
 `install` and what it imports run in the machine's own Python, so they use only the standard library.
 """

@@ -21,6 +21,8 @@ from p2p.system.disk import write_private
 
 DEFAULT_FOLDER = "~/p2p-pool"
 PLAN = "config/plan.json"
+# GKE mounts the host's NVIDIA driver here, and leaves it to the image to search these directories.
+DRIVER_FOLDERS = {"LD_LIBRARY_PATH": "/usr/local/nvidia/lib64", "PATH": "/usr/local/nvidia/bin"}
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 # These would reveal the join command to jobs, or override the node's settings.
 _NOT_INHERITED = ("P2P_JOIN_COMMAND", "P2P_NODE_ID", "RINGRIFT_CLUSTER_AUTH_TOKEN", "RINGRIFT_CLUSTER_AUTH_TOKEN_FILE")
@@ -63,6 +65,10 @@ def _set_environment(variables: dict[str, str]) -> None:
         home = os.path.expanduser("~")  # noqa: PTH111 - pathlib raises instead
         os.environ["HOME"] = home if home.startswith("/") else "/"
     os.environ.update(variables)
+    for name, folder in DRIVER_FOLDERS.items():
+        searched = os.environ.get(name, os.defpath if name == "PATH" else "")
+        if Path(folder).is_dir() and folder not in searched.split(":"):
+            os.environ[name] = f"{searched}:{folder}" if searched else folder
 
 
 def _expanded(path: str) -> Path:

@@ -13,14 +13,16 @@ import shutil
 import signal
 import subprocess
 import sys
+import threading
 import time
+from collections import deque
 from pathlib import Path
 
 from p2p.deploy.onhost import node_client
 from p2p.deploy.onhost.local_host import LocalHost
 from p2p.deploy.onhost.processes import lock_holder, runner_pid, send_signal
 from p2p.deploy.onhost.protocol import JsonObject, OrderError
-from p2p.features.pools.machine import node_files, release_cache
+from p2p.features.pools.machine import node_files, release_cache, start_report
 from p2p.features.pools.machine.install import PLAN, STOP_SIGNALS
 from p2p.runner.linux import processes
 from p2p.startup.respawn import CLUSTER_LOST, Rule, Supervisor, rotate
@@ -28,7 +30,6 @@ from p2p.startup.respawn import CLUSTER_LOST, Rule, Supervisor, rotate
 RULE = Rule(pause_seconds=lambda exits: exits - 1, max_exits=5)
 POLL_SECONDS, CHORE_SECONDS = 0.1, 600.0
 READY_SECONDS, RUNNER_SECONDS, KILL_SECONDS, ON_LOST_SECONDS = 180.0, 10.0, 10.0, 600.0
-SHOWN_LINES = 20
 
 
 class MachineSupervisor(Supervisor):
@@ -121,6 +122,7 @@ class MachineSupervisor(Supervisor):
 
 def main(folder: Path) -> int:
     os.chdir("/")
+    plan: JsonObject = {}
     try:
         plan = json.loads((folder / PLAN).read_bytes())
         (folder / PLAN).unlink()
@@ -128,11 +130,33 @@ def main(folder: Path) -> int:
     except (OrderError, OSError) as error:
         sys.stderr.write(f"error: {folder.name}: {error}\n")
         _delete(folder)
+        start_report.failure(plan, f"its node cannot be configured: {error}")
         return 2
     with reservation:
-        if plan["options"]["foreground"]:
-            return MachineSupervisor(host, plan["on_lost"], None).run()
-        return _in_background(host, plan)
+        start_report.step(plan, "starting its node")
+        return _in_foreground(host, plan) if plan["options"]["foreground"] else _in_background(host, plan)
+
+
+def _in_foreground(host: LocalHost, plan: JsonObject) -> int:
+    """The cluster rejects the report of a node that has joined."""
+    supervisor = MachineSupervisor(host, plan["on_lost"], None)
+    with start_report.last_errors() as lines:
+        check = threading.Timer(READY_SECONDS, _report_unless_ready, (host, plan, lines))
+        check.daemon = True
+        check.start()
+        code = supervisor.run()
+        check.cancel()
+    if code not in (0, CLUSTER_LOST) and not supervisor.stopping:
+        start_report.failure(plan, f"its node exited with code {code}", lines)
+    return code
+
+
+def _report_unless_ready(host: LocalHost, plan: JsonObject, lines: deque[str]) -> None:
+    ready = node_client.readiness(host)
+    if not ready["ready"] and ready["reason"] != "draining":
+        start_report.failure(
+            plan, f"its node was not ready within {READY_SECONDS:g} s: {ready['reason']}", lines.copy()
+        )
 
 
 def _in_background(host: LocalHost, plan: JsonObject) -> int:
@@ -147,9 +171,11 @@ def _in_background(host: LocalHost, plan: JsonObject) -> int:
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_UNBLOCK, STOP_SIGNALS)
     if problem := _wait_until_joined(host, child):
+        lines = []
         with contextlib.suppress(OSError):
-            sys.stderr.writelines(log.read_text(errors="replace").splitlines(keepends=True)[-SHOWN_LINES:])
-        sys.stderr.write(f"error: {host.node_id}: {problem}\n")
+            lines = log.read_text(errors="replace").splitlines(keepends=True)[-start_report.KEPT_LINES :]
+        sys.stderr.writelines([*lines, f"error: {host.node_id}: {problem}\n"])
+        start_report.failure(plan, problem, lines)
         return 1
     sys.stdout.write(f"{host.node_id} has joined; its supervisor is process {child}, and its log is {log}\n")
     return 0

@@ -83,7 +83,7 @@ def pod_status(pod: Object) -> Listed:
     """A Pod that is being deleted has not ended, because its node uses the grace period to hand over its jobs."""
     status = pod.get("status", {})
     if status.get("phase") in ("Succeeded", "Failed") or "terminated" in _state(pod):
-        return Listed(Presence.ENDED, _why_ended(pod))
+        return Listed(Presence.ENDED, _why_ended(pod), is_providers_doing=bool(_disruption(pod)))
     if not pod.get("spec", {}).get("nodeName"):
         return Listed(Presence.QUEUED, _condition(pod, "PodScheduled", "False") or "the Pod is not scheduled yet")
     if pod["metadata"].get("deletionTimestamp"):
@@ -105,8 +105,13 @@ def termination_message(pod: Object) -> str:
     return str(_failure(pod).get("terminated", {}).get("message", ""))
 
 
+def _disruption(pod: Object) -> str:
+    """Why Kubernetes itself has ended the Pod, as after an eviction or the loss of its host."""
+    return _described(pod.get("status", {})) or _condition(pod, "DisruptionTarget", "True")
+
+
 def _why_ended(pod: Object) -> str:
-    if why := _described(pod.get("status", {})) or _condition(pod, "DisruptionTarget", "True"):
+    if why := _disruption(pod):
         return why
     failure = _failure(pod)
     if not failure:

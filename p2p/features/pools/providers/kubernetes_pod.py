@@ -93,7 +93,7 @@ def _is_named_list(value: Any) -> bool:
 
 class KubernetesOptions(StrictModel):
     namespace: str = Field(pattern=r"^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$", description="namespace of the Pods")
-    image: Text = Field(pattern=r"^\S+$", max_length=1_000, description="image with `sh` and Python 3.11 or newer")
+    image: Text = Field(pattern=r"^\S+$", max_length=1_000, description="image with `sh`, and preferably Python")
     context: Text = Field("", max_length=1_000, description="context of the kubeconfig (default: its current one)")
     grace_seconds: Seconds = Field(120, ge=1, le=86_400, description="time for a node to leave after an eviction")
     template: Annotated[Object, BeforeValidator(_parse_template), AfterValidator(_check_template)] = Field(

@@ -32,7 +32,20 @@ _ENDED = frozenset(
 )
 _QUEUED = frozenset({"PENDING", "CONFIGURING"})
 # By default Slurm accepts a job that exceeds a limit, and keeps it pending until an administrator raises the limit.
-_NEVER_STARTS = re.compile(r"Partition(Time|Node)Limit|DependencyNeverSatisfied|(QOS|Assoc)Max\w+PerJob(Limit)?")
+# The reasons are those of src/common/job_state_reason.c in Slurm's source.
+_NEVER_STARTS = re.compile(
+    r"Partition(Time|Node)Limit|DependencyNeverSatisfied|(QOS|Assoc)Max\w+Per(Job|Node)(Limit)?|QOSMin\w+"
+    r"|MaxMemPerLimit|(QOS|Account)NotAllowed"
+)
+# These pass as other jobs finish. Any other reason raises an alert, and the job stays queued, because Slurm also
+# reports some, such as InvalidAccount and BadConstraints, for jobs that start later.
+_PASSES = re.compile(
+    r"|None|Priority|Resources|BeginTime|Prolog|Cleaning|SchedDefer|Dependency|Licenses|Reservation|FedJobLock"
+    r"|Nodes required for job .*|ReqNodeNotAvail.*|Power\w+|BurstBuffer(Resources|StageIn)|AssocMaxJobsLimit"
+    r"|\w*Max\w+Per(User|Account)(Limit)?|(QOS|Association)(Job|Resource)Limit"
+    r"|(QOS|Assoc)Grp(\w+RunMinutes(Limit)?|(?!\w*(Minutes|Wall))\w+)"
+)
+_ENDED_BY_SLURM = frozenset({"BOOT_FAIL", "CANCELLED", "DEADLINE", "NODE_FAIL", "PREEMPTED"})
 
 
 class SlurmProvider(Provider):
@@ -148,12 +161,12 @@ class Allocation(NamedTuple):
         reason = "" if self.reason in ("", "None") else f" ({self.reason})"
         message = f"Slurm job {self.id} is {self.state}{reason}"
         if self.is_finished:
-            return Listed(Presence.ENDED, message)
+            return Listed(Presence.ENDED, message, is_providers_doing=self.state in _ENDED_BY_SLURM)
         if self.state not in _QUEUED:
             return Listed(Presence.RUNNING, message)
         if "," not in self.partition and _NEVER_STARTS.fullmatch(self.reason):  # another partition may accept it
-            return Listed(Presence.ENDED, f"Slurm job {self.id} can never start{reason}")
-        return Listed(Presence.QUEUED, message)
+            return Listed(Presence.ENDED, f"Slurm job {self.id} can never start{reason}", is_providers_doing=True)
+        return Listed(Presence.QUEUED, message, may_be_stuck=not _PASSES.fullmatch(self.reason))
 
 
 def parse_squeue(text: str) -> dict[str, Allocation]:

@@ -76,11 +76,10 @@ def batch_script(name: str, pool: Pool, options: SlurmOptions, join_command: str
 
 
 def _exec_without_arguments(join_command: str) -> str:
-    """Passes the program and its token on standard input, because a compute node's other users can read arguments."""
-    python, _, rest = join_command.partition(" -I -c ")
-    program, *arguments = shlex.split(rest)
-    source = f"import sys; sys.argv[1:1] = {arguments!a}; exec({program!a})"
-    return f"exec {python} -I - \"${{p2p_options[@]}}\" << 'END'\n{source}\nEND"
+    """Runs the command's ``sh -c`` in this shell, because other users can read a program's arguments."""
+    return (
+        f'sh() {{ unset -f sh; p2p_program=$2; shift 3; eval "$p2p_program"; }}\n{join_command} "${{p2p_options[@]}}"'
+    )
 
 
 def call(body: str, options: SlurmOptions) -> str:

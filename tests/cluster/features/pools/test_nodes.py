@@ -4,13 +4,11 @@ import json
 import shlex
 import signal
 import socket
-import ssl
 from contextlib import suppress
 
 import psutil
 import pytest
 
-from p2p.deploy import certificates, inventory
 from p2p.features.pools.joining import MAX_COMMAND_CHARS
 from tests.support.described import Described
 from tests.support.nodes import NodeProcess, wait_until
@@ -18,11 +16,6 @@ from tests.support.patience import HUNG
 from tests.support.pools.pool_machines import ManualPool
 from tests.support.secured import TOKEN, log_of
 from tests.support.sources.documents import Page, run
-
-
-@pytest.fixture(scope="module")
-def cache(tmp_path_factory):
-    return tmp_path_factory.mktemp("releases")
 
 
 @pytest.mark.campaign("pools")
@@ -33,9 +26,6 @@ def test_foreground_node_offers_its_allocation_survives_a_crash_and_leaves_nothi
         job = pool.submit('trap "" TERM; setsid sleep 600 & echo "$GREETING,$P2P_JOIN_COMMAND"; p2pctl nodes; wait')
         name, command = pool.next_request()
         assert len(command) < MAX_COMMAND_CHARS and "\n" not in command
-
-        mistyped = pool.start(command, "--cpus", "0")
-        assert mistyped.wait(HUNG) == 2 and "must be greater than 0" in pool.output()  # the token is still valid
 
         supervisor = pool.start(command, "--foreground", "--cpus", "1.5", "--memory-mb", "700", "--gpus", "0,2")
         pool.wait_joined(name, supervisor)
@@ -58,32 +48,6 @@ def test_foreground_node_offers_its_allocation_survives_a_crash_and_leaves_nothi
         supervisor.send_signal(signal.SIGTERM)
         assert supervisor.wait(HUNG) == 0, pool.output()
         assert not pool.processes() and not list(pool.nodes.iterdir())
-
-
-@pytest.fixture
-def secured(tmp_path, cache):
-    """A pool of a cluster with TLS and a token. It is reached through a follower, and has the fleet's inventory."""
-    config = tmp_path / "pool/config"
-    config.mkdir(parents=True)
-    (config / "hosts.yaml").write_text("hosts: {n1: {address: 127.0.0.1}}")
-    ca = certificates.authority_of(inventory.load(config / "hosts.yaml"))
-    inventory.make_once(config / "token", TOKEN.encode())
-
-    def node(name, *flags):
-        inventory.make_once(pem := config / f"{name}.pem", ca.issue(name, frozenset({"127.0.0.1"})))
-        files = {"auth_token_file": config / "token", "tls_ca": config / "tls/ca.pem", "tls_cert": pem, "tls_key": pem}
-        flags = ["--no-populate", "--no-worker", "--host", "127.0.0.1", *flags]
-        made = NodeProcess(tmp_path / name, flags, {key: str(path) for key, path in files.items()}, node_id=name)
-        made.token, made.tls = TOKEN, ssl.create_default_context(cafile=files["tls_ca"])
-        return made
-
-    client = {"P2P_TLS_CA": str(config / "tls/ca.pem"), "P2P_TOKEN": TOKEN}
-    with (
-        node("n1") as leader,
-        node("n2", "--no-voter", "--peers", leader.address) as follower,
-        ManualPool(tmp_path / "pool", follower, cache, **client) as pool,
-    ):
-        yield leader, pool
 
 
 def test_join_token_works_once_for_one_machine_and_the_certificate_is_stored_encrypted(secured):
@@ -162,7 +126,7 @@ def test_documented_options_are_accepted(tmp_path, cache):
             run("\n".join(page.take("bash")), tmp_path, P2P_URL=own.url)
         pool.submit("true")
         name, command = pool.next_request()
-        assert command.startswith("/opt/conda/bin/python -I -c ")
+        assert shlex.split(command)[4] == "/opt/conda/bin/python"
         token = {"P2P-Join-Token": shlex.split(command)[-2]}
         plan = Described(own).ask("POST", "/join/pool", {"name": name, "key": "k" * 32}, headers=token)
         assert plan["settings"]["cluster"]["lost_seconds"] == "10m"

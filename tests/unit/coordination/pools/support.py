@@ -9,6 +9,7 @@ from coordination.pools.decision import Decider
 from coordination.pools.facts import Facts, Listing, NodeFacts, Room, Waiting
 from coordination.pools.records import Listed, Pool, Presence, Resources, State
 from coordination.pools.template import template
+from coordination.pools.troubles import Troubles
 from coordination.scheduling.fit import need_of
 
 LABEL = "0a1b2c3d"
@@ -25,6 +26,14 @@ def jobs(count=1, bound_ms=0, **requires):
 
 def room(cpus) -> Room:
     return template(pool("own", cpus=cpus))
+
+
+def alerts_now_and_later(leader, list_errors=(), obstacles=(), nodes=()):
+    troubles, found = Troubles(), []
+    for seconds in (0, 61):
+        leader.turn(seconds)
+        found.append(troubles.alerts(leader.facts, dict(list_errors), dict(obstacles), list(nodes)))
+    return found
 
 
 class Leader:

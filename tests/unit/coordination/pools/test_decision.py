@@ -98,6 +98,7 @@ def test_a_machine_that_never_joins_is_released_with_the_providers_words_and_a_b
         failed_ms = leader.facts.now_ms
         leader.turn(explanations={name: "python3: not found"})
         assert leader.facts.pools["a"].error == f"{name}: its node did not join within 60 s: python3: not found"
+        leader.change(paused=False)  # the third failure also pauses the pool
         while not (request := leader.turn().request):
             pass
         (name,) = request

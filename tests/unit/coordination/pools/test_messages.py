@@ -7,9 +7,8 @@ import pytest
 from coordination.pools import limits
 from coordination.pools.records import Machine, State
 from coordination.pools.template import template
-from coordination.pools.troubles import Troubles
 from coordination.pools.waiting import Outlook, explain
-from tests.unit.coordination.pools.support import LABEL, Leader, pool
+from tests.unit.coordination.pools.support import LABEL, Leader, alerts_now_and_later, pool
 
 BUSY, NEVER = "waits for 1 CPU", "fits on no node, even when idle: needs 2 CPUs"
 MACHINE = Machine(name="a-1", pool="a", requested_ms=0)
@@ -24,6 +23,8 @@ def why(reason, of_pool, *, machines=(), coming=(), list_error="", **record):
 def test_a_node_is_on_its_way():
     found = why(NEVER, pool(), machines=[MACHINE], coming=[(MACHINE, "Priority")])
     assert found == "waits for a node of a pool: 1 node of pool a is on its way: a-1 (Priority)"
+    found = why(NEVER, pool(error="a-0: no disk"), machines=[MACHINE], coming=[(MACHINE, "")])
+    assert found.endswith("a-1; the pool's last failure was a-0: no disk")
 
 
 @pytest.mark.parametrize(
@@ -48,14 +49,6 @@ def test_a_job_that_no_pool_can_serve_still_fits_nowhere():
     assert why(NEVER, pool(cpus=1)).startswith(f"{NEVER}; it does not fit pool a either: needs 2")
     assert "only jobs with a time limit of at most" in why(NEVER, pool(wall_seconds=600), timeout_seconds=900)
     assert why(BUSY, pool(cpus=1)) == BUSY
-
-
-def alerts_now_and_later(leader, list_errors=(), obstacles=(), nodes=()):
-    troubles, found = Troubles(), []
-    for seconds in (0, 61):
-        leader.turn(seconds)
-        found.append(troubles.alerts(leader.facts, dict(list_errors), dict(obstacles), list(nodes)))
-    return found
 
 
 @pytest.mark.parametrize(("spent", "words"), [(79, None), (80, "80.00 of its budget"), (100, "requests no more")])

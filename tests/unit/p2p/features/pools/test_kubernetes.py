@@ -143,7 +143,7 @@ STATUSES = {
     ),
     "node pressure": (
         scheduled({}, "Failed", reason="Evicted", message="low on memory"),
-        Listed(Presence.ENDED, "Evicted: low on memory"),
+        Listed(Presence.ENDED, "Evicted: low on memory", is_providers_doing=True),
     ),
     "succeeded": (scheduled({"terminated": {"exitCode": 0}}, "Succeeded"), Listed(Presence.ENDED, "the node exited")),
     "only a sidecar runs": (scheduled({"terminated": {"exitCode": 0}}), Listed(Presence.ENDED, "the node exited")),

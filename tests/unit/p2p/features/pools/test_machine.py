@@ -16,6 +16,7 @@ import yaml
 from p2p.access.token_delivery import may_fetch
 from p2p.deploy.onhost.protocol import OrderError
 from p2p.features.pools.machine import install, node_files, release_cache
+from p2p.worker import job_environment
 from p2p.worker.resources import detect
 from tests.support.nodes import ROOT
 from tests.support.patience import HUNG
@@ -110,6 +111,15 @@ def test_unusable_cache_is_replaced_by_the_nodes_own_folder(tmp_path, pip, capsy
 )
 def test_installed_package_is_reused_only_within_its_bounds(pip, requirement, is_met):
     assert release_cache._is_installed(requirement) is is_met
+
+
+@pytest.mark.parametrize(("given", "before"), [({}, ""), ({"LD_LIBRARY_PATH": "/own"}, "/own:")])
+def test_node_and_its_jobs_find_the_driver_that_gke_mounts(tmp_path, monkeypatch, given, before):
+    monkeypatch.setattr(os, "environ", {"PATH": "/bin", "HOME": "/"})
+    monkeypatch.setattr(install, "DRIVER_FOLDERS", {"LD_LIBRARY_PATH": str(tmp_path), "PATH": f"{tmp_path}/absent"})
+    install._set_environment(given)
+    for env in (os.environ, job_environment.environment(os.environ)):
+        assert (env["LD_LIBRARY_PATH"], env["PATH"]) == (f"{before}{tmp_path}", "/bin")
 
 
 def write(folder, *arguments):

@@ -19,10 +19,11 @@ from p2p.features.pools.providers.base import ProviderError
 from p2p.features.pools.providers.slurm import SlurmProvider
 from p2p.features.pools.providers.slurm_options import SlurmOptions, sbatch_arguments
 from p2p.features.slurm.commands import install
+from tests.unit.coordination.pools.support import Leader, alerts_now_and_later, pool
 
 NAME, LABEL = "hpc-0123abcd-1", "0123abcd"
 SMALL = Resources(cpus=1)
-JOIN = shlex.join([sys.executable, "-I", "-c", "import sys; print(*sys.argv[1:])", "token"])
+JOIN = shlex.join(["sh", "-c", 'exec "$@"', "sh", sys.executable, "-c", "import sys; print(*sys.argv[1:])", "token"])
 
 
 def pool_of(resources=SMALL, wall_seconds=None, **options):
@@ -100,12 +101,38 @@ def test_contradictory_pool_is_rejected(pool, message):
         ("PENDING|gpu|QOSMaxJobsPerUserLimit", Presence.QUEUED),
         ("PENDING|gpu|QOSMaxWallDurationPerJobLimit", Presence.ENDED),
         ("PENDING|short,long|PartitionTimeLimit", Presence.QUEUED),
+        ("PENDING|gpu|QOSMinGRES", Presence.ENDED),
+        ("PENDING|gpu|QOSMaxGRESPerNode", Presence.ENDED),
+        ("PENDING|gpu|MaxMemPerLimit", Presence.ENDED),
+        ("PENDING|gpu|AccountNotAllowed", Presence.ENDED),
+        ("PENDING|gpu|InvalidAccount", Presence.QUEUED),
         ("COMPLETING|gpu|None", Presence.RUNNING),
         ("TIMEOUT|gpu|TimeLimit", Presence.ENDED),
     ],
 )
 def test_state_of_job_gives_its_presence(row, presence):
     assert slurm.parse_squeue(f"7|{row}|{NAME}\n")[NAME].listed.presence is presence
+
+
+@pytest.mark.parametrize(
+    ("reasons", "is_alert"),
+    [
+        ("Priority AssocGrpGRES QOSGrpCPURunMinutesLimit QOSMaxNodePerUserLimit MaxGRESPerAccount", False),
+        ("InvalidQOS BadConstraints PartitionConfig JobHeldAdmin AssocGrpBillingMinutes ReasonOfNextYear", True),
+    ],
+)
+def test_job_that_is_queued_for_an_unusual_reason_is_an_alert_after_a_minute(reasons, is_alert):
+    for reason in reasons.split():
+        leader = Leader(pool())
+        name = leader.queued_machine()
+        leader.listed[name] = slurm.parse_squeue(f"7|PENDING|gpu|{reason}|{name}")[name].listed
+        now, later = alerts_now_and_later(leader)
+        assert not now and (f"PENDING ({reason})" in later.get("pool_failing:a", "")) is is_alert
+
+
+@pytest.mark.parametrize(("state", "expected"), [("PREEMPTED", True), ("NODE_FAIL", True), ("FAILED", False)])
+def test_job_that_slurm_ended_does_not_count_against_the_pool(state, expected):
+    assert slurm.parse_squeue(f"7|{state}|gpu|None|{NAME}")[NAME].listed.is_providers_doing is expected
 
 
 def test_list_ignores_other_jobs_and_the_output_of_login_scripts(program):
