@@ -134,7 +134,8 @@ obtain() {
 report() {
   [ -n "$url" ] || return 0
   key="P2P-Join-Token: $(printf 'report %s' "$P2P_JOIN_TOKEN" | sha256sum | cut -c 1-64)"
-  field=$1 text=$(printf %s "$2" | tr -cd ' -~' | tr '"\\' "'/" | cut -c 1-4000)
+  field=$1 text=$(printf %s "$2" | tr -cd ' -~' | tr '"\\' "'/")
+  [ ${#text} -le 900 ] || text=$(printf %s "$text" | sed -E 's/^(.{250}[^ ]*) .* (.{250}.{250}.*)$/\1 ... \2/' | cut -c 1-900)
   set -- --header "$key" --header 'Content-Type: application/json' "$url/join/pool/report"
   body="{\"name\": \"$name\", \"$field\": \"$text\"}"
   if has curl; then

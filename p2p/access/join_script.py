@@ -31,7 +31,7 @@ POOL_PREFIX = "p2ppool_"  # of the join token of a pool's machine
 NO_TLS = "none"  # in place of the fingerprints; only for a pool's machine
 POOL_PAUSES = (1, 2, 4, 8, 15, 30)  # seconds between the attempts of a pool's machine
 REPORT_PAUSES = (0, 2, 8)  # seconds before each attempt to report a failure
-MAX_REPORT_CHARS = 4_000
+MAX_REPORT_CHARS = 900  # a node accepts 1,024 bytes from a caller that is no user
 
 
 class JoinError(Exception):
@@ -145,18 +145,18 @@ class Reporter:
         self._send("step", text)
 
     def failure(self, problem: str, output: str = "") -> None:
-        """The output is cut between words, because the cluster could not mask a part of a secret."""
-        room = MAX_REPORT_CHARS // 2 - 20
-        problem = problem if len(problem) <= room else re.sub(r"\S*$", "", problem[:room])
-        output = output if len(output) <= room else re.sub(r"^\S*", "", output[-room:])
+        text = _fitted(problem, MAX_REPORT_CHARS * 2 // 3 if output.strip() else MAX_REPORT_CHARS, head=300)
+        if output.strip():
+            text += ". Its last output: "
+            text += _fitted(output, MAX_REPORT_CHARS - len(text), head=0)
         for pause in REPORT_PAUSES:
             time.sleep(pause)
-            if self._send("error", f"{problem}. Its last output: {output}" if output.strip() else problem):
+            if self._send("error", text):
                 return
 
     def _send(self, field: str, text: str) -> bool:
         """Returns whether another attempt would be useless."""
-        body = json.dumps({"name": self._name, field: text.encode(errors="replace").decode()}).encode()
+        body = json.dumps({"name": self._name, field: text}).encode()
         is_rejected = False
         for node in self._nodes:
             try:
@@ -165,6 +165,14 @@ class Reporter:
             except JoinError as error:
                 is_rejected = is_rejected or isinstance(error, Rejected)
         return is_rejected
+
+
+def _fitted(text: str, room: int, head: int) -> str:
+    """ASCII that JSON does not lengthen. The middle is cut between words, since a part of a secret is not masked."""
+    text = re.sub(r"[^ -~]|\\", "?", " ".join(text.split())).replace('"', "'")
+    if len(text) <= room:
+        return text
+    return f"{text[:head].rpartition(' ')[0]} ... {text[head + 5 - room :].partition(' ')[2]}".strip()
 
 
 def report_key(token: str) -> str:

@@ -976,6 +976,20 @@ FAULTS: dict[str, Fault] = {
         "if False else",
         "tests/cluster/cli/test_run.py::test_only_other_programs_get_the_files_of_an_earlier_run",
     ),
+    "a pool rents failing machines until its budget is spent": Fault(
+        "0304a359",
+        "coordination/pools/losses.py",
+        "if losses.rounds >= MOST_ROUNDS and not pool.paused:",
+        "if False:",
+        "tests/unit/coordination/pools/test_losses.py::test_third_loss_in_a_row_pauses_the_pool_under_any_leader",
+    ),
+    "a machine's report reveals secrets": Fault(
+        "0304a359",
+        "p2p/features/pools/report_routes.py",
+        '_CREDENTIALS.sub("***", mask.text(text))',
+        "text",
+        "tests/cluster/features/pools/test_failed_joins.py::test_machine_without_python_reports_what_it_tried",
+    ),
     "run overwrites a result that the user has edited": Fault(
         "662eb64f",
         "p2p/cli/run/bring_back.py",

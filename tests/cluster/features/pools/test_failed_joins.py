@@ -26,11 +26,13 @@ def shown(pool, *command):
 @pytest.mark.parametrize("downloader", ["curl", pytest.param("wget", marks=pytest.mark.campaign("pools"))])
 def test_machine_without_python_reports_what_it_tried(secured, tmp_path, downloader):
     _, pool = secured
-    tools = bare_path(tmp_path / "bin", downloader)
+    tools = bare_path(tmp_path / "bin", downloader, "seq")
     program(
         tools / "uv",
         r"""printf '\033[31m"<b>" %s https://ann:hunter2@mirror %s' "$P2P_JOIN_TOKEN" key-5f2b9c41d7; exit 2""",
     )
+    program(tools / "conda", "seq -s ' ' 500; exit 1")  # these make the report too long
+    program(tools / "apt-get", "seq -s ' ' 500; exit 1")
     assert pool.add("env.INDEX_KEY=key-5f2b9c41d7", python="absent").code == 0
     job = pool.submit("true")
     name, command = pool.next_request()
@@ -41,7 +43,7 @@ def test_machine_without_python_reports_what_it_tried(secured, tmp_path, downloa
 
     report(401, report_key("another"), error="forged")
     report(200, key, step=f"reading {TOKEN}\n")
-    assert pool.via.request("POST", "/join/pool/report", {"name": name, "error": "x" * 4_001})[0] == 400
+    report(413, key, error="x" * 2_000)
     api.ask("POST", "/join/pool", {"name": name, "key": "k" * 32}, headers={"P2P-Join-Token": key}, status=401)
     assert "reading ***" in shown(pool, "pools") and "search_cache" in api.ask("GET", "/join.sh")
 
@@ -54,6 +56,7 @@ def test_machine_without_python_reports_what_it_tried(secured, tmp_path, downloa
     report(401, key, error="too late")
 
 
+@pytest.mark.campaign("pools")
 def test_old_python_is_replaced_and_a_node_that_does_not_start_is_reported(secured, tmp_path):
     _, pool = secured
     pretend = "import sys; sys.version_info = (3, 10); $code"

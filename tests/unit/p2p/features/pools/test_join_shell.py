@@ -1,11 +1,14 @@
 """``join.sh`` on a machine whose PATH has only basic tools, and scripts in place of Pythons and package managers."""
 
+import json
 import re
 import shutil
 import subprocess
 
 import pytest
 
+from p2p.access import join_script
+from p2p.api.server.security import OPEN_BODY_BYTES
 from p2p.features.pools import join_line
 from tests.support.nodes import ROOT
 from tests.support.pools.pool_machines import bare_path
@@ -55,6 +58,14 @@ def test_failure_says_what_was_tried_and_leaves_nothing(tmp_path):
     assert code == 1 and "uv python install exited with code 2: no route; mamba create exited with code 1" in message
     assert message.endswith("no channel; the system's packages need root")
     assert not list(tmp_path.glob(".cache/*/*"))
+
+
+def test_long_report_fits_an_open_request_and_keeps_its_ends(monkeypatch):
+    sent = []
+    monkeypatch.setattr(join_script.Cluster, "request", lambda *arguments: sent.append(arguments[-1]))
+    noise = '"é\\\n ' * 2_000
+    join_script.Reporter("a:1", "none", "key", "n" * 48).failure(f"first {noise} cause", f"{noise} last")
+    assert len(sent[0]) <= OPEN_BODY_BYTES and re.fullmatch("first .* cause.* last", json.loads(sent[0])["error"])
 
 
 def test_line_has_nothing_that_systemd_or_kubernetes_would_expand():
