@@ -57,7 +57,7 @@ attempt() {
   "$@" < /dev/null > "$work/log" 2>&1 && return
   code=$?
   tail -n 20 "$work/log" >&2
-  last=$(grep '[[:alpha:]]' "$work/log" | tail -n 2 | tr -s ' \n' ' ' | sed -E 's/^(.{0,200}) .{20,}$/\1/; s/^ | $//g')
+  last=$(grep '[[:alpha:]]' "$work/log" | tail -n 2 | tr -s ' \n' ' ' | sed -E 's/^(.{200}[^ ]*) .*/\1/; s/^ | $//g')
   tried="$tried; $what exited with code $code: ${last:-no output}"
   return 1
 }

@@ -977,14 +977,14 @@ FAULTS: dict[str, Fault] = {
         "tests/cluster/cli/test_run.py::test_only_other_programs_get_the_files_of_an_earlier_run",
     ),
     "a pool rents failing machines until its budget is spent": Fault(
-        "0304a359",
+        "0dd71397",
         "coordination/pools/losses.py",
         "if losses.rounds >= MOST_ROUNDS and not pool.paused:",
         "if False:",
         "tests/unit/coordination/pools/test_losses.py::test_third_loss_in_a_row_pauses_the_pool_under_any_leader",
     ),
     "a machine's report reveals secrets": Fault(
-        "0304a359",
+        "0dd71397",
         "p2p/features/pools/report_routes.py",
         '_CREDENTIALS.sub("***", mask.text(text))',
         "text",

@@ -31,8 +31,8 @@ def test_machine_without_python_reports_what_it_tried(secured, tmp_path, downloa
         tools / "uv",
         r"""printf '\033[31m"<b>" %s https://ann:hunter2@mirror %s' "$P2P_JOIN_TOKEN" key-5f2b9c41d7; exit 2""",
     )
-    program(tools / "conda", "seq -s ' ' 500; exit 1")  # these make the report too long
-    program(tools / "apt-get", "seq -s ' ' 500; exit 1")
+    program(tools / "conda", "seq -s ' x' 500; exit 1")  # these make the report too long
+    program(tools / "apt-get", "seq -s ' x' 500; exit 1")
     assert pool.add("env.INDEX_KEY=key-5f2b9c41d7", python="absent").code == 0
     job = pool.submit("true")
     name, command = pool.next_request()
@@ -52,6 +52,7 @@ def test_machine_without_python_reports_what_it_tried(secured, tmp_path, downloa
     for words in (["pools"], ["why", job], ["alerts"]):
         text = wait_until(lambda words=words: "it cannot join" in (text := shown(pool, *words)) and text)
         assert "with venv was found on this machine; uv python install exited with code 2" in text
+        assert "https://***@mirror ***" in text
         assert not any(hidden in text for hidden in (token, "hunter2", "5f2b9c41d7", "\033"))
     report(401, key, error="too late")
 
