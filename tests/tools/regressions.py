@@ -1018,6 +1018,27 @@ FAULTS: dict[str, Fault] = {
         "False",
         "tests/cluster/cli/test_doctor_gpus.py::test_wrong_gpu_and_cuda_error_are_problems_with_a_remedy",
     ),
+    "a job gets a GPU that another program has filled": Fault(
+        "c77cb494",
+        "coordination/scheduling/fit.py",
+        "free = [n for n in free if not gpus[n].occupied]",
+        "pass",
+        "tests/unit/coordination/scheduling/test_occupied_gpus.py::test_nothing_is_preempted_for_an_occupied_gpu",
+    ),
+    "a job reserves a node for a GPU that another program occupies": Fault(
+        "c77cb494",
+        "coordination/scheduling/planner.py",
+        "self.reserved.drop_occupied(node)",
+        "pass",
+        "tests/unit/coordination/scheduling/test_occupied_gpus.py::test_reservation_is_dropped_when_its_gpu_becomes_occupied",
+    ),
+    "a node in a container takes its own jobs for foreign processes": Fault(
+        "c77cb494",
+        "p2p/worker/allocations.py",
+        "self.occupancy.add(job)",
+        "pass",
+        "tests/unit/p2p/worker/test_occupancy.py::test_untraceable_use_belongs_to_the_job_until_it_outlasts_it",
+    ),
     "run starts a local node when the cluster is unreachable": Fault(
         "2fe6a3dc",
         "p2p/cli/local_node.py",

@@ -60,9 +60,8 @@ def _computes(holder: Holder, gpu: Gpu) -> bool:
     name = holder.process.name if holder.process is not None else ""
     if holder.kind in ("graphics", "declared") or name.startswith(DISPLAY_SERVERS):
         return False
-    may_be_idle = holder.kind == "both" or name.startswith(DAEMONS)
-    if may_be_idle and (holder.utilization or 0.0) >= BUSY_PERCENT:
-        return True
+    is_idle_daemon = name.startswith(DAEMONS) and (holder.utilization or 0.0) < BUSY_PERCENT
+    may_be_idle = is_idle_daemon or (holder.kind == "both" and not name.startswith("python"))  # a simulator draws too
     if holder.memory_mb is None:  # WSL2 lists the display server of another namespace in this way
         return not may_be_idle and (holder.process is not None or not gpu.lends_memory)
     return holder.memory_mb > (DISPLAY_MB if may_be_idle else CONTEXT_MB)

@@ -62,7 +62,7 @@ def process_of(job: str, folder: Path = FOLDER) -> Holder:
     [
         pytest.param(program("python", 410, utilization=0.0), {}, True, id="idle notebook"),
         pytest.param(program("blender", 5_000, kind="both"), {}, True, id="renderer"),
-        pytest.param(program("python", 600, kind="both", utilization=90.0), {}, True, id="busy simulator"),
+        pytest.param(program("python", 600, kind="both"), {}, True, id="simulator"),
         pytest.param(program("nvidia-cuda-mps", 9_000), {}, True, id="MPS server with clients"),
         pytest.param(Holder(7, 500), {}, True, id="other namespace"),
         pytest.param(None, {"used_mb": 30_000}, True, id="only memory shows"),
@@ -71,7 +71,7 @@ def process_of(job: str, folder: Path = FOLDER) -> Holder:
         pytest.param(program("python", 500), {"lends_memory": True, "used_mb": 30_000}, True, id="unified process"),
         pytest.param(Holder(7, 3_000, kind="graphics"), {}, False, id="display"),
         pytest.param(program("gnome-shell", 1_500, kind="both"), {}, False, id="compositor"),
-        pytest.param(program("chrome", 400, kind="both"), {}, False, id="browser"),
+        pytest.param(program("chrome", 400, kind="both", utilization=80.0), {}, False, id="browser"),
         pytest.param(program("nvidia-cuda-mps", 60), {}, False, id="idle MPS server"),
         pytest.param(program("nvitop", 0), {}, False, id="monitor"),
         pytest.param(None, {"used_mb": 1_400, "utilization": 9.0}, False, id="unlisted desktop"),
