@@ -57,7 +57,7 @@ def test_shell_on_a_gpu_survives_a_restart_of_its_node_and_is_reattached(lab, pr
     ) as screen:
         wait_for_prompt(screen)
         job, shell = ask(screen, "echo $P2P_JOB_ID"), ask(screen, "echo $$")
-        assert ask(screen, "echo $CUDA_VISIBLE_DEVICES") in (hidden.gpus.uuids[0], "0")
+        assert ask(screen, "echo $CUDA_VISIBLE_DEVICES") == hidden.gpus.uuids[0]
         screen.clear()
         screen.press("kill -9 $(cat ~/p2p-fleet/data/*/node.lock)\r")
         eventually(lambda: "reconnected" in screen.raw)

@@ -571,6 +571,27 @@ FAULTS: dict[str, Fault] = {
         "if True:",
         "tests/unit/p2p/worker/gpu/test_nvml.py::test_gpu_with_unified_memory_reports_the_machines_memory",
     ),
+    "a node offers GPUs outside its own CUDA_VISIBLE_DEVICES": Fault(
+        "c503794a",
+        "p2p/worker/resources.py",
+        "os.environ if is_detected else {}",
+        "{}",
+        "tests/unit/p2p/worker/gpu/test_selection.py::test_node_reads_its_variable_as_cuda_does",
+    ),
+    "an index selects someone else's GPU after another has vanished": Fault(
+        "c503794a",
+        "p2p/worker/gpu/selection.py",
+        "if len(reading.slots) >= len(self._slots):",
+        "if True:",
+        "tests/unit/p2p/worker/gpu/test_selection.py::test_selection_keeps_its_gpus_when_others_fail",
+    ),
+    "an invalid utilization sample makes a busy job look idle": Fault(
+        "c503794a",
+        "p2p/worker/gpu/nvml.py",
+        'if not sample["pid"] or sample["smUtil"] > 100:',
+        "if False:",
+        "tests/unit/p2p/worker/gpu/test_nvml.py::test_invalid_utilization_samples_are_ignored",
+    ),
     "a job gets two MIG instances and sees one": Fault(
         "f23c05b",
         "coordination/scheduling/fit.py",

@@ -13,6 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from coordination.scheduling.gpu_uuids import needs_index
 from p2p.system.job_user import JobUser
 
 DOCKER, PODMAN, APPTAINER = NAMES = ("docker", "podman", "apptainer")
@@ -84,6 +85,8 @@ class GpuAccess(NamedTuple):
         none = ["--env", "NVIDIA_VISIBLE_DEVICES=void"]
         if not uuids:
             return none
+        if indexes and any(map(needs_index, uuids)):
+            uuids = indexes
         names = uuids if self.cdi_names.issuperset(uuids) or not indexes else indexes
         if self.option and not self.cdi_names.issuperset(names):
             return [self.option, f'"device={",".join(uuids)}"']

@@ -10,7 +10,7 @@ import re
 from collections.abc import Sequence
 
 from coordination.job_warnings import GPU_NAMES, UNPARSED_UUID
-from coordination.scheduling.gpu_uuids import is_unparsed_uuid
+from coordination.scheduling.gpu_uuids import is_unparsed_uuid, needs_index
 from p2p.worker.gpu.devices import Gpu, Reading
 from p2p.worker.job_spec import ClaimedSpec
 
@@ -24,7 +24,8 @@ def variables(spec: ClaimedSpec, reading: Reading | None) -> dict[str, str]:
     env = {"CUDA_VISIBLE_DEVICES": ",".join(spec.gpus)}
     if gpus := _numbered(spec.gpus, reading):
         env["P2P_GPU_INDEXES"] = numbers = ",".join(str(gpu.index) for gpu in gpus)
-        if spec.cuda_devices == "index" and not _why_no_indexes(spec.gpus, reading):
+        is_wanted = spec.cuda_devices == "index" or any(map(needs_index, spec.gpus))
+        if is_wanted and not _why_no_indexes(spec.gpus, reading):
             env |= {"CUDA_VISIBLE_DEVICES": numbers, ORDER: AS_NVML}
     return env
 

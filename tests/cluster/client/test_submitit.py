@@ -61,7 +61,7 @@ def python(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ClusterProcesses]:
     folder = tmp_path_factory.mktemp("cluster")
-    gpus = [{"model": "A100", "memory_mb": 40_000}] * 2
+    gpus = [{"model": "A100", "memory_mb": 40_000, "uuid": f"GPU-{name}"} for name in "ab"]
     (resources := folder / "resources.yaml").write_text(yaml.safe_dump({"cpus": 2, "gpus": gpus}))
     with ClusterProcesses(folder, 2, flags=("--no-populate", "--resources", str(resources)), settings={}) as cluster:
         yield cluster.start()

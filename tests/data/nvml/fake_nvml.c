@@ -159,7 +159,10 @@ nvmlReturn_t nvmlInitWithFlags(unsigned flags) {
 }
 nvmlReturn_t nvmlInit_v2(void) { return nvmlInitWithFlags(0); }
 nvmlReturn_t nvmlShutdown(void) { REQUIRE(users, UNINITIALIZED); users--; return NVML_SUCCESS; }
-const char *nvmlErrorString(nvmlReturn_t result) { return "Unknown Error"; } /* pynvml has its own texts */
+const char *nvmlErrorString(nvmlReturn_t result) {
+    return result == NVML_ERROR_LIB_RM_VERSION_MISMATCH ? "Driver/library version mismatch"
+         : result == NVML_ERROR_DRIVER_NOT_LOADED ? "Driver Not Loaded" : "Unknown Error";
+}
 nvmlReturn_t nvmlSystemGetDriverVersion(char *version, unsigned length) { TRY(begin()); return copy(version, length, now.version); }
 nvmlReturn_t nvmlSystemGetCudaDriverVersion(int *version) { TRY(begin()); *version = now.cuda; return NVML_SUCCESS; }
 nvmlReturn_t nvmlDeviceGetCount_v2(unsigned *count) { TRY(begin()); *count = now.gpus; return NVML_SUCCESS; }

@@ -46,7 +46,7 @@ RTX_4090 = Card("NVIDIA GeForce RTX 4090", 24_564, "8.9", 450, reserved_mb=347)
 @functools.cache
 def library() -> bytes:
     """Compile the library against the nvml.h of NVIDIA's package."""
-    (header,) = (file.locate() for file in importlib.metadata.files("nvidia-nvml-dev") if file.name == "nvml.h")
+    (header,) = (file.locate() for file in importlib.metadata.files("nvidia-nvml-dev") or () if file.name == "nvml.h")
     errors = ("missing-prototypes", "incompatible-pointer-types", "implicit-function-declaration")
     with tempfile.TemporaryDirectory() as folder:
         options = ["-shared", "-fPIC", f"-Wl,-soname,{LIBRARY}", "-isystem", Path(header).parent]

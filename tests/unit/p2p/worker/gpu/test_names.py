@@ -9,6 +9,7 @@ import pytest
 
 from coordination import job_warnings
 from p2p.features.containers import launch
+from p2p.features.containers.engines import GpuAccess
 from p2p.worker.gpu import names
 from p2p.worker.gpu.devices import Gpu, Reading
 from p2p.worker.gpu.nvml import NvmlReader
@@ -64,3 +65,10 @@ def test_failure_because_of_a_name_is_explained(gpu: str, output: str, words: st
     found = names.explain(ClaimedSpec({"gpus": [gpu]}), FOUR, output)
     assert [words in one for one in found] == [True] * bool(words)
     assert job_warnings.split(job_warnings.joined([output, *found])).warnings == found
+
+
+@pytest.mark.parametrize("uuid", ["GPU-0", "cccccccc-0000-0000-0000-000000000001"], ids=["declared", "Jetson Orin"])
+def test_gpu_whose_id_cuda_does_not_know_is_named_by_index(uuid: str) -> None:
+    reading = Reading(gpus=(Gpu(uuid=uuid, index=2),))
+    assert names.variables(ClaimedSpec({"gpus": [uuid]}), reading)["CUDA_VISIBLE_DEVICES"] == "2"
+    assert GpuAccess(option="--gpus").options([uuid], ["2"]) == ["--gpus", '"device=2"']
