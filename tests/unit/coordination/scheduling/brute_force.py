@@ -159,7 +159,7 @@ def idle(node: Node) -> Node:
     made.cpu_milli, made.memory_mb, made.disk_mb = node.total_cpu_milli, node.total_memory_mb, node.total_disk_mb
     made.tags = {}
     for gpu in made.gpus:
-        gpu.share, gpu.memory_mb = 1000, gpu.total_mb
+        gpu.share, gpu.memory_mb, gpu.occupied, gpu.why = 1000, gpu.total_mb, "", ""
     return made
 
 
